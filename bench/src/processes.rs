@@ -49,9 +49,9 @@ impl Watched {
 /// The samples of one process.
 #[derive(Debug, Clone, PartialEq, Serialize)]
 pub struct ProcessFigures {
-    /// Its name.
+    /// The name by which reports list the process.
     pub name: String,
-    /// Its role.
+    /// The role under which its figures are added up.
     pub role: String,
     /// Samples, a second apart.
     pub samples: Vec<ProcessSample>,

@@ -11,13 +11,13 @@ use crate::proofs::ProofFigures;
 /// Percentiles of a latency, in milliseconds unless stated otherwise.
 #[derive(Debug, Clone, Copy, PartialEq, Default, Serialize)]
 pub struct Latency {
-    /// Median.
+    /// Half of all measurements are at most this long.
     pub p50: f64,
-    /// 95th percentile.
+    /// 95 % of all measurements are at most this long.
     pub p95: f64,
-    /// 99th percentile.
+    /// 99 % of all measurements are at most this long.
     pub p99: f64,
-    /// Longest.
+    /// The longest single measurement.
     pub max: f64,
 }
 
@@ -71,7 +71,7 @@ pub struct GraphFigures {
     pub transactions: usize,
     /// Their inputs, except that of the coinbase.
     pub inputs: usize,
-    /// Their outputs.
+    /// The number of outputs that these transactions create.
     pub outputs: usize,
     /// Inputs that spend an output of the same block.
     pub in_block_spends: usize,

@@ -67,7 +67,7 @@ pub enum Property {
 }
 
 impl Property {
-    /// Every property.
+    /// Every property that a history is checked for.
     pub const ALL: [Self; 18] = [
         Self::SingleSpend,
         Self::KnownInputs,
@@ -143,7 +143,7 @@ impl Property {
 /// A property that does not hold.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct PropertyViolation {
-    /// The property.
+    /// The property that does not hold.
     pub property: Property,
     /// Where it fails, with the evidence.
     pub what: String,
@@ -202,7 +202,7 @@ impl CheckResults {
         self.violations.extend(other.violations);
     }
 
-    /// All violations.
+    /// The violations that were found; empty for a sound run.
     #[must_use]
     pub fn violations(&self) -> &[PropertyViolation] {
         &self.violations

@@ -33,7 +33,7 @@ impl Dice {
         lock(&self.0)
     }
 
-    /// Any number.
+    /// Draws a number from the whole range.
     #[must_use]
     pub fn number(&self) -> u64 {
         self.random().next_u64()
@@ -74,7 +74,7 @@ impl Dice {
         seed
     }
 
-    /// Random bytes.
+    /// Fills the buffer from the seeded sequence.
     pub fn fill(&self, buffer: &mut [u8]) {
         self.random().fill_bytes(buffer);
     }

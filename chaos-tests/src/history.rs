@@ -43,7 +43,7 @@ pub enum ClientCall {
     },
     /// A read of a party's holdings.
     Read {
-        /// The holder.
+        /// The party whose holdings were read.
         party: Party,
         /// The consistency that was requested.
         level: Level,
@@ -126,7 +126,7 @@ impl Ticket {
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{id} was answered {first:?} and then {second:?}")]
 pub struct Contradiction {
-    /// The transaction.
+    /// The transaction about which answers disagree.
     pub id: TransactionId,
     /// The earlier answer.
     pub first: Box<ReportedOutcome>,

@@ -159,11 +159,11 @@ pub struct Totals {
 /// The complete report of a run.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct LiveReport {
-    /// The configuration.
+    /// The settings with which the run can be repeated.
     pub setting: RunSettings,
     /// Duration in seconds.
     pub seconds: f64,
-    /// The totals.
+    /// Counts over the whole run.
     pub totals: Totals,
     /// The results of the checks.
     pub verdicts: Vec<CheckVerdict>,

@@ -27,7 +27,7 @@ pub const BATCHES_MAX: usize = 1_024;
 pub struct Statement {
     /// The layout's version.
     pub version: u16,
-    /// The ledger.
+    /// The ledger that these batches belong to.
     pub cluster: ClusterId,
     /// The ledger's Raft group.
     pub group: u16,
@@ -62,7 +62,7 @@ pub struct ProofStatistics {
     pub transactions: u64,
     /// Chunks that contained them.
     pub chunks: u64,
-    /// Connected components.
+    /// Sets of transactions that share no output with the others.
     pub components: u64,
     /// Windows, which are the proof obligations.
     pub windows: u64,
@@ -109,9 +109,9 @@ impl ProofStatistics {
 /// The signed content of an attestation.
 #[derive(Debug, Clone, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 pub struct Findings {
-    /// The subject.
+    /// The batches and the evidence that were judged.
     pub statement: Statement,
-    /// The verdict.
+    /// One verdict for all batches of the statement.
     pub verdict: Verdict,
     /// The versions of everything that led to the verdict.
     pub versions: Versions,
@@ -130,7 +130,7 @@ pub struct Attestation {
     pub findings: Findings,
     /// The prover's key.
     pub prover: Party,
-    /// Its signature.
+    /// The prover's signature of the findings.
     pub signature: Signature,
 }
 
@@ -159,7 +159,7 @@ pub enum AttestationFault {
     Chain {
         /// Its first batch.
         batch: u64,
-        /// The difference.
+        /// The part that does not continue the previous attestation.
         what: &'static str,
     },
     /// It claims a proof although obligations are undecided.

@@ -29,7 +29,7 @@ use crate::state::ReplayState;
 pub struct Line {
     /// The transaction's outcome.
     pub record: OutcomeRecord,
-    /// The transaction.
+    /// The transaction, decoded from the bytes that were ordered.
     pub received: ReceivedTransaction,
     /// The number of transactions that its gateway had applied when it answered, if known.
     pub responded: Option<Sequence>,
@@ -161,7 +161,7 @@ pub struct Collected {
 }
 
 impl Collected {
-    /// The chunk.
+    /// The evidence, which nobody has judged yet.
     #[must_use]
     pub const fn chunk(&self) -> &Chunk {
         &self.chunk

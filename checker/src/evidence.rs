@@ -63,7 +63,7 @@ pub struct Touched {
 pub struct Entry {
     /// Its place in the order.
     pub sequence: Sequence,
-    /// The transaction.
+    /// The transaction, decoded from the bytes that were ordered.
     pub received: ReceivedTransaction,
     /// The claimed outcome.
     pub outcome: RecordedOutcome,
@@ -114,7 +114,7 @@ const TOUCHED_BYTES: usize = 256;
 /// A run of transactions of one batch, with all claims about it.
 #[derive(Debug, Clone, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 pub struct Chunk {
-    /// The ledger.
+    /// The ledger that the evidence is from.
     pub cluster: ClusterId,
     /// The ledger's Raft group.
     pub group: u16,

@@ -10,7 +10,7 @@ use crate::verdict::{Counterexample, Invariant};
 /// A transaction's place and stamps.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Stamped {
-    /// The transaction.
+    /// The transaction that these stamps belong to.
     pub id: TransactionId,
     /// Its place in the order.
     pub sequence: Sequence,

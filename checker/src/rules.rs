@@ -18,7 +18,7 @@ use crate::commands;
 /// The data that the rules need besides the transaction.
 #[derive(Debug, Clone, Copy)]
 pub struct RuleContext<'a> {
-    /// The ledger.
+    /// The ledger that transactions have to name.
     pub cluster: ClusterId,
     /// The ledger's Raft group.
     pub group: u16,

@@ -140,7 +140,7 @@ enum RowFate {
 /// The state's knowledge of an output.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum OutputKnowledge {
-    /// Its state.
+    /// The replay knows whether it is live, spent or absent.
     Fate(Fate),
     /// It is listed with a wrong identifier.
     Misnamed,

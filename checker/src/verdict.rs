@@ -118,7 +118,7 @@ impl fmt::Display for Invariant {
 pub struct Named {
     /// Its claimed place; `None` if it is not in the evidence.
     pub sequence: Option<Sequence>,
-    /// Its identifier.
+    /// The transaction that a counterexample names.
     pub id: TransactionId,
 }
 

@@ -111,13 +111,13 @@ impl Account {
         self.key.party()
     }
 
-    /// The wallet.
+    /// The wallet from which the account draws its positions.
     #[must_use]
     pub const fn wallet(&self) -> &Wallet {
         &self.wallet
     }
 
-    /// The client.
+    /// The client through which the account submits.
     #[must_use]
     pub const fn client(&self) -> &Client {
         &self.client

@@ -77,7 +77,7 @@ pub trait LedgerApi: Send + Sync + Debug + 'static {
         request: wire::ListHoldingsRequest,
     ) -> BoxFuture<'static, Result<wire::ListHoldingsResponse, Problem>>;
 
-    /// Open proposals.
+    /// Lists one page of the proposals that are still open.
     fn list_proposals(
         &self,
         _request: wire::ListProposalsRequest,

@@ -74,7 +74,7 @@ pub enum AuditFault {
     Record {
         /// The number of the batch.
         batch: u64,
-        /// The cause.
+        /// The part of the record that does not fit.
         source: TestimonyFault,
     },
     /// The replay contradicts what the record claims about a batch.

@@ -47,9 +47,9 @@ pub enum BuildFault {
     /// A party pays more than it put in or received, and no grant for it is referenced.
     #[error("406 Short: {party} needs {missing} more of {asset}")]
     Short {
-        /// The party.
+        /// The party that lacks funds.
         party: Party,
-        /// The asset.
+        /// The asset of which it has too little.
         asset: AssetType,
         /// How much more it would have to put in.
         missing: Quantity,
@@ -60,7 +60,7 @@ pub enum BuildFault {
     /// An output is of another kind than this operation needs.
     #[error("408 WrongKind: {output} is not {expected}")]
     WrongKind {
-        /// The output.
+        /// The output that cannot be used in this way.
         output: OutputId,
         /// The kind that is needed.
         expected: &'static str,
@@ -68,9 +68,9 @@ pub enum BuildFault {
     /// The terms have no such leg.
     #[error("409 NoSuchLeg: {terms} have no leg {leg}")]
     NoSuchLeg {
-        /// The terms.
+        /// The terms that lack the leg.
         terms: TermsId,
-        /// The leg.
+        /// The index that was asked for.
         leg: u16,
     },
     /// A group is empty or too large.

@@ -107,7 +107,7 @@ pub enum ConfigurationFault {
     Endpoint {
         /// The address, as it was configured.
         address: String,
-        /// The cause.
+        /// The reason why the address was not accepted.
         source: tonic::transport::Error,
     },
 }

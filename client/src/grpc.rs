@@ -38,7 +38,7 @@ const PIPELINE_MESSAGES: usize = 4;
 /// A node at an address.
 #[derive(Debug, Clone)]
 pub(crate) struct GrpcNode {
-    /// `host:port`.
+    /// In the form `host:port`.
     address: Arc<str>,
     channel: Channel,
 }

@@ -19,7 +19,7 @@ use crate::client::Client;
 /// The nodes whose signatures make a head trustworthy.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct TrustedNodes {
-    /// The ledger.
+    /// The ledger that signed heads have to name.
     pub cluster: ClusterId,
     /// The public keys of the nodes.
     pub keys: Vec<Party>,

@@ -21,7 +21,7 @@ pub enum Outcome {
     },
     /// It did not happen and never will. Do not send it again: build another transaction.
     Rejected {
-        /// The reason.
+        /// The rule that it breaks, with number and evidence.
         rejection: Rejection,
         /// Its record in the ledger, if it was ordered at all.
         record: Option<OutcomeRecord>,

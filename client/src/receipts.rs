@@ -23,15 +23,15 @@ pub enum ReceiptStoreFault {
     /// A file cannot be read or written.
     #[error("{path}: {source}")]
     File {
-        /// The file.
+        /// The path at which the operation failed.
         path: PathBuf,
-        /// The cause.
+        /// The error that the operating system reported.
         source: io::Error,
     },
     /// A file holds something else than its name says.
     #[error("{path} does not contain the receipt of the transaction in its name")]
     OtherContent {
-        /// The file.
+        /// The file that holds something else.
         path: PathBuf,
     },
 }

@@ -88,7 +88,7 @@ fn chain(findings: Vec<Findings>, signer: u8) -> Vec<Attestation> {
 /// How a node sends evidence.
 #[derive(Debug, Clone, Copy)]
 enum EvidenceDelivery {
-    /// Completely.
+    /// The node sends every batch.
     Whole,
     /// This many batches per stream. Then the connection is lost.
     Breaks(usize),

@@ -19,7 +19,7 @@ macro_rules! flaws {
         }
 
         impl Flaw {
-            /// Every bug.
+            /// Every bug that can be planted.
             pub const ALL: &[Self] = &[$(Self::$name,)+];
 
             /// A description of the bug in one sentence.

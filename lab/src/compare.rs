@@ -9,7 +9,7 @@ use crate::strategies::report::FigureRow;
 /// A figure before and after.
 #[derive(Debug, Clone, PartialEq, Serialize)]
 pub struct Comparison {
-    /// The strategy.
+    /// The name of the contention strategy.
     pub strategy: String,
     /// The name of the figure.
     pub figure: String,

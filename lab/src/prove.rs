@@ -81,7 +81,7 @@ pub struct ProveRow {
     pub depth: usize,
     /// Total number of transactions.
     pub size: usize,
-    /// The mode.
+    /// The way of proving that was measured.
     pub proving_mode: ProvingMode,
     /// Number of transactions that were measured: fewer than `size` if all of them would take too long.
     pub transactions: usize,
@@ -123,7 +123,7 @@ pub const OLDER: [OlderFigure; 3] = [
 /// relative errors.
 #[derive(Debug, Clone, PartialEq, Serialize)]
 pub struct Fit {
-    /// The mode.
+    /// The way of proving that was measured.
     pub proving_mode: ProvingMode,
     /// Microseconds for each additional transaction.
     pub micros_per_transaction: f64,
@@ -177,7 +177,7 @@ pub struct ProveReport {
     pub workload: &'static str,
     /// The solver's name and version.
     pub solver: String,
-    /// The measurements.
+    /// One row for each measurement.
     pub rows: Vec<ProveRow>,
     /// Growth of time with size, by mode.
     pub fits: Vec<Fit>,

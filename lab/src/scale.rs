@@ -21,7 +21,7 @@ pub enum Sweep {
     Capacity,
     /// The load of an open loop, as a share of the capacity.
     OfferedLoad {
-        /// In percent.
+        /// The offered rate as a percentage of the peak.
         percent: u32,
     },
     /// The number of voting nodes, in a closed loop.

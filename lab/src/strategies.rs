@@ -22,7 +22,7 @@ use client::strategy::StrategyConfig;
 
 use sizes::Sizes;
 
-/// One measurement.
+/// The load and the strategy of one measurement.
 #[derive(Debug, Clone)]
 pub struct Scenario {
     /// The scenario's name in reports.

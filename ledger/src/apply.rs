@@ -115,7 +115,7 @@ pub enum MemberResult {
     Duplicate {
         /// Its place in the order.
         sequence: Sequence,
-        /// Its outcome.
+        /// The outcome that was recorded then.
         outcome: RecordedOutcome,
     },
     /// It was sequenced in this batch. The number is an index into [`BatchEffects::records`].
@@ -125,7 +125,7 @@ pub enum MemberResult {
 /// An output that a batch consumed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct ConsumedOutput {
-    /// The output.
+    /// The output as it was while it was live.
     pub output: LiveOutput,
     /// The place of the transaction that consumed it.
     pub spender: Sequence,

@@ -108,7 +108,7 @@ pub struct Certificate {
     pub validator: Party,
     /// The signed statement.
     pub attested: Attested,
-    /// The signature.
+    /// The signature by the validator's key.
     pub signature: Signature,
 }
 

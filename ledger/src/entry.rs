@@ -43,16 +43,16 @@ pub struct CertifiedBundle {
     /// The bundle's bytes ([`crate::bundle`]). Packed from protocol version 3 on, if that makes them shorter.
     #[borsh(deserialize_with = "crate::identifier::read_bytes")]
     pub bundle: Vec<u8>,
-    /// The certificates.
+    /// The validators' verdicts about this bundle.
     pub certificates: Vec<Certificate>,
 }
 
 /// A change of the replicated configuration. Every change that has an effect starts a new epoch.
 #[derive(Debug, Clone, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 pub enum ConfigurationChange {
-    /// Adds validators.
+    /// Lets certificates by these keys count.
     AddValidators(Vec<Party>),
-    /// Removes validators.
+    /// Stops certificates by these keys from counting.
     RemoveValidators(Vec<Party>),
     /// Sets how many certificates a bundle needs.
     RequireCertificates(u16),
@@ -60,15 +60,15 @@ pub enum ConfigurationChange {
     RegisterNode {
         /// The node's number.
         node: u64,
-        /// Its key.
+        /// The key with which the node signs heads.
         key: Party,
     },
     /// Sets how long history is kept, in milliseconds of log time, at least [`KEEP_HISTORY_MS_MIN`]; `None` keeps all of it.
     /// No transaction can be valid for longer ([`crate::history`]).
     KeepHistory(Option<u64>),
-    /// Adds provers.
+    /// Lets attestations by these keys count.
     AddProvers(Vec<Party>),
-    /// Removes provers.
+    /// Stops attestations by these keys from counting.
     RemoveProvers(Vec<Party>),
     /// Sets how many provers have to prove a batch before it counts as attested.
     RequireProvers(u16),
@@ -106,7 +106,7 @@ pub struct Configuration {
     pub nodes: BTreeMap<u64, Party>,
     /// How long history is kept, in milliseconds of log time; `None` keeps all of it.
     pub keep_history_ms: Option<u64>,
-    /// The provers.
+    /// The provers whose attestations count.
     pub provers: ProverSet,
     /// The active protocol version. Not part of the encoding, which has to stay that of the first version.
     #[borsh(skip)]

@@ -11,7 +11,7 @@ use crate::transaction::Signature;
 /// The ledger after a batch.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, BorshSerialize, BorshDeserialize)]
 pub struct Head {
-    /// The ledger.
+    /// The ledger whose state this head commits to.
     pub cluster: ClusterId,
     /// The ledger's Raft group.
     pub group: u16,
@@ -52,14 +52,14 @@ impl Head {
 pub struct HeadSignature {
     /// The node's key.
     pub node: Party,
-    /// Its signature.
+    /// The node's signature of the head.
     pub signature: Signature,
 }
 
 /// A head and the signatures collected for it.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, BorshSerialize, BorshDeserialize)]
 pub struct SignedHead {
-    /// The head.
+    /// The head that all signatures are about.
     pub head: Head,
     /// The signatures. At most one per node counts.
     pub signatures: Vec<HeadSignature>,

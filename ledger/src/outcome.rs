@@ -38,7 +38,7 @@ pub struct OutcomeRecord {
     pub stamp: Sequence,
     /// The log time of its batch.
     pub log_time: LogTime,
-    /// The outcome.
+    /// Whether it committed, or why not.
     pub outcome: RecordedOutcome,
 }
 

@@ -9,7 +9,7 @@ use borsh::{BorshDeserialize, BorshSerialize};
 pub struct Quantity(i128);
 
 impl Quantity {
-    /// Zero.
+    /// No units of an asset.
     pub const ZERO: Self = Self(0);
 
     /// Wraps a number of minor units.

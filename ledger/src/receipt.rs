@@ -10,7 +10,7 @@ use crate::outcome::OutcomeRecord;
 /// An outcome, its inclusion proof, and the signed head to which the proof leads.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, BorshSerialize, BorshDeserialize)]
 pub struct Receipt {
-    /// The outcome.
+    /// The leaf whose inclusion the receipt proves.
     pub record: OutcomeRecord,
     /// Sibling hashes from the leaf to the root (RFC 6962, section 2.1.1).
     pub inclusion: Vec<Hash>,

@@ -19,17 +19,17 @@ use crate::quantity::{LogTime, Quantity, Sequence};
 /// The items that [`Rejection::TooMany`] counts.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, BorshSerialize, BorshDeserialize)]
 pub enum Counted {
-    /// Signers.
+    /// The parties that sign a transaction.
     Signers,
-    /// Consumed outputs.
+    /// The outputs that a transaction consumes.
     Inputs,
-    /// Referenced outputs.
+    /// The outputs that a transaction reads without consuming them.
     References,
-    /// Created outputs.
+    /// The outputs that a transaction creates.
     Outputs,
-    /// Supply changes.
+    /// The changes of supply in a transaction.
     SupplyChanges,
-    /// Terms.
+    /// The terms that a transaction acts on.
     Terms,
     /// Legs of one set of terms.
     Legs,
@@ -108,7 +108,7 @@ macro_rules! rejections {
 /// One entry of the catalogue of reasons.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct RejectionEntry {
-    /// The number.
+    /// The error number, which is never reused.
     pub code: u16,
     /// The name in source and on the wire.
     pub name: &'static str,
@@ -139,9 +139,9 @@ rejections! {
     104 TooMany {
         /// The kind of part.
         counted: Counted,
-        /// Their number.
+        /// How many there are.
         count: u64,
-        /// The limit.
+        /// How many are allowed.
         count_max: u64,
     } => "Split the work into several transactions. `GET /v1/cluster` returns the limits.";
     /// The transaction consumes nothing, creates nothing and changes no supply.
@@ -153,14 +153,14 @@ rejections! {
     } => "Sort the signers by their key bytes, and list each one once.";
     /// The number of signatures differs from the number of signers.
     107 SignatureCount {
-        /// Signatures present.
+        /// The number of signatures that are attached.
         signatures: u64,
-        /// Signers named.
+        /// The number of signers that the body names.
         signers: u64,
     } => "Collect one signature from every signer, in the order of the signers.";
     /// An output appears twice among the inputs and references.
     108 DuplicateInput {
-        /// The output.
+        /// The output that is named twice.
         output: OutputId,
     } => "List every input and reference once.";
     /// A quantity is zero, or negative where only positive quantities are allowed.
@@ -172,12 +172,12 @@ rejections! {
     } => "Leave out outputs of quantity zero. The quantities of legs and allocations must be positive.";
     /// Terms have fewer than two legs, or a leg pays its own payer.
     110 TermsMalformed {
-        /// The terms.
+        /// The terms that are malformed.
         terms: TermsId,
     } => "Terms need at least two legs, each between two different parties.";
     /// The transaction contains the same terms twice.
     111 DuplicateTerms {
-        /// The terms.
+        /// The terms that are listed twice.
         terms: TermsId,
     } => "List the same terms once. If they are two trades with equal legs, give them different nonces.";
     /// An input is unlocked in a way that its contract does not allow.
@@ -199,12 +199,12 @@ rejections! {
     } => "Include the terms with the matching action. The allocation must have its leg's number, payer, asset and quantity.";
     /// The transaction contains terms that nothing in it uses.
     115 TermsUnused {
-        /// The terms.
+        /// The terms that nothing refers to.
         terms: TermsId,
     } => "Leave out terms that this transaction does not propose, settle or reject.";
     /// A party that has to sign is not among the signers.
     116 MissingSigner {
-        /// The party.
+        /// The party that has to sign.
         party: Party,
         /// Which part of the transaction needs it.
         part: Part,
@@ -213,21 +213,21 @@ rejections! {
     } => "Add the party to the signers and have it sign.";
     /// A leg is funded by more than one allocation.
     117 LegFundedTwice {
-        /// The terms.
+        /// The terms that the leg belongs to.
         terms: TermsId,
-        /// The leg.
+        /// The index of the leg in its terms.
         leg: u16,
     } => "Settle with one allocation per leg. Withdraw the others.";
     /// A leg has neither an allocation nor its payer's signature.
     118 LegUnfunded {
-        /// The terms.
+        /// The terms that the leg belongs to.
         terms: TermsId,
-        /// The leg.
+        /// The index of the leg in its terms.
         leg: u16,
     } => "Consume the leg's allocation, or have its payer sign and spend positions.";
     /// A party that did not sign receives less than it is due.
     119 Underpaid {
-        /// The party.
+        /// The party that receives too little.
         party: Party,
         /// The asset that the quantities refer to.
         asset: AssetType,
@@ -243,7 +243,7 @@ rejections! {
     } => "Use smaller quantities: their sums have to fit, too.";
     /// The inputs and supply changes of an asset do not add up to its outputs.
     121 NotConserved {
-        /// The asset.
+        /// The asset whose inputs and outputs differ.
         asset: AssetType,
         /// The sum that enters the transaction.
         inflow: Quantity,
@@ -293,14 +293,14 @@ rejections! {
     203 NotYetExpired {
         /// Index of the input.
         input: u16,
-        /// Its expiry.
+        /// The log time at which the allocation expires.
         expires_at: LogTime,
     } => "Wait for the expiry. Before it, the payer can withdraw the allocation, or a counterparty can reject the terms.";
     /// An allocation is settled at or after its expiry.
     204 AllocationExpired {
         /// Index of the input.
         input: u16,
-        /// Its expiry.
+        /// The log time at which the allocation expired.
         expires_at: LogTime,
     } => "Return the allocation and propose again with a later expiry.";
     /// An input does not exist: no transaction up to this place in the order created it with this content. Or it was
@@ -345,7 +345,7 @@ rejections! {
     } => "Read the reason of the member that the error names. Then build the whole group again.";
     /// The payer's positions hold less than the command needs.
     210 InsufficientFunds {
-        /// The payer.
+        /// The payer that holds too little.
         party: Party,
         /// The asset that the quantities refer to.
         asset: AssetType,
@@ -354,7 +354,7 @@ rejections! {
     } => "Fund the payer, or send less.";
     /// The payer's funds are spread over more positions than one command may consume.
     211 TooFragmented {
-        /// The payer.
+        /// The payer whose holding is spread over too many positions.
         party: Party,
         /// The asset that the quantities refer to.
         asset: AssetType,
@@ -377,11 +377,11 @@ rejections! {
 /// The part of a transaction to which evidence refers.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, BorshSerialize, BorshDeserialize)]
 pub enum Part {
-    /// `inputs`.
+    /// The list `inputs` of the movements.
     Input,
-    /// `outputs`.
+    /// The list `outputs` of the movements.
     Output,
-    /// `supply`.
+    /// The list `supply` of the movements.
     Supply,
     /// `terms` (the index is that of the terms entry).
     Terms,

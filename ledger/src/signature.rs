@@ -53,7 +53,7 @@ impl SigningKey {
         Self { seed, party: Party::from_bytes(party), pair: Arc::new(pair) }
     }
 
-    /// The seed.
+    /// The secret from which the key is derived. Whoever has it can sign.
     #[must_use]
     pub const fn seed(&self) -> [u8; 32] {
         self.seed
@@ -98,7 +98,7 @@ pub struct SignatureClaim {
     pub signer: Party,
     /// The signed message.
     pub message: [u8; 48],
-    /// The signature.
+    /// The signature, not verified yet.
     pub signature: Signature,
 }
 

@@ -95,7 +95,7 @@ impl Reference {
 /// A change of an asset's supply, signed by its issuer. A positive quantity issues, a negative one redeems.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, BorshSerialize, BorshDeserialize)]
 pub struct SupplyChange {
-    /// The asset.
+    /// The asset whose supply changes.
     pub asset: AssetType,
     /// The amount; never zero.
     pub quantity: Quantity,
@@ -156,7 +156,7 @@ pub enum Command {
     },
     /// Pays every leg from its payer's positions; every payer signs.
     Settle {
-        /// The terms.
+        /// The terms whose legs are all paid at once.
         terms: Terms,
     },
 }
@@ -334,7 +334,7 @@ impl ReceivedTransaction {
         self.transaction
     }
 
-    /// The identifier.
+    /// The identifier, which was computed while decoding.
     #[must_use]
     pub const fn id(&self) -> TransactionId {
         self.id

@@ -27,7 +27,7 @@ pub struct LiveOutput {
     pub origin: Origin,
     /// Its place in the order.
     pub place: Place,
-    /// Its content.
+    /// The position, allocation or grant that the output holds.
     pub contract: Contract,
 }
 

@@ -39,7 +39,7 @@ impl ReferenceTree {
         Self { leaves: leaves(count), known: RefCell::default() }
     }
 
-    /// `MTH(D[start:end])`.
+    /// The tree hash `MTH(D[start:end])` of RFC 6962.
     fn root(&self, start: u64, end: u64) -> Hash {
         if let Some(hash) = self.known.borrow().get(&(start, end)) {
             return *hash;
@@ -56,7 +56,7 @@ impl ReferenceTree {
         hash
     }
 
-    /// `PATH(index, D[start:end])`.
+    /// The audit path `PATH(index, D[start:end])` of RFC 6962.
     fn path(&self, index: u64, start: u64, end: u64) -> Vec<Hash> {
         if end - start == 1 {
             return Vec::new();

@@ -15,7 +15,7 @@ use crate::connections::Caller;
 /// The role that must serve a call.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum ExpectedRole {
-    /// A node.
+    /// The peer has to show a node's certificate.
     Node,
     /// A process that checks bundles: a validator, or a node that validates as well.
     Checker,

@@ -125,7 +125,7 @@ pub enum Refusal {
     Overloaded {
         /// Transactions in the gateway.
         queued: usize,
-        /// The limit.
+        /// The number of transactions that may wait.
         queued_max: usize,
         /// When to retry.
         retry_after: Duration,
@@ -141,11 +141,11 @@ pub enum Refusal {
 /// Counters since the gateway started.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct GatewayCounters {
-    /// Transactions admitted.
+    /// Transactions that passed admission.
     pub admitted: u64,
     /// Transactions refused because the gateway was full.
     pub overloaded: u64,
-    /// Bundles closed.
+    /// Bundles that were closed for validation.
     pub bundles: u64,
     /// Forwarding attempts after the first one of each bundle.
     pub repeated_forwards: u64,
@@ -174,13 +174,13 @@ struct GatewayAtomics {
 /// The gateway's dependencies.
 #[derive(Debug, Clone)]
 pub struct GatewayDependencies {
-    /// The sequencer.
+    /// Orders certified bundles, and knows the leader.
     pub sequencer: Sequencer,
     /// This replica's state.
     pub state: Arc<LedgerState>,
     /// The pool of validators.
     pub pool: ValidatorPool,
-    /// The network.
+    /// Carries calls to the cluster's other processes.
     pub transport: Arc<dyn Transport>,
     /// The source of log time, used on the leader.
     pub clocks: Arc<Clocks>,

@@ -20,7 +20,7 @@ pub fn canonical<T: BorshSerialize>(value: &T) -> Value {
     Value::from(hex::encode(canonical_bytes(value)))
 }
 
-/// A head.
+/// A head as routes and commands print it.
 #[must_use]
 pub fn head(head: &Head) -> Value {
     json!({
@@ -136,7 +136,7 @@ pub fn output(output: &LiveOutput) -> Value {
     })
 }
 
-/// Settlement terms.
+/// Terms as routes and commands print them.
 #[must_use]
 pub fn terms(terms: &Terms) -> Value {
     let leg = |leg: &ledger::Leg| {

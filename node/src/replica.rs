@@ -52,13 +52,13 @@ pub struct ReplicaOptions {
 /// A replica's dependencies.
 #[derive(Debug, Clone)]
 pub struct ReplicaDependencies {
-    /// The network.
+    /// Carries calls to the cluster's other processes.
     pub transport: Arc<dyn Transport>,
     /// The threads for parallel work.
     pub compute: Arc<dyn Compute>,
     /// The wall clock.
     pub clock: Arc<dyn Clock>,
-    /// Randomness.
+    /// The source of randomness, which simulations seed.
     pub entropy: Arc<dyn Entropy>,
     /// The storage of the Raft log.
     pub log: Arc<dyn LogEngine>,
@@ -99,7 +99,7 @@ pub enum FreshnessFault {
     Behind {
         /// Transactions applied on this replica.
         applied: Sequence,
-        /// Transactions requested.
+        /// The number of transactions that the read has to reflect.
         wanted: Sequence,
     },
     /// The leader could not confirm the read.
@@ -271,7 +271,7 @@ impl Replica {
         &self.0.gateway
     }
 
-    /// The sequencer.
+    /// This replica's member of the Raft group.
     #[must_use]
     pub fn sequencer(&self) -> &Sequencer {
         &self.0.dependencies.sequencer

@@ -79,7 +79,7 @@ const FIRST_CODE: usize = 300;
 pub struct ProblemEntry {
     /// The kind in source.
     pub kind: ProblemKind,
-    /// The number.
+    /// The error number, which is never reused.
     pub code: u16,
     /// The name in source and on the wire.
     pub name: &'static str,
@@ -161,7 +161,7 @@ impl ProblemKind {
         self.entry().code
     }
 
-    /// The name.
+    /// The name that stands beside the number in messages.
     #[must_use]
     pub fn name(self) -> &'static str {
         self.entry().name
@@ -322,7 +322,7 @@ pub enum Family {
 /// An entry of the whole catalogue.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct CatalogueEntry {
-    /// The number.
+    /// The error number, which is never reused.
     pub code: u16,
     /// The name in source and on the wire.
     pub name: &'static str,

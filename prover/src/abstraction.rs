@@ -31,7 +31,7 @@ const _: () = assert!(Limits::V1.bundle_bytes_max / 85 < OUTPUTS_MAX);
 /// A window of a component: a pattern, and the parts of the chunk that its numbers refer to.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Window {
-    /// The pattern.
+    /// The window's shape, without amounts and identifiers.
     pub pattern: Pattern,
     /// The chunk's entry for each transaction number.
     pub entries: Vec<usize>,
@@ -255,7 +255,7 @@ impl<'a> Abstraction<'a> {
         Amounts { outputs: window.outputs.iter().map(value).collect(), supply: supply.collect() }
     }
 
-    /// The chunk.
+    /// The chunk from which patterns are derived.
     #[must_use]
     pub const fn chunk(&self) -> &'a Chunk {
         self.chunk

@@ -116,7 +116,7 @@ pub enum AttesterFault {
     Io {
         /// The step that failed.
         what: &'static str,
-        /// The cause.
+        /// The error that the operating system reported.
         source: std::io::Error,
     },
 }

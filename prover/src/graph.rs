@@ -26,7 +26,7 @@ pub struct GraphNode {
     pub component: usize,
 }
 
-/// The graph.
+/// The dependencies between transactions.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Graph {
     /// The transactions in order.

@@ -43,7 +43,7 @@ pub enum ContentPattern {
     Holding(u16),
     /// A negative position.
     Debt(u16),
-    /// An allocation.
+    /// An allocation, which is locked to terms.
     Allocation(u16),
     /// A grant, which has no value.
     Grant,
@@ -63,7 +63,7 @@ impl ContentPattern {
 /// An output of a pattern.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, BorshSerialize, BorshDeserialize)]
 pub struct OutputPattern {
-    /// Its content.
+    /// The kind of contract that the output holds.
     pub content: ContentPattern,
     /// Its state before the window. Never `Impossible`, and spent only by an earlier transaction.
     pub before: FatePattern,
@@ -196,7 +196,7 @@ pub enum UnitStanding {
 pub struct UnitPattern {
     /// Whether it is a complete group.
     pub standing: UnitStanding,
-    /// Its transactions.
+    /// One transaction, or all members of an atomic group.
     pub members: Vec<MemberPattern>,
 }
 
@@ -215,7 +215,7 @@ pub struct Pattern {
 pub struct PatternKey(Box<[u8]>);
 
 impl PatternKey {
-    /// The bytes.
+    /// The encoding by which the cache finds the pattern.
     #[must_use]
     pub fn as_bytes(&self) -> &[u8] {
         &self.0

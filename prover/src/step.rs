@@ -21,11 +21,11 @@ use crate::solver::{SolverSettings, solver_version};
 /// The largest shapes for which step lemmas are proved.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct StepBounds {
-    /// Consumed outputs.
+    /// The most outputs that the transaction consumes.
     pub inputs_max: usize,
-    /// Referenced outputs.
+    /// The most outputs that it references.
     pub references_max: usize,
-    /// Created outputs.
+    /// The most outputs that it creates.
     pub outputs_max: usize,
 }
 

@@ -21,7 +21,7 @@ impl Address {
         Address(address.into())
     }
 
-    /// `host:port`.
+    /// The address in the form `host:port`.
     #[must_use]
     pub fn as_str(&self) -> &str {
         &self.0
@@ -42,7 +42,7 @@ macro_rules! methods {
         pub enum Method { $($(#[$doc])* $name = $number,)* }
 
         impl Method {
-            /// Every method.
+            /// Every method that processes can call on each other.
             pub const ALL: &[Method] = &[$(Method::$name,)*];
 
             /// The number on the wire.

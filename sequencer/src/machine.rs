@@ -66,7 +66,7 @@ pub enum EntryKind {
     Blank,
     /// A change of the cluster's members. Opaque; the machine keeps it for [`Applied::membership`].
     Membership(Bytes),
-    /// A proposal.
+    /// Bytes that were proposed, which the sequencer does not read.
     Entry(Bytes),
 }
 

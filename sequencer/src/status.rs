@@ -22,14 +22,14 @@ pub enum RaftRole {
     Candidate,
     /// Decides the order.
     Leader,
-    /// Has ended.
+    /// The member takes no part in Raft any more.
     Stopped,
 }
 
 /// The leading node.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Leader {
-    /// Its id.
+    /// The leader's node number.
     pub id: NodeId,
     /// The address at which it listens.
     pub address: Address,
@@ -53,9 +53,9 @@ pub struct Members {
 pub struct Status {
     /// The id of this node.
     pub id: NodeId,
-    /// Its role.
+    /// The part that this member plays in Raft now.
     pub role: RaftRole,
-    /// Its term.
+    /// The newest Raft term that this member knows.
     pub term: u64,
     /// The leader, if known.
     pub leader: Option<Leader>,

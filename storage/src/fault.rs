@@ -54,7 +54,7 @@ pub enum StorageFault {
         location: PathBuf,
         /// The operation that failed.
         action: &'static str,
-        /// The cause.
+        /// The error of the operating system or of RocksDB.
         source: Arc<dyn std::error::Error + Send + Sync>,
     },
     /// Another process has the directory open.
@@ -63,7 +63,7 @@ pub enum StorageFault {
          directory of its own; never delete the LOCK file to get past this", location = .location.display()
     )]
     Locked {
-        /// The directory.
+        /// The directory that another process uses.
         location: PathBuf,
         /// The process that holds it, if known.
         holder: String,
@@ -75,7 +75,7 @@ pub enum StorageFault {
         location = .location.display()
     )]
     WrongIdentity {
-        /// The directory.
+        /// The directory that belongs to somebody else.
         location: PathBuf,
         /// Identity the directory was created with.
         found: String,
@@ -88,7 +88,7 @@ pub enum StorageFault {
          version that wrote it, or choose an empty directory", location = .location.display()
     )]
     UnknownFormat {
-        /// The directory.
+        /// The directory that this program cannot read.
         location: PathBuf,
         /// The format found there.
         found: String,
@@ -106,7 +106,7 @@ pub enum StorageFault {
         location: PathBuf,
         /// The operation that failed.
         action: &'static str,
-        /// The cause.
+        /// The error of the operating system or of RocksDB.
         source: Arc<dyn std::error::Error + Send + Sync>,
     },
     /// An entry does not follow the last one. Nothing of its batch was written.

@@ -94,7 +94,7 @@ pub trait KvStore: Send + Sync + Debug + 'static {
 /// The tables. Their names are part of the disk format.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Table {
-    /// Unspent outputs.
+    /// The outputs that have not been consumed.
     Live,
     /// Live outputs by owner.
     Owners,
@@ -115,7 +115,7 @@ pub enum Table {
 }
 
 impl Table {
-    /// Every table.
+    /// Every table of a replica's state.
     pub const ALL: [Self; 9] = [
         Self::Live,
         Self::Owners,

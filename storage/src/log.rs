@@ -102,7 +102,7 @@ pub enum MetaKey {
 }
 
 impl MetaKey {
-    /// Every key.
+    /// Every key of the log's metadata.
     pub const ALL: [Self; 4] = [Self::Vote, Self::Committed, Self::Purged, Self::Node];
 
     /// The number on disk.
@@ -130,25 +130,25 @@ impl LogBatch {
         Self::default()
     }
 
-    /// Adds [`LogOp::Put`].
+    /// Adds a [`LogOp::Put`] to the batch.
     #[must_use]
     pub fn put(self, index: u64, record: impl Into<Bytes>) -> Self {
         self.with(LogOp::Put { index, record: record.into() })
     }
 
-    /// Adds [`LogOp::TruncateFrom`].
+    /// Adds a [`LogOp::TruncateFrom`] to the batch.
     #[must_use]
     pub fn truncate_from(self, index: u64) -> Self {
         self.with(LogOp::TruncateFrom(index))
     }
 
-    /// Adds [`LogOp::PurgeThrough`].
+    /// Adds a [`LogOp::PurgeThrough`] to the batch.
     #[must_use]
     pub fn purge_through(self, index: u64) -> Self {
         self.with(LogOp::PurgeThrough(index))
     }
 
-    /// Adds [`LogOp::PutMeta`].
+    /// Adds a [`LogOp::PutMeta`] to the batch.
     #[must_use]
     pub fn put_meta(self, key: MetaKey, value: impl Into<Bytes>) -> Self {
         self.with(LogOp::PutMeta { key, value: value.into() })
@@ -186,7 +186,7 @@ pub struct LogStats {
     pub batches: u64,
     /// Syncs that made them durable. Fewer than batches, because batches can share a sync.
     pub syncs: u64,
-    /// Entries written.
+    /// The number of entries that were written.
     pub entries: u64,
     /// Payload bytes of entries and metadata.
     pub payload_bytes: u64,

@@ -16,7 +16,7 @@ pub enum Damage {
     /// Too short to hold a frame.
     #[error("only {length} bytes are left of the record")]
     Short {
-        /// Bytes found.
+        /// The number of bytes that are there.
         length: usize,
     },
     /// Checksum and content disagree.

@@ -56,7 +56,7 @@ use crate::{KvStore, Manifest, SnapshotSink, SnapshotSource, StorageFault, Table
 /// Size at which a flush is due: whichever of these limits is reached first.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct FlushSize {
-    /// Changed rows.
+    /// The number of rows that have changed.
     pub rows: usize,
     /// Bytes of batches, which stay in memory for readers of recent history.
     pub bytes: usize,

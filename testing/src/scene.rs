@@ -345,7 +345,7 @@ impl Scene {
     }
 }
 
-/// All lies.
+/// Every lie that checker and prover have to catch.
 pub fn lies() -> Vec<Lie> {
     use Invariant::{
         Admission, Commitment, Completeness, Composition, Conservation, Constraint, Group, Observation, Order,

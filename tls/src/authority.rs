@@ -35,9 +35,9 @@ pub enum AuthorityFault {
     /// A file cannot be read or written.
     #[error("{path}: {source}")]
     File {
-        /// The file.
+        /// The path at which the operation failed.
         path: PathBuf,
-        /// The cause.
+        /// The error that the operating system reported.
         source: io::Error,
     },
     /// A name cannot be in a certificate, or a file does not hold a valid key.
@@ -45,12 +45,12 @@ pub enum AuthorityFault {
     Certificate {
         /// The step that failed.
         what: String,
-        /// The cause.
+        /// The reason why it could not be made.
         source: rcgen::Error,
     },
 }
 
-/// A CA.
+/// A certificate authority, with the key that issues certificates.
 #[derive(Debug)]
 pub struct Authority {
     directory: PathBuf,

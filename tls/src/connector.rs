@@ -42,9 +42,9 @@ pub enum ConnectFault {
     /// The host is neither a valid DNS name nor an IP address, so no certificate can contain it.
     #[error("{host}: {source}")]
     Name {
-        /// The host.
+        /// The host that no certificate can name.
         host: String,
-        /// The cause.
+        /// The reason why it is not a valid name.
         source: InvalidDnsNameError,
     },
     /// The network connection failed.
@@ -91,9 +91,9 @@ pub enum Expectation {
     Anybody,
     /// Any role that serves.
     Server,
-    /// Any node.
+    /// A node's certificate, whatever its number.
     AnyNode,
-    /// This node.
+    /// The certificate of the node with this number.
     Node(u64),
 }
 

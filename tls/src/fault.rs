@@ -13,15 +13,15 @@ pub enum TlsFault {
     /// A file cannot be read.
     #[error("{path}: {source}")]
     File {
-        /// The file.
+        /// The path at which the operation failed.
         path: PathBuf,
-        /// The cause.
+        /// The error that the operating system reported.
         source: std::io::Error,
     },
     /// The private key's permissions give access to more users than it is meant for.
     #[error("the private key in {path} may be read by others (mode {mode:o}); run chmod 600")]
     Exposed {
-        /// The file.
+        /// The file that other users can access.
         path: PathBuf,
         /// Its permission bits.
         mode: u32,
@@ -29,19 +29,19 @@ pub enum TlsFault {
     /// There is no certificate in the file.
     #[error("{path} holds no certificate: it has to begin with -----BEGIN CERTIFICATE-----")]
     NoCertificate {
-        /// The file.
+        /// The file that should hold a certificate.
         path: PathBuf,
     },
     /// There is no private key in the file.
     #[error("{path} holds no private key in PEM form (PKCS #8, SEC 1 or PKCS #1)")]
     NoKey {
-        /// The file.
+        /// The file that should hold a key.
         path: PathBuf,
     },
     /// The file of CAs holds a certificate that cannot be a CA's.
     #[error("the certificate in {path} cannot be that of a CA: {why}")]
     Authority {
-        /// The file.
+        /// The file of the trusted authorities.
         path: PathBuf,
         /// The reason, in words.
         why: String,
@@ -59,7 +59,7 @@ pub enum TlsFault {
     /// The certificate has expired.
     #[error("the certificate {path} has expired ({until}): issue a new one (`seriatim cert issue`)")]
     Expired {
-        /// The file.
+        /// The file that holds the certificate.
         path: PathBuf,
         /// When it expired.
         until: String,
@@ -67,7 +67,7 @@ pub enum TlsFault {
     /// The certificate is not valid yet.
     #[error("the certificate {path} is not valid before {from}: check this machine's clock")]
     NotYetValid {
-        /// The file.
+        /// The file that holds the certificate.
         path: PathBuf,
         /// When its validity starts.
         from: String,
@@ -75,7 +75,7 @@ pub enum TlsFault {
     /// Another CA issued the certificate.
     #[error("the certificate {path} was not issued by the CA in {authority}: use a certificate of this CA")]
     Foreign {
-        /// The file.
+        /// The file that holds the certificate.
         path: PathBuf,
         /// The file of the CA's certificate.
         authority: PathBuf,
@@ -83,7 +83,7 @@ pub enum TlsFault {
     /// The certificate cannot be used for any other reason.
     #[error("the certificate {path} cannot be used: {why}")]
     Unusable {
-        /// The file.
+        /// The file that holds the certificate.
         path: PathBuf,
         /// The reason, in words.
         why: String,
@@ -94,7 +94,7 @@ pub enum TlsFault {
         named(*.found)
     )]
     WrongRole {
-        /// The file.
+        /// The file that holds the certificate.
         path: PathBuf,
         /// The role in the certificate.
         found: Option<Role>,

@@ -43,9 +43,9 @@ pub struct OwnFiles {
 /// The protocol that a server speaks.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ApplicationProtocol {
-    /// HTTP/2.
+    /// gRPC, which needs HTTP/2.
     Grpc,
-    /// HTTP/1.1.
+    /// The JSON routes, over HTTP/1.1.
     Http,
 }
 

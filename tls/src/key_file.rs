@@ -13,15 +13,15 @@ pub enum KeyFault {
     /// It cannot be read or written.
     #[error("key file {path}: {source}")]
     File {
-        /// The file.
+        /// The path at which the operation failed.
         path: PathBuf,
-        /// The cause.
+        /// The error that the operating system reported.
         source: io::Error,
     },
     /// Its permissions give access to more users than it is meant for.
     #[error("key file {path} may be read by others (mode {mode:o}); run chmod 600")]
     Exposed {
-        /// The file.
+        /// The file that other users can access.
         path: PathBuf,
         /// Its permission bits.
         mode: u32,
@@ -29,7 +29,7 @@ pub enum KeyFault {
     /// It does not hold 64 hexadecimal digits.
     #[error("key file {path} does not hold a seed of 64 hexadecimal digits")]
     Malformed {
-        /// The file.
+        /// The file that should hold a key.
         path: PathBuf,
     },
 }

@@ -11,9 +11,9 @@ use webpki::EndEntityCert;
 pub enum Role {
     /// The member with this number.
     Node(u64),
-    /// A validator.
+    /// Checks bundles and signs certificates for them.
     Validator,
-    /// A prover.
+    /// Reads evidence and submits attestations.
     Prover,
     /// Somebody who inspects and administers the cluster.
     Operator,

@@ -104,15 +104,15 @@ pub enum PoolFault {
     TooFewValidators {
         /// Certificates that were obtained or could be.
         found: usize,
-        /// Certificates required.
+        /// The number of certificates that a bundle needs.
         required: usize,
     },
     /// The usable validators did not answer in time.
     #[error("{found} of {required} certificates after {waited:?}: the validators are overloaded or too slow")]
     Late {
-        /// Certificates obtained.
+        /// The number of certificates that arrived in time.
         found: usize,
-        /// Certificates required.
+        /// The number of certificates that a bundle needs.
         required: usize,
         /// Time that the pool waited.
         waited: Duration,
@@ -132,7 +132,7 @@ pub struct PoolCapacity {
 /// Counters of a pool since it started.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct PoolCounters {
-    /// Bundles certified.
+    /// Bundles that got all their certificates.
     pub bundles: u64,
     /// Bundles returned without certificates.
     pub uncertified_bundles: u64,
@@ -174,11 +174,11 @@ pub enum ValidatorState {
 /// The status of one instance of a validator.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ValidatorStatus {
-    /// Its address.
+    /// The address at which the pool calls it.
     pub address: Address,
     /// Its key. `None` for a configured address that has not answered.
     pub key: Option<Party>,
-    /// Its state.
+    /// Whether the pool can use it now.
     pub state: ValidatorState,
     /// Bundles in progress there.
     pub in_flight: usize,

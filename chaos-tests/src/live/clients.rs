@@ -46,7 +46,7 @@ pub enum ClientWorkload {
     Registers,
     /// Issues, each of its own.
     Set,
-    /// Atomic groups.
+    /// Transactions that commit together or not at all.
     Groups,
     /// Commands, whose inputs the ledger chooses when it applies them.
     Commands,

@@ -22,13 +22,13 @@ use super::name;
 /// One end of a link.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum LinkEnd {
-    /// All clients.
+    /// All clients, which share one end.
     Clients,
     /// A node, by its position.
     Node(usize),
     /// A validator, by its position.
     Validator(usize),
-    /// The prover.
+    /// The prover's side of a link.
     Prover,
 }
 
@@ -50,7 +50,7 @@ pub enum NetworkChoice {
     Auto,
     /// Namespaces; fails if they cannot be created.
     Namespaces,
-    /// Loopback.
+    /// All processes share the loopback interface, so links cannot be cut.
     Loopback,
 }
 

@@ -73,7 +73,7 @@ impl SupervisedProcess {
         self.signal(Signal::STOP);
     }
 
-    /// SIGCONT.
+    /// Lets a frozen process continue, by SIGCONT.
     pub(super) fn thaw(&self) {
         self.signal(Signal::CONT);
     }

@@ -38,7 +38,7 @@ pub(super) struct TimeSeries {
 /// The vertical scale of a row.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum AxisScale {
-    /// From zero.
+    /// Equal steps, starting at zero.
     Linear,
     /// Powers of ten, starting at one.
     Logarithmic,

@@ -21,7 +21,7 @@ macro_rules! flaws {
         }
 
         impl PlantedBug {
-            /// Every bug.
+            /// Every bug that can be planted.
             pub const ALL: &[Self] = &[$(Self::$name,)+];
 
             /// The bug in one sentence.

@@ -33,9 +33,9 @@ pub struct SimDisk {
 /// The kind of write at which a power cut is interesting.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Moment {
-    /// Any write.
+    /// The next write, whatever it holds.
     AnyWrite,
-    /// A vote.
+    /// The next write of a Raft vote.
     Vote,
     /// A truncation of the log, or a purge of its beginning.
     Cut,
@@ -44,9 +44,9 @@ pub enum Moment {
 /// A part of a disk.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum DiskPart {
-    /// The log.
+    /// The Raft log with its vote.
     Log,
-    /// The tables.
+    /// The tables of the ledger's state.
     Tables,
 }
 

@@ -49,7 +49,7 @@ pub struct ScheduledFault {
     pub number: usize,
     /// Virtual time at which it began.
     pub at: Duration,
-    /// Its kind.
+    /// The fault to cause.
     pub kind: SimFault,
 }
 

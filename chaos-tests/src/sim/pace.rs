@@ -19,7 +19,7 @@ pub(super) struct ResponseDelay {
 }
 
 impl ResponseDelay {
-    /// No delay.
+    /// Starts without any delay.
     pub(super) fn new(world: &Simulation) -> Self {
         Self { world: world.clone(), delay: Arc::new(Mutex::new(Duration::ZERO..=Duration::ZERO)) }
     }

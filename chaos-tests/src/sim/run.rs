@@ -100,7 +100,7 @@ impl SimulationOptions {
 /// The result of one seed.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct SeedReport {
-    /// The seed.
+    /// The seed that repeats this run.
     pub seed: u64,
     /// Number of steps.
     pub steps: u32,
@@ -152,7 +152,7 @@ impl SeedReport {
         report(options, world, &history, &Observations::new(world, &history), 0, BTreeMap::new(), schedule)
     }
 
-    /// All violations.
+    /// The violations that were found; empty for a sound run.
     #[must_use]
     pub fn violations(&self) -> &[PropertyViolation] {
         self.findings.violations()

@@ -21,29 +21,29 @@ use crate::dice::{Dice, lock};
 pub enum TraceEvent<'a> {
     /// A message was sent.
     Sent {
-        /// The sender.
+        /// The address of the sending process.
         from: &'a Address,
-        /// The receiver.
+        /// The address that the message is for.
         to: &'a Address,
         /// The method; `None` for a client's call and its answer.
         method: Option<Method>,
-        /// The content.
+        /// The message as it is encoded for the wire.
         body: &'a [u8],
     },
     /// A message arrived.
     Delivered {
-        /// The sender.
+        /// The address of the sending process.
         from: &'a Address,
-        /// The receiver.
+        /// The address that the message is for.
         to: &'a Address,
         /// The method; `None` for a client's call and its answer.
         method: Option<Method>,
     },
     /// A message was lost.
     Dropped {
-        /// The sender.
+        /// The address of the sending process.
         from: &'a Address,
-        /// The receiver.
+        /// The address that the message is for.
         to: &'a Address,
         /// The method; `None` for a client's call and its answer.
         method: Option<Method>,
@@ -70,7 +70,7 @@ pub enum TraceEvent<'a> {
     Crashed(&'a Address),
     /// A replica applied a batch.
     Applied {
-        /// The node.
+        /// The node whose replica applied it.
         node: NodeId,
         /// The number of the batch.
         batch: u64,
@@ -79,14 +79,14 @@ pub enum TraceEvent<'a> {
     },
     /// A client began a call.
     Invoked {
-        /// The client.
+        /// The number of the client that made the call.
         client: u64,
         /// A description of the call.
         operation: &'a str,
     },
     /// A client got an answer.
     Answered {
-        /// The client.
+        /// The number of the client that got the answer.
         client: u64,
         /// A description of the answer.
         answer: &'a str,

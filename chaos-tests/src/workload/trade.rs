@@ -22,7 +22,7 @@ pub enum TradeKind {
     Register,
     /// A payment out of the hot position, for which all clients compete.
     Hot,
-    /// A payment.
+    /// A payment, which needs no counterparty's signature.
     Transfer,
     /// Two payments that spend the same position.
     DoubleSpend,

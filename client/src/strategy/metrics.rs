@@ -9,7 +9,7 @@ use ledger::Rejection;
 /// `committed` or `rejected`, unless no node accepted it or its outcome is unknown.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Metrics {
-    /// Requests received.
+    /// The number of requests that the strategy has received.
     pub requests: u64,
     /// Requests carried out.
     pub settled: u64,
@@ -32,7 +32,7 @@ pub struct Metrics {
     pub upkeep: u64,
     /// Requests that were paid from the large remainder of a p99 pool.
     pub on_remainder: u64,
-    /// Open transactions.
+    /// Transactions that were submitted and have no outcome yet.
     pub in_flight: u64,
 }
 

@@ -51,7 +51,7 @@ pub struct Outbox {
 pub struct OutboxFault {
     /// The file or folder.
     pub path: PathBuf,
-    /// The cause.
+    /// The error that the operating system reported.
     pub source: Arc<io::Error>,
     /// Whether a later process may find the transaction here and send it.
     pub may_be_found: bool,

@@ -26,7 +26,7 @@ use crate::wallet::Shortage;
 pub enum Request {
     /// Proposes terms: locks the funds of this party's legs until `expires_at`.
     Propose {
-        /// The terms.
+        /// The terms to offer to the counterparties.
         terms: Terms,
         /// The log time from which on the locked funds can be returned.
         expires_at: LogTime,
@@ -211,7 +211,7 @@ impl Request {
         }
     }
 
-    /// The terms.
+    /// The terms that the request is about.
     #[must_use]
     pub const fn terms(&self) -> &Terms {
         match self {

@@ -30,7 +30,7 @@ pub enum CalibratedPart {
     Naive,
     /// One settlement after another.
     Serial,
-    /// Planned bursts.
+    /// Bursts that are known in advance.
     Split,
     /// One batch after another.
     Batching,

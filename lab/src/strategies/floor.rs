@@ -56,7 +56,7 @@ impl From<Problem> for FloorFault {
 /// A hot party and its strategy.
 #[derive(Debug, Clone)]
 pub struct Seller {
-    /// The party.
+    /// The party that signs as the seller.
     pub party: Party,
     /// The strategy with which it settles.
     pub strategy: Arc<dyn Strategy>,

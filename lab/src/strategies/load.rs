@@ -48,7 +48,7 @@ pub struct Performance {
 pub struct ScenarioResult {
     /// The scenario's name.
     pub scenario: String,
-    /// The strategy.
+    /// The name of the contention strategy.
     pub strategy: String,
     /// Settlements per second that were due, in an open loop.
     #[serde(skip_serializing_if = "Option::is_none")]

@@ -98,9 +98,9 @@ pub trait NativeObserver: Sync {
 /// The best strategy so far under one constraint.
 #[derive(Debug, Clone)]
 pub struct Best {
-    /// The constraint.
+    /// The condition under which strategies are compared.
     pub constraint: &'static str,
-    /// The strategy.
+    /// The strategy that did best under it.
     pub strategy: StrategyConfig,
     /// The run at its peak.
     pub peak: ScenarioResult,

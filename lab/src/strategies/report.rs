@@ -18,9 +18,9 @@ const TOLERANCE: f64 = 0.05;
 pub enum ExpectedRelation {
     /// Equal, within 5 %.
     About,
-    /// Not higher.
+    /// The measured value must not be higher.
     AtMost,
-    /// Not lower.
+    /// The measured value must not be lower.
     AtLeast,
     /// No expectation: the model's figure is only shown for comparison.
     Beside,
@@ -29,7 +29,7 @@ pub enum ExpectedRelation {
 /// A measured figure and the model's prediction.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct FigureRow {
-    /// The strategy.
+    /// The name of the contention strategy.
     pub strategy: String,
     /// The name of the figure.
     pub figure: String,
@@ -138,7 +138,7 @@ pub struct CurvePoint {
 /// A curve of the report.
 #[derive(Debug, Clone, PartialEq, Serialize)]
 pub struct Curve {
-    /// Its title.
+    /// The heading of its chart.
     pub title: String,
     /// The label of the horizontal axis.
     pub along: String,
@@ -170,9 +170,9 @@ pub struct StrategiesReport {
     pub mode: String,
     /// The settings of the run: flags by name.
     pub settings: BTreeMap<String, String>,
-    /// The figures.
+    /// One row for each measured figure.
     pub rows: Vec<FigureRow>,
-    /// The curves.
+    /// The series that the report draws.
     pub curves: Vec<Curve>,
     /// The costs fitted to this ledger, in native mode.
     #[serde(skip_serializing_if = "Option::is_none")]

@@ -8,7 +8,7 @@ use bench::report::whole;
 /// A distribution of quantities, in minor units.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub enum Sizes {
-    /// Always one.
+    /// Every request is for one unit.
     One,
     /// Always this quantity.
     Fixed(u64),
@@ -16,7 +16,7 @@ pub enum Sizes {
     Shares {
         /// The initial holding.
         of: u64,
-        /// The percentage.
+        /// The share, from 0 to 100.
         percent: u64,
     },
     /// A number of ones, then one of everything that they have left.

@@ -81,14 +81,14 @@ pub fn verdict_bitmap(bytes: &[u8]) {
     }
 }
 
-/// A certificate.
+/// Decodes any bytes as a certificate.
 pub fn certificate(bytes: &[u8]) {
     if let Ok(certificate) = Certificate::try_from_slice(bytes) {
         assert_eq!(canonical_bytes(&certificate), bytes);
     }
 }
 
-/// A rejection.
+/// Decodes any bytes as a rejection.
 pub fn rejection(bytes: &[u8]) {
     if let Ok(rejection) = Rejection::try_from_slice(bytes) {
         assert_eq!(canonical_bytes(&rejection), bytes);

@@ -12,7 +12,7 @@ pub enum BackupFault {
     /// The target directory is not empty.
     #[error("{directory} is not empty (it holds {found}): choose a directory that is empty or does not exist", directory = .directory.display())]
     NotEmpty {
-        /// The directory.
+        /// The directory that already has files.
         directory: PathBuf,
         /// One of the names in it.
         found: String,
@@ -26,11 +26,11 @@ pub enum BackupFault {
     BrokenOff {
         /// The directory of the incomplete backup.
         directory: PathBuf,
-        /// Bytes received.
+        /// The bytes that arrived before the transfer ended.
         received: u64,
-        /// Bytes expected.
+        /// The bytes that the manifest announces.
         total: u64,
-        /// The reason.
+        /// The problem that ended the transfer.
         problem: Box<Problem>,
     },
     /// The operator interrupted the backup.
@@ -61,7 +61,7 @@ pub enum BackupFault {
         directory = .directory.display()
     )]
     Incomplete {
-        /// The directory.
+        /// The directory with the incomplete backup.
         directory: PathBuf,
     },
     /// The manifest is invalid.
@@ -169,7 +169,7 @@ pub enum BackupFault {
         directory = .directory.display()
     )]
     ScratchInUse {
-        /// The directory.
+        /// The scratch directory that cannot be used.
         directory: PathBuf,
     },
     /// The new node's number has been used before.
@@ -178,7 +178,7 @@ pub enum BackupFault {
          numbers: {used}"
     )]
     NumberUsed {
-        /// The number.
+        /// The node number that was used before.
         node: u64,
         /// All numbers that are known to be used.
         used: String,
@@ -190,7 +190,7 @@ pub enum BackupFault {
         directory = .directory.display()
     )]
     RestoreUnfinished {
-        /// The directory.
+        /// The data directory with the unfinished restore.
         directory: PathBuf,
     },
     /// The new node's log cannot be prepared.

@@ -31,7 +31,7 @@ const FORWARD_TIMEOUT: Duration = Duration::from_secs(25);
 type AdminReply = Result<Response<wire::AdminResponse>, Status>;
 type Forwarding = BoxFuture<'static, AdminReply>;
 
-/// Serves operators.
+/// The gRPC service behind `seriatim admin`.
 #[derive(Debug, Clone)]
 pub(super) struct AdminService {
     api: Api,

@@ -20,7 +20,7 @@ use crate::api::{Api, Subject};
 /// Messages buffered for a slow reader before its stream waits.
 const STREAM_MESSAGES: usize = 8;
 
-/// Serves clients.
+/// The gRPC service that the SDK calls.
 #[derive(Debug, Clone)]
 pub(super) struct LedgerService {
     api: Api,

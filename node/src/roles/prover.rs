@@ -33,7 +33,7 @@ impl ProverServer {
         self.address
     }
 
-    /// Stops serving.
+    /// Closes the prover's HTTP port.
     #[compiled_once]
     pub async fn stop(self) {
         self.servers.stop();

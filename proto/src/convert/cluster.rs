@@ -16,11 +16,11 @@ pub struct Cluster {
     pub name: String,
     /// The active limits.
     pub limits: Limits,
-    /// The nodes.
+    /// The nodes that belong to the cluster.
     pub members: Vec<Member>,
 }
 
-/// A node.
+/// A node as clients learn of it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Member {
     /// The number of the node.

@@ -27,7 +27,7 @@ pub fn members(submission: &wire::Submission, members_max: usize) -> Result<&[By
 /// A node's answer about one submitted transaction.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Answer {
-    /// The transaction.
+    /// The transaction that was submitted.
     pub transaction: TransactionId,
     /// Its result, as far as the node knows.
     pub decision: Decision,

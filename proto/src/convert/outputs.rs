@@ -39,7 +39,7 @@ pub fn live_output_to_wire(output: &LiveOutput) -> wire::LiveOutput {
 /// A consumed output, and the place of the transaction that consumed it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Consumed {
-    /// The output.
+    /// The output as it was while it was live.
     pub output: LiveOutput,
     /// The place of its consumer in the order.
     pub spender: Sequence,
@@ -68,7 +68,7 @@ impl From<&Consumed> for wire::ConsumedOutput {
 /// Proposed terms, and the allocations locked to them.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Proposal {
-    /// The terms.
+    /// The terms that are on offer.
     pub terms: ledger::Terms,
     /// The allocations locked to the terms.
     pub allocations: Vec<LiveOutput>,

@@ -22,7 +22,7 @@ pub struct ProofStatus {
 /// A configured prover.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ProverStatus {
-    /// Its key.
+    /// The key that signs its attestations.
     pub key: Party,
     /// The hash of its last attestation, which the next one has to name; `None` if there is none.
     pub last: Option<Hash>,

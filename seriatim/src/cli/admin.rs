@@ -41,7 +41,7 @@ Change members one node at a time. Never reuse a node's number, not even after t
 pub(crate) struct AdminArguments {
     #[command(flatten)]
     endpoints: Endpoints,
-    /// Print JSON
+    /// Print JSON instead of text
     #[arg(long, global = true)]
     json: bool,
     #[command(subcommand)]

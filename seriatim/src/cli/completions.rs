@@ -16,7 +16,7 @@ Examples:
   seriatim completions zsh > ~/.zfunc/_seriatim
   seriatim completions fish > ~/.config/fish/completions/seriatim.fish")]
 pub struct CompletionsArguments {
-    /// The shell
+    /// The shell to print completions for
     shell: Shell,
 }
 

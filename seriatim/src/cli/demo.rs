@@ -32,13 +32,13 @@ pub(crate) struct DemoArguments {
     /// How long to run settlements, in seconds
     #[arg(long, default_value_t = 20, value_parser = typed::seconds(4..=86_400))]
     seconds: u64,
-    /// Voting nodes
+    /// Number of voting nodes
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u8).range(3..=5))]
     nodes: u8,
-    /// Validator processes
+    /// Number of validator processes
     #[arg(long, default_value_t = 2)]
     validators: u8,
-    /// Prover processes
+    /// Number of prover processes
     #[arg(long, default_value_t = 1)]
     provers: u8,
     /// Pairs of parties that trade at the same time

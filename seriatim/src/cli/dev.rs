@@ -30,13 +30,13 @@ use super::{INTERRUPTED, fresh_run, progress, view};
     after_help = "Examples:\n  seriatim dev\n  seriatim dev --nodes 5 --data-dir ./ledger      keep the data between runs\n  seriatim dev --tls                              with certificates for every role\n  seriatim dev --pairs 32                         with settlements running all the time"
 )]
 pub(crate) struct DevArguments {
-    /// Voting nodes
+    /// Number of voting nodes
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u8).range(1..=5))]
     nodes: u8,
-    /// Validator processes
+    /// Number of validator processes
     #[arg(long, default_value_t = 2)]
     validators: u8,
-    /// Prover processes
+    /// Number of prover processes
     #[arg(long, default_value_t = 1)]
     provers: u8,
     /// The ledger's name

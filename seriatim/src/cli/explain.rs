@@ -38,7 +38,7 @@ pub(crate) struct ExplainArguments {
     /// Print a Markdown page (docs/errors.md, docs/configuration.md, docs/limits.md)
     #[arg(long, conflicts_with_all = ["json", "code"])]
     markdown: bool,
-    /// Print JSON
+    /// Print JSON instead of text
     #[arg(long)]
     json: bool,
 }

@@ -26,7 +26,7 @@ Examples:
   seriatim health ready --within 2min               the same, waiting for up to two minutes
   seriatim health live --http 127.0.0.1:7580        is the validator running?")]
 pub(crate) struct HealthArguments {
-    /// The check
+    /// The probe to ask
     #[arg(value_enum, default_value_t = HealthProbe::Ready)]
     probe: HealthProbe,
     /// Address at which the process serves HTTP; a wildcard address means this machine

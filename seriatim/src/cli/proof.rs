@@ -66,7 +66,7 @@ pub(crate) struct ShowArguments {
     /// Write the proof obligations as SMT-LIB 2 into this directory, equal ones only once
     #[arg(long, value_name = "DIRECTORY")]
     smt_lib: Option<PathBuf>,
-    /// Print JSON
+    /// Print JSON instead of text
     #[arg(long)]
     json: bool,
 }

@@ -40,7 +40,7 @@ pub(crate) struct RestoreArguments {
     /// Directory for the new node's data, empty or not existing yet
     #[arg(long, value_name = "DIRECTORY")]
     data_dir: PathBuf,
-    /// Print JSON
+    /// Print JSON instead of text
     #[arg(long)]
     json: bool,
 }

@@ -55,7 +55,7 @@ the bundle before you pass it on: logs and settings name machines and parties.")
 pub(crate) struct SupportArguments {
     #[command(flatten)]
     endpoints: Endpoints,
-    /// Print JSON
+    /// Print JSON instead of text
     #[arg(long)]
     json: bool,
     /// File to write, which must not exist yet. `-` means standard output; messages then go to standard error

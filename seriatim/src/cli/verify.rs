@@ -48,7 +48,7 @@ pub(crate) struct ReceiptArguments {
     /// How many of these nodes must have signed the head [default: a majority of them]
     #[arg(long, value_name = "COUNT")]
     require: Option<usize>,
-    /// Print JSON
+    /// Print JSON instead of text
     #[arg(long)]
     json: bool,
 }

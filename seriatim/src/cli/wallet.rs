@@ -44,7 +44,7 @@ pub(crate) struct WalletArguments {
     key: PathBuf,
     #[command(flatten)]
     endpoints: Endpoints,
-    /// Print JSON
+    /// Print JSON instead of text
     #[arg(long, global = true)]
     json: bool,
     #[command(subcommand)]
@@ -98,7 +98,7 @@ enum WalletCommand {
     },
     /// Propose a swap and lock what this party pays
     Propose {
-        /// The counterparty
+        /// The party that is to accept the terms
         with: Party,
         /// Quantity that this party pays
         #[arg(value_parser = typed::quantity, allow_negative_numbers = true)]

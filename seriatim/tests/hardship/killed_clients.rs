@@ -26,7 +26,7 @@ const TRADER: &str = "SERIATIM_TEST_TRADER";
 /// The contention strategy of each run.
 const STRATEGIES: [&str; 7] =
     ["serial", "batching:5", "per-position:1", "bookkeeping:5", "shards:8:2", "p99:8:2", "split"];
-/// Concurrent settlements.
+/// The number of settlements that are under way together.
 const AT_ONCE: usize = 6;
 /// The number of settlements after which a process may be killed.
 const SETTLED_MIN: usize = 20;

@@ -42,7 +42,7 @@ const REFLECTED: &[u8] = b"proposals";
 /// Terms to which allocations are locked.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct OpenProposal {
-    /// The terms.
+    /// The terms that wait to be accepted.
     pub terms: Terms,
     /// The allocations locked to the terms.
     pub allocations: Vec<LiveOutput>,
@@ -51,7 +51,7 @@ pub struct OpenProposal {
 /// A page of open proposals, sorted by the ids of their terms.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct OpenProposals {
-    /// The proposals.
+    /// The proposals on this page.
     pub proposals: Vec<OpenProposal>,
     /// The head that the page reflects.
     pub head: Head,

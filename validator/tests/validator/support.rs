@@ -133,11 +133,11 @@ pub(crate) struct Station {
     pub service: Arc<dyn Service>,
     /// Delay of each answer.
     pub delay: Duration,
-    /// Modifies answers.
+    /// Changes answers on their way back to the pool.
     pub tamper: Option<Tamper>,
-    /// Modifies requests.
+    /// Changes requests before the validator sees them.
     pub mislead: Option<Tamper>,
-    /// Never answers.
+    /// Takes requests and never answers them.
     pub hangs: bool,
 }
 

@@ -74,7 +74,7 @@ impl KvMedium {
         Self { world: world.clone(), name: name.into(), conditions: conditions.clone(), bug, state }
     }
 
-    /// Erases everything.
+    /// Erases everything, as if the disk had been replaced.
     pub(super) fn wipe(&self) {
         let mut state = self.state();
         let life = state.life;

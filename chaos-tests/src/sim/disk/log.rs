@@ -128,7 +128,7 @@ impl LogMedium {
         &self.conditions
     }
 
-    /// Erases everything.
+    /// Erases everything, as if the disk had been replaced.
     pub(super) fn wipe(&self) {
         let mut state = self.state();
         let life = state.life;

@@ -38,10 +38,10 @@ pub(crate) struct RunArguments {
     /// Seed that determines the faults and their order, but not how processes react [default: another one each time]
     #[arg(long)]
     seed: Option<u64>,
-    /// Voting nodes
+    /// Number of voting nodes
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u8).range(3..=5))]
     nodes: u8,
-    /// Validator processes
+    /// Number of validator processes
     #[arg(long, default_value_t = 2)]
     validators: u8,
     /// Run no prover. With one, its attestations are replayed at the end

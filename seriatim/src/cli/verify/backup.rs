@@ -39,7 +39,7 @@ pub(crate) struct VerifyBackupArguments {
     /// Directory for a temporary copy of the state [default: in the backup's directory]
     #[arg(long, value_name = "DIRECTORY")]
     scratch: Option<PathBuf>,
-    /// Print JSON
+    /// Print JSON instead of text
     #[arg(long)]
     json: bool,
 }

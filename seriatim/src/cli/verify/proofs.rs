@@ -45,7 +45,7 @@ pub(crate) struct AttestationArguments {
     /// Copy of a replay that ends where the evidence begins, if the evidence does not begin with the first batch
     #[arg(long, value_name = "FILE", requires = "evidence")]
     replay_copy: Option<PathBuf>,
-    /// Print JSON
+    /// Print JSON instead of text
     #[arg(long)]
     json: bool,
 }
@@ -176,7 +176,7 @@ pub(crate) struct LedgerArguments {
     /// Save the evidence to this file, for `verify attestation`
     #[arg(long, value_name = "FILE")]
     save_evidence: Option<PathBuf>,
-    /// Print JSON
+    /// Print JSON instead of text
     #[arg(long)]
     json: bool,
 }
