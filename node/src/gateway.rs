@@ -154,7 +154,7 @@ pub struct GatewayCounters {
     /// Transactions answered with an outcome.
     pub answered: u64,
     /// Transactions rejected by validation.
-    pub refused: u64,
+    pub rejected: u64,
     /// Transactions answered as unknown.
     pub unknown: u64,
 }
@@ -167,7 +167,7 @@ struct GatewayAtomics {
     repeated_forwards: AtomicU64,
     certified_again: AtomicU64,
     answered: AtomicU64,
-    refused: AtomicU64,
+    rejected: AtomicU64,
     unknown: AtomicU64,
 }
 
@@ -318,7 +318,7 @@ impl Gateway {
         let reason = Rejection::TooLarge { bytes: count(bytes), bytes_max: count(bytes_max) };
         let (reply, answers) = oneshot::channel();
         members.iter().for_each(|member| self.0.dependencies.measures.rejected(&reason, member));
-        self.0.counters.refused.fetch_add(count(members.len()), Ordering::Relaxed);
+        self.0.counters.rejected.fetch_add(count(members.len()), Ordering::Relaxed);
         drop(reply.send(members.iter().map(|_| Decision::Rejected(reason.clone())).collect()));
         answers
     }
@@ -380,7 +380,7 @@ impl Gateway {
             repeated_forwards: read(&counters.repeated_forwards),
             certified_again: read(&counters.certified_again),
             answered: read(&counters.answered),
-            refused: read(&counters.refused),
+            rejected: read(&counters.rejected),
             unknown: read(&counters.unknown),
         }
     }

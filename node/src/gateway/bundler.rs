@@ -347,7 +347,7 @@ impl BundleDecisions {
             for (answer, transaction) in answers.iter().zip(&pending.members) {
                 let (counter, rejection) = match answer {
                     Decision::Sequenced { record, .. } => (&counters.answered, rejection(&record.outcome)),
-                    Decision::Rejected(reason) => (&counters.refused, Some(reason)),
+                    Decision::Rejected(reason) => (&counters.rejected, Some(reason)),
                     Decision::Unknown(_) => (&counters.unknown, None),
                 };
                 counter.fetch_add(1, Ordering::Relaxed);

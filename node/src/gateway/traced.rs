@@ -72,13 +72,10 @@ async fn attested(gateway: &Gateway, batch: u64) -> bool {
 /// The outcome of a submission as one word: the first that applies to any member.
 pub(super) fn outcome(answers: &[Decision]) -> &'static str {
     let is_unknown = |answer: &Decision| matches!(answer, Decision::Unknown(_));
-    let is_refused = |answer: &Decision| matches!(answer, Decision::Rejected(_));
     let is_committed =
         |answer: &Decision| matches!(answer, Decision::Sequenced { record, .. } if record.outcome.is_committed());
     if answers.iter().any(is_unknown) {
         "unknown"
-    } else if answers.iter().any(is_refused) {
-        "refused"
     } else if answers.iter().all(is_committed) {
         "committed"
     } else {

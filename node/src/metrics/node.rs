@@ -312,7 +312,7 @@ impl RunningMetrics {
             "Bundles certified again because the validator set changed",
             gateway.certified_again,
         )?;
-        let answers = [("outcome", gateway.answered), ("refused", gateway.refused), ("unknown", gateway.unknown)];
+        let answers = [("outcome", gateway.answered), ("rejected", gateway.rejected), ("unknown", gateway.unknown)];
         let answers = answers.map(|(answer, value)| (vec![("answer", answer.to_owned())], value));
         writer.counters(
             "gateway_answers",
