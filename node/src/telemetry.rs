@@ -51,6 +51,10 @@ pub fn init(format: LogFormat) {
     }
     if let Some(error) = ignored {
         tracing::warn!("{FILTER_VARIABLE}={text} is ignored: {error}. For example: info,node::gateway=debug");
+    } else if let Some(word) = mistyped_level(&text) {
+        tracing::warn!(
+            "{FILTER_VARIABLE}: \"{word}\" is taken as a module's name. Levels are error, warn, info, debug and trace"
+        );
     }
 }
 
@@ -70,11 +74,19 @@ pub(crate) fn log_level(new: Option<&str>) -> Result<String, Problem> {
             .ok()
             .filter(|_| new.split(',').all(has_level))
             .ok_or_else(|| Problem::bad_request("level", advice))?;
-        tracing::warn!(from = %level, to = %new, "an operator changes the log level");
+        // logged under whichever of the two levels lets it through
+        let log = || tracing::warn!(from = %level, to = %new, "an operator changes the log level");
+        let logged = tracing::enabled!(tracing::Level::WARN).then(log);
         handle.reload(filter).map_err(|_gone| fixed())?;
+        logged.unwrap_or_else(log);
         *level = new;
     }
     Ok(level.clone())
+}
+
+/// The first directive that is a single word and no level.
+fn mistyped_level(text: &str) -> Option<&str> {
+    text.split(',').map(str::trim).find(|word| !word.contains([':', '=']) && word.parse::<LevelFilter>().is_err())
 }
 
 /// Combines the default filter with directives, which take precedence.
@@ -138,5 +150,13 @@ mod tests {
         assert_eq!(directives("error"), ["error"], "nobody is louder than all are to be");
         assert_eq!(directives("off"), ["off"]);
         assert!(filter("info,foo==x").is_err());
+    }
+
+    #[test]
+    fn a_mistyped_level_is_noticed() {
+        assert_eq!(mistyped_level("h2=trace, dbug"), Some("dbug"));
+        for right in ["", "DEBUG", "info,node::gateway"] {
+            assert_eq!(mistyped_level(right), None);
+        }
     }
 }

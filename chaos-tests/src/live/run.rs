@@ -120,6 +120,9 @@ async fn attempt(
         disks_fail: disks_missing.is_none(),
     };
     progress(&format!("starting {} nodes and {} validators", options.nodes, options.validators));
+    // the first poll installs the handlers, so that a signal during the start leaves nothing mounted
+    let mut interruption = std::pin::pin!(interrupted());
+    anyhow::ensure!(futures::poll!(&mut interruption).is_pending(), "interrupted");
     let mut cluster = LiveCluster::start(&plan, &links).await?;
     let setting = RunSettings {
         command: options.command.clone(),
@@ -135,7 +138,7 @@ async fn attempt(
     let ended = tokio::select! {
         ended = Box::pin(under_faults(options, &faults, (&dice, of_faults), &links, &mut cluster, setting, progress)) => ended,
         // the run then has no result, but its file systems are still unmounted
-        () = interrupted() => Err(anyhow::anyhow!("interrupted")),
+        () = interruption => Err(anyhow::anyhow!("interrupted")),
     };
     cluster.end().await;
     ended
