@@ -34,6 +34,12 @@ install_what_tests_use() {
         (apt-get update -qq && DEBIAN_FRONTEND=noninteractive apt-get install -y -qq --no-install-recommends \
             docker.io docker-compose debootstrap iproute2 iptables openssl patchelf prometheus python3-venv strace >/dev/null) >&2 || true
     fi
+    # An S3 server. The rclone of Debian 12 is too old for that.
+    local rclone="${XDG_CACHE_HOME:-$HOME/.cache}/seriatim-rclone"
+    if [ ! -x "$rclone/bin/rclone" ] && command -v micromamba >/dev/null; then
+        micromamba create --quiet --yes --prefix "$rclone" --channel conda-forge rclone >&2 || true
+    fi
+    export PATH="$PATH:$rclone/bin"
 }
 
 # The cache's folder is named after all that the library depends on.

@@ -117,7 +117,8 @@ impl Load {
     }
 }
 
-async fn trade(
+/// Settles from `begin` on for `length`, and then until nothing is under way.
+pub async fn trade(
     market: Market,
     connections: Vec<Client>,
     meter: Arc<Meter>,

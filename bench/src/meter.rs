@@ -125,6 +125,17 @@ impl Meter {
         percentiles(&self.lock().whole.settlement_latency)
     }
 
+    /// The latency of the settlements that ended in each period of this many seconds.
+    #[must_use]
+    pub fn settlement_latencies(&self, period: usize) -> Vec<Latency> {
+        let merged = |seconds: &[Counts]| {
+            let mut all = Counts::new(DIGITS.1).settlement_latency;
+            seconds.iter().for_each(|second| all += &second.settlement_latency);
+            percentiles(&all)
+        };
+        self.lock().seconds.chunks(period.max(1)).map(merged).collect()
+    }
+
     /// Adds the measurements to a report. They cover this many seconds.
     pub fn fill(&self, report: &mut Report, seconds: f64) {
         let measured = self.lock();

@@ -1,6 +1,6 @@
 //! The resources that processes of this machine use: processor time and memory once a second, and disk space at the end.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -96,7 +96,8 @@ pub async fn sample(watched: &[Watched], begin: Instant, length: Duration) -> Ve
 }
 
 /// Processor time in seconds and resident memory in bytes; `None` if the process has ended.
-fn usage(pid: u32) -> Option<(f64, u64)> {
+#[must_use]
+pub fn usage(pid: u32) -> Option<(f64, u64)> {
     let stat = std::fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;
     // the process's name, in parentheses, may contain anything; proc(5) counts fields from 1, and the third follows the name
     let (_, fields) = stat.rsplit_once(')')?;
@@ -131,12 +132,18 @@ pub fn fill(report: &mut Report, watched: &[Watched], figures: Vec<ProcessFigure
 }
 
 /// The disk space that a directory's files occupy, in bytes. Files that disappear during the count are ignored.
-fn disk_bytes(directory: &Path) -> u64 {
+/// A file with several names counts once.
+#[must_use]
+pub fn disk_bytes(directory: &Path) -> u64 {
+    unseen_bytes(directory, &mut BTreeSet::new())
+}
+
+fn unseen_bytes(directory: &Path, seen: &mut BTreeSet<u64>) -> u64 {
     let Ok(entries) = std::fs::read_dir(directory) else { return 0 };
     let sizes = entries.flatten().map(|entry| match entry.metadata() {
-        Ok(metadata) if metadata.is_dir() => disk_bytes(&entry.path()),
-        Ok(metadata) => metadata.blocks() * BLOCK_BYTES,
-        Err(_gone) => 0,
+        Ok(metadata) if metadata.is_dir() => unseen_bytes(&entry.path(), seen),
+        Ok(metadata) if seen.insert(metadata.ino()) => metadata.blocks() * BLOCK_BYTES,
+        Ok(_) | Err(_) => 0,
     });
     sizes.sum()
 }

@@ -4,6 +4,8 @@
 //! evidence of the batches that use it. So a reader who compares that evidence with the attestations of trusted provers
 //! need not trust the source of the copy.
 
+mod stream;
+
 use borsh::{BorshDeserialize, BorshSerialize};
 use ledger::ClusterId;
 use ledger::identifier::{canonical_bytes, tagged_hash};
@@ -11,6 +13,8 @@ use ledger::identifier::{canonical_bytes, tagged_hash};
 use crate::frontier::Frontier;
 use crate::replay::Replay;
 use crate::state::{Snapshot, SnapshotFault};
+
+pub use stream::{MemoryCopy, read, write};
 
 const DOMAIN: &[u8; 16] = b"seriatim replay.";
 
@@ -31,6 +35,9 @@ pub enum CopyFault {
     /// Another version wrote the copy.
     #[error("it cannot be read: {0}")]
     Unreadable(String),
+    /// It is a prover's own file, which lacks the archived past.
+    #[error("it is only the part that a prover had in memory: get a whole copy from the prover (GET /v1/replay-copy)")]
+    Partial,
     /// The copy is from another ledger.
     #[error("it is of ledger {0}")]
     OtherLedger(ClusterId),
@@ -40,7 +47,7 @@ pub enum CopyFault {
 }
 
 impl ReplayCopy {
-    /// A copy of a replay; `None` if the replay is inside a batch.
+    /// A copy of a replay; `None` if it is inside a batch, or a part of it is archived.
     #[must_use]
     pub fn of(replay: &Replay) -> Option<Self> {
         let (cluster, group) = replay.identity();
@@ -66,11 +73,25 @@ impl ReplayCopy {
         [tagged_hash(DOMAIN, &[&content]).as_slice(), &content].concat()
     }
 
-    /// Reads a copy from its bytes.
+    /// Reads a copy from its bytes, all of it into memory.
     ///
     /// # Errors
-    /// If the bytes are not what [`Self::to_bytes`] wrote.
+    /// If the bytes are not what [`Self::to_bytes`] or [`write()`] wrote.
     pub fn from_bytes(bytes: &[u8]) -> Result<Self, CopyFault> {
+        let mut facts = Vec::new();
+        let read = stream::parse(bytes, |part| {
+            facts.extend(part);
+            Ok(())
+        });
+        let mut copy = read.map_err(|fault| fault.downcast().unwrap_or(CopyFault::Damaged))?;
+        if !facts.is_empty() {
+            copy.snapshot.extend(facts);
+        }
+        Ok(copy)
+    }
+
+    /// The inverse of [`Self::to_bytes`].
+    fn decode(bytes: &[u8]) -> Result<Self, CopyFault> {
         let (check, content) = bytes.split_first_chunk::<32>().ok_or(CopyFault::Damaged)?;
         if tagged_hash(DOMAIN, &[content]) != *check {
             return Err(CopyFault::Damaged);

@@ -30,6 +30,7 @@ pub mod commands;
 pub mod realtime;
 pub mod verdict;
 pub mod kept;
+pub mod archive;
 pub mod state;
 pub mod replay;
 pub mod copy;

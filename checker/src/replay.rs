@@ -8,10 +8,12 @@
 mod pass;
 
 use std::collections::BTreeMap;
+use std::sync::{Arc, OnceLock};
 
 use ledger::entry::{ConfigurationChange, KEEP_HISTORY_MS_MIN};
 use ledger::{ClusterId, Hash, Head, LogTime, Sequence, TermsId, TransactionId, merkle};
 
+use crate::archive::{Archive, ArchiveLink};
 use crate::collect::Collected;
 use crate::evidence::{Chunk, Entry, Fate};
 use crate::frontier::{Frontier, Standing};
@@ -61,7 +63,7 @@ impl OpenBatch {
 }
 
 impl Replay {
-    /// Starts with the empty ledger. Memory grows with the history that the ledger keeps: about 110 bytes for each
+    /// Starts with the empty ledger. Without an archive, memory grows with the kept history: about 110 bytes for each
     /// transaction, 60 for terms that it settles and 40 for each output. A live position takes 32 more, and a live
     /// allocation 80. Authors of transactions should not know the seed.
     #[must_use]
@@ -109,6 +111,41 @@ impl Replay {
         }
     }
 
+    /// Bounds the replay's memory by its live outputs and about `recent_rows` more rows: the rest moves to this empty archive.
+    /// Clones share the archive, so only one of them may be used once any has advanced.
+    #[must_use]
+    pub fn with_archive(self, archive: Arc<dyn Archive>, recent_rows: usize) -> Self {
+        self.linked(archive, recent_rows, false)
+    }
+
+    pub(crate) fn linked(mut self, archive: Arc<dyn Archive>, recent_rows: usize, has_facts: bool) -> Self {
+        self.state.archive =
+            Some(ArchiveLink { archive, recent_rows, live_rows: 0, moves: has_facts.into(), fault: OnceLock::new() });
+        self
+    }
+
+    /// The archive, if it holds a part of the past.
+    #[must_use]
+    pub fn archive(&self) -> Option<&dyn Archive> {
+        self.state.archive.as_ref().filter(|link| link.moves > 0).map(|link| &*link.archive)
+    }
+
+    /// A number that grows whenever facts move to the archive.
+    #[must_use]
+    pub fn archive_moves(&self) -> u64 {
+        self.state.archive.as_ref().map_or(0, |link| link.moves)
+    }
+
+    /// How the archive failed, if it did. The replay then accepts nothing more, which says nothing about the ledger.
+    #[must_use]
+    pub fn archive_fault(&self) -> Option<&str> {
+        self.state.archive.as_ref()?.fault.get().map(String::as_str)
+    }
+
+    fn archive_works(&self) -> Result<(), Finding> {
+        self.archive_fault().map_or(Ok(()), |fault| Err(Finding::Inconclusive(fault.to_owned())))
+    }
+
     /// The frontier that the replay has reached.
     #[must_use]
     pub const fn frontier(&self) -> &Frontier {
@@ -127,9 +164,14 @@ impl Replay {
         (self.cluster, self.group)
     }
 
-    /// A snapshot from which to continue later ([`Self::from_snapshot`]). `None` inside a batch.
+    /// A snapshot from which to continue later ([`Self::from_snapshot`]). `None` inside a batch, or if a part of the
+    /// past is archived: [`crate::copy::write`] covers that.
     #[must_use]
     pub fn snapshot(&self) -> Option<Snapshot> {
+        if self.archive().is_some() { None } else { self.snapshot_of_memory() }
+    }
+
+    pub(crate) fn snapshot_of_memory(&self) -> Option<Snapshot> {
         let between = self.frontier.standing == Standing::BetweenBatches;
         between.then(|| self.state.snapshot(self.frontier, self.log.clone(), self.kept.clone()))
     }
@@ -161,7 +203,7 @@ impl Replay {
     /// # Errors
     /// The first claim that is wrong or cannot be decided. The replay has not changed then.
     pub fn accept(&mut self, chunk: &Chunk) -> Result<Accepted, Finding> {
-        self.accept_with(chunk, None)
+        self.accept_with(chunk, None).or_else(|finding| self.archive_works().and(Err(finding)))
     }
 
     /// Like [`Self::accept`] for a chunk that this process collected, without computing its hashes again.
@@ -170,16 +212,17 @@ impl Replay {
     /// As for [`Self::accept`].
     pub fn accept_collected(&mut self, collected: &Collected) -> Result<Accepted, Finding> {
         self.accept_with(collected.chunk(), Some(collected.log_after()))
+            .or_else(|finding| self.archive_works().and(Err(finding)))
     }
 
     fn accept_with(&mut self, chunk: &Chunk, log_after: Option<&merkle::MerkleFrontier>) -> Result<Accepted, Finding> {
         self.continues_here(chunk)?;
-        self.is_in_order(chunk)?;
+        let placed = self.is_in_order(chunk)?;
         let real_time = realtime::scan(self.frontier.real_time, chunk.entries.iter().map(stamped));
         let real_time = real_time.map_err(Finding::Refuted)?;
         self.is_admissible(chunk)?;
         let located = self.state.locate(&chunk.touched);
-        self.states_are_authentic(chunk, &located, log_after.is_some())?;
+        self.states_are_authentic(chunk, &located, &placed, log_after.is_some())?;
         if chunk.entries.iter().any(pass::is_command) {
             self.state.collect_holdings();
         }
@@ -190,6 +233,7 @@ impl Replay {
             log
         });
         let after = self.frontier_after(chunk, &log, Frontier { unspent, real_time, ..self.frontier })?;
+        self.archive_works()?;
         self.move_behind(chunk, &located, &settled, (log, after));
         Ok(Accepted { after, conditional: self.state.history() == History::Claimed })
     }
@@ -217,6 +261,7 @@ impl Replay {
                 self.state.raise(protocol);
             }
             self.state.begin_batch(after.next);
+            self.state.archive_if_due();
         }
         self.log = log;
         self.frontier = after;
@@ -259,8 +304,8 @@ impl Replay {
         Ok(())
     }
 
-    /// Checks that places are assigned without gaps, and to each transaction once.
-    fn is_in_order(&self, chunk: &Chunk) -> Result<(), Finding> {
+    /// Checks that places are assigned without gaps, and to each transaction once. Returns them.
+    fn is_in_order(&self, chunk: &Chunk) -> Result<NameMap<TransactionId, Sequence>, Finding> {
         let mut expected = self.frontier.next;
         let mut seen: NameMap<TransactionId, Sequence> =
             NameMap::with_capacity_and_hasher(chunk.entries.len(), NameHashing::default());
@@ -277,7 +322,7 @@ impl Replay {
             }
             expected = expected.plus(1);
         }
-        Ok(())
+        Ok(seen)
     }
 
     fn is_admissible(&self, chunk: &Chunk) -> Result<(), Finding> {
@@ -303,7 +348,13 @@ impl Replay {
     }
 
     /// Checks that the claimed states before the chunk, and the log roots that transactions saw, are those of the replay.
-    fn states_are_authentic(&self, chunk: &Chunk, located: &[Located], named_here: bool) -> Result<(), Finding> {
+    fn states_are_authentic(
+        &self,
+        chunk: &Chunk,
+        located: &[Located],
+        placed: &NameMap<TransactionId, Sequence>,
+        named_here: bool,
+    ) -> Result<(), Finding> {
         for (output, located) in chunk.touched.iter().zip(located) {
             let wrong = |invariant, words: String| {
                 let counterexample = Counterexample::new(invariant, words).about(output.id);
@@ -316,11 +367,12 @@ impl Replay {
                 }
                 (History::Claimed, _) => continue,
                 // a transaction that gets its place in this chunk has created nothing before
-                (_, OutputKnowledge::Unknown)
-                    if chunk.entries.iter().any(|entry| entry.id() == output.origin.transaction) =>
+                (_, OutputKnowledge::Unknown | OutputKnowledge::Fate(Fate::Absent))
+                    if placed.contains_key(&output.origin.transaction) =>
                 {
                     Fate::Absent
                 }
+                (_, OutputKnowledge::Fate(Fate::Absent)) => self.state.archived_fate(&output.origin, output.id),
                 (History::Whole | History::SinceSnapshot, OutputKnowledge::Unknown) => {
                     let words = format!("output {} may have existed before the snapshot", output.id);
                     return Err(Finding::Inconclusive(words));

@@ -2,15 +2,17 @@
 //!
 //! Outputs are found by creator and index, and their contents are compared, so that looking up an input costs no hash.
 
+mod past;
+mod snapshot;
+
 use std::collections::BTreeMap;
-use std::io::{self, Read, Write};
 use std::ops::Bound;
 
-use borsh::{BorshDeserialize, BorshSerialize};
 use ledger::digest::UnspentDigest;
 use ledger::protocol::Protocol;
 use ledger::{AssetType, Contract, Hash, Intent, Origin, OutputId, Party, Sequence, TermsId, TransactionId, merkle};
 
+use crate::archive::{ArchiveLink, Fact, FactKey};
 use crate::commands::Held;
 use crate::contracts::{ContractSlot, Contracts};
 use crate::evidence::{Chunk, Fate, Touched};
@@ -18,6 +20,8 @@ use crate::frontier::Frontier;
 use crate::hashing::{NameHashing, NameMap};
 use crate::kept::ReplayedHistory;
 use crate::segments::Segments;
+
+pub use snapshot::{Snapshot, SnapshotFault};
 
 /// How much of the past a state knows.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -28,75 +32,6 @@ pub enum History {
     SinceSnapshot,
     /// Nothing. Claimed states are taken as hypotheses, and findings hold only under them.
     Claimed,
-}
-
-/// A state from which a replay can start instead of genesis.
-#[derive(Debug, Clone, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
-pub struct Snapshot {
-    /// The frontier at which it was taken.
-    pub frontier: Frontier,
-    /// The right edge of the Merkle log at that frontier.
-    pub log: merkle::MerkleFrontier,
-    /// The live outputs, with the places of their creators.
-    pub live: Vec<(Origin, Contract, Sequence)>,
-    /// Consumed outputs with their consumers. Complete if `whole`.
-    pub spent: Vec<(Origin, OutputId, TransactionId)>,
-    /// Transactions with their places. Complete if `whole`. Otherwise at least all that are still valid, because only
-    /// those could be sequenced again. The caller vouches for that.
-    pub sequenced: Vec<(TransactionId, Sequence)>,
-    /// Log roots at the ends of batches, each with the last batch that ended there. Complete if `whole`.
-    pub roots: Vec<(Sequence, Hash, u64)>,
-    /// The history that the ledger remembers at that frontier.
-    pub kept: ReplayedHistory,
-    /// Whether nothing of the past is left out. The caller vouches for that.
-    pub whole: bool,
-    /// The active protocol version at that frontier.
-    #[borsh(serialize_with = "write_protocol", deserialize_with = "read_protocol")]
-    pub protocol: Protocol,
-    /// Settled terms with the transactions that settled them, as far as the ledger remembers.
-    #[borsh(serialize_with = "write_settled", deserialize_with = "read_settled")]
-    pub settled: Vec<(TermsId, TransactionId)>,
-}
-
-/// Writes nothing for versions before 4, so that programs which know only those versions can read the bytes. They are all read
-/// back as version 1, because the checker treats them alike.
-fn write_protocol<W: Write>(protocol: &Protocol, writer: &mut W) -> io::Result<()> {
-    if *protocol < Protocol::TERMS_SETTLE_ONCE { Ok(()) } else { protocol.serialize(writer) }
-}
-
-fn read_protocol<R: Read>(reader: &mut R) -> io::Result<Protocol> {
-    let mut number = [Protocol::FIRST.number()];
-    // nothing is read if the bytes end before this field
-    let _bytes = reader.read(&mut number)?;
-    let [number] = number;
-    Protocol::new(number).ok_or_else(|| io::Error::new(io::ErrorKind::InvalidData, "no version has the number 0"))
-}
-
-/// Writes nothing for an empty list, for the same reason.
-fn write_settled<W: Write>(settled: &Vec<(TermsId, TransactionId)>, writer: &mut W) -> io::Result<()> {
-    if settled.is_empty() { Ok(()) } else { settled.serialize(writer) }
-}
-
-fn read_settled<R: Read>(reader: &mut R) -> io::Result<Vec<(TermsId, TransactionId)>> {
-    let mut first = [0];
-    match reader.read(&mut first)? {
-        0 => Ok(Vec::new()),
-        _ => Vec::deserialize_reader(&mut first.as_slice().chain(reader)),
-    }
-}
-
-/// Why a replay cannot start from a snapshot.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-pub enum SnapshotFault {
-    /// The log's right edge does not lead to the frontier's log root.
-    #[error("the log's right edge does not lead to the frontier's log root")]
-    Log,
-    /// The live outputs do not match the frontier's digest.
-    #[error("the live outputs do not sum to the frontier's digest")]
-    Digest,
-    /// An output is listed twice.
-    #[error("an output is listed twice")]
-    Repeated,
 }
 
 /// A transaction that has a place in the order, or that consumed an output.
@@ -187,6 +122,8 @@ pub(crate) struct ReplayState {
     holdings: Option<PositionIndex>,
     /// The active protocol version.
     protocol: Protocol,
+    /// Without one, all of the past stays in memory.
+    pub(crate) archive: Option<ArchiveLink>,
 }
 
 impl ReplayState {
@@ -207,6 +144,7 @@ impl ReplayState {
             settled: NameMap::with_hasher(NameHashing::with_seed(seed)),
             holdings: None,
             protocol: Protocol::FIRST,
+            archive: None,
         }
     }
 
@@ -319,12 +257,20 @@ impl ReplayState {
     }
 
     pub(crate) fn sequence_of(&self, transaction: &TransactionId) -> Option<Sequence> {
-        self.transactions.get(transaction)?.sequence.filter(|sequence| *sequence >= self.remembered_from)
+        if let Some(row) = self.transactions.get(transaction) {
+            return row.sequence.filter(|sequence| *sequence >= self.remembered_from);
+        }
+        let Fact::Sequenced(_, sequence) = self.archived(FactKey::Sequenced(*transaction))? else { return None };
+        Some(sequence)
     }
 
     /// The transaction that settled these terms, as far as the ledger remembers.
     pub(crate) fn settled_by(&self, terms: &TermsId) -> Option<TransactionId> {
-        self.name(*self.settled.get(terms)?).filter(|settled_by| self.sequence_of(settled_by).is_some())
+        if let Some(row) = self.settled.get(terms) {
+            return self.name(*row).filter(|settled_by| self.sequence_of(settled_by).is_some());
+        }
+        let Fact::Settled(_, by, _) = self.archived(FactKey::Settled(*terms))? else { return None };
+        Some(by)
     }
 
     /// Whether terms can settle only once.
@@ -342,7 +288,10 @@ impl ReplayState {
         match self.roots.get(&size) {
             Some((root, _)) => Ok(Some(*root)),
             None if size < self.roots_from => Err(HistoryMissing),
-            None => Ok(None),
+            None => match self.archived(FactKey::Root(size)) {
+                Some(Fact::Root(_, root, _)) => Ok(Some(root)),
+                Some(_) | None => Ok(None),
+            },
         }
     }
 
@@ -355,61 +304,7 @@ impl ReplayState {
         self.batch_begins = next;
     }
 
-    /// Forgets what the ledger has forgotten. The rows of spent outputs are removed only when the number of rows has
-    /// doubled.
-    pub(crate) fn remember_from(&mut self, kept: &ReplayedHistory) {
-        if (kept.first(), kept.first_batch()) == (self.remembered_from, self.remembered_from_batch) {
-            return;
-        }
-        (self.remembered_from, self.remembered_from_batch) = (kept.first(), kept.first_batch());
-        // every ledger started empty, so that head is never forgotten
-        self.roots.retain(|size, (_, batch)| *batch >= kept.first_batch() || *size == Sequence::default());
-        if self.names.len() > self.rows_when_cleared.saturating_mul(2) {
-            self.clear_forgotten();
-        }
-    }
-
-    /// Rebuilds the rows without those that nobody can ask for. Forgotten transactions keep only their live outputs.
-    fn clear_forgotten(&mut self) {
-        let (names, outputs) = (std::mem::take(&mut self.names), std::mem::take(&mut self.outputs));
-        let empty = NameMap::with_hasher(self.transactions.hasher().clone());
-        let transactions = std::mem::replace(&mut self.transactions, empty);
-        let of = |row: &TransactionRow| outputs.range(row.places());
-        let mut moved: Vec<Option<u32>> = Vec::with_capacity(names.len());
-        for name in names.iter() {
-            let row = transactions.get(name).copied();
-            let stays = row.filter(|row| {
-                row.sequence.is_some_and(|sequence| sequence >= self.remembered_from)
-                    || of(row).any(|output| matches!(output.fate, RowFate::Live(_)))
-            });
-            moved.push(stays.map(|row| self.add_row(*name, row.sequence, row.outputs, RowFate::Void).row));
-        }
-        for name in names.iter() {
-            let (Some(row), Some(here)) = (transactions.get(name), self.transactions.get(name)) else { continue };
-            let remembered = row.sequence.is_some_and(|sequence| sequence >= self.remembered_from);
-            for (slot, output) in here.places().zip(of(row)) {
-                let fate = match output.fate {
-                    RowFate::Spent(by) if remembered => {
-                        let by = usize::try_from(by).ok().and_then(|by| *moved.get(by)?);
-                        by.map_or(RowFate::Unknown, RowFate::Spent)
-                    }
-                    RowFate::Spent(_) => RowFate::Void,
-                    fate @ (RowFate::Void | RowFate::Unknown | RowFate::Live(_)) => fate,
-                };
-                if let Some(slot) = self.outputs.get_mut(slot) {
-                    *slot = OutputRow { id: output.id, fate };
-                }
-            }
-        }
-        self.settled.retain(|_, row| {
-            let here = usize::try_from(*row).ok().and_then(|row| *moved.get(row)?);
-            *row = here.unwrap_or(*row);
-            here.is_some()
-        });
-        self.rows_when_cleared = self.names.len();
-    }
-
-    /// Everything that is remembered, from which to continue later.
+    /// Everything that is remembered in memory, from which to continue later.
     pub(crate) fn snapshot(&self, frontier: Frontier, log: merkle::MerkleFrontier, kept: ReplayedHistory) -> Snapshot {
         let mut snapshot = Snapshot {
             frontier,
@@ -417,29 +312,20 @@ impl ReplayState {
             live: Vec::new(),
             spent: Vec::new(),
             sequenced: Vec::new(),
-            roots: self.roots.iter().map(|(size, (root, batch))| (*size, *root, *batch)).collect(),
+            roots: Vec::new(),
             kept,
             whole: self.history == History::Whole,
             protocol: self.protocol,
-            settled: self.settled.keys().filter_map(|terms| Some((*terms, self.settled_by(terms)?))).collect(),
+            settled: Vec::new(),
         };
-        snapshot.settled.sort_unstable();
+        snapshot.extend(self.facts());
         for name in self.names.iter() {
             let Some(row) = self.transactions.get(name) else { continue };
-            if let Some(sequence) = row.sequence.filter(|sequence| *sequence >= self.remembered_from) {
-                snapshot.sequenced.push((*name, sequence));
-            }
             for (index, output) in (0_u16..).zip(self.outputs.range(row.places())) {
                 let origin = Origin { transaction: *name, index };
-                match output.fate {
-                    RowFate::Live(place) => {
-                        let contract = self.contracts.get(place);
-                        snapshot.live.extend(contract.zip(row.sequence).map(|(contract, at)| (origin, contract, at)));
-                    }
-                    RowFate::Spent(by) if self.is_remembered(row, by) => {
-                        snapshot.spent.extend(self.name(by).map(|by| (origin, output.id, by)));
-                    }
-                    RowFate::Spent(_) | RowFate::Void | RowFate::Unknown => {}
+                if let RowFate::Live(place) = output.fate {
+                    let contract = self.contracts.get(place);
+                    snapshot.live.extend(contract.zip(row.sequence).map(|(contract, at)| (origin, contract, at)));
                 }
             }
         }
@@ -482,7 +368,7 @@ impl ReplayState {
         located
     }
 
-    /// The status of a listed output. Also checks its identifier, unless that was computed here.
+    /// The status of a listed output according to memory. Also checks its identifier, unless that was computed here.
     pub(crate) fn known(&self, output: &Touched, located: &Located, named_here: bool) -> OutputKnowledge {
         let creator = located.creator.as_ref();
         let row = located.row.as_ref();
@@ -557,7 +443,10 @@ impl ReplayState {
                 let by = self.name(by).filter(|_| id == spent && remembered);
                 (id, by.map_or(Fate::Absent, |by| Fate::Spent { by }))
             }
-            _ => (origin.output_id(contract), Fate::Absent),
+            _ => {
+                let id = origin.output_id(contract);
+                (id, self.archived_fate(origin, id))
+            }
         }
     }
 

@@ -48,6 +48,8 @@ RUN mkdir -p /image/usr/bin /image/usr/lib /image/etc /image/tmp /empty; \
     done; \
     echo 'seriatim:x:65532:65532::/var/lib/seriatim:/sbin/nologin' >/image/etc/passwd; \
     echo 'seriatim:x:65532:' >/image/etc/group; \
+    # Backups to object storage check its certificate against these.
+    install -D -m 644 /etc/ssl/certs/ca-certificates.crt /image/etc/ssl/certs/ca-certificates.crt; \
     echo 'hosts: files dns' >/image/etc/nsswitch.conf; \
     # Fails if a library is missing.
     chroot /image /usr/bin/seriatim --version

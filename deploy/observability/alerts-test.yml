@@ -167,3 +167,18 @@ tests:
       - {series: 'seriatim_provers_required{instance="a", cluster="c"}', values: 1x80}
     alert_rule_test:
       - {eval_time: 19m, alertname: SeriatimProofLags}
+
+  - name: backups whose process dies after twenty minutes
+    interval: 1m
+    input_series:
+      - {series: 'seriatim_backup_success_timestamp_seconds{part="log", cluster="c"}', values: 0+60x20}
+      - {series: 'seriatim_backup_interval_seconds{part="log", cluster="c"}', values: 10x20}
+      - {series: 'seriatim_backup_success_timestamp_seconds{part="snapshot", cluster="c"}', values: 1x20}
+      - {series: 'seriatim_backup_interval_seconds{part="snapshot", cluster="c"}', values: 21600x20}
+    alert_rule_test:
+      - {eval_time: 20m, alertname: SeriatimBackupOld}
+    promql_expr_test:
+      - expr: count by (alertname, part) (ALERTS{alertname="SeriatimBackupOld", alertstate="firing"})
+        eval_time: 40m
+        exp_samples:
+          - {labels: '{alertname="SeriatimBackupOld", part="log"}', value: 1}

@@ -47,7 +47,7 @@ impl LabCli {
     /// If the command fails; the message says what to do.
     pub async fn run(self) -> anyhow::Result<ExitCode> {
         match self.command {
-            LabCommand::Bench(command) => until_stopped(bench::run(command)).await,
+            LabCommand::Bench(command) => until_stopped(Box::pin(bench::run(command))).await,
             LabCommand::Replay(arguments) => until_stopped(replay::run(arguments)).await,
             LabCommand::Chaos(command) => chaos::run(command).await,
             LabCommand::Node(arguments) => node::run(*arguments).await,

@@ -11,6 +11,7 @@ mod costs;
 pub mod strategies;
 pub mod synchrony;
 pub mod scale;
+mod endurance;
 pub mod compare;
 pub mod prove;
 pub mod micro;

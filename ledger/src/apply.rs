@@ -42,7 +42,7 @@ use resolve::Resolved;
 pub struct AdmittedBundle<'a> {
     bytes: Cow<'a, [u8]>,
     layout: BundleLayout,
-    verdicts: &'a VerdictBitmap,
+    verdicts: Cow<'a, VerdictBitmap>,
 }
 
 /// Why a bundle in the log is skipped as a whole. None of its transactions takes effect, and its gateway may have them
@@ -70,6 +70,23 @@ impl<'a> AdmittedBundle<'a> {
         let bytes = bundle::unpack(&certified.bundle, limits)?;
         let layout = BundleLayout::read(&bytes, limits)?;
         let verdicts = validators.admit(&layout.digest(), layout.members().len(), &certified.certificates)?;
+        Ok(Self { bytes, layout, verdicts: Cow::Borrowed(verdicts) })
+    }
+
+    /// A bundle that was admitted once, for a restore to apply it again. Certificates are not stored, so the submissions pass
+    /// of which a member was `sequenced`. The others had no effect.
+    ///
+    /// # Errors
+    /// If the bytes are not a bundle.
+    pub fn recorded(bundle: &'a [u8], sequenced: &[u32], limits: &Limits) -> Result<Self, BundleFault> {
+        let bytes = bundle::unpack(bundle, limits)?;
+        let layout = BundleLayout::read(&bytes, limits)?;
+        let has_place =
+            |member: usize| u32::try_from(member).is_ok_and(|member| sequenced.binary_search(&member).is_ok());
+        let passed = layout.submissions().iter().flat_map(|submission| {
+            std::iter::repeat_n(submission.members.clone().any(has_place), submission.members.len())
+        });
+        let verdicts = Cow::Owned(VerdictBitmap::of(&passed.collect::<Vec<_>>()));
         Ok(Self { bytes, layout, verdicts })
     }
 

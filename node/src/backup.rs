@@ -19,7 +19,7 @@ mod writer;
 pub use fault::BackupFault;
 pub use manifest::{BackupManifest, BackupOrigin};
 pub use restore::{RestoreSummary, Successor, refuse_unfinished, restore};
-pub use verify::{Backup, Contents};
+pub use verify::{Backup, BackupSource, Contents};
 pub use writer::{BackupWriter, ReceivedSize};
 
 /// The file that describes a backup.

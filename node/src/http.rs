@@ -28,7 +28,7 @@ use hyper_util::server::graceful::GracefulShutdown;
 use hyper_util::service::TowerToHyperService;
 use proto::{Problem, ProblemKind};
 use tls::Identity;
-use tokio::sync::Notify;
+use tokio::sync::{Notify, watch};
 use tokio::time::timeout;
 use tokio_util::io::ReaderStream;
 use tonic::transport::server::Connected;
@@ -37,7 +37,7 @@ use validator::{AnnounceStatus, ValidatorService};
 
 use crate::api::Api;
 use crate::connections::Connections;
-use crate::metrics::{self, ProverMetrics};
+use crate::metrics::{self, BackupMetrics, ProverMetrics};
 
 use failure::HttpFailure;
 
@@ -125,29 +125,48 @@ pub fn prover_router(source: ProverSource, identity: Option<&Identity>) -> Route
         .with_state((source, identity.cloned()))
 }
 
+/// The HTTP routes of the process that takes backups. It is ready once it has brought its repository up to date.
+pub fn backups_router(figures: watch::Receiver<BackupMetrics>, identity: Option<Identity>) -> Router {
+    let ready = |figures: &watch::Receiver<BackupMetrics>| {
+        if figures.borrow().log_time.is_zero() { Err("no backup is complete yet".to_owned()) } else { Ok(()) }
+    };
+    let metrics = |State(figures): State<watch::Receiver<BackupMetrics>>| async move {
+        exposition(metrics::of_backups(*figures.borrow(), identity.as_ref()))
+    };
+    Router::new()
+        .merge(health::beside_nodes(ready))
+        .route("/metrics", get(metrics))
+        .fallback(failure::no_such_path)
+        .method_not_allowed_fallback(failure::no_such_method)
+        .with_state(figures)
+}
+
 async fn prover_metrics(State((source, identity)): State<ProverRouterState>) -> impl IntoResponse {
     exposition(metrics::of_prover((source.figures)(), identity.as_ref()))
 }
 
-/// The newest copy and its length in bytes.
-fn newest_copy(copies: &ReplayCopies) -> std::io::Result<Option<(u64, std::fs::File)>> {
+/// The newest copy and its length in bytes, which is not known of a pipe.
+fn newest_copy(copies: &ReplayCopies) -> std::io::Result<Option<(Option<u64>, std::fs::File)>> {
     let Some(copy) = copies()? else { return Ok(None) };
-    Ok(Some((copy.metadata()?.len(), copy)))
+    let metadata = copy.metadata()?;
+    Ok(Some((metadata.is_file().then_some(metadata.len()), copy)))
 }
 
 async fn replay_copy(State((source, _)): State<ProverRouterState>) -> Result<Response, HttpFailure> {
     let opened = tokio::task::spawn_blocking(move || newest_copy(&source.copies)).await;
     let found = opened.map_err(std::io::Error::from).flatten().map_err(|fault| {
+        if fault.kind() == std::io::ErrorKind::ResourceBusy {
+            return Problem::new(ProblemKind::Overloaded, "this prover is already sending copies to others");
+        }
         tracing::error!(%fault, "the newest copy of the replay cannot be read");
         Problem::new(ProblemKind::StorageFailed, "this prover's copies cannot be read; its log says why")
     })?;
     let none = "this prover has not saved a copy yet: it saves one from time to time, and when it stops";
     let (length, copy) = found.ok_or_else(|| Problem::new(ProblemKind::NotFound, none))?;
-    let headers =
-        [(header::CONTENT_TYPE, "application/octet-stream".to_owned()), (header::CONTENT_LENGTH, length.to_string())];
+    let length = length.map(|length| [(header::CONTENT_LENGTH, length.to_string())]);
     // copies may be of any size, so each reader holds only one piece in memory
-    let pieces = ReaderStream::new(tokio::fs::File::from_std(copy));
-    Ok((headers, Body::from_stream(pieces)).into_response())
+    let pieces = ReaderStream::with_capacity(tokio::fs::File::from_std(copy), 64 << 10);
+    Ok(([(header::CONTENT_TYPE, "application/octet-stream")], length, Body::from_stream(pieces)).into_response())
 }
 
 async fn node_metrics(State(api): State<Api>) -> impl IntoResponse {

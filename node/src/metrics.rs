@@ -3,6 +3,7 @@
 //!
 //! Every label has few values: names of stages, reasons and tables, and the cluster's members, validators and provers.
 
+mod backups;
 mod calls;
 mod node;
 mod process;
@@ -24,6 +25,7 @@ use process::ProcessMetrics;
 use standard::StandardMetrics;
 use workers::ValidatorMetrics;
 
+pub use backups::BackupMetrics;
 pub(crate) use calls::CountCalls;
 pub use workers::ProverMetrics;
 
@@ -57,6 +59,11 @@ pub fn of_validator(service: &ValidatorService, identity: Option<&Identity>) -> 
 /// Never, because the text is written to memory.
 pub fn of_prover(figures: ProverMetrics, identity: Option<&Identity>) -> Result<String, fmt::Error> {
     encode(ProcessMetrics::read("prover", identity), Box::new(figures))
+}
+
+/// The metrics of the process that takes backups.
+pub(crate) fn of_backups(figures: BackupMetrics, identity: Option<&Identity>) -> Result<String, fmt::Error> {
+    encode(ProcessMetrics::read("backups", identity), Box::new(figures))
 }
 
 fn encode(process: ProcessMetrics, role: Box<dyn Collector>) -> Result<String, fmt::Error> {

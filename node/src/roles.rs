@@ -1,7 +1,7 @@
 //! Roles: what each kind of process runs, from its configuration to its shutdown.
 
 pub mod node;
-pub mod prover;
+pub mod http_only;
 pub mod validator;
 
 mod joining;
@@ -13,9 +13,9 @@ use anyhow::Context;
 use seams::Address;
 use serde::{Deserialize, Serialize};
 
+pub use http_only::HttpServer;
 pub use key_file::own_key;
 pub use node::RunningNode;
-pub use prover::ProverServer;
 pub use secured::identity;
 pub use validator::RunningValidator;
 

@@ -38,6 +38,7 @@ use tokio::task::JoinHandle;
 
 pub use figures::Figures;
 use figures::SharedFigures;
+pub use files::Archiving;
 use files::ProverDirectory;
 
 /// How long one node may take to answer before the next one is asked.
@@ -62,6 +63,8 @@ pub struct AttesterOptions {
     pub proving: ProverSettings,
     /// The shortest time between two attestations. Each is an entry in the log.
     pub interval: Duration,
+    /// Without it, all of the past stays in memory.
+    pub archiving: Option<Archiving>,
 }
 
 impl AttesterOptions {
@@ -69,7 +72,7 @@ impl AttesterOptions {
     #[must_use]
     pub fn new(cluster: ClusterId, key: SigningKey, data_dir: PathBuf) -> Self {
         let (proving, interval) = (ProverSettings::default(), Duration::from_millis(250));
-        Self { cluster, key, data_dir, copy: None, succeeds: None, proving, interval }
+        Self { cluster, key, data_dir, copy: None, succeeds: None, proving, interval, archiving: None }
     }
 }
 
@@ -146,7 +149,7 @@ impl Attester {
     pub fn start(options: AttesterOptions, dependencies: AttesterDependencies) -> Result<Self, AttesterFault> {
         let io = |what| move |source| AttesterFault::Io { what, source };
         std::fs::create_dir_all(&options.data_dir).map_err(io("making the prover's directory"))?;
-        let files = ProverDirectory::new(options.data_dir.clone(), options.cluster);
+        let files = ProverDirectory::new(options.data_dir.clone(), options.cluster).with_archiving(options.archiving);
         if let Some(copy) = &options.copy {
             let taken = files.take_over(copy).map_err(io("taking over the copy of a replay"))?;
             tracing::info!(taken, copy = %copy.display(), "copy of a replay read");
@@ -159,8 +162,8 @@ impl Attester {
         let nodes: Vec<NodeClient> = dependencies.nodes.iter().map(node).collect::<Result<_, ConfigurationFault>>()?;
         let all = dependencies.client(options.cluster, &dependencies.nodes).connect()?;
         let shared = Arc::new(SharedFigures::default());
-        let jobs =
-            judge::start(&options, &dependencies, Arc::clone(&shared)).map_err(io("starting the prover's thread"))?;
+        let jobs = judge::start(&options, &dependencies, files.clone(), Arc::clone(&shared))
+            .map_err(io("starting the prover's thread"))?;
         let (stop, stopped) = watch::channel(false);
         let following =
             session::follow(options, all, nodes.clone(), dependencies.clock, jobs, Arc::clone(&shared), stopped);
@@ -171,7 +174,7 @@ impl Attester {
     /// Opens the newest copy of the replay, for a prover that cannot start at the first batch; `None` if there is none yet.
     ///
     /// # Errors
-    /// If the directory cannot be read.
+    /// If the directory cannot be read, or with `ResourceBusy` if too many copies are being read.
     pub fn newest_copy(&self) -> std::io::Result<Option<std::fs::File>> {
         self.files.newest_copy()
     }

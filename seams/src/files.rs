@@ -23,11 +23,19 @@ pub fn replace(path: &Path, content: &[u8]) -> io::Result<()> {
 /// # Errors
 /// As [`replace`].
 pub fn replace_with_mode(path: &Path, content: &[u8], mode: u32) -> io::Result<()> {
+    replace_by(path, mode, |file| file.write_all(content))
+}
+
+/// As [`replace_with_mode`], for content that is written piece by piece.
+///
+/// # Errors
+/// As [`replace`], or the error of `fill`.
+pub fn replace_by(path: &Path, mode: u32, fill: impl FnOnce(&mut File) -> io::Result<()>) -> io::Result<()> {
     let partial = partial_of(path);
     let write = || {
         remove_if_there(&partial)?;
         let mut file = OpenOptions::new().write(true).create_new(true).mode(mode).open(&partial)?;
-        file.write_all(content)?;
+        fill(&mut file)?;
         file.sync_all()?;
         fs::rename(&partial, path)
     };

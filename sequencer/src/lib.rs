@@ -26,6 +26,8 @@ pub mod succession;
 
 mod compaction;
 mod config;
+#[cfg(test)]
+mod conformance;
 mod encoding;
 mod log_store;
 mod members;

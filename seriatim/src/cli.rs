@@ -9,6 +9,7 @@ pub mod bench;
 mod wallet;
 mod admin;
 mod backup;
+mod backups;
 mod restore;
 mod health;
 mod support;
@@ -72,6 +73,9 @@ enum CliCommand {
     Wallet(Box<wallet::WalletArguments>),
     /// Inspect and change a cluster
     Admin(admin::AdminArguments),
+    /// Back up continuously, to a folder or to object storage
+    #[command(subcommand)]
+    Backups(backups::BackupsCommand),
     Restore(restore::RestoreArguments),
     /// Check the health of the node, validator or prover on this machine
     Health(health::HealthArguments),
@@ -126,6 +130,7 @@ impl Cli {
                 | CliCommand::Dev(_)
                 | CliCommand::Demo(_)
                 | CliCommand::Bench(_)
+                | CliCommand::Backups(_)
         ) || matches!(&self.command, CliCommand::Admin(arguments) if arguments.handles_signals())
     }
 
@@ -144,8 +149,9 @@ impl Cli {
             CliCommand::Dev(arguments) => dev::run(arguments).await,
             CliCommand::Wallet(arguments) => wallet::run(*arguments).await,
             CliCommand::Demo(arguments) => demo::run(arguments).await,
-            CliCommand::Bench(command) => until_stopped(bench::run(command)).await,
+            CliCommand::Bench(command) => until_stopped(Box::pin(bench::run(command))).await,
             CliCommand::Admin(arguments) => admin::run(arguments).await,
+            CliCommand::Backups(command) => backups::run(command).await,
             CliCommand::Restore(arguments) => restore::run(arguments).await,
             CliCommand::Health(arguments) => health::run(arguments).await,
             CliCommand::SupportBundle(arguments) => support::run(arguments).await,

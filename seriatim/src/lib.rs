@@ -3,6 +3,7 @@
 
 pub mod local;
 pub mod laboratory;
+mod backups;
 pub mod cli;
 mod environment;
 

@@ -534,6 +534,40 @@ impl LocalCluster {
         self.spawn_node(position)
     }
 
+    /// Deletes the data of a killed node, and starts an empty one with another number at its address. It still has to join.
+    ///
+    /// # Errors
+    /// If the data cannot be deleted, or the process cannot be started.
+    pub fn replace(&mut self, position: usize, number: u64) -> Result<(), LocalFault> {
+        let others = self.nodes.iter().enumerate().filter(|(other, _)| *other != position);
+        let members =
+            others.map(|(other, node)| format!("{}={}", other + 1, node.address)).collect::<Vec<_>>().join(",");
+        let Some(node) = self.nodes.get_mut(position) else { return Ok(()) };
+        std::fs::remove_dir_all(self.directory.join(&node.name)).map_err(io("deleting a node's data"))?;
+        node.arguments.retain(|argument| argument != "--initialize");
+        for (flag, value) in [("--id", number.to_string()), ("--members", members)] {
+            if let Some(given) = node.arguments.iter_mut().skip_while(|argument| *argument != flag).nth(1) {
+                *given = value;
+            }
+        }
+        node.arguments.extend(["--advertise".to_owned(), node.address.clone()]);
+        spawn(&self.program, node)
+    }
+
+    /// Kills the provers with SIGKILL, and starts them again with their data.
+    ///
+    /// # Errors
+    /// If a process cannot be started.
+    pub async fn restart_provers(&mut self) -> Result<(), LocalFault> {
+        for prover in &mut self.provers {
+            if let Some(child) = prover.child.take() {
+                child.kill().await;
+            }
+            spawn(&self.program, prover)?;
+        }
+        Ok(())
+    }
+
     /// Stops all processes gracefully, and removes a temporary directory.
     ///
     /// # Errors

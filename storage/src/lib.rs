@@ -10,6 +10,7 @@
 //!
 //! Deliberately absent: any knowledge of Raft, or of what the records mean.
 
+mod archive;
 pub mod conformance;
 mod directory;
 pub mod fault;
@@ -19,6 +20,7 @@ pub mod record;
 pub mod snapshot;
 pub mod state;
 
+pub use archive::open_archive;
 pub use fault::StorageFault;
 pub use kv::{KvChanges, KvOptions, KvStore, RocksKv, Table, WriteOptions, WrittenPart};
 pub use log::{LogBatch, LogEngine, LogOp, LogOptions, LogStats, MetaKey, SegmentLog};

@@ -18,6 +18,7 @@ mod overlay;
 mod owners;
 mod proposals;
 mod prune;
+mod redo;
 mod tables;
 mod write_out;
 
@@ -128,6 +129,12 @@ pub enum StateFault {
         active: Protocol,
         /// The newest version that this program knows.
         newest: Protocol,
+    },
+    /// Applying a recorded batch again has another result than its record.
+    #[error("the record of batch {batch} does not follow from the ledger before it")]
+    NotRedone {
+        /// The number that the record claims.
+        batch: u64,
     },
     /// The snapshot belongs to another ledger.
     #[error("the snapshot belongs to another ledger")]
@@ -440,20 +447,30 @@ impl LedgerState {
         } else {
             stamped.max(head.log_time)
         };
+        let effects = self.effects(&memory, threads, &admitted, log_time)?;
+        let digest = admitted.layout().digest();
+        drop(memory);
+        let (results, batch, head) = self.install(effects, certified.bundle, log_time, position);
+        Ok(AppliedEntry { bundle: Some(digest), result: EntryResult::Applied { results, batch }, head })
+    }
+
+    fn effects(
+        &self,
+        memory: &Memory,
+        threads: &dyn Parallel,
+        admitted: &AdmittedBundle<'_>,
+        log_time: LogTime,
+    ) -> Result<BatchEffects, ViewFault> {
         let context = BatchContext {
-            next: head.size,
+            next: memory.core.commitments.head().size,
             log_time,
             limits: &self.limits,
             validity_ms_max: memory.core.configuration.validity_ms_max(&self.limits),
             history: &memory.core.history,
             protocol: memory.core.configuration.protocol,
         };
-        let view = tables::View { kv: &*self.kv, memory: &memory };
-        let effects = apply::apply(&view, threads, &context, &admitted)?;
-        let digest = admitted.layout().digest();
-        drop(memory);
-        let (results, batch, head) = self.install(effects, certified.bundle, log_time, position);
-        Ok(AppliedEntry { bundle: Some(digest), result: EntryResult::Applied { results, batch }, head })
+        let view = tables::View { kv: &*self.kv, memory };
+        apply::apply(&view, threads, &context, admitted)
     }
 
     fn attest(&self, bytes: Vec<u8>, position: Bytes) -> Result<AppliedEntry, StateFault> {

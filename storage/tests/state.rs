@@ -11,7 +11,8 @@ use borsh::BorshDeserialize;
 use bytes::Bytes;
 use checker::attestation::{Findings, ProofStatistics, Versions};
 use checker::collect::{self, Testimony};
-use checker::{Attestation, Counterexample, Invariant, Replay, Statement, Verdict};
+use checker::copy::{self, MemoryCopy};
+use checker::{Attestation, Counterexample, Invariant, Replay, ReplayCopy, Statement, Verdict};
 use ledger::apply::MemberResult;
 use ledger::batch::BatchRecord;
 use ledger::bundle::{BundleBuilder, BundleLayout};
@@ -33,7 +34,7 @@ use proptest::prelude::*;
 use storage::state::{AttestationRefusal, EntryResult};
 use storage::{
     FlushSize, KvChanges, KvOptions, KvStore, LedgerState, Manifest, RocksKv, SnapshotSink, SnapshotSource, StateFault,
-    StorageFault, Table, WriteOptions, WrittenPart,
+    StorageFault, Table, WriteOptions, WrittenPart, open_archive,
 };
 
 fn identity() -> LedgerIdentity {
@@ -402,17 +403,52 @@ fn aged_transaction(
     }
 }
 
-/// Replays and accepts every new batch.
-fn follow(replay: &mut Replay, state: &LedgerState) {
+/// A replay that moves its past to an archive as often as it can.
+fn archiving(scratch: &Path) -> Replay {
+    Replay::genesis(identity().cluster, identity().group, 5).with_archive(open_archive(scratch, None).unwrap(), 1)
+}
+
+/// The same replay after a restart, in one of three ways: from its saved archive, or from a whole copy with or without a disk.
+fn reopened(replay: &Replay, scratch: &Path, way: usize) -> Replay {
+    let (mut whole, mut archive) = (Vec::new(), open_archive(scratch, None).unwrap());
+    copy::write(replay, &mut whole).unwrap();
+    assert!(ReplayCopy::from_bytes(&whole[..whole.len() - 40]).is_err(), "a copy that is cut off is noticed");
+    let memory = match (way % 3, replay.archive()) {
+        (0, Some(old)) => {
+            let (saved, part) = (scratch.join(way.to_string()), MemoryCopy::of(replay).unwrap().to_bytes());
+            assert_eq!(ReplayCopy::from_bytes(&part), Err(checker::CopyFault::Partial));
+            old.save(&saved).unwrap();
+            archive = open_archive(scratch, Some(&saved)).unwrap();
+            MemoryCopy::from_bytes(&part).unwrap()
+        }
+        (1, _) => MemoryCopy::from_bytes(&ReplayCopy::from_bytes(&whole).unwrap().to_bytes()).unwrap(),
+        _ => copy::read(whole.as_slice(), &*archive).unwrap(),
+    };
+    memory.replay(identity().cluster, 6, archive, 1).unwrap()
+}
+
+/// Applies every new batch of another ledger, as a restore does.
+fn redo(restored: &LedgerState, state: &LedgerState) {
+    for batch in restored.head().batch + 1..=state.head().batch {
+        restored.redo(&state.batch(batch).unwrap().unwrap()).unwrap();
+    }
+    assert_eq!((restored.head(), restored.earliest_batch()), (state.head(), state.earliest_batch()));
+}
+
+/// Replays and accepts every new batch. Returns their evidence.
+fn follow(replay: &mut Replay, state: &LedgerState) -> Vec<checker::Chunk> {
+    let mut evidence = Vec::new();
     for batch in replay.frontier().batch + 1..=state.head().batch {
         let record = BatchRecord::try_from_slice(&state.batch_bytes(batch).unwrap().unwrap()).unwrap();
         assert_eq!(record, *state.batch(batch).unwrap().unwrap());
         for chunk in collect::chunks(&Testimony::of_record(&record).unwrap(), replay) {
             replay.accept(&chunk).unwrap();
+            evidence.push(chunk);
         }
     }
     assert!(replay.frontier().agrees_with(&state.head()));
     assert_eq!(u64::try_from(replay.counts().0).unwrap(), state.live_outputs());
+    evidence
 }
 
 /// The disk has no row that is older than the kept history, and every row that is newer.
@@ -458,7 +494,8 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 48, ..ProptestConfig::default() })]
 
     /// One replica never flushes, so it keeps everything; the other prunes its disk at random. Both must give the
-    /// same answers, no transaction may be sequenced twice, and the checker has to confirm every outcome.
+    /// same answers, no transaction may be sequenced twice, and the checker has to confirm every outcome, from the same
+    /// evidence with and without an archive. A third replica is rebuilt from the records of the batches.
     #[test]
     fn pruning_is_the_same_everywhere_and_lets_nothing_happen_twice(
         steps in proptest::collection::vec(aged(), 1..160)
@@ -474,6 +511,8 @@ proptest! {
         }
         let (mut sent, mut heads, mut records, mut ids) = (Vec::new(), Vec::new(), Vec::new(), BTreeSet::new());
         let mut replay = Replay::genesis(identity().cluster, identity().group, 5);
+        let (scratch, restored) = (tempfile::tempdir().unwrap(), TestReplica::with_limits(limits));
+        let mut archived = archiving(scratch.path());
         for (number, step) in steps.iter().enumerate() {
             match step {
                 Aged::Keep(seconds) => [&mut calm, &mut busy].into_iter().for_each(|replica| keep(replica, *seconds)),
@@ -483,6 +522,7 @@ proptest! {
                     let kept = canonical_bytes(&replay.snapshot().unwrap());
                     let kept = borsh::from_slice(&kept).unwrap();
                     replay = Replay::from_snapshot(identity().cluster, identity().group, &kept, 6).unwrap();
+                    archived = reopened(&archived, scratch.path(), number);
                 }
                 Aged::Pay { .. } | Aged::Again(_) | Aged::SpendAgain(_) | Aged::SeenHead(_) | Aged::Settle(_) => {}
             }
@@ -496,7 +536,8 @@ proptest! {
             }
             sent.push(next);
             heads.push(calm.state().head());
-            follow(&mut replay, busy.state());
+            prop_assert_eq!(follow(&mut replay, busy.state()), follow(&mut archived, busy.state()));
+            redo(restored.state(), busy.state());
         }
         for replica in [&calm, &busy] {
             // a row that one flush writes can only be removed by the next
@@ -1743,4 +1784,30 @@ fn a_refund_is_known_for_as_long_as_history_is_kept() {
     assert_eq!(replica.state().refund(&terms.id()).unwrap(), None);
     replica.state().flush().unwrap();
     assert!(replica.rows(Table::Transactions).iter().all(|(key, _)| !key.starts_with(terms.id().as_bytes())));
+}
+
+#[test]
+fn a_replay_whose_archive_fails_accepts_nothing_more_and_refutes_nothing() {
+    let mut replica = TestReplica::new();
+    let no_directory = tempfile::NamedTempFile::new().unwrap();
+    let mut replay = archiving(no_directory.path());
+    replica.submit(&[issue(1, 1, 100)]);
+    replica.submit(&[issue(2, 1, 100)]);
+    let mut accept = |batch| {
+        let testimony = Testimony::of_record(&replica.state().batch(batch).unwrap().unwrap()).unwrap();
+        replay.accept(&collect::chunks(&testimony, &replay)[0])
+    };
+    accept(1).unwrap();
+    assert!(matches!(accept(2), Err(checker::Finding::Inconclusive(_))));
+    assert!(replay.archive_fault().is_some());
+}
+
+#[test]
+fn a_record_that_does_not_follow_from_its_bundle_is_not_redone() {
+    let (mut replica, restored) = (TestReplica::new(), TestReplica::new());
+    replica.submit(&[issue(1, 1, 100)]);
+    let batch = replica.state().head().batch;
+    let mut forged = BatchRecord::clone(&replica.state().batch(batch).unwrap().unwrap());
+    forged.records[0].outcome = RecordedOutcome::Rejected(Rejection::Malformed {});
+    assert!(matches!(restored.state().redo(&forged), Err(StateFault::NotRedone { batch: found }) if found == batch));
 }

@@ -3,6 +3,7 @@
 mod scale;
 mod strategies;
 mod synchrony;
+mod endurance;
 mod compare;
 mod micro;
 mod prove;
@@ -20,6 +21,8 @@ pub(super) enum LabBenchCommand {
     Strategies(Box<strategies::StrategiesArguments>),
     /// Measure batches, scaling, latency and dependency analysis, as the batch-proof document asks
     Synchrony(synchrony::SynchronyArguments),
+    /// Measure a large ledger under long load, through restarts, a new node, a backup and pruning
+    Endurance(endurance::EnduranceArguments),
     /// Compare two reports
     Compare(compare::CompareArguments),
     /// Measure what proving costs: fresh, incremental, cold and warm, by size, contention and chain length; needs no cluster
@@ -33,6 +36,7 @@ pub(super) async fn run(command: LabBenchCommand) -> anyhow::Result<ExitCode> {
         LabBenchCommand::Scale(arguments) => scale::run(arguments).await,
         LabBenchCommand::Strategies(arguments) => Box::pin(strategies::run(*arguments)).await,
         LabBenchCommand::Synchrony(arguments) => Box::pin(synchrony::run(arguments)).await,
+        LabBenchCommand::Endurance(arguments) => Box::pin(endurance::run(arguments)).await,
         LabBenchCommand::Compare(arguments) => compare::run(&arguments),
         LabBenchCommand::Prove(arguments) => prove::run(arguments).await,
         LabBenchCommand::Micro(arguments) => Ok(micro::run(&arguments)),

@@ -97,3 +97,16 @@ fn a_real_block_commits_every_transaction_in_order_and_shuffled() {
         assert_eq!(report["conserved"].as_bool(), Some(true));
     }
 }
+
+#[test]
+fn a_short_endurance_run_goes_through_every_operation_and_all_of_it_is_proved() {
+    let report =
+        report(&seriatim(&["bench", "endurance", "--fill-mb", "20", "--duration", "90", "--rate", "100", "--json"]));
+    let operations: Vec<_> =
+        report["operations"].as_array().unwrap().iter().map(|done| done["what"].as_str().unwrap()).collect();
+    assert_eq!(operations, ["node_restart", "node_replacement", "backup", "pruning", "prover_restart"]);
+    let count = |name: &str| report[name].as_u64().unwrap();
+    assert!(count("filled_bytes") >= 20_000_000 && count("settlements") > 0);
+    assert!(count("proved_transactions") > 2 * count("settlements"));
+    assert!(report["bars"].as_array().unwrap().iter().all(|bar| bar["measured"].is_number()));
+}

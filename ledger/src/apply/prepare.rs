@@ -212,15 +212,14 @@ pub(super) fn place(
                     MemberResult::Duplicate { sequence: *sequence, outcome: outcome.clone() }
                 }
                 (None, Some(record)) => MemberResult::Sequenced(*record),
-                (None, None) if let Some(result) = &without_place => result.clone(),
-                (None, None) => {
+                (None, None) => without_place.clone().unwrap_or_else(|| {
                     let record = placement.transactions.len();
                     let sequence = context.next.plus(u64::try_from(record).expect("bundles are small"));
                     here.insert(prepared.id(), record);
                     placement.transactions.push(SequencedMember { member, sequence, stamp: submission.stamp });
                     placement.has_commands |= prepared.is_command();
                     MemberResult::Sequenced(record)
-                }
+                }),
             };
             if let Some(slot) = placement.results.get_mut(member) {
                 *slot = result;

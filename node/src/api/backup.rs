@@ -3,8 +3,10 @@
 //! Any member can serve one. It costs the sequencer as much as a snapshot; the files are read in the background. The copy stays
 //! on disk until the reader has it or has disconnected.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use bytes::Bytes;
 use ledger::identifier::canonical_bytes;
 use proto::wire::backup_part::Part;
 use proto::{Problem, ProblemKind, wire};
@@ -24,11 +26,12 @@ const PIECES_WAITING_MAX: usize = 1;
 type Sender = mpsc::Sender<Result<wire::BackupPart, Problem>>;
 
 impl Api {
-    /// The parts of a backup, in order, until it is complete, it fails, or the receiver is dropped.
+    /// The parts of a backup, in order, until it is complete, it fails, or the receiver is dropped. Files with a `known` hash
+    /// are only listed.
     ///
     /// # Errors
     /// If the node belongs to no cluster yet, or is already sending a backup.
-    pub fn backup(&self) -> Result<mpsc::Receiver<Result<wire::BackupPart, Problem>>, Problem> {
+    pub fn backup(&self, known: BTreeSet<Bytes>) -> Result<mpsc::Receiver<Result<wire::BackupPart, Problem>>, Problem> {
         self.initialized()?;
         let room = Arc::clone(&self.0.backups);
         let only = room
@@ -37,13 +40,13 @@ impl Api {
         let (sender, parts) = mpsc::channel(PIECES_WAITING_MAX);
         let api = self.clone();
         self.spawn(async move {
-            until_left(sender, move |sender| async move { api.send_backup(&sender).await }).await;
+            until_left(sender, move |sender| async move { api.send_backup(&sender, &known).await }).await;
             drop(only);
         });
         Ok(parts)
     }
 
-    async fn send_backup(&self, parts: &Sender) -> Result<(), Problem> {
+    async fn send_backup(&self, parts: &Sender, known: &BTreeSet<Bytes>) -> Result<(), Problem> {
         let replica = self.replica()?;
         let stopped = |why| Problem::new(ProblemKind::ShuttingDown, why);
         let (snapshot, head) = replica.snapshot().await.map_err(stopped)?.map_err(faults::state)?;
@@ -56,6 +59,9 @@ impl Api {
         };
         send(parts, wire::BackupPart { part: Some(Part::Begin(begin)) }).await?;
         for (file, entry) in (0..).zip(snapshot.manifest().files()) {
+            if known.contains(entry.hash().as_bytes().as_slice()) {
+                continue;
+            }
             let mut offset = 0;
             loop {
                 let bytes = self.piece(&snapshot, entry.name(), offset).await?;
@@ -71,12 +77,7 @@ impl Api {
         Ok(())
     }
 
-    async fn piece(
-        &self,
-        snapshot: &Arc<dyn SnapshotSource>,
-        name: &str,
-        offset: u64,
-    ) -> Result<bytes::Bytes, Problem> {
+    async fn piece(&self, snapshot: &Arc<dyn SnapshotSource>, name: &str, offset: u64) -> Result<Bytes, Problem> {
         let (snapshot, name) = (Arc::clone(snapshot), name.to_owned());
         let read = offload(self.replica()?.compute(), move || snapshot.read(&name, offset, PIECE_BYTES)).await;
         read.map_err(|fault| Problem::new(ProblemKind::StorageFailed, fault.to_string()))

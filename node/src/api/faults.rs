@@ -36,6 +36,7 @@ pub(super) fn state(fault: StateFault) -> Problem {
         | StateFault::View(_)
         | StateFault::Inconsistent { .. }
         | StateFault::NewerProtocol { .. }
+        | StateFault::NotRedone { .. }
         | StateFault::OtherLedger => Problem::new(ProblemKind::StorageFailed, fault.to_string()),
     }
 }

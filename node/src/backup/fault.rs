@@ -9,6 +9,14 @@ use storage::{StateFault, StorageFault};
 /// An error, with a message that says what to do about it.
 #[derive(Debug, thiserror::Error)]
 pub enum BackupFault {
+    /// A repository of backups cannot be used.
+    #[error("{message}")]
+    Repository {
+        /// The cause in one word, for `--json`.
+        name: &'static str,
+        /// The cause, and what to do.
+        message: String,
+    },
     /// The target directory is not empty.
     #[error("{directory} is not empty (it holds {found}): choose a directory that is empty or does not exist", directory = .directory.display())]
     NotEmpty {
@@ -216,6 +224,7 @@ impl BackupFault {
     #[must_use]
     pub const fn name(&self) -> &'static str {
         match self {
+            Self::Repository { name, .. } => name,
             Self::NotEmpty { .. } => "NotEmpty",
             Self::BrokenOff { .. } => "BrokenOff",
             Self::Interrupted { .. } => "Interrupted",

@@ -4,6 +4,7 @@ use borsh::BorshDeserialize;
 use bytes::Bytes;
 use ledger::identifier::canonical_bytes;
 use ledger::{ClusterId, Head};
+use proto::wire;
 use sequencer::{Applied, EntryId};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
@@ -70,6 +71,17 @@ impl BackupManifest {
         }
         let position = Applied::decode(snapshot.label()).ok_or_else(|| damaged("its position cannot be read"))?;
         Ok(Self { cluster, origin, head, position, snapshot })
+    }
+
+    /// The manifest of the backup that a node announces.
+    ///
+    /// # Errors
+    /// As [`Self::new`].
+    pub fn announced(begin: wire::BackupBegin, taken_at: String) -> Result<Self, BackupFault> {
+        let wire::BackupBegin { cluster, node, role, head, manifest } = begin;
+        let head = Head::try_from_slice(&head).map_err(|_malformed| damaged("its head cannot be read"))?;
+        let snapshot = Manifest::decode(&manifest).ok_or_else(|| damaged("the snapshot's manifest cannot be read"))?;
+        Self::new(cluster, BackupOrigin { node, role, taken_at }, head, snapshot)
     }
 
     /// The ledger's name.

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 use std::fs::{self, File, TryLockError};
-use std::io::Read;
+use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -22,16 +22,45 @@ const SCRATCH: &str = "verify.partial";
 /// The owner of a scratch database, which belongs to no node.
 const NOBODY: &[u8] = b"verification of a backup";
 
+/// The content of a backup that is no plain directory.
+#[expect(clippy::missing_errors_doc, reason = "both methods fail if the source is unreadable or damaged")]
+pub trait BackupSource: std::fmt::Debug + Send + Sync {
+    /// The next bytes of a snapshot's file, which is read from its start. Empty at its end.
+    fn piece(&self, file: &FileEntry, offset: u64) -> Result<Vec<u8>, BackupFault>;
+    /// Applies what happened after the snapshot.
+    fn roll_forward(&self, state: &LedgerState, progress: BackupProgress<'_>) -> Result<(), BackupFault>;
+}
+
+/// The directory `files/` of a plain backup.
+#[derive(Debug)]
+struct PlainFiles(PathBuf);
+
+impl BackupSource for PlainFiles {
+    fn piece(&self, file: &FileEntry, offset: u64) -> Result<Vec<u8>, BackupFault> {
+        let (path, mut piece) = (self.0.join(file.name()), vec![0; PIECE_BYTES]);
+        let read = File::open(&path).and_then(|file| file.read_at(&mut piece, offset));
+        piece.truncate(read.map_err(io("reading a file", &path))?);
+        Ok(piece)
+    }
+
+    fn roll_forward(&self, _: &LedgerState, _: BackupProgress<'_>) -> Result<(), BackupFault> {
+        Ok(())
+    }
+}
+
 /// A backup with a valid manifest and complete files. The content of the files is not verified yet.
 #[derive(Debug, Clone)]
 pub struct Backup {
     directory: PathBuf,
     manifest: BackupManifest,
+    source: Arc<dyn BackupSource>,
 }
 
 /// The contents of a verified backup.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Contents {
+    /// The head after the last batch.
+    pub head: Head,
     /// The number of unspent outputs, whose sum matches the head.
     pub live_outputs: u64,
     /// The first batch of the history that is kept.
@@ -60,9 +89,19 @@ impl Backup {
             }
             Err(error) => return Err(io("reading the manifest", &path)(error)),
         };
-        let backup = Self { directory: directory.to_path_buf(), manifest: BackupManifest::read(&content)? };
+        let backup = Self {
+            directory: directory.to_path_buf(),
+            manifest: BackupManifest::read(&content)?,
+            source: Arc::new(PlainFiles(directory.join(FILES))),
+        };
         backup.check_files()?;
         Ok(backup)
+    }
+
+    /// A backup from elsewhere. By default, a verification works in `scratch`.
+    #[must_use]
+    pub const fn of_source(manifest: BackupManifest, source: Arc<dyn BackupSource>, scratch: PathBuf) -> Self {
+        Self { directory: scratch, manifest, source }
     }
 
     /// The backup's manifest.
@@ -164,6 +203,7 @@ impl Backup {
         let ledger = LedgerIdentity { cluster: ClusterId::of_name(self.manifest.cluster()), group: 0 };
         let state = LedgerState::open(Arc::new(kv), ledger, Limits::V1).map_err(BackupFault::StateUnusable)?;
         self.check_state(&state)?;
+        self.source.roll_forward(&state, progress)?;
         Ok(state)
     }
 
@@ -173,15 +213,11 @@ impl Backup {
         sink: &mut dyn SnapshotSink,
         copied: &mut dyn FnMut(u64),
     ) -> Result<(), BackupFault> {
-        let path = self.path(file);
-        let mut source = File::open(&path).map_err(io("reading a file", &path))?;
-        let (mut hasher, mut offset, mut piece) = (Hasher::new(), 0, Vec::with_capacity(PIECE_BYTES));
+        let (mut hasher, mut offset) = (Hasher::new(), 0);
         loop {
-            piece.clear();
-            let limit = u64::try_from(PIECE_BYTES).expect("a piece is small");
-            let read = source.by_ref().take(limit).read_to_end(&mut piece).map_err(io("reading a file", &path))?;
-            let length = u64::try_from(read).expect("a piece is small");
-            if read == 0 {
+            let piece = self.source.piece(file, offset)?;
+            let length = u64::try_from(piece.len()).expect("a piece is small");
+            if length == 0 {
                 break;
             }
             hasher.update(&piece);
@@ -216,7 +252,7 @@ impl Backup {
     }
 
     fn compare(&self, state: &LedgerState, given: &Head) -> Result<(), BackupFault> {
-        let held = *self.manifest.head();
+        let held = state.head();
         if given.cluster != held.cluster {
             let (found, expected) = (self.manifest.cluster().to_owned(), given.cluster.to_string());
             return Err(BackupFault::OtherLedger { found, expected });
@@ -256,6 +292,7 @@ fn lock(directory: &Path) -> Result<File, BackupFault> {
 pub(super) fn contents(state: &LedgerState) -> Contents {
     let configuration = state.configuration();
     Contents {
+        head: state.head(),
         live_outputs: state.live_outputs(),
         earliest_batch: state.earliest_batch(),
         nodes: configuration.nodes.keys().copied().collect(),

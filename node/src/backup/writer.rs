@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use blake3::Hasher;
 use ledger::Head;
 use proto::wire::backup_part::Part;
-use proto::{Problem, ProblemKind, convert, wire};
+use proto::{Problem, ProblemKind, wire};
 use storage::Manifest;
 
 use super::files::{create, io, remove, require_empty, sync, write_whole};
@@ -160,13 +160,10 @@ fn not_written(directory: &Path, fault: BackupFault) -> BackupFault {
 
 impl BackupHeader {
     fn of(begin: wire::BackupBegin) -> Result<Self, Problem> {
-        let wire::BackupBegin { cluster, node, role, head, manifest } = begin;
-        let head: Head = convert::canonical("head", &head).map_err(|fault| doubtful(fault.to_string()))?;
-        let snapshot = Manifest::decode(&manifest).ok_or_else(|| doubtful("the snapshot's manifest cannot be read"))?;
-        let origin = BackupOrigin { node, role: role.clone(), taken_at: String::new() };
         // checked now, because a backup without a valid manifest is not worth fetching
-        BackupManifest::new(cluster.clone(), origin, head, snapshot.clone())
-            .map_err(|fault| doubtful(fault.to_string()))?;
+        let manifest = BackupManifest::announced(begin, String::new()).map_err(|fault| doubtful(fault.to_string()))?;
+        let (cluster, head, snapshot) = (manifest.cluster().to_owned(), *manifest.head(), manifest.snapshot().clone());
+        let BackupOrigin { node, role, .. } = manifest.origin().clone();
         Ok(Self { cluster, node, role, head, snapshot, next: 0, growing: None, received: 0 })
     }
 

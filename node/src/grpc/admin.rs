@@ -174,8 +174,8 @@ impl Admin for AdminService {
         text(self.api.keep_history(request.get_ref().keep_ms.map(Duration::from_millis)).await?)
     }
 
-    async fn backup(&self, _request: Request<wire::BackupRequest>) -> Result<Response<Self::BackupStream>, Status> {
-        let parts = self.api.backup()?;
+    async fn backup(&self, request: Request<wire::BackupRequest>) -> Result<Response<Self::BackupStream>, Status> {
+        let parts = self.api.backup(request.into_inner().known.into_iter().collect())?;
         Ok(Response::new(ReceiverStream::new(parts).map_err(Status::from).boxed()))
     }
 }

@@ -30,7 +30,7 @@ fn quiet(_done: u64, _of: u64) {}
 /// All parts of a node's backup.
 async fn parts(cluster: &TestCluster, node: NodeId) -> Vec<wire::BackupPart> {
     let mut admin = cluster.admin_stub(node).await;
-    let mut stream = in_time(admin.backup(wire::BackupRequest {})).await.unwrap().into_inner();
+    let mut stream = in_time(admin.backup(wire::BackupRequest::default())).await.unwrap().into_inner();
     let mut parts = Vec::new();
     while let Some(part) = in_time(stream.message()).await.unwrap() {
         parts.push(part);
@@ -370,13 +370,13 @@ async fn a_node_sends_one_backup_at_a_time_and_none_before_it_is_a_member() {
     commit_something(&cluster.client()).await;
     let kind = |status: tonic::Status| Problem::from(status).kind;
     let mut admin = cluster.admin_stub(1).await;
-    let held = admin.backup(wire::BackupRequest {}).await.unwrap();
-    let refused = admin.backup(wire::BackupRequest {}).await.unwrap_err();
+    let held = admin.backup(wire::BackupRequest::default()).await.unwrap();
+    let refused = admin.backup(wire::BackupRequest::default()).await.unwrap_err();
     assert_eq!(kind(refused), ProblemKind::Overloaded);
     drop(held);
-    eventually(|| async { cluster.admin_stub(1).await.backup(wire::BackupRequest {}).await.ok() }).await;
+    eventually(|| async { cluster.admin_stub(1).await.backup(wire::BackupRequest::default()).await.ok() }).await;
     cluster.start_node(2).await;
-    let stranger = cluster.admin_stub(2).await.backup(wire::BackupRequest {}).await.unwrap_err();
+    let stranger = cluster.admin_stub(2).await.backup(wire::BackupRequest::default()).await.unwrap_err();
     assert_eq!(kind(stranger), ProblemKind::NotInitialized);
 }
 

@@ -12,7 +12,7 @@ use ledger::{ClusterId, Quantity, Receipt};
 use node::config::NodeConfig;
 use node::http::ProverSource;
 use node::metrics::ProverMetrics;
-use node::roles::{ProverServer, RunningNode};
+use node::roles::{HttpServer, RunningNode};
 use serde_json::{Value, json};
 
 use crate::support::{CLUSTER, TestCluster, asset, commit, commit_something, eventually, in_time, issue, key};
@@ -155,7 +155,7 @@ async fn what_is_wrong_is_named_as_the_caller_named_it() {
 async fn a_wrong_method_is_told_the_right_one() {
     let cluster = TestCluster::start(1).await;
     let source = ProverSource { figures: Arc::new(ProverMetrics::default), copies: Arc::new(|| Ok(None)) };
-    let prover = ProverServer::start("127.0.0.1:0".parse().unwrap(), source, None).await.unwrap();
+    let prover = HttpServer::start("127.0.0.1:0".parse().unwrap(), source, None).await.unwrap();
     for url in [format!("{}/v1/status", cluster.http(1)), format!("http://{}/v1/replay-copy", prover.address())] {
         let response = send(Request::delete(&url).body(Full::default()).unwrap()).await;
         assert_eq!((response.status().as_u16(), &response.headers()["allow"]), (405, &"GET,HEAD".parse().unwrap()));
@@ -299,7 +299,7 @@ async fn a_provers_copy_is_handed_out_whole_and_one_that_cannot_be_read_is_its_f
     std::fs::write(path, &whole).unwrap();
     for (copies, expected) in copies {
         let source = ProverSource { figures: Arc::new(ProverMetrics::default), copies };
-        let front = ProverServer::start("127.0.0.1:0".parse().unwrap(), source, None).await.unwrap();
+        let front = HttpServer::start("127.0.0.1:0".parse().unwrap(), source, None).await.unwrap();
         let url = format!("http://{}/v1/replay-copy", front.address());
         let response = send(Request::get(url).body(Full::default()).unwrap()).await;
         assert_eq!(response.status(), expected);

@@ -399,3 +399,54 @@ async fn where_all_nodes_tell_a_lie_it_is_attested_as_refuted_and_every_node_rai
     let found = audit(&cluster, &client, &[7], 1).await;
     assert_eq!((found.attested_batches, found.refuted), (batch - 1, 1));
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_prover_holds_only_recent_history_in_memory_and_still_knows_all_of_it() {
+    let cluster = TestCluster::start(1).await;
+    let (client, nodes, directory) = (cluster.client(), addresses(&cluster), tempfile::tempdir().unwrap());
+    let archiving = |number: u8| {
+        let mut options = options(number, &directory.path().join(number.to_string()));
+        options.archiving = Some(prover::attester::Archiving { open: storage::open_archive, recent_rows: 16 });
+        options
+    };
+    configure(&cluster, &[7, 8], 1).await;
+    let first = start_with(archiving(7), &nodes);
+    let account = client::Account::open(&client, key(2)).await.unwrap();
+    let (symbol, all) = ("CASH".parse().unwrap(), ledger::Quantity::new(5));
+    assert!(account.issue(symbol, account.party(), all).await.unwrap().is_committed());
+    let held = async || client.holdings(&account.party(), None, 1, Consistency::Linearizable).await.unwrap().outputs[0];
+    let spend = async |output: ledger::view::LiveOutput| {
+        let mut transaction = client.begin().await.unwrap();
+        transaction.spend(&output);
+        client.submit(&transaction.prepare().unwrap().sign(&key(2)).unwrap().finish().unwrap()).await
+    };
+    let oldest = held().await;
+    for _ in 0..60 {
+        assert!(spend(held().await).await.is_committed());
+    }
+    attested(&client).await;
+    assert!(first.figures().replayed_transactions < 16, "{:?}", first.figures());
+    first.stop().await;
+
+    // one prover starts from its own files, the other from a copy of them
+    let again = start_with(archiving(7), &nodes);
+    let (mut other, copy) = (archiving(8), directory.path().join("copy"));
+    std::io::copy(&mut again.newest_copy().unwrap().unwrap(), &mut std::fs::File::create(&copy).unwrap()).unwrap();
+    other.copy = Some(copy);
+    let other = start_with(other, &nodes);
+    let late = spend(oldest).await;
+    assert!(
+        matches!(late, client::Outcome::Rejected { rejection: Rejection::InputSpent { .. }, .. }),
+        "{late:?}"
+    );
+    let newest = attested(&client).await;
+    for prover in [again, other] {
+        eventually(|| async { (prover.figures().attested_batch == newest).then_some(()) }).await;
+        assert_eq!(prover.figures().proved, 1);
+        prover.stop().await;
+    }
+    let found = audit(&cluster, &client, &[7, 8], 1).await;
+    assert_eq!((found.problems, found.missing_batches), (Vec::new(), 0));
+    let names = std::fs::read_dir(directory.path().join("7")).unwrap().map(|entry| entry.unwrap().file_name());
+    assert!(names.filter(|name| name.to_string_lossy().ends_with(".archive")).count() <= 3);
+}

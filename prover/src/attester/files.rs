@@ -2,47 +2,108 @@
 //!
 //! None of them is trusted: a copy has to be complete, and its state has to match the head that it names. Patterns are
 //! proved again.
+//!
+//! `replay-N.copy` is the replay's memory after batch N. Once the replay has archived a part of its past, `replay-N.archive/`
+//! belongs to it, and is written first. `scratch/` holds the archives that are open.
 
 use std::fs::{self, File};
 use std::io;
+use std::os::fd::OwnedFd;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::thread;
 
-use checker::{CopyFault, Frontier, Replay, ReplayCopy};
+use checker::archive::{Archive, OpenArchive};
+use checker::copy::{self, MemoryCopy};
+use checker::{Frontier, Replay, ReplayCopy};
 use ledger::batch::BatchRecord;
 use ledger::identifier::tagged_hash;
 use ledger::{ClusterId, Hash};
+use tokio::sync::Semaphore;
 
 /// How many copies of the replay are kept. The newest may be ahead of the last attestation that was ordered.
 const COPIES: usize = 2;
 const COPY: &str = "replay-";
 const COPY_EXTENSION: &str = "copy";
+const ARCHIVE_EXTENSION: &str = "archive";
+const SCRATCH: &str = "scratch";
 const PATTERNS: &str = "patterns";
+/// How many copies with an archive may be sent at once. Each takes a thread and an open archive.
+const EXPORTS_MAX: usize = 2;
+
+/// How a prover keeps its past out of memory.
+#[derive(Debug, Clone, Copy)]
+pub struct Archiving {
+    /// Opens archives in the prover's directory.
+    pub open: OpenArchive,
+    /// The rows that stay in memory: see [`checker::archive::RECENT_ROWS`].
+    pub recent_rows: usize,
+}
 
 /// A prover's directory.
 #[derive(Debug, Clone)]
 pub(crate) struct ProverDirectory {
     directory: PathBuf,
     cluster: ClusterId,
+    archiving: Option<Archiving>,
+    exports: Arc<Semaphore>,
 }
 
 impl ProverDirectory {
     pub(crate) fn new(directory: PathBuf, cluster: ClusterId) -> Self {
-        Self { directory, cluster }
+        Self { directory, cluster, archiving: None, exports: Arc::new(Semaphore::new(EXPORTS_MAX)) }
     }
 
-    /// Writes a copy of the replay, if the replay is between two batches.
-    pub(crate) fn keep_replay(&self, replay: &Replay) -> io::Result<()> {
-        let Some(copy) = ReplayCopy::of(replay) else { return Ok(()) };
-        self.keep_copy(&copy)?;
+    /// Gives replays an archive.
+    pub(crate) fn with_archiving(self, archiving: Option<Archiving>) -> Self {
+        Self { archiving, ..self }
+    }
+
+    fn open_archive(&self, archiving: Archiving, saved: Option<&Path>) -> io::Result<Arc<dyn Archive>> {
+        (archiving.open)(&self.directory.join(SCRATCH), saved)
+    }
+
+    /// The replay of the empty ledger.
+    pub(crate) fn genesis(&self, seed: u64) -> io::Result<Replay> {
+        let replay = Replay::genesis(self.cluster, 0, seed);
+        let Some(archiving) = self.archiving else { return Ok(replay) };
+        Ok(replay.with_archive(self.open_archive(archiving, None)?, archiving.recent_rows))
+    }
+
+    /// Writes a copy of the replay, if the replay is between two batches. Of older copies, the one stays from which the prover
+    /// would continue after the batch `attested`.
+    pub(crate) fn keep_replay(&self, replay: &Replay, attested: u64) -> io::Result<()> {
+        let Some(copy) = MemoryCopy::of(replay) else { return Ok(()) };
+        let path = self.copy_path(copy.frontier().batch);
+        if let Some(archive) = replay.archive() {
+            // an earlier copy of this batch must never be paired with the new archive
+            remove(&path)?;
+            seams::files::sync_directory_of(&path)?;
+            remove(&path.with_extension(ARCHIVE_EXTENSION))?;
+            archive.save(&path.with_extension(ARCHIVE_EXTENSION))?;
+        }
+        seams::files::replace(&path, &copy.to_bytes())?;
         let copies = self.copies()?;
-        for (_, old) in copies.iter().rev().skip(COPIES) {
+        let needed = copies.iter().rfind(|(batch, _)| *batch <= attested);
+        for (_, old) in copies.iter().rev().skip(COPIES).filter(|old| Some(*old) != needed) {
             fs::remove_file(old)?;
         }
-        Ok(())
+        self.remove_orphans()
     }
 
-    fn keep_copy(&self, copy: &ReplayCopy) -> io::Result<()> {
-        seams::files::replace(&self.copy_path(copy.batch()), &copy.to_bytes())
+    /// Removes saved archives without a copy, including unfinished ones.
+    fn remove_orphans(&self) -> io::Result<()> {
+        for entry in fs::read_dir(&self.directory)? {
+            let entry = entry?;
+            let (name, path) = (entry.file_name().to_string_lossy().into_owned(), entry.path());
+            if name.starts_with(COPY)
+                && name.contains(ARCHIVE_EXTENSION)
+                && !path.with_extension(COPY_EXTENSION).try_exists()?
+            {
+                remove(&path)?;
+            }
+        }
+        Ok(())
     }
 
     /// The path of the copy that ends with this batch.
@@ -55,15 +116,36 @@ impl ProverDirectory {
         if self.newest_replay(u64::MAX, 0)?.is_some() {
             return Ok(false);
         }
-        let copy = read_copy(file)?;
-        copy.replay(self.cluster, 0).map_err(invalid)?;
-        self.keep_copy(&copy)?;
+        let replay = match self.archiving {
+            Some(archiving) => {
+                let archive = self.open_archive(archiving, None)?;
+                copy::read(File::open(file)?, &*archive)?.replay(self.cluster, 0, archive, archiving.recent_rows)?
+            }
+            None => self.read_replay(file, 0)?,
+        };
+        self.keep_replay(&replay, replay.frontier().batch)?;
         Ok(true)
     }
 
-    /// Opens the newest copy.
+    /// Opens the newest copy. One that has an archive is put together while it is read, and the file is then a pipe.
     pub(crate) fn newest_copy(&self) -> io::Result<Option<File>> {
-        self.copies()?.pop().map(|(_, path)| File::open(path)).transpose()
+        let Some((_, path)) = self.copies()?.pop() else { return Ok(None) };
+        let saved = path.with_extension(ARCHIVE_EXTENSION);
+        let Some(archiving) = self.archiving.filter(|_| saved.exists()) else { return File::open(path).map(Some) };
+        let permit = Arc::clone(&self.exports).try_acquire_owned().map_err(|_taken| io::ErrorKind::ResourceBusy)?;
+        let copy = read_copy(&path)?;
+        if !copy.needs_archive() {
+            return File::open(path).map(Some);
+        }
+        let archive = self.open_archive(archiving, Some(&saved))?;
+        let (reader, writer) = io::pipe()?;
+        thread::Builder::new().name("replay-copy".to_owned()).spawn(move || {
+            if let Err(fault) = copy.write_with(&*archive, &writer) {
+                tracing::warn!(%fault, "a copy of the replay was not sent completely");
+            }
+            drop((archive, permit));
+        })?;
+        Ok(Some(OwnedFd::from(reader).into()))
     }
 
     /// The replay from the newest usable copy that ends with this batch or an earlier one.
@@ -88,8 +170,12 @@ impl ProverDirectory {
     }
 
     fn read_replay(&self, path: &Path, seed: u64) -> io::Result<Replay> {
+        let Some(archiving) = self.archiving else {
+            return Ok(ReplayCopy::from_bytes(&fs::read(path)?)?.replay(self.cluster, seed)?);
+        };
         let copy = read_copy(path)?;
-        copy.replay(self.cluster, seed).map_err(invalid)
+        let saved = copy.needs_archive().then(|| path.with_extension(ARCHIVE_EXTENSION));
+        Ok(copy.replay(self.cluster, seed, self.open_archive(archiving, saved.as_deref())?, archiving.recent_rows)?)
     }
 
     /// The copies with their last batches, ascending.
@@ -134,12 +220,14 @@ impl ProverDirectory {
     }
 }
 
-fn read_copy(path: &Path) -> io::Result<ReplayCopy> {
-    ReplayCopy::from_bytes(&fs::read(path)?).map_err(invalid)
+fn read_copy(path: &Path) -> io::Result<MemoryCopy> {
+    Ok(MemoryCopy::from_bytes(&fs::read(path)?)?)
 }
 
-fn invalid(fault: CopyFault) -> io::Error {
-    io::Error::new(io::ErrorKind::InvalidData, fault)
+/// Removes a file or a directory, if it exists.
+fn remove(path: &Path) -> io::Result<()> {
+    let removed = if path.is_dir() { fs::remove_dir_all(path) } else { fs::remove_file(path) };
+    removed.or_else(|fault| if fault.kind() == io::ErrorKind::NotFound { Ok(()) } else { Err(fault) })
 }
 
 #[cfg(test)]
@@ -155,7 +243,7 @@ mod tests {
         let files = ProverDirectory::new(directory.path().to_owned(), cluster);
         assert!(files.newest_replay(u64::MAX, 1).unwrap().is_none());
         let replay = Replay::genesis(cluster, 0, 1);
-        files.keep_replay(&replay).unwrap();
+        files.keep_replay(&replay, 0).unwrap();
         let read = files.newest_replay(0, 2).unwrap().unwrap();
         assert_eq!((read.frontier(), read.log()), (replay.frontier(), replay.log()));
         let other = ProverDirectory::new(directory.path().to_owned(), ClusterId::of_name("other"));

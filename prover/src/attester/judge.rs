@@ -13,7 +13,7 @@ use checker::frontier::Standing;
 use checker::{Chunk, Frontier, Replay, Verdict};
 use futures::executor::block_on;
 use ledger::batch::BatchRecord;
-use ledger::{ClusterId, Hash, Head};
+use ledger::{Hash, Head};
 use seams::{Entropy, next_u64};
 use tokio::sync::mpsc;
 use tokio::task::unconstrained;
@@ -56,7 +56,7 @@ pub(crate) enum JudgeReply {
         /// The batches judged after the batch `at_most`, up to `start`.
         since: Vec<Judged>,
     },
-    /// The replay could not be restored.
+    /// The replay could not be restored, or its archive failed.
     Failed(String),
     /// All batches of a job were processed, or those up to the first that the replay cannot pass. The job had this many bytes.
     Followed { followed: Vec<BatchJudgement>, bytes: usize },
@@ -98,7 +98,6 @@ pub(crate) struct Judged {
 struct Judge {
     prover: Prover,
     replay: Option<Replay>,
-    cluster: ClusterId,
     files: ProverDirectory,
     shared: Arc<SharedFigures>,
     entropy: Arc<dyn Entropy>,
@@ -111,24 +110,27 @@ struct Judge {
     since_copy: u64,
     /// The batch at which the last copy was due.
     copied_batch: u64,
+    /// The replay's count of moves to its archive at that time.
+    copied_moves: u64,
+    /// The last attested batch that the thread knows of.
+    attested: u64,
 }
 
 /// Starts the thread. It ends once all senders of jobs are dropped, and then writes its files.
 pub(crate) fn start(
     options: &AttesterOptions,
     dependencies: &AttesterDependencies,
+    files: ProverDirectory,
     shared: Arc<SharedFigures>,
 ) -> io::Result<mpsc::Sender<JudgeRequest>> {
     let (jobs, given) = mpsc::channel(JOBS_MAX);
-    let files = ProverDirectory::new(options.data_dir.clone(), options.cluster);
-    let (settings, cluster) = (options.proving, options.cluster);
+    let settings = options.proving;
     let (entropy, timed) = (Arc::clone(&dependencies.entropy), !dependencies.judged_at_once);
     let (ended, end) = std_mpsc::channel();
     let work = move |given| {
         let mut judge = Judge {
             prover: Prover::new(settings),
             replay: None,
-            cluster,
             files,
             shared,
             entropy,
@@ -137,6 +139,8 @@ pub(crate) fn start(
             unattested: VecDeque::new(),
             since_copy: 0,
             copied_batch: 0,
+            copied_moves: 0,
+            attested: 0,
         };
         judge.load_patterns();
         judge.work(given);
@@ -219,7 +223,14 @@ impl Judge {
                     self.restore(at_most, from_scratch)
                 }
                 JudgeRequest::Follow { batches, bytes, attested } => {
-                    JudgeReply::Followed { followed: self.follow(batches, attested), bytes }
+                    let followed = self.follow(batches, attested);
+                    // a failing disk says nothing about the ledger, so no verdict leaves the thread
+                    match self.replay.as_ref().and_then(Replay::archive_fault) {
+                        Some(fault) => {
+                            JudgeReply::Failed(format!("{fault}. Check the prover's disk, and start it again"))
+                        }
+                        None => JudgeReply::Followed { followed, bytes },
+                    }
                 }
             };
             self.publish_figures();
@@ -266,7 +277,8 @@ impl Judge {
         let mut found = self.files.later_frontiers(at_most)?;
         let copy = self.files.newest_replay(at_most, seed)?;
         found.extend(copy.as_ref().map(|copy| *copy.frontier()));
-        let replay = copy.unwrap_or_else(|| Replay::genesis(self.cluster, 0, seed));
+        let replay = copy.map_or_else(|| self.files.genesis(seed), Ok)?;
+        self.copied_moves = replay.archive_moves();
         self.copied_batch = replay.frontier().batch;
         self.replay = Some(replay);
         Ok(found)
@@ -276,6 +288,7 @@ impl Judge {
         if self.refused {
             return Vec::new();
         }
+        self.attested = attested;
         self.forget_attested(attested);
         let mut followed = Vec::with_capacity(batches.len());
         for record in batches.into_iter().map(Box::new) {
@@ -375,7 +388,9 @@ impl Judge {
         let Some(replay) = &self.replay else { return };
         let held = u64::try_from(replay.counts().1).unwrap_or(u64::MAX);
         let remembered = replay.first_kept_batch()..record.head.batch;
-        if self.since_copy >= held.max(COPY_TRANSACTIONS_MIN)
+        // right after a move to the archive, a copy is at its smallest
+        if std::mem::replace(&mut self.copied_moves, replay.archive_moves()) != replay.archive_moves()
+            || self.since_copy >= held.max(COPY_TRANSACTIONS_MIN)
             || is_old(self.copied_batch, &remembered, replay.forgets())
         {
             self.keep();
@@ -389,8 +404,9 @@ impl Judge {
         // before the first attestation, write none: the ledger does not say yet where to continue, so the next start has to
         // begin where this one did
         self.copied_batch = self.replay.as_ref().map_or(self.copied_batch, |replay| replay.frontier().batch);
-        let replay = self.replay.as_ref().filter(|_| self.shared.has_attested());
-        let kept = kept.and_then(|()| replay.map_or(Ok(()), |replay| self.files.keep_replay(replay)));
+        let replay =
+            self.replay.as_ref().filter(|replay| self.shared.has_attested() && replay.archive_fault().is_none());
+        let kept = kept.and_then(|()| replay.map_or(Ok(()), |replay| self.files.keep_replay(replay, self.attested)));
         if let Err(fault) = kept {
             tracing::warn!(%fault, "the replay cannot be saved; the next start continues from the last copy");
         }

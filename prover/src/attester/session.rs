@@ -426,7 +426,11 @@ impl Following {
 
     /// Handles an answer of the judge.
     async fn take_in(&mut self, answer: Option<JudgeReply>, session: &mut Session) -> Result<(), SessionEnd> {
-        let Some(JudgeReply::Followed { followed, bytes }) = answer else { return Err(gone()) };
+        let (followed, bytes) = match answer {
+            Some(JudgeReply::Followed { followed, bytes }) => (followed, bytes),
+            Some(JudgeReply::Failed(why)) => return Err(SessionEnd::Stuck(why)),
+            Some(JudgeReply::Restored { .. }) | None => return Err(gone()),
+        };
         session.in_work = session.in_work.saturating_sub(bytes);
         for followed in followed {
             match followed {

@@ -53,7 +53,7 @@ async fn receive(
     arguments: &BackupArguments,
     writer: &mut BackupWriter,
 ) -> Result<(), BackupFault> {
-    let ask = |mut admin: AdminClient<Channel>| async move { admin.backup(wire::BackupRequest {}).await };
+    let ask = |mut admin: AdminClient<Channel>| async move { admin.backup(wire::BackupRequest::default()).await };
     let mut parts: Streaming<wire::BackupPart> =
         endpoints.ask(ask).await.map_err(|problem| writer.broken_off(problem))?;
     let progress = progress::backup("Taking a backup");

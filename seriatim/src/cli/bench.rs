@@ -53,6 +53,8 @@ pub(crate) enum BenchCommand {
     Strategies(LaboratoryArguments),
     /// Measure batches, scaling, latency and dependency analysis, as the batch-proof document asks
     Synchrony(LaboratoryArguments),
+    /// Measure a large ledger under long load, through restarts, a new node, a backup and pruning
+    Endurance(LaboratoryArguments),
     /// Compare two reports
     Compare(LaboratoryArguments),
     /// Measure what proving costs: fresh, incremental, cold and warm, by size, contention and chain length; needs no cluster
@@ -67,6 +69,7 @@ pub(crate) async fn run(command: BenchCommand) -> anyhow::Result<ExitCode> {
         BenchCommand::Scale(_)
         | BenchCommand::Strategies(_)
         | BenchCommand::Synchrony(_)
+        | BenchCommand::Endurance(_)
         | BenchCommand::Compare(_)
         | BenchCommand::Prove(_)
         | BenchCommand::Micro(_) => laboratory::run_there(),

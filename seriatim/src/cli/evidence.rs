@@ -6,7 +6,8 @@ use std::io::{BufRead, BufReader, BufWriter, ErrorKind, Read, Write};
 use std::path::Path;
 
 use anyhow::{Context, bail};
-use checker::{Replay, ReplayCopy};
+use checker::archive::RECENT_ROWS;
+use checker::{Replay, copy};
 use ledger::ClusterId;
 use ledger::batch::BatchRecord;
 
@@ -81,17 +82,25 @@ impl EvidenceWriter {
     }
 }
 
-/// Reads a copy of a replay, from which a verification continues.
-pub(crate) fn replay_copy(file: &Path, cluster: ClusterId) -> anyhow::Result<Replay> {
+/// The replay with which a verification starts: from a copy, or of the empty ledger. A long past moves to the directory for
+/// temporary files.
+pub(crate) fn start_replay(file: Option<&Path>, cluster: ClusterId) -> anyhow::Result<Replay> {
+    let (archive, seed) = (storage::open_archive(&std::env::temp_dir(), None)?, seams::next_u64(&seams::OsEntropy));
+    let Some(file) = file else { return Ok(Replay::genesis(cluster, 0, seed).with_archive(archive, RECENT_ROWS)) };
     let named = || format!("the copy of a replay in {}", file.display());
-    let copy = ReplayCopy::from_bytes(&std::fs::read(file).with_context(named)?).with_context(named)?;
-    copy.replay(cluster, seams::next_u64(&seams::OsEntropy)).with_context(named)
+    let memory = File::open(file).and_then(|file| copy::read(file, &*archive)).with_context(named)?;
+    memory.replay(cluster, seed, archive, RECENT_ROWS).with_context(named)
 }
 
 /// Saves a copy of a replay, from which a later verification can continue.
 pub(crate) fn save_replay(file: &Path, replay: &Replay) -> anyhow::Result<()> {
-    let copy = ReplayCopy::of(replay).context("the replay ended within a batch, so it cannot be saved")?;
-    std::fs::write(file, copy.to_bytes()).with_context(|| file.display().to_string())
+    // an earlier copy stays until the new one is complete; a pipe or a link is written through
+    let saved = if file.symlink_metadata().is_ok_and(|found| !found.is_file()) {
+        File::create(file).and_then(|out| copy::write(replay, out))
+    } else {
+        seams::files::replace_by(file, 0o666, |out| copy::write(replay, out))
+    };
+    saved.with_context(|| file.display().to_string())
 }
 
 #[cfg(test)]

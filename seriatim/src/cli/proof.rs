@@ -21,7 +21,7 @@ use prover::{Prover, ProverSettings, TimedAnswer};
 use serde_json::{Value, json};
 
 use super::endpoints::Endpoints;
-use super::evidence::replay_copy;
+use super::evidence::start_replay;
 use super::{drawing, output, progress};
 
 /// The most transactions of a critical path that are printed.
@@ -95,10 +95,7 @@ async fn show(arguments: ShowArguments) -> anyhow::Result<ExitCode> {
     let builder = arguments.endpoints.client()?;
     let client = expected.into_iter().fold(builder, client::ClientBuilder::ledger).connect()?;
     let cluster = client.cluster().await?.identity.cluster;
-    let start = match &arguments.replay_copy {
-        Some(file) => replay_copy(file, cluster)?,
-        None => Replay::genesis(cluster, 0, client.nonce()),
-    };
+    let start = start_replay(arguments.replay_copy.as_deref(), cluster)?;
     let (record, replay) = replayed_before(&client, start, arguments.batch).await?;
     let attestations = client.attestations_of(arguments.batch).await?;
     let shown = prove(record, replay, attestations, arguments.smt_lib.is_some())?;

@@ -8,11 +8,12 @@ use std::time::Duration;
 use ::node::config::{ProverConfig, ProverConfigSettings};
 use ::node::http::ProverSource;
 use ::node::metrics::ProverMetrics;
-use ::node::roles::{ProverServer, identity, own_key};
+use ::node::roles::{HttpServer, identity, own_key};
+use checker::archive::RECENT_ROWS;
 use clap::Args;
 use client::Access;
 use ledger::ClusterId;
-use prover::attester::{Attester, AttesterDependencies, AttesterOptions, Figures};
+use prover::attester::{Archiving, Attester, AttesterDependencies, AttesterOptions, Figures};
 use serde_json::json;
 use tls::Role;
 
@@ -51,6 +52,7 @@ impl ProverArgs {
         let mut options = AttesterOptions::new(ClusterId::of_name(&config.cluster), key.clone(), config.data_dir);
         options.interval = config.attest_interval;
         options.copy = config.replay_copy;
+        options.archiving = Some(Archiving { open: storage::open_archive, recent_rows: RECENT_ROWS });
         options.succeeds = config.succeeds;
         let prover = Arc::new(Attester::start(options, AttesterDependencies::of_nodes(&nodes)?)?);
         let (figures, copies) = (Arc::clone(&prover), Arc::clone(&prover));
@@ -58,7 +60,7 @@ impl ProverArgs {
             figures: Arc::new(move || metrics(&figures.figures())),
             copies: Arc::new(move || copies.newest_copy()),
         };
-        let front = ProverServer::start(config.http_listen, source, tls.as_ref()).await?;
+        let front = HttpServer::start(config.http_listen, source, tls.as_ref()).await?;
         let (http, key) = (front.address(), key.party().to_string());
         tracing::info!(%http, %key, solver = prover::solver_version(), "proving");
         if self.role.ready_json {

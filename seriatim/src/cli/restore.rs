@@ -9,6 +9,7 @@ use clap::Args;
 use seams::Address;
 use serde_json::json;
 
+use super::backups::RecoveryArguments;
 use super::{backup, progress};
 
 /// Restore a backup as the first node of a new cluster, which continues the ledger
@@ -25,9 +26,11 @@ More nodes join as usual: `seriatim node --id 5 --members 4=d:7400 …`, then `s
 A node's number must never have been used before; `seriatim verify backup` shows the used ones.
 docs/runbooks/backup-and-restore.md has every step.")]
 pub(crate) struct RestoreArguments {
-    /// Directory of the backup
-    #[arg(value_name = "DIRECTORY")]
+    /// Directory of a backup, or a repository of `seriatim backups`
+    #[arg(value_name = "BACKUP")]
     directory: PathBuf,
+    #[command(flatten)]
+    recovery: RecoveryArguments,
     /// The ledger's name, the same as before
     #[arg(long, value_name = "NAME")]
     cluster: String,
@@ -46,14 +49,15 @@ pub(crate) struct RestoreArguments {
 }
 
 pub(super) async fn run(arguments: RestoreArguments) -> anyhow::Result<ExitCode> {
-    let RestoreArguments { directory, cluster, id, advertise, data_dir, json: as_json } = arguments;
+    let RestoreArguments { directory, recovery, cluster, id, advertise, data_dir, json: as_json } = arguments;
     let successor = Successor { node: id, address: Address::new(advertise), data_dir };
+    let backup = recovery.open(&directory).await.map_err(|fault| backup::failed(fault, as_json))?;
     let made = tokio::task::spawn_blocking(move || {
-        let made = make(&directory, &cluster, &successor);
+        let made = make(backup, &cluster, &successor);
         made.map(|(backup, restored)| (backup, restored, successor))
     });
     let (backup, restored, successor) = made.await?.map_err(|fault| backup::failed(fault, as_json))?;
-    let head = backup.manifest().head();
+    let head = &restored.contents.head;
     if as_json {
         let view = json!({
             "node": successor.node,
@@ -83,12 +87,7 @@ pub(super) async fn run(arguments: RestoreArguments) -> anyhow::Result<ExitCode>
     Ok(ExitCode::SUCCESS)
 }
 
-fn make(
-    directory: &std::path::Path,
-    cluster: &str,
-    successor: &Successor,
-) -> Result<(Backup, RestoreSummary), BackupFault> {
-    let backup = Backup::open(directory)?;
+fn make(backup: Backup, cluster: &str, successor: &Successor) -> Result<(Backup, RestoreSummary), BackupFault> {
     backup.require_ledger(cluster)?;
     let progress = progress::backup("Restoring a backup");
     let restored = restore(&backup, successor, &progress)?;

@@ -1,7 +1,11 @@
 //! Checks that docs/metrics.md lists exactly the metrics of a running cluster.
 
+use std::net::TcpListener;
+use std::process::Command;
 use std::thread::sleep;
 use std::time::{Duration, Instant};
+
+use seams::process::ChildProcess;
 
 use crate::cluster::{DevCluster, get};
 use crate::golden::{Scrape, families, kept_page, page, write_page};
@@ -19,14 +23,16 @@ struct ClusterScrapes {
     nodes: Vec<Scrape>,
     validators: Vec<Scrape>,
     provers: Vec<Scrape>,
+    backups: Vec<Scrape>,
 }
 
 impl ClusterScrapes {
-    fn of(cluster: &DevCluster) -> Self {
+    fn of(cluster: &DevCluster, backups: &str) -> Self {
         Self {
             nodes: scrape(&cluster.list("http_endpoints")),
             validators: scrape(&cluster.list("validator_http_endpoints")),
             provers: scrape(&cluster.list("provers")),
+            backups: scrape(&[backups.to_owned()]),
         }
     }
 
@@ -60,6 +66,7 @@ impl ClusterScrapes {
             let proved = prover.sum("seriatim_proof_batches_total", &[("verdict", "proved")]);
             expect("a batch proved".to_owned(), proved > 0.0);
         }
+        expect("a backup".to_owned(), self.backups[0].sum("seriatim_backup_batch", &[]) > 0.0);
         missing
     }
 }
@@ -67,9 +74,17 @@ impl ClusterScrapes {
 #[test]
 fn the_list_of_metrics_is_what_a_running_cluster_serves() {
     let cluster = DevCluster::start(&["--nodes", "3", "--validators", "2", "--provers", "1", "--pairs", "8"], &[]);
+    let (directory, address) = (
+        tempfile::tempdir().unwrap(),
+        TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().to_string(),
+    );
+    let mut backups = Command::new(env!("CARGO_BIN_EXE_seriatim"));
+    backups.args(["backups", "run", "--http-listen", &address, "--endpoint", &cluster.list("endpoints").join(",")]);
+    let _backups =
+        ChildProcess::logged(backups.arg(directory.path().join("repository")), &directory.path().join("log")).unwrap();
     let begun = Instant::now();
     let seen = loop {
-        let seen = ClusterScrapes::of(&cluster);
+        let seen = ClusterScrapes::of(&cluster, &address);
         let missing = seen.missing();
         if missing.is_empty() {
             break seen;
@@ -83,6 +98,7 @@ fn the_list_of_metrics_is_what_a_running_cluster_serves() {
         ("Nodes", families(&seen.nodes)),
         ("Validators", families(&seen.validators)),
         ("Provers", families(&seen.provers)),
+        ("Backups", families(&seen.backups)),
     ]);
     write_page("docs/metrics.md", &made);
     let kept = kept_page();
@@ -100,7 +116,7 @@ fn the_list_of_metrics_is_what_a_running_cluster_serves() {
 
 /// Names end with a base unit, and the count of a histogram matches its buckets.
 fn follows_conventions(seen: &ClusterScrapes) {
-    for scrape in seen.nodes.iter().chain(&seen.validators).chain(&seen.provers) {
+    for scrape in seen.nodes.iter().chain(&seen.validators).chain(&seen.provers).chain(&seen.backups) {
         for family in &scrape.families {
             let plain = family.name.trim_end_matches("_total");
             for unit in ["_ms", "_us", "_ns", "_millis", "_micros", "_percent", "_kb", "_mb", "_mib"] {

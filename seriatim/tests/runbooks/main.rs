@@ -10,6 +10,7 @@ mod rolling;
 mod roles;
 
 mod backups;
+mod continuous_backups;
 mod members;
 mod restarts;
 mod upgrades;

@@ -61,7 +61,7 @@ pub(crate) struct Stage {
     directory: TempDir,
     pub(crate) places: BTreeMap<char, Host>,
     /// The environment variables of every process.
-    environment: Vec<(&'static str, String)>,
+    pub(crate) environment: Vec<(&'static str, String)>,
     /// Further words on the page, with their replacements.
     pub(crate) words: Vec<(&'static str, String)>,
     pub(crate) ran: BTreeSet<String>,
@@ -137,7 +137,7 @@ impl Stage {
             text = text.replace(there, this);
         }
         for (there, this) in [
-            ("/backups/", here("backups/")),
+            (" /backups/", format!(" {}", here("backups/"))),
             ("/var/lib/seriatim", own.data.display().to_string()),
             ("validator.key", here("validator.key")),
             ("new.key", here("new.key")),

@@ -20,8 +20,8 @@ use std::{
 
 use bytes::Bytes;
 use rocksdb::{
-    BlockBasedOptions, Cache, ColumnFamily, ColumnFamilyDescriptor, DB, DBCompactionStyle, DBCompressionType,
-    Direction, FlushOptions, IteratorMode, Options, WriteBatch,
+    BlockBasedIndexType, BlockBasedOptions, Cache, ColumnFamily, ColumnFamilyDescriptor, DB, DBCompactionStyle,
+    DBCompressionType, Direction, FlushOptions, IteratorMode, Options, WriteBatch,
 };
 
 use self::{restore::Restore, snapshots::Snapshots};
@@ -439,18 +439,34 @@ impl Deref for Generation {
     }
 }
 
-fn table_options(table: Table, cache: &Cache, options: KvOptions) -> Options {
+/// Indexes and filters are read in partitions of a few KB, through the cache. Once they outgrow it, a miss then costs one
+/// small read, and not the megabytes of a whole file's filter. Only their top level stays in memory.
+fn partitioned_blocks(cache: &Cache) -> BlockBasedOptions {
     let mut blocks = BlockBasedOptions::default();
     blocks.set_block_cache(cache);
+    blocks.set_index_type(BlockBasedIndexType::TwoLevelIndexSearch);
+    blocks.set_partition_filters(true);
     blocks.set_cache_index_and_filter_blocks(true);
-    blocks.set_pin_l0_filter_and_index_blocks_in_cache(true);
+    blocks.set_pin_top_level_index_and_filter(true);
+    blocks
+}
+
+/// Blocks of a table that is mostly asked for keys that it does not have.
+pub(crate) fn filtered_blocks(cache: &Cache, bits_per_key: f64) -> BlockBasedOptions {
+    let mut blocks = partitioned_blocks(cache);
+    blocks.set_bloom_filter(bits_per_key, false);
+    blocks
+}
+
+fn table_options(table: Table, cache: &Cache, options: KvOptions) -> Options {
+    let mut blocks = partitioned_blocks(cache);
     let mut family = Options::default();
     match table {
         // Looked up by hash, mostly for absent keys, across several sorted runs. A Bloom filter with 16 bits per key
         // answers all but one in a thousand of these without reading a block. A memtable filter of 1 % of the write
         // buffer saves searching the memtable.
         Table::Live | Table::Transactions => {
-            blocks.set_bloom_filter(16.0, false);
+            blocks = filtered_blocks(cache, 16.0);
             family.set_memtable_whole_key_filtering(true);
             family.set_memtable_prefix_bloom_ratio(0.01);
             family.set_compression_per_level(&[DBCompressionType::None, DBCompressionType::Lz4]);
@@ -479,6 +495,7 @@ fn table_options(table: Table, cache: &Cache, options: KvOptions) -> Options {
     family.set_write_buffer_size(options.write_buffer_bytes);
     family.set_arena_block_size(MEMORY_BLOCK_BYTES.min(options.write_buffer_bytes / 8));
     family.set_level_compaction_dynamic_level_bytes(true);
+    blocks.set_pin_l0_filter_and_index_blocks_in_cache(true);
     family.set_block_based_table_factory(&blocks);
     family
 }

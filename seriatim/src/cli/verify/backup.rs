@@ -10,12 +10,13 @@ use ledger::{Head, SignedHead};
 use serde_json::json;
 
 use super::read;
+use crate::cli::backups::RecoveryArguments;
 use crate::cli::{backup, progress};
 
 /// Check that a backup is complete and its ledger consistent
 ///
 /// The command checks every byte of the files against the manifest, the manifest against the ledger in the backup, and the
-/// ledger's live outputs against its head. It needs no network. While it runs, it needs as much disk space as the backup
+/// ledger's live outputs against its head. It needs no node. While it runs, it needs as much disk space as the backup
 /// itself.
 #[derive(Debug, Args)]
 #[command(after_help = "\
@@ -26,9 +27,11 @@ Examples:
 
 Exit code 0: the backup is complete and consistent. 1: it is not; --json names the reason in one word.")]
 pub(crate) struct VerifyBackupArguments {
-    /// Directory of the backup
-    #[arg(value_name = "DIRECTORY")]
+    /// Directory of a backup, or a repository of `seriatim backups`
+    #[arg(value_name = "BACKUP")]
     directory: PathBuf,
+    #[command(flatten)]
+    recovery: RecoveryArguments,
     /// The ledger's name, to check that the backup is of this ledger
     #[arg(long, value_name = "NAME")]
     cluster: Option<String>,
@@ -36,7 +39,7 @@ pub(crate) struct VerifyBackupArguments {
     /// hexadecimal or as JSON
     #[arg(long, value_name = "FILE")]
     head: Option<PathBuf>,
-    /// Directory for a temporary copy of the state [default: in the backup's directory]
+    /// Directory for a temporary copy of the state [default: in the backup's directory; for a repository, TMPDIR]
     #[arg(long, value_name = "DIRECTORY")]
     scratch: Option<PathBuf>,
     /// Print JSON instead of text
@@ -47,10 +50,12 @@ pub(crate) struct VerifyBackupArguments {
 pub(super) async fn run(arguments: VerifyBackupArguments) -> anyhow::Result<ExitCode> {
     let as_json = arguments.json;
     let given = arguments.head.as_deref().map(|file| read::<SignedHead>(file, "signed head")).transpose()?;
-    let verified = tokio::task::spawn_blocking(move || verify(&arguments, given.map(|signed| signed.head))).await?;
+    let backup = arguments.recovery.open(&arguments.directory).await.map_err(|fault| backup::failed(fault, as_json))?;
+    let verified =
+        tokio::task::spawn_blocking(move || verify(backup, &arguments, given.map(|signed| signed.head))).await?;
     let (backup, contents) = verified.map_err(|fault| backup::failed(fault, as_json))?;
     let manifest = backup.manifest();
-    let head = manifest.head();
+    let head = &contents.head;
     if as_json {
         let view = json!({
             "valid": true,
@@ -71,8 +76,11 @@ pub(super) async fn run(arguments: VerifyBackupArguments) -> anyhow::Result<Exit
     Ok(ExitCode::SUCCESS)
 }
 
-fn verify(arguments: &VerifyBackupArguments, given: Option<Head>) -> Result<(Backup, Contents), BackupFault> {
-    let backup = Backup::open(&arguments.directory)?;
+fn verify(
+    backup: Backup,
+    arguments: &VerifyBackupArguments,
+    given: Option<Head>,
+) -> Result<(Backup, Contents), BackupFault> {
     if let Some(cluster) = &arguments.cluster {
         backup.require_ledger(cluster)?;
     }
@@ -82,7 +90,7 @@ fn verify(arguments: &VerifyBackupArguments, given: Option<Head>) -> Result<(Bac
 }
 
 fn described(backup: &Backup, contents: &Contents) -> String {
-    let (manifest, head) = (backup.manifest(), backup.manifest().head());
+    let (manifest, head) = (backup.manifest(), &contents.head);
     let origin = manifest.origin();
     let used: Vec<String> = contents.nodes.iter().map(ToString::to_string).collect();
     format!(

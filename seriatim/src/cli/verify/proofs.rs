@@ -6,7 +6,7 @@ use std::process::ExitCode;
 
 use ::node::json::{self, verdict_name};
 use anyhow::{Context, bail};
-use checker::{Attestation, Replay};
+use checker::Attestation;
 use clap::Args;
 use client::{Audit, AuditFault, AuditOptions, Client, DismissedProvers, TrustedNodes};
 use ledger::batch::BatchRecord;
@@ -16,7 +16,7 @@ use serde_json::{Value, json};
 
 use super::read;
 use crate::cli::endpoints::Endpoints;
-use crate::cli::evidence::{EvidenceFile, EvidenceWriter, replay_copy, save_replay};
+use crate::cli::evidence::{EvidenceFile, EvidenceWriter, save_replay, start_replay};
 use crate::cli::progress;
 
 /// Check a prover's attestation of a run of batches
@@ -98,10 +98,7 @@ pub(super) fn attestation(arguments: &AttestationArguments) -> anyhow::Result<Ex
 fn replay(file: &Path, copy: Option<&Path>, attestation: &Attestation) -> anyhow::Result<()> {
     let statement = &attestation.findings.statement;
     let mut evidence = EvidenceFile::open(file)?;
-    let mut replay = match copy {
-        Some(copy) => replay_copy(copy, statement.cluster)?,
-        None => Replay::genesis(statement.cluster, statement.group, seams::next_u64(&seams::OsEntropy)),
-    };
+    let mut replay = start_replay(copy, statement.cluster)?;
     if replay.frontier().batch >= statement.first_batch {
         bail!(
             "the copy of the replay ends with batch {}, and the attestation begins earlier: give an earlier copy",
@@ -184,8 +181,8 @@ pub(crate) struct LedgerArguments {
 pub(super) async fn ledger(arguments: LedgerArguments) -> anyhow::Result<ExitCode> {
     let cluster = ClusterId::of_name(&arguments.cluster);
     let client = arguments.endpoints.client()?.ledger(cluster).connect()?;
-    let start = arguments.replay_copy.as_deref().map(|file| replay_copy(file, cluster)).transpose()?;
-    let begins_behind = start.as_ref().map_or(0, |replay| replay.frontier().batch);
+    let start = start_replay(arguments.replay_copy.as_deref(), cluster)?;
+    let begins_behind = start.frontier().batch;
     let options = arguments.options(cluster, begins_behind, &client).await?;
     let mut file = arguments.save_evidence.as_deref().map(EvidenceWriter::create).transpose()?;
     let mut written = Ok(());
@@ -197,7 +194,7 @@ pub(super) async fn ledger(arguments: LedgerArguments) -> anyhow::Result<ExitCod
             written = file.write(record);
         }
     };
-    let (audit, end) = client.audit(&options, start, seen).await.map_err(explained)?;
+    let (audit, end) = client.audit(&options, Some(start), seen).await.map_err(explained)?;
     written.and_then(|()| file.map_or(Ok(()), EvidenceWriter::finish)).context("writing the evidence")?;
     let problems = problems(&audit, &options);
     if arguments.json {

@@ -1,0 +1,179 @@
+//! Copies of replays that have an archive. They are written and read in frames, so that their size costs no memory.
+//!
+//! After [`WHOLE`], each frame is its length (8 bytes, little-endian), its content, and a hash of the previous hash and the
+//! content. The first frame is the state in memory, the next ones are lists of facts, and the last one is empty.
+//! A replay that has archived nothing is written as by [`ReplayCopy::to_bytes`], which release 0.1.0 reads.
+
+use std::io::{self, Read, Write};
+use std::sync::Arc;
+
+use ledger::ClusterId;
+use ledger::identifier::{canonical_bytes, tagged_hash};
+
+use super::{CopyFault, DOMAIN, ReplayCopy};
+use crate::archive::{Archive, Fact, Horizon};
+use crate::{Frontier, Replay};
+
+/// The first bytes of a copy in frames.
+const WHOLE: &[u8; 16] = b"seriatim copy 2\n";
+/// The first bytes of a [`MemoryCopy`] that needs its archive.
+const PARTIAL: &[u8; 16] = b"seriatim part 2\n";
+const FRAME_FACTS: usize = 200_000;
+
+/// The part of a replay that is in memory. Together with the archive as it was then, it restores the replay.
+#[derive(Debug, Clone)]
+pub struct MemoryCopy {
+    copy: ReplayCopy,
+    needs_archive: bool,
+}
+
+impl MemoryCopy {
+    /// `None` if the replay is inside a batch.
+    #[must_use]
+    pub fn of(replay: &Replay) -> Option<Self> {
+        let (cluster, group) = replay.identity();
+        let copy = ReplayCopy { cluster, group, snapshot: replay.snapshot_of_memory()? };
+        Some(Self { copy, needs_archive: replay.archive().is_some() })
+    }
+
+    /// Whether a part of the past was archived.
+    #[must_use]
+    pub const fn needs_archive(&self) -> bool {
+        self.needs_archive
+    }
+
+    /// The frontier that the replay had reached.
+    #[must_use]
+    pub const fn frontier(&self) -> &Frontier {
+        self.copy.frontier()
+    }
+
+    /// Its bytes. If it needs an archive, no program takes them for a whole copy.
+    #[must_use]
+    pub fn to_bytes(&self) -> Vec<u8> {
+        let bytes = self.copy.to_bytes();
+        if self.needs_archive { [PARTIAL.as_slice(), &bytes].concat() } else { bytes }
+    }
+
+    /// The inverse of [`Self::to_bytes`].
+    ///
+    /// # Errors
+    /// If the bytes are anything else.
+    pub fn from_bytes(bytes: &[u8]) -> Result<Self, CopyFault> {
+        let part = bytes.strip_prefix(PARTIAL);
+        Ok(Self { copy: ReplayCopy::decode(part.unwrap_or(bytes))?, needs_archive: part.is_some() })
+    }
+
+    /// Restores the replay. The archive has to hold what it held when the copy was made.
+    ///
+    /// # Errors
+    /// As [`ReplayCopy::replay`].
+    pub fn replay(
+        &self,
+        cluster: ClusterId,
+        seed: u64,
+        archive: Arc<dyn Archive>,
+        recent_rows: usize,
+    ) -> Result<Replay, CopyFault> {
+        Ok(self.copy.replay(cluster, seed)?.linked(archive, recent_rows, self.needs_archive))
+    }
+
+    /// Writes a whole copy, with the facts of its archive.
+    ///
+    /// # Errors
+    /// If the archive or the writer fails.
+    pub fn write_with(&self, archive: &dyn Archive, mut out: impl Write) -> io::Result<()> {
+        out.write_all(WHOLE)?;
+        let mut frames = FrameChain::default();
+        frames.write(&mut out, &self.copy.to_bytes())?;
+        let kept = &self.copy.snapshot.kept;
+        let horizon = Horizon { place: kept.first(), batch: kept.first_batch() };
+        let mut facts = archive.facts().filter(|fact| fact.as_ref().map_or(true, |fact| horizon.includes(fact))).fuse();
+        loop {
+            let part: Vec<Fact> = facts.by_ref().take(FRAME_FACTS).collect::<io::Result<_>>()?;
+            if part.is_empty() {
+                return frames.write(&mut out, &[]);
+            }
+            frames.write(&mut out, &canonical_bytes(&part))?;
+        }
+    }
+}
+
+/// Writes a whole copy of any replay.
+///
+/// # Errors
+/// If the replay is inside a batch, or its archive or the writer fails.
+pub fn write(replay: &Replay, mut out: impl Write) -> io::Result<()> {
+    let memory = MemoryCopy::of(replay).ok_or_else(|| io::Error::other("the replay is inside a batch"))?;
+    match replay.archive() {
+        Some(archive) => memory.write_with(archive, out),
+        None => out.write_all(&memory.to_bytes()),
+    }
+}
+
+/// Reads a whole copy. Its archived facts go to this empty archive.
+///
+/// # Errors
+/// If the reader or the archive fails, or with a [`CopyFault`] inside.
+pub fn read(source: impl Read, archive: &dyn Archive) -> io::Result<MemoryCopy> {
+    let mut needs_archive = false;
+    let copy = parse(source, |facts| {
+        needs_archive = true;
+        archive.add(&facts, Horizon::default())
+    })?;
+    Ok(MemoryCopy { copy, needs_archive })
+}
+
+pub(super) fn parse(
+    mut source: impl Read,
+    mut take: impl FnMut(Vec<Fact>) -> io::Result<()>,
+) -> io::Result<ReplayCopy> {
+    let mut bytes = exactly(&mut source, 16)?;
+    if bytes == PARTIAL {
+        return Err(CopyFault::Partial.into());
+    }
+    if bytes != WHOLE {
+        source.read_to_end(&mut bytes)?;
+        return Ok(ReplayCopy::decode(&bytes)?);
+    }
+    let mut frames = FrameChain::default();
+    let copy = ReplayCopy::decode(&frames.read(&mut source)?)?;
+    loop {
+        let content = frames.read(&mut source)?;
+        if content.is_empty() {
+            return Ok(copy);
+        }
+        take(borsh::from_slice(&content).map_err(|fault| CopyFault::Unreadable(fault.to_string()))?)?;
+    }
+}
+
+/// The hash of all frames so far.
+#[derive(Default)]
+struct FrameChain([u8; 32]);
+
+impl FrameChain {
+    fn write(&mut self, out: &mut impl Write, content: &[u8]) -> io::Result<()> {
+        self.0 = tagged_hash(DOMAIN, &[&self.0, content]);
+        [&canonical_bytes(&content.len()), content, &self.0].into_iter().try_for_each(|bytes| out.write_all(bytes))
+    }
+
+    fn read(&mut self, source: &mut impl Read) -> io::Result<Vec<u8>> {
+        let length = borsh::from_slice(&exactly(source, 8)?)?;
+        let content = exactly(source, length)?;
+        self.0 = tagged_hash(DOMAIN, &[&self.0, &content]);
+        if exactly(source, 32)? == self.0 { Ok(content) } else { Err(CopyFault::Damaged.into()) }
+    }
+}
+
+/// Reads this many bytes. Memory is taken only for bytes that are there.
+fn exactly(source: &mut impl Read, length: u64) -> io::Result<Vec<u8>> {
+    let (mut limited, mut bytes) = (source.take(length), Vec::new());
+    limited.read_to_end(&mut bytes)?;
+    if limited.limit() == 0 { Ok(bytes) } else { Err(CopyFault::Damaged.into()) }
+}
+
+impl From<CopyFault> for io::Error {
+    fn from(fault: CopyFault) -> Self {
+        Self::new(io::ErrorKind::InvalidData, fault)
+    }
+}

@@ -1,0 +1,133 @@
+//! How the past leaves memory: it is forgotten when the ledger forgets it, or moved to an archive.
+
+use ledger::{Origin, OutputId, Sequence};
+
+use super::{History, OutputRow, ReplayState, RowFate, TransactionRow};
+use crate::archive::{ArchiveLink, Fact, FactKey, Horizon};
+use crate::evidence::Fate;
+use crate::hashing::NameMap;
+use crate::kept::ReplayedHistory;
+
+impl ReplayState {
+    /// Forgets what the ledger has forgotten. The rows of spent outputs are removed only when the number of rows has
+    /// doubled.
+    pub(crate) fn remember_from(&mut self, kept: &ReplayedHistory) {
+        if (kept.first(), kept.first_batch()) == (self.remembered_from, self.remembered_from_batch) {
+            return;
+        }
+        (self.remembered_from, self.remembered_from_batch) = (kept.first(), kept.first_batch());
+        // every ledger started empty, so that head is never forgotten
+        self.roots.retain(|size, (_, batch)| *batch >= kept.first_batch() || *size == Sequence::default());
+        if self.names.len() > self.rows_when_cleared.saturating_mul(2) {
+            self.clear_before(self.remembered_from);
+        }
+    }
+
+    /// Rebuilds the rows. Transactions before this place keep only their live outputs.
+    fn clear_before(&mut self, first: Sequence) {
+        let (names, outputs) = (std::mem::take(&mut self.names), std::mem::take(&mut self.outputs));
+        let empty = NameMap::with_hasher(self.transactions.hasher().clone());
+        let transactions = std::mem::replace(&mut self.transactions, empty);
+        let of = |row: &TransactionRow| outputs.range(row.places());
+        let mut moved: Vec<Option<u32>> = Vec::with_capacity(names.len());
+        for name in names.iter() {
+            let row = transactions.get(name).copied();
+            let stays = row.filter(|row| {
+                row.sequence.is_some_and(|sequence| sequence >= first)
+                    || of(row).any(|output| matches!(output.fate, RowFate::Live(_)))
+            });
+            moved.push(stays.map(|row| self.add_row(*name, row.sequence, row.outputs, RowFate::Void).row));
+        }
+        for name in names.iter() {
+            let (Some(row), Some(here)) = (transactions.get(name), self.transactions.get(name)) else { continue };
+            let remembered = row.sequence.is_some_and(|sequence| sequence >= first);
+            for (slot, output) in here.places().zip(of(row)) {
+                let fate = match output.fate {
+                    RowFate::Spent(by) if remembered => {
+                        let by = usize::try_from(by).ok().and_then(|by| *moved.get(by)?);
+                        by.map_or(RowFate::Unknown, RowFate::Spent)
+                    }
+                    RowFate::Spent(_) => RowFate::Void,
+                    fate @ (RowFate::Void | RowFate::Unknown | RowFate::Live(_)) => fate,
+                };
+                if let Some(slot) = self.outputs.get_mut(slot) {
+                    *slot = OutputRow { id: output.id, fate };
+                }
+            }
+        }
+        self.settled.retain(|_, row| {
+            let here = usize::try_from(*row).ok().and_then(|row| *moved.get(row)?);
+            *row = here.unwrap_or(*row);
+            here.is_some()
+        });
+        self.rows_when_cleared = self.names.len();
+    }
+
+    /// Everything in memory that the ledger remembers, except for live outputs.
+    pub(super) fn facts(&self) -> Vec<Fact> {
+        let mut facts: Vec<_> =
+            self.roots.iter().map(|(size, (root, batch))| Fact::Root(*size, *root, *batch)).collect();
+        facts.extend(self.settled.iter().filter_map(|(terms, row)| {
+            let by = self.name(*row)?;
+            Some(Fact::Settled(*terms, by, self.sequence_of(&by)?))
+        }));
+        for name in self.names.iter() {
+            let Some(row) = self.transactions.get(name) else { continue };
+            facts.extend(
+                row.sequence.filter(|place| *place >= self.remembered_from).map(|place| Fact::Sequenced(*name, place)),
+            );
+            for (index, output) in (0_u16..).zip(self.outputs.range(row.places())) {
+                if let RowFate::Spent(by) = output.fate
+                    && self.is_remembered(row, by)
+                {
+                    let (origin, created_at) = (Origin { transaction: *name, index }, row.sequence.unwrap_or_default());
+                    facts.extend(self.name(by).map(|by| Fact::Spent(origin, output.id, by, created_at)));
+                }
+            }
+        }
+        facts
+    }
+
+    fn rows(&self) -> usize {
+        self.names.len().saturating_add(self.outputs.len()).saturating_add(self.roots.len())
+    }
+
+    /// Moves the past to the archive, between two batches. It waits for at least as many new rows as stayed last time, so
+    /// that the cost of rebuilding them is in proportion to the work.
+    pub(crate) fn archive_if_due(&mut self) {
+        let is_due =
+            |link: &&ArchiveLink| self.rows().saturating_sub(link.live_rows) >= link.recent_rows.max(link.live_rows);
+        // an archive cannot say "unknown"
+        let Some(link) = self.archive.as_ref().filter(is_due).filter(|_| self.history == History::Whole) else {
+            return;
+        };
+        if link.checked(link.archive.add(&self.facts(), self.horizon())).is_none() {
+            return;
+        }
+        self.settled.clear();
+        self.roots.retain(|size, _| *size == Sequence::default());
+        self.clear_before(self.batch_begins);
+        let live_rows = self.rows();
+        if let Some(link) = &mut self.archive {
+            (link.live_rows, link.moves) = (live_rows, link.moves.saturating_add(1));
+        }
+    }
+
+    const fn horizon(&self) -> Horizon {
+        Horizon { place: self.remembered_from, batch: self.remembered_from_batch }
+    }
+
+    /// The archived fact, if the ledger still remembers it.
+    pub(super) fn archived(&self, key: FactKey) -> Option<Fact> {
+        let link = self.archive.as_ref().filter(|link| link.moves > 0)?;
+        link.checked(link.archive.get(&key))?.filter(|fact| self.horizon().includes(fact))
+    }
+
+    /// The state of an output that is neither live nor spent according to memory.
+    pub(crate) fn archived_fate(&self, origin: &Origin, id: OutputId) -> Fate {
+        match self.archived(FactKey::Spent(*origin)) {
+            Some(Fact::Spent(_, spent, by, _)) if spent == id => Fate::Spent { by },
+            Some(_) | None => Fate::Absent,
+        }
+    }
+}

@@ -1,0 +1,96 @@
+//! A replay's state as lists, which can be encoded.
+
+use std::io::{self, Read, Write};
+
+use borsh::{BorshDeserialize, BorshSerialize};
+use ledger::protocol::Protocol;
+use ledger::{Contract, Hash, Origin, OutputId, Sequence, TermsId, TransactionId, merkle};
+
+use crate::archive::Fact;
+use crate::frontier::Frontier;
+use crate::kept::ReplayedHistory;
+
+/// A state from which a replay can start instead of genesis.
+#[derive(Debug, Clone, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
+pub struct Snapshot {
+    /// The frontier at which it was taken.
+    pub frontier: Frontier,
+    /// The right edge of the Merkle log at that frontier.
+    pub log: merkle::MerkleFrontier,
+    /// The live outputs, with the places of their creators.
+    pub live: Vec<(Origin, Contract, Sequence)>,
+    /// Consumed outputs with their consumers. Complete if `whole`.
+    pub spent: Vec<(Origin, OutputId, TransactionId)>,
+    /// Transactions with their places. Complete if `whole`. Otherwise at least all that are still valid, because only
+    /// those could be sequenced again. The caller vouches for that.
+    pub sequenced: Vec<(TransactionId, Sequence)>,
+    /// Log roots at the ends of batches, each with the last batch that ended there. Complete if `whole`.
+    pub roots: Vec<(Sequence, Hash, u64)>,
+    /// The history that the ledger remembers at that frontier.
+    pub kept: ReplayedHistory,
+    /// Whether nothing of the past is left out. The caller vouches for that.
+    pub whole: bool,
+    /// The active protocol version at that frontier.
+    #[borsh(serialize_with = "write_protocol", deserialize_with = "read_protocol")]
+    pub protocol: Protocol,
+    /// Settled terms with the transactions that settled them, as far as the ledger remembers.
+    #[borsh(serialize_with = "write_settled", deserialize_with = "read_settled")]
+    pub settled: Vec<(TermsId, TransactionId)>,
+}
+
+impl Snapshot {
+    pub(crate) fn extend(&mut self, facts: Vec<Fact>) {
+        for fact in facts {
+            match fact {
+                Fact::Sequenced(transaction, place) => self.sequenced.push((transaction, place)),
+                Fact::Spent(origin, id, by, _) => self.spent.push((origin, id, by)),
+                Fact::Settled(terms, by, _) => self.settled.push((terms, by)),
+                Fact::Root(size, root, batch) => self.roots.push((size, root, batch)),
+            }
+        }
+        self.settled.sort_unstable();
+        // of two batches that ended at one size, the later one counts
+        self.roots.sort_unstable_by_key(|(size, _, batch)| (*size, *batch));
+    }
+}
+
+/// Writes nothing for versions before 4, so that programs which know only those versions can read the bytes. They are all read
+/// back as version 1, because the checker treats them alike.
+fn write_protocol<W: Write>(protocol: &Protocol, writer: &mut W) -> io::Result<()> {
+    if *protocol < Protocol::TERMS_SETTLE_ONCE { Ok(()) } else { protocol.serialize(writer) }
+}
+
+fn read_protocol<R: Read>(reader: &mut R) -> io::Result<Protocol> {
+    let mut number = [Protocol::FIRST.number()];
+    // nothing is read if the bytes end before this field
+    let _bytes = reader.read(&mut number)?;
+    let [number] = number;
+    Protocol::new(number).ok_or_else(|| io::Error::new(io::ErrorKind::InvalidData, "no version has the number 0"))
+}
+
+/// Writes nothing for an empty list, for the same reason.
+fn write_settled<W: Write>(settled: &Vec<(TermsId, TransactionId)>, writer: &mut W) -> io::Result<()> {
+    if settled.is_empty() { Ok(()) } else { settled.serialize(writer) }
+}
+
+fn read_settled<R: Read>(reader: &mut R) -> io::Result<Vec<(TermsId, TransactionId)>> {
+    let mut first = [0];
+    match reader.read(&mut first)? {
+        0 => Ok(Vec::new()),
+        _ => Vec::deserialize_reader(&mut first.as_slice().chain(reader)),
+    }
+}
+
+/// Why a replay cannot start from a snapshot.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+pub enum SnapshotFault {
+    /// The log's right edge does not lead to the frontier's log root.
+    #[error("the log's right edge does not lead to the frontier's log root")]
+    Log,
+    /// The live outputs do not match the frontier's digest.
+    #[error("the live outputs do not sum to the frontier's digest")]
+    Digest,
+    /// An output is listed twice.
+    #[error("an output is listed twice")]
+    Repeated,
+}

@@ -1,0 +1,192 @@
+//! The endurance run: shows whether a large ledger under long load behaves like a new one, through its routine operations.
+
+mod operations;
+mod report;
+
+use std::convert::Infallible;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use anyhow::Context;
+use bench::load::{Arrivals, trade};
+use bench::meter::Meter;
+use bench::processes::{Watched, disk_bytes, usage};
+use bench::report::{Report, number, whole};
+use bench::schedule::Schedule;
+use bench::trade::{Market, TradeOptions};
+use client::Client;
+use seriatim::cli::bench::load::pairs_for;
+use seriatim::cli::{fresh_run, progress};
+use seriatim::local::{LocalCluster, LocalOptions};
+use tokio::sync::watch;
+use tokio::time::{Instant, sleep};
+
+use operations::{ledger_bytes, proved};
+use report::{EnduranceReport, ResourceSample};
+
+/// The share of the peak that is offered.
+const LOAD_SHARE: f64 = 0.7;
+/// The resolution with which pauses are measured.
+const TICK: Duration = Duration::from_millis(20);
+const WARM_UP: Duration = Duration::from_secs(3);
+
+/// The size and the length of a run.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct EndurancePlan {
+    pub(crate) fill_bytes: u64,
+    pub(crate) duration: Duration,
+    /// Settlements a second; `None` for a share of the peak.
+    pub(crate) rate: Option<u32>,
+}
+
+impl EndurancePlan {
+    /// The history that is kept in the end.
+    fn keep(&self) -> Duration {
+        (self.duration / 5).max(Duration::from_millis(ledger::entry::KEEP_HISTORY_MS_MIN))
+    }
+
+    /// The time over which each latency is taken: a minute, except in short runs.
+    fn period(&self) -> Duration {
+        Duration::from_secs((self.duration.as_secs() / 10).min(60))
+    }
+}
+
+pub(crate) async fn run(plan: EndurancePlan) -> anyhow::Result<EnduranceReport> {
+    let options = LocalOptions {
+        nodes: 3,
+        validators: 1,
+        provers: 1,
+        name: "endurance".to_owned(),
+        tls: false,
+        usual_ports: false,
+        directory: None,
+    };
+    let mut cluster = LocalCluster::start(&options).await?;
+    let validity = (plan.keep() * 4 / 5).min(Duration::from_secs(120));
+    let clients: Vec<Client> =
+        (0..3).map(|_| cluster.access().client().validity(validity).connect()).collect::<Result<_, _>>()?;
+    let mut report = EnduranceReport {
+        seconds: plan.duration.as_secs(),
+        period_seconds: plan.period().as_secs(),
+        ..Default::default()
+    };
+
+    let bar = progress::bar("Filling the ledger", "bytes");
+    bar.set_length(plan.fill_bytes);
+    while report.filled_bytes < plan.fill_bytes {
+        report.filled_settlements +=
+            closed_loop(&clients, 32, 200, plan.period() / 3).await?.settlements.load(Ordering::Relaxed);
+        report.filled_bytes = ledger_bytes(&cluster, 0);
+        bar.set_position(report.filled_bytes);
+    }
+    drop(bar);
+    eprintln!("Waiting for the prover");
+    proved(&clients[0]).await?;
+    report.rate = if let Some(rate) = plan.rate {
+        rate
+    } else {
+        eprintln!("Measuring the peak");
+        let seconds = closed_loop(&clients, 2_048, 1, plan.period()).await?.seconds();
+        let peak = number(seconds.iter().map(|second| second.settlements).sum()) / plan.period().as_secs_f64();
+        report.peak = Some(peak);
+        u32::try_from(whole(peak * LOAD_SHARE))?
+    };
+
+    endure(&mut cluster, &clients, plan, &mut report).await?;
+    match operations::check_end(&cluster).await {
+        Ok(proved) => report.proved_transactions = proved,
+        Err(fault) => report.problems.push(format!("at the end: {fault:#}")),
+    }
+    report.judge();
+    cluster.stop().await?;
+    Ok(report)
+}
+
+async fn market(client: &Client, pairs: usize, settlements_per_transaction: usize) -> anyhow::Result<Market> {
+    Ok(Market::open(client, TradeOptions { pairs, settlements_per_transaction, hot: false, run: fresh_run() }).await?)
+}
+
+/// Settles as fast as the cluster can.
+async fn closed_loop(
+    clients: &[Client],
+    pairs: usize,
+    per_transaction: usize,
+    length: Duration,
+) -> anyhow::Result<Arc<Meter>> {
+    let (market, meter) = (market(&clients[0], pairs, per_transaction).await?, Arc::new(Meter::default()));
+    meter.measure(Instant::now(), length);
+    let traded =
+        trade(market, clients.to_vec(), Arc::clone(&meter), Arrivals::ClosedLoop, Instant::now(), length).await;
+    traded.problems.first().map_or(Ok(meter), |problem| Err(anyhow::anyhow!("before the load: {problem}")))
+}
+
+/// Offers the load while the operations happen.
+async fn endure(
+    cluster: &mut LocalCluster,
+    clients: &[Client],
+    plan: EndurancePlan,
+    report: &mut EnduranceReport,
+) -> anyhow::Result<()> {
+    let arrivals = Arrivals::OpenLoop(Schedule::new(report.rate, 1).context("nothing settled at the peak")?);
+    let market = market(&clients[0], usize::try_from(pairs_for(report.rate, 1))?, 1).await?;
+    let (meter, begin) = (Arc::new(Meter::default()), Instant::now() + WARM_UP);
+    meter.measure(begin, plan.duration);
+    let trading = tokio::spawn(trade(
+        market,
+        clients.to_vec(),
+        Arc::clone(&meter),
+        arrivals,
+        Instant::now(),
+        WARM_UP + plan.duration,
+    ));
+    let (processes, watched) = watch::channel(cluster.watched());
+    let mut done = Vec::new();
+    let operating = operations::perform(cluster, plan, begin, &processes, &mut done);
+    let observing = tokio::time::timeout_at(begin + plan.duration, observe(&meter, &watched, begin, report));
+    let (operated, _until_the_end) = tokio::join!(operating, observing);
+    let (traded, mut totals) = (trading.await?, Report::default());
+    meter.fill(&mut totals, plan.duration.as_secs_f64());
+    report.operations = done;
+    report.settlements = totals.settlements_committed;
+    report.pushed_back = totals.offered.map_or(0, |offered| offered.pushed_back);
+    report.settlements_by_second = meter.seconds().iter().map(|second| second.settlements).collect();
+    report.latency_ms = meter.settlement_latencies(usize::try_from(report.period_seconds)?);
+    report.problems.extend(operated.err().map(|fault| format!("{fault:#}")));
+    report.problems.extend((traded.unknown > 0).then(|| format!("{} outcomes stayed unknown", traded.unknown)));
+    report.problems.extend(traded.problems.into_iter().take(10));
+    Ok(())
+}
+
+/// Records the longest time without a settlement, and the memory and disk of every process.
+async fn observe(
+    meter: &Meter,
+    watched: &watch::Receiver<Vec<Watched>>,
+    begin: Instant,
+    report: &mut EnduranceReport,
+) -> Infallible {
+    let bar = progress::bar("Settling at a fixed rate", "seconds");
+    bar.set_length(report.seconds);
+    let (mut settled, mut last_settlement, mut sample_due) = (0, begin, begin);
+    loop {
+        sleep(TICK).await;
+        let (seconds, pause) = (begin.elapsed().as_secs_f64(), last_settlement.elapsed().as_secs_f64());
+        if pause > report.longest_pause_seconds {
+            (report.longest_pause_seconds, report.longest_pause_at) = (pause, seconds);
+        }
+        let count = meter.settlements.load(Ordering::Relaxed);
+        if std::mem::replace(&mut settled, count) < count {
+            last_settlement = Instant::now().max(begin);
+        }
+        if Instant::now() >= sample_due {
+            sample_due += Duration::from_secs(report.period_seconds.div_ceil(20));
+            bar.set_position(whole(seconds));
+            for process in watched.borrow().iter() {
+                let Some((_, memory_bytes)) = usage(process.pid) else { continue };
+                let sample =
+                    ResourceSample { seconds, memory_bytes, disk_bytes: process.data.as_deref().map_or(0, disk_bytes) };
+                report.resources.entry(process.name.clone()).or_default().push(sample);
+            }
+        }
+    }
+}

@@ -1,0 +1,177 @@
+//! What operators do to a cluster in months, done in one run with the commands that they use.
+
+use std::time::Duration;
+
+use anyhow::{Context, ensure};
+use bench::processes::{Watched, disk_bytes};
+use client::{Client, Consistency};
+use serde::Serialize;
+use seriatim::local::LocalCluster;
+use tokio::process::Command;
+use tokio::sync::watch;
+use tokio::time::{Instant, sleep, sleep_until};
+
+use super::EndurancePlan;
+
+/// How long a process that is catching up may make no progress.
+const PATIENCE: Duration = Duration::from_secs(180);
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
+#[serde(rename_all = "snake_case")]
+pub(super) enum Maintenance {
+    NodeRestart,
+    NodeReplacement,
+    Backup,
+    Pruning,
+    ProverRestart,
+}
+
+/// When each is due, in percent of the run. Pruning takes effect a fifth of the run later.
+const TIMETABLE: [(u32, Maintenance); 5] = [
+    (10, Maintenance::NodeRestart),
+    (20, Maintenance::NodeReplacement),
+    (35, Maintenance::Backup),
+    (45, Maintenance::Pruning),
+    (85, Maintenance::ProverRestart),
+];
+
+/// An operation, until the cluster was whole again.
+#[derive(Debug, Serialize)]
+pub(super) struct MaintenanceTime {
+    pub(super) what: Maintenance,
+    /// Seconds since the measurement began.
+    pub(super) at: f64,
+    pub(super) seconds: f64,
+    /// The size of the ledger or backup that it made; otherwise 0.
+    pub(super) bytes: u64,
+}
+
+/// The size of a node's tables, without its log and the files that only snapshots hold.
+pub(super) fn ledger_bytes(cluster: &LocalCluster, position: usize) -> u64 {
+    let entries = std::fs::read_dir(cluster.directory().join(format!("node-{}/ledger", position + 1)))
+        .into_iter()
+        .flatten()
+        .flatten();
+    entries.filter(|entry| entry.file_name() != "snapshots").map(|entry| disk_bytes(&entry.path())).sum()
+}
+
+pub(super) async fn perform(
+    cluster: &mut LocalCluster,
+    plan: EndurancePlan,
+    begin: Instant,
+    processes: &watch::Sender<Vec<Watched>>,
+    done: &mut Vec<MaintenanceTime>,
+) -> anyhow::Result<()> {
+    for (percent, what) in TIMETABLE {
+        sleep_until(begin + plan.duration * percent / 100).await;
+        let at = begin.elapsed().as_secs_f64();
+        let bytes = what.perform(cluster, plan, processes).await.context(what.name())?;
+        let seconds = begin.elapsed().as_secs_f64() - at;
+        eprintln!("{} at {at:.0} s took {seconds:.1} s", what.name());
+        done.push(MaintenanceTime { what, at, seconds, bytes });
+    }
+    Ok(())
+}
+
+impl Maintenance {
+    pub(super) const fn name(self) -> &'static str {
+        match self {
+            Self::NodeRestart => "Restart of a node",
+            Self::NodeReplacement => "Replacement of a node",
+            Self::Backup => "Backup",
+            Self::Pruning => "Limit on history",
+            Self::ProverRestart => "Restart of the prover",
+        }
+    }
+
+    async fn perform(
+        self,
+        cluster: &mut LocalCluster,
+        plan: EndurancePlan,
+        processes: &watch::Sender<Vec<Watched>>,
+    ) -> anyhow::Result<u64> {
+        let follower = cluster.leader().await.map_or(0, |leader| (leader + 1) % 3);
+        let (address, all) = (cluster.endpoints().swap_remove(follower), cluster.endpoints().join(","));
+        match self {
+            Self::NodeRestart => {
+                cluster.kill(follower).await;
+                cluster.restart(follower)?;
+                processes.send_replace(cluster.watched());
+                // first for what it missed when it died, then for what it missed while it started
+                applied(cluster).await?;
+                applied(cluster).await?;
+            }
+            Self::NodeReplacement => {
+                cluster.kill(follower).await;
+                command(&["admin", "remove", &(follower + 1).to_string()], &all).await?;
+                tokio::task::block_in_place(|| cluster.replace(follower, 4))?;
+                processes.send_replace(cluster.watched());
+                command(&["admin", "join", "4", &address], &cluster.endpoints()[(follower + 1) % 3]).await?;
+                return Ok(ledger_bytes(cluster, follower));
+            }
+            Self::Backup => {
+                let repository = cluster.directory().join("backups");
+                command(&["backups", "run", "--once", &repository.to_string_lossy()], &address).await?;
+                let bytes = disk_bytes(&repository);
+                tokio::fs::remove_dir_all(repository).await?;
+                return Ok(bytes);
+            }
+            Self::Pruning => command(&["admin", "keep-history", &format!("{}s", plan.keep().as_secs())], &all).await?,
+            Self::ProverRestart => {
+                cluster.restart_provers().await?;
+                processes.send_replace(cluster.watched());
+                proved(&cluster.client()?).await?;
+            }
+        }
+        Ok(0)
+    }
+}
+
+async fn command(arguments: &[&str], endpoints: &str) -> anyhow::Result<()> {
+    let mut command = Command::new(seriatim::laboratory::product()?);
+    let output =
+        command.args(arguments).args(["--endpoint", endpoints]).env_clear().kill_on_drop(true).output().await?;
+    ensure!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr).trim());
+    Ok(())
+}
+
+/// Waits until a growing number has reached its goal.
+async fn reach(what: &str, goal: u64, read: impl AsyncFn() -> Option<u64>) -> anyhow::Result<()> {
+    let (mut reached, mut moved) = (None, Instant::now());
+    while reached < Some(goal) {
+        ensure!(moved.elapsed() < PATIENCE, "{what} stands at {} of {goal}", reached.unwrap_or_default());
+        sleep(Duration::from_millis(100)).await;
+        let now = read().await;
+        if now > reached {
+            (reached, moved) = (now, Instant::now());
+        }
+    }
+    Ok(())
+}
+
+/// Waits until every node has applied what any has now.
+async fn applied(cluster: &LocalCluster) -> anyhow::Result<()> {
+    let indexes = async || cluster.status().await.into_iter().map(|view| Some(view.status?.applied_index));
+    let goal = indexes().await.flatten().max().context("no node answers")?;
+    reach("a node's log", goal, async || indexes().await.min()?).await
+}
+
+/// Waits until the newest batch is attested. Returns the number of transactions up to it.
+pub(super) async fn proved(client: &Client) -> anyhow::Result<u64> {
+    let head = client.position(Consistency::Linearizable).await?;
+    reach("the prover", head.batch, async || {
+        Some(client.proof_status(Consistency::Local).await.ok()?.attested_batch)
+    })
+    .await?;
+    Ok(head.size.get())
+}
+
+/// Checks that every batch is proved and all nodes have one head. Returns the number of transactions.
+pub(super) async fn check_end(cluster: &LocalCluster) -> anyhow::Result<u64> {
+    let transactions = proved(&cluster.client()?).await?;
+    applied(cluster).await?;
+    let mut heads: Vec<_> = cluster.status().await.into_iter().map(|view| Some(view.status?.head)).collect();
+    heads.dedup();
+    ensure!(matches!(heads.as_slice(), [Some(_)]), "the nodes do not show the same head");
+    Ok(transactions)
+}

@@ -1,0 +1,196 @@
+//! The figures of an endurance run, its bars, and its page.
+
+use std::collections::BTreeMap;
+
+use bench::html::{Chart, ChartLine, Page};
+use bench::report::{Latency, number};
+use serde::Serialize;
+
+use super::operations::{Maintenance, MaintenanceTime};
+
+const SECONDS_A_YEAR: f64 = 365.0 * 86_400.0;
+const TIME: &str = "minutes under load";
+
+#[derive(Debug, Default, Serialize)]
+pub(crate) struct EnduranceReport {
+    pub(super) filled_bytes: u64,
+    pub(super) filled_settlements: u64,
+    /// Settlements a second in a closed loop, on the filled ledger.
+    pub(super) peak: Option<f64>,
+    pub(super) rate: u32,
+    pub(super) seconds: u64,
+    pub(super) settlements: u64,
+    /// Settlements that could not begin within a second of their time.
+    pub(super) pushed_back: u64,
+    pub(super) proved_transactions: u64,
+    pub(super) longest_pause_seconds: f64,
+    pub(super) longest_pause_at: f64,
+    pub(super) operations: Vec<MaintenanceTime>,
+    pub(super) bars: Vec<EnduranceBar>,
+    pub(crate) problems: Vec<String>,
+    pub(super) period_seconds: u64,
+    /// One for each period.
+    pub(super) latency_ms: Vec<Latency>,
+    pub(super) settlements_by_second: Vec<u64>,
+    pub(super) resources: BTreeMap<String, Vec<ResourceSample>>,
+}
+
+#[derive(Debug, Clone, Copy, Serialize)]
+pub(super) struct ResourceSample {
+    pub(super) seconds: f64,
+    pub(super) memory_bytes: u64,
+    pub(super) disk_bytes: u64,
+}
+
+#[derive(Debug, Serialize)]
+pub(super) struct EnduranceBar {
+    what: &'static str,
+    /// `None` if the run did not get that far.
+    measured: Option<f64>,
+    met: bool,
+}
+
+fn megabytes(bytes: u64) -> f64 {
+    number(bytes) / 1e6
+}
+
+/// The most memory in the last third of a run, as a multiple of the most in the first third.
+fn growth(samples: &[ResourceSample]) -> Option<f64> {
+    let most = |part: &[ResourceSample]| part.iter().map(|sample| sample.memory_bytes).max().map(number);
+    let third = samples.len() / 3;
+    Some(most(&samples[samples.len() - third..])? / most(&samples[..third])?)
+}
+
+impl EnduranceReport {
+    /// Compares the figures with the bars.
+    pub(super) fn judge(&mut self) {
+        let operation = |what| self.operations.iter().find(|done| done.what == what);
+        let worst = self.latency_ms.iter().map(|latency| latency.p99).fold(0.0, f64::max);
+        let copied = operation(Maintenance::NodeReplacement).map(|done| megabytes(done.bytes) / done.seconds);
+        let at_most = |limit: f64, what, measured: Option<f64>| EnduranceBar {
+            what,
+            measured,
+            met: measured.is_some_and(|value| value <= limit),
+        };
+        self.bars = vec![
+            at_most(
+                3.0,
+                "worst p99 of a period, in multiples of the first (at most 3)",
+                self.latency_ms.first().map(|first| worst / first.p99),
+            ),
+            at_most(1.0, "longest pause, in seconds (at most 1)", Some(self.longest_pause_seconds)),
+            at_most(
+                1.25,
+                "largest growth of a process's memory, last third against first (at most 1.25)",
+                self.resources.values().filter_map(|samples| growth(samples)).reduce(f64::max),
+            ),
+            at_most(
+                10.0,
+                "restart of a node, in seconds (at most 10)",
+                operation(Maintenance::NodeRestart).map(|done| done.seconds),
+            ),
+            at_most(
+                10.0,
+                "restart of the prover, in seconds (at most 10)",
+                operation(Maintenance::ProverRestart).map(|done| done.seconds),
+            ),
+            EnduranceBar {
+                what: "a new node catches up, in MB/s (at least 100)",
+                measured: copied,
+                met: copied >= Some(100.0),
+            },
+        ];
+    }
+
+    /// The report as names with their values.
+    pub(crate) fn facts(&self) -> Vec<(&'static str, String)> {
+        let Self { filled_settlements, rate, seconds, settlements, pushed_back, .. } = self;
+        let (filled, a_year) = (megabytes(self.filled_bytes), number(*filled_settlements) / SECONDS_A_YEAR * 60.0);
+        let mut facts = vec![(
+            "Filled",
+            format!(
+                "{filled:.0} MB a node: {filled_settlements} settlements in batches, a year at {a_year:.1} a minute"
+            ),
+        )];
+        facts.extend(self.peak.map(|peak| ("Peak", format!("{peak:.0} settlements/s"))));
+        facts.push(("Load", format!("{rate}/s for {seconds} s: {settlements} settled, {pushed_back} pushed back")));
+        facts.push(("Proved", format!("{} transactions", self.proved_transactions)));
+        facts.extend(self.operations.iter().map(|done| {
+            let size = if done.bytes > 0 { format!(" for {:.0} MB", megabytes(done.bytes)) } else { String::new() };
+            (done.what.name(), format!("after {:.1} minutes, took {:.1} s{size}", done.at / 60.0, done.seconds))
+        }));
+        facts.extend(self.bars.iter().map(|bar| {
+            let measured = bar.measured.map_or_else(|| "not measured".to_owned(), |value| format!("{value:.2}"));
+            (if bar.met { "Met" } else { "MISSED" }, format!("{}: {measured}", bar.what))
+        }));
+        facts.extend(self.problems.iter().map(|problem| ("Problem", problem.clone())));
+        facts
+    }
+
+    pub(crate) fn page(&self) -> String {
+        let mut page = Page::new("bench endurance", "three nodes, a validator, a prover and the load on one machine");
+        let (is_sound, met) = (self.problems.is_empty(), self.bars.iter().filter(|bar| bar.met).count());
+        let verdict = if is_sound {
+            "Every batch is proved, and the nodes agree."
+        } else {
+            "Something is wrong; see the problems."
+        };
+        page.verdict(
+            is_sound && met == self.bars.len(),
+            &format!("{verdict} {met} of {} bars are met.", self.bars.len()),
+        );
+        page.facts(&self.facts());
+        let latency = |name, value: fn(&Latency) -> f64| {
+            ChartLine::new(
+                name,
+                (1..)
+                    .zip(&self.latency_ms)
+                    .map(|(period, it)| (number(period * self.period_seconds) / 60.0, value(it)))
+                    .collect(),
+            )
+        };
+        let resource = |title, value: fn(&ResourceSample) -> u64| {
+            Chart::new(title, TIME, "MB").lines(self.resources.iter().map(|(name, samples)| {
+                ChartLine::new(
+                    name,
+                    samples.iter().map(|sample| (sample.seconds / 60.0, megabytes(value(sample)))).collect(),
+                )
+            }))
+        };
+        let settled =
+            (1..).zip(&self.settlements_by_second).map(|(second, count)| (number(second) / 60.0, number(*count)));
+        page.charts(&[
+            Chart::new("Latency of settlements", TIME, "ms").logarithmic().lines([
+                latency("p50", |it| it.p50),
+                latency("p99", |it| it.p99),
+                latency("longest", |it| it.max),
+            ]),
+            Chart::new("Throughput", TIME, "per second").line(ChartLine::new("settlements", settled.collect())),
+            resource("Memory", |sample| sample.memory_bytes),
+            resource("Disk", |sample| sample.disk_bytes),
+        ]);
+        page.finish("bench endurance")
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_bar_is_missed_by_one_slow_period_by_growing_memory_and_by_what_was_not_measured() {
+        let met = |p99: [f64; 3], memory: [u64; 3]| {
+            let samples = memory.map(|memory_bytes| ResourceSample { seconds: 0.0, memory_bytes, disk_bytes: 0 });
+            let latency_ms = p99.map(|p99| Latency { p99, ..Latency::default() }).to_vec();
+            let mut report = EnduranceReport {
+                latency_ms,
+                resources: [("node".to_owned(), samples.to_vec())].into(),
+                ..Default::default()
+            };
+            report.judge();
+            report.bars.iter().map(|bar| bar.met).collect::<Vec<_>>()
+        };
+        assert_eq!(met([10.0, 30.0, 10.0], [100, 200, 125]), [true, true, true, false, false, false]);
+        assert_eq!(met([10.0, 31.0, 10.0], [100, 100, 126])[..3], [false, true, false]);
+    }
+}

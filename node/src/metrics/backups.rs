@@ -1,0 +1,44 @@
+//! The metrics of `seriatim backups run`.
+
+use std::fmt;
+use std::time::Duration;
+
+use prometheus_client::collector::Collector;
+use prometheus_client::encoding::DescriptorEncoder;
+
+use super::writer::MetricsWriter;
+
+/// How current a repository of backups is. Times count from the Unix epoch, and are zero until there is one.
+#[derive(Debug, Clone, Copy, Default)]
+pub struct BackupMetrics {
+    /// When the newest complete snapshot began.
+    pub snapshot_time: Duration,
+    /// The planned time between two snapshots.
+    pub snapshot_interval: Duration,
+    /// Everything that was acknowledged before this time can be restored.
+    pub log_time: Duration,
+    /// The planned time between two copies of the log.
+    pub log_interval: Duration,
+    /// The last batch that can be restored.
+    pub batch: u64,
+    /// Attempts that failed, of snapshots and of the log together.
+    pub failures: u64,
+}
+
+impl Collector for BackupMetrics {
+    fn encode(&self, encoder: DescriptorEncoder<'_>) -> fmt::Result {
+        let mut writer = MetricsWriter::new(encoder);
+        let parts = |snapshot, log| {
+            [("snapshot", snapshot), ("log", log)].map(|(part, value)| (vec![("part", part.to_owned())], value))
+        };
+        let help = "Start of the last good backup of the snapshot and of the log, in Unix time; 0 before the first";
+        writer.seconds_gauges("backup_success_timestamp", help, &parts(self.snapshot_time, self.log_time))?;
+        writer.seconds_gauges(
+            "backup_interval",
+            "Planned time between two backups",
+            &parts(self.snapshot_interval, self.log_interval),
+        )?;
+        writer.gauge("backup_batch", "Last batch that can be restored", self.batch)?;
+        writer.counter("backup_failures", "Failed attempts; the log says why", self.failures)
+    }
+}

@@ -1,0 +1,173 @@
+//! openraft's own tests of storage, run against our log store on real segments and our state machine on real snapshots.
+#![expect(clippy::unwrap_used, reason = "tests")]
+
+use std::io;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use openraft::entry::RaftEntry as _;
+use openraft::storage::{IOFlushed, LogState, RaftLogStorage};
+use openraft::testing::log::{StoreBuilder, Suite};
+use openraft::{OptionalSend, StorageError};
+use storage::{
+    KvOptions, KvStore, LogOptions, Manifest, RocksKv, SegmentLog, SnapshotSink, SnapshotSource, Table, WriteOptions,
+};
+use tempfile::TempDir;
+
+use crate::config::{LogId, RaftEntry, RaftNode, TypeConfig, Vote};
+use crate::fault::FatalSwitch;
+use crate::log_store::{self, LogStore};
+use crate::state_machine::StateMachine;
+use crate::{Applied, CommittedEntry, EntryId, EntryKind, Machine, MachineFault, SequencerOptions};
+
+impl Default for RaftNode {
+    fn default() -> Self {
+        Self { address: seams::Address::new("node:7400") }
+    }
+}
+
+/// A machine whose only state is its position.
+#[derive(Debug)]
+struct PositionMachine(RocksKv);
+
+impl Machine for PositionMachine {
+    fn applied(&self) -> Result<Option<Applied>, MachineFault> {
+        Ok(self.0.get(Table::Meta, b"applied")?.and_then(|row| Applied::decode(&row)))
+    }
+
+    fn apply(&self, entries: Vec<CommittedEntry>) -> Result<Vec<Bytes>, MachineFault> {
+        for entry in &entries {
+            let membership = match &entry.kind {
+                EntryKind::Membership(membership) => membership.clone(),
+                EntryKind::Blank | EntryKind::Entry(_) => {
+                    self.applied()?.map(|applied| applied.membership).unwrap_or_default()
+                }
+            };
+            let row = Applied { last: entry.id, membership }.encode();
+            self.0.write(WriteOptions { bytes_about: 0, rest: &drop }, &|changes| {
+                changes.put(Table::Meta, b"applied", &row)
+            })?;
+        }
+        Ok(vec![Bytes::new(); entries.len()])
+    }
+
+    /// The suite purges entries that it never applied.
+    fn durable_index(&self) -> Option<u64> {
+        Some(u64::MAX)
+    }
+
+    fn snapshot(&self) -> Result<Arc<dyn SnapshotSource>, MachineFault> {
+        let nothing = Applied { last: EntryId { term: 0, node: 0, index: 0 }, membership: Bytes::new() };
+        self.0.sync()?;
+        Ok(self.0.checkpoint(self.applied()?.unwrap_or(nothing).encode(), Box::new(|| ()))?)
+    }
+
+    fn newest_snapshot(&self) -> Result<Option<Arc<dyn SnapshotSource>>, MachineFault> {
+        Ok(self.0.newest_checkpoint()?)
+    }
+
+    fn begin_restore(&self, manifest: Manifest) -> Result<Box<dyn SnapshotSink>, MachineFault> {
+        Ok(self.0.begin_restore(manifest)?)
+    }
+
+    fn finish_restore(&self, sink: Box<dyn SnapshotSink>) -> Result<Applied, MachineFault> {
+        sink.finish()?;
+        Ok(self.applied()?.unwrap())
+    }
+}
+
+/// The suite leaves gaps in its logs, which Raft never does and our store refuses. This fills them with blank entries.
+struct GaplessLog(LogStore);
+
+impl RaftLogStorage<TypeConfig> for GaplessLog {
+    type LogReader = <LogStore as RaftLogStorage<TypeConfig>>::LogReader;
+
+    async fn append<I>(&mut self, entries: I, callback: IOFlushed<TypeConfig>) -> io::Result<()>
+    where
+        I: IntoIterator<Item = RaftEntry> + OptionalSend,
+    {
+        let entries: Vec<_> = entries.into_iter().collect();
+        let (first, end) =
+            (entries[0].log_id, self.0.get_log_state().await?.last_log_id.map_or(0, |last| last.index + 1));
+        let blanks = (end..first.index).map(|index| RaftEntry::new_blank(LogId { index, ..first }));
+        self.0.append(blanks.chain(entries), callback).await
+    }
+
+    async fn get_log_state(&mut self) -> io::Result<LogState<TypeConfig>> {
+        self.0.get_log_state().await
+    }
+
+    async fn get_log_reader(&mut self) -> Self::LogReader {
+        self.0.get_log_reader().await
+    }
+
+    async fn save_vote(&mut self, vote: &Vote) -> io::Result<()> {
+        self.0.save_vote(vote).await
+    }
+
+    async fn save_committed(&mut self, committed: Option<LogId>) -> io::Result<()> {
+        self.0.save_committed(committed).await
+    }
+
+    async fn read_committed(&mut self) -> io::Result<Option<LogId>> {
+        self.0.read_committed().await
+    }
+
+    async fn truncate_after(&mut self, last: Option<LogId>) -> io::Result<()> {
+        self.0.truncate_after(last).await
+    }
+
+    async fn purge(&mut self, last: LogId) -> io::Result<()> {
+        self.0.purge(last).await
+    }
+}
+
+struct FreshStores;
+
+impl StoreBuilder<TypeConfig, GaplessLog, StateMachine, TempDir> for FreshStores {
+    async fn build(&self) -> Result<(TempDir, GaplessLog, StateMachine), StorageError<TypeConfig>> {
+        let (directory, fatal, compute) = (TempDir::new().unwrap(), FatalSwitch::new(), Arc::new(seams::Inline));
+        // without a cache, entries are read back from disk
+        let options = SequencerOptions { cache_bytes_max: 0, ..SequencerOptions::new(0) };
+        let engine = SegmentLog::open(&directory.path().join("log"), b"suite", LogOptions::default()).unwrap();
+        let machine = Arc::new(PositionMachine(
+            RocksKv::open(&directory.path().join("kv"), b"suite", KvOptions::default()).unwrap(),
+        ));
+        let (store, log) =
+            log_store::open(&options, Arc::new(engine), compute.clone(), machine.clone(), fatal.clone()).unwrap();
+        Ok((directory, GaplessLog(store), StateMachine::new(&options, machine, compute, log, fatal)))
+    }
+}
+
+type StorageSuite = Suite<TypeConfig, GaplessLog, StateMachine, FreshStores, TempDir>;
+
+macro_rules! cases {
+    ($($case:ident)*) => {$(
+        #[tokio::test]
+        async fn $case() {
+            let (_directory, log, machine) = FreshStores.build().await.unwrap();
+            StorageSuite::$case(log, machine).await.unwrap();
+        }
+    )*};
+}
+
+cases! {
+    last_membership_in_log_initial last_membership_in_log last_membership_in_log_multi_step get_membership_initial
+    get_membership_from_log_and_empty_sm get_membership_from_empty_log_and_sm
+    get_membership_from_log_le_sm_last_applied get_membership_from_log_gt_sm_last_applied_1
+    get_membership_from_log_gt_sm_last_applied_2 get_initial_state_without_init
+    get_initial_state_membership_from_empty_log_and_sm get_initial_state_membership_from_sm_inlog_is_smaller
+    get_initial_state_membership_from_log_insm_is_smaller get_initial_state_with_state
+    get_initial_state_last_log_gt_sm get_initial_state_last_log_lt_sm get_initial_state_inverted_log_order
+    get_initial_state_conflict_at_same_index get_initial_state_log_ids get_initial_state_re_apply_committed save_vote
+    get_log_entries limited_get_log_entries leader_bounded_stream entries_stream try_get_log_entry
+    log_reader_reads_new_entries initial_logs get_log_state get_log_id last_id_in_log last_applied_state
+    purge_logs_upto_0 purge_logs_upto_5 purge_logs_upto_20 delete_logs_after_11 delete_logs_after_5
+    delete_logs_after_0 delete_logs_after_none append_to_log snapshot_meta snapshot_meta_optional apply_single
+    apply_multiple
+}
+
+#[tokio::test]
+async fn transfer_snapshot() {
+    StorageSuite::transfer_snapshot(&FreshStores).await.unwrap();
+}

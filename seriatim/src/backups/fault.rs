@@ -1,0 +1,63 @@
+//! Why a repository of backups cannot be used.
+
+use node::backup::BackupFault;
+use proto::Problem;
+
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum RepositoryFault {
+    #[error("{0}. Give a folder, s3://BUCKET/PATH, gs://BUCKET/PATH or az://CONTAINER/PATH")]
+    Location(String),
+    #[error("the repository's storage failed: {0}. Check its address, the credentials and its free space")]
+    StoreFailed(String),
+    #[error(
+        "{0} is not a repository of backups: it has no repository.json. `seriatim backups run` makes one in an empty place"
+    )]
+    NoRepository(String),
+    #[error("{0}")]
+    WrongKey(String),
+    #[error(
+        "{0} in the repository is missing or damaged. Go back to an earlier moment with --until, and start a new repository"
+    )]
+    ObjectDamaged(String),
+    #[error(
+        "the ledger does not contain batch {0} as this repository has it. If the ledger was restored or made anew, back it up into a new repository"
+    )]
+    Forked(u64),
+    #[error(
+        "the ledger has forgotten batch {0}, at which the repository's log ends. A new snapshot continues after the gap"
+    )]
+    LogGap(u64),
+    #[error("{0}. `seriatim backups list` shows what can be restored")]
+    NotCovered(String),
+    #[error(transparent)]
+    Node(#[from] Problem),
+    #[error(transparent)]
+    Backup(#[from] BackupFault),
+}
+
+impl From<object_store::Error> for RepositoryFault {
+    fn from(fault: object_store::Error) -> Self {
+        // each layer repeats the next one's message, except for the lowest, such as "connection refused"
+        let fault = anyhow::Error::from(fault);
+        let (text, cause) = (fault.to_string(), fault.root_cause().to_string());
+        Self::StoreFailed(if text.contains(&cause) { text } else { format!("{text}: {cause}") })
+    }
+}
+
+impl From<RepositoryFault> for BackupFault {
+    fn from(fault: RepositoryFault) -> Self {
+        let name = match fault {
+            RepositoryFault::Backup(fault) => return fault,
+            RepositoryFault::Location(_) => "Location",
+            RepositoryFault::StoreFailed(_) => "StoreFailed",
+            RepositoryFault::NoRepository(_) => "NoRepository",
+            RepositoryFault::WrongKey(_) => "WrongKey",
+            RepositoryFault::ObjectDamaged(_) => "ObjectDamaged",
+            RepositoryFault::Forked(_) => "Forked",
+            RepositoryFault::LogGap(_) => "LogGap",
+            RepositoryFault::NotCovered(_) => "NotCovered",
+            RepositoryFault::Node(ref problem) => problem.kind.name(),
+        };
+        Self::Repository { name, message: fault.to_string() }
+    }
+}

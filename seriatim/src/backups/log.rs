@@ -1,0 +1,120 @@
+//! The log of a repository: the ledger's batches in order, with the attestations about them.
+
+use std::time::Duration;
+
+use borsh::{BorshDeserialize, BorshSerialize};
+use client::{Client, Consistency, Numbered};
+use futures::StreamExt;
+use futures::stream::BoxStream;
+use ledger::Head;
+use ledger::batch::BatchRecord;
+use ledger::identifier::canonical_bytes;
+use proto::{Problem, ProblemKind};
+use tokio::time::timeout;
+
+use super::{Repository, RepositoryFault};
+
+const LOG: &str = "log";
+/// An object ends with the batch that reaches this size.
+const OBJECT_BYTES: usize = 8 << 20;
+/// How long a node may take to send a batch that exists.
+const PATIENCE: Duration = Duration::from_secs(30);
+
+type Records = BoxStream<'static, Result<BatchRecord, Problem>>;
+
+/// Consecutive batches. Its name has the numbers of the first and the last.
+#[derive(Default, BorshSerialize, BorshDeserialize)]
+pub(super) struct LogObject {
+    pub(super) batches: Vec<BatchRecord>,
+    /// Canonical bytes. None is about a later batch. They spare the provers of a restored ledger from proving it again.
+    pub(super) attestations: Vec<Vec<u8>>,
+    /// The number of the last attestation in the log so far.
+    last_attestation: u64,
+}
+
+/// The place at which the log continues.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct LogEnd {
+    pub(super) head: Head,
+    pub(super) last_attestation: u64,
+}
+
+fn name((first, last): (u64, u64)) -> String {
+    format!("{LOG}/{first:020}-{last:020}")
+}
+
+/// The ledger's newest batch, and its records after `known`, which it has to contain.
+pub(super) async fn records_after(client: &Client, known: &Head) -> Result<(u64, Records), RepositoryFault> {
+    let newest = client.position(Consistency::Linearizable).await?;
+    if newest.cluster != known.cluster || newest.batch < known.batch {
+        return Err(RepositoryFault::Forked(known.batch));
+    }
+    let mut records = client.evidence(known.batch.max(1)).await.map_err(|problem| explained(problem, known.batch))?;
+    if known.batch > 0 && next(&mut records, known.batch).await?.head != *known {
+        return Err(RepositoryFault::Forked(known.batch));
+    }
+    Ok((newest.batch, records))
+}
+
+fn explained(problem: Problem, batch: u64) -> RepositoryFault {
+    if problem.kind == ProblemKind::PositionUnavailable { RepositoryFault::LogGap(batch) } else { problem.into() }
+}
+
+async fn next(records: &mut Records, batch: u64) -> Result<BatchRecord, RepositoryFault> {
+    match timeout(PATIENCE, records.next()).await {
+        Ok(Some(Ok(record))) if record.head.batch == batch => Ok(record),
+        Ok(Some(Err(problem))) => Err(explained(problem, batch)),
+        Ok(_) | Err(_) => {
+            Err(Problem::new(ProblemKind::Unreachable, format!("the node did not send batch {batch}")).into())
+        }
+    }
+}
+
+impl Repository {
+    /// The first and last batch of each object, in order.
+    pub(super) async fn log(&self) -> Result<Vec<(u64, u64)>, RepositoryFault> {
+        self.numbered(LOG).await
+    }
+
+    pub(super) async fn log_object(&self, range: (u64, u64)) -> Result<LogObject, RepositoryFault> {
+        borsh::from_slice(&self.get(&name(range)).await?)
+            .map_err(|_malformed| RepositoryFault::ObjectDamaged(name(range)))
+    }
+
+    /// The place after an object.
+    pub(super) async fn end_of(&self, range: (u64, u64)) -> Result<LogEnd, RepositoryFault> {
+        let LogObject { batches, last_attestation, .. } = self.log_object(range).await?;
+        let last = batches.last().ok_or_else(|| RepositoryFault::ObjectDamaged(name(range)))?;
+        Ok(LogEnd { head: last.head, last_attestation })
+    }
+
+    /// Appends everything that the ledger has acknowledged so far. `end` advances with each object that is stored.
+    pub(super) async fn append_log(&self, client: &Client, end: &mut LogEnd) -> Result<(), RepositoryFault> {
+        let attestations = client.attestations(end.last_attestation + 1).await?;
+        let mut attestations = attestations.into_iter().peekable();
+        let (newest, mut records) = records_after(client, &end.head).await?;
+        while end.head.batch < newest {
+            let (mut head, mut bytes) = (end.head, 0);
+            let mut object = LogObject { last_attestation: end.last_attestation, ..LogObject::default() };
+            while head.batch < newest && bytes < OBJECT_BYTES {
+                let record = next(&mut records, head.batch + 1).await?;
+                bytes += borsh::object_length(&record).unwrap_or(OBJECT_BYTES);
+                head = record.head;
+                object.batches.push(record);
+            }
+            let is_covered = |next: &Numbered| next.attestation.findings.statement.last_batch <= head.batch;
+            while let Some(Numbered { number, attestation }) = attestations.next_if(is_covered) {
+                object.attestations.push(canonical_bytes(&attestation));
+                object.last_attestation = number;
+            }
+            self.put(&name((end.head.batch + 1, head.batch)), canonical_bytes(&object)).await?;
+            *end = LogEnd { head, last_attestation: object.last_attestation };
+        }
+        Ok(())
+    }
+
+    /// Removes the objects that end before this batch.
+    pub(super) async fn expire_log(&self, batch: u64) -> Result<(), RepositoryFault> {
+        self.delete(self.log().await?.into_iter().filter(|(_, last)| *last < batch).map(name).collect()).await
+    }
+}

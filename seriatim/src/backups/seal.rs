@@ -1,0 +1,85 @@
+//! Protects each object together with its name, so that none can be changed or put in another's place unnoticed.
+
+use aws_lc_rs::aead::{AES_256_GCM, Aad, LessSafeKey, Nonce, UnboundKey};
+use seams::{Entropy, OsEntropy};
+
+/// How the objects of a repository are stored.
+pub(super) enum Seal {
+    /// The content, then a BLAKE3 hash. This reveals accidents, but not forgeries.
+    Checksum,
+    /// The content under AES-256-GCM, then the random salt from which the object's own key is derived.
+    Encryption([u8; 32]),
+}
+
+/// Each key encrypts one object, so the nonce need not vary.
+fn cipher(secret: &[u8; 32], salt: &[u8; 32]) -> (LessSafeKey, Nonce) {
+    let key = blake3::derive_key("seriatim backup object 1", &[*secret, *salt].concat());
+    (
+        LessSafeKey::new(UnboundKey::new(&AES_256_GCM, &key).expect("the key has 256 bits")),
+        Nonce::assume_unique_for_key([0; 12]),
+    )
+}
+
+fn checksum(name: &str, content: &[u8]) -> [u8; 32] {
+    blake3::keyed_hash(blake3::hash(name.as_bytes()).as_bytes(), content).into()
+}
+
+impl Seal {
+    pub(super) fn close(&self, name: &str, mut content: Vec<u8>) -> Vec<u8> {
+        let mut trailer = [0; 32];
+        match self {
+            Self::Checksum => trailer = checksum(name, &content),
+            Self::Encryption(secret) => {
+                OsEntropy.fill(&mut trailer);
+                let (key, nonce) = cipher(secret, &trailer);
+                key.seal_in_place_append_tag(nonce, Aad::from(name), &mut content)
+                    .expect("objects are far below 64 GiB");
+            }
+        }
+        content.extend(trailer);
+        content
+    }
+
+    /// The content, unless the object, its name or the key is another than it was closed with.
+    pub(super) fn open(&self, name: &str, mut object: Vec<u8>) -> Option<Vec<u8>> {
+        let (body, trailer) = object.split_last_chunk_mut::<32>()?;
+        let length = match self {
+            Self::Checksum => (checksum(name, body) == *trailer).then_some(body.len())?,
+            Self::Encryption(secret) => {
+                let (key, nonce) = cipher(secret, trailer);
+                key.open_in_place(nonce, Aad::from(name), body).ok()?.len()
+            }
+        };
+        object.truncate(length);
+        Some(object)
+    }
+}
+
+impl std::fmt::Debug for Seal {
+    fn fmt(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        formatter.debug_struct("Seal").finish_non_exhaustive()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_object_opens_only_unchanged_under_its_name_and_key() {
+        let content = b"a secret settlement".to_vec();
+        for (seal, readable) in [(Seal::Checksum, true), (Seal::Encryption([1; 32]), false)] {
+            let object = seal.close("a", content.clone());
+            assert_eq!(object.starts_with(&content), readable);
+            assert_eq!(object == seal.close("a", content.clone()), readable, "no key is used twice");
+            assert_eq!(seal.open("a", object.clone()), Some(content.clone()));
+            assert_eq!(seal.open("b", object.clone()), None);
+            assert_eq!(Seal::Encryption([2; 32]).open("a", object.clone()), None);
+            for place in 0..object.len() {
+                let mut changed = object.clone();
+                changed[place] ^= 1;
+                assert_eq!((seal.open("a", changed), seal.open("a", object[..place].to_vec())), (None, None));
+            }
+        }
+    }
+}

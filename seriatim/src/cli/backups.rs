@@ -1,0 +1,200 @@
+//! `seriatim backups`, and the options with which other commands read a repository.
+
+use std::net::SocketAddr;
+use std::path::{Path, PathBuf};
+use std::process::ExitCode;
+use std::time::{Duration, UNIX_EPOCH};
+
+use ::node::backup::{Backup, BackupFault};
+use ::node::config::LogFormat;
+use ::node::http::backups_router;
+use ::node::roles::HttpServer;
+use clap::{Args, Subcommand};
+use ledger::Head;
+use serde_json::json;
+
+use super::admin::{columns, size};
+use super::backup::failed;
+use super::endpoints::Endpoints;
+use super::{progress, typed};
+use crate::backups::{BackupJob, BackupPlan, RecoveryTarget, Repository, RepositoryFault, recover, restorable};
+
+#[derive(Debug, Subcommand)]
+pub(super) enum BackupsCommand {
+    Run(Box<BackupsRunArguments>),
+    /// Show a repository's snapshots, and the moments that can be restored
+    List(RepositoryArguments),
+}
+
+#[derive(Debug, Args)]
+pub(super) struct RepositoryArguments {
+    /// A folder, s3://BUCKET/PATH, gs://BUCKET/PATH or az://CONTAINER/PATH
+    #[arg(env = "SERIATIM_BACKUP_REPOSITORY", value_parser = clap::builder::NonEmptyStringValueParser::new())]
+    repository: String,
+    /// File with the key that encrypts the repository; `seriatim key FILE` makes one
+    #[arg(long, env = "SERIATIM_BACKUP_KEY_FILE", value_name = "FILE")]
+    key_file: Option<PathBuf>,
+    /// Print JSON instead of text
+    #[arg(long)]
+    json: bool,
+}
+
+/// Back up a running ledger until stopped: snapshots on a schedule, and every batch between them
+///
+/// The repository is made if its place is empty. Files that it has are not copied again. Failures are retried.
+#[derive(Debug, Args)]
+#[command(after_help = "\
+Examples:
+  seriatim backups run /backups/venue --endpoint b:7400,c:7400
+  seriatim backups run s3://backups/venue --key-file backup.key --every 6h --keep 30days
+  seriatim backups run /backups/venue --once
+
+Object storage takes its settings from the environment: AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY, AWS_REGION, AWS_ENDPOINT_URL;
+AZURE_STORAGE_ACCOUNT_NAME, AZURE_STORAGE_ACCOUNT_KEY; GOOGLE_APPLICATION_CREDENTIALS.
+docs/runbooks/continuous-backups.md has every step.")]
+pub(super) struct BackupsRunArguments {
+    #[command(flatten)]
+    place: RepositoryArguments,
+    /// Time between two snapshots. A restore executes the batches since the last one again
+    #[arg(long, env = "SERIATIM_BACKUP_EVERY", value_name = "TIME", default_value = "6h", value_parser = period)]
+    every: Duration,
+    /// Time between two copies of new batches, which is about what a disaster loses
+    #[arg(long, env = "SERIATIM_BACKUP_LOG_EVERY", value_name = "TIME", default_value = "10s", value_parser = period)]
+    log_every: Duration,
+    /// How far back a restore can go. Older backups are deleted [default: nothing is deleted]
+    #[arg(long, env = "SERIATIM_BACKUP_KEEP", value_name = "TIME", value_parser = period)]
+    keep: Option<Duration>,
+    /// Take one snapshot, copy the batches since the last run, and exit
+    #[arg(long)]
+    once: bool,
+    /// Address to serve health and metrics on, without TLS
+    #[arg(long, env = "SERIATIM_HTTP_LISTEN", value_name = "ADDRESS", default_value = "127.0.0.1:7780")]
+    http_listen: SocketAddr,
+    /// Format of log lines
+    #[arg(long, env = "SERIATIM_LOG_FORMAT", value_name = "FORMAT", default_value = "text")]
+    log_format: LogFormat,
+    #[command(flatten)]
+    endpoints: Endpoints,
+}
+
+/// A time with its unit. `--keep 30` must not mean seconds to somebody who thinks of days.
+fn period(text: &str) -> Result<Duration, String> {
+    let period = typed::duration(text)?;
+    if !text.contains(char::is_alphabetic) || period < Duration::from_secs(1) {
+        return Err("give one second or more, with a unit: 10s, 6h, 30days".to_owned());
+    }
+    Ok(period)
+}
+
+// Which backup of a repository to read. This is no doc comment, because that would replace the command's description.
+#[derive(Debug, Args)]
+pub(super) struct RecoveryArguments {
+    /// Of a repository, the last moment to include: the number of a batch, or a time such as 2026-12-24T17:30:00Z [default:
+    /// the newest]
+    #[arg(long, value_name = "BATCH|TIME")]
+    until: Option<RecoveryTarget>,
+    /// File with the key of an encrypted repository
+    #[arg(long, env = "SERIATIM_BACKUP_KEY_FILE", value_name = "FILE")]
+    key_file: Option<PathBuf>,
+}
+
+impl RecoveryArguments {
+    /// Opens a plain backup, or the chosen one of a repository.
+    pub(super) async fn open(&self, place: &Path) -> Result<Backup, BackupFault> {
+        let location = place.to_string_lossy();
+        if self.until.is_none() && !Repository::may_be_at(&location) {
+            return Backup::open(place);
+        }
+        Ok(recover(Repository::open(&location, self.key_file.as_deref()).await?, self.until).await?)
+    }
+}
+
+pub(super) async fn run(command: BackupsCommand) -> anyhow::Result<ExitCode> {
+    match command {
+        BackupsCommand::List(place) => {
+            super::end_by_signals();
+            list(&place).await.map_err(|fault| failed(fault.into(), place.json))?;
+            Ok(ExitCode::SUCCESS)
+        }
+        BackupsCommand::Run(arguments) if arguments.once => super::until_stopped(Box::pin(back_up(*arguments))).await,
+        BackupsCommand::Run(arguments) => tokio::select! {
+            ended = Box::pin(back_up(*arguments)) => ended,
+            () = super::asked_to_stop(false) => Ok(ExitCode::SUCCESS),
+        },
+    }
+}
+
+async fn back_up(arguments: BackupsRunArguments) -> anyhow::Result<ExitCode> {
+    let BackupsRunArguments { place, every, log_every, keep, once, http_listen, log_format, endpoints } = arguments;
+    let explained = |fault: RepositoryFault| failed(fault.into(), place.json);
+    ::node::telemetry::init(if place.json { LogFormat::Json } else { log_format });
+    let (client, identity) = (endpoints.client()?.connect()?, endpoints.tls.identity()?);
+    let repository =
+        Repository::open_or_create(&place.repository, place.key_file.as_deref()).await.map_err(explained)?;
+    let plan = BackupPlan { snapshot_interval: every, log_interval: log_every, keep: keep.unwrap_or(Duration::MAX) };
+    let job = BackupJob::new(repository, endpoints, client, plan);
+    if !once {
+        let server = HttpServer::serve(http_listen, backups_router(job.figures(), identity), None).await?;
+        tracing::info!(repository = place.repository, encrypted = place.key_file.is_some(), http = %server.address(), "backing up");
+        let Err(fault) = job.run().await;
+        return Err(explained(fault));
+    }
+    let summary = job.once(&progress::backup("Taking a backup")).await.map_err(explained)?;
+    if place.json {
+        println!("{:#}", json!(summary));
+    } else {
+        println!(
+            "{} has a snapshot of batch {}: {}, of which {} are new",
+            place.repository,
+            summary.batch,
+            size(summary.bytes),
+            size(summary.new_bytes)
+        );
+    }
+    Ok(ExitCode::SUCCESS)
+}
+
+/// The log time of a head, as `--until` takes it.
+fn time_of(head: &Head) -> String {
+    humantime::format_rfc3339_millis(UNIX_EPOCH + Duration::from_millis(head.log_time.unix_millis())).to_string()
+}
+
+async fn list(place: &RepositoryArguments) -> Result<(), RepositoryFault> {
+    let repository = Repository::open(&place.repository, place.key_file.as_deref()).await?;
+    let (mut rows, mut snapshots) =
+        (vec![["SNAPSHOT", "LEDGER", "NODE", "BATCH", "SIZE"].map(str::to_owned).to_vec()], Vec::new());
+    for snapshot in repository.snapshots().await? {
+        let manifest = repository.manifest(&snapshot).await?;
+        let (origin, bytes) = (manifest.origin(), manifest.snapshot().total_bytes());
+        rows.push(vec![
+            origin.taken_at.clone(),
+            manifest.cluster().to_owned(),
+            origin.node.to_string(),
+            snapshot.batch.to_string(),
+            size(bytes),
+        ]);
+        snapshots
+            .push(json!({ "cluster": manifest.cluster(), "origin": origin, "batch": snapshot.batch, "bytes": bytes }));
+    }
+    let stretches = restorable(&repository).await?;
+    if place.json {
+        let moment = |head: &Head| json!({ "batch": head.batch, "time": time_of(head) });
+        let stretches: Vec<_> =
+            stretches.iter().map(|(first, last)| json!({ "from": moment(first), "to": moment(last) })).collect();
+        println!("{:#}", json!({ "snapshots": snapshots, "restorable": stretches }));
+    } else if snapshots.is_empty() {
+        println!("the repository has no complete snapshot yet");
+    } else {
+        println!("{}", columns(&rows).trim_end());
+        for (first, last) in &stretches {
+            println!(
+                "restorable: from batch {} ({}) to batch {} ({})",
+                first.batch,
+                time_of(first),
+                last.batch,
+                time_of(last)
+            );
+        }
+    }
+    Ok(())
+}

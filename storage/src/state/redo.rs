@@ -1,0 +1,38 @@
+//! Rolls a restored state forward by the records of later batches. Its position in the Raft log stays as it is.
+
+use ledger::apply::AdmittedBundle;
+use ledger::parallel::Serial;
+
+use super::{BatchRecord, LedgerState, StateFault};
+
+impl LedgerState {
+    /// Executes the next batch again, and checks that this gives the same record, head included.
+    ///
+    /// # Errors
+    /// If it does not, or the store fails. The state must then be discarded.
+    pub fn redo(&self, record: &BatchRecord) -> Result<(), StateFault> {
+        let (batch, log_time) = (record.head.batch, record.head.log_time);
+        let position = self.position().unwrap_or_default();
+        let is_same = if let Some(change) = &record.change {
+            self.configure(change, log_time, position).head == record.head
+        } else if let Ok(admitted) = AdmittedBundle::recorded(&record.bundle, record.members(), &self.limits) {
+            let effects = self.effects(&self.read(), &Serial, &admitted, log_time)?;
+            self.install(effects, record.bundle.clone(), log_time, position).1.as_deref() == Some(record)
+        } else {
+            false
+        };
+        if !is_same {
+            return Err(StateFault::NotRedone { batch });
+        }
+        self.read().core.is_known(self.protocol_newest)?;
+        if self.memory_percent() >= 100 { self.flush() } else { Ok(()) }
+    }
+
+    /// Keeps an attestation, if the ledger would accept it now.
+    ///
+    /// # Errors
+    /// If the store fails.
+    pub fn redo_attestation(&self, attestation: Vec<u8>) -> Result<(), StateFault> {
+        self.attest(attestation, self.position().unwrap_or_default()).map(drop)
+    }
+}
