@@ -26,6 +26,9 @@ impl Default for RaftNode {
     }
 }
 
+/// The suite asks for snapshots of machines that have applied nothing.
+const NOTHING: Applied = Applied { last: EntryId { term: 0, node: 0, index: 0 }, membership: Bytes::new() };
+
 /// A machine whose only state is its position.
 #[derive(Debug)]
 struct PositionMachine(RocksKv);
@@ -57,9 +60,8 @@ impl Machine for PositionMachine {
     }
 
     fn snapshot(&self) -> Result<Arc<dyn SnapshotSource>, MachineFault> {
-        let nothing = Applied { last: EntryId { term: 0, node: 0, index: 0 }, membership: Bytes::new() };
         self.0.sync()?;
-        Ok(self.0.checkpoint(self.applied()?.unwrap_or(nothing).encode(), Box::new(|| ()))?)
+        Ok(self.0.checkpoint(self.applied()?.unwrap_or(NOTHING).encode(), Box::new(|| ()))?)
     }
 
     fn newest_snapshot(&self) -> Result<Option<Arc<dyn SnapshotSource>>, MachineFault> {
@@ -72,7 +74,7 @@ impl Machine for PositionMachine {
 
     fn finish_restore(&self, sink: Box<dyn SnapshotSink>) -> Result<Applied, MachineFault> {
         sink.finish()?;
-        Ok(self.applied()?.unwrap())
+        Ok(self.applied()?.unwrap_or(NOTHING))
     }
 }
 
@@ -139,35 +141,7 @@ impl StoreBuilder<TypeConfig, GaplessLog, StateMachine, TempDir> for FreshStores
     }
 }
 
-type StorageSuite = Suite<TypeConfig, GaplessLog, StateMachine, FreshStores, TempDir>;
-
-macro_rules! cases {
-    ($($case:ident)*) => {$(
-        #[tokio::test]
-        async fn $case() {
-            let (_directory, log, machine) = FreshStores.build().await.unwrap();
-            StorageSuite::$case(log, machine).await.unwrap();
-        }
-    )*};
-}
-
-cases! {
-    last_membership_in_log_initial last_membership_in_log last_membership_in_log_multi_step get_membership_initial
-    get_membership_from_log_and_empty_sm get_membership_from_empty_log_and_sm
-    get_membership_from_log_le_sm_last_applied get_membership_from_log_gt_sm_last_applied_1
-    get_membership_from_log_gt_sm_last_applied_2 get_initial_state_without_init
-    get_initial_state_membership_from_empty_log_and_sm get_initial_state_membership_from_sm_inlog_is_smaller
-    get_initial_state_membership_from_log_insm_is_smaller get_initial_state_with_state
-    get_initial_state_last_log_gt_sm get_initial_state_last_log_lt_sm get_initial_state_inverted_log_order
-    get_initial_state_conflict_at_same_index get_initial_state_log_ids get_initial_state_re_apply_committed save_vote
-    get_log_entries limited_get_log_entries leader_bounded_stream entries_stream try_get_log_entry
-    log_reader_reads_new_entries initial_logs get_log_state get_log_id last_id_in_log last_applied_state
-    purge_logs_upto_0 purge_logs_upto_5 purge_logs_upto_20 delete_logs_after_11 delete_logs_after_5
-    delete_logs_after_0 delete_logs_after_none append_to_log snapshot_meta snapshot_meta_optional apply_single
-    apply_multiple
-}
-
 #[tokio::test]
-async fn transfer_snapshot() {
-    StorageSuite::transfer_snapshot(&FreshStores).await.unwrap();
+async fn our_stores_pass_the_suite_of_openraft() {
+    Suite::test_all(FreshStores).await.unwrap();
 }

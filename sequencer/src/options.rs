@@ -68,7 +68,7 @@ impl SequencerOptions {
             append_timeout: Duration::from_secs(5),
             snapshot_piece_timeout: Duration::from_secs(10),
             snapshot_install_timeout: Duration::from_secs(600),
-            snapshot_piece_bytes: MIB,
+            snapshot_piece_bytes: 4 * MIB,
             entry_bytes_max: 16 * MIB,
             append_bytes_max: MIB,
             apply_bytes_max: 8 * MIB,

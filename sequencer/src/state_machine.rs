@@ -51,6 +51,8 @@ struct Shell {
     whole_state: tokio::sync::Mutex<()>,
     applied: watch::Sender<Option<u64>>,
     snapshots: Durations,
+    /// The index of the last snapshot that was installed.
+    installed: Mutex<Option<u64>>,
 }
 
 impl StateMachine {
@@ -70,6 +72,7 @@ impl StateMachine {
             apply_entries_max: options.apply_entries_max,
             piece_bytes: options.snapshot_piece_bytes,
             newest: Mutex::new(None),
+            installed: Mutex::new(None),
             whole_state: tokio::sync::Mutex::new(()),
             applied: watch::Sender::new(None),
             snapshots: Durations::default(),
@@ -304,15 +307,17 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
         if self::meta(&restored).as_ref() != Some(meta) {
             return Err(self.fatal(&format!("restored the state at {}, but was promised {meta}", restored.last)));
         }
+        *self.0.installed.lock().unwrap_or_else(PoisonError::into_inner) = Some(restored.last.index);
         self.0.applied.send_replace(Some(restored.last.index));
         Ok(())
     }
 
     async fn get_current_snapshot(&mut self) -> io::Result<Option<RaftSnapshot>> {
-        let purged = self.0.log.purged().map(|id| id.index);
+        let installed = *self.0.installed.lock().unwrap_or_else(PoisonError::into_inner);
+        let needed = self.0.log.purged().map(|id| id.index).max(installed);
         let usable = match self.newest() {
-            Some(newest) => Some(self.position(&*newest)?.last.index) >= purged,
-            None => purged.is_none(),
+            Some(newest) => Some(self.position(&*newest)?.last.index) >= needed,
+            None => needed.is_none(),
         };
         if !usable {
             // the newest snapshot may be from before a restore, and then it lacks entries that are purged from the

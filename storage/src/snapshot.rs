@@ -36,6 +36,14 @@ pub trait SnapshotSink: Send + Debug {
     /// [`StorageFault::SnapshotMismatch`] for a piece that does not fit the manifest, and faults of the disk.
     fn write(&mut self, file: &str, offset: u64, bytes: &[u8]) -> Result<(), StorageFault>;
 
+    /// Does the part of [`Self::finish`] that grows with the snapshot, and changes nothing yet. Call it before taking locks.
+    ///
+    /// # Errors
+    /// As [`Self::finish`].
+    fn prepare(&mut self) -> Result<(), StorageFault> {
+        Ok(())
+    }
+
     /// Verifies every file against the manifest, then replaces the whole content atomically. Durable when it returns.
     ///
     /// # Errors

@@ -570,7 +570,9 @@ impl LedgerState {
     /// # Errors
     /// The snapshot differs from its manifest, does not match its own head, belongs to another ledger, or the store
     /// fails.
-    pub fn finish_restore(&self, sink: Box<dyn SnapshotSink>) -> Result<Option<Bytes>, StateFault> {
+    pub fn finish_restore(&self, mut sink: Box<dyn SnapshotSink>) -> Result<Option<Bytes>, StateFault> {
+        // this can take minutes, in which the node has to answer its probes
+        sink.prepare()?;
         let mut first_stored = self.flushing_soon();
         let mut memory = self.write();
         sink.finish()?;

@@ -151,6 +151,9 @@ impl RaftLogStorage<TypeConfig> for LogStore {
         {
             let mut state = self.shared.state();
             assert!(from >= state.begin(), "what is purged is not truncated");
+            if from > state.end() {
+                return Ok(());
+            }
             state.cache.truncate_from(from);
             state.last = last_log_id.or(state.purged);
             state.cuts += 1;

@@ -21,6 +21,8 @@ pub(super) struct Restore {
     manifest: Manifest,
     generation: u64,
     staging: PathBuf,
+    /// Whether all files are verified and durable.
+    prepared: bool,
 }
 
 impl Restore {
@@ -28,7 +30,7 @@ impl Restore {
         let generation = shared.new_generation();
         let mut staging = generation_path(shared.directory.path(), generation).into_os_string();
         staging.push(PARTIAL);
-        let restore = Self { shared, manifest, generation, staging: staging.into() };
+        let restore = Self { shared, manifest, generation, staging: staging.into(), prepared: false };
         fs::create_dir(&restore.staging).map_err(|error| restore.failed(error))?;
         for file in restore.manifest.files() {
             File::create_new(restore.staging.join(file.name())).map_err(|error| restore.failed(error))?;
@@ -61,6 +63,7 @@ impl SnapshotSink for Restore {
         if end.is_none_or(|end| end > entry.length()) {
             return Err(mismatch(format!("a piece of {file} lies behind its end at {}", entry.length())));
         }
+        self.prepared = false;
         OpenOptions::new()
             .write(true)
             .open(self.staging.join(entry.name()))
@@ -68,11 +71,17 @@ impl SnapshotSink for Restore {
             .map_err(|error| self.failed(error))
     }
 
-    fn finish(self: Box<Self>) -> Result<(), StorageFault> {
-        for file in self.manifest.files() {
-            self.verify(file)?;
+    fn prepare(&mut self) -> Result<(), StorageFault> {
+        if !self.prepared {
+            self.manifest.files().iter().try_for_each(|file| self.verify(file))?;
+            directory::sync_all(&self.staging)?;
+            self.prepared = true;
         }
-        directory::sync_all(&self.staging)?;
+        Ok(())
+    }
+
+    fn finish(mut self: Box<Self>) -> Result<(), StorageFault> {
+        self.prepare()?;
         directory::rename(&self.staging, &generation_path(self.shared.directory.path(), self.generation))?;
         self.shared.replace_content(self.generation)
     }
