@@ -112,12 +112,16 @@ impl Cli {
     /// The runtime for the command. A prover needs only one thread for its network, because it proves on a thread of its own.
     #[must_use]
     pub fn runtime(&self) -> tokio::runtime::Builder {
-        let waits_only = matches!(self.command, CliCommand::Prover(_));
-        if waits_only {
-            tokio::runtime::Builder::new_current_thread()
-        } else {
-            tokio::runtime::Builder::new_multi_thread()
+        if matches!(self.command, CliCommand::Prover(_)) {
+            return tokio::runtime::Builder::new_current_thread();
         }
+        let mut runtime = tokio::runtime::Builder::new_multi_thread();
+        // One core is left to the threads that apply, check and write. On two cores, this also ends wake-ups between workers.
+        let settles = matches!(self.command, CliCommand::Node(_) | CliCommand::Validator(_) | CliCommand::Bench(_));
+        if settles && std::env::var_os("TOKIO_WORKER_THREADS").is_none() {
+            runtime.worker_threads(std::thread::available_parallelism().map_or(1, |cores| (cores.get() - 1).max(1)));
+        }
+        runtime
     }
 
     /// Whether the command cleans up before a signal ends it.

@@ -19,6 +19,9 @@ use tokio::time::{Instant, sleep};
 use crate::check::{BundleVerdicts, validate_bundle};
 use crate::message::{REFUSED_MALFORMED, REFUSED_METHOD, REFUSED_OVERLOADED, ValidateReply, ValidateRequest};
 
+/// A bundle up to this size is checked by the thread that received it: a few signatures cost no more than two wake-ups.
+const SMALL_BUNDLE_BYTES: usize = 8 * 1024;
+
 /// Limits of a validator.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct ServiceOptions {
@@ -128,8 +131,11 @@ impl ValidatorService {
         let span = Span::child("check", SpanKind::Internal, &Parent::current());
         span.set("seriatim.validator", || shared.key.party().to_string());
         // the job holds the permit, because it runs to its end even if the caller stops waiting
-        let (answer, transactions, place) =
-            offload(&*shared.compute, move || job.answer(&body).map(|(answer, count)| (answer, count, place))).await?;
+        let is_small = body.len() <= SMALL_BUNDLE_BYTES
+            && ValidateRequest::decode(&body)
+                .is_ok_and(|request| bundle::unpacked_bytes(&request.bundle) <= SMALL_BUNDLE_BYTES);
+        let check = move || job.answer(&body).map(|(answer, count)| (answer, count, place));
+        let (answer, transactions, place) = if is_small { check() } else { offload(&*shared.compute, check).await }?;
         span.set("seriatim.transactions", || i64::from(transactions));
         shared.keep_back(transactions).await;
         drop(place);

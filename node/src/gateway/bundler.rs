@@ -19,7 +19,7 @@ use tokio::sync::{Notify, mpsc};
 use tokio::time::{Instant, sleep, timeout_at};
 use validator::PoolCapacity;
 
-use super::pace::PAUSE_MAX;
+use super::pace::{LINGER, PAUSE_MAX, PAUSE_MIN};
 use super::{Gateway, GatewayInner, GatewayOptions, PendingSubmission, forward, traced};
 
 /// Waiting transactions are split among idle validators, but into at most this many parts of a full bundle, because signatures
@@ -31,14 +31,14 @@ const SHARES_MAX: usize = 4;
 const WORTHWHILE_BYTES: usize = 128 * 1024;
 
 /// Makes the bundles of one lane, each as soon as one may be sent. An idle gateway sends at once. A busy one fills the next
-/// bundle while it waits for a permit, and delays small bundles as `Pace` says.
+/// bundle while it waits for a permit, and a small bundle also waits for the one before it and for that one's clients.
 pub(super) async fn run(
     gateway: Gateway,
     mut arrivals: mpsc::UnboundedReceiver<PendingSubmission>,
     in_flight: Arc<InFlight>,
 ) {
     let mut left_over = None;
-    let mut begun = Instant::now();
+    let (mut begun, mut previous) = (Instant::now(), 0);
     loop {
         let first = match left_over.take() {
             Some(pending) => pending,
@@ -53,9 +53,20 @@ pub(super) async fn run(
         let share = share(arrivals.len() + 1, room.idle, options.bundle_transactions_max);
         // a submission close to its deadline does not wait for others
         let latest = first.deadline.checked_sub(2 * PAUSE_MAX).unwrap_or(begun);
-        let due = latest.min(begun + gateway.0.pace.pause());
+        let due = latest.min((begun + gateway.0.pace.pause()).max(Instant::now() + PAUSE_MIN));
         let mut draft = OpenBundle::new(first, share);
-        left_over = draft.fill(&mut arrivals, due, &gateway).await;
+        let follows_another = in_flight.count() > 1;
+        left_over = tokio::select! {
+            biased;
+            left_over = draft.fill(&mut arrivals, due, usize::MAX, &gateway) => left_over,
+            () = in_flight.only_one() => None,
+        };
+        if left_over.is_none() && in_flight.count() == 1 {
+            // clients that wait for their answers submit again at once, and would otherwise miss this bundle
+            let expected = previous + if follows_another { draft.submissions.len() } else { 0 };
+            left_over = draft.fill(&mut arrivals, latest.min(Instant::now() + LINGER), expected, &gateway).await;
+        }
+        previous = draft.submissions.len();
         begun = Instant::now();
         gateway.0.counters.bundles.fetch_add(1, Ordering::Relaxed);
         drop(seams::tasks::spawn(carry(gateway.clone(), draft, permit)));
@@ -78,6 +89,13 @@ impl InFlight {
     /// The number of bundles in flight.
     pub(super) fn count(&self) -> usize {
         self.count.load(Ordering::Acquire)
+    }
+
+    /// Waits until the caller's own permit is the only one.
+    async fn only_one(&self) {
+        while self.count() > 1 {
+            self.ended.notified().await;
+        }
     }
 
     /// Waits until one more bundle may be sent. Returns the validators' room at that moment, and the bundle's permit. Only one
@@ -124,18 +142,21 @@ impl OpenBundle {
         draft
     }
 
-    /// Adds the waiting submissions and, while the bundle is small, those that arrive before `due`. Returns a submission that
-    /// does not fit.
+    /// Adds the waiting submissions and, while the bundle is small and has fewer than `expected`, those that arrive before
+    /// `due`. Returns a submission that does not fit.
     async fn fill(
         &mut self,
         arrivals: &mut mpsc::UnboundedReceiver<PendingSubmission>,
         due: Instant,
+        expected: usize,
         gateway: &Gateway,
     ) -> Option<PendingSubmission> {
         loop {
             let next = match arrivals.try_recv() {
                 Ok(next) => next,
-                Err(_) if self.builder.bytes_len() >= WORTHWHILE_BYTES => return None,
+                Err(_) if self.builder.bytes_len() >= WORTHWHILE_BYTES || self.submissions.len() >= expected => {
+                    return None;
+                }
                 // cancellation loses nothing: a submission that was not received stays in the channel
                 Err(_) => timeout_at(due, arrivals.recv()).await.ok().flatten()?,
             };

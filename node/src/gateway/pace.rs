@@ -6,6 +6,10 @@ use std::time::Duration;
 
 /// The longest wait of a small bundle.
 pub(super) const PAUSE_MAX: Duration = Duration::from_millis(25);
+/// A small bundle may always wait this long for the one before it, which is enough on a local network.
+pub(super) const PAUSE_MIN: Duration = Duration::from_millis(5);
+/// How long a small bundle waits for the clients that the one before it has answered.
+pub(super) const LINGER: Duration = Duration::from_millis(1);
 /// Divisor of the moving average: one bundle counts for an eighth.
 const WEIGHT: u64 = 8;
 /// The recorded minimum rises by this fraction with each bundle, because the network or the disk may have changed.
@@ -36,8 +40,8 @@ impl Pace {
         self.micros.store(smoothed, Ordering::Relaxed);
     }
 
-    /// The shortest time between the starts of two small bundles. While ordering takes less than twice its minimum, this is
-    /// shorter than ordering itself. So a client that submits one transaction at a time never waits for it.
+    /// How long after its start a bundle in flight may hold up a small one. This grows when nodes are busy, and not because
+    /// disks are slow or nodes far away.
     pub(super) fn pause(&self) -> Duration {
         let smoothed = self.micros.load(Ordering::Relaxed);
         let least = self.least_micros.load(Ordering::Relaxed).max(1);

@@ -37,6 +37,9 @@ impl EncodedRequest {
     }
 }
 
+/// Checking a reply up to this size costs about one signature, which is less than waking another thread for it.
+const SHORT_REPLY_BYTES: usize = 1024;
+
 /// A certificate that was checked, with the reasons that belong to it.
 #[derive(Debug, Clone)]
 pub(super) struct VerifiedReply {
@@ -68,6 +71,9 @@ pub(super) async fn put(
     let body = question.request.clone();
     let reply = inner.transport.call(to, Method::Validate, body, inner.options.call_timeout).await;
     let reply = reply.map_err(CallFault::from)?;
+    if reply.len() <= SHORT_REPLY_BYTES {
+        return judge(&reply, question, validator);
+    }
     let question = Arc::clone(question);
     offload(&*inner.compute, move || judge(&reply, &question, validator)).await
 }
