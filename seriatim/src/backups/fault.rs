@@ -16,7 +16,7 @@ pub(crate) enum RepositoryFault {
     #[error("{0}")]
     WrongKey(String),
     #[error(
-        "{0} in the repository is missing or damaged. Go back to an earlier moment with --until, and start a new repository"
+        "{0} in the repository is missing or damaged. Try another snapshot with --snapshot, or else an earlier moment with --until"
     )]
     ObjectDamaged(String),
     #[error(
@@ -33,6 +33,17 @@ pub(crate) enum RepositoryFault {
     Node(#[from] Problem),
     #[error(transparent)]
     Backup(#[from] BackupFault),
+}
+
+impl RepositoryFault {
+    /// Turns a damaged object into a warning.
+    pub(super) fn unless_damaged<T>(read: Result<T, Self>) -> Result<Option<T>, Self> {
+        if let Err(Self::ObjectDamaged(object)) = &read {
+            tracing::warn!(object, "a damaged object of the repository is skipped");
+            return Ok(None);
+        }
+        read.map(Some)
+    }
 }
 
 impl From<object_store::Error> for RepositoryFault {

@@ -43,6 +43,20 @@ fn name((first, last): (u64, u64)) -> String {
     format!("{LOG}/{first:020}-{last:020}")
 }
 
+/// The objects that continue after a batch, up to the first gap. A longer one replaces one that begins alike: it was
+/// written because that one was damaged, or seemed to have failed.
+pub(super) fn continuation(log: &[(u64, u64)], mut batch: u64) -> Vec<(u64, u64)> {
+    let mut objects = Vec::new();
+    for (first, last) in log.iter().copied() {
+        if first <= batch + 1 && batch < last {
+            objects.pop_if(|(before, _)| *before == first);
+            objects.push((first, last));
+            batch = last;
+        }
+    }
+    objects
+}
+
 /// The ledger's newest batch, and its records after `known`, which it has to contain.
 pub(super) async fn records_after(client: &Client, known: &Head) -> Result<(u64, Records), RepositoryFault> {
     let newest = client.position(Consistency::Linearizable).await?;
@@ -81,11 +95,17 @@ impl Repository {
             .map_err(|_malformed| RepositoryFault::ObjectDamaged(name(range)))
     }
 
-    /// The place after an object.
-    pub(super) async fn end_of(&self, range: (u64, u64)) -> Result<LogEnd, RepositoryFault> {
-        let LogObject { batches, last_attestation, .. } = self.log_object(range).await?;
-        let last = batches.last().ok_or_else(|| RepositoryFault::ObjectDamaged(name(range)))?;
-        Ok(LogEnd { head: last.head, last_attestation })
+    /// The place after the last of these objects that is not damaged.
+    pub(super) async fn end_of(&self, objects: &[(u64, u64)]) -> Result<Option<LogEnd>, RepositoryFault> {
+        for range in objects.iter().rev() {
+            if let Some(object) = RepositoryFault::unless_damaged(self.log_object(*range).await)? {
+                return Ok(object
+                    .batches
+                    .last()
+                    .map(|last| LogEnd { head: last.head, last_attestation: object.last_attestation }));
+            }
+        }
+        Ok(None)
     }
 
     /// Appends everything that the ledger has acknowledged so far. `end` advances with each object that is stored.
@@ -116,5 +136,18 @@ impl Repository {
     /// Removes the objects that end before this batch.
     pub(super) async fn expire_log(&self, batch: u64) -> Result<(), RepositoryFault> {
         self.delete(self.log().await?.into_iter().filter(|(_, last)| *last < batch).map(name).collect()).await
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_log_continues_over_overlaps_and_ends_at_a_gap() {
+        let log = [(1, 3), (4, 6), (4, 9), (7, 8), (11, 12)];
+        assert_eq!(continuation(&log, 3), [(4, 9)]);
+        assert_eq!(continuation(&log, 9), []);
+        assert_eq!(continuation(&log, 10), [(11, 12)]);
     }
 }

@@ -10,6 +10,7 @@ use storage::{FileEntry, LedgerState};
 use tempfile::TempDir;
 use tokio::runtime::Handle;
 
+use super::log::continuation;
 use super::snapshots::chunk_name;
 use super::{Repository, RepositoryFault};
 
@@ -52,52 +53,30 @@ impl RecoveryTarget {
     }
 }
 
-/// The objects that continue after a batch, up to the first gap. They overlap if a write that seemed to fail was repeated.
-fn continuation(log: &[(u64, u64)], mut batch: u64) -> Vec<(u64, u64)> {
-    let mut objects = Vec::new();
-    for (first, last) in log.iter().copied() {
-        if first <= batch + 1 && batch < last {
-            objects.push((first, last));
-            batch = last;
-        }
-    }
-    objects
-}
-
-async fn last_head(repository: &Repository, start: &Head, objects: &[(u64, u64)]) -> Result<Head, RepositoryFault> {
-    match objects.last() {
-        Some(last) => Ok(repository.end_of(*last).await?.head),
-        None => Ok(*start),
-    }
-}
-
 /// The first and the last head of each stretch within which every moment can be restored.
 pub(crate) async fn restorable(repository: &Repository) -> Result<Vec<(Head, Head)>, RepositoryFault> {
     let (log, mut stretches) = (repository.log().await?, Vec::<(Head, Head)>::new());
     for snapshot in repository.snapshots().await? {
-        if stretches.last().is_none_or(|(_, last)| last.batch < snapshot.batch) {
-            let first = *repository.manifest(&snapshot).await?.head();
-            stretches.push((first, last_head(repository, &first, &continuation(&log, first.batch)).await?));
+        if stretches.last().is_none_or(|(_, last)| last.batch < snapshot.batch)
+            && let Some(manifest) = repository.intact_manifest(&snapshot).await?
+        {
+            let end = repository.end_of(&continuation(&log, snapshot.batch)).await?;
+            stretches.push((*manifest.head(), end.map_or(*manifest.head(), |end| end.head)));
         }
     }
     Ok(stretches)
 }
 
-/// The backup that ends at the target, or with the newest batch. It has to be read outside of the runtime's threads.
-pub(crate) async fn recover(repository: Repository, target: Option<RecoveryTarget>) -> Result<Backup, RepositoryFault> {
-    let mut snapshots = repository.snapshots().await?;
-    let none = if snapshots.is_empty() {
-        "the repository has no complete snapshot"
-    } else {
-        "the repository begins after --until"
-    };
-    snapshots.retain(|snapshot| !matches!(target, Some(RecoveryTarget::Batch(batch)) if snapshot.batch > batch));
-    for snapshot in snapshots.iter().rev() {
-        let manifest = match repository.manifest(snapshot).await {
-            // an older snapshot and the log lead to the same ledger
-            Err(RepositoryFault::ObjectDamaged(_)) if target.is_some() => continue,
-            manifest => manifest?,
-        };
+/// The backup that ends at the target, or with the newest batch. It begins with the newest snapshot before that, or
+/// with the one of the batch `from`. It has to be read outside of the runtime's threads.
+pub(crate) async fn recover(
+    repository: Repository,
+    target: Option<RecoveryTarget>,
+    from: Option<u64>,
+) -> Result<Backup, RepositoryFault> {
+    let snapshots = repository.snapshots().await?;
+    for snapshot in snapshots.iter().rev().filter(|snapshot| from.is_none_or(|batch| batch == snapshot.batch)) {
+        let Some(manifest) = repository.intact_manifest(snapshot).await? else { continue };
         if target.is_some_and(|target| target.compare(manifest.head()).is_gt()) {
             continue;
         }
@@ -105,13 +84,14 @@ pub(crate) async fn recover(repository: Repository, target: Option<RecoveryTarge
         let objects = continuation(&log, snapshot.batch);
         let reached = objects.last().map_or(snapshot.batch, |(_, last)| *last);
         let falls_short = match target {
-            None => log.iter().any(|(_, last)| *last > reached),
+            None => log.iter().any(|(_, last)| *last > reached) || snapshots.iter().any(|later| later.batch > reached),
             Some(RecoveryTarget::Batch(batch)) => batch > reached,
-            // if the end is damaged, rolling forward finds out whether it is needed
-            Some(time) => match last_head(&repository, manifest.head(), &objects).await {
-                Err(RepositoryFault::ObjectDamaged(_)) => false,
-                last => time.compare(&last?).is_lt(),
-            },
+            Some(RecoveryTarget::Time(millis)) => {
+                let end = repository.end_of(&objects).await?.map_or(*manifest.head(), |end| end.head);
+                let was_idle = snapshots.iter().any(|later| later.batch == end.batch && later.taken_ms >= millis);
+                // if the end is damaged, rolling forward says so
+                end.batch == reached && end.log_time.unix_millis() < millis && !was_idle
+            }
         };
         if falls_short {
             return Err(RepositoryFault::NotCovered(format!(
@@ -128,7 +108,9 @@ pub(crate) async fn recover(repository: Repository, target: Option<RecoveryTarge
         let source = Recovery { repository, objects, target, runtime: Handle::current(), _scratch: scratch };
         return Ok(Backup::of_source(manifest, Arc::new(source), path));
     }
-    Err(RepositoryFault::NotCovered(none.to_owned()))
+    Err(RepositoryFault::NotCovered(
+        "the repository has no intact snapshot to begin this restore with".to_owned(),
+    ))
 }
 
 #[derive(Debug)]
@@ -189,13 +171,5 @@ mod tests {
         for typed in ["1970-01-02 00:00:00", "1970-01-02", "yesterday", ""] {
             assert!(typed.parse::<RecoveryTarget>().is_err(), "{typed}");
         }
-    }
-
-    #[test]
-    fn the_log_continues_over_overlaps_and_ends_at_a_gap() {
-        let log = [(1, 3), (4, 6), (4, 9), (7, 8), (11, 12)];
-        assert_eq!(continuation(&log, 3), [(4, 6), (4, 9)]);
-        assert_eq!(continuation(&log, 9), []);
-        assert_eq!(continuation(&log, 10), [(11, 12)]);
     }
 }

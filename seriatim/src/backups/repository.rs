@@ -27,7 +27,7 @@ struct RepositoryDescription {
 #[derive(Debug)]
 pub(crate) struct Repository {
     store: Arc<dyn ObjectStore>,
-    seal: Seal,
+    pub(super) seal: Seal,
 }
 
 fn seal(key_file: Option<&Path>) -> Result<Seal, RepositoryFault> {
@@ -89,6 +89,7 @@ impl Repository {
         let key_check = hex::encode(seal.close(DESCRIPTION, Vec::new()));
         let description = RepositoryDescription { format: FORMAT.to_owned(), encrypted: key_file.is_some(), key_check };
         store.put(&DESCRIPTION.into(), format!("{:#}\n", serde_json::json!(description)).into()).await?;
+        tracing::warn!(location, "there was no repository: made a new one");
         Ok(Self { store, seal })
     }
 

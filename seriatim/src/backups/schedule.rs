@@ -11,7 +11,7 @@ use seams::{Clock, SystemClock};
 use tokio::sync::{Notify, watch};
 use tokio::time::{sleep, timeout};
 
-use super::log::{LogEnd, records_after};
+use super::log::{LogEnd, continuation, records_after};
 use super::{Repository, RepositoryFault};
 use crate::cli::endpoints::Endpoints;
 
@@ -127,8 +127,7 @@ impl BackupJob {
             let request = &request;
             self.endpoints.ask(|mut admin| async move { admin.backup(request.clone()).await }).await
         };
-        let acknowledged = self.client.position(Consistency::Linearizable).await?.batch;
-        tracing::info!(batch = acknowledged, "taking a snapshot");
+        tracing::info!("taking a snapshot");
         let (manifest, new_bytes) = self.repository.add_snapshot(ask, taken_ms, progress).await?;
         self.figures.send_modify(|figures| figures.snapshot_time = Duration::from_millis(taken_ms));
         let oldest_ms = taken_ms.saturating_sub(u64::try_from(self.plan.keep.as_millis()).unwrap_or(u64::MAX));
@@ -155,10 +154,7 @@ impl BackupJob {
         self.repository.require_present().await?;
         if end.is_none() {
             self.require_same_ledger().await?;
-            *end = match self.repository.log().await?.into_iter().max_by_key(|(_, last)| *last) {
-                Some(last) => Some(self.repository.end_of(last).await?),
-                None => self.snapshot_from(0).await?,
-            };
+            *end = self.log_end().await?;
         }
         let Some(end) = end else { return Ok(()) };
         while let Err(fault) = self.repository.append_log(&self.client, end).await {
@@ -174,14 +170,30 @@ impl BackupJob {
         Ok(())
     }
 
+    /// The end of the log that continues the newest snapshot that it has reached. What lies after a hole is copied again.
+    async fn log_end(&self) -> Result<Option<LogEnd>, RepositoryFault> {
+        let log = self.repository.log().await?;
+        let highest = log.iter().map(|(_, last)| *last).max().unwrap_or_default();
+        let snapshots = self.repository.snapshots().await?;
+        let from = snapshots.iter().map(|snapshot| snapshot.batch).rfind(|batch| *batch <= highest).unwrap_or(highest);
+        let objects: Vec<_> =
+            log.iter().copied().filter(|(_, last)| *last == from).chain(continuation(&log, from)).collect();
+        match self.repository.end_of(&objects).await? {
+            None => self.snapshot_from(from).await,
+            end => Ok(end),
+        }
+    }
+
     /// The place after the first snapshot that contains this batch.
     async fn snapshot_from(&self, batch: u64) -> Result<Option<LogEnd>, RepositoryFault> {
-        let snapshots = self.repository.snapshots().await?;
-        let Some(snapshot) = snapshots.iter().find(|snapshot| snapshot.batch >= batch) else { return Ok(None) };
-        let head = *self.repository.manifest(snapshot).await?.head();
-        let newest = self.client.proof_status(Consistency::Linearizable).await?.attestations;
-        let about_it = self.client.attestations_of(head.batch).await.unwrap_or_default();
-        let near = about_it.iter().map(|found| found.number).min().unwrap_or(newest);
-        Ok(Some(LogEnd { head, last_attestation: near.saturating_sub(ATTESTATIONS_BEFORE) }))
+        for snapshot in self.repository.snapshots().await?.iter().filter(|snapshot| snapshot.batch >= batch) {
+            let Some(manifest) = self.repository.intact_manifest(snapshot).await? else { continue };
+            let head = *manifest.head();
+            let newest = self.client.proof_status(Consistency::Linearizable).await?.attestations;
+            let about_it = self.client.attestations_of(head.batch).await.unwrap_or_default();
+            let near = about_it.iter().map(|found| found.number).min().unwrap_or(newest);
+            return Ok(Some(LogEnd { head, last_attestation: near.saturating_sub(ATTESTATIONS_BEFORE) }));
+        }
+        Ok(None)
     }
 }

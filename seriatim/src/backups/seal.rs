@@ -25,6 +25,14 @@ fn checksum(name: &str, content: &[u8]) -> [u8; 32] {
 }
 
 impl Seal {
+    /// The bytes that it adds to each object.
+    pub(super) const fn overhead(&self) -> u64 {
+        match self {
+            Self::Checksum => 32,
+            Self::Encryption(_) => 48,
+        }
+    }
+
     pub(super) fn close(&self, name: &str, mut content: Vec<u8>) -> Vec<u8> {
         let mut trailer = [0; 32];
         match self {
@@ -70,6 +78,7 @@ mod tests {
         let content = b"a secret settlement".to_vec();
         for (seal, readable) in [(Seal::Checksum, true), (Seal::Encryption([1; 32]), false)] {
             let object = seal.close("a", content.clone());
+            assert_eq!(u64::try_from(object.len() - content.len()), Ok(seal.overhead()));
             assert_eq!(object.starts_with(&content), readable);
             assert_eq!(object == seal.close("a", content.clone()), readable, "no key is used twice");
             assert_eq!(seal.open("a", object.clone()), Some(content.clone()));

@@ -1,6 +1,6 @@
 //! Snapshots in a repository. Files are stored under their hashes, so that snapshots share those that have not changed.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, UNIX_EPOCH};
 
 use bytes::Bytes;
@@ -63,8 +63,22 @@ impl Repository {
         Ok(BackupManifest::read(&self.get(&snapshot.path()).await?)?)
     }
 
-    async fn chunks(&self) -> Result<BTreeSet<String>, RepositoryFault> {
-        Ok(self.list(CHUNKS).await?.into_iter().map(|object| object.location.into()).collect())
+    /// The manifest, or `None` with a warning if it is damaged. Other snapshots do not depend on it.
+    pub(crate) async fn intact_manifest(
+        &self,
+        snapshot: &SnapshotName,
+    ) -> Result<Option<BackupManifest>, RepositoryFault> {
+        RepositoryFault::unless_damaged(self.manifest(snapshot).await)
+    }
+
+    /// A test of whether a file has all its chunks now, at their full length.
+    async fn stored_files(&self) -> Result<impl Fn(&FileEntry) -> bool, RepositoryFault> {
+        let chunks = self.list(CHUNKS).await?.into_iter();
+        let lengths: BTreeMap<String, u64> =
+            chunks.map(|chunk| (chunk.location.into(), chunk.size.saturating_sub(self.seal.overhead()))).collect();
+        Ok(move |file: &FileEntry| {
+            chunk_names(file).map(|name| lengths.get(&name)).sum::<Option<u64>>() == Some(file.length())
+        })
     }
 
     /// Stores the snapshot that `ask` gets from a node. Returns its manifest, and the bytes that were new.
@@ -74,11 +88,11 @@ impl Repository {
         taken_ms: u64,
         progress: BackupProgress<'_>,
     ) -> Result<(BackupManifest, u64), RepositoryFault> {
-        let stored = self.chunks().await?;
-        let is_stored = |file: &FileEntry| chunk_names(file).all(|name| stored.contains(&name));
+        let is_stored = self.stored_files().await?;
         let mut known = Vec::new();
-        if let Some(newest) = self.snapshots().await?.last() {
-            let newest = self.manifest(newest).await?;
+        if let Some(newest) = self.snapshots().await?.last()
+            && let Some(newest) = self.intact_manifest(newest).await?
+        {
             known.extend(
                 newest
                     .snapshot()
@@ -100,11 +114,9 @@ impl Repository {
             progress(done, total);
         }
         // somebody may have deleted chunks meanwhile
-        let stored = self.chunks().await?;
-        if let Some(missing) =
-            manifest.snapshot().files().iter().flat_map(chunk_names).find(|name| !stored.contains(name))
-        {
-            return Err(RepositoryFault::StoreFailed(format!("{missing} was written, and is gone")));
+        let is_stored = self.stored_files().await?;
+        if let Some(missing) = manifest.snapshot().files().iter().find(|file| !is_stored(file)) {
+            return Err(RepositoryFault::StoreFailed(format!("{} was written, and is gone", missing.name())));
         }
         let name = SnapshotName { batch: manifest.head().batch, taken_ms };
         self.put(&name.path(), manifest.to_json().to_string().into_bytes()).await?;

@@ -13,7 +13,7 @@ use object_store::{ObjectStore, RetryConfig};
 use super::RepositoryFault;
 
 pub(super) fn is_remote(location: &str) -> bool {
-    location.contains(":/")
+    location.split('/').next().is_some_and(|first| first.contains(':')) && !std::path::Path::new(location).is_dir()
 }
 
 /// The storage at a location. A folder has to exist.

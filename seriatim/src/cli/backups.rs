@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::time::{Duration, UNIX_EPOCH};
 
-use ::node::backup::{Backup, BackupFault};
+use ::node::backup::{Backup, BackupFault, FILES, MANIFEST};
 use ::node::config::LogFormat;
 use ::node::http::backups_router;
 use ::node::roles::HttpServer;
@@ -49,8 +49,8 @@ Examples:
   seriatim backups run s3://backups/venue --key-file backup.key --every 6h --keep 30days
   seriatim backups run /backups/venue --once
 
-Object storage takes its settings from the environment: AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY, AWS_REGION, AWS_ENDPOINT_URL;
-AZURE_STORAGE_ACCOUNT_NAME, AZURE_STORAGE_ACCOUNT_KEY; GOOGLE_APPLICATION_CREDENTIALS.
+Object storage takes its settings from the environment: AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY, AWS_REGION, AWS_ENDPOINT_URL,
+AWS_ALLOW_HTTP; AZURE_STORAGE_ACCOUNT_NAME, AZURE_STORAGE_ACCOUNT_KEY; GOOGLE_APPLICATION_CREDENTIALS.
 docs/runbooks/continuous-backups.md has every step.")]
 pub(super) struct BackupsRunArguments {
     #[command(flatten)]
@@ -62,7 +62,7 @@ pub(super) struct BackupsRunArguments {
     #[arg(long, env = "SERIATIM_BACKUP_LOG_EVERY", value_name = "TIME", default_value = "10s", value_parser = period)]
     log_every: Duration,
     /// How far back a restore can go. Older backups are deleted [default: nothing is deleted]
-    #[arg(long, env = "SERIATIM_BACKUP_KEEP", value_name = "TIME", value_parser = period)]
+    #[arg(long, env = "SERIATIM_BACKUP_KEEP", value_name = "TIME", value_parser = retention)]
     keep: Option<Duration>,
     /// Take one snapshot, copy the batches since the last run, and exit
     #[arg(long)]
@@ -86,6 +86,13 @@ fn period(text: &str) -> Result<Duration, String> {
     Ok(period)
 }
 
+fn retention(text: &str) -> Result<Duration, String> {
+    if text.trim().ends_with(['m', 'M']) {
+        return Err("write min or months".to_owned());
+    }
+    period(text)
+}
+
 // Which backup of a repository to read. This is no doc comment, because that would replace the command's description.
 #[derive(Debug, Args)]
 pub(super) struct RecoveryArguments {
@@ -93,6 +100,9 @@ pub(super) struct RecoveryArguments {
     /// the newest]
     #[arg(long, value_name = "BATCH|TIME")]
     until: Option<RecoveryTarget>,
+    /// Of a repository, the snapshot to begin with, by its batch [default: the newest one before that moment]
+    #[arg(long, value_name = "BATCH")]
+    snapshot: Option<u64>,
     /// File with the key of an encrypted repository
     #[arg(long, env = "SERIATIM_BACKUP_KEY_FILE", value_name = "FILE")]
     key_file: Option<PathBuf>,
@@ -102,10 +112,15 @@ impl RecoveryArguments {
     /// Opens a plain backup, or the chosen one of a repository.
     pub(super) async fn open(&self, place: &Path) -> Result<Backup, BackupFault> {
         let location = place.to_string_lossy();
-        if self.until.is_none() && !Repository::may_be_at(&location) {
+        // the advice for an incomplete backup is to remove it, which must never be given for other directories
+        let holds_other_things = !place.join(MANIFEST).exists()
+            && !place.join(FILES).exists()
+            && place.read_dir().is_ok_and(|mut entries| entries.next().is_some());
+        if self.until.is_none() && self.snapshot.is_none() && !Repository::may_be_at(&location) && !holds_other_things {
             return Backup::open(place);
         }
-        Ok(recover(Repository::open(&location, self.key_file.as_deref()).await?, self.until).await?)
+        ::node::telemetry::init(LogFormat::Text);
+        Ok(recover(Repository::open(&location, self.key_file.as_deref()).await?, self.until, self.snapshot).await?)
     }
 }
 
@@ -113,6 +128,7 @@ pub(super) async fn run(command: BackupsCommand) -> anyhow::Result<ExitCode> {
     match command {
         BackupsCommand::List(place) => {
             super::end_by_signals();
+            ::node::telemetry::init(LogFormat::Text);
             list(&place).await.map_err(|fault| failed(fault.into(), place.json))?;
             Ok(ExitCode::SUCCESS)
         }
@@ -155,7 +171,7 @@ async fn back_up(arguments: BackupsRunArguments) -> anyhow::Result<ExitCode> {
 }
 
 /// The log time of a head, as `--until` takes it.
-fn time_of(head: &Head) -> String {
+pub(super) fn time_of(head: &Head) -> String {
     humantime::format_rfc3339_millis(UNIX_EPOCH + Duration::from_millis(head.log_time.unix_millis())).to_string()
 }
 
@@ -164,7 +180,7 @@ async fn list(place: &RepositoryArguments) -> Result<(), RepositoryFault> {
     let (mut rows, mut snapshots) =
         (vec![["SNAPSHOT", "LEDGER", "NODE", "BATCH", "SIZE"].map(str::to_owned).to_vec()], Vec::new());
     for snapshot in repository.snapshots().await? {
-        let manifest = repository.manifest(&snapshot).await?;
+        let Some(manifest) = repository.intact_manifest(&snapshot).await? else { continue };
         let (origin, bytes) = (manifest.origin(), manifest.snapshot().total_bytes());
         rows.push(vec![
             origin.taken_at.clone(),

@@ -156,6 +156,11 @@ where
 {
     let client = connect(access, address).await?;
     match timeout(ANSWER_TIMEOUT, ask(client)).await {
+        // a status with a source is the connection's failure, not the node's answer
+        Ok(Err(status)) if access.tls.is_none() && std::error::Error::source(&status).is_some() => {
+            let problem = Problem::from(&status);
+            Err(Problem { message: format!("{} (if {address} uses TLS, give --tls-ca)", problem.message), ..problem })
+        }
         Ok(answer) => Ok(answer.map_err(|status| Problem::from(&status))?.into_inner()),
         Err(_elapsed) => Err(Problem::new(ProblemKind::Timeout, format!("{address} did not answer"))),
     }

@@ -9,7 +9,7 @@ use clap::Args;
 use seams::Address;
 use serde_json::json;
 
-use super::backups::RecoveryArguments;
+use super::backups::{RecoveryArguments, time_of};
 use super::{backup, progress};
 
 /// Restore a backup as the first node of a new cluster, which continues the ledger
@@ -71,6 +71,7 @@ pub(super) async fn run(arguments: RestoreArguments) -> anyhow::Result<ExitCode>
         println!("{view:#}");
         return Ok(ExitCode::SUCCESS);
     }
+    eprintln!("The last batch is of {}", time_of(head));
     println!(
         "node {node} of ledger \"{cluster}\" is in {data}: {size} transactions, batch {batch}, head {hash}\n  {live} live \
          outputs, which add up to the head\nstart only this node, with the same number, name, address and directory:\n  \

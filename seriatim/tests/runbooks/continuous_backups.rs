@@ -198,13 +198,31 @@ async fn snapshots_share_files_expire_and_show_their_damage() {
         assert_eq!(verify(outside).await["fault"], "NotCovered");
     }
 
-    // lost files are copied again
-    fs::remove_dir_all(folder.join("chunks")).unwrap();
+    // files that were cut off are copied again
+    objects(&folder.join("chunks")).iter().for_each(|chunk| fs::write(chunk, []).unwrap());
     assert_eq!(verify(third).await["fault"], "ObjectDamaged");
     let ((fourth, _), _) = (back_up("1day").await, back_up("1day").await);
     fs::write(objects(&folder.join("log")).last().unwrap(), [0; 100]).unwrap();
     assert_eq!(verify(fourth + 1).await["fault"], "ObjectDamaged");
     assert_eq!(verify(fourth).await["valid"], true);
+
+    // damage stops no backup, and an older snapshot leads to the same ledger as a newer one
+    fs::write(&objects(&folder.join("snapshots"))[0], []).unwrap();
+    let ((sixth, _), (seventh, _)) = (back_up("1day").await, back_up("1day").await);
+    let verified = json(&stage, &format!("verify backup {} --snapshot {sixth}", folder.display())).await;
+    assert_eq!(verified["head"], verify(seventh).await["head"]);
+
+    // a hole after the newest snapshot is filled
+    let (eighth, _) = back_up("1day").await;
+    let (snapshots, log) = (objects(&folder.join("snapshots")), objects(&folder.join("log")));
+    snapshots.iter().rev().take(2).chain(log.iter().nth_back(1)).for_each(|object| fs::remove_file(object).unwrap());
+    assert_eq!(verify(eighth).await["fault"], "NotCovered");
+    back_up("1day").await;
+    assert_eq!(verify(eighth).await["valid"], true);
+
+    fs::remove_file(folder.join("repository.json")).unwrap();
+    assert_eq!(json(&stage, &format!("verify backup {}", folder.display())).await["fault"], "NoRepository");
+    assert_eq!(json(&stage, "backups run s3:bucket/venue --once").await["fault"], "Location");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -10,7 +10,7 @@ use ledger::{Head, SignedHead};
 use serde_json::json;
 
 use super::read;
-use crate::cli::backups::RecoveryArguments;
+use crate::cli::backups::{RecoveryArguments, time_of};
 use crate::cli::{backup, progress};
 
 /// Check that a backup is complete and its ledger consistent
@@ -71,6 +71,7 @@ pub(super) async fn run(arguments: VerifyBackupArguments) -> anyhow::Result<Exit
         });
         println!("{view:#}");
     } else {
+        eprintln!("The last batch is of {}", time_of(head));
         println!("{}", described(&backup, &contents));
     }
     Ok(ExitCode::SUCCESS)
