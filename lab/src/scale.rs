@@ -1,4 +1,4 @@
-//! Sweeps that show how rate and latency depend on the offered load, the number of nodes and the number of validators.
+//! Sweeps that show how rate and latency depend on the offered load, the settlements in flight, the number of nodes and the number of validators.
 
 use std::time::Duration;
 
@@ -8,6 +8,8 @@ use bench::report::Report;
 
 /// Offered loads, in percent of the rate that a closed loop reaches.
 const OFFERED_PERCENT: [u32; 6] = [25, 50, 75, 100, 150, 200];
+/// Settlements in flight double up to this number.
+const IN_FLIGHT_MAX: u32 = 4_096;
 /// Numbers of voting nodes. An even number tolerates no more failures than the odd one below it.
 const NODES: [u8; 5] = [1, 2, 3, 4, 5];
 /// Numbers of validator processes; without any, the nodes check transactions themselves.
@@ -23,6 +25,11 @@ pub enum Sweep {
     OfferedLoad {
         /// The offered rate as a percentage of the peak.
         percent: u32,
+    },
+    /// The settlements in flight, in a closed loop.
+    InFlight {
+        /// The number of pairs that trade at once.
+        pairs: u32,
     },
     /// The number of voting nodes, in a closed loop.
     Nodes,
@@ -71,7 +78,9 @@ pub fn steps(nodes: u8, validators: u8) -> Vec<ScaleStep> {
     let by_nodes = NODES.into_iter().map(|nodes| ScaleStep { sweep: Sweep::Nodes, nodes, validators });
     let by_validators =
         VALIDATORS.into_iter().map(|validators| ScaleStep { sweep: Sweep::Validators, nodes, validators });
-    std::iter::once(capacity).chain(offered).chain(by_nodes).chain(by_validators).collect()
+    let in_flight =
+        (0..=IN_FLIGHT_MAX.ilog2()).map(|power| ScaleStep { sweep: Sweep::InFlight { pairs: 1 << power }, ..capacity });
+    std::iter::once(capacity).chain(offered).chain(by_nodes).chain(by_validators).chain(in_flight).collect()
 }
 
 /// This share of a run's rate, in settlements per second; at least one.
@@ -124,6 +133,9 @@ mod tests {
         let steps = steps(3, 1);
         assert_eq!(steps[0].sweep, Sweep::Capacity, "the rates depend on it");
         assert!(steps.iter().any(|step| step.sweep == Sweep::OfferedLoad { percent: 200 }));
+        for pairs in [1, 2, 16, 4_096] {
+            assert!(steps.iter().any(|step| step.sweep == Sweep::InFlight { pairs }));
+        }
         let sizes = |sweep, size: &dyn Fn(&ScaleStep) -> u8| -> Vec<u8> {
             steps.iter().filter(|step| step.sweep == sweep).map(size).collect()
         };

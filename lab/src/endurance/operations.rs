@@ -106,6 +106,7 @@ impl Maintenance {
                 command(&["admin", "remove", &(follower + 1).to_string()], &all).await?;
                 tokio::task::block_in_place(|| cluster.replace(follower, 4))?;
                 processes.send_replace(cluster.watched());
+                fresh_snapshot(cluster).await?;
                 command(&["admin", "join", "4", &address], &cluster.endpoints()[(follower + 1) % 3]).await?;
                 return Ok(ledger_bytes(cluster, follower));
             }
@@ -133,6 +134,23 @@ async fn command(arguments: &[&str], endpoints: &str) -> anyhow::Result<()> {
         command.args(arguments).args(["--endpoint", endpoints]).env_clear().kill_on_drop(true).output().await?;
     ensure!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr).trim());
     Ok(())
+}
+
+/// Has the leader make a snapshot, so that a new node has little of the log to apply after it.
+async fn fresh_snapshot(cluster: &LocalCluster) -> anyhow::Result<()> {
+    let Some(leader) = cluster.leader().await else { return Ok(()) };
+    let status = async || cluster.status().await.swap_remove(leader).status;
+    let goal = status().await.map_or(0, |status| status.applied_index);
+    reach("the leader's snapshot", goal, async || {
+        let reached = status().await?.snapshot_index;
+        // asked again, because a request has no effect while an older snapshot is being made
+        if reached < goal {
+            command(&["admin", "snapshot"], &cluster.endpoints()[leader]).await.ok()?;
+            sleep(Duration::from_secs(1)).await;
+        }
+        Some(reached)
+    })
+    .await
 }
 
 /// Waits until a growing number has reached its goal.

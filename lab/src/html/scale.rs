@@ -33,6 +33,7 @@ pub fn cells(Point { sweep, report }: &Point) -> [String; 9] {
     let run = match sweep {
         Sweep::Capacity => "closed loop".to_owned(),
         Sweep::OfferedLoad { percent } => format!("open loop, {percent} %"),
+        Sweep::InFlight { pairs } => format!("{pairs} in flight"),
         Sweep::Nodes => "by nodes".to_owned(),
         Sweep::Validators => "by validators".to_owned(),
     };
@@ -67,7 +68,16 @@ fn charts(scale: &ScaleReport) -> Vec<Chart> {
         .logarithmic()
         .line(ChartLine::new("p50", offered(&|report| report.settlement_latency_ms.p50)))
         .line(ChartLine::new("p99", offered(&|report| report.settlement_latency_ms.p99)));
-    let mut charts = vec![throughput, latency];
+    let in_flight = |name, latency: fn(&Report) -> f64| {
+        let runs = scale.points.iter().filter(|point| matches!(point.sweep, Sweep::InFlight { .. }));
+        ChartLine::new(name, runs.map(|point| (point.report.settlements_per_second, latency(&point.report))).collect())
+    };
+    let curve =
+        Chart::new("1, 2, 4, … 4,096 settlements in flight", "settlements per second", "settlement latency, ms")
+            .logarithmic()
+            .line(in_flight("p50", |report| report.settlement_latency_ms.p50))
+            .line(in_flight("p99", |report| report.settlement_latency_ms.p99));
+    let mut charts = vec![throughput, latency, curve];
     for (sweep, size) in [(Sweep::Nodes, NODES), (Sweep::Validators, VALIDATORS)] {
         charts.extend(charts_by_size(scale, sweep, size));
     }

@@ -18,8 +18,8 @@ use seriatim::cli::{fresh_run, typed};
 
 const EXAMPLES: &str = "\
 First, a closed loop finds the capacity of the cluster. Then open loops offer 25, 50, 75, 100, 150 and 200 % of it. Finally, \
-closed loops run with 1 to 5 nodes and with 0 to 4 validators. Every run has its own temporary cluster. With the defaults, \
-this takes about three minutes.
+closed loops run with 1 to 5 nodes, with 0 to 4 validators, and with 1 to 4,096 settlements in flight. Every run has its own \
+temporary cluster. With the defaults, this takes about five minutes.
 
 Examples:
   seriatim bench scale --html scale.html
@@ -89,6 +89,7 @@ impl ScaleArguments {
         let duration = Duration::from_secs(self.duration);
         let (arrivals, pairs) = match sweep {
             Sweep::Capacity | Sweep::Nodes | Sweep::Validators => (Arrivals::ClosedLoop, self.in_flight),
+            Sweep::InFlight { pairs } => (Arrivals::ClosedLoop, pairs),
             Sweep::OfferedLoad { percent } => {
                 let capacity = scale.capacity().context("the closed loop comes first")?;
                 let rate = rate(percent, capacity.settlements_committed, duration);
