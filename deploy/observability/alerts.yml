@@ -106,7 +106,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: More than 10,000 batches wait for their proof
-          description: Check that all provers are running and have enough memory.
+          description: Check that all provers are running and have enough processor time and disk space.
       - alert: SeriatimWorkerDown
         expr: up{component=~"validator|prover"} == 0
         for: 5m

@@ -136,7 +136,7 @@ spec:
           labels: {severity: warning}
           annotations:
             summary: More than 10,000 batches wait for their proof
-            description: Check that all provers are running and have enough memory.
+            description: Check that all provers are running and have enough processor time and disk space.
         - alert: SeriatimWorkerDown
           expr: up{component=~"validator|prover"} == 0
           for: 5m
@@ -187,7 +187,7 @@ spec:
           labels: {severity: warning}
           annotations:
             summary: More than a fifth of the ordered transactions is rejected
-            description: They lose races against other transactions. The contention dashboard shows what they compete for. docs/strategies.md says what clients can do.
+            description: They lose races against other transactions. The contention dashboard shows what they compete for.
         - alert: SeriatimCertificateExpires
           # see: [security](security.md#renew-certificates)
           expr: seriatim_certificate_expiry_timestamp_seconds > 0 and seriatim_certificate_expiry_timestamp_seconds - time() < 7 * 86400
@@ -195,7 +195,7 @@ spec:
           labels: {severity: warning}
           annotations:
             summary: "The certificate of {{ $labels.instance }} expires within a week, or has expired"
-            description: Issue a new one (docs/security.md). With an expired certificate, the process can neither accept nor make connections.
+            description: Issue a new one. With an expired certificate, the process can neither accept nor make connections.
         - alert: SeriatimCertificateRefused
           # see: [security](security.md#renew-certificates)
           expr: increase(seriatim_certificate_reloads_total{result="refused"}[1h]) > 0
@@ -204,6 +204,14 @@ spec:
           annotations:
             summary: "{{ $labels.instance }} refused its new certificate files"
             description: The old certificate stays in use. The log says what is wrong with the new files.
+        - alert: SeriatimBackupOld
+          # see: [continuous backups](runbooks/continuous-backups.md)
+          expr: time() - max by (cluster, part) (last_over_time(seriatim_backup_success_timestamp_seconds[7d])) > 2 * max by (cluster, part) (last_over_time(seriatim_backup_interval_seconds[7d])) + 300
+          for: 5m
+          labels: {severity: warning}
+          annotations:
+            summary: "The last good backup of the {{ $labels.part }} is older than twice its interval"
+            description: Check that `seriatim backups run` is running. Its log says why backups fail.
 ---
 apiVersion: monitoring.coreos.com/v1
 kind: ServiceMonitor
