@@ -55,12 +55,12 @@ impl Fact {
 
 /// The beginning of the history that a ledger remembers.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub struct Horizon {
+pub struct HistoryHorizon {
     pub(crate) place: Sequence,
     pub(crate) batch: u64,
 }
 
-impl Horizon {
+impl HistoryHorizon {
     /// Whether the ledger still answers from this fact.
     #[must_use]
     pub fn includes(&self, fact: &Fact) -> bool {
@@ -77,7 +77,7 @@ pub trait Archive: Debug + Send + Sync {
     /// The fact that was last added under this key.
     fn get(&self, key: &FactKey) -> io::Result<Option<Fact>>;
     /// Adds facts. From now on, those that the horizon does not include may be dropped.
-    fn add(&self, facts: &[Fact], horizon: Horizon) -> io::Result<()>;
+    fn add(&self, facts: &[Fact], horizon: HistoryHorizon) -> io::Result<()>;
     /// All facts, one for each key.
     fn facts(&self) -> Box<dyn Iterator<Item = io::Result<Fact>> + '_>;
     /// Makes the present content durable in a new directory, at a cost that does not depend on its size.

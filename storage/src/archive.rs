@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 use std::{fmt, fs, io};
 
-use checker::archive::{Archive, Fact, FactKey, Horizon};
+use checker::archive::{Archive, Fact, FactKey, HistoryHorizon};
 use ledger::identifier::{append_canonical_bytes, canonical_bytes};
 use rocksdb::checkpoint::Checkpoint;
 use rocksdb::{
@@ -28,7 +28,7 @@ const SORTED_RUNS: i32 = 6;
 struct RocksArchive {
     parent: PathBuf,
     options: Options,
-    horizon: Arc<Mutex<Horizon>>,
+    horizon: Arc<Mutex<HistoryHorizon>>,
     /// Made for the first facts, so that a short replay needs no disk. The database closes before its directory goes.
     opened: OnceLock<(DB, TempDir, File)>,
 }
@@ -51,7 +51,7 @@ pub fn open_archive(parent: &Path, saved: Option<&Path>) -> io::Result<Arc<dyn A
     Ok(Arc::new(archive))
 }
 
-fn options(horizon: Arc<Mutex<Horizon>>) -> Options {
+fn options(horizon: Arc<Mutex<HistoryHorizon>>) -> Options {
     let mut options = Options::default();
     options.set_block_based_table_factory(&filtered_blocks(&Cache::new_lru_cache(CACHE_BYTES), 10.0));
     options.set_compaction_style(DBCompactionStyle::Universal);
@@ -134,7 +134,7 @@ impl Archive for RocksArchive {
         database.get_pinned(&key).map_err(io::Error::other)?.map(|value| decode(&key, &value)).transpose()
     }
 
-    fn add(&self, facts: &[Fact], horizon: Horizon) -> io::Result<()> {
+    fn add(&self, facts: &[Fact], horizon: HistoryHorizon) -> io::Result<()> {
         *self.horizon.lock().unwrap_or_else(PoisonError::into_inner) = horizon;
         let (mut bytes, mut places) = (Vec::new(), Vec::with_capacity(facts.len()));
         for fact in facts {
@@ -174,9 +174,9 @@ mod tests {
         let parent = tempfile::tempdir()?;
         let fact = Fact::Root(ledger::Sequence::new(1), ledger::Hash::from_bytes([1; 32]), 1);
         let (first, second) = (open_archive(parent.path(), None)?, open_archive(parent.path(), None)?);
-        first.add(&[fact], Horizon::default())?;
+        first.add(&[fact], HistoryHorizon::default())?;
         first.save(&parent.path().join(format!("{PREFIX}dead")))?;
-        second.add(&[fact], Horizon::default())?;
+        second.add(&[fact], HistoryHorizon::default())?;
         assert_eq!(fs::read_dir(parent.path())?.count(), 2);
         assert_eq!(first.get(&fact.key())?, Some(fact));
         drop((first, second));

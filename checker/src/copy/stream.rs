@@ -11,7 +11,7 @@ use ledger::ClusterId;
 use ledger::identifier::{canonical_bytes, tagged_hash};
 
 use super::{CopyFault, DOMAIN, ReplayCopy};
-use crate::archive::{Archive, Fact, Horizon};
+use crate::archive::{Archive, Fact, HistoryHorizon};
 use crate::{Frontier, Replay};
 
 /// The first bytes of a copy in frames.
@@ -87,7 +87,7 @@ impl MemoryCopy {
         let mut frames = FrameChain::default();
         frames.write(&mut out, &self.copy.to_bytes())?;
         let kept = &self.copy.snapshot.kept;
-        let horizon = Horizon { place: kept.first(), batch: kept.first_batch() };
+        let horizon = HistoryHorizon { place: kept.first(), batch: kept.first_batch() };
         let mut facts = archive.facts().filter(|fact| fact.as_ref().map_or(true, |fact| horizon.includes(fact))).fuse();
         loop {
             let part: Vec<Fact> = facts.by_ref().take(FRAME_FACTS).collect::<io::Result<_>>()?;
@@ -119,7 +119,7 @@ pub fn read(source: impl Read, archive: &dyn Archive) -> io::Result<MemoryCopy> 
     let mut needs_archive = false;
     let copy = parse(source, |facts| {
         needs_archive = true;
-        archive.add(&facts, Horizon::default())
+        archive.add(&facts, HistoryHorizon::default())
     })?;
     Ok(MemoryCopy { copy, needs_archive })
 }

@@ -3,7 +3,7 @@
 use ledger::{Origin, OutputId, Sequence};
 
 use super::{History, OutputRow, ReplayState, RowFate, TransactionRow};
-use crate::archive::{ArchiveLink, Fact, FactKey, Horizon};
+use crate::archive::{ArchiveLink, Fact, FactKey, HistoryHorizon};
 use crate::evidence::Fate;
 use crate::hashing::NameMap;
 use crate::kept::ReplayedHistory;
@@ -113,8 +113,8 @@ impl ReplayState {
         }
     }
 
-    const fn horizon(&self) -> Horizon {
-        Horizon { place: self.remembered_from, batch: self.remembered_from_batch }
+    const fn horizon(&self) -> HistoryHorizon {
+        HistoryHorizon { place: self.remembered_from, batch: self.remembered_from_batch }
     }
 
     /// The archived fact, if the ledger still remembers it.

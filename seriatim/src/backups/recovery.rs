@@ -105,7 +105,7 @@ pub(crate) async fn recover(
             .tempdir()
             .ok();
         let path = scratch.as_ref().map_or_else(std::env::temp_dir, |scratch| scratch.path().to_owned());
-        let source = Recovery { repository, objects, target, runtime: Handle::current(), _scratch: scratch };
+        let source = RecoverySource { repository, objects, target, runtime: Handle::current(), _scratch: scratch };
         return Ok(Backup::of_source(manifest, Arc::new(source), path));
     }
     Err(RepositoryFault::NotCovered(
@@ -114,7 +114,7 @@ pub(crate) async fn recover(
 }
 
 #[derive(Debug)]
-struct Recovery {
+struct RecoverySource {
     repository: Repository,
     objects: Vec<(u64, u64)>,
     target: Option<RecoveryTarget>,
@@ -122,7 +122,7 @@ struct Recovery {
     _scratch: Option<TempDir>,
 }
 
-impl BackupSource for Recovery {
+impl BackupSource for RecoverySource {
     fn piece(&self, file: &FileEntry, offset: u64) -> Result<Vec<u8>, BackupFault> {
         if offset >= file.length() {
             return Ok(Vec::new());
