@@ -1,16 +1,18 @@
 //! Runs `seriatim dev` as a child process, and sends HTTP requests to the cluster's processes.
 
 use std::io::{Read, Write};
-use std::net::TcpStream;
+use std::net::{TcpListener, TcpStream};
 use std::process::Command;
 
 use seams::process::{ChildProcess, Signal};
-use serde_json::Value;
+use serde_json::{Value, json};
+use tempfile::TempDir;
 
 /// A running cluster. Dropping it kills the parent process, and the cluster's processes then end by themselves.
 pub(crate) struct DevCluster {
     child: ChildProcess,
     pub(crate) addresses: Value,
+    backups: Option<(ChildProcess, TempDir)>,
 }
 
 impl DevCluster {
@@ -18,7 +20,20 @@ impl DevCluster {
         let mut command = Command::new(env!("CARGO_BIN_EXE_seriatim"));
         command.args(["dev", "--json"]).args(arguments).envs(environment.iter().copied());
         let (child, line) = ChildProcess::announced(&mut command).unwrap();
-        Self { child, addresses: serde_json::from_str(&line).unwrap() }
+        Self { child, addresses: serde_json::from_str(&line).unwrap(), backups: None }
+    }
+
+    /// Adds a process that takes backups. The list `backups` has its address.
+    pub(crate) fn with_backups(mut self) -> Self {
+        let (directory, address) =
+            (TempDir::new().unwrap(), TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().to_string());
+        let mut command = Command::new(env!("CARGO_BIN_EXE_seriatim"));
+        command.args(["backups", "run", "--http-listen", &address, "--endpoint", &self.list("endpoints").join(",")]);
+        let child =
+            ChildProcess::logged(command.arg(directory.path().join("repository")), &directory.path().join("log"));
+        self.backups = Some((child.unwrap(), directory));
+        self.addresses["backups"] = json!([address]);
+        self
     }
 
     /// The addresses of all processes of one kind.

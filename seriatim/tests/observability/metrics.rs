@@ -1,11 +1,7 @@
 //! Checks that docs/metrics.md lists exactly the metrics of a running cluster.
 
-use std::net::TcpListener;
-use std::process::Command;
 use std::thread::sleep;
 use std::time::{Duration, Instant};
-
-use seams::process::ChildProcess;
 
 use crate::cluster::{DevCluster, get};
 use crate::golden::{Scrape, families, kept_page, page, write_page};
@@ -27,12 +23,12 @@ struct ClusterScrapes {
 }
 
 impl ClusterScrapes {
-    fn of(cluster: &DevCluster, backups: &str) -> Self {
+    fn of(cluster: &DevCluster) -> Self {
         Self {
             nodes: scrape(&cluster.list("http_endpoints")),
             validators: scrape(&cluster.list("validator_http_endpoints")),
             provers: scrape(&cluster.list("provers")),
-            backups: scrape(&[backups.to_owned()]),
+            backups: scrape(&cluster.list("backups")),
         }
     }
 
@@ -73,18 +69,11 @@ impl ClusterScrapes {
 
 #[test]
 fn the_list_of_metrics_is_what_a_running_cluster_serves() {
-    let cluster = DevCluster::start(&["--nodes", "3", "--validators", "2", "--provers", "1", "--pairs", "8"], &[]);
-    let (directory, address) = (
-        tempfile::tempdir().unwrap(),
-        TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().to_string(),
-    );
-    let mut backups = Command::new(env!("CARGO_BIN_EXE_seriatim"));
-    backups.args(["backups", "run", "--http-listen", &address, "--endpoint", &cluster.list("endpoints").join(",")]);
-    let _backups =
-        ChildProcess::logged(backups.arg(directory.path().join("repository")), &directory.path().join("log")).unwrap();
+    let cluster =
+        DevCluster::start(&["--nodes", "3", "--validators", "2", "--provers", "1", "--pairs", "8"], &[]).with_backups();
     let begun = Instant::now();
     let seen = loop {
-        let seen = ClusterScrapes::of(&cluster, &address);
+        let seen = ClusterScrapes::of(&cluster);
         let missing = seen.missing();
         if missing.is_empty() {
             break seen;

@@ -98,7 +98,8 @@ fn config_of(cluster: &DevCluster) -> Value {
         "global": {"scrape_interval": "2s", "scrape_timeout": "2s", "evaluation_interval": "2s"},
         "rule_files": [root().join(ALERTS)],
         "scrape_configs":
-            [job("node", "http_endpoints"), job("validator", "validator_http_endpoints"), job("prover", "provers")],
+            [job("node", "http_endpoints"), job("validator", "validator_http_endpoints"), job("prover", "provers"),
+             job("backup", "backups")],
     })
 }
 
@@ -173,7 +174,8 @@ fn a_prometheus_evaluates_every_query_on_a_running_cluster() {
     if !Prometheus::is_installed() {
         return skipped("no Prometheus scraped a cluster: it is not installed (Debian's package prometheus)");
     }
-    let cluster = DevCluster::start(&["--nodes", "3", "--validators", "2", "--provers", "1", "--pairs", "8"], &[]);
+    let cluster =
+        DevCluster::start(&["--nodes", "3", "--validators", "2", "--provers", "1", "--pairs", "8"], &[]).with_backups();
     let prometheus = Prometheus::start(&cluster);
 
     let all = to_be_shown();

@@ -8,7 +8,7 @@ use seams::{CallError, Compute, Inline, Method, Service};
 use validator::message::{REFUSED_MALFORMED, REFUSED_METHOD, REFUSED_OVERLOADED, ValidateReply, ValidateRequest};
 use validator::{ServiceOptions, ValidatorService};
 
-use crate::support::{identity, key, service, set, small_bundle};
+use crate::support::{MemberKind, bundle, identity, key, service, set, small_bundle};
 
 fn refusal(answer: Result<Bytes, CallError>) -> (u16, String, Option<Duration>) {
     let CallError::Refused { code, message, retry_after } = answer.unwrap_err() else { panic!("not refused") };
@@ -73,7 +73,9 @@ async fn more_than_its_share_is_refused_until_a_place_is_free() {
     let options =
         ServiceOptions { concurrent_max: 2, retry_after: Duration::from_millis(30), ..ServiceOptions::default() };
     let service = ValidatorService::new(options, identity(), Limits::V1, key(1), compute.clone());
-    let request = ValidateRequest { epoch: 0, bundle: small_bundle().0 }.encode();
+    let small = ValidateRequest { epoch: 0, bundle: small_bundle().0 }.encode();
+    assert!(poll!(Box::pin(service.validate(small))).is_ready(), "a small bundle needs no other thread");
+    let request = ValidateRequest { epoch: 0, bundle: bundle(&vec![vec![MemberKind::Good]; 100]).0 }.encode();
     let mut first = Box::pin(service.validate(request.clone()));
     let mut second = Box::pin(service.validate(request.clone()));
     assert!(poll!(&mut first).is_pending() && poll!(&mut second).is_pending());
@@ -86,7 +88,7 @@ async fn more_than_its_share_is_refused_until_a_place_is_free() {
     jobs.into_iter().for_each(|job| job());
     second.await.unwrap();
     let counters = service.counters();
-    assert_eq!((counters.busy, counters.refused, counters.bundles), (0, 1, 2));
+    assert_eq!((counters.busy, counters.refused, counters.bundles), (0, 1, 3));
 }
 
 #[tokio::test(start_paused = true)]
