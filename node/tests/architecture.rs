@@ -70,7 +70,7 @@ fn nothing_of_the_laboratory_is_in_the_product() {
         };
         packages.map(package).collect::<BTreeMap<_, _>>()
     };
-    let laboratory = ["seriatim-lab", "chaos-tests", "criterion", "bitcoin", "proptest"];
+    let laboratory = ["seriatim-lab", "chaos-tests", "criterion", "bitcoin", "proptest", "tempfile"];
     let product = tree("seriatim");
     let found: Vec<_> = laboratory.iter().filter(|name| product.contains_key(**name)).collect();
     assert!(found.is_empty(), "the product builds {found:?}");

@@ -11,6 +11,7 @@ pub mod clock;
 pub mod compute;
 pub mod entropy;
 pub mod files;
+pub mod scratch;
 pub mod meters;
 pub mod process;
 pub mod tasks;

@@ -3,7 +3,6 @@
 //! It works in a temporary directory, and is never opened again from there. What has to last is saved as a checkpoint. Saving
 //! and opening both link the table files, so neither takes longer as history grows.
 
-use std::fs::File;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 use std::{fmt, fs, io};
@@ -15,11 +14,10 @@ use rocksdb::{
     Cache, CompactionDecision, DB, DBCompactionStyle, DBCompressionType, IngestExternalFileOptions, IteratorMode,
     Options, SstFileWriter,
 };
-use tempfile::TempDir;
+use seams::scratch::ScratchDirectory;
 
 use crate::kv::filtered_blocks;
 
-const PREFIX: &str = "seriatim-archive-";
 /// All the memory that indexes, filters and blocks get.
 const CACHE_BYTES: usize = 32 << 20;
 /// Sorted runs at which merging begins. A look-up asks the filter of each.
@@ -30,7 +28,7 @@ struct RocksArchive {
     options: Options,
     horizon: Arc<Mutex<HistoryHorizon>>,
     /// Made for the first facts, so that a short replay needs no disk. The database closes before its directory goes.
-    opened: OnceLock<(DB, TempDir, File)>,
+    opened: OnceLock<(DB, ScratchDirectory)>,
 }
 
 /// A [`checker::archive::OpenArchive`]. Both directories have to be on one file system.
@@ -70,21 +68,6 @@ fn options(horizon: Arc<Mutex<HistoryHorizon>>) -> Options {
     options
 }
 
-/// Removes the directories of processes that died. One that is in use is locked, or still empty.
-fn remove_abandoned(parent: &Path) -> io::Result<()> {
-    for entry in fs::read_dir(parent)?.flatten().filter(|entry| entry.file_name().to_string_lossy().starts_with(PREFIX))
-    {
-        let path = entry.path();
-        if fs::read_dir(&path).is_ok_and(|mut files| files.next().is_some())
-            && File::open(&path).is_ok_and(|directory| directory.try_lock().is_ok())
-        {
-            // it may be another user's
-            drop(fs::remove_dir_all(path));
-        }
-    }
-    Ok(())
-}
-
 /// A row is a fact's encoding, cut in two after its key.
 fn decode(key: &[u8], value: &[u8]) -> io::Result<Fact> {
     borsh::from_reader(&mut io::Read::chain(key, value))
@@ -95,11 +78,7 @@ impl RocksArchive {
         if let Some((database, ..)) = self.opened.get() {
             return Ok(database);
         }
-        fs::create_dir_all(&self.parent)?;
-        remove_abandoned(&self.parent)?;
-        let directory = TempDir::with_prefix_in(PREFIX, &self.parent)?;
-        let in_use = File::open(directory.path())?;
-        in_use.lock()?;
+        let directory = ScratchDirectory::below(&self.parent)?;
         for file in saved.map(fs::read_dir).transpose()?.into_iter().flatten() {
             let file = file?;
             let (from, to) = (file.path(), directory.path().join(file.file_name()));
@@ -111,7 +90,7 @@ impl RocksArchive {
         let mut options = self.options.clone();
         options.create_if_missing(saved.is_none());
         let database = DB::open(&options, directory.path()).map_err(io::Error::other)?;
-        Ok(&self.opened.get_or_init(|| (database, directory, in_use)).0)
+        Ok(&self.opened.get_or_init(|| (database, directory)).0)
     }
 
     /// Adds sorted rows as one table file, which costs less than passing them through a memtable.
@@ -175,7 +154,7 @@ mod tests {
         let fact = Fact::Root(ledger::Sequence::new(1), ledger::Hash::from_bytes([1; 32]), 1);
         let (first, second) = (open_archive(parent.path(), None)?, open_archive(parent.path(), None)?);
         first.add(&[fact], HistoryHorizon::default())?;
-        first.save(&parent.path().join(format!("{PREFIX}dead")))?;
+        first.save(&parent.path().join("seriatim-scratch-dead"))?;
         second.add(&[fact], HistoryHorizon::default())?;
         assert_eq!(fs::read_dir(parent.path())?.count(), 2);
         assert_eq!(first.get(&fact.key())?, Some(fact));

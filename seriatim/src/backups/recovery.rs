@@ -1,13 +1,12 @@
 //! Makes one backup of a repository: a snapshot, and the log from there to a chosen moment.
 
-use std::os::unix::fs::PermissionsExt;
 use std::str::FromStr;
 use std::sync::Arc;
 
 use ledger::Head;
 use node::backup::{Backup, BackupFault, BackupProgress, BackupSource};
+use seams::scratch::ScratchDirectory;
 use storage::{FileEntry, LedgerState};
-use tempfile::TempDir;
 use tokio::runtime::Handle;
 
 use super::log::continuation;
@@ -99,12 +98,8 @@ pub(crate) async fn recover(
             )));
         }
         // a restore needs none, and may have nowhere to make it
-        let scratch = tempfile::Builder::new()
-            .prefix("seriatim-verify-")
-            .permissions(PermissionsExt::from_mode(0o700))
-            .tempdir()
-            .ok();
-        let path = scratch.as_ref().map_or_else(std::env::temp_dir, |scratch| scratch.path().to_owned());
+        let scratch = ScratchDirectory::below(&std::env::temp_dir()).ok();
+        let path = scratch.as_ref().map_or_else(std::env::temp_dir, |scratch| scratch.path().join("verify"));
         let source = RecoverySource { repository, objects, target, runtime: Handle::current(), _scratch: scratch };
         return Ok(Backup::of_source(manifest, Arc::new(source), path));
     }
@@ -119,7 +114,7 @@ struct RecoverySource {
     objects: Vec<(u64, u64)>,
     target: Option<RecoveryTarget>,
     runtime: Handle,
-    _scratch: Option<TempDir>,
+    _scratch: Option<ScratchDirectory>,
 }
 
 impl BackupSource for RecoverySource {
