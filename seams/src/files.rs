@@ -77,6 +77,14 @@ fn partial_of(path: &Path) -> PathBuf {
     name.into()
 }
 
+/// Removes a file or a whole directory, if it exists.
+///
+/// # Errors
+/// If it exists and cannot be removed.
+pub fn remove(path: &Path) -> io::Result<()> {
+    if path.is_dir() { fs::remove_dir_all(path) } else { remove_if_there(path) }
+}
+
 fn remove_if_there(path: &Path) -> io::Result<()> {
     match fs::remove_file(path) {
         Err(fault) if fault.kind() == io::ErrorKind::NotFound => Ok(()),

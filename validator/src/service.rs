@@ -130,11 +130,10 @@ impl ValidatorService {
         let job = Arc::clone(&shared);
         let span = Span::child("check", SpanKind::Internal, &Parent::current());
         span.set("seriatim.validator", || shared.key.party().to_string());
+        let request = ValidateRequest::decode(&body).map_err(|fault| shared.malformed(&fault.to_string()))?;
+        let is_small = body.len().max(bundle::unpacked_bytes(&request.bundle)) <= SMALL_BUNDLE_BYTES;
         // the job holds the permit, because it runs to its end even if the caller stops waiting
-        let is_small = body.len() <= SMALL_BUNDLE_BYTES
-            && ValidateRequest::decode(&body)
-                .is_ok_and(|request| bundle::unpacked_bytes(&request.bundle) <= SMALL_BUNDLE_BYTES);
-        let check = move || job.answer(&body).map(|(answer, count)| (answer, count, place));
+        let check = move || job.answer(&request).map(|(answer, count)| (answer, count, place));
         let (answer, transactions, place) = if is_small { check() } else { offload(&*shared.compute, check).await }?;
         span.set("seriatim.transactions", || i64::from(transactions));
         shared.keep_back(transactions).await;
@@ -153,8 +152,7 @@ impl ServiceInner {
     }
 
     /// The answer, and the number of transactions in the bundle.
-    fn answer(&self, body: &Bytes) -> Result<(Bytes, u32), CallError> {
-        let request = ValidateRequest::decode(body).map_err(|fault| self.malformed(&fault.to_string()))?;
+    fn answer(&self, request: &ValidateRequest) -> Result<(Bytes, u32), CallError> {
         let unreadable = |fault: BundleFault| self.malformed(&format!("the bundle cannot be read: {fault}"));
         let bundle = bundle::unpack(&request.bundle, &self.limits).map_err(unreadable)?;
         let layout = BundleLayout::read(&bundle, &self.limits).map_err(unreadable)?;

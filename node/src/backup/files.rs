@@ -63,9 +63,5 @@ pub(super) fn write_whole(directory: &Path, name: &str, content: &[u8]) -> Resul
 
 /// Removes a file or a whole directory, if it exists.
 pub(super) fn remove(path: &Path) -> Result<(), BackupFault> {
-    let removed = if path.is_dir() { fs::remove_dir_all(path) } else { fs::remove_file(path) };
-    match removed {
-        Err(error) if error.kind() != io::ErrorKind::NotFound => Err(io("removing", path)(error)),
-        Ok(()) | Err(_) => Ok(()),
-    }
+    seams::files::remove(path).map_err(io("removing", path))
 }

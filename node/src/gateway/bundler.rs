@@ -30,8 +30,8 @@ const SHARES_MAX: usize = 4;
 /// bundles waited as well, throughput rose by an eighth, but median latency at 70 % load doubled.
 const WORTHWHILE_BYTES: usize = 128 * 1024;
 
-/// Makes the bundles of one lane, each as soon as one may be sent. An idle gateway sends at once. A busy one fills the next
-/// bundle while it waits for a permit, and a small bundle also waits for the one before it and for that one's clients.
+/// Makes the bundles of one lane, filling each while it waits for a permit. A small bundle also waits until the one before it is
+/// answered, and then briefly for the clients that got those answers. A lone client never waits.
 pub(super) async fn run(
     gateway: Gateway,
     mut arrivals: mpsc::UnboundedReceiver<PendingSubmission>,

@@ -19,6 +19,7 @@ use checker::{Frontier, Replay, ReplayCopy};
 use ledger::batch::BatchRecord;
 use ledger::identifier::tagged_hash;
 use ledger::{ClusterId, Hash};
+use seams::files::remove;
 use tokio::sync::Semaphore;
 
 /// How many copies of the replay are kept. The newest may be ahead of the last attestation that was ordered.
@@ -222,12 +223,6 @@ impl ProverDirectory {
 
 fn read_copy(path: &Path) -> io::Result<MemoryCopy> {
     Ok(MemoryCopy::from_bytes(&fs::read(path)?)?)
-}
-
-/// Removes a file or a directory, if it exists.
-fn remove(path: &Path) -> io::Result<()> {
-    let removed = if path.is_dir() { fs::remove_dir_all(path) } else { fs::remove_file(path) };
-    removed.or_else(|fault| if fault.kind() == io::ErrorKind::NotFound { Ok(()) } else { Err(fault) })
 }
 
 #[cfg(test)]
