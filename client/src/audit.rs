@@ -231,17 +231,9 @@ impl Client {
         };
         self.replay_up_to(last_batch, &mut replay, &mut take).await?;
         audit.signed = self.is_signed(options, replay.frontier(), &mut audit.problems).await?;
-        // attestations from before the replay are read only if later ones leave a gap: provers need not attest in step
-        let about_first = if first > 1 { self.attestations_of(first).await.unwrap_or_default() } else { Vec::new() };
-        let mut from = about_first.iter().map(|found| found.number).min().unwrap_or(1);
-        loop {
-            let mut judged = audit.clone();
-            judge(options, last_batch, &self.attestations(from).await?, (&replayed, &dismissed), &mut judged);
-            if from == 1 || judged.missing_batches == 0 || options.provers.is_empty() {
-                return Ok((judged, replay));
-            }
-            from = 1;
-        }
+        let attestations = self.attestations(1).await?;
+        judge(options, last_batch, &attestations, (&replayed, &dismissed), &mut audit);
+        Ok((audit, replay))
     }
 
     /// Passes every batch up to `last_batch` to `take`. Switches to the next node when one stops sending.
