@@ -1811,3 +1811,24 @@ fn a_record_that_does_not_follow_from_its_bundle_is_not_redone() {
     forged.records[0].outcome = RecordedOutcome::Rejected(Rejection::Malformed {});
     assert!(matches!(restored.state().redo(&forged), Err(StateFault::NotRedone { batch: found }) if found == batch));
 }
+
+#[test]
+fn pruning_gives_way_to_a_full_overlay_and_catches_up_later() {
+    let mut replica = TestReplica::new();
+    replica.state = replica
+        .state
+        .take()
+        .map(|(state, kv)| (state.with_flush_size(FlushSize { rows: 10, ..FlushSize::default() }), kv));
+    let work = |replica: &mut TestReplica, nonces: std::ops::Range<u64>| {
+        for nonce in nonces {
+            replica.submit(&[until(replica.now().plus_millis(5_000), &issue(nonce, 1, 100), 0)]);
+        }
+        replica.state().flush().unwrap();
+        u64::from_be_bytes(replica.rows(Table::Batches)[0].0[..].try_into().unwrap())
+    };
+    assert_eq!(work(&mut replica, 0..30), 1);
+    replica.apply(LogPayload::Configure(ConfigurationChange::KeepHistory(Some(10_000))));
+    assert_eq!(work(&mut replica, 30..60), 2, "one batch, although more than thirty are due");
+    let first_stored = work(&mut replica, 60..60);
+    assert!(first_stored > 30 && first_stored == replica.state().earliest_batch());
+}

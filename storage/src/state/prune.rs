@@ -17,8 +17,8 @@ const FIRST_STORED: &[u8] = b"first-stored-batch";
 const ROWS_MAX: usize = 400_000;
 /// Leaves under one tile of leaf hashes.
 const TILE_LEAVES: u64 = 1 << TILE_HEIGHT;
-/// Rows read at a time.
-const ROWS_PER_SCAN: usize = 1_024;
+/// Rows read at first, and at most at a time. Most batches are small, and rows beyond their end are read in vain.
+const ROWS_PER_SCAN: (usize, usize) = (16, 1_024);
 
 /// The first batch that is still on disk, even if it is already pruned from the history.
 pub(super) fn first_stored(kv: &dyn KvStore) -> Result<u64, StateFault> {
@@ -40,12 +40,14 @@ pub(super) struct Deletions {
 }
 
 impl Deletions {
-    /// Finds pruned rows that are still on disk, from batch `first` on.
+    /// Finds pruned rows that are still on disk, from batch `first` on. After each batch, `is_enough` gets the number of
+    /// rows so far, and may leave the rest to a later flush.
     pub(super) fn find(
         kv: &dyn KvStore,
         history: &KeptHistory,
         first: u64,
         limits: &Limits,
+        is_enough: impl Fn(usize) -> bool,
     ) -> Result<Self, StateFault> {
         // attestations come first: a few per second leave enough room for batches, and a quiet ledger has little else
         // to prune
@@ -66,6 +68,9 @@ impl Deletions {
                 }
             }
             deletions.first_stored += 1;
+            if is_enough(deletions.keys.len()) {
+                break;
+            }
         }
         Ok(deletions)
     }
@@ -117,8 +122,9 @@ impl Deletions {
     /// Adds the spenders of outputs that transactions in `first..end` created.
     fn add_spent(&mut self, kv: &dyn KvStore, first: Sequence, end: Sequence) -> Result<(), StateFault> {
         let mut from = SpentKey::first_of(first).encode().to_vec();
+        let mut rows = ROWS_PER_SCAN.0;
         loop {
-            let page = kv.scan(Table::Spent, &[], &from, ROWS_PER_SCAN)?;
+            let page = kv.scan(Table::Spent, &[], &from, rows)?;
             for (key, _) in &page {
                 let creator = SpentKey::decode(key).ok_or(StateFault::Row("spent (key)"))?.creator();
                 if creator >= end {
@@ -127,9 +133,10 @@ impl Deletions {
                 self.keys.push((Table::Spent, key.to_vec()));
             }
             match page.last() {
-                Some((last, _)) if page.len() == ROWS_PER_SCAN => from = [last.as_ref(), &[0]].concat(),
+                Some((last, _)) if page.len() == rows => from = [last.as_ref(), &[0]].concat(),
                 Some(_) | None => return Ok(()),
             }
+            rows = ROWS_PER_SCAN.1.min(2 * rows);
         }
     }
 }

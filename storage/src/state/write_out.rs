@@ -16,6 +16,9 @@ use crate::{KvChanges, SnapshotSource, WriteOptions, WrittenPart};
 
 /// Pace of a background flush: it should end when the new overlay reaches this percentage of the next flush's size.
 const GATHERED_AT_EASE: usize = 50;
+/// Pruning reads old rows from disk while the overlay keeps growing. It ends at this percentage of a flush's size, well before
+/// the order would have to wait for the flush.
+const PRUNING_ENDS: usize = 160;
 /// After each part, a background flush pauses at most this many times, each time for as long as the part took,
 const RESTS_MAX: u32 = 8;
 /// but never for longer than this, so that it soon notices when somebody waits for it.
@@ -88,7 +91,9 @@ impl LedgerState {
         // deletions come first, because their reads may fail and be retried; once the overlay is taken below, it has
         // to be written
         let history = self.read().core.history.clone();
-        let gone = prune::Deletions::find(&*self.kv, &history, *first_stored, &self.limits)?;
+        // a hundredth of a flush is pruned in any case
+        let is_enough = |rows| percent(rows, self.flush_size.rows) >= 1 && self.memory_percent() >= PRUNING_ENDS;
+        let gone = prune::Deletions::find(&*self.kv, &history, *first_stored, &self.limits, is_enough)?;
         let (overlay, core, before) = {
             let mut memory = self.write();
             let successor = memory.current.successor();
