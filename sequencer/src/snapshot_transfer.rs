@@ -8,6 +8,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use futures::future::{OptionFuture, join};
 use openraft::errors::{NetworkError, StreamingError, Unreachable};
 use openraft::raft::SnapshotResponse;
 use seams::{CallError, Method};
@@ -56,17 +57,26 @@ async fn send_pieces(peer: &PeerConnection, vote: Vote, source: &Arc<dyn Snapsho
     let manifest = source.manifest();
     let transfer = *manifest.digest().as_bytes();
     let mut request = TransferRequest::Begin { vote, manifest: manifest.encode().into() };
+    let request_at = |(file, offset): (u32, u64)| async move {
+        let Some(entry) = usize::try_from(file).ok().and_then(|file| manifest.files().get(file)) else {
+            return Ok((TransferRequest::Finish { transfer, vote }, None));
+        };
+        let bytes = piece(peer, source, entry.name(), offset).await?;
+        let end = offset.saturating_add(u64::try_from(bytes.len()).expect("a piece is shorter than 2^64 bytes"));
+        let next = if end == entry.length() { (file + 1, 0) } else { (file, end) };
+        Ok::<_, CallError>((TransferRequest::Piece { transfer, file, offset, bytes }, Some(next)))
+    };
+    let mut expected = None;
     loop {
-        let (file, offset) = match ask(peer, &request).await? {
+        // the next piece is read while this one travels
+        let (answer, ahead) = join(ask(peer, &request), OptionFuture::from(expected.map(&request_at))).await;
+        let position = match answer? {
             TransferAnswer::Done { vote } => return Ok(vote),
             TransferAnswer::At { file, offset } => (file, offset),
         };
-        request = match usize::try_from(file).ok().and_then(|file| manifest.files().get(file)) {
-            None => TransferRequest::Finish { transfer, vote },
-            Some(entry) => {
-                let bytes = piece(peer, source, entry.name(), offset).await?;
-                TransferRequest::Piece { transfer, file, offset, bytes }
-            }
+        (request, expected) = match ahead.filter(|_| expected == Some(position)) {
+            Some(ahead) => ahead?,
+            None => request_at(position).await?,
         };
     }
 }

@@ -55,6 +55,13 @@ pub trait KvStore: Send + Sync + Debug + 'static {
     /// As for [`KvStore::write`].
     fn sync(&self) -> Result<(), StorageFault>;
 
+    /// Allows the store to drop these rows of a table at any time, until it is closed or restored. Until a row is dropped, reads
+    /// still find it. Replaces the table's earlier expiry.
+    ///
+    /// # Errors
+    /// Faults of the disk.
+    fn expire(&self, table: Table, expiry: Expiry) -> Result<(), StorageFault>;
+
     /// Makes a consistent and durable copy of everything written so far, synced or not. The newest [`SNAPSHOTS_KEPT`]
     /// are kept; an older one is removed when its last user drops it. The time needed is proportional to the changes
     /// since the last copy, so call it off the hot path. `taken` is called as soon as later writes can no longer
@@ -146,6 +153,34 @@ impl Table {
     }
 }
 
+/// The rows of a table that are no longer needed.
+pub enum Expiry {
+    /// Those whose keys are smaller.
+    Before(Vec<u8>),
+    /// Those for which this is true.
+    Where(Box<RowPredicate>),
+}
+
+/// A condition on a row's key and value.
+type RowPredicate = dyn Fn(&[u8], &[u8]) -> bool + Send + Sync;
+
+impl Expiry {
+    /// Whether the row has expired.
+    #[must_use]
+    pub fn includes(&self, key: &[u8], value: &[u8]) -> bool {
+        match self {
+            Self::Before(first) => key < first.as_slice(),
+            Self::Where(has_expired) => has_expired(key, value),
+        }
+    }
+}
+
+impl Debug for Expiry {
+    fn fmt(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        formatter.debug_struct("Expiry").finish_non_exhaustive()
+    }
+}
+
 /// Options of a write.
 #[derive(Clone, Copy)]
 pub struct WriteOptions<'a> {
@@ -167,7 +202,7 @@ pub struct WrittenPart {
 
 impl Debug for WriteOptions<'_> {
     fn fmt(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        formatter.debug_struct("Manner").field("bytes_about", &self.bytes_about).finish_non_exhaustive()
+        formatter.debug_struct("WriteOptions").field("bytes_about", &self.bytes_about).finish_non_exhaustive()
     }
 }
 

@@ -188,8 +188,8 @@ pub struct LedgerState {
     identity: LedgerIdentity,
     limits: Limits,
     memory: RwLock<Memory>,
-    /// The first batch that is still on disk. Locked while a flush writes, so that only one runs at a time.
-    flushing: Mutex<u64>,
+    /// Locked while a flush writes, so that only one runs at a time.
+    flushing: Mutex<()>,
     /// Number of callers that wait for that lock.
     hurrying: AtomicUsize,
     durable: Mutex<DurableState>,
@@ -310,13 +310,12 @@ impl LedgerState {
         tables::check_live(&*kv, &core)?;
         proposals::catch_up(&*kv, core.commitments.head().batch, &limits)?;
         let durable = DurableState::of(&core);
-        let first_stored = prune::first_stored(&*kv)?;
         Ok(Self {
             kv,
             identity,
             limits,
             memory: RwLock::new(Memory { core, current: Overlay::default(), flushed: None }),
-            flushing: Mutex::new(first_stored),
+            flushing: Mutex::default(),
             hurrying: AtomicUsize::new(0),
             durable: Mutex::new(durable),
             flush_size: FlushSize::default(),
@@ -573,7 +572,7 @@ impl LedgerState {
     pub fn finish_restore(&self, mut sink: Box<dyn SnapshotSink>) -> Result<Option<Bytes>, StateFault> {
         // this can take minutes, in which the node has to answer its probes
         sink.prepare()?;
-        let mut first_stored = self.flushing_soon();
+        let _no_flush = self.flushing_soon();
         let mut memory = self.write();
         sink.finish()?;
         let core = tables::read_core(&*self.kv, &self.identity)?;
@@ -582,7 +581,6 @@ impl LedgerState {
         tables::check_live(&*self.kv, &core)?;
         proposals::catch_up(&*self.kv, core.commitments.head().batch, &self.limits)?;
         let position = core.position.clone().map(Bytes::from);
-        *first_stored = prune::first_stored(&*self.kv)?;
         *lock(&self.durable) = DurableState::of(&core);
         *memory = Memory { core, current: Overlay::default(), flushed: None };
         Ok(position)

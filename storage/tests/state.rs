@@ -33,8 +33,8 @@ use ledger::{
 use proptest::prelude::*;
 use storage::state::{AttestationRefusal, EntryResult};
 use storage::{
-    FlushSize, KvChanges, KvOptions, KvStore, LedgerState, Manifest, RocksKv, SnapshotSink, SnapshotSource, StateFault,
-    StorageFault, Table, WriteOptions, WrittenPart, open_archive,
+    Expiry, FlushSize, KvChanges, KvOptions, KvStore, LedgerState, Manifest, RocksKv, SnapshotSink, SnapshotSource,
+    StateFault, StorageFault, Table, WriteOptions, WrittenPart, open_archive,
 };
 
 fn identity() -> LedgerIdentity {
@@ -53,16 +53,16 @@ fn open(path: &Path) -> LedgerState {
     open_with(path, Limits::V1).0
 }
 
-fn open_with(path: &Path, limits: Limits) -> (LedgerState, Arc<dyn KvStore>) {
-    let kv: Arc<dyn KvStore> = Arc::new(RocksKv::open(path, b"test", KvOptions::default()).unwrap());
-    (LedgerState::open(Arc::clone(&kv), identity(), limits).unwrap(), kv)
+fn open_with(path: &Path, limits: Limits) -> (LedgerState, Arc<RocksKv>) {
+    let kv = Arc::new(RocksKv::open(path, b"test", KvOptions::default()).unwrap());
+    (LedgerState::open(kv.clone(), identity(), limits).unwrap(), kv)
 }
 
 /// A state with its log. After a simulated crash it replays the entries that were not flushed.
 struct TestReplica {
     path: tempfile::TempDir,
     limits: Limits,
-    state: Option<(LedgerState, Arc<dyn KvStore>)>,
+    state: Option<(LedgerState, Arc<RocksKv>)>,
     log: Vec<Vec<u8>>,
 }
 
@@ -85,6 +85,11 @@ impl TestReplica {
 
     fn rows(&self, table: Table) -> Vec<(Bytes, Bytes)> {
         self.state.as_ref().unwrap().1.scan(table, &[], &[], usize::MAX).unwrap()
+    }
+
+    /// Drops the expired rows, as merges do in time.
+    fn compact(&self) {
+        Table::ALL.into_iter().for_each(|table| self.state.as_ref().unwrap().1.compact(table));
     }
 
     /// The log time of the next entry.
@@ -453,6 +458,7 @@ fn follow(replay: &mut Replay, state: &LedgerState) -> Vec<checker::Chunk> {
 
 /// The disk has no row that is older than the kept history, and every row that is newer.
 fn check_pruned(replica: &TestReplica, kept: &[(u64, OutcomeRecord)]) {
+    replica.compact();
     let state = replica.state();
     let (earliest, newest) = (state.earliest_batch(), state.head().batch);
     let count = usize::try_from(newest + 1 - earliest).unwrap();
@@ -1319,6 +1325,10 @@ impl KvStore for FaultyKv {
         self.kv.sync()
     }
 
+    fn expire(&self, table: Table, expiry: Expiry) -> Result<(), StorageFault> {
+        self.kv.expire(table, expiry)
+    }
+
     fn checkpoint(&self, label: Bytes, taken: Box<dyn FnOnce() + '_>) -> Result<Arc<dyn SnapshotSource>, StorageFault> {
         let copy = self.kv.checkpoint(label, taken)?;
         if let Some(meanwhile) = self.meanwhile.lock().unwrap().take() {
@@ -1783,6 +1793,7 @@ fn a_refund_is_known_for_as_long_as_history_is_kept() {
     }
     assert_eq!(replica.state().refund(&terms.id()).unwrap(), None);
     replica.state().flush().unwrap();
+    replica.compact();
     assert!(replica.rows(Table::Transactions).iter().all(|(key, _)| !key.starts_with(terms.id().as_bytes())));
 }
 
@@ -1813,22 +1824,23 @@ fn a_record_that_does_not_follow_from_its_bundle_is_not_redone() {
 }
 
 #[test]
-fn pruning_gives_way_to_a_full_overlay_and_catches_up_later() {
+fn rows_expire_only_when_the_new_beginning_is_durable() {
     let mut replica = TestReplica::new();
-    replica.state = replica
-        .state
-        .take()
-        .map(|(state, kv)| (state.with_flush_size(FlushSize { rows: 10, ..FlushSize::default() }), kv));
     let work = |replica: &mut TestReplica, nonces: std::ops::Range<u64>| {
         for nonce in nonces {
             replica.submit(&[until(replica.now().plus_millis(5_000), &issue(nonce, 1, 100), 0)]);
         }
-        replica.state().flush().unwrap();
+    };
+    let first_stored = |replica: &TestReplica| {
+        replica.compact();
         u64::from_be_bytes(replica.rows(Table::Batches)[0].0[..].try_into().unwrap())
     };
-    assert_eq!(work(&mut replica, 0..30), 1);
+    work(&mut replica, 0..30);
+    replica.state().flush().unwrap();
     replica.apply(LogPayload::Configure(ConfigurationChange::KeepHistory(Some(10_000))));
-    assert_eq!(work(&mut replica, 30..60), 2, "one batch, although more than thirty are due");
-    let first_stored = work(&mut replica, 60..60);
-    assert!(first_stored > 30 && first_stored == replica.state().earliest_batch());
+    work(&mut replica, 30..60);
+    assert!(replica.state().earliest_batch() > 30);
+    assert_eq!(first_stored(&replica), 1);
+    replica.state().flush().unwrap();
+    assert_eq!(first_stored(&replica), replica.state().earliest_batch());
 }

@@ -4,6 +4,7 @@
 //! replaces that one small file. `snapshots/<n>/` are checkpoints. Any other `ledger-*` and every `*.partial` is
 //! unfinished work, which is removed at open.
 
+mod expiry;
 mod restore;
 mod snapshots;
 
@@ -21,11 +22,11 @@ use std::{
 use bytes::Bytes;
 use rocksdb::{
     BlockBasedIndexType, BlockBasedOptions, Cache, ColumnFamily, ColumnFamilyDescriptor, DB, DBCompactionStyle,
-    DBCompressionType, Direction, FlushOptions, IteratorMode, Options, WriteBatch,
+    DBCompressionType, Direction, FlushOptions, IteratorMode, Options, PrefixRange, ReadOptions, WriteBatch,
 };
 
-use self::{restore::Restore, snapshots::Snapshots};
-use super::{KvChanges, KvStore, Table, WriteOptions, WrittenPart};
+use self::{expiry::Expiries, restore::Restore, snapshots::Snapshots};
+use super::{Expiry, KvChanges, KvStore, Table, WriteOptions, WrittenPart};
 use crate::{
     StorageFault,
     directory::{self, Directory},
@@ -131,6 +132,7 @@ struct Generation {
     /// Set while a write is incomplete. Such a database is never closed, because closing would flush a part of the
     /// write to disk.
     torn: AtomicBool,
+    expiries: Expiries,
 }
 
 impl RocksKv {
@@ -189,11 +191,11 @@ impl KvStore for RocksKv {
         let content = self.shared.content();
         let start = IteratorMode::From(prefix.max(from), Direction::Forward);
         let mut rows = Vec::new();
-        for row in content.iterator_cf(content.family(table), start).take(limit) {
+        // without an end, RocksDB would pass over all deleted rows behind the prefix, to find one that is not wanted
+        let mut bounded = ReadOptions::default();
+        bounded.set_iterate_range(PrefixRange(prefix));
+        for row in content.iterator_cf_opt(content.family(table), bounded, start).take(limit) {
             let (key, value) = row.map_err(content.failed("scanning a table"))?;
-            if !key.starts_with(prefix) {
-                break;
-            }
             rows.push((key.into(), value.into()));
         }
         Ok(rows)
@@ -221,6 +223,10 @@ impl KvStore for RocksKv {
         let outcome =
             content.flush_cfs_opt(&families, &FlushOptions::default()).map_err(content.failed("syncing the ledger"));
         self.shared.poison.guard(outcome)
+    }
+
+    fn expire(&self, table: Table, expiry: Expiry) -> Result<(), StorageFault> {
+        self.shared.content().expire(table, expiry)
     }
 
     fn checkpoint(&self, label: Bytes, taken: Box<dyn FnOnce() + '_>) -> Result<Arc<dyn SnapshotSource>, StorageFault> {
@@ -271,6 +277,8 @@ impl<'a> RocksChanges<'a> {
         let capacity = write_options.bytes_about.min(part_bytes);
         let mut unlogged = rocksdb::WriteOptions::default();
         unlogged.disable_wal(true);
+        // rows come sorted, so each is inserted next to the one before it
+        unlogged.set_memtable_insert_hint_per_batch(true);
         Self {
             content,
             families,
@@ -398,11 +406,15 @@ impl Generation {
         database.set_keep_log_file_num(4);
         database.set_max_log_file_size(8 << 20);
         let cache = Cache::new_lru_cache(options.block_cache_bytes);
-        let families =
-            Table::ALL.map(|table| ColumnFamilyDescriptor::new(table.name(), table_options(table, &cache, options)));
+        let expiries = Expiries::default();
+        let families = Table::ALL.map(|table| {
+            let mut family = table_options(table, &cache, options);
+            expiries.filter(table, &mut family);
+            ColumnFamilyDescriptor::new(table.name(), family)
+        });
         let database = DB::open_cf_descriptors(&database, &path, families)
             .map_err(|error| StorageFault::from_rocks(error, "opening the ledger", &path))?;
-        let opened = Self { database: Some(database), path, torn: AtomicBool::new(false) };
+        let opened = Self { database: Some(database), path, torn: AtomicBool::new(false), expiries };
         if opened.get_cf(opened.family(Table::Meta), INCOMPLETE).map_err(opened.failed("opening the ledger"))?.is_some()
         {
             return Err(StorageFault::corruption(
@@ -478,6 +490,8 @@ fn table_options(table: Table, cache: &Cache, options: KvOptions) -> Options {
         // keys ascend, so without compression files can move down the levels unchanged
         Table::Batches | Table::Tiles | Table::Heads | Table::Attestations | Table::Meta => {
             family.set_compression_type(DBCompressionType::None);
+            // RocksDB would otherwise rewrite all history every 30 days, because the table has a filter for expired rows
+            family.set_periodic_compaction_seconds(0);
         }
     }
     // Each flush adds a small file with keys from the whole range. Merging files of similar size a few times costs a

@@ -158,17 +158,6 @@ impl SpentKey {
         Self::new(creator, 0, Sequence::new(0))
     }
 
-    pub(super) fn decode(bytes: &[u8]) -> Option<Self> {
-        let (creator, rest) = bytes.split_first_chunk::<8>()?;
-        let (group, spender) = rest.split_first()?;
-        let number = |bytes: &[u8; 8]| Sequence::new(u64::from_be_bytes(*bytes));
-        Some(Self { creator: number(creator), group: *group, spender: number(spender.try_into().ok()?) })
-    }
-
-    pub(super) const fn creator(&self) -> Sequence {
-        self.creator
-    }
-
     /// The common prefix of all keys of this group.
     pub(super) fn prefix(&self) -> [u8; SPENT_PREFIX_BYTES] {
         let mut bytes = [self.group; SPENT_PREFIX_BYTES];
@@ -281,4 +270,8 @@ fn read_places(bytes: &[u8]) -> Option<(Sequence, u64)> {
 /// replicas whose program does not write such rows compute the same outcomes.
 pub(super) fn refund_key(terms: &TermsId) -> Vec<u8> {
     [terms.as_bytes().as_slice(), b"r"].concat()
+}
+
+pub(super) const fn is_refund_key(key: &[u8]) -> bool {
+    key.len() > size_of::<TermsId>()
 }

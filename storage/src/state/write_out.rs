@@ -16,9 +16,6 @@ use crate::{KvChanges, SnapshotSource, WriteOptions, WrittenPart};
 
 /// Pace of a background flush: it should end when the new overlay reaches this percentage of the next flush's size.
 const GATHERED_AT_EASE: usize = 50;
-/// Pruning reads old rows from disk while the overlay keeps growing. It ends at this percentage of a flush's size, well before
-/// the order would have to wait for the flush.
-const PRUNING_ENDS: usize = 160;
 /// After each part, a background flush pauses at most this many times, each time for as long as the part took,
 const RESTS_MAX: u32 = 8;
 /// but never for longer than this, so that it soon notices when somebody waits for it.
@@ -65,11 +62,11 @@ impl LedgerState {
     }
 
     /// Locks `flushing`. A background flush that holds it stops pausing, and so releases it soon.
-    pub(super) fn flushing_soon(&self) -> MutexGuard<'_, u64> {
+    pub(super) fn flushing_soon(&self) -> MutexGuard<'_, ()> {
         self.hurrying.fetch_add(1, Ordering::Relaxed);
-        let first_stored = lock(&self.flushing);
+        let flushing = lock(&self.flushing);
         self.hurrying.fetch_sub(1, Ordering::Relaxed);
-        first_stored
+        flushing
     }
 
     /// Like [`Self::flush`], but for when nobody waits: it pauses between parts, and takes only as much processor
@@ -81,7 +78,7 @@ impl LedgerState {
         self.write_out(lock(&self.flushing), true)
     }
 
-    pub(super) fn write_out(&self, mut first_stored: MutexGuard<'_, u64>, paced: bool) -> Result<(), StateFault> {
+    pub(super) fn write_out(&self, _flushing: MutexGuard<'_, ()>, paced: bool) -> Result<(), StateFault> {
         if self.read().flushed.as_ref().is_some_and(|flushed| !flushed.stored) {
             // the last flush failed, and its changes exist only in memory, so they stay there; the store returns the
             // cause
@@ -90,10 +87,8 @@ impl LedgerState {
         let began = Instant::now();
         // deletions come first, because their reads may fail and be retried; once the overlay is taken below, it has
         // to be written
-        let history = self.read().core.history.clone();
-        // a hundredth of a flush is pruned in any case
-        let is_enough = |rows| percent(rows, self.flush_size.rows) >= 1 && self.memory_percent() >= PRUNING_ENDS;
-        let gone = prune::Deletions::find(&*self.kv, &history, *first_stored, &self.limits, is_enough)?;
+        let beginning = self.read().core.history.beginning();
+        let gone = prune::Deletions::find(&*self.kv, beginning)?;
         let (overlay, core, before) = {
             let mut memory = self.write();
             let successor = memory.current.successor();
@@ -109,7 +104,7 @@ impl LedgerState {
             self.kv.write(WriteOptions::default(), &|changes| tables::emit(&Overlay::default(), &core, changes))?;
         }
         let emit = |changes: &mut dyn KvChanges| {
-            gone.emit(changes);
+            gone.emit(core.history.beginning(), changes);
             proposals.emit(core.commitments.head().batch, changes);
             tables::emit(&overlay, &core, changes);
         };
@@ -121,13 +116,12 @@ impl LedgerState {
         };
         self.kv.write(WriteOptions { bytes_about, rest: &rest }, &emit)?;
         self.kv.sync()?;
-        *first_stored = gone.first_stored;
         if let Some(flushed) = &mut self.write().flushed {
             flushed.stored = true;
         }
         *lock(&self.durable) = DurableState::of(&core);
         self.write_outs.record(began.elapsed());
-        Ok(())
+        prune::expire_before(&*self.kv, core.history.beginning())
     }
 
     /// Pauses while the flush is ahead of the new changes and nobody waits for it.

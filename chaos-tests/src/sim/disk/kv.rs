@@ -7,7 +7,7 @@ use borsh::BorshDeserialize;
 use bytes::Bytes;
 use storage::kv::SNAPSHOTS_KEPT;
 use storage::{
-    FileEntry, KvChanges, KvStore, Manifest, SnapshotSink, SnapshotSource, StorageFault, Table, WriteOptions,
+    Expiry, FileEntry, KvChanges, KvStore, Manifest, SnapshotSink, SnapshotSource, StorageFault, Table, WriteOptions,
 };
 
 use super::{DiskConditions, DiskPart, survivors};
@@ -201,6 +201,18 @@ impl KvStore for SimKvStore {
             write(&mut state.durable, batch);
         }
         failed
+    }
+
+    /// Drops the rows durably at once, or not at all: the extremes of what a store may do.
+    fn expire(&self, table: Table, expiry: Expiry) -> Result<(), StorageFault> {
+        let state = &mut *self.living()?;
+        // not drawn at random, which would change the course of every kept seed
+        if state.written.len().is_multiple_of(2) {
+            for rows in [&mut state.written, &mut state.durable] {
+                rows.retain(|(of, key), value| *of != table || !expiry.includes(key, value));
+            }
+        }
+        Ok(())
     }
 
     fn checkpoint(&self, label: Bytes, taken: Box<dyn FnOnce() + '_>) -> Result<Arc<dyn SnapshotSource>, StorageFault> {

@@ -1,8 +1,8 @@
 //! Receives a snapshot: files grow in `ledger-<n>.partial/`, are verified, and replace the content atomically.
 
 use std::{
-    fs::{self, File, OpenOptions},
-    os::unix::fs::FileExt,
+    collections::BTreeSet,
+    fs::{self, File},
     path::PathBuf,
     sync::Arc,
 };
@@ -12,6 +12,7 @@ use crate::{
     StorageFault,
     directory::{self, PARTIAL},
     snapshot::{FileEntry, Manifest, SnapshotSink},
+    uncached,
 };
 
 /// A running restore. Dropping it discards what was received.
@@ -21,6 +22,10 @@ pub(super) struct Restore {
     manifest: Manifest,
     generation: u64,
     staging: PathBuf,
+    /// The file that is arriving in order, with its hash so far.
+    arriving: Option<(String, blake3::Hasher)>,
+    /// Files that arrived in order with the right hash, and so need not be read again.
+    verified: BTreeSet<String>,
     /// Whether all files are verified and durable.
     prepared: bool,
 }
@@ -30,7 +35,15 @@ impl Restore {
         let generation = shared.new_generation();
         let mut staging = generation_path(shared.directory.path(), generation).into_os_string();
         staging.push(PARTIAL);
-        let restore = Self { shared, manifest, generation, staging: staging.into(), prepared: false };
+        let restore = Self {
+            shared,
+            manifest,
+            generation,
+            staging: staging.into(),
+            arriving: None,
+            verified: BTreeSet::new(),
+            prepared: false,
+        };
         fs::create_dir(&restore.staging).map_err(|error| restore.failed(error))?;
         for file in restore.manifest.files() {
             File::create_new(restore.staging.join(file.name())).map_err(|error| restore.failed(error))?;
@@ -48,6 +61,9 @@ impl Restore {
         if length != file.length() {
             return Err(mismatch(format!("{} has {length} bytes instead of {}", file.name(), file.length())));
         }
+        if self.verified.contains(file.name()) {
+            return Ok(());
+        }
         let hash = hash_file(&path)?;
         if hash != file.hash() {
             return Err(mismatch(format!("{} has the hash {hash} instead of {}", file.name(), file.hash())));
@@ -64,11 +80,16 @@ impl SnapshotSink for Restore {
             return Err(mismatch(format!("a piece of {file} lies behind its end at {}", entry.length())));
         }
         self.prepared = false;
-        OpenOptions::new()
-            .write(true)
-            .open(self.staging.join(entry.name()))
-            .and_then(|target| target.write_all_at(bytes, offset))
-            .map_err(|error| self.failed(error))
+        self.verified.remove(file);
+        let arriving = self.arriving.take().filter(|(name, hasher)| name == file && hasher.count() == offset);
+        uncached::write(&self.staging.join(entry.name()), offset, bytes).map_err(|error| self.failed(error))?;
+        self.arriving = if offset == 0 { Some((file.to_owned(), blake3::Hasher::new())) } else { arriving };
+        if let Some((_, hasher)) = &mut self.arriving
+            && hasher.update(bytes).finalize() == entry.hash()
+        {
+            self.verified.insert(file.to_owned());
+        }
+        Ok(())
     }
 
     fn prepare(&mut self) -> Result<(), StorageFault> {

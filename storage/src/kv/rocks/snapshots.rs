@@ -4,7 +4,6 @@
 
 use std::{
     fs::{self, File},
-    io::{Read, Seek, SeekFrom},
     os::unix::fs::MetadataExt,
     path::{Path, PathBuf},
     sync::{
@@ -23,6 +22,7 @@ use crate::{
     directory::PARTIAL,
     kv::SNAPSHOTS_KEPT,
     snapshot::{FileEntry, Manifest, SnapshotSource},
+    uncached,
 };
 
 const MANIFEST: &str = "MANIFEST.seriatim";
@@ -121,12 +121,7 @@ impl SnapshotSource for StoredSnapshot {
             .file(file)
             .ok_or_else(|| StorageFault::SnapshotMismatch { detail: format!("there is no file \"{file}\" in it") })?;
         let path = self.path.join(entry.name());
-        let failed = |error| StorageFault::from_io(error, "reading a snapshot", &path);
-        let mut source = File::open(&path).map_err(failed)?;
-        source.seek(SeekFrom::Start(offset)).map_err(failed)?;
-        let mut bytes = Vec::with_capacity(length.min(1 << 20));
-        source.take(u64::try_from(length).unwrap_or(u64::MAX)).read_to_end(&mut bytes).map_err(failed)?;
-        Ok(bytes.into())
+        uncached::read(&path, offset, length).map_err(|error| StorageFault::from_io(error, "reading a snapshot", &path))
     }
 }
 
@@ -163,18 +158,17 @@ fn known_hash(previous: &StoredSnapshot, name: &str, found: &fs::Metadata) -> Op
 }
 
 /// Bytes read and hashed at a time.
-const PIECE_BYTES: u64 = 1 << 20;
+const PIECE_BYTES: usize = 1 << 20;
 /// The longest pause between two pieces.
 const PAUSE_MAX: Duration = Duration::from_millis(10);
 
 /// BLAKE3 of a file, at half the speed of [`hash_file`]: snapshots are rarely urgent, and others need the processor.
 fn hash_unhurried(file: &Path) -> Result<Hash, StorageFault> {
     let failed = |error| StorageFault::from_io(error, "hashing a file", file);
-    let mut content = File::open(file).map_err(failed)?;
     let (mut hasher, mut done) = (blake3::Hasher::new(), 0);
     loop {
         let begun = Instant::now();
-        hasher.update_reader(content.by_ref().take(PIECE_BYTES)).map_err(failed)?;
+        hasher.update(&uncached::read(file, done, PIECE_BYTES).map_err(failed)?);
         if hasher.count() == done {
             return Ok(hasher.finalize());
         }

@@ -5,7 +5,7 @@
 //! the last block is not full, the next frame's write includes it again.
 
 use std::{
-    fs::{self, File, OpenOptions},
+    fs::{File, OpenOptions},
     io,
     ops::Range,
     os::unix::fs::{FileExt, OpenOptionsExt},
@@ -20,10 +20,11 @@ use rustix::{
 };
 
 use super::frame;
-use crate::{LogOp, StorageFault, directory};
+use crate::{
+    LogOp, StorageFault, directory,
+    uncached::{self, BLOCK_BYTES},
+};
 
-/// The unit of direct writes. Every disk in use supports this size.
-const BLOCK_BYTES: usize = 4096;
 /// The marker of a header frame. All other frames are marked by the segment's random salt plus their offset.
 const HEADER_PLACE: u64 = u64::from_be_bytes(*b"segment1");
 const EXTENSION: &str = "segment";
@@ -84,7 +85,8 @@ pub(super) fn sync_and_evict(directory: &Path, number: u64) -> Result<(), Storag
 /// Reads a whole segment.
 pub(super) fn read(directory: &Path, number: u64) -> Result<ScannedSegment, StorageFault> {
     let path = path_of(directory, number);
-    let content = fs::read(&path).map_err(|error| StorageFault::from_io(error, "reading a log segment", &path))?;
+    let content = uncached::read(&path, 0, usize::MAX)
+        .map_err(|error| StorageFault::from_io(error, "reading a log segment", &path))?;
     let damaged = |detail: &str| StorageFault::corruption(&path, format!("the header of log segment {number}"), detail);
     let range = frame::find(&content, 0, HEADER_PLACE).ok_or_else(|| damaged("its checksum does not match"))?;
     let begin = range.end.next_multiple_of(frame::ALIGNMENT);
@@ -92,7 +94,7 @@ pub(super) fn read(directory: &Path, number: u64) -> Result<ScannedSegment, Stor
     if header.number != number {
         return Err(damaged(&format!("it is the header of segment {}", header.number)));
     }
-    Ok(ScannedSegment { path, header, content: Bytes::from(content), begin })
+    Ok(ScannedSegment { path, header, content, begin })
 }
 
 /// The segment that is being written.
