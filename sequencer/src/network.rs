@@ -7,6 +7,7 @@
 mod peer;
 mod pipeline;
 pub(crate) mod serve;
+mod waiters;
 
 use std::sync::Arc;
 
@@ -17,6 +18,7 @@ use seams::{Address, CallError, Transport};
 pub(crate) use self::peer::PeerConnection;
 use self::peer::Silence;
 pub(crate) use self::serve::{LeaderHeard, NOT_SERVED, STOPPED, UNREADABLE, refused};
+pub(crate) use self::waiters::Waiters;
 use crate::NodeId;
 use crate::config::{RaftNode, TypeConfig};
 use crate::options::SequencerOptions;
@@ -29,6 +31,7 @@ pub(crate) struct PeerFactory {
     pub(crate) options: Arc<SequencerOptions>,
     pub(crate) state_machine: StateMachine,
     pub(crate) transfers: Transfers,
+    pub(crate) waiters: Arc<Waiters>,
 }
 
 impl PeerFactory {
@@ -40,6 +43,7 @@ impl PeerFactory {
             state_machine: self.state_machine.clone(),
             transfers: self.transfers.clone(),
             address: address.clone(),
+            waiters: Arc::clone(&self.waiters),
             pipelined,
             silence: Silence::default(),
         }

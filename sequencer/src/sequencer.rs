@@ -26,7 +26,7 @@ use crate::encoding;
 use crate::fault::{FatalSwitch, InitializeFault, ProposeFault, StartFault};
 use crate::log_store;
 use crate::machine::{EntryId, Machine};
-use crate::network::{LeaderHeard, NOT_SERVED, PeerFactory, STOPPED, UNREADABLE, refused, serve};
+use crate::network::{LeaderHeard, NOT_SERVED, PeerFactory, STOPPED, UNREADABLE, Waiters, refused, serve};
 use crate::options::SequencerOptions;
 use crate::snapshot_transfer::{self, Receiver};
 use crate::state_machine::{Raft, StateMachine};
@@ -82,6 +82,7 @@ struct SequencerInner {
     receiver: Receiver,
     status: watch::Receiver<Status>,
     heard: Arc<LeaderHeard>,
+    waiters: Arc<Waiters>,
     fatal: FatalSwitch,
     /// Bytes of proposals that can still be accepted.
     room: Semaphore,
@@ -119,7 +120,9 @@ impl Sequencer {
             StateMachine::new(&options, Arc::clone(&machine), Arc::clone(&compute), Arc::clone(&log), fatal.clone());
         state_machine.open().await.map_err(|fault| StartFault::Recovery(fault.to_string()))?;
         let transfers = Transfers::default();
+        let waiters = Arc::default();
         let network = PeerFactory {
+            waiters: Arc::clone(&waiters),
             transport: Arc::clone(&transport),
             options: Arc::clone(&options),
             state_machine: state_machine.clone(),
@@ -147,6 +150,7 @@ impl Sequencer {
             log,
             status,
             heard: Arc::default(),
+            waiters,
             fatal,
             room: Semaphore::new(options.proposal_bytes_max),
             member_changes: Mutex::new(()),
@@ -191,6 +195,16 @@ impl Sequencer {
             Err(RaftError::Fatal(_)) => Err(ProposeFault::Unknown(self.stop_reason())),
             Err(RaftError::APIError(error)) => Err(propose_fault(error)),
         }
+    }
+
+    /// Tells the leader that a follower waits to apply an entry. For a while, followers then learn of each commit at once, instead
+    /// of with the next entries.
+    pub fn follower_waits(&self) {
+        self.0.waiters.add_follower();
+    }
+
+    pub(crate) fn waiters(&self) -> &Waiters {
+        &self.0.waiters
     }
 
     fn take_room(&self, bytes: usize) -> Result<tokio::sync::SemaphorePermit<'_>, ProposeFault> {
@@ -323,6 +337,7 @@ impl Sequencer {
             Method::RaftTransferLeader => serve::transfer_leader(raft, body).await,
             Method::RaftSnapshotChunk => self.0.receiver.step(body).await,
             Method::ReadIndex => {
+                self.follower_waits();
                 let timeout = encoding::decode::<Duration>(&body).map_err(|error| refused(UNREADABLE, error))?;
                 let answer = self.own_read_index(timeout).await.map_err(|fault| refused(STOPPED, fault))?;
                 Ok(encoding::encode(&answer))

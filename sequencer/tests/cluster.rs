@@ -251,3 +251,56 @@ fn the_machine_keeps_the_membership_it_was_given() {
         assert_ne!(EntryKind::Membership(applied.membership), EntryKind::Blank);
     });
 }
+
+#[test]
+fn answers_from_before_a_read_do_not_confirm_the_leadership_for_it() {
+    for seed in 0..5 {
+        simulate(seed, async {
+            let cluster = ToyCluster::with(seed, 3, |id| SequencerOptions {
+                append_timeout: Duration::from_secs(5),
+                ..quick(id)
+            })
+            .await;
+            cluster.write("a").await;
+            sleep(Duration::from_millis(100)).await;
+            let old = cluster.leader().await;
+            let others: Vec<u64> = (1..=3).filter(|id| *id != old).collect();
+            // the first answer commits, which makes a notice; the second one then looks like its answer
+            cluster.hub.delay(address(others[0]), Duration::from_millis(1_500));
+            cluster.hub.delay(address(others[1]), Duration::from_millis(1_510));
+            let deposed = async {
+                sleep(Duration::from_millis(30)).await;
+                cluster.isolate(old);
+                others.iter().for_each(|id| cluster.hub.delay(address(*id), Duration::ZERO));
+                let new = cluster.leader_among(&others).await;
+                propose(cluster.node(new), "c").await.unwrap();
+                cluster.node(old).read_index(Duration::from_secs(3)).await
+            };
+            let (_, stale) = tokio::join!(propose(cluster.node(old), "b"), deposed);
+            assert!(stale.is_err(), "{stale:?}");
+        });
+    }
+}
+
+#[test]
+fn commits_travel_with_the_next_entries_unless_a_follower_waits() {
+    simulate(1, async {
+        let cluster = ToyCluster::of(1, 3).await;
+        cluster.write("a").await;
+        let leader = cluster.node(cluster.leader().await);
+        let messages = async || {
+            sleep(Duration::from_millis(100)).await;
+            let before = cluster.hub.streamed();
+            for _ in 0..20 {
+                propose(leader, "b").await.unwrap();
+                sleep(Duration::from_millis(2)).await;
+            }
+            sleep(Duration::from_millis(100)).await;
+            // two followers, and both directions
+            (cluster.hub.streamed() - before) / 4
+        };
+        assert_eq!(messages().await, 21);
+        leader.follower_waits();
+        assert_eq!(messages().await, 40);
+    });
+}

@@ -82,6 +82,10 @@ pub(crate) async fn serve(sequencer: &Sequencer, clock: &dyn Clock, body: &[u8])
         message: format!("the forwarded request cannot be read: {fault}"),
         retry_after: None,
     })?;
+    // provers attest all the time, and are in no hurry
+    if !matches!(request, ForwardRequest::Attest(_)) {
+        sequencer.follower_waits();
+    }
     let deadline = Instant::now() + Duration::from_secs(10);
     Ok(encode(&propose(sequencer, clock, request, deadline).await, 0))
 }

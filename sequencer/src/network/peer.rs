@@ -18,7 +18,7 @@ use openraft::raft::{
 use seams::{Address, CallError, Method, Transport};
 use tokio::time::Instant;
 
-use super::{pipeline, rpc_error, unreadable};
+use super::{Waiters, pipeline, rpc_error, unreadable};
 use crate::NodeId;
 use crate::config::{TypeConfig, Vote};
 use crate::encoding::{self, Ballot, EncodedForm};
@@ -64,6 +64,7 @@ pub(crate) struct PeerConnection {
     pub(crate) options: Arc<SequencerOptions>,
     pub(crate) state_machine: StateMachine,
     pub(crate) transfers: Transfers,
+    pub(crate) waiters: Arc<Waiters>,
     pub(crate) address: Address,
     /// Whether entries are sent in a stream or in single calls.
     pub(crate) pipelined: bool,

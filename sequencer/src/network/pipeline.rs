@@ -2,7 +2,12 @@
 //!
 //! Answers arrive in the order of the messages. The stream ends with an error if the connection breaks or an answer
 //! takes too long. openraft then opens a new one after the last answer.
+//!
+//! A *commit notice* is a message without entries. Unless a follower waits for it, it is held back for a moment, because the next
+//! entries carry the commit too. That halves the messages under steady load.
 
+use std::collections::VecDeque;
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -15,12 +20,14 @@ use seams::{CallError, Duplex, Method};
 use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep_until, timeout};
 
-use super::{PeerConnection, rpc_error, unreadable};
-use crate::config::TypeConfig;
+use super::{PeerConnection, Waiters, rpc_error, unreadable};
+use crate::config::{LogId, TypeConfig};
 use crate::encoding;
 
 /// Most messages in flight: as many as openraft accepts at once on the other side.
 const UNANSWERED_MAX: usize = 64;
+/// How long a commit notice is held back: enough for a client on the local network to get its answer and submit again.
+const NOTICE_DELAY: Duration = Duration::from_millis(5);
 
 type AppendRequest = AppendEntriesRequest<TypeConfig>;
 type AppendReply = Result<StreamAppendResult<TypeConfig>, RPCError<TypeConfig>>;
@@ -33,16 +40,27 @@ struct AppendPipeline<S> {
     /// A reserved slot in the channel, so that no request is taken that cannot be sent.
     room: Option<mpsc::OwnedPermit<Bytes>>,
     incoming: mpsc::Receiver<Result<Bytes, CallError>>,
-    unanswered: usize,
+    unanswered: VecDeque<SentAppend>,
+    /// A commit notice that is held back, and when it is due. `room` is reserved for it.
+    notice: Option<(AppendRequest, Instant)>,
+    waiters: Arc<Waiters>,
     /// When the oldest unanswered message was sent, or the one before it was answered.
     waiting_since: Instant,
     answer_timeout: Duration,
+}
+
+struct SentAppend {
+    /// The entry before its own, if it has any.
+    follows: Option<LogId>,
+    /// Whether a commit notice came next, sent or not.
+    before_notice: bool,
 }
 
 enum PipelineEvent {
     Answer(Option<Result<Bytes, CallError>>),
     Room(Option<mpsc::OwnedPermit<Bytes>>),
     Request(Option<AppendRequest>),
+    NoticeDue,
     TooLate,
 }
 
@@ -66,7 +84,9 @@ where
         outgoing: Some(outgoing),
         room: None,
         incoming,
-        unanswered: 0,
+        unanswered: VecDeque::new(),
+        notice: None,
+        waiters: Arc::clone(&peer.waiters),
         waiting_since: Instant::now(),
         answer_timeout,
     };
@@ -86,21 +106,27 @@ impl<S: Stream<Item = AppendRequest> + Unpin> AppendPipeline<S> {
     /// The next answer; `None` once all requests have been answered.
     async fn next(&mut self) -> Option<AppendReply> {
         loop {
-            if self.outgoing.is_none() && self.room.is_none() && self.unanswered == 0 {
+            if self.outgoing.is_none() && self.room.is_none() && self.unanswered.is_empty() {
                 return None;
             }
+            let is_first = self.first.is_some();
             match self.event().await {
                 PipelineEvent::Answer(Some(Ok(bytes))) => {
-                    self.unanswered = self.unanswered.saturating_sub(1);
                     self.waiting_since = Instant::now();
-                    return Some(encoding::decode(&bytes).map_err(|error| unreadable(&error)));
+                    let answer = encoding::decode(&bytes).map_err(|error| unreadable(&error));
+                    if let Some(answer) = self.answered(answer) {
+                        return Some(answer);
+                    }
                 }
                 PipelineEvent::Answer(Some(Err(error))) => return Some(Err(rpc_error(&error))),
                 PipelineEvent::Answer(None) | PipelineEvent::Room(None) => return Some(Err(rpc_error(&lost()))),
                 PipelineEvent::TooLate => return Some(Err(rpc_error(&CallError::Timeout))),
                 PipelineEvent::Room(room) => self.room = room,
+                PipelineEvent::Request(Some(request)) if request.entries.is_empty() && !is_first => self.hold(request),
                 PipelineEvent::Request(Some(request)) => self.send(&request),
+                PipelineEvent::NoticeDue => self.send_notice(),
                 PipelineEvent::Request(None) => {
+                    self.send_notice();
                     self.outgoing = None;
                     self.room = None;
                 }
@@ -112,23 +138,58 @@ impl<S: Stream<Item = AppendRequest> + Unpin> AppendPipeline<S> {
     /// request in its stream.
     async fn event(&mut self) -> PipelineEvent {
         let too_late = self.waiting_since + self.answer_timeout;
-        let may_send = self.unanswered < UNANSWERED_MAX;
+        let may_send = self.unanswered.len() < UNANSWERED_MAX;
+        let notice_due = self.notice.as_ref().map_or(too_late, |(_, due)| *due);
         tokio::select! {
             biased;
             answer = self.incoming.recv() => PipelineEvent::Answer(answer),
             request = next(&mut self.first, &mut self.requests), if self.room.is_some() && may_send => PipelineEvent::Request(request),
             room = reserve(self.outgoing.clone()), if self.room.is_none() && self.outgoing.is_some() => PipelineEvent::Room(room),
-            () = sleep_until(too_late), if self.unanswered > 0 => PipelineEvent::TooLate,
+            () = sleep_until(notice_due), if self.notice.is_some() => PipelineEvent::NoticeDue,
+            () = sleep_until(too_late), if !self.unanswered.is_empty() => PipelineEvent::TooLate,
+        }
+    }
+
+    /// What openraft may learn from the answer to the oldest message.
+    ///
+    /// openraft matches answers to messages by their last entry, so it takes this one as the answer to a later commit notice, too. An
+    /// answer from before a read began would then confirm the leadership for that read. So while reads wait, such an answer
+    /// counts only for the earlier messages. The next answer makes up for it.
+    fn answered(&mut self, answer: AppendReply) -> Option<AppendReply> {
+        match (self.unanswered.pop_front(), answer) {
+            (Some(sent), Ok(Ok(_))) if sent.before_notice && self.waiters.has_reads() => {
+                sent.follows.map(|earlier| Ok(Ok(Some(earlier))))
+            }
+            (_, answer) => Some(answer),
+        }
+    }
+
+    fn hold(&mut self, notice: AppendRequest) {
+        if let Some(last) = self.unanswered.back_mut() {
+            last.before_notice = true;
+        }
+        let due = self.notice.take().map_or_else(|| Instant::now() + NOTICE_DELAY, |(_, due)| due);
+        self.notice = Some((notice, due));
+        if self.waiters.has_followers() || self.waiters.has_reads() {
+            self.send_notice();
+        }
+    }
+
+    fn send_notice(&mut self) {
+        if let Some((notice, _)) = self.notice.take() {
+            self.send(&notice);
         }
     }
 
     fn send(&mut self, request: &AppendRequest) {
         let room = self.room.take().expect("a request is only taken when there is room");
         drop(room.send(encoding::encode_append(request)));
-        if self.unanswered == 0 {
+        if self.unanswered.is_empty() {
             self.waiting_since = Instant::now();
         }
-        self.unanswered += 1;
+        self.notice = None;
+        let follows = request.prev_log_id.filter(|_| !request.entries.is_empty());
+        self.unanswered.push_back(SentAppend { follows, before_notice: false });
     }
 }
 

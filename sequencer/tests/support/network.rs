@@ -25,6 +25,9 @@ struct HubState {
     nodes: BTreeMap<Address, (TaskGroup, Sequencer)>,
     cut: BTreeSet<(Address, Address)>,
     calls: BTreeMap<Method, u64>,
+    /// Further time that the messages of a stream take, by their sender.
+    delays: BTreeMap<Address, Duration>,
+    streamed: u64,
 }
 
 impl Hub {
@@ -40,6 +43,16 @@ impl Hub {
         let mut state = self.state.lock().unwrap();
         state.cut.insert((from.clone(), to.clone()));
         state.cut.insert((to.clone(), from.clone()));
+    }
+
+    /// Delays what a node sends in streams. Such a message arrives even if the link is cut meanwhile.
+    pub fn delay(&self, from: Address, by: Duration) {
+        self.state.lock().unwrap().delays.insert(from, by);
+    }
+
+    /// Number of messages in all streams.
+    pub fn streamed(&self) -> u64 {
+        self.state.lock().unwrap().streamed
     }
 
     pub fn heal(&self) {
@@ -99,7 +112,18 @@ impl ToyTransport {
     ) {
         while let Some(message) = messages.recv().await {
             sleep(LATENCY).await;
-            if !self.hub.connected(&from, &to) || out.send(Ok(message)).await.is_err() {
+            if !self.hub.connected(&from, &to) {
+                return;
+            }
+            let delay = {
+                let mut state = self.hub.state.lock().unwrap();
+                state.streamed += 1;
+                state.delays.get(&from).copied()
+            };
+            if let Some(delay) = delay {
+                sleep(delay).await;
+            }
+            if out.send(Ok(message)).await.is_err() {
                 return;
             }
         }

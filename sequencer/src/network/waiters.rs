@@ -1,0 +1,38 @@
+//! Who waits for the leader's messages and their answers, which decides how the pipelines treat them.
+
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
+
+use tokio::time::Instant;
+
+/// A follower that has waited for a commit is expected to do so again for this long.
+const FOLLOWER_WAITS: Duration = Duration::from_secs(1);
+
+#[derive(Debug, Default)]
+pub(crate) struct Waiters {
+    /// Each read in progress holds a clone.
+    reads: Arc<()>,
+    follower_waited: Mutex<Option<Instant>>,
+}
+
+impl Waiters {
+    /// Counts a linearizable read until the result is dropped.
+    pub(crate) fn begin_read(&self) -> Arc<()> {
+        Arc::clone(&self.reads)
+    }
+
+    pub(super) fn has_reads(&self) -> bool {
+        Arc::strong_count(&self.reads) > 1
+    }
+
+    pub(crate) fn add_follower(&self) {
+        *self.follower_waited.lock().unwrap_or_else(PoisonError::into_inner) = Some(Instant::now());
+    }
+
+    pub(super) fn has_followers(&self) -> bool {
+        self.follower_waited
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
+            .is_some_and(|at| at.elapsed() < FOLLOWER_WAITS)
+    }
+}
