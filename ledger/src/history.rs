@@ -56,6 +56,12 @@ impl KeptHistory {
         self.beginning
     }
 
+    /// The latest `valid_until` of all transactions so far.
+    #[must_use]
+    pub const fn expired_by(&self) -> LogTime {
+        self.expired_by
+    }
+
     /// Whether a transaction that is not in the history can be missing because it was forgotten.
     #[must_use]
     pub fn may_have_forgotten(&self, valid_until: LogTime) -> bool {

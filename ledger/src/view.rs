@@ -6,7 +6,7 @@ use crate::asset::AssetType;
 use crate::contract::Contract;
 use crate::identifier::{Hash, OutputId, Party, TermsId, TransactionId};
 use crate::outcome::RecordedOutcome;
-use crate::quantity::Sequence;
+use crate::quantity::{LogTime, Sequence};
 use crate::transaction::Origin;
 
 /// The place of a live output: its creator's place in the order, and its index among the creator's outputs.
@@ -55,6 +55,11 @@ pub trait LedgerView: Sync {
     /// # Errors
     /// If the storage fails.
     fn outcome(&self, id: &TransactionId) -> Result<Option<(Sequence, RecordedOutcome)>, ViewFault>;
+
+    /// False only if no transaction with this identifier, which is valid until then, was sequenced before. Saves a look-up.
+    fn may_have_outcome(&self, _id: &TransactionId, _valid_until: LogTime) -> bool {
+        true
+    }
 
     /// The terms with the smallest identifier among these that have settled, and the transaction that settled them. Each terms are
     /// given with a place in the order, and only settlements from there on count. The kept history limits the search.

@@ -314,7 +314,7 @@ impl LedgerState {
             kv,
             identity,
             limits,
-            memory: RwLock::new(Memory { core, current: Overlay::default(), flushed: None }),
+            memory: RwLock::new(Memory { current: Overlay::after(&core.history), core, flushed: None }),
             flushing: Mutex::default(),
             hurrying: AtomicUsize::new(0),
             durable: Mutex::new(durable),
@@ -582,7 +582,7 @@ impl LedgerState {
         proposals::catch_up(&*self.kv, core.commitments.head().batch, &self.limits)?;
         let position = core.position.clone().map(Bytes::from);
         *lock(&self.durable) = DurableState::of(&core);
-        *memory = Memory { core, current: Overlay::default(), flushed: None };
+        *memory = Memory { current: Overlay::after(&core.history), core, flushed: None };
         Ok(position)
     }
 

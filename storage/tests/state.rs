@@ -758,7 +758,7 @@ fn the_version_in_force_is_kept_and_refused_by_programs_that_do_not_know_it() {
     assert!(matches!(stopped, StateFault::Entry { index: 1, .. }), "{stopped}");
     assert_eq!(old.head(), head);
     drop(old);
-    replica.state = Some((LedgerState::open(Arc::clone(&kv), identity(), Limits::V1).unwrap(), kv));
+    replica.state = Some((LedgerState::open(kv.clone(), identity(), Limits::V1).unwrap(), kv));
 
     assert!(matches!(replica.apply(entry), EntryResult::Configured { changed: true }));
     replica.state().flush().unwrap();
@@ -766,7 +766,7 @@ fn the_version_in_force_is_kept_and_refused_by_programs_that_do_not_know_it() {
     assert_eq!((after.len(), after.last()), (before.len() + 1, Some(&second.number())));
     let (state, kv) = replica.state.take().unwrap();
     drop(state);
-    let reopened = LedgerState::open(Arc::clone(&kv), identity(), Limits::V1).unwrap();
+    let reopened = LedgerState::open(kv.clone(), identity(), Limits::V1).unwrap();
     assert_eq!(reopened.configuration().protocol, second);
     let refused = reopened.with_protocol_newest(Protocol::FIRST).unwrap_err();
     assert!(matches!(refused, StateFault::NewerProtocol { .. }), "{refused}");
@@ -1843,4 +1843,22 @@ fn rows_expire_only_when_the_new_beginning_is_durable() {
     assert_eq!(first_stored(&replica), 1);
     replica.state().flush().unwrap();
     assert_eq!(first_stored(&replica), replica.state().earliest_batch());
+}
+
+#[test]
+fn a_duplicate_is_found_wherever_its_outcome_lies_and_whenever_it_expires() {
+    let (mut replica, mut sequenced) = (TestReplica::new(), Vec::new());
+    for (nonce, minute) in (0..).zip([10, 20, 20, 15, 30, 5, 40, 50]) {
+        sequenced.push(until(LogTime::from_unix_millis(minute * 60_000), &issue(nonce, 1, 100), 0));
+        // the newest is new, then in the current overlay, in the flushed one, and only on disk
+        for step in 0..5 {
+            match step {
+                2 | 3 => replica.state().flush().unwrap(),
+                4 => replica.crash_and_recover(),
+                _ => {}
+            }
+            replica.submit(&sequenced);
+            assert_eq!(replica.state().head().size.get(), nonce + 1, "step {step}");
+        }
+    }
 }

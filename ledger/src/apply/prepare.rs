@@ -96,7 +96,9 @@ fn look_up(
     context: &BatchContext<'_>,
     received: ReceivedTransaction,
 ) -> Result<PreparedMember, ViewFault> {
-    let prior = view.outcome(&received.id())?.filter(|_| !is_planted(Flaw::NoDeduplication));
+    let may_have_outcome = view.may_have_outcome(&received.id(), received.transaction().body.valid_until);
+    let prior = if may_have_outcome { view.outcome(&received.id())? } else { None };
+    let prior = prior.filter(|_| !is_planted(Flaw::NoDeduplication));
     if prior.is_some() {
         return Ok(PreparedMember {
             received,

@@ -9,9 +9,10 @@ use bytes::Bytes;
 use foldhash::{HashMap, HashMapExt};
 use ledger::apply::BatchEffects;
 use ledger::effects::Refund;
+use ledger::history::KeptHistory;
 use ledger::merkle::TileId;
 use ledger::view::LiveOutput;
-use ledger::{Contract, Limits, OutputId, Party, Sequence, TermsId, TransactionId};
+use ledger::{Contract, Limits, LogTime, OutputId, Party, Sequence, TermsId, TransactionId};
 
 use super::codec::{self, OwnerKey, OwnerPrefix, SpentKey, SpentRow};
 use super::owners::{OwnerChanges, Owners};
@@ -65,13 +66,20 @@ pub(super) struct Overlay {
     pub(super) attestations: BTreeMap<Vec<u8>, Bytes>,
     /// Number of log entries applied.
     pub(super) entries: usize,
+    /// The latest `valid_until` of all transactions before this overlay.
+    pub(super) older_expired_by: LogTime,
     bytes: usize,
 }
 
 impl Overlay {
+    /// An empty overlay that continues this history.
+    pub(super) fn after(history: &KeptHistory) -> Self {
+        Self { older_expired_by: history.expired_by(), ..Self::default() }
+    }
+
     /// The overlay that replaces this one. An index that was used here is kept from the start, because it will be
     /// used again.
-    pub(super) fn successor(&self) -> Self {
+    pub(super) fn successor(&self, history: &KeptHistory) -> Self {
         let owners =
             if self.owners_asked.load(Ordering::Relaxed) { OnceLock::from(Owners::default()) } else { OnceLock::new() };
         let was_asked = |proposed: &Mutex<Proposed>| lock(proposed).was_asked();
@@ -82,7 +90,7 @@ impl Overlay {
         // about as many rows will follow, and growing a table moves it several times
         let live = HashMap::with_capacity(self.live.len());
         let transactions = HashMap::with_capacity(self.transactions.len());
-        Self { owners, proposed, live, transactions, ..Self::default() }
+        Self { owners, proposed, live, transactions, ..Self::after(history) }
     }
 
     /// The new allocations, by terms and by party. Some may have been consumed since.

@@ -11,7 +11,7 @@ use ledger::history::{KeptHistory, Mark};
 use ledger::identifier::append_canonical_bytes;
 use ledger::merkle::{TileId, TileSource};
 use ledger::view::{LedgerView, LiveOutput, Place, ViewFault};
-use ledger::{AssetType, Hash, Origin, OutputId, Party, RecordedOutcome, Sequence, TermsId, TransactionId};
+use ledger::{AssetType, Hash, LogTime, Origin, OutputId, Party, RecordedOutcome, Sequence, TermsId, TransactionId};
 use std::collections::{HashMap, VecDeque};
 use std::ops::Bound;
 use std::sync::Arc;
@@ -406,6 +406,12 @@ impl LedgerView for View<'_> {
         outcome
             .map(|outcome| Some((sequence, outcome)))
             .ok_or_else(|| view_fault(StateFault::Row("transactions (outcome)")))
+    }
+
+    /// A new transaction usually expires later than all that have left memory, so the disk is not asked for it.
+    fn may_have_outcome(&self, id: &TransactionId, valid_until: LogTime) -> bool {
+        self.overlays().all(|overlay| valid_until <= overlay.older_expired_by)
+            || self.overlays().any(|overlay| overlay.transactions.contains_key(id))
     }
 
     fn first_settled(&self, terms: &[(TermsId, Sequence)]) -> Result<Option<(TermsId, TransactionId)>, ViewFault> {

@@ -91,7 +91,7 @@ impl LedgerState {
         let gone = prune::Deletions::find(&*self.kv, beginning)?;
         let (overlay, core, before) = {
             let mut memory = self.write();
-            let successor = memory.current.successor();
+            let successor = memory.current.successor(&memory.core.history);
             let overlay = Arc::new(std::mem::replace(&mut memory.current, successor));
             let flushed = Flushed { changes: Arc::clone(&overlay), stored: false };
             let before = memory.flushed.replace(flushed);
