@@ -205,6 +205,33 @@ impl Client {
         &self,
         options: &AuditOptions,
         start: Option<Replay>,
+        seen: impl FnMut(&BatchRecord, u64),
+    ) -> Result<(Audit, Replay), AuditFault> {
+        self.audit_from(1, options, start, seen).await
+    }
+
+    /// Continues an audit that ended with the replay `start`, at a cost that does not grow with history. Unlike [`Self::audit`], it skips
+    /// the attestations that were ordered before any about the last batch of `start`, so it finds no fault among those.
+    ///
+    /// # Errors
+    /// As [`Self::audit`].
+    pub async fn resume_audit(
+        &self,
+        options: &AuditOptions,
+        start: Replay,
+        seen: impl FnMut(&BatchRecord, u64),
+    ) -> Result<(Audit, Replay), AuditFault> {
+        // all are read if that batch is pruned, or not attested
+        let last = self.attestations_of(start.frontier().batch).await.unwrap_or_default();
+        let first_attestation = last.iter().map(|found| found.number).min().unwrap_or(1);
+        self.audit_from(first_attestation, options, Some(start), seen).await
+    }
+
+    async fn audit_from(
+        &self,
+        first_attestation: u64,
+        options: &AuditOptions,
+        start: Option<Replay>,
         mut seen: impl FnMut(&BatchRecord, u64),
     ) -> Result<(Audit, Replay), AuditFault> {
         let signed = self.head(Consistency::Linearizable).await?;
@@ -231,7 +258,7 @@ impl Client {
         };
         self.replay_up_to(last_batch, &mut replay, &mut take).await?;
         audit.signed = self.is_signed(options, replay.frontier(), &mut audit.problems).await?;
-        let attestations = self.attestations(1).await?;
+        let attestations = self.attestations(first_attestation).await?;
         judge(options, last_batch, &attestations, (&replayed, &dismissed), &mut audit);
         Ok((audit, replay))
     }

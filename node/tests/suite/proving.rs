@@ -450,3 +450,27 @@ async fn a_prover_holds_only_recent_history_in_memory_and_still_knows_all_of_it(
     let names = std::fs::read_dir(directory.path().join("7")).unwrap().map(|entry| entry.unwrap().file_name());
     assert!(names.filter(|name| name.to_string_lossy().ends_with(".archive")).count() <= 3);
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_resumed_audit_reads_only_new_attestations_and_the_one_that_they_continue() {
+    let (cluster, directory) = (TestCluster::start(1).await, tempfile::tempdir().unwrap());
+    let client = cluster.client();
+    configure(&cluster, &[7], 0).await;
+    let _prover = start(&addresses(&cluster), 7, directory.path());
+    let mut ends = Vec::new();
+    for _ in 0..4 {
+        work(&client, 1).await;
+        ends.push((attested(&client).await, u64::try_from(client.attestations(1).await.unwrap().len()).unwrap()));
+    }
+    let [.., (copied, old), (newest, all)] = ends[..] else { unreachable!("four rounds") };
+    let nodes = TrustedNodes { cluster: ClusterId::of_name(CLUSTER), required: 1, keys: cluster.node_keys() };
+    let first =
+        AuditOptions { nodes, provers: vec![key(7).party()], required: 1, first_batch: 1, last_batch: Some(copied) };
+    let (_, copy) = client.audit(&first, None, |_, _| {}).await.unwrap();
+    let second = AuditOptions { first_batch: copied + 1, last_batch: Some(newest), ..first };
+    let (found, _) = client.resume_audit(&second, copy, |_, _| {}).await.unwrap();
+    assert_eq!(
+        (found.attestations, found.attested_batches, found.problems),
+        (all - old + 1, newest - copied, Vec::new())
+    );
+}

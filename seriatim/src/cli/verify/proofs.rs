@@ -130,7 +130,7 @@ Examples:
   seriatim verify ledger --cluster venue --endpoint a:7400 --node-key 6ace85… --node-key da6de5… --prover-key 67dc93…
   seriatim verify ledger --cluster venue --endpoint a:7400 --node-key 6ace85… --prover-key 67dc93… --from 100 --to 200
   seriatim verify ledger … --save-replay today.copy                              and tomorrow, only the new batches:
-  seriatim verify ledger … --replay-copy today.copy --save-replay tomorrow.copy
+  seriatim verify ledger … --replay-copy today.copy --resume --save-replay tomorrow.copy
 
 By default, the replay starts with the first batch and trusts nobody. If the ledger has forgotten its first batches, start from
 a copy of a replay: your own, or any prover's (`curl -o replay.copy http://prover:7680/v1/replay-copy`).
@@ -167,6 +167,9 @@ pub(crate) struct LedgerArguments {
     /// Start from this copy of a replay instead of the first batch
     #[arg(long, value_name = "FILE")]
     replay_copy: Option<PathBuf>,
+    /// Skip the attestations from before the copy, which the run that saved it has verified
+    #[arg(long, requires = "replay_copy")]
+    resume: bool,
     /// Save a copy of the replay to this file when it ends, to start from it another time
     #[arg(long, value_name = "FILE")]
     save_replay: Option<PathBuf>,
@@ -194,7 +197,12 @@ pub(super) async fn ledger(arguments: LedgerArguments) -> anyhow::Result<ExitCod
             written = file.write(record);
         }
     };
-    let (audit, end) = client.audit(&options, Some(start), seen).await.map_err(explained)?;
+    let audited = if arguments.resume {
+        client.resume_audit(&options, start, seen).await
+    } else {
+        client.audit(&options, Some(start), seen).await
+    };
+    let (audit, end) = audited.map_err(explained)?;
     written.and_then(|()| file.map_or(Ok(()), EvidenceWriter::finish)).context("writing the evidence")?;
     let problems = problems(&audit, &options);
     if arguments.json {
