@@ -1,5 +1,6 @@
 //! The client: one set of calls over several endpoints. Each call has a deadline, and is retried where that is safe.
 
+mod leader;
 mod proofs;
 mod reads;
 mod submit;
@@ -55,6 +56,7 @@ struct ClientInner {
     endpoints: Vec<Arc<dyn LedgerApi>>,
     /// The endpoint in use, modulo their number.
     current: AtomicUsize,
+    prefers_leader: bool,
     policy: RetryPolicy,
     budget: Budget,
     deadline: Duration,
@@ -83,6 +85,7 @@ pub struct ClientBuilder {
     validity: Duration,
     contact: Duration,
     ping_interval: Duration,
+    prefers_leader: bool,
     expected: Option<ClusterId>,
     clock: Arc<dyn Clock>,
     entropy: Arc<dyn Entropy>,
@@ -181,6 +184,14 @@ impl ClientBuilder {
         self
     }
 
+    /// Whether the client moves to the leader while a [`crate::Submitter`] of it has few submissions open. They save a hop there, and
+    /// share bundles with those of other clients. Default: true.
+    #[must_use]
+    pub const fn prefer_leader(mut self, prefer: bool) -> Self {
+        self.prefers_leader = prefer;
+        self
+    }
+
     /// How calls are retried.
     #[must_use]
     pub const fn retries(mut self, policy: RetryPolicy) -> Self {
@@ -227,6 +238,7 @@ impl ClientBuilder {
             endpoints,
             current: AtomicUsize::new(start),
             budget: Budget::new(&self.policy),
+            prefers_leader: self.prefers_leader,
             policy: self.policy,
             deadline: self.deadline,
             validity: self.validity,
@@ -256,6 +268,7 @@ impl Client {
             validity: VALIDITY,
             contact: Duration::MAX,
             ping_interval: KEEP_ALIVE_INTERVAL,
+            prefers_leader: true,
             expected: None,
             clock: Arc::new(SystemClock),
             entropy: Arc::new(OsEntropy),
@@ -380,8 +393,10 @@ impl Client {
     /// Switches to the next endpoint, unless another call has done so already.
     pub(crate) fn leave_endpoint(&self, position: usize) {
         let next = position.wrapping_add(1);
+        let count = self.shared.endpoints.len();
+        let from_there = |current: usize| (current % count == position % count).then_some(next);
         // if this fails, another call has switched already
-        let _moved = self.shared.current.compare_exchange(position, next, Ordering::Relaxed, Ordering::Relaxed);
+        let _moved = self.shared.current.fetch_update(Ordering::Relaxed, Ordering::Relaxed, from_there);
     }
 
     /// How long to wait after the failure of attempt `attempt` (from 1) with `problem`. Takes from the retry budget.

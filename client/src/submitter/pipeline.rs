@@ -4,7 +4,7 @@ use std::future::pending;
 use std::time::Duration;
 
 use futures::StreamExt;
-use futures::future::BoxFuture;
+use futures::future::{BoxFuture, OptionFuture};
 use proto::convert::SubmissionResult;
 use proto::problem::{Effect, Retry};
 use proto::{Problem, ProblemKind, wire};
@@ -23,6 +23,13 @@ const ADMIT_MAX: usize = 1_024;
 const ATTEMPTS_PER_NODE: u32 = 3;
 /// At least this many flights may be in progress at once, however overloaded the node is: one small bundle.
 const SENT_MIN: usize = 64;
+/// A pipeline with more open flights fills bundles by itself, and stays where it is, which spreads the work over the nodes.
+const LIGHT_FLIGHTS_MAX: usize = 64;
+/// Time between two searches for the leader.
+const SEARCH_INTERVAL: Duration = Duration::from_secs(2);
+/// A pipeline leaves the leader that it moved to if that is silent for this long, which is less than an election takes. A follower then forwards to the
+/// next leader as soon as there is one.
+const LEADER_SILENCE_MAX: Duration = Duration::from_millis(500);
 
 /// Runs until the queue is closed and nothing is open.
 pub(super) async fn run(client: Client, options: SubmitterOptions, mut queue: mpsc::UnboundedReceiver<Flight>) {
@@ -36,11 +43,16 @@ pub(super) async fn run(client: Client, options: SubmitterOptions, mut queue: mp
         paused_until: Instant::now(),
         heard_at: Instant::now(),
         sent_max: options.open_max,
+        search: None,
+        search_due: Instant::now(),
+        next_link: None,
+        has_moved: false,
     };
     let mut arrivals = Vec::new();
     let mut accepting = true;
     while accepting || !pipeline.flights.is_empty() {
         pipeline.flights.advance(Instant::now());
+        pipeline.move_if_drained();
         pipeline.connect_if_needed();
         let due = pipeline.next_due();
         let wants_room = pipeline.wants_room();
@@ -60,6 +72,10 @@ pub(super) async fn run(client: Client, options: SubmitterOptions, mut queue: mp
                     }
                 }
                 pipeline.take_step(step);
+            }
+            // the search lives in the pipeline, not in this branch
+            Some(found) = OptionFuture::from(pipeline.search.as_mut()) => {
+                (pipeline.search, pipeline.next_link) = (None, found);
             }
             // a timer; the loop checks what is due
             () = sleep_or_wait(due) => {}
@@ -130,22 +146,50 @@ struct Pipeline {
     sent_max: usize,
     /// When the node last answered, or when an answer first became due.
     heard_at: Instant,
+    /// The running search for the leader.
+    search: Option<BoxFuture<'static, Option<(usize, BatchStream)>>>,
+    search_due: Instant,
+    /// The leader's position and a stream to it, which replaces the link once everything on that is answered.
+    next_link: Option<(usize, BatchStream)>,
+    /// Whether the link leads to a node that was chosen as the leader.
+    has_moved: bool,
 }
 
 impl Pipeline {
     fn wants_room(&self) -> bool {
-        let paused = self.paused_until > Instant::now();
+        let paused = self.paused_until > Instant::now() || self.next_link.is_some();
         self.flights.has_waiting() && !paused && self.flights.sent() < self.sent_max
     }
 
     fn next_due(&self) -> Option<Instant> {
         let resume = self.flights.has_waiting().then_some(self.paused_until).filter(|time| *time > Instant::now());
-        let silence = (self.flights.sent() > 0).then(|| self.heard_at + self.client.silence_max());
+        let silence = (self.flights.sent() > 0).then(|| self.heard_at + self.silence_max());
         [self.flights.next_due(), resume, silence].into_iter().flatten().min()
     }
 
+    fn silence_max(&self) -> Duration {
+        let longest = self.client.silence_max();
+        if self.has_moved { longest.min(LEADER_SILENCE_MAX) } else { longest }
+    }
+
+    /// Called when answers arrive. Slow ones start no search, because a leader that is as slow would be left again.
+    fn search_if_due(&mut self) {
+        let is_light = self.flights.len() <= LIGHT_FLIGHTS_MAX && self.heard_at.elapsed() < LEADER_SILENCE_MAX / 4;
+        if is_light && self.search_due <= Instant::now() && self.client.prefers_leader() {
+            self.search_due = Instant::now() + SEARCH_INTERVAL;
+            self.search = Some(Box::pin(self.client.clone().find_leader(self.endpoint)));
+        }
+    }
+
+    fn move_if_drained(&mut self) {
+        if let Some((endpoint, stream)) = self.next_link.take_if(|_| self.flights.sent() == 0) {
+            self.client.use_endpoint(endpoint);
+            (self.endpoint, self.link, self.has_moved) = (endpoint, Link::Open(stream), true);
+        }
+    }
+
     fn connect_if_needed(&mut self) {
-        if self.flights.sent() > 0 && self.heard_at + self.client.silence_max() <= Instant::now() {
+        if self.flights.sent() > 0 && self.heard_at + self.silence_max() <= Instant::now() {
             self.lose(Problem::new(ProblemKind::Timeout, "the node fell silent"));
         }
         if matches!(self.link, Link::Idle) && self.flights.has_waiting() {
@@ -175,6 +219,7 @@ impl Pipeline {
             LinkEvent::Connected(Err(problem)) | LinkEvent::Lost(problem) => self.lose(problem),
             LinkEvent::Room => self.send(),
             LinkEvent::Received(response) => {
+                self.search_if_due();
                 self.heard_at = Instant::now();
                 response.results.iter().for_each(|result| self.take_result(result));
             }
@@ -244,6 +289,8 @@ impl Pipeline {
     /// Drops the link and connects to the next endpoint.
     fn lose(&mut self, problem: Problem) {
         tracing::debug!(%problem, open = self.flights.sent(), "the pipeline switches to another node");
+        (self.search, self.next_link, self.has_moved) = (None, None, false);
+        self.search_due = Instant::now() + SEARCH_INTERVAL;
         self.flights.recall(&problem);
         self.flights.note(&problem);
         self.failures = self.failures.saturating_add(1);

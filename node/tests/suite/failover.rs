@@ -1,6 +1,6 @@
 //! Nodes that stop, return and become leaders.
 
-use client::Consistency;
+use client::{Consistency, Submitter, SubmitterOptions};
 use futures::future::join_all;
 use node::api::status::Health;
 use proto::{ProblemKind, wire};
@@ -113,4 +113,32 @@ async fn whoever_hangs_up_frees_no_room_that_its_transactions_still_take() {
     let refused = |result: &proto::convert::SubmissionResult| matches!(&result.answers, Err(problem) if problem.kind == ProblemKind::Overloaded);
     assert!(results.len() == late.len() && results.iter().all(refused), "{results:?}");
     assert_eq!(queued(), first.len());
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_light_pipeline_takes_its_client_to_each_leader_unless_told_not_to() {
+    let mut cluster = TestCluster::start(3).await;
+    let clients =
+        [true, true, false].map(|prefer| cluster.access(None).client().prefer_leader(prefer).connect().unwrap());
+    let submitters = clients.each_ref().map(|client| Submitter::start(client, SubmitterOptions::default()));
+    // commits, and returns the node that made the bundle
+    let gateway = async |cluster: &TestCluster, which: usize| {
+        let bundles = |node| cluster.node(node).replica().gateway().counters().bundles;
+        let before = [1, 2, 3].map(|node| (node, bundles(node)));
+        let transaction = issue(&clients[which], &key(1), key(2).party(), 1).await;
+        assert!(submitters[which].submit(transaction).await.is_committed());
+        before.into_iter().find(|(node, count)| bundles(*node) > *count).unwrap().0
+    };
+    let first = gateway(&cluster, 2).await;
+    for _ in 0..20 {
+        assert_eq!(gateway(&cluster, 2).await, first);
+    }
+    for _ in 0..2 {
+        for which in 0..2 {
+            eventually(|| async { (gateway(&cluster, which).await == cluster.leader().await).then_some(()) }).await;
+        }
+        let leader = cluster.leader().await;
+        cluster.stop_node(leader).await;
+        cluster.start_node(leader).await;
+    }
 }

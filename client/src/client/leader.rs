@@ -1,0 +1,52 @@
+//! Finds the leader among the endpoints.
+
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use futures::StreamExt;
+use futures::stream::FuturesUnordered;
+use proto::wire;
+use tokio::time::timeout;
+
+use super::Client;
+use crate::api::BatchStream;
+
+/// A leader that takes longer to answer is not worth moving to.
+const SEARCH_MAX: Duration = Duration::from_secs(1);
+
+impl Client {
+    /// Whether pipelines look for the leader.
+    pub(crate) fn prefers_leader(&self) -> bool {
+        self.shared.prefers_leader && self.endpoints() > 1
+    }
+
+    /// The position of the leader's endpoint and a stream to it, unless that is the one at `from`.
+    ///
+    /// Only the node at `from` is asked who leads, because it has just answered. A leader that is cut off still names itself.
+    pub(crate) async fn find_leader(self, from: usize) -> Option<(usize, BatchStream)> {
+        let endpoints = &self.shared.endpoints;
+        let node = |position: usize| &endpoints[position % endpoints.len()];
+        let search = async {
+            let here = node(from).get_cluster(wire::GetClusterRequest {}).await.ok()?;
+            if here.node == here.leader {
+                return None;
+            }
+            let ask =
+                |position| async move { (position, node(position).get_cluster(wire::GetClusterRequest {}).await) };
+            let mut others: FuturesUnordered<_> =
+                (1..endpoints.len()).map(|step| ask(from.wrapping_add(step))).collect();
+            loop {
+                let (position, there) = others.next().await?;
+                if there.is_ok_and(|there| there.node == here.leader && there.cluster == here.cluster) {
+                    return Some((position, node(position).submit_batches().await.ok()?));
+                }
+            }
+        };
+        timeout(SEARCH_MAX, search).await.ok().flatten()
+    }
+
+    /// Sends all further calls to this endpoint, so that local reads see what was submitted there.
+    pub(crate) fn use_endpoint(&self, position: usize) {
+        self.shared.current.store(position, Ordering::Relaxed);
+    }
+}
