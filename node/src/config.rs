@@ -117,6 +117,10 @@ settings! {
         /// Addresses of validators that do not announce themselves to the nodes
         #[arg(long, env = "SERIATIM_VALIDATORS", value_name = "HOST:PORT,…")]
         validators: AddressList,
+        /// Bundles up to this size are mostly checked by this node, which is quicker than asking a validator. 0 sends all to validators
+        /// [default: 4096]
+        #[arg(long, env = "SERIATIM_LOCAL_VALIDATION_BYTES", value_name = "BYTES")]
+        local_validation_bytes: usize,
         /// File with this node's private key, created at the first start [default: <DATA_DIR>/node.key]
         #[arg(long, env = "SERIATIM_KEY_FILE", value_name = "FILE")]
         key_file: PathBuf,
@@ -294,6 +298,8 @@ pub struct NodeConfig {
     pub initialize: bool,
     /// Validators that do not announce themselves.
     pub validators: AddressList,
+    /// The largest bundle that the node checks itself although it has validators.
+    pub local_validation_bytes: usize,
     /// The file with the node's private key.
     pub key_file: PathBuf,
     /// Certificate files; `None` leaves connections unsecured.
@@ -410,6 +416,7 @@ impl TryFrom<NodeSettings> for NodeConfig {
             members,
             initialize: settings.initialize.unwrap_or(false),
             validators: settings.validators.unwrap_or_default(),
+            local_validation_bytes: settings.local_validation_bytes.unwrap_or(4096),
             election_timeout: settings.election_timeout_ms.map(Duration::from_millis),
             log_bytes_max: settings.log_bytes_max,
             queued_transactions_max: settings.queued_transactions_max,

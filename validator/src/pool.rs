@@ -12,8 +12,9 @@
 //!   [`ValidatorPool::status`], and is not used again until [`ValidatorPool::pardon`].
 //! * So lying validators are always detected if there are fewer of them than required certificates. If as many as required
 //!   sign the same lie, it is believed. A ledger that does not trust every single validator must require two certificates.
-//! * The node checks bundles in process, with its own key, only while too few validators are usable. It waits for slow or
+//! * The node checks bundles in process, with its own key, while too few validators are usable. It waits for slow or
 //!   overloaded ones, because a node that starts to validate under load delays its own work.
+//! * It also checks bundles that cost less than a call ([`PoolOptions::local_bytes_max`]), if one certificate is enough.
 //! * Processes with the same key are instances of one validator. They share its work, and if one lies, all are faulty. Each
 //!   instance gets a bundle at most once, and only one certificate of a validator counts. A late answer affects only the
 //!   instance's health and statistics.
@@ -28,20 +29,24 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::Duration;
 
 use bytes::Bytes;
-use ledger::bundle::BundleLayout;
+use ledger::bundle::{self, BundleLayout};
 use ledger::certificate::{Certificate, ValidatorSet};
 use ledger::check::LedgerIdentity;
 use ledger::signature::SigningKey;
 use ledger::{Limits, Party, Rejection};
-use seams::{Address, CallError, Compute, Entropy, Transport, compiled_once, next_u64, tasks};
+use seams::{Address, CallError, Compute, Entropy, Inline, Transport, compiled_once, next_u64, tasks};
 use tokio::sync::Notify;
 use tokio::time::{Instant, MissedTickBehavior, interval};
 
 use crate::announce::ANNOUNCE_INTERVAL;
+use crate::check::{BundleVerdicts, validate_bundle};
 use crate::message::{AnnounceReply, Announcement, AnnouncementFault, REFUSED_ANNOUNCEMENT, REFUSED_MALFORMED};
 use call::{CallFault, EncodedRequest, VerifiedReply};
 use roster::{Instance, Probe, Roster, answered_by_another};
 use round::Round;
+
+/// Validators get a bundle this often even if all are small, so that their failure shows before they are needed.
+const ROUND_INTERVAL_MAX: Duration = Duration::from_millis(100);
 
 /// Options of a pool.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -66,6 +71,8 @@ pub struct PoolOptions {
     pub probation_max: Duration,
     /// Time after which an announcement expires.
     pub announcement_lease: Duration,
+    /// The node checks bundles up to this size itself, if a validator has just been asked about another.
+    pub local_bytes_max: usize,
     /// The limits for bundles.
     pub limits: Limits,
 }
@@ -82,6 +89,7 @@ impl Default for PoolOptions {
             probation_min: Duration::from_millis(250),
             probation_max: Duration::from_secs(30),
             announcement_lease: ANNOUNCE_INTERVAL.saturating_mul(5),
+            local_bytes_max: 0,
             limits: Limits::V1,
         }
     }
@@ -208,6 +216,8 @@ struct PoolInner {
     roster: Mutex<Roster>,
     /// Notifies waiting rounds that a validator has become usable or has free capacity.
     changed: Notify,
+    /// When the last round began.
+    last_round: Mutex<Option<Instant>>,
 }
 
 impl Debug for ValidatorPool {
@@ -231,7 +241,17 @@ impl ValidatorPool {
     ) -> Self {
         let roster = Mutex::new(Roster::new(&options, local_key.party(), Instant::now()));
         let changed = Notify::new();
-        let inner = Arc::new(PoolInner { options, transport, compute, identity, local_key, entropy, roster, changed });
+        let inner = Arc::new(PoolInner {
+            options,
+            transport,
+            compute,
+            identity,
+            local_key,
+            entropy,
+            roster,
+            changed,
+            last_round: Mutex::default(),
+        });
         // ends by itself when the pool is dropped
         drop(tasks::spawn(tend(Arc::downgrade(&inner))));
         Self { inner }
@@ -251,7 +271,13 @@ impl ValidatorPool {
         set: &ValidatorSet,
     ) -> Result<Certified, PoolFault> {
         self.observe(set);
-        let result = Round::new(Arc::clone(&self.inner), bundle, layout, set.clone()).run().await;
+        let result = if self.inner.is_local(&bundle, set) {
+            let verdicts = self.inner.validate(&bundle, &layout, &Inline);
+            let certificate = verdicts.certify(layout.digest(), set.epoch, &self.inner.local_key);
+            Ok(Certified { certificates: vec![certificate], rejections: verdicts.rejections() })
+        } else {
+            Round::new(Arc::clone(&self.inner), bundle, layout, set.clone()).run().await
+        };
         let mut roster = self.inner.roster();
         match &result {
             Ok(_) => roster.counters.bundles += 1,
@@ -307,6 +333,25 @@ impl ValidatorPool {
 impl PoolInner {
     fn roster(&self) -> MutexGuard<'_, Roster> {
         self.roster.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Whether this node checks the bundle by choice. If not, notes that a round begins.
+    fn is_local(&self, bundle: &[u8], set: &ValidatorSet) -> bool {
+        let mut last_round = self.last_round.lock().unwrap_or_else(PoisonError::into_inner);
+        let is_local = bundle.len().max(bundle::unpacked_bytes(bundle)) <= self.options.local_bytes_max
+            && set.required <= 1
+            && set.keys.contains(&self.local_key.party())
+            && last_round.is_some_and(|began| began.elapsed() < ROUND_INTERVAL_MAX);
+        if !is_local {
+            *last_round = Some(Instant::now());
+        }
+        is_local
+    }
+
+    fn validate(&self, bundle: &[u8], layout: &BundleLayout, compute: &dyn Compute) -> BundleVerdicts {
+        let limits = &self.options.limits;
+        let bundle = bundle::unpack(bundle, limits).expect("a bundle whose layout was read can be unpacked");
+        validate_bundle(&bundle, layout, &self.identity, limits, compute)
     }
 
     fn draw(&self) -> u64 {

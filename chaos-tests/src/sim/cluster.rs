@@ -428,6 +428,8 @@ impl SimCluster {
             call_timeout: Duration::from_millis(500),
             certify_timeout: Duration::from_secs(2),
             probation_max: Duration::from_secs(2),
+            // bundles are small here, and most have to meet the validators' faults
+            local_bytes_max: if id == 3 { 1024 } else { 0 },
             ..PoolOptions::default()
         };
         let key = self.machine(id).key.clone();

@@ -230,7 +230,11 @@ async fn start_replica(
         key,
         sequencer: sequencer_options(config),
         gateway,
-        pool: PoolOptions { addresses: config.validators.as_slice().to_vec(), ..PoolOptions::default() },
+        pool: PoolOptions {
+            addresses: config.validators.as_slice().to_vec(),
+            local_bytes_max: config.local_validation_bytes,
+            ..PoolOptions::default()
+        },
         validation: ServiceOptions::default(),
         flush_size: FlushSize::default(),
         protocol_newest: config.protocol_newest,

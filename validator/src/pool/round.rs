@@ -8,7 +8,7 @@ use futures::StreamExt;
 use futures::future::{BoxFuture, FutureExt};
 use futures::stream::FuturesUnordered;
 use ledger::Party;
-use ledger::bundle::{self, BundleLayout};
+use ledger::bundle::BundleLayout;
 use ledger::certificate::ValidatorSet;
 use seams::traces::Parent;
 use seams::{offload, tasks};
@@ -17,7 +17,7 @@ use tokio::time::{Instant, sleep_until};
 use super::call::{self, CallFault, EncodedRequest, VerifiedReply};
 use super::roster::{Excluded, Instance, Reservation, Selection, SelectionReason};
 use super::{Certified, PoolFault, PoolInner};
-use crate::check::{BundleVerdicts, validate_bundle};
+use crate::check::BundleVerdicts;
 
 type InstanceReply = (Instance, Result<VerifiedReply, CallFault>);
 
@@ -208,12 +208,7 @@ impl Round {
             return truth.clone();
         }
         let (inner, bundle, layout) = (Arc::clone(&self.inner), self.bundle.clone(), Arc::clone(&self.layout));
-        let truth = offload(&*self.inner.compute, move || {
-            let limits = &inner.options.limits;
-            let bundle = bundle::unpack(&bundle, limits).expect("a bundle whose layout was read can be unpacked");
-            validate_bundle(&bundle, &layout, &inner.identity, limits, &*inner.compute)
-        })
-        .await;
+        let truth = offload(&*self.inner.compute, move || inner.validate(&bundle, &layout, &*inner.compute)).await;
         self.truth = Some(truth.clone());
         truth
     }

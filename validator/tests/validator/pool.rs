@@ -522,3 +522,25 @@ proptest! {
         runtime.block_on(live_through(events, required));
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn small_bundles_are_checked_by_the_node_between_calls_where_its_certificate_is_enough() {
+    let size = small_bundle().0.len();
+    for (local_bytes_max, required, is_in_the_set, expected) in [
+        (size, 1, true, [false, true, true, false, true]),
+        (size - 1, 1, true, [false; 5]),
+        (size, 2, true, [false; 5]),
+        (size, 1, false, [false; 5]),
+    ] {
+        let pool = pool_with(PoolOptions { local_bytes_max, ..options() }, &network(&[1, 2]));
+        (1..=2).for_each(|number| announce(&pool, number, 1));
+        let mut set = set(1, required, &[1, 2]);
+        set.keys.extend(is_in_the_set.then(|| local_key().party()));
+        for is_local in expected {
+            let certified = certify(&pool, &set).await.unwrap();
+            assert_eq!(certified.certificates[0].validator == local_key().party(), is_local);
+            sleep(Duration::from_millis(35)).await;
+        }
+        assert_eq!(pool.counters().fallback_bundles, 0);
+    }
+}
