@@ -60,7 +60,7 @@ export tests
 PARTS="
 packages        ^deploy/(package/|README.md|blocks.sh|check-blocks)
 deployments     ^deploy/(compose|docker|kubernetes|observability|README.md|blocks.sh|check-blocks)
-from_nothing    ^(README.md|demo|scripts/(prepare|rocksdb).sh|Cargo.toml|\.cargo/.*|.*/build.rs)$
+from_nothing    ^(README.md|demo|scripts/(prepare|rocksdb).sh|Cargo.toml|\.cargo/.*|prerequisites/.*|.*/build.rs)$
 real_processes  ^(chaos-tests/src/live/|sequencer/src/|node/src/roles/|storage/src/log/)
 planted_bugs    ^(flaws/|chaos-tests/src/(sim|check))
 "
