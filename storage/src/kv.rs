@@ -60,7 +60,7 @@ pub trait KvStore: Send + Sync + Debug + 'static {
     ///
     /// # Errors
     /// Faults of the disk.
-    fn expire(&self, table: Table, expiry: Expiry) -> Result<(), StorageFault>;
+    fn expire(&self, table: Table, expiry: RowExpiry) -> Result<(), StorageFault>;
 
     /// Makes a consistent and durable copy of everything written so far, synced or not. The newest [`SNAPSHOTS_KEPT`]
     /// are kept; an older one is removed when its last user drops it. The time needed is proportional to the changes
@@ -154,7 +154,7 @@ impl Table {
 }
 
 /// The rows of a table that are no longer needed.
-pub enum Expiry {
+pub enum RowExpiry {
     /// Those whose keys are smaller.
     Before(Vec<u8>),
     /// Those for which this is true.
@@ -164,7 +164,7 @@ pub enum Expiry {
 /// A condition on a row's key and value.
 type RowPredicate = dyn Fn(&[u8], &[u8]) -> bool + Send + Sync;
 
-impl Expiry {
+impl RowExpiry {
     /// Whether the row has expired.
     #[must_use]
     pub fn includes(&self, key: &[u8], value: &[u8]) -> bool {
@@ -175,9 +175,9 @@ impl Expiry {
     }
 }
 
-impl Debug for Expiry {
+impl Debug for RowExpiry {
     fn fmt(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        formatter.debug_struct("Expiry").finish_non_exhaustive()
+        formatter.debug_struct("RowExpiry").finish_non_exhaustive()
     }
 }
 

@@ -23,7 +23,7 @@ mod uncached;
 
 pub use archive::open_archive;
 pub use fault::StorageFault;
-pub use kv::{Expiry, KvChanges, KvOptions, KvStore, RocksKv, Table, WriteOptions, WrittenPart};
+pub use kv::{KvChanges, KvOptions, KvStore, RocksKv, RowExpiry, Table, WriteOptions, WrittenPart};
 pub use log::{LogBatch, LogEngine, LogOp, LogOptions, LogStats, MetaKey, SegmentLog};
 pub use snapshot::{FileEntry, Manifest, SnapshotSink, SnapshotSource};
 pub use state::{AppliedEntry, EntryResult, FlushSize, LedgerState, StateFault};

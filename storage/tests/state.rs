@@ -33,7 +33,7 @@ use ledger::{
 use proptest::prelude::*;
 use storage::state::{AttestationRefusal, EntryResult};
 use storage::{
-    Expiry, FlushSize, KvChanges, KvOptions, KvStore, LedgerState, Manifest, RocksKv, SnapshotSink, SnapshotSource,
+    FlushSize, KvChanges, KvOptions, KvStore, LedgerState, Manifest, RocksKv, RowExpiry, SnapshotSink, SnapshotSource,
     StateFault, StorageFault, Table, WriteOptions, WrittenPart, open_archive,
 };
 
@@ -1325,7 +1325,7 @@ impl KvStore for FaultyKv {
         self.kv.sync()
     }
 
-    fn expire(&self, table: Table, expiry: Expiry) -> Result<(), StorageFault> {
+    fn expire(&self, table: Table, expiry: RowExpiry) -> Result<(), StorageFault> {
         self.kv.expire(table, expiry)
     }
 

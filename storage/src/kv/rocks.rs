@@ -26,7 +26,7 @@ use rocksdb::{
 };
 
 use self::{expiry::Expiries, restore::Restore, snapshots::Snapshots};
-use super::{Expiry, KvChanges, KvStore, Table, WriteOptions, WrittenPart};
+use super::{KvChanges, KvStore, RowExpiry, Table, WriteOptions, WrittenPart};
 use crate::{
     StorageFault,
     directory::{self, Directory},
@@ -225,7 +225,7 @@ impl KvStore for RocksKv {
         self.shared.poison.guard(outcome)
     }
 
-    fn expire(&self, table: Table, expiry: Expiry) -> Result<(), StorageFault> {
+    fn expire(&self, table: Table, expiry: RowExpiry) -> Result<(), StorageFault> {
         self.shared.content().expire(table, expiry)
     }
 

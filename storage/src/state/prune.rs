@@ -13,7 +13,7 @@ use ledger::merkle::{TILE_HEIGHT, TileId};
 
 use super::codec::{self, SpentKey};
 use super::{StateFault, attestations};
-use crate::{Expiry, KvChanges, KvStore, Table};
+use crate::{KvChanges, KvStore, RowExpiry, Table};
 
 /// Key in `Meta` of the batch with which release 0.1.0 continues to prune, after a downgrade.
 const FIRST_STORED: &[u8] = b"first-stored-batch";
@@ -60,7 +60,7 @@ pub(super) fn expire_before(kv: &dyn KvStore, Mark { batch, sequence, .. }: Mark
         (Table::Spent, SpentKey::first_of(sequence).encode().to_vec()),
     ];
     for (table, first) in first_keys {
-        kv.expire(table, Expiry::Before(first))?;
+        kv.expire(table, RowExpiry::Before(first))?;
     }
     let is_old = move |key: &[u8], value: &[u8]| {
         let place = if codec::is_refund_key(key) {
@@ -70,5 +70,5 @@ pub(super) fn expire_before(kv: &dyn KvStore, Mark { batch, sequence, .. }: Mark
         };
         place.is_some_and(|place| place < sequence)
     };
-    Ok(kv.expire(Table::Transactions, Expiry::Where(Box::new(is_old)))?)
+    Ok(kv.expire(Table::Transactions, RowExpiry::Where(Box::new(is_old)))?)
 }

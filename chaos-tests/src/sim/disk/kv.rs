@@ -7,7 +7,7 @@ use borsh::BorshDeserialize;
 use bytes::Bytes;
 use storage::kv::SNAPSHOTS_KEPT;
 use storage::{
-    Expiry, FileEntry, KvChanges, KvStore, Manifest, SnapshotSink, SnapshotSource, StorageFault, Table, WriteOptions,
+    FileEntry, KvChanges, KvStore, Manifest, RowExpiry, SnapshotSink, SnapshotSource, StorageFault, Table, WriteOptions,
 };
 
 use super::{DiskConditions, DiskPart, survivors};
@@ -204,7 +204,7 @@ impl KvStore for SimKvStore {
     }
 
     /// Drops the rows durably at once, or not at all: the extremes of what a store may do.
-    fn expire(&self, table: Table, expiry: Expiry) -> Result<(), StorageFault> {
+    fn expire(&self, table: Table, expiry: RowExpiry) -> Result<(), StorageFault> {
         let state = &mut *self.living()?;
         // not drawn at random, which would change the course of every kept seed
         if state.written.len().is_multiple_of(2) {

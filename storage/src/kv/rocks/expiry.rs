@@ -6,14 +6,14 @@ use std::sync::{Arc, PoisonError, RwLock};
 use rocksdb::{BottommostLevelCompaction, CompactOptions, CompactionDecision, Options};
 
 use super::{Generation, RocksKv};
-use crate::{Expiry, StorageFault, Table};
+use crate::{RowExpiry, StorageFault, Table};
 
 /// Files of a table that are removed at once, because the caller waits for it. A flush adds one.
 const FILES_MAX: usize = 16;
 
 /// The expiry of each table, shared with the threads that merge.
 #[derive(Clone, Default)]
-pub(super) struct Expiries(Arc<RwLock<BTreeMap<Table, Expiry>>>);
+pub(super) struct Expiries(Arc<RwLock<BTreeMap<Table, RowExpiry>>>);
 
 impl Expiries {
     /// Makes the merges of a table drop its expired rows.
@@ -28,8 +28,8 @@ impl Expiries {
 }
 
 impl Generation {
-    pub(super) fn expire(&self, table: Table, expiry: Expiry) -> Result<(), StorageFault> {
-        if let Expiry::Before(first) = &expiry {
+    pub(super) fn expire(&self, table: Table, expiry: RowExpiry) -> Result<(), StorageFault> {
+        if let RowExpiry::Before(first) = &expiry {
             self.remove_files_before(table, first).map_err(self.failed("removing pruned history"))?;
         }
         self.expiries.0.write().unwrap_or_else(PoisonError::into_inner).insert(table, expiry);
@@ -78,7 +78,7 @@ mod tests {
         }
         let first = || kv.scan(Table::Batches, &[], &[], 1).map(|rows| rows[0].0.to_vec());
         for expected in [[16, 0], [18, 0], [18, 0]] {
-            kv.expire(Table::Batches, Expiry::Before(vec![18, 1]))?;
+            kv.expire(Table::Batches, RowExpiry::Before(vec![18, 1]))?;
             assert_eq!(first()?, expected);
         }
         kv.compact(Table::Batches);
