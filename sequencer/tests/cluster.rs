@@ -273,6 +273,8 @@ fn answers_from_before_a_read_do_not_confirm_the_leadership_for_it() {
                 cluster.isolate(old);
                 others.iter().for_each(|id| cluster.hub.delay(address(*id), Duration::ZERO));
                 let new = cluster.leader_among(&others).await;
+                // a new leader takes no entry before its first heartbeat is answered
+                sleep(Duration::from_millis(50)).await;
                 propose(cluster.node(new), "c").await.unwrap();
                 cluster.node(old).read_index(Duration::from_secs(3)).await
             };

@@ -17,7 +17,7 @@ pub enum SimFault {
     /// A node loses power at one of the places where its tasks wait: after so many turns of theirs.
     CrashInTurn,
     /// Two halves that are connected only through one node hold an election, and that node loses power together with the vote
-    /// that it gave.
+    /// that it gave. Or a voter does so, and then hears the old leader again.
     SplitVote,
     /// A node's disk fails after a few more writes, in the middle of any operation.
     FailDisk,

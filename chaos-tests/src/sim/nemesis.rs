@@ -193,6 +193,7 @@ impl SimNemesis {
             SimFault::CrashAll => self.crash(&self.cluster.nodes()),
             SimFault::CrashInWrite => self.later(Self::crash_in_write),
             SimFault::CrashInTurn => self.later(Self::crash_in_turn),
+            SimFault::SplitVote if self.dice.chance(500) => self.return_old_leader(),
             SimFault::SplitVote => self.split_vote(),
             SimFault::FailDisk => self.later(|nemesis| {
                 nemesis.each_disk_conditions(|conditions| conditions.fail_after(nemesis.dice.between(1..=20)))
@@ -423,6 +424,30 @@ impl SimNemesis {
             nemesis.crash_for(voter, || nemesis.blink());
         }));
         self.for_a_while(is_cut || crashed)
+    }
+
+    /// Cuts the leader off until another node gets a vote. The voter then crashes, and hears the old leader instead of the new one. If
+    /// it forgot its vote, it would let the old leader commit entries that the new one overwrites.
+    fn return_old_leader(&self) -> bool {
+        let Some(old) = self.some_leader().pop() else { return false };
+        let mut others: Vec<NodeId> = self.cluster.nodes().into_iter().filter(|id| *id != old).collect();
+        let addresses: Vec<Address> = others.iter().map(|id| self.cluster.address(*id).clone()).collect();
+        let is_cut = self.part(std::slice::from_ref(self.cluster.address(old)), &addresses);
+        let nemesis = self.clone();
+        drop(tokio::spawn(async move {
+            let votes = |id: &NodeId| nemesis.cluster.disk(*id).has_unsynced(Moment::Vote);
+            let Some(candidate) = nemesis.first(&others, votes).await else { return };
+            others.retain(|id| *id != candidate);
+            let Some(voter) = nemesis.first_to_write(&others, Moment::Vote).await else { return };
+            let address = |id| nemesis.cluster.address(id);
+            nemesis.network.heal();
+            for other in others.into_iter().chain([old]) {
+                nemesis.network.cut(address(candidate), address(other));
+            }
+            nemesis.crash_for(voter, || nemesis.blink());
+            nemesis.heal_later();
+        }));
+        self.for_a_while(is_cut)
     }
 
     /// A downtime that is shorter than the time between two elections.
