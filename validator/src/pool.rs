@@ -216,8 +216,8 @@ struct PoolInner {
     roster: Mutex<Roster>,
     /// Notifies waiting rounds that a validator has become usable or has free capacity.
     changed: Notify,
-    /// When the last round began.
-    last_round: Mutex<Option<Instant>>,
+    /// When the last round began, and under which epoch.
+    last_round: Mutex<Option<(Instant, u64)>>,
 }
 
 impl Debug for ValidatorPool {
@@ -341,9 +341,9 @@ impl PoolInner {
         let is_local = bundle.len().max(bundle::unpacked_bytes(bundle)) <= self.options.local_bytes_max
             && set.required <= 1
             && set.keys.contains(&self.local_key.party())
-            && last_round.is_some_and(|began| began.elapsed() < ROUND_INTERVAL_MAX);
+            && last_round.is_some_and(|(began, epoch)| epoch == set.epoch && began.elapsed() < ROUND_INTERVAL_MAX);
         if !is_local {
-            *last_round = Some(Instant::now());
+            *last_round = Some((Instant::now(), set.epoch));
         }
         is_local
     }

@@ -247,6 +247,10 @@ impl LiveCluster {
         if !self.usual_log {
             options.push(("--log-bytes-max", LOG_BYTES_MAX.to_string()));
         }
+        // bundles are small here, and most have to meet the validators' faults
+        if node.id != 3 {
+            options.push(("--local-validation-bytes", "0".to_owned()));
+        }
         if node.clock_offset_ms != 0 {
             options.push(("--clock-offset-ms", node.clock_offset_ms.to_string()));
         }

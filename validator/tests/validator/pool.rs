@@ -541,6 +541,9 @@ async fn small_bundles_are_checked_by_the_node_between_calls_where_its_certifica
             assert_eq!(certified.certificates[0].validator == local_key().party(), is_local);
             sleep(Duration::from_millis(35)).await;
         }
+        // validators that were just added are tried at once
+        set.epoch += 1;
+        assert_ne!(certify(&pool, &set).await.unwrap().certificates[0].validator, local_key().party());
         assert_eq!(pool.counters().fallback_bundles, 0);
     }
 }

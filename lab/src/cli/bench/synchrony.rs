@@ -186,10 +186,16 @@ impl SynchronyArguments {
         let Shape { validators, provers, threads, wait_us } = *shape;
         let options =
             LocalOptions { nodes, validators, provers, name, usual_ports: false, directory: None, tls: false };
-        let option =
-            |name: &str, value: Option<String>| value.into_iter().flat_map(|value| [name.to_owned(), value]).collect();
+        let option = |name: &str, value: Option<String>| {
+            value.into_iter().flat_map(|value| [name.to_owned(), value]).collect::<Vec<_>>()
+        };
         let more = ExtraArguments {
-            nodes: option("--compute-threads", threads.map(|threads| threads.to_string())),
+            // no bundle may get around validators that wait
+            nodes: [
+                option("--compute-threads", threads.map(|threads| threads.to_string())),
+                option("--local-validation-bytes", wait_us.map(|_| "0".to_owned())),
+            ]
+            .concat(),
             validators: option("--wait-per-transaction-us", wait_us.map(|wait| wait.to_string())),
         };
         let cluster = LocalCluster::start_with(&options, &more).await?;
