@@ -142,9 +142,15 @@ async fn endure(
     ));
     let (processes, watched) = watch::channel(cluster.watched());
     let mut done = Vec::new();
-    let operating = operations::perform(cluster, plan, begin, &processes, &mut done);
-    let observing = tokio::time::timeout_at(begin + plan.duration, observe(&meter, &watched, begin, report));
-    let (operated, _until_the_end) = tokio::join!(operating, observing);
+    // a task of its own, because an operation that blocks this one would look like a pause of the ledger
+    let (observed, mut recorded) = (Arc::clone(&meter), std::mem::take(report));
+    let observing = tokio::spawn(async move {
+        let _until_the_end =
+            tokio::time::timeout_at(begin + plan.duration, observe(&observed, &watched, begin, &mut recorded)).await;
+        recorded
+    });
+    let operated = operations::perform(cluster, plan, begin, &processes, &mut done).await;
+    *report = observing.await?;
     let (traded, mut totals) = (trading.await?, Report::default());
     meter.fill(&mut totals, plan.duration.as_secs_f64());
     report.operations = done;
