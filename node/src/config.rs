@@ -377,6 +377,8 @@ pub struct ProverConfig {
 }
 
 const CLUSTER_DEFAULT: &str = "local";
+/// These bundles are checked on the runtime, which this size occupies for some milliseconds.
+const LOCAL_VALIDATION_BYTES_MAX: usize = 64 * 1024;
 
 fn local(port: u16) -> SocketAddr {
     SocketAddr::from(([127, 0, 0, 1], port))
@@ -389,6 +391,11 @@ impl TryFrom<NodeSettings> for NodeConfig {
         let id = settings.id.unwrap_or(1);
         if id == 0 {
             return Err(ConfigFault::Settings("--id 0 is invalid: node numbers are counted from 1".to_owned()));
+        }
+        if settings.local_validation_bytes > Some(LOCAL_VALIDATION_BYTES_MAX) {
+            return Err(ConfigFault::Settings(format!(
+                "--local-validation-bytes is at most {LOCAL_VALIDATION_BYTES_MAX}: larger checks would delay the node's heartbeats"
+            )));
         }
         let members = settings.members.unwrap_or_default();
         let own = members.get(id).map(|address| address.as_str().to_owned());
@@ -632,5 +639,12 @@ mod tests {
     fn settings_survive_being_written_down() {
         let settings = file("id = 4\nlisten = \"127.0.0.1:1\"\nmembers = \"4=b:2\"\nvalidators = \"c:3,d:4\"");
         assert_eq!(file(&toml::to_string(&settings).unwrap()), settings);
+    }
+
+    #[test]
+    fn large_bundles_cannot_be_checked_on_the_runtime() {
+        assert!(NodeConfig::try_from(file("local_validation_bytes = 65536")).is_ok());
+        let refused = NodeConfig::try_from(file("local_validation_bytes = 65537")).unwrap_err();
+        assert!(refused.to_string().contains("at most 65536"), "{refused}");
     }
 }
