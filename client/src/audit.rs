@@ -207,11 +207,12 @@ impl Client {
         start: Option<Replay>,
         seen: impl FnMut(&BatchRecord, u64),
     ) -> Result<(Audit, Replay), AuditFault> {
-        self.audit_from(1, options, start, seen).await
+        self.audit_from(None, options, start, seen).await
     }
 
     /// Continues an audit that ended with the replay `start`, at a cost that does not grow with history. Unlike [`Self::audit`], it skips
-    /// the attestations that were ordered before any about the last batch of `start`, so it finds no fault among those.
+    /// the attestations that were ordered before any about the last batch of `start`, so it finds no fault among those. If no batch
+    /// is new, it checks that the ledger still ends where `start` does.
     ///
     /// # Errors
     /// As [`Self::audit`].
@@ -224,12 +225,13 @@ impl Client {
         // all are read if that batch is pruned, or not attested
         let last = self.attestations_of(start.frontier().batch).await.unwrap_or_default();
         let first_attestation = last.iter().map(|found| found.number).min().unwrap_or(1);
-        self.audit_from(first_attestation, options, Some(start), seen).await
+        self.audit_from(Some(first_attestation), options, Some(start), seen).await
     }
 
+    /// `resumed_at` is the number of the first attestation that a resumed audit reads.
     async fn audit_from(
         &self,
-        first_attestation: u64,
+        resumed_at: Option<u64>,
         options: &AuditOptions,
         start: Option<Replay>,
         mut seen: impl FnMut(&BatchRecord, u64),
@@ -239,8 +241,13 @@ impl Client {
         let mut replay = start.unwrap_or_else(genesis);
         let (first, newest) = (replay.frontier().batch + 1, signed.head.batch);
         let last_batch = options.last_batch.unwrap_or(newest);
-        if last_batch > newest || options.first_batch < first || options.first_batch > last_batch {
-            let message = format!("the replay begins with batch {first}, and the ledger ends with batch {newest}");
+        let nothing_is_new =
+            resumed_at.is_some() && last_batch == newest && options.first_batch == first && first - 1 == newest;
+        if !nothing_is_new && (last_batch > newest || options.first_batch < first || options.first_batch > last_batch) {
+            let message = format!(
+                "{} to {last_batch} cannot be audited: the replay begins with batch {first}, and the ledger ends with batch {newest}",
+                options.first_batch
+            );
             return Err(Problem::bad_request("batches", message).into());
         }
         let mut audit = Audit::default();
@@ -258,7 +265,7 @@ impl Client {
         };
         self.replay_up_to(last_batch, &mut replay, &mut take).await?;
         audit.signed = self.is_signed(options, replay.frontier(), &mut audit.problems).await?;
-        let attestations = self.attestations(first_attestation).await?;
+        let attestations = self.attestations(resumed_at.unwrap_or(1)).await?;
         judge(options, last_batch, &attestations, (&replayed, &dismissed), &mut audit);
         Ok((audit, replay))
     }
@@ -376,7 +383,7 @@ fn judge(
             Verdict::Inconclusive(_) => audit.inconclusive += 1,
         }
         audit.statistics.add(&attestation.findings.statistics);
-        let begins = replayed.first_key_value().map_or(1, |(batch, _)| *batch);
+        let begins = replayed.first_key_value().map_or(options.first_batch, |(batch, _)| *batch);
         if (begins..=last_batch).contains(&attestation.findings.statement.last_batch)
             && let Err(words) = compare(attestation, replayed)
         {

@@ -468,9 +468,12 @@ async fn a_resumed_audit_reads_only_new_attestations_and_the_one_that_they_conti
         AuditOptions { nodes, provers: vec![key(7).party()], required: 1, first_batch: 1, last_batch: Some(copied) };
     let (_, copy) = client.audit(&first, None, |_, _| {}).await.unwrap();
     let second = AuditOptions { first_batch: copied + 1, last_batch: Some(newest), ..first };
-    let (found, _) = client.resume_audit(&second, copy, |_, _| {}).await.unwrap();
+    let (found, copy) = client.resume_audit(&second, copy, |_, _| {}).await.unwrap();
     assert_eq!(
         (found.attestations, found.attested_batches, found.problems),
         (all - old + 1, newest - copied, Vec::new())
     );
+    let quiet_day = AuditOptions { first_batch: newest + 1, last_batch: None, ..second };
+    let (found, _) = client.resume_audit(&quiet_day, copy, |_, _| {}).await.unwrap();
+    assert_eq!((found.batches, found.signed, found.problems), (0, true, Vec::new()));
 }

@@ -18,7 +18,7 @@ pub fn bar(what: &'static str, unit: &'static str) -> ProgressBar {
 
 /// Progress of a verification of proofs. Call the result with the replayed batches and their total.
 pub fn proofs() -> impl Fn(u64, u64) + Sync {
-    let bar = bar("Replaying the evidence and verifying every attestation", "batches");
+    let bar = bar("Replaying the evidence and verifying attestations", "batches");
     move |done, of| {
         bar.set_length(of);
         bar.set_position(done);

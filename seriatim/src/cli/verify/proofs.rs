@@ -288,7 +288,7 @@ fn view(audit: &Audit, begins_behind: u64, problems: &[String]) -> Value {
 
 fn print(audit: &Audit, options: &AuditOptions, begins_behind: u64) {
     if begins_behind > 0 {
-        let trust = if options.provers.is_empty() {
+        let trust = if options.provers.is_empty() || audit.batches == 0 {
             "the copy itself is trusted"
         } else {
             "its content is part of the evidence that provers attest"
