@@ -57,6 +57,8 @@ impl NodeArgs {
         let mut stopping = std::pin::pin!(super::asked_to_stop(self.role.attached));
         let starting = RunningNode::start_with_delays(config, delays);
         let node = tokio::select! {
+            // a wrong key or certificate is reported even if the request to stop is there already
+            biased;
             started = starting => started?,
             () = &mut stopping => return Ok(ExitCode::SUCCESS),
         };
