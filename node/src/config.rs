@@ -643,8 +643,8 @@ mod tests {
 
     #[test]
     fn large_bundles_cannot_be_checked_on_the_runtime() {
-        assert!(NodeConfig::try_from(file("local_validation_bytes = 65536")).is_ok());
-        let refused = NodeConfig::try_from(file("local_validation_bytes = 65537")).unwrap_err();
+        assert!(NodeConfig::try_from(file("local-validation-bytes = 65536")).is_ok());
+        let refused = NodeConfig::try_from(file("local-validation-bytes = 65537")).unwrap_err();
         assert!(refused.to_string().contains("at most 65536"), "{refused}");
     }
 }
