@@ -46,7 +46,7 @@ pub use waiting::Waiting;
 /// in the bulk lane.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Lane {
-    /// For clients that send little and wait for each answer.
+    /// For clients that send little and wait for each answer, while the bulk lane is busy.
     Light,
     /// For all other submissions.
     Bulk,

@@ -2,7 +2,7 @@
 //!
 //! The gateway answers in the order in which it gets work. So it gets only as much as keeps it busy, and further submissions wait
 //! for a turn. Turns are short and clients alternate. A client that sends little and waits for each answer needs no turn while
-//! there are few such clients: it uses the gateway's light lane.
+//! there are few such clients: when the bulk lane is busy, it uses the gateway's light lane.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -39,6 +39,8 @@ const RETRY_AFTER: Duration = Duration::from_millis(500);
 #[derive(Debug)]
 pub(super) struct Turns {
     bulk: Arc<Semaphore>,
+    /// All permits of the bulk lane.
+    bulk_pieces: usize,
     light: Arc<Semaphore>,
     /// Limits how many pieces of single requests may wait: as many as the gateway may hold transactions.
     waiting: Semaphore,
@@ -97,10 +99,11 @@ impl Turns {
     /// As many permits as keep this gateway busy.
     pub(super) fn new(gateway: &GatewayOptions) -> Self {
         // a gateway that delays transactions for a benchmark does no work on them meanwhile, so it needs no limit
-        let bulk = if gateway.delays.is_some() { u32::MAX } else { PIECES_MAX };
+        let bulk = room_for(if gateway.delays.is_some() { u32::MAX } else { PIECES_MAX });
         let places = gateway.queued_transactions_max.min(Semaphore::MAX_PERMITS);
         Self {
-            bulk: Arc::new(room_for(bulk)),
+            bulk_pieces: bulk.available_permits(),
+            bulk: Arc::new(bulk),
             light: Arc::new(room_for(LIGHT_PIECES_MAX)),
             waiting: Semaphore::new(places),
             places,
@@ -128,7 +131,7 @@ impl Turns {
         asker: RequestKind,
     ) -> impl Future<Output = Result<TurnPermits, Problem>> + Send + use<> {
         let (pieces, deadline) = (turn.pieces(), turn.deadline);
-        let is_light = asker == RequestKind::Idle && pieces <= LIGHT_TURN_PIECES_MAX;
+        let is_light = asker == RequestKind::Idle && pieces <= LIGHT_TURN_PIECES_MAX && self.is_bulk_busy();
         let light = is_light.then(|| Arc::clone(&self.light));
         let bulk = Arc::clone(&self.bulk);
         async move {
@@ -140,6 +143,13 @@ impl Turns {
                 Ok(Err(_)) | Err(_) => Err(Problem::overloaded(RETRY_AFTER)),
             }
         }
+    }
+
+    /// Whether the bulk lane holds as much as the light one can. Until then there is nothing to overtake, and one lane makes half
+    /// as many bundles as two.
+    fn is_bulk_busy(&self) -> bool {
+        let taken = self.bulk_pieces.saturating_sub(self.bulk.available_permits());
+        taken >= usize::try_from(LIGHT_PIECES_MAX).unwrap_or(usize::MAX)
     }
 
     /// Waits for the permits of a single request. Unlike pipelines, there may be any number of these at once, so the queue is
@@ -266,6 +276,18 @@ mod tests {
         assert!(turns.wait(&little, RequestKind::Busy).now_or_never().is_none());
         assert!(turns.wait(&turn(100_000), RequestKind::Idle).now_or_never().is_none());
         turns.wait(&little, RequestKind::Idle).now_or_never().unwrap().unwrap();
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn everybody_shares_one_lane_until_there_is_a_queue_to_overtake() {
+        let turns = Turns::new(&GatewayOptions::default());
+        let take = |asker| turns.wait(&turn(10), asker).now_or_never().unwrap().unwrap();
+        let askers = [RequestKind::Idle, RequestKind::Busy].into_iter().cycle();
+        let mut held: Vec<TurnPermits> = (0..LIGHT_PIECES_MAX).zip(askers).map(|(_, asker)| take(asker)).collect();
+        assert!(held.iter().all(|room| room.lane() == Lane::Bulk));
+        assert_eq!([RequestKind::Idle, RequestKind::Busy].map(|asker| take(asker).lane()), [Lane::Light, Lane::Bulk]);
+        held.pop();
+        assert_eq!(take(RequestKind::Idle).lane(), Lane::Bulk);
     }
 
     #[tokio::test(start_paused = true)]
