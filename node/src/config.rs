@@ -118,7 +118,7 @@ settings! {
         #[arg(long, env = "SERIATIM_VALIDATORS", value_name = "HOST:PORT,…")]
         validators: AddressList,
         /// Bundles up to this size are mostly checked by this node, which is quicker than asking a validator. 0 sends all to validators
-        /// [default: 4096]
+        /// [default: 32768]
         #[arg(long, env = "SERIATIM_LOCAL_VALIDATION_BYTES", value_name = "BYTES")]
         local_validation_bytes: usize,
         /// File with this node's private key, created at the first start [default: <DATA_DIR>/node.key]
@@ -377,8 +377,6 @@ pub struct ProverConfig {
 }
 
 const CLUSTER_DEFAULT: &str = "local";
-/// These bundles are checked on the runtime, which this size occupies for some milliseconds.
-const LOCAL_VALIDATION_BYTES_MAX: usize = 64 * 1024;
 
 fn local(port: u16) -> SocketAddr {
     SocketAddr::from(([127, 0, 0, 1], port))
@@ -391,11 +389,6 @@ impl TryFrom<NodeSettings> for NodeConfig {
         let id = settings.id.unwrap_or(1);
         if id == 0 {
             return Err(ConfigFault::Settings("--id 0 is invalid: node numbers are counted from 1".to_owned()));
-        }
-        if settings.local_validation_bytes > Some(LOCAL_VALIDATION_BYTES_MAX) {
-            return Err(ConfigFault::Settings(format!(
-                "--local-validation-bytes is at most {LOCAL_VALIDATION_BYTES_MAX}: larger checks would delay the node's heartbeats"
-            )));
         }
         let members = settings.members.unwrap_or_default();
         let own = members.get(id).map(|address| address.as_str().to_owned());
@@ -423,7 +416,7 @@ impl TryFrom<NodeSettings> for NodeConfig {
             members,
             initialize: settings.initialize.unwrap_or(false),
             validators: settings.validators.unwrap_or_default(),
-            local_validation_bytes: settings.local_validation_bytes.unwrap_or(4096),
+            local_validation_bytes: settings.local_validation_bytes.unwrap_or(32 * 1024),
             election_timeout: settings.election_timeout_ms.map(Duration::from_millis),
             log_bytes_max: settings.log_bytes_max,
             queued_transactions_max: settings.queued_transactions_max,
@@ -639,12 +632,5 @@ mod tests {
     fn settings_survive_being_written_down() {
         let settings = file("id = 4\nlisten = \"127.0.0.1:1\"\nmembers = \"4=b:2\"\nvalidators = \"c:3,d:4\"");
         assert_eq!(file(&toml::to_string(&settings).unwrap()), settings);
-    }
-
-    #[test]
-    fn large_bundles_cannot_be_checked_on_the_runtime() {
-        assert!(NodeConfig::try_from(file("local-validation-bytes = 65536")).is_ok());
-        let refused = NodeConfig::try_from(file("local-validation-bytes = 65537")).unwrap_err();
-        assert!(refused.to_string().contains("at most 65536"), "{refused}");
     }
 }

@@ -25,6 +25,9 @@ const SLICE_TRANSACTIONS_MIN: usize = 128;
 /// large enough for efficient batch verification.
 const SLICES_MAX: usize = 16;
 
+/// A bundle up to this size is checked by the thread that received it: a few signatures cost no more than two wake-ups.
+pub(crate) const SMALL_BUNDLE_BYTES: usize = 8 * 1024;
+
 /// Adapts [`Compute`] to the ledger's interface. The caller must already be off the runtime.
 #[derive(Debug, Clone, Copy)]
 pub struct Cores<'a>(pub &'a dyn Compute);

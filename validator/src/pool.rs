@@ -34,12 +34,12 @@ use ledger::certificate::{Certificate, ValidatorSet};
 use ledger::check::LedgerIdentity;
 use ledger::signature::SigningKey;
 use ledger::{Limits, Party, Rejection};
-use seams::{Address, CallError, Compute, Entropy, Inline, Transport, compiled_once, next_u64, tasks};
+use seams::{Address, CallError, Compute, Entropy, Transport, compiled_once, next_u64, offload, tasks};
 use tokio::sync::Notify;
 use tokio::time::{Instant, MissedTickBehavior, interval};
 
 use crate::announce::ANNOUNCE_INTERVAL;
-use crate::check::{BundleVerdicts, validate_bundle};
+use crate::check::{BundleVerdicts, SMALL_BUNDLE_BYTES, validate_bundle};
 use crate::message::{AnnounceReply, Announcement, AnnouncementFault, REFUSED_ANNOUNCEMENT, REFUSED_MALFORMED};
 use call::{CallFault, EncodedRequest, VerifiedReply};
 use roster::{Instance, Probe, Roster, answered_by_another};
@@ -272,9 +272,7 @@ impl ValidatorPool {
     ) -> Result<Certified, PoolFault> {
         self.observe(set);
         let result = if self.inner.is_local(&bundle, set) {
-            let verdicts = self.inner.validate(&bundle, &layout, &Inline);
-            let certificate = verdicts.certify(layout.digest(), set.epoch, &self.inner.local_key);
-            Ok(Certified { certificates: vec![certificate], rejections: verdicts.rejections() })
+            Ok(self.certify_here(bundle, layout, set.epoch).await)
         } else {
             Round::new(Arc::clone(&self.inner), bundle, layout, set.clone()).run().await
         };
@@ -284,6 +282,17 @@ impl ValidatorPool {
             Err(_) => roster.counters.uncertified_bundles += 1,
         }
         result
+    }
+
+    /// Checks a bundle in process, and certifies it with this node's key.
+    async fn certify_here(&self, bundle: Bytes, layout: Arc<BundleLayout>, epoch: u64) -> Certified {
+        let (inner, is_small) = (Arc::clone(&self.inner), size(&bundle) <= SMALL_BUNDLE_BYTES);
+        let certify = move || {
+            let verdicts = inner.validate(&bundle, &layout);
+            let certificate = verdicts.certify(layout.digest(), epoch, &inner.local_key);
+            Certified { certificates: vec![certificate], rejections: verdicts.rejections() }
+        };
+        if is_small { certify() } else { offload(&*self.inner.compute, certify).await }
     }
 
     /// The number of bundles that the validators of this set could check now.
@@ -338,7 +347,7 @@ impl PoolInner {
     /// Whether this node checks the bundle by choice. If not, notes that a round begins.
     fn is_local(&self, bundle: &[u8], set: &ValidatorSet) -> bool {
         let mut last_round = self.last_round.lock().unwrap_or_else(PoisonError::into_inner);
-        let is_local = bundle.len().max(bundle::unpacked_bytes(bundle)) <= self.options.local_bytes_max
+        let is_local = size(bundle) <= self.options.local_bytes_max
             && set.required <= 1
             && set.keys.contains(&self.local_key.party())
             && last_round.is_some_and(|(began, epoch)| epoch == set.epoch && began.elapsed() < ROUND_INTERVAL_MAX);
@@ -348,10 +357,10 @@ impl PoolInner {
         is_local
     }
 
-    fn validate(&self, bundle: &[u8], layout: &BundleLayout, compute: &dyn Compute) -> BundleVerdicts {
+    fn validate(&self, bundle: &[u8], layout: &BundleLayout) -> BundleVerdicts {
         let limits = &self.options.limits;
         let bundle = bundle::unpack(bundle, limits).expect("a bundle whose layout was read can be unpacked");
-        validate_bundle(&bundle, layout, &self.identity, limits, compute)
+        validate_bundle(&bundle, layout, &self.identity, limits, &*self.compute)
     }
 
     fn draw(&self) -> u64 {
@@ -376,6 +385,11 @@ impl PoolInner {
         drop(roster);
         self.changed.notify_waiters();
     }
+}
+
+/// The size of a bundle in bytes: packed or unpacked, whichever is more.
+fn size(bundle: &[u8]) -> usize {
+    bundle.len().max(bundle::unpacked_bytes(bundle))
 }
 
 impl From<AnnouncementFault> for CallError {

@@ -16,11 +16,8 @@ use seams::{BoxFuture, CallError, Compute, Duplex, Method, Service, offload};
 use tokio::sync::Semaphore;
 use tokio::time::{Instant, sleep};
 
-use crate::check::{BundleVerdicts, validate_bundle};
+use crate::check::{BundleVerdicts, SMALL_BUNDLE_BYTES, validate_bundle};
 use crate::message::{REFUSED_MALFORMED, REFUSED_METHOD, REFUSED_OVERLOADED, ValidateReply, ValidateRequest};
-
-/// A bundle up to this size is checked by the thread that received it: a few signatures cost no more than two wake-ups.
-const SMALL_BUNDLE_BYTES: usize = 8 * 1024;
 
 /// Limits of a validator.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -1,5 +1,6 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -7,7 +8,7 @@ use futures::future::join_all;
 use ledger::certificate::{Attested, VerdictBitmap};
 use ledger::{Rejection, Signature};
 use proptest::prelude::*;
-use seams::{Inline, Method, Service, TaskGroup};
+use seams::{Compute, Inline, Method, Service, TaskGroup};
 use tokio::time::{Instant, sleep};
 use validator::message::{ValidateReply, ValidateRequest};
 use validator::{
@@ -15,8 +16,8 @@ use validator::{
 };
 
 use crate::support::{
-    StationNetwork, address, announce, identity, key, local_key, network, options, party, pool, pool_with, service,
-    set, small_bundle,
+    Counting, MemberKind, StationNetwork, address, announce, bundle, identity, key, local_key, network, options, party,
+    pool, pool_with, service, set, small_bundle,
 };
 
 async fn certify(pool: &ValidatorPool, set: &ledger::certificate::ValidatorSet) -> Result<Certified, PoolFault> {
@@ -545,5 +546,39 @@ async fn small_bundles_are_checked_by_the_node_between_calls_where_its_certifica
         set.epoch += 1;
         assert_ne!(certify(&pool, &set).await.unwrap().certificates[0].validator, local_key().party());
         assert_eq!(pool.counters().fallback_bundles, 0);
+    }
+}
+
+/// Counts the jobs that leave the runtime.
+#[derive(Debug, Default)]
+struct CountedJobs(AtomicUsize);
+
+impl Compute for CountedJobs {
+    fn execute(&self, job: Box<dyn FnOnce() + Send>) {
+        self.0.fetch_add(1, Ordering::Relaxed);
+        job();
+    }
+
+    fn for_each(&self, count: usize, job: &(dyn Fn(usize) + Sync)) {
+        Inline.for_each(count, job);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_node_checks_more_than_a_few_transactions_off_its_runtime() {
+    let jobs = Arc::new(CountedJobs::default());
+    let options = PoolOptions { local_bytes_max: usize::MAX, ..options() };
+    let entropy = Arc::new(Counting::default());
+    let pool = ValidatorPool::new(options, network(&[1]), jobs.clone(), identity(), local_key(), entropy);
+    announce(&pool, 1, 1);
+    let mut set = set(1, 1, &[1]);
+    set.keys.insert(local_key().party());
+    certify(&pool, &set).await.unwrap();
+    for (transactions, offloaded) in [(3, 0), (100, 1)] {
+        let (bundle, layout) = bundle(&vec![vec![MemberKind::Good]; transactions]);
+        let certified = pool.certify(bundle, Arc::clone(&layout), &set).await.unwrap();
+        assert_eq!(certified.certificates[0].validator, local_key().party());
+        assert_eq!(set.admit(&layout.digest(), transactions, &certified.certificates).unwrap().passed(0), Some(true));
+        assert_eq!(jobs.0.load(Ordering::Relaxed), offloaded);
     }
 }
