@@ -6,6 +6,7 @@ mod support;
 use std::net::SocketAddr;
 use std::pin::Pin;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use client::testkit::{LocalLedger, LocalNode};
@@ -22,8 +23,8 @@ use tonic::{Request, Response, Status, Streaming};
 
 type Messages<T> = Pin<Box<dyn Stream<Item = Result<T, Status>> + Send>>;
 
-/// A local node behind a gRPC server.
-struct Served(Arc<LocalNode>);
+/// A local node behind a gRPC server, and the number of messages that its pipelines have received.
+struct Served(Arc<LocalNode>, Arc<AtomicUsize>);
 
 /// Forwards calls. The functions are written as `async_trait` would expand them, because it does not look into macros.
 macro_rules! forward {
@@ -70,9 +71,10 @@ impl Ledger for Served {
         request: Request<Streaming<wire::SubmitRequest>>,
     ) -> Result<Response<Self::SubmitBatchesStream>, Status> {
         let stream = self.0.submit_batches().await?;
-        let mut requests = request.into_inner();
+        let (mut requests, messages) = (request.into_inner(), Arc::clone(&self.1));
         tokio::spawn(async move {
             while let Some(Ok(request)) = requests.next().await {
+                messages.fetch_add(1, Ordering::Relaxed);
                 if stream.outgoing.send(request).await.is_err() {
                     return;
                 }
@@ -93,9 +95,13 @@ impl Ledger for Served {
 }
 
 async fn serve(node: Arc<LocalNode>) -> SocketAddr {
+    serve_counting(node, Arc::default()).await
+}
+
+async fn serve_counting(node: Arc<LocalNode>, messages: Arc<AtomicUsize>) -> SocketAddr {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap();
-    let server = tonic::transport::Server::builder().add_service(LedgerServer::new(Served(node)));
+    let server = tonic::transport::Server::builder().add_service(LedgerServer::new(Served(node, messages)));
     tokio::spawn(server.serve_with_incoming(TcpListenerStream::new(listener)));
     address
 }
@@ -140,6 +146,33 @@ async fn a_pipeline_carries_thousands_of_transactions_over_one_connection() {
     let outcomes = submitter.submit_many(transactions).await;
     assert!(outcomes.iter().all(Outcome::is_committed));
     assert_eq!(world.ledger.size(), 2_000);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+async fn callers_that_are_answered_together_share_their_next_message() {
+    const CALLERS: usize = 16;
+    const ROUNDS: usize = 20;
+    let (ledger, messages) = (LocalLedger::new("grpc"), Arc::<AtomicUsize>::default());
+    let address = serve_counting(ledger.node(), Arc::clone(&messages)).await;
+    let client = ledger.client_builder().endpoint(address.to_string()).connect().unwrap();
+    let submitter = Submitter::start(&client, SubmitterOptions::default());
+    let asset = ledger::AssetType { issuer: key(1).party(), symbol: "USD".parse().unwrap() };
+    for _ in 0..ROUNDS {
+        let mut callers = Vec::new();
+        for _ in 0..CALLERS {
+            let mut transaction = client.begin().await.unwrap();
+            transaction.issue(asset, asset.issuer, quantity(1));
+            let signed = transaction.prepare().unwrap().sign(&key(1)).unwrap().finish().unwrap();
+            let submitter = submitter.clone();
+            callers.push(async move { submitter.submit(signed).await });
+        }
+        // they become ready at once on the worker, as they do when one message answers them all
+        let round = tokio::spawn(async { futures::future::join_all(callers.into_iter().map(tokio::spawn)).await });
+        assert!(round.await.unwrap().into_iter().all(|outcome| outcome.unwrap().is_committed()));
+    }
+    // the runtime's housekeeping may end a yield early
+    let messages = messages.load(Ordering::Relaxed);
+    assert!(messages <= 3 * ROUNDS, "{messages} messages in {ROUNDS} rounds");
 }
 
 #[tokio::test]

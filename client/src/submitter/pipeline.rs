@@ -65,11 +65,7 @@ pub(super) async fn run(client: Client, options: SubmitterOptions, mut queue: mp
             // the connection attempt lives in `link`, not in this branch
             step = pipeline.link.step(wants_room) => {
                 if matches!(step, LinkEvent::Room) {
-                    // other callers are about to submit, and one message for many costs little more than one for the first
-                    yield_now().await;
-                    while let Ok(flight) = queue.try_recv() {
-                        pipeline.flights.admit(flight);
-                    }
+                    gather(&mut queue, &mut pipeline.flights).await;
                 }
                 pipeline.take_step(step);
             }
@@ -79,6 +75,20 @@ pub(super) async fn run(client: Client, options: SubmitterOptions, mut queue: mp
             }
             // a timer; the loop checks what is due
             () = sleep_or_wait(due) => {}
+        }
+    }
+}
+
+/// Lets the callers run that are about to submit, because one message for many costs little more than one for the first.
+async fn gather(queue: &mut mpsc::UnboundedReceiver<Flight>, flights: &mut Flights) {
+    // The first flight that arrives wakes this task, and so ends the first yield early. Nothing ends the second.
+    for _ in 0..2 {
+        yield_now().await;
+        if queue.is_empty() {
+            return;
+        }
+        while let Ok(flight) = queue.try_recv() {
+            flights.admit(flight);
         }
     }
 }
