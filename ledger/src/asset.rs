@@ -29,10 +29,13 @@ impl Symbol {
     /// The symbol as text.
     #[must_use]
     pub fn as_str(&self) -> &str {
-        let length = self.bytes.iter().position(|byte| *byte == 0).unwrap_or(SYMBOL_BYTES_MAX);
-        let text = self.bytes.get(..length).unwrap_or_default();
         // the constructor accepts only ASCII
-        std::str::from_utf8(text).unwrap_or_default()
+        std::str::from_utf8(self.unpadded()).unwrap_or_default()
+    }
+
+    fn unpadded(&self) -> &[u8] {
+        let length = self.bytes.iter().position(|byte| *byte == 0).unwrap_or(SYMBOL_BYTES_MAX);
+        self.bytes.get(..length).unwrap_or_default()
     }
 
     /// The symbol as [`SYMBOL_BYTES_MAX`] bytes, padded with zeros.
@@ -42,13 +45,16 @@ impl Symbol {
     }
 }
 
+fn is_symbol(text: &[u8]) -> bool {
+    (1..=SYMBOL_BYTES_MAX).contains(&text.len())
+        && text.iter().all(|byte| byte.is_ascii_alphanumeric() || matches!(byte, b'.' | b'-' | b'_'))
+}
+
 impl FromStr for Symbol {
     type Err = SymbolSyntax;
 
     fn from_str(text: &str) -> Result<Self, Self::Err> {
-        let well_formed = (1..=SYMBOL_BYTES_MAX).contains(&text.len())
-            && text.bytes().all(|byte| byte.is_ascii_alphanumeric() || b".-_".contains(&byte));
-        if !well_formed {
+        if !is_symbol(text.as_bytes()) {
             return Err(SymbolSyntax { found: text.chars().take(40).collect() });
         }
         let mut bytes = [0_u8; SYMBOL_BYTES_MAX];
@@ -74,7 +80,7 @@ impl fmt::Debug for Symbol {
 // One length byte, then the text. Every symbol has exactly one encoding, and nothing else decodes.
 impl BorshSerialize for Symbol {
     fn serialize<W: Write>(&self, writer: &mut W) -> io::Result<()> {
-        let text = self.as_str().as_bytes();
+        let text = self.unpadded();
         let length = u8::try_from(text.len()).expect("a symbol has at most 16 bytes");
         writer.write_all(&[length])?;
         writer.write_all(text)
@@ -89,8 +95,11 @@ impl BorshDeserialize for Symbol {
             .get_mut(..length)
             .ok_or_else(|| io::Error::new(io::ErrorKind::InvalidData, "a symbol has at most 16 bytes"))?;
         reader.read_exact(text)?;
-        let text = std::str::from_utf8(text).map_err(|error| io::Error::new(io::ErrorKind::InvalidData, error))?;
-        text.parse().map_err(|error: SymbolSyntax| io::Error::new(io::ErrorKind::InvalidData, error))
+        if !is_symbol(text) {
+            let found = String::from_utf8_lossy(text).into_owned();
+            return Err(io::Error::new(io::ErrorKind::InvalidData, SymbolSyntax { found }));
+        }
+        Ok(Self { bytes })
     }
 }
 

@@ -168,9 +168,14 @@ pub(crate) fn tagged_hash_of<T: BorshSerialize>(domain: &[u8; DOMAIN_BYTES], par
 /// If a list has 2^32 items or more. No list that was decoded or that keeps the limits has so many.
 #[must_use]
 pub fn canonical_bytes<T: BorshSerialize>(value: &T) -> Vec<u8> {
-    let mut bytes = Vec::new();
+    let mut bytes = buffer_for(value);
     append_canonical_bytes(&mut bytes, value);
     bytes
+}
+
+/// An empty buffer that holds exactly the value's encoding. Counting the bytes first costs less than growing the buffer.
+pub(crate) fn buffer_for<T: BorshSerialize>(value: &T) -> Vec<u8> {
+    Vec::with_capacity(borsh::object_length(value).unwrap_or_default())
 }
 
 /// Appends the canonical encoding of a value. For long values: the caller can reserve the whole buffer first.

@@ -31,6 +31,9 @@ where
     T: Sync,
     R: Send + Sync,
 {
+    if items.len() <= CHUNK {
+        return items.iter().map(job).collect();
+    }
     let chunks: Vec<&[T]> = items.chunks(CHUNK).collect();
     let slots: Vec<OnceLock<Vec<R>>> = chunks.iter().map(|_| OnceLock::new()).collect();
     parallel.for_each(chunks.len(), &|position| {
@@ -38,5 +41,9 @@ where
             slot.get_or_init(|| chunk.iter().map(&job).collect());
         }
     });
-    slots.into_iter().flat_map(|slot| slot.into_inner().expect("for_each runs every job")).collect()
+    let mut results = Vec::with_capacity(items.len());
+    for slot in slots {
+        results.append(&mut slot.into_inner().expect("for_each runs every job"));
+    }
+    results
 }

@@ -10,8 +10,8 @@ use borsh::{BorshDeserialize, BorshSerialize};
 use crate::asset::AssetType;
 use crate::contract::Contract;
 use crate::identifier::{
-    AtomicGroupId, ClusterId, Hash, OutputId, Party, TransactionId, append_canonical_bytes, canonical_bytes,
-    tagged_hash, tagged_hash_of,
+    AtomicGroupId, ClusterId, Hash, OutputId, Party, TransactionId, append_canonical_bytes, buffer_for,
+    canonical_bytes, tagged_hash, tagged_hash_of,
 };
 use crate::quantity::{LogTime, Quantity, Sequence};
 use crate::signature::transaction_message;
@@ -298,7 +298,8 @@ impl ReceivedTransaction {
     /// Encodes a transaction that this process made. Returns it as if it had been received, and its canonical bytes.
     #[must_use]
     pub fn encode(transaction: Transaction) -> (Self, Vec<u8>) {
-        let mut bytes = canonical_bytes(&transaction.body);
+        let mut bytes = buffer_for(&transaction);
+        append_canonical_bytes(&mut bytes, &transaction.body);
         let id = transaction_id(transaction.body.identifying(&bytes));
         append_canonical_bytes(&mut bytes, &transaction.signatures);
         (Self { transaction, id, encoded_bytes: bytes.len() }, bytes)

@@ -3,14 +3,14 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use client::{Client, Key, Outcome, SignedTransaction, Submitter};
+use client::{Client, Key, Outcome, SignedTransaction, Submitter, TransactionBuilder};
 use ledger::view::LiveOutput;
 use ledger::{AssetType, Leg, Quantity, Terms, TransactionId};
 use tokio::time::{Duration, Instant, sleep};
 
 use super::{TradeFault, TradeOptions};
 use crate::meter::Meter;
-use crate::party::{allocations, created, key_of, positions_of};
+use crate::party::{allocations, key_of, positions_of};
 
 /// How long allocations are valid, in milliseconds.
 const ALLOCATION_MS: u64 = 600_000;
@@ -100,8 +100,8 @@ impl TradeContext {
         for terms in &terms {
             builder.propose(terms, 0, expires_at);
         }
-        let proposal = builder.prepare()?.sign(&proposer.key)?.finish()?;
-        let outputs = self.commit("a proposal", &proposal, patience).await?;
+        let (proposal, outputs) = signed(&builder, &proposer.key)?;
+        let outputs = self.commit("a proposal", &proposal, outputs, patience).await?;
         pair.acknowledged.push(proposal.id());
         proposer.positions[offered] = self.positions(&outputs, proposer, offered).collect();
 
@@ -110,8 +110,8 @@ impl TradeContext {
         for (terms, allocation) in terms.iter().zip(allocations(&outputs)) {
             builder.settle(terms, &[allocation]);
         }
-        let settlement = builder.prepare()?.sign(&acceptor.key)?.finish()?;
-        let outputs = self.commit("a settlement", &settlement, PATIENCE).await.map_err(TradeFault::halfway)?;
+        let (settlement, outputs) = signed(&builder, &acceptor.key)?;
+        let outputs = self.commit("a settlement", &settlement, outputs, PATIENCE).await.map_err(TradeFault::halfway)?;
         pair.acknowledged.push(settlement.id());
         acceptor.positions[asked] = self.positions(&outputs, acceptor, asked).collect();
         let received: Vec<LiveOutput> = self.positions(&outputs, acceptor, offered).collect();
@@ -143,11 +143,13 @@ impl TradeContext {
         Terms { legs, nonce: self.client.nonce() }
     }
 
-    /// Submits until the outcome is definite. Retries only transactions that no node has accepted.
+    /// Submits until the outcome is definite. Retries only transactions that no node has accepted. Returns `outputs`, which
+    /// the transaction creates, with their place in the order.
     async fn commit(
         &self,
         what: &'static str,
         transaction: &SignedTransaction,
+        mut outputs: Vec<LiveOutput>,
         patience: Duration,
     ) -> Result<Vec<LiveOutput>, TradeFault> {
         let begun = Instant::now();
@@ -156,7 +158,8 @@ impl TradeContext {
             match outcome {
                 Outcome::Committed { record, .. } => {
                     self.meter.transaction(begun);
-                    return Ok(created(transaction, &record));
+                    outputs.iter_mut().for_each(|output| output.place.sequence = record.sequence);
+                    return Ok(outputs);
                 }
                 Outcome::Rejected { rejection, .. } => {
                     self.meter.reject(&rejection);
@@ -180,4 +183,11 @@ impl TradeContext {
             }
         }
     }
+}
+
+/// The signed transaction, and the outputs that it creates if it commits.
+fn signed(builder: &TransactionBuilder, key: &Key) -> Result<(SignedTransaction, Vec<LiveOutput>), TradeFault> {
+    let prepared = builder.prepare()?.sign(key)?;
+    let outputs = prepared.outputs();
+    Ok((prepared.finish()?, outputs))
 }
