@@ -9,6 +9,7 @@ use std::sync::{Arc, Mutex};
 
 use bytes::Bytes;
 use ledger::Head;
+use ledger::parallel::{Parallel, Serial};
 use seams::{Compute, Entropy};
 use sequencer::{Applied, CommittedEntry, EntryKind, Machine, MachineFault};
 use storage::{AppliedEntry, EntryResult, LedgerState, Manifest, SnapshotSink, SnapshotSource, StateFault};
@@ -50,6 +51,9 @@ struct BackgroundFlush {
 const FLUSH_DUE: std::ops::Range<usize> = 70..130;
 /// The fill of memory at which the order waits for the running flush, in percent of the usual one.
 const GATHERED_MAX: usize = 220;
+/// An entry up to this size, about a hundred packed transactions, is applied by one thread. Each of the three parallel steps
+/// would wake others for a few hundred microseconds of work.
+const SERIAL_BYTES_MAX: usize = 32 * 1024;
 
 impl BackgroundFlush {
     fn new(entropy: &dyn Entropy) -> Self {
@@ -113,8 +117,10 @@ impl LedgerMachine {
         let membership = self.membership.lock().expect("no holder panics").clone();
         let position = Applied { last: id, membership }.encode();
         let cores = Cores(&*self.compute);
+        let is_small = entry.as_ref().is_none_or(|entry| entry.len() <= SERIAL_BYTES_MAX);
+        let threads: &dyn Parallel = if is_small { &Serial } else { &cores };
         let began = Instant::now();
-        let applied = self.state.apply(&cores, id.index, entry.as_deref(), position).map_err(machine_fault)?;
+        let applied = self.state.apply(threads, id.index, entry.as_deref(), position).map_err(machine_fault)?;
         self.measure(&applied, began);
         if let EntryResult::Attested(Ok(Some(alarm))) = &applied.result {
             tracing::error!(batch = alarm.batch, words = alarm.words, "ALARM: a prover's attestation reports an error");
