@@ -18,7 +18,7 @@ use std::ops::Range;
 use flaws::{Flaw, is_planted};
 
 use crate::bundle::{self, BundleFault, BundleLayout};
-use crate::certificate::{CertificateFault, ValidatorSet, VerdictBitmap};
+use crate::certificate::{Certificate, CertificateFault, ValidatorSet, VerdictBitmap};
 use crate::contract::Contract;
 use crate::effects::{Refund, refunds};
 use crate::entry::CertifiedBundle;
@@ -67,9 +67,24 @@ impl<'a> AdmittedBundle<'a> {
         validators: &ValidatorSet,
         limits: &Limits,
     ) -> Result<Self, AdmissionFault> {
+        Self::admit_knowing(certified, validators, limits, &[])
+    }
+
+    /// Like [`Self::admit`], for a caller that has made or verified the signatures of the certificates in `verified`.
+    /// Everything else about them is checked again, because the validator set may have changed since.
+    ///
+    /// # Errors
+    /// As [`Self::admit`].
+    pub fn admit_knowing(
+        certified: &'a CertifiedBundle,
+        validators: &ValidatorSet,
+        limits: &Limits,
+        verified: &[Certificate],
+    ) -> Result<Self, AdmissionFault> {
         let bytes = bundle::unpack(&certified.bundle, limits)?;
         let layout = BundleLayout::read(&bytes, limits)?;
-        let verdicts = validators.admit(&layout.digest(), layout.members().len(), &certified.certificates)?;
+        let verdicts =
+            validators.admit_knowing(&layout.digest(), layout.members().len(), &certified.certificates, verified)?;
         Ok(Self { bytes, layout, verdicts: Cow::Borrowed(verdicts) })
     }
 

@@ -112,6 +112,18 @@ pub struct Certificate {
     pub signature: Signature,
 }
 
+impl Certificate {
+    fn verify(&self) -> Result<(), CertificateFault> {
+        let claim =
+            SignatureClaim { signer: self.validator, message: self.attested.message(), signature: self.signature };
+        if claim.holds() || is_planted(Flaw::CertificateUnchecked) {
+            Ok(())
+        } else {
+            Err(CertificateFault::FalseSignature(self.validator))
+        }
+    }
+}
+
 /// The validators' keys, and how many of them have to agree. Part of the replicated configuration.
 #[derive(Debug, Clone, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 pub struct ValidatorSet {
@@ -167,10 +179,24 @@ impl ValidatorSet {
         transactions: usize,
         certificates: &'a [Certificate],
     ) -> Result<&'a VerdictBitmap, CertificateFault> {
+        self.admit_knowing(bundle, transactions, certificates, &[])
+    }
+
+    /// Like [`Self::admit`], but skips the signature check for certificates that are equal to one in `verified`.
+    pub(crate) fn admit_knowing<'a>(
+        &self,
+        bundle: &BundleDigest,
+        transactions: usize,
+        certificates: &'a [Certificate],
+        verified: &[Certificate],
+    ) -> Result<&'a VerdictBitmap, CertificateFault> {
         let mut validators = BTreeSet::new();
         let mut agreed: Option<&VerdictBitmap> = None;
         for certificate in certificates {
             self.check(bundle, transactions, certificate)?;
+            if !verified.contains(certificate) {
+                certificate.verify()?;
+            }
             if *agreed.get_or_insert(&certificate.attested.verdicts) != &certificate.attested.verdicts {
                 return Err(CertificateFault::Disagreement);
             }
@@ -196,15 +222,6 @@ impl ValidatorSet {
         if !self.keys.contains(&certificate.validator) {
             return Err(CertificateFault::NotAValidator(certificate.validator));
         }
-        let claim = SignatureClaim {
-            signer: certificate.validator,
-            message: attested.message(),
-            signature: certificate.signature,
-        };
-        if claim.holds() || is_planted(Flaw::CertificateUnchecked) {
-            Ok(())
-        } else {
-            Err(CertificateFault::FalseSignature(certificate.validator))
-        }
+        Ok(())
     }
 }

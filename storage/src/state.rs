@@ -20,6 +20,7 @@ mod proposals;
 mod prune;
 mod redo;
 mod tables;
+mod verified;
 mod write_out;
 
 use std::sync::atomic::AtomicUsize;
@@ -51,6 +52,7 @@ pub use history::{HoldingsCursor, HoldingsPage, LogConsistency};
 pub use ledger::batch::{BatchRecord, BatchUpdate};
 use overlay::Overlay;
 pub use proposals::{OpenProposal, OpenProposals, PAGE_MAX as PROPOSALS_MAX};
+use verified::VerifiedCertificates;
 
 use crate::{KvStore, Manifest, SnapshotSink, SnapshotSource, StorageFault, Table};
 
@@ -196,6 +198,7 @@ pub struct LedgerState {
     flush_size: FlushSize,
     protocol_newest: Protocol,
     write_outs: Durations,
+    verified: VerifiedCertificates,
 }
 
 /// The size of the overlay, and the duration of flushes.
@@ -321,6 +324,7 @@ impl LedgerState {
             flush_size: FlushSize::default(),
             protocol_newest: Protocol::NEWEST,
             write_outs: Durations::default(),
+            verified: VerifiedCertificates::default(),
         })
     }
 
@@ -426,8 +430,10 @@ impl LedgerState {
         stamped: LogTime,
         position: Bytes,
     ) -> Result<AppliedEntry, StateFault> {
+        let verified = self.verified.take(&certified.certificates);
         let memory = self.read();
-        let admitted = match AdmittedBundle::admit(&certified, &memory.core.configuration.validators, &self.limits) {
+        let validators = &memory.core.configuration.validators;
+        let admitted = match AdmittedBundle::admit_knowing(&certified, validators, &self.limits, &verified) {
             Ok(admitted) => admitted,
             Err(fault) => {
                 drop(memory);

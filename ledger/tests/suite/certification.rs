@@ -203,6 +203,24 @@ fn certificates_admit_only_their_bundle_epoch_validators_and_number() {
 }
 
 #[test]
+fn only_the_signature_of_exactly_the_verified_certificate_is_taken_on_trust() {
+    let bundle = ledger::bundle::BundleBuilder::new().finish();
+    let right = certificate("v1", BundleDigest::of(&bundle), &[], 5);
+    let forged = Certificate { validator: party("v2"), ..right.clone() };
+    let admit = |set: &ValidatorSet, ordered: &Certificate, verified: &Certificate| {
+        let certified = ledger::entry::CertifiedBundle { bundle: bundle.clone(), certificates: vec![ordered.clone()] };
+        AdmittedBundle::admit_knowing(&certified, set, &Limits::V1, std::slice::from_ref(verified)).err()
+    };
+    let set = validators(1, &["v1", "v2"]);
+    assert_eq!(admit(&set, &forged, &forged), None);
+    assert_eq!(admit(&set, &forged, &right), Some(CertificateFault::FalseSignature(party("v2")).into()));
+    let without = validators(1, &["v2"]);
+    assert_eq!(admit(&without, &right, &right), Some(CertificateFault::NotAValidator(party("v1")).into()));
+    let later = ValidatorSet { epoch: 6, ..set };
+    assert_eq!(admit(&later, &right, &right), Some(CertificateFault::OtherEpoch { found: 5, current: 6 }.into()));
+}
+
+#[test]
 fn what_may_have_been_forgotten_gets_no_second_place() {
     let mut ledger = TestLedger::new();
     let hour = 3_600_000;

@@ -26,9 +26,9 @@ use super::{Gateway, GatewayInner, GatewayOptions, PendingSubmission, forward, t
 /// are cheaper to verify together.
 const SHARES_MAX: usize = 4;
 
-/// A bundle of this size is closed without waiting for more submissions: its own content outweighs its fixed cost. When larger
-/// bundles waited as well, throughput rose by an eighth, but median latency at 70 % load doubled.
-const WORTHWHILE_BYTES: usize = 128 * 1024;
+/// A bundle of this size is closed without waiting for more submissions: its own content, about two dozen transactions, outweighs
+/// its fixed cost. If larger bundles wait as well, 64 waiting clients move in step and leave processors idle a third of the time.
+const WORTHWHILE_BYTES: usize = 16 * 1024;
 
 /// Makes the bundles of one lane, filling each while it waits for a permit. A small bundle also waits until the one before it is
 /// answered, and then briefly for the clients that got those answers. A lone client never waits.
@@ -238,6 +238,7 @@ async fn order(
         if answers.all_known() {
             return;
         }
+        dependencies.state.note_verified(&certified.certificates);
         let certified = CertifiedBundle { bundle: ordered.into(), certificates: certified.certificates };
         // dropping the forwarding loses nothing: the order decides, and this replica applies it
         let ordering = Span::child("ordering", SpanKind::Internal, &span.parent());

@@ -1,0 +1,66 @@
+//! Certificates whose signatures this node has made or verified before their bundle is ordered. Applying the bundle need not
+//! verify them again, which is half the cost of applying a single transaction.
+//!
+//! This is only a cache: an entry has the same effect with and without it.
+
+use std::collections::VecDeque;
+use std::sync::Mutex;
+
+use ledger::certificate::Certificate;
+
+use super::{LedgerState, lock};
+
+/// The oldest are forgotten beyond this number, because some bundles are never ordered. Gateways have a few bundles in flight.
+const CERTIFICATES_MAX: usize = 256;
+
+#[derive(Debug, Default)]
+pub(super) struct VerifiedCertificates(Mutex<VecDeque<Certificate>>);
+
+impl VerifiedCertificates {
+    /// Removes and returns the known ones among these certificates.
+    pub(super) fn take(&self, certificates: &[Certificate]) -> Vec<Certificate> {
+        let mut known = lock(&self.0);
+        let take = |certificate| {
+            let position = known.iter().position(|known| known == certificate)?;
+            known.remove(position)
+        };
+        certificates.iter().filter_map(take).collect()
+    }
+
+    fn add(&self, certificates: &[Certificate]) {
+        let mut known = lock(&self.0);
+        known.extend(certificates.iter().cloned());
+        let excess = known.len().saturating_sub(CERTIFICATES_MAX);
+        known.drain(..excess);
+    }
+}
+
+impl LedgerState {
+    /// Notes certificates whose signatures the caller has made or verified. Never pass others: a false one would make this
+    /// replica apply a bundle that the rest pass over.
+    pub fn note_verified(&self, certificates: &[Certificate]) {
+        self.verified.add(certificates);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use ledger::BundleDigest;
+    use ledger::certificate::{Attested, VerdictBitmap};
+    use ledger::signature::SigningKey;
+
+    use super::*;
+
+    #[test]
+    fn a_certificate_is_known_once_and_only_while_it_is_among_the_newest() {
+        let key = SigningKey::from_seed([1; 32]);
+        let certify = |epoch| {
+            Attested { bundle: BundleDigest::of(b""), verdicts: VerdictBitmap::of(&[true]), epoch }.certify(&key)
+        };
+        let all: Vec<Certificate> = (0..).map(certify).take(CERTIFICATES_MAX + 2).collect();
+        let verified = VerifiedCertificates::default();
+        verified.add(&all[..=CERTIFICATES_MAX]);
+        assert_eq!(verified.take(&all), all[1..=CERTIFICATES_MAX]);
+        assert_eq!(verified.take(&all), []);
+    }
+}
