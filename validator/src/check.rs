@@ -26,6 +26,7 @@ const SLICE_TRANSACTIONS_MIN: usize = 128;
 const SLICES_MAX: usize = 16;
 
 /// A bundle up to this size is checked by the thread that received it: a few signatures cost no more than two wake-ups.
+/// That thread belongs to the runtime, so it must not wait for a parallel loop, however many members the bundle has.
 pub(crate) const SMALL_BUNDLE_BYTES: usize = 8 * 1024;
 
 /// Adapts [`Compute`] to the ledger's interface. The caller must already be off the runtime.

@@ -34,7 +34,7 @@ use ledger::certificate::{Certificate, ValidatorSet};
 use ledger::check::LedgerIdentity;
 use ledger::signature::SigningKey;
 use ledger::{Limits, Party, Rejection};
-use seams::{Address, CallError, Compute, Entropy, Transport, compiled_once, next_u64, offload, tasks};
+use seams::{Address, CallError, Compute, Entropy, Inline, Transport, compiled_once, next_u64, offload, tasks};
 use tokio::sync::Notify;
 use tokio::time::{Instant, MissedTickBehavior, interval};
 
@@ -71,7 +71,7 @@ pub struct PoolOptions {
     pub probation_max: Duration,
     /// Time after which an announcement expires.
     pub announcement_lease: Duration,
-    /// The node checks bundles up to this size itself, if a validator has just been asked about another.
+    /// The node checks bundles up to this size itself, if a validator got one within the last 100 ms.
     pub local_bytes_max: usize,
     /// The limits for bundles.
     pub limits: Limits,
@@ -288,7 +288,7 @@ impl ValidatorPool {
     async fn certify_here(&self, bundle: Bytes, layout: Arc<BundleLayout>, epoch: u64) -> Certified {
         let (inner, is_small) = (Arc::clone(&self.inner), size(&bundle) <= SMALL_BUNDLE_BYTES);
         let certify = move || {
-            let verdicts = inner.validate(&bundle, &layout);
+            let verdicts = inner.validate(&bundle, &layout, if is_small { &Inline } else { &*inner.compute });
             let certificate = verdicts.certify(layout.digest(), epoch, &inner.local_key);
             Certified { certificates: vec![certificate], rejections: verdicts.rejections() }
         };
@@ -357,10 +357,10 @@ impl PoolInner {
         is_local
     }
 
-    fn validate(&self, bundle: &[u8], layout: &BundleLayout) -> BundleVerdicts {
+    fn validate(&self, bundle: &[u8], layout: &BundleLayout, compute: &dyn Compute) -> BundleVerdicts {
         let limits = &self.options.limits;
         let bundle = bundle::unpack(bundle, limits).expect("a bundle whose layout was read can be unpacked");
-        validate_bundle(&bundle, layout, &self.identity, limits, &*self.compute)
+        validate_bundle(&bundle, layout, &self.identity, limits, compute)
     }
 
     fn draw(&self) -> u64 {

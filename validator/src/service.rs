@@ -12,7 +12,7 @@ use ledger::check::LedgerIdentity;
 use ledger::signature::SigningKey;
 use seams::meters::{Distribution, Durations};
 use seams::traces::{Parent, Span, SpanKind};
-use seams::{BoxFuture, CallError, Compute, Duplex, Method, Service, offload};
+use seams::{BoxFuture, CallError, Compute, Duplex, Inline, Method, Service, offload};
 use tokio::sync::Semaphore;
 use tokio::time::{Instant, sleep};
 
@@ -130,7 +130,10 @@ impl ValidatorService {
         let request = ValidateRequest::decode(&body).map_err(|fault| shared.malformed(&fault.to_string()))?;
         let is_small = body.len().max(bundle::unpacked_bytes(&request.bundle)) <= SMALL_BUNDLE_BYTES;
         // the job holds the permit, because it runs to its end even if the caller stops waiting
-        let check = move || job.answer(&request).map(|(answer, count)| (answer, count, place));
+        let check = move || {
+            let compute = if is_small { &Inline } else { &*job.compute };
+            job.answer(&request, compute).map(|(answer, count)| (answer, count, place))
+        };
         let (answer, transactions, place) = if is_small { check() } else { offload(&*shared.compute, check).await }?;
         span.set("seriatim.transactions", || i64::from(transactions));
         shared.keep_back(transactions).await;
@@ -149,12 +152,12 @@ impl ServiceInner {
     }
 
     /// The answer, and the number of transactions in the bundle.
-    fn answer(&self, request: &ValidateRequest) -> Result<(Bytes, u32), CallError> {
+    fn answer(&self, request: &ValidateRequest, compute: &dyn Compute) -> Result<(Bytes, u32), CallError> {
         let unreadable = |fault: BundleFault| self.malformed(&format!("the bundle cannot be read: {fault}"));
         let bundle = bundle::unpack(&request.bundle, &self.limits).map_err(unreadable)?;
         let layout = BundleLayout::read(&bundle, &self.limits).map_err(unreadable)?;
         let began = Instant::now();
-        let verdicts = validate_bundle(&bundle, &layout, &self.identity, &self.limits, &*self.compute);
+        let verdicts = validate_bundle(&bundle, &layout, &self.identity, &self.limits, compute);
         self.check_times.record(began.elapsed());
         let reply = self.reply(&layout, &verdicts, request.epoch);
         let transactions = layout.members().len();

@@ -208,7 +208,7 @@ impl Round {
             return truth.clone();
         }
         let (inner, bundle, layout) = (Arc::clone(&self.inner), self.bundle.clone(), Arc::clone(&self.layout));
-        let truth = offload(&*self.inner.compute, move || inner.validate(&bundle, &layout)).await;
+        let truth = offload(&*self.inner.compute, move || inner.validate(&bundle, &layout, &*inner.compute)).await;
         self.truth = Some(truth.clone());
         truth
     }

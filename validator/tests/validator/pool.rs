@@ -549,7 +549,7 @@ async fn small_bundles_are_checked_by_the_node_between_calls_where_its_certifica
     }
 }
 
-/// Counts the jobs that leave the runtime.
+/// Counts the jobs and parallel loops that are given to other threads.
 #[derive(Debug, Default)]
 struct CountedJobs(AtomicUsize);
 
@@ -560,6 +560,7 @@ impl Compute for CountedJobs {
     }
 
     fn for_each(&self, count: usize, job: &(dyn Fn(usize) + Sync)) {
+        self.0.fetch_add(1, Ordering::Relaxed);
         Inline.for_each(count, job);
     }
 }
@@ -574,7 +575,7 @@ async fn a_node_checks_more_than_a_few_transactions_off_its_runtime() {
     let mut set = set(1, 1, &[1]);
     set.keys.insert(local_key().party());
     certify(&pool, &set).await.unwrap();
-    for (transactions, offloaded) in [(3, 0), (100, 1)] {
+    for (transactions, offloaded) in [(3, 0), (100, 2)] {
         let (bundle, layout) = bundle(&vec![vec![MemberKind::Good]; transactions]);
         let certified = pool.certify(bundle, Arc::clone(&layout), &set).await.unwrap();
         assert_eq!(certified.certificates[0].validator, local_key().party());
