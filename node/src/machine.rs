@@ -51,8 +51,8 @@ struct BackgroundFlush {
 const FLUSH_DUE: std::ops::Range<usize> = 70..130;
 /// The fill of memory at which the order waits for the running flush, in percent of the usual one.
 const GATHERED_MAX: usize = 220;
-/// An entry up to this size, about a hundred packed transactions, is applied by one thread. Each of the three parallel steps
-/// would wake others for a few hundred microseconds of work.
+/// An entry up to this size, about a hundred packed transactions, is applied by one thread. Preparing, resolving and hashing
+/// in parallel would each wake other threads for a few hundred microseconds of work.
 const SERIAL_BYTES_MAX: usize = 32 * 1024;
 
 impl BackgroundFlush {

@@ -1,8 +1,8 @@
 //! Turns: the order in which clients may pass submissions to a busy gateway.
 //!
 //! The gateway answers in the order in which it gets work. So it gets only as much as keeps it busy, and further submissions wait
-//! for a turn. Turns are short and clients alternate. A client that sends little and waits for each answer needs no turn while
-//! there are few such clients: when the bulk lane is busy, it uses the gateway's light lane.
+//! for a turn. Turns are short and clients alternate. When the gateway's bulk lane is busy, a client that sends little and waits
+//! for each answer overtakes the queue in the light lane, as long as there are few such clients.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -39,8 +39,9 @@ const RETRY_AFTER: Duration = Duration::from_millis(500);
 #[derive(Debug)]
 pub(super) struct Turns {
     bulk: Arc<Semaphore>,
-    /// All permits of the bulk lane.
-    bulk_pieces: usize,
+    /// With this many permits left, the bulk lane holds as much as the light one can, and is busy. Until then there is no queue to
+    /// overtake, and one lane makes half as many bundles as two.
+    bulk_busy_at: usize,
     light: Arc<Semaphore>,
     /// Limits how many pieces of single requests may wait: as many as the gateway may hold transactions.
     waiting: Semaphore,
@@ -100,11 +101,12 @@ impl Turns {
     pub(super) fn new(gateway: &GatewayOptions) -> Self {
         // a gateway that delays transactions for a benchmark does no work on them meanwhile, so it needs no limit
         let bulk = room_for(if gateway.delays.is_some() { u32::MAX } else { PIECES_MAX });
+        let light = room_for(LIGHT_PIECES_MAX);
         let places = gateway.queued_transactions_max.min(Semaphore::MAX_PERMITS);
         Self {
-            bulk_pieces: bulk.available_permits(),
+            bulk_busy_at: bulk.available_permits().saturating_sub(light.available_permits()),
             bulk: Arc::new(bulk),
-            light: Arc::new(room_for(LIGHT_PIECES_MAX)),
+            light: Arc::new(light),
             waiting: Semaphore::new(places),
             places,
             refused: Counter::default(),
@@ -131,10 +133,12 @@ impl Turns {
         asker: RequestKind,
     ) -> impl Future<Output = Result<TurnPermits, Problem>> + Send + use<> {
         let (pieces, deadline) = (turn.pieces(), turn.deadline);
-        let is_light = asker == RequestKind::Idle && pieces <= LIGHT_TURN_PIECES_MAX && self.is_bulk_busy();
+        let is_light = asker == RequestKind::Idle && pieces <= LIGHT_TURN_PIECES_MAX;
         let light = is_light.then(|| Arc::clone(&self.light));
-        let bulk = Arc::clone(&self.bulk);
+        let (bulk, busy_at) = (Arc::clone(&self.bulk), self.bulk_busy_at);
         async move {
+            // decided here, because the caller may wait for its rate limit first
+            let light = light.filter(|_| bulk.available_permits() <= busy_at);
             if let Some(permit) = light.and_then(|light| light.try_acquire_many_owned(pieces).ok()) {
                 return Ok(TurnPermits { permit, lane: Lane::Light });
             }
@@ -143,13 +147,6 @@ impl Turns {
                 Ok(Err(_)) | Err(_) => Err(Problem::overloaded(RETRY_AFTER)),
             }
         }
-    }
-
-    /// Whether the bulk lane holds as much as the light one can. Until then there is nothing to overtake, and one lane makes half
-    /// as many bundles as two.
-    fn is_bulk_busy(&self) -> bool {
-        let taken = self.bulk_pieces.saturating_sub(self.bulk.available_permits());
-        taken >= usize::try_from(LIGHT_PIECES_MAX).unwrap_or(usize::MAX)
     }
 
     /// Waits for the permits of a single request. Unlike pipelines, there may be any number of these at once, so the queue is
@@ -281,13 +278,18 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn everybody_shares_one_lane_until_there_is_a_queue_to_overtake() {
         let turns = Turns::new(&GatewayOptions::default());
-        let take = |asker| turns.wait(&turn(10), asker).now_or_never().unwrap().unwrap();
-        let askers = [RequestKind::Idle, RequestKind::Busy].into_iter().cycle();
-        let mut held: Vec<TurnPermits> = (0..LIGHT_PIECES_MAX).zip(askers).map(|(_, asker)| take(asker)).collect();
+        let take = async |asker| turns.wait(&turn(10), asker).await.unwrap();
+        let asked_early = turns.wait(&turn(10), RequestKind::Idle);
+        let mut held = Vec::new();
+        for (_, asker) in (0..LIGHT_PIECES_MAX).zip([RequestKind::Idle, RequestKind::Busy].into_iter().cycle()) {
+            held.push(take(asker).await);
+        }
         assert!(held.iter().all(|room| room.lane() == Lane::Bulk));
-        assert_eq!([RequestKind::Idle, RequestKind::Busy].map(|asker| take(asker).lane()), [Lane::Light, Lane::Bulk]);
+        assert_eq!(take(RequestKind::Idle).await.lane(), Lane::Light);
+        assert_eq!(take(RequestKind::Busy).await.lane(), Lane::Bulk);
+        assert_eq!(asked_early.await.unwrap().lane(), Lane::Light);
         held.pop();
-        assert_eq!(take(RequestKind::Idle).lane(), Lane::Bulk);
+        assert_eq!(take(RequestKind::Idle).await.lane(), Lane::Bulk);
     }
 
     #[tokio::test(start_paused = true)]

@@ -27,7 +27,7 @@ use super::{Gateway, GatewayInner, GatewayOptions, PendingSubmission, forward, t
 const SHARES_MAX: usize = 4;
 
 /// A bundle of this size is closed without waiting for more submissions: its own content, about two dozen transactions, outweighs
-/// its fixed cost. If larger bundles wait as well, 64 waiting clients move in step and leave processors idle a third of the time.
+/// its fixed cost. If larger bundles wait as well, all clients end up in one, and validating no longer overlaps with ordering.
 const WORTHWHILE_BYTES: usize = 16 * 1024;
 
 /// Makes the bundles of one lane, filling each while it waits for a permit. A small bundle also waits until the one before it is
