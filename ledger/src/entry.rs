@@ -37,7 +37,7 @@ pub enum LogPayload {
     Attest(Vec<u8>),
 }
 
-/// A bundle and its validators' certificates. Nothing is verified yet: every receiver checks the certificates itself.
+/// A bundle and its validators' certificates. Nothing is verified yet: every node checks the certificates itself, once.
 #[derive(Debug, Clone, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 pub struct CertifiedBundle {
     /// The bundle's bytes ([`crate::bundle`]). Packed from protocol version 3 on, if that makes them shorter.

@@ -79,9 +79,10 @@ pub(super) async fn run(client: Client, options: SubmitterOptions, mut queue: mp
     }
 }
 
-/// Lets the callers run that are about to submit, because one message for many costs little more than one for the first.
+/// Yields to callers that are about to submit, because one message for many costs little more than one for the first.
 async fn gather(queue: &mut mpsc::UnboundedReceiver<Flight>, flights: &mut Flights) {
-    // The first flight that arrives wakes this task, and so ends the first yield early. Nothing ends the second.
+    // The first flight that arrives wakes this task, and so ends the first yield early. That uses the wake-up, so no
+    // flight can cut the second one short.
     for _ in 0..2 {
         yield_now().await;
         if queue.is_empty() {
