@@ -20,6 +20,10 @@ fn main() -> Result<(), Box<dyn Error>> {
     }
     std::fs::write(directory.join("methods.rs"), format!("&{paths:?}"))?;
     // generate `Bytes` fields, which share payloads instead of copying them
-    tonic_prost_build::configure().bytes(".").compile_fds(descriptors)?;
+    tonic_prost_build::configure()
+        .bytes(".")
+        .btree_map(".")
+        .boxed(".seriatim.v1.Outcome.reason")
+        .compile_fds(descriptors)?;
     Ok(())
 }

@@ -26,6 +26,7 @@ pub mod frontier;
 pub mod evidence;
 pub mod collect;
 pub mod rules;
+pub mod notes;
 pub mod commands;
 pub mod realtime;
 pub mod verdict;

@@ -9,11 +9,11 @@ use ledger::rejection::{Counted, Part};
 use ledger::signature::{SignatureClaim, transaction_message};
 use ledger::transaction::ReceivedTransaction;
 use ledger::{
-    Allocation, AssetType, ClusterId, Command, Contract, Input, Intent, Leg, Limits, LogTime, Movements, Party,
+    Allocation, AssetType, ClusterId, Command, Contract, Input, Intent, Leg, Limits, LogTime, Movements, Note, Party,
     Quantity, Rejection, TermsAction, TermsId, Unlock,
 };
 
-use crate::commands;
+use crate::{commands, notes};
 
 /// The data that the rules need besides the transaction.
 #[derive(Debug, Clone, Copy)]
@@ -78,8 +78,9 @@ pub fn judge_admission(received: &ReceivedTransaction, context: &RuleContext<'_>
     if signatures != body.signers.len() {
         return Err(Rejection::SignatureCount { signatures: number(signatures), signers: number(body.signers.len()) });
     }
+    notes::judge(body)?;
     match &body.intent {
-        Intent::Movements(movements) => judge_movements(movements, &body.signers, limits),
+        Intent::Movements(movements) => judge_movements(movements, &body.signers, &body.notes, limits),
         Intent::Command(command) => commands::judge(command, &body.signers, limits),
     }
 }
@@ -96,7 +97,7 @@ pub fn signatures_hold(received: &ReceivedTransaction) -> bool {
             .all(|(signer, signature)| SignatureClaim { signer: *signer, message, signature: *signature }.holds())
 }
 
-fn judge_movements(movements: &Movements, signers: &[Party], limits: &Limits) -> Judgement {
+fn judge_movements(movements: &Movements, signers: &[Party], notes: &[Note], limits: &Limits) -> Judgement {
     let Movements { inputs, references, outputs, supply, terms } = movements;
     count(Counted::Inputs, inputs.len(), limits.inputs_max)?;
     count(Counted::References, references.len(), limits.references_max)?;
@@ -104,7 +105,7 @@ fn judge_movements(movements: &Movements, signers: &[Party], limits: &Limits) ->
     count(Counted::SupplyChanges, supply.len(), limits.supply_max)?;
     count(Counted::Terms, terms.len(), limits.terms_max)?;
     terms.iter().try_for_each(|entry| count(Counted::Legs, entry.terms.legs.len(), limits.legs_max))?;
-    if inputs.is_empty() && outputs.is_empty() && supply.is_empty() {
+    if inputs.is_empty() && outputs.is_empty() && supply.is_empty() && notes.is_empty() {
         return Err(Rejection::Empty {});
     }
     names_nothing_twice(movements)?;
@@ -123,12 +124,12 @@ fn judge_movements(movements: &Movements, signers: &[Party], limits: &Limits) ->
     }
     judge_supply(movements, &signs)?;
     revealed.all_used(movements)?;
-    if terms.is_empty() && inputs.iter().all(|input| matches!(input.unlock, Unlock::Owner)) {
-        // no settled leg or returned allocation owes anything to anybody
+    if terms.is_empty() && notes.is_empty() && inputs.iter().all(|input| matches!(input.unlock, Unlock::Owner)) {
+        // no settled leg, returned allocation or reference owes anything to anybody
         return Ok(());
     }
     revealed.legs_are_funded(movements, &signs)?;
-    pays_what_is_due(movements, &revealed, &signs)
+    pays_what_is_due(movements, notes, &revealed, &signs)
 }
 
 fn names_nothing_twice(movements: &Movements) -> Judgement {
@@ -287,13 +288,20 @@ impl<'a> TermsById<'a> {
     }
 }
 
-/// Checks that parties that did not sign get, in positions, all that settled legs and returned allocations owe them.
-fn pays_what_is_due(movements: &Movements, revealed: &TermsById<'_>, signs: &dyn Fn(&Party) -> bool) -> Judgement {
+/// Checks that parties that did not sign get, in positions, all that settled legs, returned allocations and payments with a
+/// reference owe them.
+fn pays_what_is_due(
+    movements: &Movements,
+    notes: &[Note],
+    revealed: &TermsById<'_>,
+    signs: &dyn Fn(&Party) -> bool,
+) -> Judgement {
     let settled = revealed.settled().map(|(_, _, leg)| (leg.receiver, leg.asset, leg.quantity));
     let returned = movements.inputs.iter().filter(|input| input.unlock != Unlock::Settle);
     let returned = returned.filter_map(|input| allocation(&input.contract));
     let returned = returned.map(|locked| (locked.return_to, locked.asset, locked.quantity));
-    let due = totals(settled.chain(returned).filter(|(party, ..)| !signs(party)));
+    let due =
+        totals(settled.chain(returned).chain(notes::payments(notes, movements)).filter(|(party, ..)| !signs(party)));
     if due.is_empty() {
         return Ok(());
     }

@@ -278,6 +278,11 @@ impl ReplayState {
         self.protocol >= Protocol::TERMS_SETTLE_ONCE
     }
 
+    /// Whether transactions may carry notes. Without a state, the active version is not known.
+    pub(crate) fn may_have_notes(&self) -> bool {
+        self.protocol >= Protocol::NOTES || self.history() == History::Claimed
+    }
+
     /// Activates this protocol version.
     pub(crate) const fn raise(&mut self, protocol: Protocol) {
         self.protocol = protocol;

@@ -5,9 +5,12 @@
 
 use std::time::Duration;
 
+use ledger::note::AssetName;
 use ledger::rejection::Part;
 use ledger::view::LiveOutput;
-use ledger::{AssetType, LogTime, OutputId, Party, Quantity, Rejection, Symbol, Terms};
+use ledger::{
+    AssetDescription, AssetType, LogTime, OutputId, Party, Quantity, Rejection, SettlementReference, Symbol, Terms,
+};
 use proto::Problem;
 use proto::convert::Proposal;
 use seams::compiled_once;
@@ -31,6 +34,7 @@ pub struct Account {
     client: Client,
     wallet: Wallet,
     key: Key,
+    reference: Option<SettlementReference>,
 }
 
 /// Why an operation was not submitted. Nothing happened.
@@ -96,13 +100,26 @@ impl Account {
     #[compiled_once]
     pub async fn open(client: &Client, key: Key) -> Result<Self, Problem> {
         let wallet = Wallet::open(client, &[key.party()], WalletOptions::default()).await?;
-        Ok(Self { client: client.clone(), wallet, key })
+        Ok(Self { client: client.clone(), wallet, key, reference: None })
     }
 
     /// The account of a key, with a wallet that already follows the key's party.
     #[must_use]
     pub fn over(client: Client, wallet: Wallet, key: Key) -> Self {
-        Self { client, wallet, key }
+        Self { client, wallet, key, reference: None }
+    }
+
+    /// The same account, which gives its next issue, payment, proposal or acceptance this reference. A second one is rejected
+    /// ([`Rejection::NoteRepeated`]), so the operation can be repeated safely.
+    #[must_use]
+    pub fn with_reference(&self, reference: SettlementReference) -> Self {
+        Self { reference: Some(reference), ..self.clone() }
+    }
+
+    fn refer(&self, transaction: &mut TransactionBuilder) {
+        if let Some(reference) = &self.reference {
+            transaction.reference(self.party(), reference.clone());
+        }
     }
 
     /// The party that the account acts for.
@@ -137,7 +154,20 @@ impl Account {
     pub async fn issue(&self, symbol: Symbol, to: Party, quantity: Quantity) -> Result<Outcome, AccountFault> {
         let asset = self.asset(symbol);
         self.run(Needs::Funds(&[]), |transaction, _| {
-            transaction.issue(asset, to, quantity);
+            self.refer(transaction.issue(asset, to, quantity));
+        })
+        .await
+    }
+
+    /// Describes an asset of this party, once and for ever.
+    ///
+    /// # Errors
+    /// If nothing was submitted.
+    #[compiled_once]
+    pub async fn describe(&self, symbol: Symbol, name: AssetName, decimals: u8) -> Result<Outcome, AccountFault> {
+        let description = AssetDescription { asset: self.asset(symbol), name, decimals };
+        self.run(Needs::Funds(&[]), |transaction, _| {
+            transaction.describe(description.clone());
         })
         .await
     }
@@ -163,7 +193,7 @@ impl Account {
     pub async fn transfer(&self, to: Party, asset: AssetType, quantity: Quantity) -> Result<Outcome, AccountFault> {
         let party = self.party();
         self.run(Needs::Funds(&[(asset, quantity)]), |transaction, inputs| {
-            transaction.spend_all(inputs).transfer(party, to, asset, quantity);
+            self.refer(transaction.spend_all(inputs).transfer(party, to, asset, quantity));
         })
         .await
     }
@@ -208,6 +238,7 @@ impl Account {
                 for leg in &legs {
                     transaction.propose(terms, *leg, expires_at);
                 }
+                self.refer(transaction);
             })
             .await?;
         let proposal = match &outcome {
@@ -235,7 +266,7 @@ impl Account {
         let needs = needs_of(&proposal.terms, &open)?;
         let outcome = self
             .run(Needs::Funds(&needs), |transaction, inputs| {
-                transaction.spend_all(inputs).settle(&proposal.terms, &proposal.allocations);
+                self.refer(transaction.spend_all(inputs).settle(&proposal.terms, &proposal.allocations));
             })
             .await?;
         self.note_allocations(proposal, &outcome);

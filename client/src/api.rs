@@ -11,6 +11,9 @@ use tokio::sync::mpsc;
 /// Batches as they are applied.
 pub type UpdateStream = BoxStream<'static, Result<wire::Update, Problem>>;
 
+/// The events of batches, in order.
+pub type EventStream = BoxStream<'static, Result<wire::BatchEvents, Problem>>;
+
 /// The records of batches, in order.
 pub type EvidenceStream = BoxStream<'static, Result<wire::BatchEvidence, Problem>>;
 
@@ -87,6 +90,27 @@ pub trait LedgerApi: Send + Sync + Debug + 'static {
 
     /// Batches as they are applied.
     fn watch_updates(&self, request: wire::WatchUpdatesRequest) -> BoxFuture<'static, Result<UpdateStream, Problem>>;
+
+    /// What committed transactions did, batch by batch.
+    fn watch_events(&self, _request: wire::WatchEventsRequest) -> BoxFuture<'static, Result<EventStream, Problem>> {
+        unsupported()
+    }
+
+    /// The event to which a party has given a reference.
+    fn find_reference(
+        &self,
+        _request: wire::FindReferenceRequest,
+    ) -> BoxFuture<'static, Result<wire::FindReferenceResponse, Problem>> {
+        unsupported()
+    }
+
+    /// The description of an asset.
+    fn get_asset(
+        &self,
+        _request: wire::GetAssetRequest,
+    ) -> BoxFuture<'static, Result<wire::GetAssetResponse, Problem>> {
+        unsupported()
+    }
 
     /// Batches with everything that nodes keep about them.
     fn watch_evidence(

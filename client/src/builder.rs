@@ -7,8 +7,9 @@ use ledger::rejection::Part;
 use ledger::transaction::{SeenHead, SupplyChange};
 use ledger::view::LiveOutput;
 use ledger::{
-    Allocation, AssetType, Body, Contract, Grant, Head, Input, Intent, Limits, LogTime, Movements, OutputId, Party,
-    Position, Quantity, Reference, Rejection, Terms, TermsAction, TermsEntry, TermsId, Unlock,
+    Allocation, AssetDescription, AssetType, Body, Contract, Grant, Head, Input, Intent, Limits, LogTime, Movements,
+    Note, OutputId, Party, Position, Quantity, Reference, ReferenceTarget, Rejection, SettlementReference, Terms,
+    TermsAction, TermsEntry, TermsId, Unlock,
 };
 
 use crate::prepared::Prepared;
@@ -36,6 +37,7 @@ impl Context {
             seen_head,
             signers,
             intent,
+            notes: Vec::new(),
             atomic: None,
         }
     }
@@ -135,6 +137,9 @@ pub struct TransactionBuilder {
     /// The quantity that each party has put in or received, minus what it has paid.
     balances: BTreeMap<(Party, AssetType), Quantity>,
     signers: BTreeSet<Party>,
+    notes: Vec<Note>,
+    /// The payment or the terms that were added last.
+    latest: Option<ReferenceTarget>,
     fault: Option<BuildFault>,
 }
 
@@ -150,6 +155,8 @@ impl TransactionBuilder {
             supply: BTreeMap::new(),
             balances: BTreeMap::new(),
             signers: BTreeSet::new(),
+            notes: Vec::new(),
+            latest: None,
             fault: None,
         }
     }
@@ -193,7 +200,7 @@ impl TransactionBuilder {
 
     /// Pays out of what `from` puts in. Paying oneself splits positions; putting in several and paying nothing merges them.
     pub fn transfer(&mut self, from: Party, to: Party, asset: AssetType, quantity: Quantity) -> &mut Self {
-        self.positive(Part::Output, quantity).debit(from, asset, quantity).pay(to, asset, quantity)
+        self.positive(Part::Output, quantity).debit(from, asset, quantity).payment(to, asset, quantity)
     }
 
     /// Splits a position: one new position per quantity, and the rest as change.
@@ -208,7 +215,7 @@ impl TransactionBuilder {
 
     /// Creates new supply, signed by the asset's issuer.
     pub fn issue(&mut self, asset: AssetType, to: Party, quantity: Quantity) -> &mut Self {
-        self.positive(Part::Supply, quantity).change_supply(asset, Some(quantity)).pay(to, asset, quantity)
+        self.positive(Part::Supply, quantity).change_supply(asset, Some(quantity)).payment(to, asset, quantity)
     }
 
     /// Destroys supply that `owner` puts in. The asset's issuer has to sign, too.
@@ -307,6 +314,22 @@ impl TransactionBuilder {
         self.give_back(allocation, Unlock::Expire)
     }
 
+    /// Gives the payment, issue or terms that were added last a reference of `party`, which signs. The transaction is rejected
+    /// if the party has used the reference before.
+    pub fn reference(&mut self, party: Party, reference: SettlementReference) -> &mut Self {
+        let Some(target) = self.latest else {
+            return self.fail(Rejection::NoteInvalid { note: small(self.notes.len()) }.into());
+        };
+        self.notes.push(Note::Reference { party, reference, target });
+        self.signer(party)
+    }
+
+    /// Describes an asset, once and for ever. Its issuer has to sign.
+    pub fn describe(&mut self, description: AssetDescription) -> &mut Self {
+        self.signer(description.asset.issuer).notes.push(Note::Description(description));
+        self
+    }
+
     /// Completes the transaction, and checks every rule that depends neither on signatures nor on the ledger's state.
     ///
     /// # Errors
@@ -335,7 +358,8 @@ impl TransactionBuilder {
         movements.outputs.extend(change);
         movements.supply = changes.map(|(asset, quantity)| SupplyChange { asset, quantity }).collect();
         let signers = self.signers.into_iter().collect();
-        let body = self.context.body(self.seen_head, signers, Intent::Movements(movements));
+        let body =
+            Body { notes: self.notes, ..self.context.body(self.seen_head, signers, Intent::Movements(movements)) };
         Prepared::check(body, &self.context.identity, &self.context.limits).map_err(BuildFault::from)
     }
 
@@ -360,6 +384,11 @@ impl TransactionBuilder {
         }
     }
 
+    fn payment(&mut self, to: Party, asset: AssetType, quantity: Quantity) -> &mut Self {
+        self.latest = Some(ReferenceTarget::Payment(small(self.movements.outputs.len())));
+        self.pay(to, asset, quantity)
+    }
+
     fn pay(&mut self, to: Party, asset: AssetType, quantity: Quantity) -> &mut Self {
         self.movements.outputs.push(Contract::Position(Position { asset, owner: to, quantity }));
         self
@@ -371,8 +400,7 @@ impl TransactionBuilder {
             return self;
         }
         let before = if part == Part::Output { self.movements.outputs.len() } else { self.supply.len() };
-        let index = u16::try_from(before).unwrap_or(u16::MAX);
-        self.fail(Rejection::QuantityOutOfRange { part, index }.into())
+        self.fail(Rejection::QuantityOutOfRange { part, index: small(before) }.into())
     }
 
     /// The payer has to sign, even if it pays only with what it receives in the same transaction.
@@ -404,10 +432,12 @@ impl TransactionBuilder {
         let places = self.revealed.entry(terms.nonce).or_default();
         let is_these =
             |place: &usize| revealed.get(*place).is_some_and(|entry| entry.action == action && entry.terms == *terms);
-        if !places.iter().any(is_these) {
-            places.push(revealed.len());
+        let place = places.iter().copied().find(is_these).unwrap_or(revealed.len());
+        if place == revealed.len() {
+            places.push(place);
             revealed.push(TermsEntry { action, terms: terms.clone() });
         }
+        self.latest = Some(ReferenceTarget::Terms(small(place)));
         self
     }
 
@@ -425,6 +455,11 @@ impl From<Rejection> for BuildFault {
     fn from(rejection: Rejection) -> Self {
         Self::Rejected(RejectionError(rejection))
     }
+}
+
+/// Converts an index. The limits refuse a transaction in which it does not fit.
+fn small(position: usize) -> u16 {
+    u16::try_from(position).unwrap_or(u16::MAX)
 }
 
 fn negated(quantity: Quantity) -> Option<Quantity> {

@@ -1,5 +1,6 @@
 //! The client: one set of calls over several endpoints. Each call has a deadline, and is retried where that is safe.
 
+mod events;
 mod leader;
 mod proofs;
 mod reads;

@@ -18,7 +18,7 @@ use tonic::transport::Channel;
 use tonic::{ConnectError, Request, Response, Status};
 
 use crate::access::{Route, unconnected};
-use crate::api::{AttestationStream, BatchStream, EvidenceStream, LedgerApi, UpdateStream};
+use crate::api::{AttestationStream, BatchStream, EventStream, EvidenceStream, LedgerApi, UpdateStream};
 use crate::client::ConfigurationFault;
 
 /// The largest message. A bundle of submissions (4 MiB) fits, with room for larger limits later.
@@ -114,6 +114,20 @@ macro_rules! unary {
     };
 }
 
+/// A call that is answered with a stream.
+macro_rules! streaming {
+    ($service:ident: $name:ident, $request:ident, $stream:ident) => {
+        fn $name(&self, request: wire::$request) -> BoxFuture<'static, Result<$stream, Problem>> {
+            let (mut stub, address) = (self.$service(), Arc::clone(&self.address));
+            async move {
+                let messages = answer(&address, stub.$name(request).await)?;
+                Ok(messages.map(move |message| message.map_err(|status| problem(&address, &status))).boxed())
+            }
+            .boxed()
+        }
+    };
+}
+
 impl LedgerApi for GrpcNode {
     fn address(&self) -> Option<&str> {
         Some(&self.address)
@@ -131,30 +145,12 @@ impl LedgerApi for GrpcNode {
     unary!(proofs: get_attestation, GetAttestationRequest, GetAttestationResponse);
     unary!(proofs: list_attestations, ListAttestationsRequest, ListAttestationsResponse);
     unary!(proofs: get_proof_status, GetProofStatusRequest, ProofStatus);
-
-    fn watch_evidence(
-        &self,
-        request: wire::WatchEvidenceRequest,
-    ) -> BoxFuture<'static, Result<EvidenceStream, Problem>> {
-        let (mut stub, address) = (self.proofs(), Arc::clone(&self.address));
-        async move {
-            let evidence = answer(&address, stub.watch_evidence(request).await)?;
-            Ok(evidence.map(move |message| message.map_err(|status| problem(&address, &status))).boxed())
-        }
-        .boxed()
-    }
-
-    fn watch_attestations(
-        &self,
-        request: wire::WatchAttestationsRequest,
-    ) -> BoxFuture<'static, Result<AttestationStream, Problem>> {
-        let (mut stub, address) = (self.proofs(), Arc::clone(&self.address));
-        async move {
-            let attestations = answer(&address, stub.watch_attestations(request).await)?;
-            Ok(attestations.map(move |message| message.map_err(|status| problem(&address, &status))).boxed())
-        }
-        .boxed()
-    }
+    unary!(find_reference, FindReferenceRequest, FindReferenceResponse);
+    unary!(get_asset, GetAssetRequest, GetAssetResponse);
+    streaming!(stub: watch_updates, WatchUpdatesRequest, UpdateStream);
+    streaming!(stub: watch_events, WatchEventsRequest, EventStream);
+    streaming!(proofs: watch_evidence, WatchEvidenceRequest, EvidenceStream);
+    streaming!(proofs: watch_attestations, WatchAttestationsRequest, AttestationStream);
 
     fn submit_batches(&self) -> BoxFuture<'static, Result<BatchStream, Problem>> {
         let (mut stub, address) = (self.stub(), Arc::clone(&self.address));
@@ -163,15 +159,6 @@ impl LedgerApi for GrpcNode {
             let responses = answer(&address, stub.submit_batches(ReceiverStream::new(requests)).await)?;
             let incoming = responses.map(move |message| message.map_err(|status| problem(&address, &status))).boxed();
             Ok(BatchStream { outgoing, incoming })
-        }
-        .boxed()
-    }
-
-    fn watch_updates(&self, request: wire::WatchUpdatesRequest) -> BoxFuture<'static, Result<UpdateStream, Problem>> {
-        let (mut stub, address) = (self.stub(), Arc::clone(&self.address));
-        async move {
-            let updates = answer(&address, stub.watch_updates(request).await)?;
-            Ok(updates.map(move |message| message.map_err(|status| problem(&address, &status))).boxed())
         }
         .boxed()
     }

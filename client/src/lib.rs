@@ -16,6 +16,10 @@
 //! the simulator.
 
 mod key;
+mod signer;
+mod amount;
+mod total;
+mod address_book;
 mod builder;
 mod prepared;
 mod outcome;
@@ -37,7 +41,9 @@ pub mod testkit;
 
 pub use access::Access;
 pub use account::{Account, AccountFault};
-pub use api::{AttestationStream, BatchStream, EvidenceStream, LedgerApi, UpdateStream};
+pub use address_book::{AddressBook, AddressBookFault, NameFault};
+pub use amount::{AmountFault, DecimalAmount, with_decimals};
+pub use api::{AttestationStream, BatchStream, EventStream, EvidenceStream, LedgerApi, UpdateStream};
 pub use audit::{Audit, AuditFault, AuditOptions, DismissedProvers, Replayed, compare, replay_batch};
 pub use builder::{BuildFault, Context, TransactionBuilder};
 pub use client::{Client, ClientBuilder, ConfigurationFault, ConsistencyProof, Numbered, Watch, node_at};
@@ -47,12 +53,14 @@ pub use outcome::{Outcome, Unresolved};
 pub use outputs::{allocations_of, outputs_of};
 pub use prepared::{Prepared, SignatureFault, SignedTransaction, expected_outputs, group};
 pub use proto::convert::{
-    Cluster, Consistency, Consumed, Holdings, Member, Proposal, TermsStatus, TransactionStatus, Update,
+    BatchEvents, Cluster, Consistency, Consumed, Holdings, Member, Proposal, TermsStatus, TransactionStatus, Update,
 };
 pub use proto::{Problem, ProblemKind};
 pub use receipts::{ReceiptStore, ReceiptStoreFault};
 pub use retry::RetryPolicy;
 pub use seams::traces::turn_on as turn_on_traces;
+pub use signer::Signer;
 pub use submitter::{PendingOutcomes, Submitter, SubmitterOptions};
 pub use tls::{Files as TlsFiles, Identity as TlsIdentity, KeyFault, OwnFiles as TlsOwnFiles, TlsFault};
+pub use total::Total;
 pub use wallet::{Balance, Claim, Shortage, Wallet, WalletOptions};

@@ -10,8 +10,8 @@ use ledger::signature::{SignatureClaim, transaction_message};
 use ledger::transaction::{Origin, ReceivedTransaction, SIGNATURE_BYTES};
 use ledger::view::{LiveOutput, Place};
 use ledger::{
-    AtomicGroupId, Body, Command, Intent, Limits, LogTime, Party, Rejection, Sequence, Signature, Terms, TermsAction,
-    TermsId, Transaction, TransactionId, check,
+    AtomicGroupId, Body, Command, Intent, Limits, LogTime, Note, Party, ReferenceTarget, Rejection, Sequence,
+    SettlementReference, Signature, Terms, TermsAction, TermsId, Transaction, TransactionId, check,
 };
 
 use crate::builder::{BuildFault, Context};
@@ -68,13 +68,39 @@ impl Prepared {
     /// # Errors
     /// If the command breaks a rule.
     pub fn command(context: &Context, command: Command) -> Result<Self, Rejection> {
+        Self::command_as(context, command, None)
+    }
+
+    /// As [`Self::command`], with a reference of one of its payers.
+    ///
+    /// # Errors
+    /// If the command breaks a rule.
+    pub fn command_as(
+        context: &Context,
+        command: Command,
+        reference: Option<(Party, SettlementReference)>,
+    ) -> Result<Self, Rejection> {
+        let target = match command {
+            Command::Transfer { .. } => ReferenceTarget::Payment(0),
+            Command::Settle { .. } => ReferenceTarget::Terms(0),
+        };
+        let notes = Vec::from_iter(reference.map(|(party, reference)| Note::Reference { party, reference, target }));
         let mut signers = match &command {
             Command::Transfer { from, .. } => vec![*from],
             Command::Settle { terms } => terms.legs.iter().map(|leg| leg.payer).collect(),
         };
         signers.sort_unstable();
         signers.dedup();
-        let body = context.body(None, signers, Intent::Command(command));
+        let body = Body { notes, ..context.body(None, signers, Intent::Command(command)) };
+        Self::check(body, &context.identity, &context.limits)
+    }
+
+    /// Reads what [`Self::canonical_bytes`] wrote, for the ledger of this context.
+    ///
+    /// # Errors
+    /// If the bytes are not exactly one body, or it breaks a rule.
+    pub fn decode(bytes: &[u8], context: &Context) -> Result<Self, Rejection> {
+        let body = borsh::from_slice(bytes).map_err(|_reason| Rejection::Malformed {})?;
         Self::check(body, &context.identity, &context.limits)
     }
 

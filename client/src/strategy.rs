@@ -20,6 +20,7 @@
 
 mod model;
 mod plan;
+mod scope;
 mod request;
 mod metrics;
 mod outbox;
@@ -39,7 +40,7 @@ use std::fmt::Debug;
 use std::sync::Arc;
 use std::time::Duration;
 
-use ledger::AssetType;
+use ledger::{AssetType, SettlementReference};
 use proto::Problem;
 use tokio::sync::Semaphore;
 
@@ -62,6 +63,7 @@ pub use model::{Cost, CostModel, CostModelFault, WorkClock};
 pub use outbox::{Outbox, OutboxFault};
 pub use plan::{PlanBounds, SplitPlan};
 pub use request::{Kept, Request, Settled, Settlement, Unsettled};
+pub use scope::{AssetScope, StrategyOwner};
 
 /// The most open transactions of one queue, where nothing else bounds them: more would only wait in the node.
 const OPEN_MAX: usize = 4_096;
@@ -78,6 +80,14 @@ pub trait Strategy: Send + Sync + Debug + 'static {
     /// Accepts a request. The returned future resolves to its result. Dropping the future does not stop the request: if it
     /// settles, its transaction stays in the outbox, if there is one, for the next process.
     fn settle(&self, request: Request) -> Settlement;
+
+    /// As [`Self::settle`], with the party's reference for the request. If the party has used it before, the request fails with
+    /// [`ledger::Rejection::NoteRepeated`], unless it fails earlier for what the first one did: [`Client::find_reference`] tells.
+    fn settle_as(&self, _request: Request, _reference: SettlementReference) -> Settlement {
+        let (reply, settlement) = Settlement::pending();
+        reply.respond(Err(Unsettled::Unsupported("give references")), None);
+        settlement
+    }
 
     /// The party's positions as the strategy sees them, free and claimed, by asset.
     fn stocks(&self) -> BTreeMap<AssetType, Stock>;
@@ -158,6 +168,19 @@ pub async fn open(
     config: &StrategyConfig,
     options: &StrategyOptions,
 ) -> Result<Arc<dyn Strategy>, OpenFault> {
+    open_for(client, StrategyOwner { signer: Arc::new(key), assets: AssetScope::ALL }, config, options).await
+}
+
+/// As [`open`], for a key that may be kept elsewhere, and for some of its party's assets.
+///
+/// # Errors
+/// As [`open`].
+pub async fn open_for(
+    client: &Client,
+    owner: StrategyOwner,
+    config: &StrategyConfig,
+    options: &StrategyOptions,
+) -> Result<Arc<dyn Strategy>, OpenFault> {
     if let Some(outbox) = &options.outbox {
         // if no node answers, fail here and not only after each transaction's deadline
         client.cluster().await?;
@@ -170,7 +193,7 @@ pub async fn open(
     let sender = Arc::new(TransactionSender {
         client: client.clone(),
         submitter: submitter.unwrap_or_else(|| Submitter::start(client, SubmitterOptions::default())),
-        key,
+        owner,
         outbox: options.outbox.clone(),
         counters: StrategyCounters::default(),
     });

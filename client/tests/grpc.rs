@@ -53,6 +53,18 @@ impl Ledger for Served {
         list_holdings(ListHoldingsRequest) -> ListHoldingsResponse;
         list_proposals(ListProposalsRequest) -> ListProposalsResponse;
         get_cluster(GetClusterRequest) -> ClusterInfo;
+        find_reference(FindReferenceRequest) -> FindReferenceResponse;
+        get_asset(GetAssetRequest) -> GetAssetResponse;
+    }
+
+    type WatchEventsStream = Messages<wire::BatchEvents>;
+
+    async fn watch_events(
+        &self,
+        request: Request<wire::WatchEventsRequest>,
+    ) -> Result<Response<Self::WatchEventsStream>, Status> {
+        let events = self.0.watch_events(request.into_inner()).await?;
+        Ok(Response::new(events.map(|batch| batch.map_err(Status::from)).boxed()))
     }
 
     type SubmitStreamStream = Messages<wire::SubmissionResult>;

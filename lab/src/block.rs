@@ -339,6 +339,7 @@ impl<C: FnMut() -> Context> BlockPlanner<C> {
             group: context.identity.group,
             valid_until: context.valid_until,
             nonce: context.nonce,
+            notes: Vec::new(),
             atomic: None,
             seen_head: None,
             signers: keys.keys().copied().collect(),

@@ -26,6 +26,7 @@ use crate::history::KeptHistory;
 use crate::id_map::SeededIds;
 use crate::identifier::{Hash, OutputId, TermsId, TransactionId};
 use crate::limits::Limits;
+use crate::note::{AssetDescription, Note};
 use crate::outcome::{OutcomeRecord, RecordedOutcome};
 use crate::parallel::{self, Parallel};
 use crate::protocol::Protocol;
@@ -178,8 +179,10 @@ pub struct BatchEffects {
     pub created: Vec<LiveOutput>,
     /// Outputs that were consumed, in order of consumption.
     pub consumed: Vec<ConsumedOutput>,
-    /// Terms that settled, each with the place of the transaction that settled them, in order.
+    /// Terms that settled and the index keys of committed notes, each with the place of its transaction, in order.
     pub settled: Vec<(TermsId, Sequence)>,
+    /// Assets that were described, each with the place of its transaction, in order.
+    pub descriptions: Vec<(AssetDescription, Sequence)>,
     /// Terms whose locked funds were returned, in order.
     pub refunds: Vec<(TermsId, Refund)>,
     /// The log time by which all transactions that this batch sequenced have expired.
@@ -308,6 +311,11 @@ fn assemble(
             outcome: resolved.outcome,
         };
         effects.refunds.extend(refunds(&record, &prepared.body().intent));
+        for note in prepared.body().notes.iter().filter(|_| record.outcome.is_committed()) {
+            if let Note::Description(description) = note {
+                effects.descriptions.push((description.clone(), place.sequence));
+            }
+        }
         effects.records.push(record);
     }
     let mut dead = dead.into_iter();

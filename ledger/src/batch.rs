@@ -15,6 +15,7 @@ use crate::bundle::{self, BundleFault, BundleParts};
 use crate::contract::Contract;
 use crate::effects::{self, Effects};
 use crate::entry::ConfigurationChange;
+use crate::event::SettlementEvent;
 use crate::head::Head;
 use crate::identifier::{OutputId, Party, TermsId, TransactionId, append_canonical_bytes};
 use crate::limits::Limits;
@@ -70,12 +71,14 @@ pub struct BatchUpdate {
     pub proposals: Vec<(TermsEntry, Vec<LiveOutput>)>,
     /// Allocations settled or rejected, with the parties to their terms.
     pub revealed: BTreeMap<OutputId, BTreeSet<Party>>,
+    /// What its transactions did, in order.
+    pub events: Vec<SettlementEvent>,
 }
 
 /// The terms that a batch settled or refunded, in order.
 #[derive(Debug, Default)]
 pub struct ClosedTerms {
-    /// Each with the place of the transaction that settled them.
+    /// Each with the place of the transaction that settled them. The index keys of committed notes are among them.
     pub settled: Vec<(TermsId, Sequence)>,
     /// One entry for each returned allocation.
     pub refunds: Vec<(TermsId, effects::Refund)>,
@@ -254,6 +257,8 @@ impl BatchRecord {
         for (record, received) in transactions.filter(|(record, _)| record.outcome.is_committed()) {
             let intent = &received.transaction().body.intent;
             closed.settled.extend(effects::settled(intent).into_iter().map(|terms| (terms, record.sequence)));
+            let notes = received.transaction().body.notes.iter();
+            closed.settled.extend(notes.map(|note| (note.id().index_key(), record.sequence)));
             closed.refunds.extend(effects::refunds(record, intent));
         }
         Ok(closed)
@@ -270,11 +275,13 @@ impl BatchRecord {
             consumed: Vec::new(),
             proposals: Vec::new(),
             revealed: BTreeMap::new(),
+            events: Vec::new(),
         };
         let mut chosen = self.chosen.iter();
         let mut creators = self.creators.iter();
         for (record, received) in self.records.iter().zip(self.transactions(limits)?) {
             let RecordedOutcome::Committed { chosen: names } = &record.outcome else { continue };
+            update.events.extend(record.events(&received));
             match &received.transaction().body.intent {
                 Intent::Movements(movements) => {
                     let effects = Effects::of(&received.id(), &received.transaction().body);

@@ -5,6 +5,7 @@
 
 mod command;
 mod movements;
+mod notes;
 
 use std::collections::BTreeSet;
 
@@ -94,16 +95,19 @@ pub fn check_structure(
     match &body.intent {
         Intent::Movements(movements) => {
             movements::check_counts(movements, limits)?;
-            movements::check_not_empty(movements)?;
+            if body.notes.is_empty() {
+                movements::check_not_empty(movements)?;
+            }
             check_signers(received)?;
-            movements::check(movements, &body.signers, &received.id())
+            movements::check(movements, body, &received.id())?;
         }
         Intent::Command(command) => {
             command::check_counts(command, limits)?;
             check_signers(received)?;
-            command::check(command, &body.signers)
+            command::check(command, &body.signers)?;
         }
     }
+    notes::check(body)
 }
 
 fn check_signers(received: &ReceivedTransaction) -> Result<(), Rejection> {

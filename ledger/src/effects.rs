@@ -4,7 +4,8 @@
 use borsh::{BorshDeserialize, BorshSerialize};
 
 use crate::contract::Contract;
-use crate::identifier::{OutputId, TermsId, TransactionId};
+use crate::identifier::{NoteId, OutputId, TermsId, TransactionId};
+use crate::note::Note;
 use crate::outcome::OutcomeRecord;
 use crate::quantity::{LogTime, Sequence};
 use crate::transaction::{Body, Command, Intent, Movements, Origin, TermsAction, Unlock, output_id};
@@ -28,19 +29,22 @@ pub struct Effects {
     pub proposed: Vec<TermsId>,
     /// Terms settled, in ascending order.
     pub settled: Vec<TermsId>,
+    /// The notes, in their order.
+    pub noted: Vec<NoteId>,
 }
 
 impl Effects {
     /// The effects of `body`, whose identifier is `id`.
     #[must_use]
     pub fn of(id: &TransactionId, body: &Body) -> Self {
+        let noted = body.notes.iter().map(Note::id).collect();
         match &body.intent {
-            Intent::Movements(movements) => Self::of_movements(id, movements),
-            Intent::Command(_) => Self { settled: settled(&body.intent), ..Self::default() },
+            Intent::Movements(movements) => Self::of_movements(id, movements, noted),
+            Intent::Command(_) => Self { settled: settled(&body.intent), noted, ..Self::default() },
         }
     }
 
-    fn of_movements(id: &TransactionId, movements: &Movements) -> Self {
+    fn of_movements(id: &TransactionId, movements: &Movements, noted: Vec<NoteId>) -> Self {
         let timed = |unlock: Unlock| {
             let inputs = movements.inputs.iter().enumerate();
             inputs
@@ -65,6 +69,7 @@ impl Effects {
             // every proposal locks an allocation to its terms
             proposed: ascending(movements.outputs.iter().filter_map(locked_to)),
             settled: settled_by_movements(movements),
+            noted,
         }
     }
 
@@ -73,9 +78,10 @@ impl Effects {
         self.consumed.iter().map(|(id, _)| id).chain(self.created.iter().map(|(id, _)| id))
     }
 
-    /// The identifiers of everything that can change only once: these outputs, and settled terms.
+    /// The identifiers of everything that can change only once: these outputs, settled terms, and notes.
     pub fn changed_names(&self) -> impl Iterator<Item = &[u8; 32]> {
-        self.changed().map(OutputId::as_bytes).chain(self.settled.iter().map(TermsId::as_bytes))
+        let once = self.settled.iter().map(TermsId::as_bytes).chain(self.noted.iter().map(NoteId::as_bytes));
+        self.changed().map(OutputId::as_bytes).chain(once)
     }
 
     /// The identifiers of everything that must not have changed: referenced outputs, and proposed terms.

@@ -98,6 +98,10 @@ identifier!(
     TermsId
 );
 identifier!(
+    /// BLAKE3 of a party and its reference, or of a described asset.
+    NoteId
+);
+identifier!(
     /// Identifies one ledger for ever. Every transaction contains it, so none can be replayed on another ledger.
     ClusterId
 );

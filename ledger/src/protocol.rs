@@ -11,6 +11,7 @@
 //! | 2 | raising the version |
 //! | 3 | bundles are ordered and stored packed |
 //! | 4 | terms settle once |
+//! | 5 | transactions carry notes: references and descriptions of assets |
 
 use std::fmt;
 
@@ -24,12 +25,14 @@ impl Protocol {
     /// The version with which every ledger starts.
     pub const FIRST: Self = Self(1);
     /// The newest version that this program knows.
-    pub const NEWEST: Self = Self(4);
+    pub const NEWEST: Self = Self(5);
     /// From this version on, bundles are packed ([`crate::bundle::pack`]).
     pub const PACKED: Self = Self(3);
     /// From this version on, terms that have settled can neither settle nor be proposed again
     /// ([`crate::Rejection::TermsSettled`]).
     pub const TERMS_SETTLE_ONCE: Self = Self(4);
+    /// From this version on, transactions may carry notes ([`crate::note`]). Before it, such a transaction gets no place.
+    pub const NOTES: Self = Self(5);
 
     /// The version with this number; `None` for 0.
     #[must_use]

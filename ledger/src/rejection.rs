@@ -2,9 +2,10 @@
 //!
 //! Numbers 100–199 are order-free: the transaction alone shows them, and it never enters the order. Numbers 200–299 are
 //! order-bound: they depend on the place in the order and are outcomes, except [`Rejection::ValidityTooLong`]. If
-//! several reasons apply, the lowest number is reported, with three exceptions:
+//! several reasons apply, the lowest number is reported, with four exceptions:
 //!
 //! * The inputs of a transaction are judged in their own order, and so are its references.
+//! * Signatures are verified last, after [`Rejection::NoteInvalid`].
 //! * If a member of a group fails before the order, the others get [`Rejection::GroupMemberRejected`], too.
 //! * [`Rejection::GroupMemberSequenced`] rejects a group before its members are looked at.
 
@@ -144,7 +145,7 @@ rejections! {
         /// How many are allowed.
         count_max: u64,
     } => "Split the work into several transactions. `GET /v1/cluster` returns the limits.";
-    /// The transaction consumes nothing, creates nothing and changes no supply.
+    /// The transaction consumes nothing, creates nothing, changes no supply and has no note.
     105 Empty {} => "Add inputs, outputs or a command.";
     /// The signers are out of order, or one is listed twice.
     106 SignersUnsorted {
@@ -231,7 +232,7 @@ rejections! {
         party: Party,
         /// The asset that the quantities refer to.
         asset: AssetType,
-        /// The quantity that it is due from settled legs and returned allocations.
+        /// The quantity that it is due from settled legs, returned allocations and payments with a reference.
         due: Quantity,
         /// The quantity that the outputs pay it.
         paid: Quantity,
@@ -271,6 +272,13 @@ rejections! {
     } => "Sign the 48 bytes of `Body::signed_message` with the signer's key: a tag of 16 bytes, then the \
           transaction's identifier (in a group: the hash that binds the identifier to the group). \
           After any change of the body, sign again.";
+    /// A note is not signed by its party, refers to nothing that this party pays or agrees to, repeats an earlier one, or is
+    /// beyond a limit.
+    127 NoteInvalid {
+        /// Index of the note.
+        note: u16,
+    } => "Let the note's party sign. Refer to an output that is a position above zero, or to terms that name the party and \
+          are proposed or settled. Give at most 38 decimals, 1,024 notes to a transaction, and one to a transfer command.";
     /// The transaction came too late: log time had reached its `valid_until`.
     200 Expired {
         /// The log time of its batch.
@@ -372,6 +380,13 @@ rejections! {
         /// The transaction that settled them.
         winner: TransactionId,
     } => "The trade is done: look up the transaction that settled it. Another trade with equal legs needs a nonce of its own.";
+    /// The party has used this reference before, or the asset is described already.
+    214 NoteRepeated {
+        /// Index of the note; where several are repeated, that with the smallest identifier.
+        note: u16,
+        /// The transaction that has the earlier note.
+        winner: TransactionId,
+    } => "If the same was sent twice, it is done: look up the earlier transaction. Another settlement needs a reference of its own.";
 }
 
 /// The part of a transaction to which evidence refers.

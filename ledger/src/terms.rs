@@ -5,7 +5,8 @@ use std::collections::BTreeSet;
 use borsh::{BorshDeserialize, BorshSerialize};
 
 use crate::asset::AssetType;
-use crate::identifier::{Party, TermsId, tagged_hash_of};
+use crate::identifier::{NoteId, Party, TermsId, tagged_hash_of};
+use crate::note::SettlementReference;
 use crate::quantity::Quantity;
 
 /// One payment of a settlement.
@@ -31,6 +32,13 @@ pub struct Terms {
 }
 
 impl Terms {
+    /// Terms whose nonce follows from the proposer's reference, so that all parties compute the same ones from their own books.
+    #[must_use]
+    pub fn referenced(legs: Vec<Leg>, proposer: &Party, reference: &SettlementReference) -> Self {
+        let note = NoteId::of_reference(proposer, reference);
+        Self { legs, nonce: note.as_bytes().first_chunk().copied().map(u64::from_le_bytes).unwrap_or_default() }
+    }
+
     /// The identifier that allocations are locked to.
     #[must_use]
     pub fn id(&self) -> TermsId {

@@ -3,16 +3,18 @@
 //! These types are plain data: anything that decodes is a [`Transaction`], valid or not. The types that prove that
 //! the rules were checked are in [`crate::check`].
 
-use std::io;
+use std::io::{self, Read, Write};
 
+use borsh::de::EnumExt;
 use borsh::{BorshDeserialize, BorshSerialize};
 
 use crate::asset::AssetType;
 use crate::contract::Contract;
 use crate::identifier::{
     AtomicGroupId, ClusterId, Hash, OutputId, Party, TransactionId, append_canonical_bytes, buffer_for,
-    canonical_bytes, tagged_hash, tagged_hash_of,
+    canonical_bytes, read_list, tagged_hash, tagged_hash_of,
 };
+use crate::note::Note;
 use crate::quantity::{LogTime, Quantity, Sequence};
 use crate::signature::transaction_message;
 use crate::terms::Terms;
@@ -181,7 +183,7 @@ pub struct SeenHead {
 }
 
 /// The signed part of a transaction.
-#[derive(Debug, Clone, PartialEq, Eq, Hash, BorshSerialize, BorshDeserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub struct Body {
     /// The ledger for which the transaction is meant.
     pub cluster: ClusterId,
@@ -195,11 +197,45 @@ pub struct Body {
     pub seen_head: Option<SeenHead>,
     /// The parties that sign, in strictly ascending order.
     pub signers: Vec<Party>,
+    /// References and descriptions of assets. Without any, the encoding is that of protocol version 1.
+    pub notes: Vec<Note>,
     /// The effect that the transaction asks for.
     pub intent: Intent,
     /// The atomic group to which the transaction belongs. It is signed, but not part of the transaction's identifier. So
     /// members can spend each other's outputs, and the group's identifier can be a hash of its members.
     pub atomic: Option<AtomicGroupId>,
+}
+
+/// Stands where the kind of the intent would, and says that notes come first.
+const NOTES_TAG: u8 = 2;
+
+impl BorshSerialize for Body {
+    fn serialize<W: Write>(&self, writer: &mut W) -> io::Result<()> {
+        let Self { cluster, group, valid_until, nonce, seen_head, signers, notes, intent, atomic } = self;
+        (cluster, group, valid_until, nonce, seen_head, signers).serialize(writer)?;
+        if !notes.is_empty() {
+            (NOTES_TAG, notes).serialize(writer)?;
+        }
+        (intent, atomic).serialize(writer)
+    }
+}
+
+impl BorshDeserialize for Body {
+    fn deserialize_reader<R: Read>(reader: &mut R) -> io::Result<Self> {
+        let (cluster, group, valid_until, nonce, seen_head, signers) = BorshDeserialize::deserialize_reader(reader)?;
+        let mut tag = u8::deserialize_reader(reader)?;
+        let mut notes = Vec::new();
+        if tag == NOTES_TAG {
+            notes = read_list(reader)?;
+            if notes.is_empty() {
+                return Err(io::Error::new(io::ErrorKind::InvalidData, "an empty list of notes is left out"));
+            }
+            tag = u8::deserialize_reader(reader)?;
+        }
+        let intent = Intent::deserialize_variant(reader, tag)?;
+        let atomic = Option::deserialize_reader(reader)?;
+        Ok(Self { cluster, group, valid_until, nonce, seen_head, signers, notes, intent, atomic })
+    }
 }
 
 impl Body {

@@ -68,7 +68,7 @@ pub(crate) fn peer_of(extensions: &Extensions) -> Peer {
 pub(crate) fn permit_admin(peer: Peer) -> Result<(), Problem> {
     match peer {
         Peer::Plain | Peer::Known(Role::Operator | Role::Node(_)) => Ok(()),
-        Peer::Unknown | Peer::WithoutRole | Peer::Known(Role::Validator | Role::Prover | Role::Client) => {
+        Peer::Unknown | Peer::WithoutRole | Peer::Known(Role::Validator | Role::Prover | Role::Client | Role::Desk) => {
             Err(refused(peer, "the administration of the cluster", "an operator"))
         }
     }
@@ -92,7 +92,7 @@ pub(crate) fn permit(peer: Peer, method: Method, body: &[u8]) -> Result<(), Prob
         (
             Peer::Unknown
             | Peer::WithoutRole
-            | Peer::Known(Role::Validator | Role::Prover | Role::Operator | Role::Client),
+            | Peer::Known(Role::Validator | Role::Prover | Role::Operator | Role::Client | Role::Desk),
             _,
         ) => Err(refused(peer, &format!("{method:?}"), "a node")),
     }

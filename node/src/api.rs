@@ -29,6 +29,7 @@ use std::time::Duration;
 
 use ledger::check::LedgerIdentity;
 use proto::{Problem, ProblemKind};
+use rest::IdempotencyKeys;
 use seams::{Address, TaskGroup};
 use sequencer::NodeId;
 use tokio::sync::Semaphore;
@@ -80,6 +81,7 @@ struct ApiInner {
     recent: RecentUpdates,
     neighbours: Neighbours,
     intake: Intake,
+    idempotency_keys: IdempotencyKeys,
     rates: Rates,
     turns: Turns,
     /// Allows one backup at a time, because each keeps a snapshot on disk.
@@ -106,6 +108,7 @@ impl Api {
             recent: RecentUpdates::default(),
             neighbours: Neighbours::default(),
             intake: Intake::default(),
+            idempotency_keys: IdempotencyKeys::default(),
             rates: Rates::new(gateway.client_rate),
             turns: Turns::new(gateway),
             backups: Arc::new(Semaphore::new(1)),
@@ -135,6 +138,11 @@ impl Api {
     #[must_use]
     pub fn facts(&self) -> &NodeInfo {
         &self.0.facts
+    }
+
+    /// The `Idempotency-Key`s that clients have sent over HTTP.
+    pub(crate) fn idempotency_keys(&self) -> &IdempotencyKeys {
+        &self.0.idempotency_keys
     }
 
     /// The replica.

@@ -64,7 +64,8 @@ pub trait Settings: Clone + Default + Serialize + DeserializeOwned {
     fn or(self, other: Self) -> Self;
 }
 
-/// Defines a struct of optional settings and how two such structs combine.
+/// Defines a struct of optional settings and how two such structs combine. The traits that it derives must be in scope.
+#[macro_export]
 macro_rules! settings {
     ($(#[$meta:meta])* $name:ident { $($(#[$field_meta:meta])* $field:ident: $type:ty,)* }) => {
         $(#[$meta])*
@@ -513,8 +514,11 @@ fn cluster(given: Option<String>) -> Result<String, ConfigFault> {
     Ok(cluster)
 }
 
-/// The CA, the certificate and its key are given together or not at all.
-fn tls_files(
+/// The files of the three TLS settings, if they are given.
+///
+/// # Errors
+/// If only some are given.
+pub fn tls_files(
     ca: Option<PathBuf>,
     certificate: Option<PathBuf>,
     key: Option<PathBuf>,

@@ -3,7 +3,7 @@
 //!
 //! Every error is returned as `application/problem+json` (RFC 9457), with the number that `seriatim explain` describes.
 
-mod failure;
+mod document;
 mod health;
 mod log_level;
 mod proofs;
@@ -27,19 +27,21 @@ use hyper_util::server::conn::auto::Builder;
 use hyper_util::server::graceful::GracefulShutdown;
 use hyper_util::service::TowerToHyperService;
 use proto::{Problem, ProblemKind};
+use rest::{ClientAddress, HttpFailure};
 use tls::Identity;
 use tokio::sync::{Notify, watch};
 use tokio::time::timeout;
 use tokio_util::io::ReaderStream;
 use tonic::transport::server::Connected;
 use tower::util::MapRequest;
+use utoipa::OpenApi;
 use validator::{AnnounceStatus, ValidatorService};
 
 use crate::api::Api;
 use crate::connections::Connections;
 use crate::metrics::{self, BackupMetrics, ProverMetrics};
 
-use failure::HttpFailure;
+use document::NodeDocument;
 
 /// How long the headers of a connection's first request may take.
 const FIRST_REQUEST_PATIENCE: Duration = Duration::from_secs(10);
@@ -70,6 +72,12 @@ impl std::fmt::Debug for ProverSource {
 type Validator = (ValidatorService, AnnounceStatus, Option<Identity>);
 type ProverRouterState = (ProverSource, Option<Identity>);
 
+type JsonResult = Result<axum::Json<serde_json::Value>, HttpFailure>;
+
+fn shown(view: impl serde::Serialize) -> JsonResult {
+    Ok(axum::Json(crate::json::value(view)))
+}
+
 /// The HTTP routes of a node.
 pub fn node_router(api: &Api) -> Router {
     let v1 = Router::new()
@@ -81,23 +89,24 @@ pub fn node_router(api: &Api) -> Router {
         .route("/holdings/{party}", get(reads::holdings))
         .route("/proposals/{party}", get(reads::proposals))
         .route("/terms/{id}", get(reads::terms))
+        .route("/references/{party}", get(reads::reference))
+        .route("/assets/{asset}", get(reads::asset))
         .route("/heads/latest", get(reads::latest_head))
-        .route("/consistency", get(reads::proof))
+        .route("/consistency", get(reads::consistency_proof))
         .route("/updates", get(updates::updates))
         .route("/evidence/{batch}", get(proofs::evidence))
-        .route("/proofs", get(proofs::status))
+        .route("/proofs", get(proofs::proof_status))
         .route("/attestations", get(proofs::attestations))
-        .route("/attestations/watch", get(proofs::watch))
-        .route("/attestations/{batch}", get(proofs::attestations_of))
-        .route("/errors", get(reads::errors))
-        .route("/errors/{code}", get(reads::error));
+        .route("/attestations/watch", get(proofs::watch_attestations))
+        .route("/attestations/{batch}", get(proofs::attestations_of));
     Router::new()
         .nest("/v1", v1)
+        .merge(rest::described(NodeDocument::openapi))
         .merge(health::node_router())
         .merge(log_level::router())
         .route("/metrics", get(node_metrics))
-        .fallback(failure::no_such_path)
-        .method_not_allowed_fallback(failure::no_such_method)
+        .fallback(rest::no_such_path)
+        .method_not_allowed_fallback(rest::no_such_method)
         .with_state(api.clone())
 }
 
@@ -107,8 +116,8 @@ pub fn validator_router(service: &ValidatorService, standing: &AnnounceStatus, i
         .merge(health::beside_nodes(|(_, standing, _): &Validator| standing.counts()))
         .merge(log_level::router())
         .route("/metrics", get(validator_metrics))
-        .fallback(failure::no_such_path)
-        .method_not_allowed_fallback(failure::no_such_method)
+        .fallback(rest::no_such_path)
+        .method_not_allowed_fallback(rest::no_such_method)
         .with_state((service.clone(), standing.clone(), identity.cloned()))
 }
 
@@ -120,8 +129,8 @@ pub fn prover_router(source: ProverSource, identity: Option<&Identity>) -> Route
         .merge(log_level::router())
         .route("/metrics", get(prover_metrics))
         .route("/v1/replay-copy", get(replay_copy))
-        .fallback(failure::no_such_path)
-        .method_not_allowed_fallback(failure::no_such_method)
+        .fallback(rest::no_such_path)
+        .method_not_allowed_fallback(rest::no_such_method)
         .with_state((source, identity.cloned()))
 }
 
@@ -136,8 +145,8 @@ pub fn backups_router(figures: watch::Receiver<BackupMetrics>, identity: Option<
     Router::new()
         .merge(health::beside_nodes(ready))
         .route("/metrics", get(metrics))
-        .fallback(failure::no_such_path)
-        .method_not_allowed_fallback(failure::no_such_method)
+        .fallback(rest::no_such_path)
+        .method_not_allowed_fallback(rest::no_such_method)
         .with_state(figures)
 }
 
@@ -202,6 +211,7 @@ pub async fn serve(connections: Connections, router: Router, stop: impl Future<O
         let from = move |mut request: Request<_>| {
             requested.notify_one();
             request.extensions_mut().insert(caller.clone());
+            request.extensions_mut().insert(ClientAddress(caller.address));
             request
         };
         let service = TowerToHyperService::new(MapRequest::new(router.clone(), from));

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use ledger::Limits;
+use ledger::note::{ASSET_NAME_BYTES_MAX, DECIMALS_MAX, NOTES_MAX, REFERENCE_BYTES_MAX};
 
 use crate::{api, connections, grpc, http, intake};
 use LimitValue::{Bytes, Count, Time};
@@ -46,6 +47,18 @@ pub fn of_transactions() -> Vec<Limit> {
         Limit { name: "supply_max", value: Count(limits.supply_max), meaning: "Supply changes" },
         Limit { name: "terms_max", value: Count(limits.terms_max), meaning: "Terms proposed, settled or rejected" },
         Limit { name: "legs_max", value: Count(limits.legs_max), meaning: "Legs of one set of terms" },
+        Limit {
+            name: "notes_max",
+            value: Count(NOTES_MAX),
+            meaning: "Notes: references of settlements, and descriptions of assets",
+        },
+        Limit {
+            name: "reference_bytes_max",
+            value: Count(REFERENCE_BYTES_MAX),
+            meaning: "Bytes of a settlement's reference",
+        },
+        Limit { name: "asset_name_bytes_max", value: Count(ASSET_NAME_BYTES_MAX), meaning: "Bytes of an asset's name" },
+        Limit { name: "decimals_max", value: Count(usize::from(DECIMALS_MAX)), meaning: "Decimals of an asset" },
         Limit {
             name: "command_inputs_max",
             value: Count(limits.command_inputs_max),

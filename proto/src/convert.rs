@@ -5,11 +5,13 @@ mod fields;
 mod outputs;
 mod outcomes;
 mod reads;
+mod events;
 mod cluster;
 mod proofs;
 
 pub use cluster::{Cluster, Member, limits, limits_to_wire};
-pub use fields::{Identifier, canonical, identifier};
+pub use events::{BatchEvents, asset, asset_to_wire, description, event_to_wire};
+pub use fields::{Identifier, canonical, identifier, parsed};
 pub use outcomes::{Answer, Decision, SubmissionResult, TransactionStatus, members};
 pub use outputs::{Consumed, Proposal, live_output, live_output_to_wire};
 pub use proofs::{ProofStatus, ProverStatus};

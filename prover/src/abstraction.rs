@@ -523,6 +523,9 @@ impl Numbers<'_, '_> {
             Rejection::TermsSettled { terms, .. } => {
                 rules::open_terms(&body.intent).contains_key(&terms).then_some(OutcomePattern::TermsSettled)
             }
+            Rejection::NoteRepeated { note, .. } => {
+                (usize::from(note) < body.notes.len()).then_some(OutcomePattern::NoteRepeated)
+            }
             _ => None,
         }
     }
@@ -587,11 +590,14 @@ fn conserved(chunk: &Chunk, entry: &Entry, names: &NamedOutputs) -> bool {
     add(&names.inputs, 1) && add(&names.outputs, -1) && flows.values().all(|flow| *flow == 0)
 }
 
-/// Whether a command would choose the same outputs if the payer had no others. A claim that terms had settled is
-/// taken as given, because the replay checks it.
+/// Whether a command would choose the same outputs if the payer had no others. A claim that terms had settled or
+/// that a note is repeated is taken as given, because the replay checks it.
 fn choice(chunk: &Chunk, entry: &Entry, names: &NamedOutputs) -> ChoiceCheck {
     if let RecordedOutcome::Rejected(Rejection::TermsSettled { .. }) = &entry.outcome {
         return ChoiceCheck::TermsSettled;
+    }
+    if let RecordedOutcome::Rejected(Rejection::NoteRepeated { .. }) = &entry.outcome {
+        return ChoiceCheck::NoteRepeated;
     }
     let Intent::Command(command) = &entry.received.transaction().body.intent else { return ChoiceCheck::Right };
     match &entry.outcome {

@@ -418,16 +418,19 @@ impl Rule {
             OutcomePattern::TooFragmented => {
                 all(&[self.in_time.clone(), truth(member.choice == ChoiceCheck::TooFragmented)])
             }
-            OutcomePattern::TermsSettled => {
-                let live = self.inputs.iter().chain(&self.references).map(|facts| facts.live.clone());
-                let settled = [self.in_time.clone(), truth(member.choice == ChoiceCheck::TermsSettled)];
-                all(&live.chain(settled).collect::<Vec<_>>())
-            }
+            OutcomePattern::TermsSettled => self.fails_only_by(member.choice == ChoiceCheck::TermsSettled),
+            OutcomePattern::NoteRepeated => self.fails_only_by(member.choice == ChoiceCheck::NoteRepeated),
             OutcomePattern::Committed
             | OutcomePattern::GroupMemberRejected(..)
             | OutcomePattern::GroupMemberSequenced(_)
             | OutcomePattern::Impossible => truth(false),
         }
+    }
+
+    /// True if the transaction is in time, everything that it names is live, and this last reason applies.
+    fn fails_only_by(&self, applies: bool) -> Bool {
+        let live = self.inputs.iter().chain(&self.references).map(|facts| facts.live.clone());
+        all(&live.chain([self.in_time.clone(), truth(applies)]).collect::<Vec<_>>())
     }
 
     /// True if this is the first output in the list that is not live, and everything checked before is right. Without
@@ -469,6 +472,7 @@ impl Rule {
             210 => vec![OutcomePattern::Insufficient],
             211 => vec![OutcomePattern::TooFragmented],
             213 => vec![OutcomePattern::TermsSettled],
+            214 => vec![OutcomePattern::NoteRepeated],
             _ => Vec::new(),
         };
         debug_assert!(self.number < u16::MAX);

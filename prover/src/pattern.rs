@@ -12,7 +12,7 @@ use ledger::identifier::{canonical_bytes, tagged_hash};
 use crate::solver::solver_version;
 
 /// Version of the patterns and of their encoding as formulas. Like the solver's version, it is part of every key.
-pub const ENCODER_VERSION: u16 = 2;
+pub const ENCODER_VERSION: u16 = 3;
 
 /// The transaction that consumed an output.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, BorshSerialize, BorshDeserialize)]
@@ -113,6 +113,8 @@ pub enum ChoiceCheck {
     TooFragmented,
     /// Terms of the transaction had already settled. Taken from the claim, like the above.
     TermsSettled,
+    /// A note of the transaction had already been committed. Taken from the claim, like the above.
+    NoteRepeated,
 }
 
 /// A claimed outcome; the numbers are those of [`ledger::Rejection`]. Inputs and references count from 0.
@@ -148,6 +150,8 @@ pub enum OutcomePattern {
     Impossible,
     /// 213: terms of the transaction had already settled.
     TermsSettled,
+    /// 214: a note of the transaction had already been committed.
+    NoteRepeated,
 }
 
 /// One transaction of a pattern.

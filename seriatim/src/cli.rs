@@ -3,6 +3,7 @@
 pub mod node;
 mod validator;
 mod prover;
+mod desk;
 mod dev;
 pub mod demo;
 pub mod bench;
@@ -61,6 +62,8 @@ enum CliCommand {
     Validator(Box<validator::ValidatorArgs>),
     /// Run a prover, which proves every batch and submits attestations to the ledger
     Prover(Box<prover::ProverArgs>),
+    /// Run a desk, which settles for a firm in plain JSON
+    Desk(Box<desk::DeskArgs>),
     /// Run a whole cluster on this machine, for development
     Dev(dev::DevArguments),
     Demo(demo::DemoArguments),
@@ -77,7 +80,7 @@ enum CliCommand {
     #[command(subcommand)]
     Backups(backups::BackupsCommand),
     Restore(restore::RestoreArguments),
-    /// Check the health of the node, validator or prover on this machine
+    /// Check the health of the node, validator, prover or desk on this machine
     Health(health::HealthArguments),
     /// Collect status, metrics, settings and logs in one file, to let others investigate a problem
     SupportBundle(support::SupportArguments),
@@ -131,6 +134,7 @@ impl Cli {
             CliCommand::Node(_)
                 | CliCommand::Validator(_)
                 | CliCommand::Prover(_)
+                | CliCommand::Desk(_)
                 | CliCommand::Dev(_)
                 | CliCommand::Demo(_)
                 | CliCommand::Bench(_)
@@ -150,6 +154,7 @@ impl Cli {
             CliCommand::Node(args) => args.run().await,
             CliCommand::Validator(args) => args.run().await,
             CliCommand::Prover(args) => args.run().await,
+            CliCommand::Desk(args) => args.run().await,
             CliCommand::Dev(arguments) => dev::run(arguments).await,
             CliCommand::Wallet(arguments) => wallet::run(*arguments).await,
             CliCommand::Demo(arguments) => demo::run(arguments).await,

@@ -108,7 +108,7 @@ pub enum Table {
     Owners,
     /// The spender of each spent output, by creating and spending transaction.
     Spent,
-    /// Place and outcome of each transaction, by its id and by the ids of the terms that it settled; and the last refund of terms.
+    /// Place and outcome of each transaction, by its id and by the ids of its notes and of the terms that it settled; and the last refund of terms.
     Transactions,
     /// Ordered batches with their outcomes.
     Batches,
@@ -118,7 +118,7 @@ pub enum Table {
     Heads,
     /// Attestations of provers.
     Attestations,
-    /// Single values, and the open proposals.
+    /// Single values, the open proposals, and the descriptions of assets.
     Meta,
 }
 

@@ -11,6 +11,7 @@
 //!
 //! Deliberately absent: Raft, and the rules of the ledger (see crate `ledger`).
 
+mod assets;
 mod attestations;
 mod codec;
 mod history;
@@ -361,6 +362,12 @@ impl LedgerState {
         self.read().core.configuration.clone()
     }
 
+    /// The active protocol version.
+    #[must_use]
+    pub fn protocol(&self) -> Protocol {
+        self.read().core.configuration.protocol
+    }
+
     /// The cluster and the group of this ledger.
     #[must_use]
     pub const fn identity(&self) -> LedgerIdentity {
@@ -535,6 +542,9 @@ impl LedgerState {
         memory.current.add_effects(memory.flushed.as_ref().map(|flushed| &*flushed.changes), &effects);
         memory.current.add_settled(head.batch, &effects.settled);
         memory.current.refunds.extend(effects.refunds.iter().copied());
+        for (description, sequence) in &effects.descriptions {
+            memory.current.descriptions.entry(description.asset).or_insert_with(|| (*sequence, description.clone()));
+        }
         let (record, results) = BatchRecord::of_bundle(head, bundle, effects);
         let batch = memory.current.add_batch(record, tiles);
         (results, Some(batch), head)

@@ -177,6 +177,7 @@ fn transaction_until(valid_until: u64, nonce: u64, intent: Intent, signers: &[Si
         group: 0,
         valid_until: LogTime::from_unix_millis(valid_until),
         nonce,
+        notes: Vec::new(),
         atomic: None,
         seen_head: None,
         signers: keys.iter().map(SigningKey::party).collect(),

@@ -9,9 +9,9 @@ use std::collections::BTreeMap;
 use ledger::merkle::empty_root;
 use ledger::transaction::SeenHead;
 use ledger::{
-    Allocation, AssetType, AtomicGroupId, Body, Command, Contract, Grant, Hash, Input, Intent, Leg, LogTime, Movements,
-    Origin, Party, Position, Quantity, Reference, Sequence, SupplyChange, Terms, TermsAction, TermsEntry, Transaction,
-    TransactionId, Unlock,
+    Allocation, AssetDescription, AssetType, AtomicGroupId, Body, Command, Contract, Grant, Hash, Input, Intent, Leg,
+    LogTime, Movements, Note, Origin, Party, Position, Quantity, Reference, ReferenceTarget, Sequence, SupplyChange,
+    Terms, TermsAction, TermsEntry, Transaction, TransactionId, Unlock,
 };
 use proptest::prelude::*;
 
@@ -128,6 +128,27 @@ struct TransactionContent {
     signers: Vec<&'static str>,
 }
 
+/// For a quarter of all transactions, a note of their first signer. There are few different ones, so they repeat.
+fn notes(intent: &Intent, signer: Option<&Party>, step: &RandomStep) -> Vec<Note> {
+    let Some(party) = signer.copied().filter(|_| step.sin >= 120) else { return Vec::new() };
+    let target = match intent {
+        Intent::Command(Command::Settle { .. }) => Some(ReferenceTarget::Terms(0)),
+        Intent::Command(Command::Transfer { .. }) => Some(ReferenceTarget::Payment(0)),
+        Intent::Movements(movements) => match (movements.terms.first(), movements.outputs.first()) {
+            (Some(entry), _) => (entry.action != TermsAction::Reject).then_some(ReferenceTarget::Terms(0)),
+            (None, Some(Contract::Position(held))) => {
+                held.quantity.is_positive().then_some(ReferenceTarget::Payment(0))
+            }
+            (None, _) => None,
+        },
+    };
+    let reference = format!("T-{}", step.sin % 3).parse().unwrap();
+    let asset = AssetType { issuer: party, symbol: SYMBOLS[0].parse().unwrap() };
+    let description =
+        Note::Description(AssetDescription { asset, name: "a name".parse().unwrap(), decimals: step.amount });
+    vec![target.map_or(description, |target| Note::Reference { party, reference, target })]
+}
+
 impl HistoryWriter {
     fn submission(&mut self, steps: &[RandomStep], log_time: u64) -> Submitted {
         if let ([RandomStep { kind: TransactionKind::Again, picks, .. }], false) = (steps, self.earlier.is_empty()) {
@@ -190,6 +211,7 @@ impl HistoryWriter {
             nonce: self.nonce,
             seen_head,
             signers: named.keys().copied().collect(),
+            notes: notes(&content.intent, named.keys().next(), step),
             intent: content.intent,
             atomic: None,
         };

@@ -201,6 +201,13 @@ impl Model {
             Intent::Command(command) => self.command(command, limits),
         }?;
         change.settled = self.settles(&body.intent)?;
+        let notes = (0_u16..).zip(&body.notes).map(|(index, note)| (note.id().index_key(), index));
+        if let Some((_, note, winner)) =
+            notes.clone().filter_map(|(key, index)| Some((key, index, self.remembered(&key)?))).min()
+        {
+            return Err(Rejection::NoteRepeated { note, winner });
+        }
+        change.settled.extend(notes.map(|(key, _)| key));
         Ok(change)
     }
 
@@ -219,16 +226,18 @@ impl Model {
         if self.protocol < Protocol::TERMS_SETTLE_ONCE {
             return Ok(Vec::new());
         }
-        let remembered = |terms: &TermsId| {
-            let winner = self.settled.get(terms)?;
-            // a winner in the current unit has no record yet
-            let sequence = self.records.get(winner).map_or(self.sequence(), |record| record.sequence);
-            (sequence >= self.history.beginning().sequence).then_some((*terms, *winner))
-        };
-        match settled.iter().chain(&proposed).filter_map(remembered).min() {
+        match settled.iter().chain(&proposed).filter_map(|terms| Some((*terms, self.remembered(terms)?))).min() {
             Some((terms, winner)) => Err(Rejection::TermsSettled { terms, winner }),
             None => Ok(settled),
         }
+    }
+
+    /// The transaction that settled these terms or committed this note, as far as the kept history shows.
+    fn remembered(&self, key: &TermsId) -> Option<TransactionId> {
+        let winner = self.settled.get(key)?;
+        // a winner in the current unit has no record yet
+        let sequence = self.records.get(winner).map_or(self.sequence(), |record| record.sequence);
+        (sequence >= self.history.beginning().sequence).then_some(*winner)
     }
 
     fn movements(&self, movements: &Movements, time: LogTime) -> Result<Change, Rejection> {

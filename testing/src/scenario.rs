@@ -16,6 +16,7 @@
 //! `spend C [by RIGHT]`, `refer C`, `out C`; `issue Q SYM`, `redeem Q SYM`; `propose T`, `settle T`, `reject T`;
 //! `transfer A B Q SYM` and `swap T` make it a command; `until MS`, `head latest|bogus`, `cluster other`, `group N`;
 //! `nonce N` (equal statements with one nonce are one transaction);
+//! `note A REFERENCE pays|terms INDEX` (`#` in a reference is the note's index), `describe SYM DECIMALS`;
 //! `trailing` and `cut` damage the bytes; `absent`, `loose`, `first` damage a group; `times N STATEMENT` repeats.
 //!
 //! `C` is a contract (`alice:10:USD`, `grant:alice:USD`, `lock:T:0[,qty=..,payer=..,asset=..,return=..,expires=..]`,
@@ -28,9 +29,9 @@ use ledger::apply::MemberResult;
 use ledger::signature::SigningKey;
 use ledger::transaction::{ReceivedTransaction, SeenHead};
 use ledger::{
-    Allocation, AtomicGroupId, Body, ClusterId, Command, Contract, Grant, Hash, Input, Intent, Leg, LogTime, Movements,
-    Origin, Position, Quantity, RecordedOutcome, Reference, Rejection, Sequence, Signature, SupplyChange, Terms,
-    TermsAction, TermsEntry, Transaction, TransactionId, Unlock,
+    Allocation, AssetDescription, AtomicGroupId, Body, ClusterId, Command, Contract, Grant, Hash, Input, Intent, Leg,
+    LogTime, Movements, Note, Origin, Position, Quantity, RecordedOutcome, Reference, ReferenceTarget, Rejection,
+    Sequence, Signature, SupplyChange, Terms, TermsAction, TermsEntry, Transaction, TransactionId, Unlock,
 };
 
 use crate::support::{Submitted, TestLedger, asset, identity, key, party, verdicts};
@@ -326,6 +327,7 @@ impl ScenarioDraft {
             group: 0,
             valid_until: LogTime::from_unix_millis(VALID_UNTIL),
             nonce,
+            notes: Vec::new(),
             atomic: None,
             seen_head: None,
             signers: Vec::new(),
@@ -381,6 +383,17 @@ impl ScenarioDraft {
                 self.command = Some(Command::Transfer { asset: asset(symbol), from, to, quantity: quantity(amount) });
             }
             ["swap", terms] => self.command = Some(Command::Settle { terms: run.table.terms[*terms].clone() }),
+            ["note", author, reference, kind, index] => {
+                let index = index.parse().unwrap();
+                let target =
+                    if *kind == "pays" { ReferenceTarget::Payment(index) } else { ReferenceTarget::Terms(index) };
+                let reference = reference.replace('#', &self.body.notes.len().to_string()).parse().unwrap();
+                self.body.notes.push(Note::Reference { party: party(author), reference, target });
+            }
+            ["describe", symbol, decimals] => {
+                let (name, decimals) = ("a name".parse().unwrap(), decimals.parse().unwrap());
+                self.body.notes.push(Note::Description(AssetDescription { asset: asset(symbol), name, decimals }));
+            }
             _ => self.movement(&words, run),
         }
     }

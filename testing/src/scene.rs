@@ -92,6 +92,7 @@ impl SceneDraft {
             seen_head: None,
             signers,
             intent: Intent::Movements(self.movements.clone()),
+            notes: Vec::new(),
             atomic: None,
         }
     }

@@ -211,7 +211,7 @@ fn params_of(
     names: &[String],
     until: SystemTime,
 ) -> Result<CertificateParams, AuthorityFault> {
-    let serves = matches!(role, Role::Node(_) | Role::Validator | Role::Prover);
+    let serves = role.serves();
     let local = LOCAL_NAMES.iter().map(|name| (*name).to_owned()).filter(|_| serves);
     let mut names: Vec<String> = names.iter().cloned().chain(local).collect();
     names.dedup();

@@ -89,8 +89,10 @@ pub fn secured_fault<'a>(fault: &'a (dyn Error + 'static)) -> Option<&'a Connect
 pub enum Expectation {
     /// None in particular, for services outside the cluster: only the host name in the certificate counts.
     Anybody,
-    /// Any role that serves.
+    /// Any role of the cluster that serves.
     Server,
+    /// The same, or a desk.
+    ServerOrDesk,
     /// A node's certificate, whatever its number.
     AnyNode,
     /// The certificate of the node with this number.
@@ -102,6 +104,7 @@ impl Expectation {
         match self {
             Self::Anybody => true,
             Self::Server => matches!(found, Some(Role::Node(_) | Role::Validator | Role::Prover)),
+            Self::ServerOrDesk => found.is_some_and(Role::serves),
             Self::AnyNode => found.is_some_and(Role::is_node),
             Self::Node(number) => found == Some(Role::Node(number)),
         }
@@ -113,6 +116,7 @@ impl fmt::Display for Expectation {
         match self {
             Self::Anybody => formatter.write_str("anybody"),
             Self::Server => formatter.write_str("a node, a validator or a prover"),
+            Self::ServerOrDesk => formatter.write_str("a node, a validator, a prover or a desk"),
             Self::AnyNode => formatter.write_str("a node"),
             Self::Node(number) => write!(formatter, "node {number}"),
         }
@@ -193,7 +197,7 @@ impl Identity {
     /// If the connection cannot be made.
     pub async fn connect_http(&self, host: &str, port: u16, by_name: bool) -> Result<SecuredStream, ConnectFault> {
         let (stream, found) = shake_hands(self.caller(by_name), host, port).await?;
-        let expected = Expectation::Server;
+        let expected = Expectation::ServerOrDesk;
         if expected.is_met(found) {
             return Ok(stream);
         }

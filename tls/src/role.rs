@@ -19,11 +19,13 @@ pub enum Role {
     Operator,
     /// A program or person that submits transactions and reads the ledger.
     Client,
+    /// Serves JSON to a firm's own systems. To nodes, it is a client.
+    Desk,
 }
 
 /// A text that is not a role.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("\"{0}\" is not a role: use node/NUMBER, validator, prover, operator or client")]
+#[error("\"{0}\" is not a role: use node/NUMBER, validator, prover, desk, operator or client")]
 pub struct RoleSyntax(String);
 
 impl Role {
@@ -39,6 +41,7 @@ impl Role {
             Self::Prover => format!("{}prover", Self::URI_PREFIX),
             Self::Operator => format!("{}operator", Self::URI_PREFIX),
             Self::Client => format!("{}client", Self::URI_PREFIX),
+            Self::Desk => format!("{}desk", Self::URI_PREFIX),
         }
     }
 
@@ -46,6 +49,12 @@ impl Role {
     #[must_use]
     pub const fn is_node(self) -> bool {
         matches!(self, Self::Node(_))
+    }
+
+    /// Whether others connect to it, so that its certificate has host names.
+    #[must_use]
+    pub const fn serves(self) -> bool {
+        matches!(self, Self::Node(_) | Self::Validator | Self::Prover | Self::Desk)
     }
 
     /// The role in a certificate, whose signature the caller has to verify. `None` if the certificate names no role, an
@@ -79,6 +88,7 @@ impl FromStr for Role {
             None if text == "prover" => Some(Self::Prover),
             None if text == "operator" => Some(Self::Operator),
             None if text == "client" => Some(Self::Client),
+            None if text == "desk" => Some(Self::Desk),
             Some(_) | None => None,
         };
         role.ok_or_else(|| RoleSyntax(text.to_owned()))
@@ -93,6 +103,7 @@ impl fmt::Display for Role {
             Self::Prover => formatter.write_str("a prover"),
             Self::Operator => formatter.write_str("an operator"),
             Self::Client => formatter.write_str("a client"),
+            Self::Desk => formatter.write_str("a desk"),
         }
     }
 }
@@ -111,6 +122,7 @@ mod tests {
             ("prover", Role::Prover),
             ("operator", Role::Operator),
             ("client", Role::Client),
+            ("desk", Role::Desk),
         ] {
             assert_eq!(text.parse::<Role>().unwrap(), role);
             assert_eq!(role.uri(), format!("seriatim://role/{text}"));

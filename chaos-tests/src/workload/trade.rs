@@ -290,6 +290,7 @@ impl WorkloadMarket {
             group: self.identity.group,
             valid_until: self.time_in(if short { SHORT_VALIDITY } else { self.validity }),
             nonce: self.next_nonce(),
+            notes: Vec::new(),
             atomic: None,
             seen_head: if self.dice.chance(200) { self.seen() } else { None },
             signers,

@@ -12,6 +12,7 @@ use ledger::{
 
 use crate::commands::{self, Held};
 use crate::evidence::{Chunk, Entry, Fate, Touched, TouchedIndex};
+use crate::notes;
 use crate::rules::{self, small};
 use crate::state::{History, HoldingBefore, HoldingChanges, ReplayState, held};
 use crate::verdict::{Counterexample, Finding, Invariant};
@@ -320,6 +321,9 @@ impl<'a> Pass<'a> {
 
     /// The serial rule for one transaction. Either all its effects are applied, or none.
     fn judge(&mut self, entry: &Entry, slots: &TouchedSlots, undo: &mut Undo) -> Result<Vec<OutputId>, Rejection> {
+        if !(entry.received.transaction().body.notes.is_empty() || self.state.may_have_notes()) {
+            return Err(Rejection::Malformed {});
+        }
         self.judge_times(entry)?;
         match &entry.received.transaction().body.intent {
             Intent::Movements(movements) => {
@@ -384,16 +388,19 @@ impl<'a> Pass<'a> {
         Ok(())
     }
 
-    /// Without a state, the claim that terms had settled before is part of the hypothesis.
+    /// Without a state, the claim that terms had settled or a note was committed before is part of the hypothesis.
     fn settled_as_claimed(&self, entry: &Entry) -> Option<Rejection> {
-        let RecordedOutcome::Rejected(reason @ Rejection::TermsSettled { terms, .. }) = &entry.outcome else {
-            return None;
+        let RecordedOutcome::Rejected(reason) = &entry.outcome else { return None };
+        let body = &entry.received.transaction().body;
+        let is_its_own = if let Rejection::TermsSettled { terms, .. } = reason {
+            rules::open_terms(&body.intent).contains_key(terms)
+        } else {
+            matches!(reason, Rejection::NoteRepeated { note, .. } if usize::from(*note) < body.notes.len())
         };
-        let open = rules::open_terms(&entry.received.transaction().body.intent);
-        (self.state.history() == History::Claimed && open.contains_key(terms)).then(|| reason.clone())
+        (self.state.history() == History::Claimed && is_its_own).then(|| reason.clone())
     }
 
-    /// Checks that terms settle only once, and records those that settle now.
+    /// Checks that terms settle and notes are committed only once, and records those of this transaction.
     fn judge_terms(&mut self, entry: &Entry, undo: &mut Undo) -> Result<(), Rejection> {
         if let Some(reason) = self.settled_as_claimed(entry) {
             return Err(reason);
@@ -402,12 +409,20 @@ impl<'a> Pass<'a> {
             return Ok(());
         }
         let open = rules::open_terms(&entry.received.transaction().body.intent);
+        let winner = |key: &TermsId| self.settled.get(key).copied().or_else(|| self.state.settled_by(key));
         for terms in open.keys() {
-            if let Some(winner) = self.settled.get(terms).copied().or_else(|| self.state.settled_by(terms)) {
+            if let Some(winner) = winner(terms) {
                 return Err(Rejection::TermsSettled { terms: *terms, winner });
             }
         }
-        for (terms, _) in open.into_iter().filter(|(_, settles)| *settles) {
+        let notes = notes::by_id(&entry.received.transaction().body);
+        for (id, note) in &notes {
+            if let Some(winner) = winner(&id.index_key()) {
+                return Err(Rejection::NoteRepeated { note: *note, winner });
+            }
+        }
+        let settled = open.into_iter().filter_map(|(terms, settles)| settles.then_some(terms));
+        for terms in settled.chain(notes.keys().map(ledger::NoteId::index_key)) {
             self.settled.insert(terms, entry.id());
             undo.settled.push(terms);
         }
@@ -631,7 +646,9 @@ fn concerned(outcome: &RecordedOutcome) -> Option<(Option<TransactionId>, Option
         RecordedOutcome::Rejected(
             Rejection::NotYetExpired { input, .. } | Rejection::AllocationExpired { input, .. },
         ) => Some((None, Some(*input), None)),
-        RecordedOutcome::Rejected(Rejection::TermsSettled { winner, .. }) => Some((Some(*winner), None, None)),
+        RecordedOutcome::Rejected(Rejection::TermsSettled { winner, .. } | Rejection::NoteRepeated { winner, .. }) => {
+            Some((Some(*winner), None, None))
+        }
         RecordedOutcome::Rejected(_) | RecordedOutcome::Committed { .. } => None,
     }
 }

@@ -12,8 +12,9 @@
 pub use client::*;
 pub use ledger;
 pub use ledger::{
-    AssetType, Body, Command, Contract, Intent, Leg, LogTime, OutcomeRecord, OutputId, Party, Position, Quantity,
-    Receipt, Rejection, Sequence, Signature, Symbol, Terms, TermsId, TransactionId,
+    AssetDescription, AssetType, Body, Command, Contract, EventKind, Intent, Leg, LogTime, OutcomeRecord, OutputId,
+    Party, Position, Quantity, Receipt, Rejection, Sequence, SettlementEvent, SettlementReference, Signature, Symbol,
+    Terms, TermsId, TransactionId,
 };
 pub use seams;
 pub use seams::{Clock, Entropy, OsEntropy, SystemClock};

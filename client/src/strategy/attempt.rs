@@ -11,11 +11,11 @@ use tokio::time::sleep;
 use super::metrics::StrategyCounters;
 use super::outbox::{Outbox, OutboxFault, Unreported};
 use super::request::{Item, Unsettled};
+use super::scope::StrategyOwner;
 use crate::client::Client;
-use crate::key::Key;
 use crate::outcome::{Outcome, Unresolved, lost_input};
 use crate::outputs::some_outputs_of;
-use crate::prepared::SignedTransaction;
+use crate::prepared::{Prepared, SignedTransaction};
 use crate::submitter::Submitter;
 
 /// How many times an unknown outcome is resolved, each time until the client's deadline. Together, that is longer than a
@@ -31,7 +31,7 @@ const RESOLVE_PAUSE: Duration = Duration::from_millis(200);
 pub(super) struct TransactionSender {
     pub(super) client: Client,
     pub(super) submitter: Submitter,
-    pub(super) key: Key,
+    pub(super) owner: StrategyOwner,
     pub(super) outbox: Option<Outbox>,
     pub(super) counters: StrategyCounters,
 }
@@ -66,7 +66,7 @@ pub(super) enum Ending {
     },
     /// Another transaction consumed a position of its claim.
     LostRace(OutputId, Rejection),
-    /// One request cannot be carried out: its terms have settled, or an allocation that it needs is gone or has expired.
+    /// One request cannot be carried out: its terms have settled, its reference is used, or an allocation that it needs is gone or has expired.
     ItemFailed(usize, Rejection),
     /// It cannot happen, for a reason that does not point to a single request.
     Fell(Unsettled),
@@ -76,7 +76,22 @@ pub(super) enum Ending {
 
 impl TransactionSender {
     pub(super) fn party(&self) -> Party {
-        self.key.party()
+        self.owner.signer.party()
+    }
+
+    /// Adds the party's signature, if the transaction needs it.
+    pub(super) async fn sign(&self, prepared: Prepared) -> Result<Prepared, Unsettled> {
+        if !prepared.required_signers().contains(&self.party()) {
+            return Ok(prepared);
+        }
+        self.owner.signer.add_signature(prepared).await.map_err(Unsettled::Refused)
+    }
+
+    /// The party's live outputs within the scope. Each was live at some time between the first page and now.
+    pub(super) async fn read_ledger(&self) -> Result<Vec<LiveOutput>, Problem> {
+        let mut outputs = self.client.all_holdings(&self.party()).await?;
+        outputs.retain(|output| self.owner.assets.contains(&output.contract.asset()));
+        Ok(outputs)
     }
 
     /// Returns the request if the ledger may still carry it out. Otherwise, fails it as expired.
@@ -137,6 +152,9 @@ impl TransactionSender {
         }
         for item in &draft.items {
             item.request.write(&item.legs, &mut transaction);
+            if let Some(reference) = &item.reference {
+                transaction.reference(party, reference.clone());
+            }
         }
         for (asset, quantity) in &draft.pieces {
             transaction.transfer(party, party, *asset, *quantity);
@@ -144,10 +162,7 @@ impl TransactionSender {
         for allocation in &draft.expired {
             transaction.expire(allocation);
         }
-        let prepared = transaction.into_prepared()?;
-        let signs = prepared.required_signers().contains(&party);
-        let signed = if signs { prepared.sign(&self.key)? } else { prepared };
-        Ok(signed.into_signed()?)
+        Ok(self.sign(transaction.into_prepared()?).await?.into_signed()?)
     }
 
     /// Submits until the outcome is definite, or can no longer be found out. A transaction that happened stays in the outbox
@@ -198,7 +213,7 @@ impl TransactionSender {
             Outcome::Committed { record, batch } => {
                 // the outputs of other parties do not matter here
                 let is_own = |created: &Contract| match created {
-                    Contract::Position(held) => held.owner == self.party(),
+                    Contract::Position(held) => held.owner == self.party() && self.owner.assets.contains(&held.asset),
                     Contract::Allocation(_) => true,
                     Contract::Grant(_) => false,
                 };
@@ -230,6 +245,12 @@ impl Draft {
     fn blame(&self, rejection: Rejection) -> Ending {
         if let Rejection::TermsSettled { terms, .. } = &rejection
             && let Some(item) = self.items.iter().position(|item| item.request.terms().id() == *terms)
+        {
+            return Ending::ItemFailed(item, rejection);
+        }
+        let mut with_note = self.items.iter().enumerate().filter(|(_, item)| item.reference.is_some());
+        if let Rejection::NoteRepeated { note, .. } = &rejection
+            && let Some((item, _)) = with_note.nth(usize::from(*note))
         {
             return Ending::ItemFailed(item, rejection);
         }

@@ -8,13 +8,12 @@ use std::sync::Arc;
 use futures::FutureExt;
 use futures::future::BoxFuture;
 use ledger::view::LiveOutput;
-use ledger::{AssetType, Command, Leg, Limits, Quantity, Rejection, Terms};
+use ledger::{AssetType, Command, Leg, Limits, Quantity, Rejection, SettlementReference, Terms};
 use proto::Problem;
 use proto::convert::Proposal;
 use tokio::sync::{Mutex, Semaphore};
 
 use super::attempt::{Draft, Ending, TransactionSender};
-use super::engine::read_ledger;
 use super::funds::{Funds, Stock, sum};
 use super::metrics::Metrics;
 use super::outbox::Unreported;
@@ -23,7 +22,7 @@ use super::{Strategy, StrategyOptions};
 use crate::Key;
 use crate::builder::BuildFault;
 use crate::outcome::Outcome;
-use crate::prepared::Prepared;
+use crate::prepared::{Prepared, SignatureFault};
 use crate::wallet::Shortage;
 
 /// Obtains the signatures of a command's other payers.
@@ -68,16 +67,14 @@ impl CommandLane {
         options: &StrategyOptions,
     ) -> Result<Self, Problem> {
         let limits = sender.client.cluster().await?.limits;
-        let live = read_ledger(&sender.client, sender.party()).await?;
+        let live = sender.read_ledger().await?;
         sender.return_expired(&live, |_, _| ()).await;
         let lane =
             CommandWorker { sender, co_signer, limits, retries_max: options.retries_max, merging: Mutex::default() };
         Ok(Self { lane: Arc::new(lane), window: options.window() })
     }
-}
 
-impl Strategy for CommandLane {
-    fn settle(&self, request: Request) -> Settlement {
+    fn begin(&self, request: Request, reference: Option<SettlementReference>) -> Settlement {
         let (reply, settlement) = Settlement::pending();
         let place = Arc::clone(&self.window).try_acquire_owned();
         self.lane.sender.counters.request(place.is_ok());
@@ -87,7 +84,7 @@ impl Strategy for CommandLane {
         };
         let lane = Arc::clone(&self.lane);
         drop(seams::tasks::spawn(async move {
-            let (outcome, unreported) = match lane.carry_out(request).await {
+            let (outcome, unreported) = match lane.carry_out(request, reference).await {
                 Ok((settled, unreported)) => (Ok(settled), unreported),
                 Err(fault) => (Err(fault), None),
             };
@@ -106,6 +103,16 @@ impl Strategy for CommandLane {
         }));
         settlement
     }
+}
+
+impl Strategy for CommandLane {
+    fn settle(&self, request: Request) -> Settlement {
+        self.begin(request, None)
+    }
+
+    fn settle_as(&self, request: Request, reference: SettlementReference) -> Settlement {
+        self.begin(request, Some(reference))
+    }
 
     /// Empty, because the ledger chooses which positions pay.
     fn stocks(&self) -> BTreeMap<AssetType, Stock> {
@@ -118,7 +125,11 @@ impl Strategy for CommandLane {
 }
 
 impl CommandWorker {
-    async fn carry_out(&self, request: Request) -> Result<(Settled, Option<Unreported>), Unsettled> {
+    async fn carry_out(
+        &self,
+        request: Request,
+        reference: Option<SettlementReference>,
+    ) -> Result<(Settled, Option<Unreported>), Unsettled> {
         let payment = request.payment().copied();
         let Request::Settle(Proposal { terms, allocations }) = request else {
             return Err(Unsettled::Unsupported("lock funds: commands draw on what is free when they are applied"));
@@ -134,7 +145,7 @@ impl CommandWorker {
                 }
                 None => Command::Settle { terms: terms.clone() },
             };
-            let (outcome, unreported) = self.send(command).await?;
+            let (outcome, unreported) = self.send(command, reference.clone()).await?;
             let rejection = match outcome {
                 Outcome::Committed { record, batch } => {
                     let transaction = record.transaction;
@@ -155,10 +166,18 @@ impl CommandWorker {
         }
     }
 
-    async fn send(&self, command: Command) -> Result<(Outcome, Option<Unreported>), Unsettled> {
+    async fn send(
+        &self,
+        command: Command,
+        reference: Option<SettlementReference>,
+    ) -> Result<(Outcome, Option<Unreported>), Unsettled> {
         let context = self.sender.client.context().await.map_err(Unsettled::Refused)?;
-        let prepared = Prepared::command(&context, command).map_err(BuildFault::from)?;
-        let signed = prepared.sign(&self.sender.key)?;
+        let reference = reference.map(|reference| (self.sender.party(), reference));
+        let prepared = Prepared::command_as(&context, command, reference).map_err(BuildFault::from)?;
+        if !prepared.required_signers().contains(&self.sender.party()) {
+            return Err(SignatureFault::NotASigner(self.sender.party()).into());
+        }
+        let signed = self.sender.sign(prepared).await?;
         let signed = self.co_signer.co_sign(signed).await?.finish()?;
         Ok(self.sender.send(signed, 1).await)
     }
@@ -174,7 +193,7 @@ impl CommandWorker {
             return Ok(false);
         }
         let _one_at_a_time = self.merging.lock().await;
-        let read = async || read_ledger(&self.sender.client, *party).await;
+        let read = async || self.sender.read_ledger().await;
         let Ok(mut live) = read().await else { return Ok(false) };
         if !self.sender.expired_of(&live).is_empty() {
             self.sender.return_expired(&live, |_, _| ()).await;

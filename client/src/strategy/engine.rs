@@ -33,7 +33,6 @@ use super::funds::{Funds, Stock};
 use super::request::{Item, Unsettled};
 use super::window::CongestionWindow;
 use upkeep::read_end;
-pub(super) use upkeep::read_ledger;
 
 /// The most requests taken from the channel at once.
 const TAKEN_MAX: usize = 1_024;
@@ -168,7 +167,7 @@ impl Engine {
         let limits = sender.client.cluster().await?.limits;
         let options = EngineOptions { batch_max: options.batch_max.min(limits.terms_max), ..options };
         let now = Instant::now();
-        let live = read_ledger(&sender.client, sender.party()).await?;
+        let live = sender.read_ledger().await?;
         let mut engine = Self {
             sender,
             options,

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use ledger::AssetType;
+use ledger::{AssetType, SettlementReference};
 use tokio::sync::{Semaphore, mpsc};
 
 use super::attempt::TransactionSender;
@@ -33,17 +33,25 @@ impl RequestIntake {
         let (requests, arrivals) = mpsc::unbounded_channel();
         (Self { sender, funds, requests, window: options.window() }, arrivals)
     }
-}
 
-impl Strategy for RequestIntake {
-    fn settle(&self, request: Request) -> Settlement {
-        let (item, settlement) = Item::new(request, &self.sender.party(), &self.window);
+    fn begin(&self, request: Request, reference: Option<SettlementReference>) -> Settlement {
+        let (item, settlement) = Item::new(request, reference, &self.sender.party(), &self.window);
         self.sender.counters.request(item.is_some());
         if let Some(item) = item {
             // if the task is gone, dropping the item ends its future with an error
             let _sent = self.requests.send(item);
         }
         settlement
+    }
+}
+
+impl Strategy for RequestIntake {
+    fn settle(&self, request: Request) -> Settlement {
+        self.begin(request, None)
+    }
+
+    fn settle_as(&self, request: Request, reference: SettlementReference) -> Settlement {
+        self.begin(request, Some(reference))
     }
 
     fn stocks(&self) -> BTreeMap<AssetType, Stock> {

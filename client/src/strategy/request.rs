@@ -7,7 +7,9 @@ use std::sync::Arc;
 use std::task::{Context, Poll};
 
 use ledger::view::LiveOutput;
-use ledger::{AssetType, Contract, Leg, LogTime, OutputId, Party, Quantity, Rejection, Terms, TransactionId};
+use ledger::{
+    AssetType, Contract, Leg, LogTime, OutputId, Party, Quantity, Rejection, SettlementReference, Terms, TransactionId,
+};
 use proto::convert::Proposal;
 use proto::problem::Retry;
 use proto::{Problem, ProblemKind};
@@ -289,6 +291,7 @@ impl Request {
 /// A request with the engine's state for it.
 pub(super) struct Item {
     pub(super) request: Request,
+    pub(super) reference: Option<SettlementReference>,
     pub(super) legs: Vec<u16>,
     pub(super) needs: Vec<(AssetType, Quantity)>,
     pub(super) arrived: tokio::time::Instant,
@@ -314,7 +317,12 @@ impl Debug for Item {
 
 impl Item {
     /// Accepts a request of this party. If it is obviously wrong, its result is ready at once.
-    pub(super) fn new(request: Request, party: &Party, window: &Arc<Semaphore>) -> (Option<Self>, Settlement) {
+    pub(super) fn new(
+        request: Request,
+        reference: Option<SettlementReference>,
+        party: &Party,
+        window: &Arc<Semaphore>,
+    ) -> (Option<Self>, Settlement) {
         let (reply, settlement) = Settlement::pending();
         let read = || -> Result<_, Unsettled> {
             let place = Arc::clone(window).try_acquire_owned().map_err(|_full| Unsettled::TooManyOpen)?;
@@ -331,6 +339,7 @@ impl Item {
                 (
                     Some(Self {
                         request,
+                        reference,
                         legs,
                         needs,
                         arrived,

@@ -19,7 +19,7 @@ use tokio::time::{Instant, sleep, timeout_at};
 
 use super::StrategyOptions;
 use super::attempt::{Draft, Ending, TransactionSender, may_succeed_later};
-use super::engine::{SharedFunds, read_ledger};
+use super::engine::SharedFunds;
 use super::funds::{Funds, less, quantity_of, sum};
 use super::intake::RequestIntake;
 use super::model::CostModel;
@@ -122,7 +122,7 @@ impl Bursts {
     /// Settles the requests that the party's positions can pay. Returns requests for the next burst: those to be retried, and
     /// those that wait for positions which this burst uses.
     async fn settle_burst(&self, asset: AssetType, items: Vec<Item>) -> Vec<Item> {
-        let live = match read_ledger(&self.sender.client, self.sender.party()).await {
+        let live = match self.sender.read_ledger().await {
             Ok(live) => live,
             Err(problem) => {
                 items.into_iter().for_each(|item| self.fail(item, Unsettled::Refused(problem.clone())));

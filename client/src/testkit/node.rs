@@ -5,20 +5,21 @@ use std::future::pending;
 use std::sync::{Arc, Mutex, PoisonError};
 
 use bytes::Bytes;
-use futures::future::BoxFuture;
+use futures::future::{BoxFuture, ready};
 use futures::stream::{self, BoxStream, FuturesUnordered};
 use futures::{FutureExt, StreamExt};
 use ledger::identifier::canonical_bytes;
-use ledger::{LogTime, Receipt, SignedHead, TermsId};
+use ledger::{LogTime, NoteId, Party, Receipt, SignedHead, TermsId};
 use proto::convert::{self, Consistency, Holdings, Proposals, SubmissionResult, TransactionStatus};
-use proto::{ConversionFault, Problem, ProblemKind, wire};
+use proto::{Problem, ProblemKind, wire};
 use seams::Clock;
 use tokio::sync::{mpsc, watch};
 use tokio::time::{Instant, sleep_until};
 use tokio_stream::wrappers::ReceiverStream;
 
 use super::LocalLedgerInner;
-use crate::api::{BatchStream, LedgerApi, UpdateStream};
+use super::state::LocalLedgerState;
+use crate::api::{BatchStream, EventStream, LedgerApi, UpdateStream};
 
 /// How many messages a pipeline queues in each direction.
 const PIPELINE_MESSAGES: usize = 4;
@@ -336,9 +337,44 @@ impl LedgerApi for LocalNode {
     }
 
     fn watch_updates(&self, request: wire::WatchUpdatesRequest) -> BoxFuture<'static, Result<UpdateStream, Problem>> {
-        let downs = self.up.subscribe();
-        let stream = self.expect_up().and_then(|()| watch(&self.core, &request, downs));
-        async move { stream }.boxed()
+        let wire::WatchUpdatesRequest { from_batch, parties, with_records, with_progress } = request;
+        let show = move |state: &LocalLedgerState, parties: &[Party], batch, is_newest| {
+            let update = state.update(batch, parties, with_records)?;
+            let is_empty = update.created.is_empty() && update.consumed.is_empty() && update.proposals.is_empty();
+            (parties.is_empty() || !is_empty || (with_progress && is_newest)).then(|| (&update).into())
+        };
+        ready(watch(self, from_batch, &parties, show)).boxed()
+    }
+
+    fn watch_events(&self, request: wire::WatchEventsRequest) -> BoxFuture<'static, Result<EventStream, Problem>> {
+        let show = |state: &LocalLedgerState, parties: &[Party], batch, is_newest| {
+            let events = state.events(batch, parties)?;
+            (!events.events.is_empty() || is_newest).then(|| (&events).into())
+        };
+        ready(watch(self, request.from_batch, &request.parties, show)).boxed()
+    }
+
+    fn find_reference(
+        &self,
+        request: wire::FindReferenceRequest,
+    ) -> BoxFuture<'static, Result<wire::FindReferenceResponse, Problem>> {
+        self.answer(|core| {
+            core.expect_fresh(request.consistency.as_ref())?;
+            let party = convert::identifier("party", &request.party)?;
+            let reference = convert::parsed("reference", &request.reference)?;
+            let state = core.state();
+            let transaction = state.settled.get(&NoteId::of_reference(&party, &reference).index_key());
+            let mut found = transaction.and_then(|transaction| state.events(state.record(transaction)?.1, &[party]));
+            found.iter_mut().for_each(|found| found.events.retain(|event| event.has_reference(&party, &reference)));
+            Ok(wire::FindReferenceResponse { found: found.as_ref().map(Into::into) })
+        })
+    }
+
+    fn get_asset(&self, request: wire::GetAssetRequest) -> BoxFuture<'static, Result<wire::GetAssetResponse, Problem>> {
+        self.answer(|core| {
+            core.expect_fresh(request.consistency.as_ref())?;
+            Ok(core.state().descriptions.get(&convert::asset(request.asset.as_ref())?).cloned().into())
+        })
     }
 
     fn get_cluster(&self, _request: wire::GetClusterRequest) -> BoxFuture<'static, Result<wire::ClusterInfo, Problem>> {
@@ -355,7 +391,7 @@ impl LedgerApi for LocalNode {
                 cluster: Bytes::copy_from_slice(core.identity.cluster.as_bytes()),
                 cluster_name: core.name.clone(),
                 group: u32::from(core.identity.group),
-                protocol_version: 1,
+                protocol_version: u32::from(ledger::protocol::Protocol::NEWEST.number()),
                 node: 1,
                 leader: 1,
                 members: vec![(&member).into()],
@@ -367,44 +403,34 @@ impl LedgerApi for LocalNode {
     }
 }
 
-/// The updates from the requested batch on, until the node stops.
-fn watch(
-    core: &Arc<LocalLedgerInner>,
-    request: &wire::WatchUpdatesRequest,
-    mut downs: watch::Receiver<bool>,
-) -> Result<UpdateStream, Problem> {
-    let parties =
-        convert::parties("parties", &request.parties).map_err(|fault: ConversionFault| Problem::from(fault))?;
-    let state = core.state();
-    let next = if request.from_batch == 0 { state.head().batch.saturating_add(1) } else { request.from_batch };
+/// One message for each batch from `from_batch` on, until the node stops. `show` gets the parties, the batch and whether it is the
+/// newest, and may leave it out.
+fn watch<T: Send + 'static>(
+    node: &LocalNode,
+    from_batch: u64,
+    parties: &[Bytes],
+    show: impl Fn(&LocalLedgerState, &[Party], u64, bool) -> Option<T> + Send + Sync + 'static,
+) -> Result<BoxStream<'static, Result<T, Problem>>, Problem> {
+    let mut downs = node.up.subscribe();
+    node.expect_up()?;
+    let parties = convert::parties("parties", parties)?;
+    let state = node.core.state();
+    let next = if from_batch == 0 { state.head().batch.saturating_add(1) } else { from_batch };
     if next < state.earliest_batch() {
         return Err(Problem::position_unavailable(state.earliest_batch()));
     }
     drop(state);
-    let (with_records, with_progress) = (request.with_records, request.with_progress);
-    let applied = core.applied.subscribe();
-    let core = Arc::clone(core);
-    let updates: BoxStream<'static, Result<wire::Update, Problem>> =
-        stream::unfold((next, applied, core), move |(mut next, mut applied, core)| {
-            let parties = parties.clone();
-            async move {
-                loop {
-                    let newest = *applied.wait_for(|batch| *batch >= next).await.ok()?;
-                    let update = core.state().update(next, &parties, with_records)?;
-                    let is_newest = next == newest;
-                    next = next.saturating_add(1);
-                    let is_empty =
-                        update.created.is_empty() && update.consumed.is_empty() && update.proposals.is_empty();
-                    if parties.is_empty() || !is_empty || (with_progress && is_newest) {
-                        return Some((Ok((&update).into()), (next, applied, core)));
-                    }
-                }
-            }
-        })
-        .boxed();
+    let batches = stream::unfold((next, node.core.applied.subscribe()), |(next, mut applied)| async move {
+        let newest = *applied.wait_for(|batch| *batch >= next).await.ok()?;
+        Some(((next, next == newest), (next.saturating_add(1), applied)))
+    });
+    let (core, pruned) = (Arc::clone(&node.core), Arc::clone(&node.core));
+    let shown = batches
+        .take_while(move |(batch, _)| ready(*batch >= pruned.state().earliest_batch()))
+        .filter_map(move |(batch, is_newest)| ready(show(&core.state(), &parties, batch, is_newest).map(Ok)));
     let until_down = async move {
         // an error means that the node was dropped, which ends the stream as well
         let _stopped = downs.wait_for(|up| !*up).await;
     };
-    Ok(updates.take_until(until_down).boxed())
+    Ok(shown.take_until(until_down).boxed())
 }

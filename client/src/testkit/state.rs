@@ -20,10 +20,10 @@ use ledger::signature::SigningKey;
 use ledger::transaction::{Origin, ReceivedTransaction};
 use ledger::view::{LedgerView, LiveOutput, Place, ViewFault};
 use ledger::{
-    AssetType, Contract, Hash, Head, Intent, Limits, LogTime, OutcomeRecord, OutputId, Party, RecordedOutcome,
-    Rejection, Sequence, Terms, TermsAction, TermsId, TransactionId,
+    AssetDescription, AssetType, Contract, Hash, Head, Intent, Limits, LogTime, OutcomeRecord, OutputId, Party,
+    RecordedOutcome, Rejection, Sequence, SettlementEvent, Terms, TermsAction, TermsId, TransactionId,
 };
-use proto::convert::{Answer, Consumed, Decision, Proposal, Update};
+use proto::convert::{Answer, BatchEvents, Consumed, Decision, Proposal, Update};
 
 use crate::outputs::allocations_of;
 
@@ -38,6 +38,8 @@ pub(super) struct LocalLedgerState {
     /// The transaction that settled each of the terms.
     pub(super) settled: BTreeMap<TermsId, TransactionId>,
     pub(super) refunds: BTreeMap<TermsId, Refund>,
+    /// The first description of each asset.
+    pub(super) descriptions: BTreeMap<AssetType, AssetDescription>,
     /// Each transaction's place in the order, and the batch that contains it.
     places: BTreeMap<TransactionId, (Sequence, u64)>,
     bodies: BTreeMap<TransactionId, Bytes>,
@@ -83,6 +85,7 @@ impl LocalLedgerState {
             records: Vec::new(),
             settled: BTreeMap::new(),
             refunds: BTreeMap::new(),
+            descriptions: BTreeMap::new(),
             places: BTreeMap::new(),
             bodies: BTreeMap::new(),
             roots: BTreeMap::from([(Sequence::default(), commitments.head().log_root)]),
@@ -194,6 +197,27 @@ impl LocalLedgerState {
         Some(update)
     }
 
+    /// The events of a batch that concern `parties`; `None` if the batch does not exist yet.
+    pub(super) fn events(&self, batch: u64, parties: &[Party]) -> Option<BatchEvents> {
+        let Update { head, records, .. } = &self.updates.get(&batch)?.update;
+        let of_record = |record: &OutcomeRecord| {
+            let received = ReceivedTransaction::decode(self.bodies.get(&record.transaction)?).ok()?;
+            Some(record.events(&received))
+        };
+        let concerns = |event: &SettlementEvent| {
+            let terms = event.terms.and_then(|terms| self.terms.get(&terms));
+            parties.is_empty()
+                || event
+                    .parties()
+                    .chain(terms.into_iter().flat_map(Terms::parties))
+                    .any(|party| parties.contains(&party))
+        };
+        Some(BatchEvents {
+            head: *head,
+            events: records.iter().filter_map(of_record).flatten().filter(concerns).collect(),
+        })
+    }
+
     /// Orders one submission as a batch of its own, and returns one answer per member.
     pub(super) fn submit(&mut self, members: &[Bytes], now: LogTime) -> Vec<Answer> {
         let mut received = Vec::new();
@@ -289,6 +313,9 @@ impl LocalLedgerState {
             self.settled.extend(settled_by.map(|record| (*terms, record.transaction)));
         }
         self.refunds.extend(effects.refunds.iter().copied());
+        for (description, _) in &effects.descriptions {
+            self.descriptions.entry(description.asset).or_insert_with(|| description.clone());
+        }
         let stored = self.store_update(head, effects);
         self.updates.insert(head.batch, stored);
     }

@@ -34,6 +34,8 @@ pub(super) struct PreparedMember {
     /// The first of its proposed and settled terms (by identifier) that settled before the batch, and the transaction that
     /// settled them.
     pub(super) settled_before: Option<(TermsId, TransactionId)>,
+    /// The same for its notes, by their keys in the index.
+    pub(super) noted_before: Option<(TermsId, TransactionId)>,
 }
 
 /// The members of a bundle; `None` for a member without a place in the order. Boxed, because they are too large to be moved.
@@ -62,7 +64,7 @@ pub(super) fn prepare_members(
     bundle: &AdmittedBundle<'_>,
 ) -> Result<PreparedMembers, ViewFault> {
     let submissions = parallel::map(threads, bundle.layout.submissions(), |submission| {
-        let Some(received) = decode_passed(bundle, &submission.members) else {
+        let Some(received) = decode_passed(bundle, &submission.members, context.protocol) else {
             return Ok(submission.members.clone().map(|_| None).collect::<PreparedMembers>());
         };
         received
@@ -78,14 +80,20 @@ pub(super) fn prepare_members(
 }
 
 /// The decoded members, if all of them passed. Validators vouch for decoding and grouping, too. Both are checked
-/// again, because a wrong certificate must not stop a replica or split a group.
-fn decode_passed(bundle: &AdmittedBundle<'_>, members: &Range<usize>) -> Option<Vec<ReceivedTransaction>> {
+/// again, because a wrong certificate must not stop a replica or split a group. Notes decode only once their version is
+/// active, because older programs cannot decode them.
+fn decode_passed(
+    bundle: &AdmittedBundle<'_>,
+    members: &Range<usize>,
+    protocol: Protocol,
+) -> Option<Vec<ReceivedTransaction>> {
     let decode = |member: usize| {
         if bundle.verdicts.passed(member) != Some(true) {
             return None;
         }
         let range = bundle.layout.members().get(member)?.clone();
-        ReceivedTransaction::decode(bundle.bytes.get(range)?).ok()
+        let received = ReceivedTransaction::decode(bundle.bytes.get(range)?).ok()?;
+        (protocol >= Protocol::NOTES || received.transaction().body.notes.is_empty()).then_some(received)
     };
     let received: Vec<_> = members.clone().map(decode).collect::<Option<_>>()?;
     group_is_complete(&received).then_some(received)
@@ -108,6 +116,7 @@ fn look_up(
             referenced_live: Vec::new(),
             head_is_known: true,
             settled_before: None,
+            noted_before: None,
         });
     }
     let body = &received.transaction().body;
@@ -122,8 +131,10 @@ fn look_up(
         true => settled_before(view, body, &effects, &consumed_live, context.next)?,
         false => None,
     };
+    let noted: Vec<_> = effects.noted.iter().map(|note| (note.index_key(), Sequence::default())).collect();
     Ok(PreparedMember {
         prior: None,
+        noted_before: if noted.is_empty() { None } else { view.first_settled(&noted)? },
         consumed_live,
         referenced_live: effects.referenced.iter().map(|(id, _)| view.live(id)).collect::<Result<_, _>>()?,
         head_is_known,

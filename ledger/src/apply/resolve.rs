@@ -10,7 +10,7 @@ use flaws::{Flaw, is_planted};
 use crate::contract::Contract;
 use crate::effects::small_index;
 use crate::id_map::IdMap;
-use crate::identifier::{OutputId, TermsId, TransactionId};
+use crate::identifier::{NoteId, OutputId, TermsId, TransactionId};
 use crate::outcome::RecordedOutcome;
 use crate::protocol::Protocol;
 use crate::quantity::LogTime;
@@ -89,7 +89,7 @@ struct Resolver<'a> {
     view: &'a dyn LedgerView,
     context: &'a BatchContext<'a>,
     local: IdMap<OutputId, Local>,
-    /// Terms that this component has settled, with the transactions that settled them.
+    /// Terms that this component has settled and notes that it has committed, with the transactions that did so.
     settled: IdMap<TermsId, TransactionId>,
     /// Only present if the batch has commands: nothing else searches for positions.
     holdings: Option<PayablePositions>,
@@ -162,6 +162,7 @@ impl Resolver<'_> {
                 let holdings = self.holdings.get_or_insert_default();
                 let consumed = command::choose(self.view, holdings, command, inputs_max)?;
                 judge_terms(&self.settled, prepared)?;
+                judge_notes(&self.settled, prepared)?;
                 let created = command::outputs(&transaction, command, &consumed)?;
                 for output in &consumed {
                     self.consume(output, transaction);
@@ -173,7 +174,8 @@ impl Resolver<'_> {
             self.set_live(output);
         }
         let settle_once = self.context.protocol >= Protocol::TERMS_SETTLE_ONCE;
-        let settled = if settle_once { prepared.effects.settled.clone() } else { Vec::new() };
+        let mut settled = if settle_once { prepared.effects.settled.clone() } else { Vec::new() };
+        settled.extend(prepared.effects.noted.iter().map(NoteId::index_key));
         self.settled.extend(settled.iter().map(|terms| (*terms, transaction)));
         Ok(Resolved { outcome: RecordedOutcome::Committed { chosen }, consumed, created, settled })
     }
@@ -211,7 +213,8 @@ impl Resolver<'_> {
         let judged = self
             .try_consume_inputs(movements, prepared, &mut consumed)
             .and_then(|()| self.judge_references(prepared))
-            .and_then(|()| Ok(judge_terms(&self.settled, prepared)?));
+            .and_then(|()| Ok(judge_terms(&self.settled, prepared)?))
+            .and_then(|()| Ok(judge_notes(&self.settled, prepared)?));
         match judged {
             Ok(()) => Ok(consumed),
             Err(refusal) => {
@@ -318,6 +321,15 @@ fn judge_terms(settled: &IdMap<TermsId, TransactionId>, prepared: &PreparedMembe
         Some((terms, winner)) if !is_planted(Flaw::TermsSettleAgain) => Err(Rejection::TermsSettled { terms, winner }),
         Some(_) | None => Ok(()),
     }
+}
+
+/// A note is committed only once, here or before the batch.
+fn judge_notes(settled: &IdMap<TermsId, TransactionId>, prepared: &PreparedMember) -> Result<(), Rejection> {
+    let keys = || prepared.effects.noted.iter().map(NoteId::index_key);
+    let here = keys().filter_map(|key| Some((key, *settled.get(&key)?)));
+    let Some((repeated, winner)) = here.chain(prepared.noted_before).min() else { return Ok(()) };
+    let note = keys().position(|key| key == repeated).unwrap_or_default();
+    Err(Rejection::NoteRepeated { note: small_index(note), winner })
 }
 
 /// The state of an output when a transaction is resolved.

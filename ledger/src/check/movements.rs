@@ -7,10 +7,11 @@ use crate::contract::{Allocation, Contract};
 use crate::id_map::{IdMap, SeededIds};
 use crate::identifier::{Party, TermsId, TransactionId};
 use crate::limits::Limits;
+use crate::note::{Note, ReferenceTarget};
 use crate::quantity::Quantity;
 use crate::rejection::{Counted, Part, Rejection};
 use crate::terms::{Leg, Terms};
-use crate::transaction::{Input, Movements, TermsAction, Unlock};
+use crate::transaction::{Body, Input, Movements, TermsAction, Unlock};
 
 use super::command::well_formed;
 use super::{at_most, index};
@@ -36,8 +37,9 @@ pub(super) fn check_not_empty(movements: &Movements) -> Result<(), Rejection> {
 }
 
 /// Checks the rules that follow those on signers. `id` is the transaction's identifier.
-pub(super) fn check(movements: &Movements, signers: &[Party], id: &TransactionId) -> Result<(), Rejection> {
-    let parts = MovementsContext { movements, signers, terms: RevealedTerms::of(movements, id) };
+pub(super) fn check(movements: &Movements, body: &Body, id: &TransactionId) -> Result<(), Rejection> {
+    let Body { signers, notes, .. } = body;
+    let parts = MovementsContext { movements, signers, notes, terms: RevealedTerms::of(movements, id) };
     parts.names_each_input_once()?;
     parts.quantities_are_in_range()?;
     parts.terms_are_well_formed()?;
@@ -100,6 +102,7 @@ type PartySums = BTreeMap<(Party, AssetType), Option<Quantity>>;
 struct MovementsContext<'a> {
     movements: &'a Movements,
     signers: &'a [Party],
+    notes: &'a [Note],
     terms: RevealedTerms<'a>,
 }
 
@@ -310,8 +313,8 @@ impl MovementsContext<'_> {
         })
     }
 
-    /// Signers have agreed to the whole transaction. Every other party has to be paid all that settled legs and returned
-    /// allocations owe it.
+    /// Signers have agreed to the whole transaction. Every other party has to be paid all that settled legs, returned
+    /// allocations and payments with a reference owe it. So no output counts both as a payment and as something else.
     fn silent_parties_are_paid(&self) -> Result<(), Rejection> {
         let mut due = PartySums::default();
         for (_, _, leg) in self.settled_legs() {
@@ -321,6 +324,13 @@ impl MovementsContext<'_> {
             let Contract::Allocation(locked) = &input.contract else { continue };
             if input.unlock != Unlock::Settle {
                 self.owe(&mut due, locked.return_to, locked.asset, locked.quantity);
+            }
+        }
+        for note in self.notes {
+            if let Note::Reference { target: ReferenceTarget::Payment(output), .. } = note
+                && let Some(Contract::Position(held)) = self.movements.outputs.get(usize::from(*output))
+            {
+                self.owe(&mut due, held.owner, held.asset, held.quantity);
             }
         }
         if due.is_empty() {

@@ -21,6 +21,7 @@ fn transaction(movements: Movements, signer: &str) -> Transaction {
         group: 0,
         valid_until: LogTime::from_unix_millis(10_000),
         nonce: 0,
+        notes: Vec::new(),
         atomic: None,
         seen_head: None,
         signers: vec![party(signer)],

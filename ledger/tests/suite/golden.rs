@@ -13,10 +13,10 @@ use ledger::protocol::Protocol;
 use ledger::rejection::{Counted, Part};
 use ledger::transaction::{ReceivedTransaction, SeenHead};
 use ledger::{
-    Allocation, AssetType, AtomicGroupId, Body, ClusterId, Command, Contract, Grant, Hash, Head, Input, Intent, Leg,
-    Limits, LogTime, Movements, Origin, OutcomeRecord, OutputId, Party, Position, Quantity, Receipt, RecordedOutcome,
-    Reference, Rejection, Sequence, Signature, SignedHead, SupplyChange, Terms, TermsAction, TermsEntry, Transaction,
-    TransactionId, Unlock,
+    Allocation, AssetDescription, AssetType, AtomicGroupId, Body, ClusterId, Command, Contract, Grant, Hash, Head,
+    Input, Intent, Leg, Limits, LogTime, Movements, Note, Origin, OutcomeRecord, OutputId, Party, Position, Quantity,
+    Receipt, RecordedOutcome, Reference, ReferenceTarget, Rejection, Sequence, Signature, SignedHead, SupplyChange,
+    Terms, TermsAction, TermsEntry, Transaction, TransactionId, Unlock,
 };
 
 use crate::support::key;
@@ -85,6 +85,7 @@ fn body(intent: Intent) -> Body {
         group: 3,
         valid_until: LogTime::from_unix_millis(1_000),
         nonce: 7,
+        notes: Vec::new(),
         atomic: None,
         seen_head: None,
         signers: vec![party(1), party(2)],
@@ -211,6 +212,7 @@ pub(crate) fn rejections() -> Vec<Rejection> {
         Rejection::CommandMalformed {},
         Rejection::GroupIncomplete {},
         Rejection::SignatureInvalid { signer: 1 },
+        Rejection::NoteInvalid { note: 1 },
         Rejection::Expired { log_time },
         Rejection::ValidityTooLong { latest: log_time },
         Rejection::HeadUnknown { size: Sequence::new(1) },
@@ -225,6 +227,7 @@ pub(crate) fn rejections() -> Vec<Rejection> {
         Rejection::TooFragmented { party, asset },
         Rejection::GroupMemberSequenced { member: 2 },
         Rejection::TermsSettled { terms, winner },
+        Rejection::NoteRepeated { note: 1, winner },
     ]
 }
 
@@ -286,6 +289,7 @@ fn encodings() -> Vec<String> {
     lines.push(line("receipt", &receipt()));
     lines.extend(entries().iter().map(|entry| format!("log-entry {}", hex::encode(entry.encode()))));
     lines.push(format!("bundle {}", hex::encode(bundle())));
+    lines.push(line("body-with-notes", &noted()));
     lines
 }
 
@@ -303,7 +307,31 @@ fn identifiers() -> Vec<String> {
         format!("head-hash {}", head().hash()),
         format!("key {}", key("golden node").party()),
         format!("signature {}", hex::encode(key("golden node").sign_transaction(&transaction().body).as_bytes())),
+        format!("id-with-notes {}", noted().id()),
+        format!("id-reference {}", noted().notes[0].id()),
+        format!("id-description {}", noted().notes[2].id()),
     ]
+}
+
+fn noted() -> Body {
+    let reference = |target| Note::Reference { party: party(1), reference: "T-1".parse().unwrap(), target };
+    let description =
+        Note::Description(AssetDescription { asset: usd(), name: "dollar".parse().unwrap(), decimals: 2 });
+    Body {
+        notes: vec![reference(ReferenceTarget::Payment(1)), reference(ReferenceTarget::Terms(2)), description],
+        ..transfer()
+    }
+}
+
+#[test]
+fn a_body_without_notes_has_only_the_first_encoding() {
+    let (plain, with_notes) = (canonical_bytes(&transfer()), canonical_bytes(&noted()));
+    let at = plain.iter().zip(&with_notes).position(|(one, other)| one != other).unwrap();
+    let notes_end = with_notes.len() - (plain.len() - at);
+    assert_eq!(with_notes[notes_end..], plain[at..]);
+    for inserted in [vec![2, 0, 0, 0, 0], with_notes[at..notes_end].repeat(2)] {
+        assert!(Body::try_from_slice(&[&plain[..at], &inserted, &plain[at..]].concat()).is_err());
+    }
 }
 
 #[test]

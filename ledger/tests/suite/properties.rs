@@ -361,6 +361,7 @@ fn histories_reach_commits_and_every_kind_of_race() {
         "GroupMemberSequenced",
         "InsufficientFunds",
         "TermsSettled",
+        "NoteRepeated",
     ];
     let missing: Vec<&str> = wanted.into_iter().filter(|name| !ended.contains_key(*name)).collect();
     assert!(missing.is_empty(), "never ended as {missing:?}: {ended:?}");

@@ -3,7 +3,10 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use ledger::{Party, Receipt, Sequence, SignedHead, Terms, TermsId, TransactionId};
+use ledger::{
+    AssetDescription, AssetType, Head, Party, Receipt, Sequence, SettlementEvent, SettlementReference, SignedHead,
+    Terms, TermsId, TransactionId,
+};
 use proto::convert::{Consistency, Holdings, Proposal, Proposals, TransactionStatus};
 use proto::{Problem, ProblemKind};
 use seams::offload;
@@ -199,6 +202,33 @@ impl Api {
         let (found, settled, refund, head) = self.read(read).await?;
         let settled_by = settled.map(|(_, transaction)| transaction);
         Ok(Proposals { proposals: found.into_iter().map(proposal).collect(), head, next: None, settled_by, refund })
+    }
+
+    /// The event to which a party has given a reference, and the head after its batch.
+    ///
+    /// # Errors
+    /// If the requested freshness is not reached.
+    pub async fn referenced(
+        &self,
+        party: Party,
+        reference: SettlementReference,
+        consistency: Consistency,
+    ) -> Result<Option<(SettlementEvent, Head)>, Problem> {
+        self.await_freshness(consistency).await?;
+        self.read(move |state| state.referenced(&party, &reference)).await
+    }
+
+    /// The description of an asset.
+    ///
+    /// # Errors
+    /// If the requested freshness is not reached.
+    pub async fn description(
+        &self,
+        asset: AssetType,
+        consistency: Consistency,
+    ) -> Result<Option<AssetDescription>, Problem> {
+        self.await_freshness(consistency).await?;
+        self.read(move |state| state.description(&asset)).await
     }
 
     /// The terms with this id, if this node knows them from a settlement.

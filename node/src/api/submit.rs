@@ -9,6 +9,7 @@ use futures::stream::{FuturesOrdered, FuturesUnordered, Stream};
 use futures::{FutureExt, StreamExt};
 use ledger::TransactionId;
 use ledger::bundle::BundleBuilder;
+use ledger::protocol::Protocol;
 use ledger::transaction::ReceivedTransaction;
 use proto::convert::{self, Decision, SubmissionResult};
 use proto::{Problem, ProblemKind, wire};
@@ -191,6 +192,14 @@ impl Api {
         if members.len() > 1 && !BundleBuilder::new().fits(members, limits) {
             let message = format!("the group is larger than a bundle of {} bytes", limits.bundle_bytes_max);
             return Err(Problem::new(ProblemKind::MessageTooLarge, message));
+        }
+        let has_notes = |bytes: &Bytes| {
+            ReceivedTransaction::decode(bytes).is_ok_and(|received| !received.transaction().body.notes.is_empty())
+        };
+        if replica.state().protocol() < Protocol::NOTES && members.iter().any(has_notes) {
+            let message = "references and descriptions need protocol version 5, which is not active yet: an operator runs \
+                           `seriatim admin raise-protocol`";
+            return Err(Problem::new(ProblemKind::Unsupported, message));
         }
         let span = Span::entry("submission", SpanKind::Server, &turn.arrival.parent, turn.arrived);
         turn.arrival.call.into_iter().for_each(|call| span.name_call(call));

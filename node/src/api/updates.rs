@@ -6,15 +6,17 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::pin::pin;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
 
 use futures::{Stream, StreamExt, stream};
 use ledger::view::LiveOutput;
-use ledger::{OutputId, Party};
+use ledger::{Contract, OutputId, Party, SettlementEvent};
 use proto::convert::{Consistency, Consumed, Proposal, Update};
 use proto::{Problem, ProblemKind};
 use seams::offload;
 use storage::state::{BatchRecord, BatchUpdate};
 use tokio::sync::{OnceCell, mpsc};
+use tokio::time::Instant;
 
 use super::readers::{send, until_left};
 use super::{Api, faults};
@@ -29,6 +31,28 @@ const UPDATES_WAITING_MAX: usize = 1;
 /// instead of the disk.
 const READ_AHEAD: usize = 4;
 
+/// A watcher of events learns this often how far a search through old batches has come. So it can tell a search from a stall.
+const PROGRESS_INTERVAL: Duration = Duration::from_millis(250);
+
+/// The part of each batch that a watcher wants.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub enum UpdateContent {
+    /// Outputs and proposals, and the events that have a reference.
+    #[default]
+    Outputs,
+    /// All events, and nothing else.
+    Events,
+}
+
+/// A batch as one watcher sees it.
+#[derive(Debug)]
+pub struct ShownUpdate {
+    /// The head, and what changed among the outputs.
+    pub update: Update,
+    /// The events.
+    pub events: Vec<SettlementEvent>,
+}
+
 /// The updates that a watcher wants.
 #[derive(Debug, Clone, Default)]
 pub struct UpdateFilter {
@@ -36,6 +60,8 @@ pub struct UpdateFilter {
     pub from_batch: u64,
     /// The parties whose outputs and proposals to include; empty means all.
     pub parties: BTreeSet<Party>,
+    /// What to show of each batch.
+    pub content: UpdateContent,
     /// Whether to include the outcome records.
     pub with_records: bool,
     /// Whether to report the newest head when batches are left out.
@@ -52,10 +78,14 @@ struct DecodedBatch {
 impl DecodedBatch {
     /// Approximate size in memory, in bytes.
     fn bytes(&self) -> usize {
+        const EVENT_BYTES: usize = 640;
         let Self { update, record } = self;
         let proposed: usize = update.proposals.iter().map(|(_, allocations)| allocations.len()).sum();
         let outputs = update.created.len() + update.consumed.len() + proposed;
-        record.bundle.len() + record.chosen_bytes_about() + outputs * size_of::<LiveOutput>()
+        record.bundle.len()
+            + record.chosen_bytes_about()
+            + outputs * size_of::<LiveOutput>()
+            + update.events.len() * EVENT_BYTES
     }
 }
 
@@ -93,7 +123,7 @@ impl Api {
     ///
     /// # Errors
     /// If the first batch is not available.
-    pub async fn watch(&self, watch: UpdateFilter) -> Result<mpsc::Receiver<Result<Update, Problem>>, Problem> {
+    pub async fn watch(&self, watch: UpdateFilter) -> Result<mpsc::Receiver<Result<ShownUpdate, Problem>>, Problem> {
         self.expect_batch(watch.from_batch).await?;
         let (sender, updates) = mpsc::channel(UPDATES_WAITING_MAX);
         let api = self.clone();
@@ -131,19 +161,22 @@ impl Api {
     async fn send_updates(
         &self,
         watch: &UpdateFilter,
-        updates: &mpsc::Sender<Result<Update, Problem>>,
+        updates: &mpsc::Sender<Result<ShownUpdate, Problem>>,
     ) -> Result<(), Problem> {
         let mut heads = self.replica()?.watch_heads();
         let mut newest = *heads.borrow_and_update();
         let mut next = if watch.from_batch == 0 { newest.batch + 1 } else { watch.from_batch };
         loop {
-            let mut left_out = false;
+            let (mut left_out, mut sent_at) = (false, Instant::now());
             let mut batches = pin!(self.batches(next, newest.batch));
             while let Some(shown) = batches.next().await {
-                let update = show(watch, &*shown?);
+                let shown = shown?;
+                let is_due = watch.content == UpdateContent::Events && sent_at.elapsed() >= PROGRESS_INTERVAL;
+                let update = show(watch, &shown).or_else(|| is_due.then(|| progress(&shown)));
                 left_out = update.is_none();
                 if let Some(update) = update {
                     send(updates, update).await?;
+                    sent_at = Instant::now();
                 }
             }
             next = next.max(newest.batch + 1);
@@ -189,22 +222,35 @@ impl Api {
     }
 }
 
-fn progress(shown: &DecodedBatch) -> Update {
-    Update {
+fn progress(shown: &DecodedBatch) -> ShownUpdate {
+    let update = Update {
         head: shown.update.head,
         created: Vec::new(),
         consumed: Vec::new(),
         records: Vec::new(),
         proposals: Vec::new(),
-    }
+    };
+    ShownUpdate { update, events: Vec::new() }
 }
 
 /// The part of a batch that the watcher selected; `None` if nothing in it concerns the watcher.
-fn show(watch: &UpdateFilter, shown: &DecodedBatch) -> Option<Update> {
+fn show(watch: &UpdateFilter, shown: &DecodedBatch) -> Option<ShownUpdate> {
     let DecodedBatch { update, record } = shown;
     let everything = watch.parties.is_empty();
     let watched = |party: &Party| everything || watch.parties.contains(party);
     let revealed = |id: &OutputId| update.revealed.get(id).is_some_and(|parties| parties.iter().any(watched));
+    let names_watched = |event: &&SettlementEvent| {
+        let mut allocations = event.allocations.iter();
+        event.parties().any(|party| watched(&party))
+            || (event.legs.is_empty()
+                && allocations.any(|(origin, locked)| revealed(&origin.output_id(&Contract::Allocation(*locked)))))
+    };
+    let events = update.events.iter().filter(names_watched);
+    if watch.content == UpdateContent::Events {
+        let events: Vec<SettlementEvent> = events.cloned().collect();
+        return (!events.is_empty()).then(|| ShownUpdate { events, ..progress(shown) });
+    }
+    let events = events.filter(|event| !event.references.is_empty()).cloned().collect();
     let created = update.created.iter().filter(|output| watched(&output.contract.holder())).copied().collect();
     let consumed = update.consumed.iter();
     let consumed = consumed.filter(|(output, _)| watched(&output.contract.holder()) || revealed(&output.id));
@@ -224,5 +270,5 @@ fn show(watch: &UpdateFilter, shown: &DecodedBatch) -> Option<Update> {
         head: update.head,
     };
     let concerns = everything || !(shown.created.is_empty() && shown.consumed.is_empty() && shown.proposals.is_empty());
-    concerns.then_some(shown)
+    concerns.then_some(ShownUpdate { update: shown, events })
 }

@@ -5,7 +5,7 @@ use ::ledger::{Hash, Sequence};
 use bytes::Bytes;
 use futures::stream::BoxStream;
 use futures::{StreamExt, stream};
-use proto::convert::{self, Consistency, SubmissionResult};
+use proto::convert::{self, BatchEvents, Consistency, SubmissionResult};
 use proto::wire;
 use proto::wire::ledger_server::Ledger;
 use proto::{ConversionFault, Problem};
@@ -14,7 +14,7 @@ use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status, Streaming};
 
-use crate::api::updates::UpdateFilter;
+use crate::api::updates::{ShownUpdate, UpdateContent, UpdateFilter};
 use crate::api::{Api, Subject};
 
 /// Messages buffered for a slow reader before its stream waits.
@@ -66,6 +66,7 @@ fn hash_bytes(hash: &Hash) -> Bytes {
 impl Ledger for LedgerService {
     type SubmitStreamStream = BoxStream<'static, Result<wire::SubmissionResult, Status>>;
     type SubmitBatchesStream = BoxStream<'static, Result<wire::SubmitResponse, Status>>;
+    type WatchEventsStream = BoxStream<'static, Result<wire::BatchEvents, Status>>;
     type WatchUpdatesStream = BoxStream<'static, Result<wire::Update, Status>>;
 
     async fn submit(&self, request: Request<wire::SubmitRequest>) -> Result<Response<wire::SubmitResponse>, Status> {
@@ -176,15 +177,58 @@ impl Ledger for LedgerService {
         let watch = UpdateFilter {
             from_batch: request.from_batch,
             parties: parties.into_iter().collect(),
+            content: UpdateContent::Outputs,
             with_records: request.with_records,
             with_progress: request.with_progress,
         };
         let updates = self.api.watch(watch).await?;
-        let reported = |update: Result<convert::Update, Problem>| match update {
-            Ok(update) => Ok(wire::Update::from(&update)),
+        let reported = |shown: Result<ShownUpdate, Problem>| match shown {
+            Ok(ShownUpdate { update, events }) => {
+                Ok(wire::Update { referenced: events.iter().map(convert::event_to_wire).collect(), ..(&update).into() })
+            }
             Err(problem) => Err(problem.into()),
         };
         Ok(Response::new(ReceiverStream::new(updates).map(reported).boxed()))
+    }
+
+    async fn watch_events(
+        &self,
+        request: Request<wire::WatchEventsRequest>,
+    ) -> Result<Response<Self::WatchEventsStream>, Status> {
+        let request = request.into_inner();
+        let watch = UpdateFilter {
+            from_batch: request.from_batch,
+            parties: convert::parties("parties", &request.parties).map_err(doubtful)?.into_iter().collect(),
+            content: UpdateContent::Events,
+            with_records: false,
+            with_progress: true,
+        };
+        let reported = |shown: Result<ShownUpdate, Problem>| match shown {
+            Ok(ShownUpdate { update, events }) => Ok((&BatchEvents { head: update.head, events }).into()),
+            Err(problem) => Err(problem.into()),
+        };
+        Ok(Response::new(ReceiverStream::new(self.api.watch(watch).await?).map(reported).boxed()))
+    }
+
+    async fn find_reference(
+        &self,
+        request: Request<wire::FindReferenceRequest>,
+    ) -> Result<Response<wire::FindReferenceResponse>, Status> {
+        let request = request.into_inner();
+        let party = convert::identifier("party", &request.party).map_err(doubtful)?;
+        let reference = convert::parsed("reference", &request.reference).map_err(doubtful)?;
+        let found = self.api.referenced(party, reference, consistency(request.consistency.as_ref())?).await?;
+        let found = found.map(|(event, head)| (&BatchEvents { head, events: vec![event] }).into());
+        Ok(Response::new(wire::FindReferenceResponse { found }))
+    }
+
+    async fn get_asset(
+        &self,
+        request: Request<wire::GetAssetRequest>,
+    ) -> Result<Response<wire::GetAssetResponse>, Status> {
+        let request = request.into_inner();
+        let asset = convert::asset(request.asset.as_ref()).map_err(doubtful)?;
+        Ok(Response::new(self.api.description(asset, consistency(request.consistency.as_ref())?).await?.into()))
     }
 
     async fn get_cluster(

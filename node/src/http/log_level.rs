@@ -8,7 +8,7 @@ use axum::{Json, Router};
 use proto::{Problem, ProblemKind};
 use serde_json::json;
 
-use super::failure::JsonResult;
+use super::JsonResult;
 use crate::access::{peer_of, permit_admin};
 use crate::telemetry;
 

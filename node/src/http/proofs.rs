@@ -2,81 +2,84 @@
 
 use std::convert::Infallible;
 
-use axum::Json;
-use axum::extract::{Path, State};
+use axum::extract::State;
 use axum::response::sse::{Event, KeepAlive, Sse};
 use borsh::BorshDeserialize;
 use bytes::Bytes;
 use checker::Attestation;
 use futures::{Stream, StreamExt};
-use proto::convert::Consistency;
 use proto::{Problem, ProblemKind};
+use rest::{HttpFailure, PathParameter, QueryParameters};
 use serde::Deserialize;
-use serde_json::{Value, json};
 use tokio_stream::wrappers::ReceiverStream;
+use utoipa::IntoParams;
 
-use super::failure::{HttpFailure, JsonResult};
-use super::query::{QueryParameters, consistency};
+use super::query::{ConsistencyText, FreshnessQuery, consistency};
+use super::{JsonResult, shown};
 use crate::api::Api;
 use crate::json;
+use crate::json::proofs::{AttestationView, AttestationsView, BatchAttestationsView, EvidenceView, ProofStatusView};
 
-#[derive(Debug, Deserialize)]
-#[serde(deny_unknown_fields)]
-pub(super) struct ProofsQuery {
-    consistency: Option<String>,
-}
-
-impl ProofsQuery {
-    fn level(&self) -> Result<Consistency, Problem> {
-        consistency(self.consistency.as_deref())
-    }
-}
-
-pub(super) async fn status(State(api): State<Api>, QueryParameters(asked): QueryParameters<ProofsQuery>) -> JsonResult {
-    Ok(Json(json::proof_status(&api.proof_status(asked.level()?).await?)))
+/// How far the ledger is proved
+#[utoipa::path(get, path = "/v1/proofs", tag = "proofs", params(FreshnessQuery),
+    responses((status = 200, description = "The status", body = ProofStatusView)))]
+pub(super) async fn proof_status(
+    State(api): State<Api>,
+    QueryParameters(asked): QueryParameters<FreshnessQuery>,
+) -> JsonResult {
+    shown(ProofStatusView::from(&api.proof_status(consistency(asked.consistency)?).await?))
 }
 
 fn number(field: &'static str, text: &str) -> Result<u64, Problem> {
     text.parse().map_err(|_not_one| Problem::bad_request(field, "is not a number"))
 }
 
-/// A batch's record as canonical bytes.
-pub(super) async fn evidence(State(api): State<Api>, Path(batch): Path<String>) -> JsonResult {
+/// A batch's record as canonical bytes
+#[utoipa::path(get, path = "/v1/evidence/{batch}", tag = "proofs", params(("batch" = u64, Path)),
+    responses((status = 200, description = "The evidence", body = EvidenceView)))]
+pub(super) async fn evidence(State(api): State<Api>, PathParameter(batch): PathParameter) -> JsonResult {
     let batch = number("batch", &batch)?;
-    Ok(Json(json!({ "batch": batch, "canonical": hex::encode(api.evidence(batch).await?) })))
+    shown(EvidenceView { batch, canonical: hex::encode(api.evidence(batch).await?) })
 }
 
+/// The attestations of one batch
+#[utoipa::path(get, path = "/v1/attestations/{batch}", tag = "proofs", params(("batch" = u64, Path), FreshnessQuery),
+    responses((status = 200, description = "The attestations", body = BatchAttestationsView)))]
 pub(super) async fn attestations_of(
     State(api): State<Api>,
-    Path(batch): Path<String>,
-    QueryParameters(asked): QueryParameters<ProofsQuery>,
+    PathParameter(batch): PathParameter,
+    QueryParameters(asked): QueryParameters<FreshnessQuery>,
 ) -> JsonResult {
-    let found = api.attestations_of(number("batch", &batch)?, asked.level()?).await?;
-    let views: Vec<Value> = found.iter().map(|(number, attestation)| json::attestation(*number, attestation)).collect();
-    Ok(Json(json!({ "attestations": views })))
+    let found = api.attestations_of(number("batch", &batch)?, consistency(asked.consistency)?).await?;
+    let views = found.iter().map(|(number, attestation)| AttestationView::numbered(*number, attestation));
+    shown(BatchAttestationsView { attestations: views.collect() })
 }
 
-#[derive(Debug, Deserialize)]
+#[derive(Debug, Deserialize, IntoParams)]
+#[into_params(parameter_in = Query)]
 #[serde(deny_unknown_fields)]
 pub(super) struct AttestationsQuery {
     #[serde(default)]
     from: u64,
     #[serde(default)]
     limit: u32,
-    consistency: Option<String>,
+    consistency: Option<ConsistencyText>,
 }
 
+/// All attestations, in the order of the log
+#[utoipa::path(get, path = "/v1/attestations", tag = "proofs", params(AttestationsQuery),
+    responses((status = 200, description = "A page", body = AttestationsView)))]
 pub(super) async fn attestations(
     State(api): State<Api>,
     QueryParameters(asked): QueryParameters<AttestationsQuery>,
 ) -> JsonResult {
-    let level = consistency(asked.consistency.as_deref())?;
+    let level = consistency(asked.consistency)?;
     let (found, next) = api.attestations(asked.from, asked.limit, level).await?;
-    let views = found.into_iter().map(view).collect::<Result<Vec<_>, _>>()?;
-    Ok(Json(json!({ "attestations": views, "next": next })))
+    shown(AttestationsView { attestations: found.into_iter().map(view).collect::<Result<_, _>>()?, next })
 }
 
-#[derive(Debug, Deserialize)]
+#[derive(Debug, Deserialize, IntoParams)]
+#[into_params(parameter_in = Query)]
 #[serde(deny_unknown_fields)]
 pub(super) struct WatchQuery {
     /// The first attestation's number; 0 means the next one.
@@ -84,7 +87,10 @@ pub(super) struct WatchQuery {
     from: u64,
 }
 
-pub(super) async fn watch(
+/// New attestations as server-sent events
+#[utoipa::path(get, path = "/v1/attestations/watch", tag = "streams", params(WatchQuery),
+    responses((status = 200, description = "Events `attestation`", content_type = "text/event-stream", body = AttestationView)))]
+pub(super) async fn watch_attestations(
     State(api): State<Api>,
     QueryParameters(asked): QueryParameters<WatchQuery>,
 ) -> Result<Sse<impl Stream<Item = Result<Event, Infallible>>>, HttpFailure> {
@@ -93,15 +99,15 @@ pub(super) async fn watch(
 }
 
 fn event(found: Result<(u64, Bytes), Problem>) -> Event {
-    let reported = found.and_then(|numbered| Ok((numbered.0, view(numbered)?)));
+    let reported = found.and_then(|numbered| Ok((numbered.0, json::value(view(numbered)?))));
     match reported {
         Ok((number, view)) => Event::default().id(number.to_string()).event("attestation").data(view.to_string()),
         Err(problem) => Event::default().event("problem").data(json::problem(&problem).to_string()),
     }
 }
 
-fn view((number, bytes): (u64, Bytes)) -> Result<Value, Problem> {
+fn view((number, bytes): (u64, Bytes)) -> Result<AttestationView, Problem> {
     let attestation = Attestation::try_from_slice(&bytes)
         .map_err(|fault| Problem::new(ProblemKind::StorageFailed, format!("attestation {number}: {fault}")))?;
-    Ok(json::attestation(number, &attestation))
+    Ok(AttestationView::numbered(number, &attestation))
 }

@@ -1,55 +1,26 @@
-//! Extracts the parts of requests.
+//! The parameter that many routes share: how fresh an answer has to be.
 
-use std::error::Error;
-
-use axum::extract::{FromRequestParts, Query};
-use axum::http::request::Parts;
 use ledger::Sequence;
 use proto::Problem;
 use proto::convert::Consistency;
-use serde::de::DeserializeOwned;
-use serde_path_to_error::Segment;
+use serde::Deserialize;
+use utoipa::{IntoParams, ToSchema};
 
-use super::failure::HttpFailure;
+/// `linearizable` (everything that any node has acknowledged), `local`, or `at-least:SIZE`.
+#[derive(Debug, Deserialize, ToSchema)]
+#[schema(as = Consistency, pattern = "^(linearizable|local|at-least:[0-9]+)$", example = "linearizable")]
+pub(super) struct ConsistencyText(String);
 
-/// A query string. If it is invalid, the response is a problem.
-#[derive(Debug)]
-pub(super) struct QueryParameters<T>(pub(super) T);
-
-impl<T: DeserializeOwned, S: Send + Sync> FromRequestParts<S> for QueryParameters<T> {
-    type Rejection = HttpFailure;
-
-    async fn from_request_parts(parts: &mut Parts, state: &S) -> Result<Self, HttpFailure> {
-        let Query(asked) = Query::from_request_parts(parts, state)
-            .await
-            .map_err(|rejection| unreadable::<serde::de::value::Error>("query", &rejection))?;
-        Ok(Self(asked))
-    }
+#[derive(Debug, Deserialize, IntoParams)]
+#[into_params(parameter_in = Query)]
+#[serde(deny_unknown_fields)]
+pub(super) struct FreshnessQuery {
+    pub(super) consistency: Option<ConsistencyText>,
 }
 
-/// The problem with a part of the request, by the name of the invalid field, or by `whole` if no single field is at fault.
-pub(super) fn unreadable<E: Error + 'static>(whole: &str, rejection: &(dyn Error + 'static)) -> Problem {
-    let mut reasons = std::iter::successors(Some(rejection), |reason| (*reason).source());
-    match reasons.find_map(|reason| reason.downcast_ref::<serde_path_to_error::Error<E>>()) {
-        Some(fault) if matches!(fault.path().iter().next(), Some(Segment::Map { .. })) => {
-            Problem::bad_request(fault.path().to_string(), fault.inner().to_string())
-        }
-        Some(fault) => Problem::bad_request(whole, fault.inner().to_string()),
-        None => Problem::bad_request(whole, rejection.to_string()),
-    }
-}
-
-/// Parses an identifier in a path or query.
-pub(super) fn identifier<T: std::str::FromStr<Err: std::fmt::Display>>(
-    field: &'static str,
-    text: &str,
-) -> Result<T, Problem> {
-    text.parse().map_err(|fault: T::Err| Problem::bad_request(field, fault.to_string()))
-}
-
-/// Parses `local`, `linearizable` or `at-least:SIZE`. The default is `linearizable`.
-pub(super) fn consistency(text: Option<&str>) -> Result<Consistency, Problem> {
-    let level = match text {
+/// The default is `linearizable`.
+pub(super) fn consistency(text: Option<ConsistencyText>) -> Result<Consistency, Problem> {
+    let level = match text.as_ref().map(|text| text.0.as_str()) {
         None | Some("linearizable") => Some(Consistency::Linearizable),
         Some("local") => Some(Consistency::Local),
         Some(other) => other

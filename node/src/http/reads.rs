@@ -1,146 +1,204 @@
 //! Reads.
 
-use axum::Json;
-use axum::extract::{Path, State};
+use axum::extract::State;
 use bytes::Bytes;
-use ledger::Sequence;
+use ledger::{AssetType, Sequence};
 use proto::Problem;
 use proto::convert::{Consistency, Proposal, TermsStatus};
-use proto::problem::{catalogue, explain};
+use rest::{PathParameter, QueryParameters, parsed};
 use serde::Deserialize;
-use serde_json::{Value, json};
+use utoipa::IntoParams;
 
-use super::failure::JsonResult;
-use super::query::{QueryParameters, consistency, identifier};
+use super::query::{ConsistencyText, FreshnessQuery, consistency};
+use super::{JsonResult, shown};
 use crate::api::Api;
-use crate::json;
+use crate::json::members::{ClusterView, NodeStatusView};
+use crate::json::outcomes::{ConsistencyView, LogSizeView, ReceiptView, SignedHeadView, TransactionView};
+use crate::json::outputs::{DescriptionView, EventView, HoldingsView, ProposalsView, TermsStatusView};
 
+/// This node's role, progress and disks
+#[utoipa::path(get, path = "/v1/status", tag = "cluster",
+    responses((status = 200, description = "The status", body = NodeStatusView)))]
 pub(super) async fn status(State(api): State<Api>) -> JsonResult {
-    Ok(Json(json::node_status(&api.node_status().await?)))
+    shown(NodeStatusView::from(&api.node_status().await?))
 }
 
+/// The ledger's name, limits, members and time
+#[utoipa::path(get, path = "/v1/cluster", tag = "cluster",
+    responses((status = 200, description = "The cluster", body = ClusterView)))]
 pub(super) async fn cluster(State(api): State<Api>) -> JsonResult {
-    Ok(Json(json::cluster(&api.cluster()?)))
+    shown(ClusterView::from(&api.cluster()?))
 }
 
-#[derive(Debug, Deserialize)]
+#[derive(Debug, Deserialize, IntoParams)]
+#[into_params(parameter_in = Query)]
 #[serde(deny_unknown_fields)]
 pub(super) struct TransactionQuery {
-    consistency: Option<String>,
+    consistency: Option<ConsistencyText>,
+    /// Whether to include the transaction's canonical bytes.
     #[serde(default)]
     body: bool,
 }
 
-/// A transaction without a position in the order is answered with 404.
+/// A transaction's place in the order and its outcome
+///
+/// The answer is 404 while it has no place.
+#[utoipa::path(get, path = "/v1/transactions/{id}", tag = "ledger",
+    params(("id" = String, Path, pattern = "^[0-9a-fA-F]{64}$"), TransactionQuery),
+    responses((status = 200, description = "It has an outcome", body = TransactionView)))]
 pub(super) async fn transaction(
     State(api): State<Api>,
-    Path(id): Path<String>,
+    PathParameter(id): PathParameter,
     QueryParameters(asked): QueryParameters<TransactionQuery>,
 ) -> JsonResult {
-    let transaction = identifier("id", &id)?;
-    let status = api.transaction(transaction, consistency(asked.consistency.as_deref())?, asked.body).await?;
+    let transaction = parsed("id", &id)?;
+    let status = api.transaction(transaction, consistency(asked.consistency)?, asked.body).await?;
     if status.sequenced.is_none() {
         return Err(api.no_transaction(&transaction).into());
     }
-    Ok(Json(json::transaction_status(&status)))
+    shown(TransactionView::from(&status))
 }
 
-pub(super) async fn receipt(State(api): State<Api>, Path(id): Path<String>) -> JsonResult {
-    Ok(Json(json::receipt(&api.receipt(identifier("id", &id)?).await?)))
+/// The proof of a transaction's outcome
+#[utoipa::path(get, path = "/v1/receipts/{id}", tag = "ledger", params(("id" = String, Path, pattern = "^[0-9a-fA-F]{64}$")),
+    responses((status = 200, description = "The receipt", body = ReceiptView)))]
+pub(super) async fn receipt(State(api): State<Api>, PathParameter(id): PathParameter) -> JsonResult {
+    let id = parsed("id", &id)?;
+    let receipt = api.receipt(id).await?;
+    let status = api.transaction(id, Consistency::Local, true).await?;
+    shown(ReceiptView::from(&receipt).with(&receipt, status.body.as_deref()))
 }
 
-#[derive(Debug, Deserialize)]
+#[derive(Debug, Deserialize, IntoParams)]
+#[into_params(parameter_in = Query)]
 #[serde(deny_unknown_fields)]
 pub(super) struct HoldingsQuery {
+    /// `next` of the page before.
     after: Option<String>,
+    /// The size of the page; 0 for the largest.
     #[serde(default)]
     limit: u32,
-    consistency: Option<String>,
+    consistency: Option<ConsistencyText>,
 }
 
+/// What a party holds
+#[utoipa::path(get, path = "/v1/holdings/{party}", tag = "ledger", params(("party" = String, Path), HoldingsQuery),
+    responses((status = 200, description = "A page", body = HoldingsView)))]
 pub(super) async fn holdings(
     State(api): State<Api>,
-    Path(party): Path<String>,
+    PathParameter(party): PathParameter,
     QueryParameters(asked): QueryParameters<HoldingsQuery>,
 ) -> JsonResult {
     let after = hex::decode(asked.after.unwrap_or_default())
         .map_err(|fault| Problem::bad_request("after", fault.to_string()))?;
-    let consistency = consistency(asked.consistency.as_deref())?;
-    let page = api.holdings(identifier("party", &party)?, Bytes::from(after), asked.limit, consistency).await?;
-    Ok(Json(json::holdings(&page)))
+    let consistency = consistency(asked.consistency)?;
+    let page = api.holdings(parsed("party", &party)?, Bytes::from(after), asked.limit, consistency).await?;
+    shown(HoldingsView::from(&page))
 }
 
-/// The open proposals that name a party.
+/// The open proposals that name a party
+#[utoipa::path(get, path = "/v1/proposals/{party}", tag = "ledger", params(("party" = String, Path), HoldingsQuery),
+    responses((status = 200, description = "A page", body = ProposalsView)))]
 pub(super) async fn proposals(
     State(api): State<Api>,
-    Path(party): Path<String>,
+    PathParameter(party): PathParameter,
     QueryParameters(asked): QueryParameters<HoldingsQuery>,
 ) -> JsonResult {
     let after = asked.after.as_deref().filter(|after| !after.is_empty());
-    let after = after.map(|after| identifier("after", after)).transpose()?;
-    let consistency = consistency(asked.consistency.as_deref())?;
-    Ok(Json(json::proposals(
-        &api.proposals(identifier("party", &party)?, after, asked.limit, consistency).await?,
-        api.log_time()?,
-    )))
+    let after = after.map(|after| parsed("after", after)).transpose()?;
+    let consistency = consistency(asked.consistency)?;
+    let page = api.proposals(parsed("party", &party)?, after, asked.limit, consistency).await?;
+    shown(ProposalsView::at(&page, api.log_time()?))
 }
 
-/// The status of terms, with their legs if they are open or settled.
+/// The status of terms, with their legs if they are open or settled
+#[utoipa::path(get, path = "/v1/terms/{id}", tag = "ledger",
+    params(("id" = String, Path, pattern = "^[0-9a-fA-F]{64}$"), FreshnessQuery),
+    responses((status = 200, description = "The status", body = TermsStatusView)))]
 pub(super) async fn terms(
     State(api): State<Api>,
-    Path(id): Path<String>,
-    QueryParameters(asked): QueryParameters<HeadQuery>,
+    PathParameter(id): PathParameter,
+    QueryParameters(asked): QueryParameters<FreshnessQuery>,
 ) -> JsonResult {
-    let name = identifier("id", &id)?;
-    let found = api.proposal(name, consistency(asked.consistency.as_deref())?).await?;
+    let name = parsed("id", &id)?;
+    let found = api.proposal(name, consistency(asked.consistency)?).await?;
     let now = api.log_time()?;
-    let status = found.terms_status(now);
-    if status == TermsStatus::Unknown {
+    if found.terms_status(now) == TermsStatus::Unknown {
         return Err(Problem::not_found("terms", id).into());
     }
-    let known = match found.proposals.into_iter().next() {
-        Some(open) => Some(open),
+    let known = match found.proposals.first() {
+        Some(open) => Some(open.clone()),
         None if found.settled_by.is_some() => {
             api.settled_terms(name).await?.map(|terms| Proposal { terms, allocations: Vec::new() })
         }
         None => None,
     };
-    let mut shown =
-        known.map_or_else(|| json!({ "terms": { "id": name.to_string() } }), |known| json::proposal(&known, now));
-    let (word, ended_by) = status.parts();
-    shown["status"] = word.into();
-    shown["ended_by"] = ended_by.map(|transaction| transaction.to_string()).into();
-    shown["settled_by"] = found.settled_by.map(|transaction| transaction.to_string()).into();
-    Ok(Json(shown))
+    shown(TermsStatusView::at(&name, &found, known.as_ref(), now))
 }
 
-#[derive(Debug, Deserialize)]
+#[derive(Debug, Deserialize, IntoParams)]
+#[into_params(parameter_in = Query)]
 #[serde(deny_unknown_fields)]
-pub(super) struct HeadQuery {
-    consistency: Option<String>,
+pub(super) struct ReferenceQuery {
+    /// The party's reference.
+    reference: String,
+    consistency: Option<ConsistencyText>,
 }
 
+/// The event to which a party has given a reference
+#[utoipa::path(get, path = "/v1/references/{party}", tag = "ledger", params(("party" = String, Path), ReferenceQuery),
+    responses((status = 200, description = "The event", body = EventView)))]
+pub(super) async fn reference(
+    State(api): State<Api>,
+    PathParameter(party): PathParameter,
+    QueryParameters(asked): QueryParameters<ReferenceQuery>,
+) -> JsonResult {
+    let (party, reference) = (parsed("party", &party)?, parsed("reference", &asked.reference)?);
+    let found = api.referenced(party, reference, consistency(asked.consistency)?).await?;
+    let (event, _) = found.ok_or_else(|| Problem::not_found("reference", asked.reference))?;
+    shown(EventView::from(&event))
+}
+
+/// What an issuer says about its asset
+#[utoipa::path(get, path = "/v1/assets/{asset}", tag = "ledger",
+    params(("asset" = String, Path, description = "SYMBOL@ISSUER"), FreshnessQuery),
+    responses((status = 200, description = "The description", body = DescriptionView)))]
+pub(super) async fn asset(
+    State(api): State<Api>,
+    PathParameter(text): PathParameter,
+    QueryParameters(asked): QueryParameters<FreshnessQuery>,
+) -> JsonResult {
+    let (symbol, issuer) = text.split_once('@').ok_or_else(|| Problem::bad_request("asset", "is SYMBOL@ISSUER"))?;
+    let asset = AssetType { symbol: parsed("asset", symbol)?, issuer: parsed("asset", issuer)? };
+    let found = api.description(asset, consistency(asked.consistency)?).await?;
+    shown(DescriptionView::from(&found.ok_or_else(|| Problem::not_found("description of", text))?))
+}
+
+/// The newest head with its signatures
+///
 /// Without a consistency level, this is the newest head with all the signatures of its round.
+#[utoipa::path(get, path = "/v1/heads/latest", tag = "ledger", params(FreshnessQuery),
+    responses((status = 200, description = "The head", body = SignedHeadView)))]
 pub(super) async fn latest_head(
     State(api): State<Api>,
-    QueryParameters(asked): QueryParameters<HeadQuery>,
+    QueryParameters(asked): QueryParameters<FreshnessQuery>,
 ) -> JsonResult {
-    let level = match asked.consistency.as_deref() {
-        None => Consistency::Local,
-        level => consistency(level)?,
-    };
-    Ok(Json(json::signed_head(&api.head(level).await?)))
+    let level = if asked.consistency.is_none() { Consistency::Local } else { consistency(asked.consistency)? };
+    shown(SignedHeadView::from(&api.head(level).await?))
 }
 
-#[derive(Debug, Deserialize)]
+#[derive(Debug, Deserialize, IntoParams)]
+#[into_params(parameter_in = Query)]
 #[serde(deny_unknown_fields)]
 pub(super) struct SizesQuery {
     old: u64,
     new: u64,
 }
 
-/// The proof that the log of size `new` extends the log of size `old`.
-pub(super) async fn proof(
+/// The proof that the log of size `new` extends the log of size `old`
+#[utoipa::path(get, path = "/v1/consistency", tag = "ledger", params(SizesQuery),
+    responses((status = 200, description = "The proof", body = ConsistencyView)))]
+pub(super) async fn consistency_proof(
     State(api): State<Api>,
     QueryParameters(SizesQuery { old, new }): QueryParameters<SizesQuery>,
 ) -> JsonResult {
@@ -148,19 +206,9 @@ pub(super) async fn proof(
         return Err(Problem::bad_request("old", "is larger than new").into());
     }
     let found = api.consistency(Sequence::new(old), Sequence::new(new)).await?;
-    Ok(Json(json!({
-        "old": { "size": old, "log_root": found.old_root.to_string() },
-        "new": { "size": new, "log_root": found.new_root.to_string() },
-        "proof": found.proof.iter().map(ToString::to_string).collect::<Vec<_>>(),
-    })))
-}
-
-pub(super) async fn errors() -> Json<Value> {
-    Json(catalogue().map(|entry| json::catalogue_entry(&entry)).collect())
-}
-
-pub(super) async fn error(Path(code): Path<String>) -> JsonResult {
-    let entry = code.parse().ok().and_then(explain);
-    let entry = entry.ok_or_else(|| Problem::not_found("error", code))?;
-    Ok(Json(json::catalogue_entry(&entry)))
+    shown(ConsistencyView {
+        old: LogSizeView { size: old, log_root: found.old_root.to_string() },
+        new: LogSizeView { size: new, log_root: found.new_root.to_string() },
+        proof: found.proof.iter().map(ToString::to_string).collect(),
+    })
 }

@@ -3,36 +3,36 @@
 //! A single submission (a transaction, or an atomic group in order) is answered with its outcomes, or with a problem if it had no
 //! effect. Several submissions in one request are answered item by item.
 //!
-//! `Idempotency-Key` is accepted and returned, but has no function: each transaction id has one outcome, so the same request has
-//! the same result with any key.
+//! An `Idempotency-Key` that came with another payload before is refused. No response is kept for a repeat: each transaction id has
+//! one outcome.
 
+use axum::Extension;
 use axum::body::{Body, to_bytes};
 use axum::extract::State;
-use axum::http::{HeaderMap, HeaderName};
+use axum::http::HeaderMap;
 use axum::response::{IntoResponse, Response};
-use axum::{Extension, Json};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use bytes::Bytes;
 use ledger::{RecordedOutcome, Rejection};
 use proto::convert::{Answer, Decision, SubmissionResult};
 use proto::{Problem, wire};
+use rest::{HttpFailure, IDEMPOTENCY_KEY, ProblemDetails, json_body};
 use seams::traces::{Arrival, Call};
 use serde::Deserialize;
-use serde_json::{Value, json};
 use tls::Peer;
+use utoipa::ToSchema;
 
-use super::failure::{HttpFailure, rejected};
-use super::query::unreadable;
+use super::{JsonResult, shown};
 use crate::api::{Api, Subject};
 use crate::connections::Caller;
 use crate::intake::{self, REQUEST_BYTES_MAX};
 use crate::json;
+use crate::json::outcomes::{AnswerView, SubmitView};
 
-static IDEMPOTENCY_KEY: HeaderName = HeaderName::from_static("idempotency-key");
-
-/// The body of a request.
-#[derive(Debug, Deserialize)]
+/// One submission, or several.
+#[derive(Debug, Deserialize, ToSchema)]
+#[schema(as = Submissions)]
 #[serde(deny_unknown_fields)]
 struct SubmitBody {
     /// One submission: the canonical bytes of its members, in hexadecimal or base64.
@@ -46,7 +46,9 @@ struct SubmitBody {
     timeout_ms: u32,
 }
 
-#[derive(Debug, Deserialize)]
+/// A transaction, or an atomic group in order.
+#[derive(Debug, Deserialize, ToSchema)]
+#[schema(as = Submission)]
 #[serde(deny_unknown_fields)]
 struct SubmissionBody {
     #[serde(default)]
@@ -54,6 +56,12 @@ struct SubmissionBody {
     transactions: Vec<String>,
 }
 
+/// Submit signed transactions and wait for their outcomes
+///
+/// Sending the same bytes again is always safe. A single submission that is rejected is answered with a problem.
+#[utoipa::path(post, path = "/v1/submissions", tag = "ledger", request_body = SubmitBody,
+    params(("Idempotency-Key" = Option<String>, Header, nullable = false)),
+    responses((status = 200, description = "The outcomes", body = SubmitView)))]
 pub(super) async fn submit(
     State(api): State<Api>,
     caller: Option<Extension<Caller>>,
@@ -65,21 +73,18 @@ pub(super) async fn submit(
     let scheme = if secured { "https" } else { "http" };
     let arrival = Arrival::with_headers(&headers, Call::Http { method: "POST", route: "/v1/submissions", scheme });
     let client = caller.as_ref().map(Subject::calling);
-    let mut response = match answer(&api, client.as_ref(), body, &arrival).await {
-        Ok(response) => response,
-        Err(problem) => HttpFailure::from(problem).into_response(),
-    };
-    if let Some(key) = headers.get(&IDEMPOTENCY_KEY) {
-        response.headers_mut().insert(IDEMPOTENCY_KEY.clone(), key.clone());
+    let mut response = answer(&api, client.as_ref(), &headers, body, &arrival).await.into_response();
+    if let Some(key) = headers.get(IDEMPOTENCY_KEY) {
+        response.headers_mut().insert(IDEMPOTENCY_KEY, key.clone());
     }
     response
 }
 
-async fn answer(api: &Api, client: Option<&Subject>, body: Body, arrival: &Arrival) -> Result<Response, Problem> {
+async fn answer(api: &Api, client: Option<&Subject>, headers: &HeaderMap, body: Body, arrival: &Arrival) -> JsonResult {
     let metered = Body::new(api.intake().whole(body));
     let body = to_bytes(metered, REQUEST_BYTES_MAX).await.map_err(|fault| intake::problem(&fault))?;
-    let Json(request) = Json::<SubmitBody>::from_bytes(&body)
-        .map_err(|rejection| unreadable::<serde_json::Error>("body", &rejection))?;
+    let request: SubmitBody = json_body(&body)?;
+    api.idempotency_keys().bind(&format!("{client:?}"), headers, &[&body])?;
     let timeout_ms = request.timeout_ms;
     match (request.transactions.is_empty(), request.submissions.is_empty()) {
         (false, true) => {
@@ -94,11 +99,10 @@ async fn answer(api: &Api, client: Option<&Subject>, body: Body, arrival: &Arriv
             };
             let submissions = request.submissions.iter().enumerate().map(read).collect::<Result<_, _>>()?;
             let results = api.submit(client, wire::SubmitRequest { submissions, timeout_ms }, arrival).await?;
-            let results: Vec<Value> = results.iter().map(json::submission_result).collect();
-            Ok(Json(json!({ "results": results })).into_response())
+            shown(SubmitView { outcomes: Vec::new(), results: results.iter().map(Into::into).collect() })
         }
         (true, true) | (false, false) => {
-            Err(Problem::bad_request("body", "has either \"transactions\" or \"submissions\""))
+            Err(Problem::bad_request("body", "has either \"transactions\" or \"submissions\"").into())
         }
     }
 }
@@ -118,19 +122,21 @@ fn canonical(text: &str) -> Option<Bytes> {
 }
 
 /// The response to a request with a single submission.
-fn alone(result: SubmissionResult) -> Result<Response, Problem> {
+fn alone(result: SubmissionResult) -> JsonResult {
     let answers = result.answers?;
-    let outcomes: Value = answers.iter().map(json::answer).collect();
+    let outcomes: Vec<AnswerView> = answers.iter().map(Into::into).collect();
     let unknown = answers.iter().find_map(|answer| match &answer.decision {
         Decision::Unknown(problem) => Some(problem.clone()),
         Decision::Sequenced { .. } | Decision::Rejected(_) => None,
     });
     if let Some(problem) = unknown {
-        return Err(problem);
+        return Err(problem.into());
     }
     match answers.iter().find_map(own_reason).or_else(|| answers.iter().find_map(reason)) {
-        Some(reason) => Ok(rejected(reason, &outcomes)),
-        None => Ok(Json(json!({ "outcomes": outcomes })).into_response()),
+        Some(reason) => {
+            Err(HttpFailure::from(ProblemDetails { outcomes: Some(json::value(outcomes)), ..reason.into() }))
+        }
+        None => shown(SubmitView { outcomes, results: Vec::new() }),
     }
 }
 

@@ -9,20 +9,21 @@ use axum::response::sse::{Event, KeepAlive, Sse};
 use futures::{Stream, StreamExt};
 use ledger::Party;
 use proto::Problem;
-use proto::convert::Update;
+use rest::{HttpFailure, QueryParameters, parsed};
 use serde::Deserialize;
 use tokio_stream::wrappers::ReceiverStream;
+use utoipa::IntoParams;
 
-use super::failure::HttpFailure;
-use super::query::{QueryParameters, identifier};
 use crate::api::Api;
-use crate::api::updates::UpdateFilter;
+use crate::api::updates::{ShownUpdate, UpdateContent, UpdateFilter};
 use crate::json;
+use crate::json::outputs::UpdateView;
 
 /// The header with which browsers resume a stream.
 const LAST_EVENT_ID: &str = "last-event-id";
 
-#[derive(Debug, Deserialize)]
+#[derive(Debug, Deserialize, IntoParams)]
+#[into_params(parameter_in = Query)]
 #[serde(deny_unknown_fields)]
 pub(super) struct UpdatesQuery {
     /// The first batch; 0 means the next one.
@@ -39,13 +40,18 @@ pub(super) struct UpdatesQuery {
     progress: bool,
 }
 
+/// Batches as server-sent events
+///
+/// An event's id is its batch. With `Last-Event-ID`, the stream continues after that batch.
+#[utoipa::path(get, path = "/v1/updates", tag = "streams", params(UpdatesQuery, ("Last-Event-ID" = Option<u64>, Header, nullable = false)),
+    responses((status = 200, description = "Events `update`", content_type = "text/event-stream", body = UpdateView)))]
 pub(super) async fn updates(
     State(api): State<Api>,
     headers: HeaderMap,
     QueryParameters(asked): QueryParameters<UpdatesQuery>,
 ) -> Result<Sse<impl Stream<Item = Result<Event, Infallible>>>, HttpFailure> {
     let parties = asked.party.split(',').filter(|party| !party.is_empty());
-    let parties = parties.map(|party| identifier("party", party)).collect::<Result<BTreeSet<Party>, _>>()?;
+    let parties = parties.map(|party| parsed("party", party)).collect::<Result<BTreeSet<Party>, _>>()?;
     let resumed = match headers.get(LAST_EVENT_ID).map(|id| id.to_str().ok().and_then(|id| id.parse::<u64>().ok())) {
         None => None,
         Some(Some(last)) => Some(last.saturating_add(1)),
@@ -54,6 +60,7 @@ pub(super) async fn updates(
     let watch = UpdateFilter {
         from_batch: resumed.unwrap_or(asked.from),
         parties,
+        content: UpdateContent::Outputs,
         with_records: asked.records,
         with_progress: asked.progress,
     };
@@ -61,11 +68,11 @@ pub(super) async fn updates(
     Ok(Sse::new(updates.map(|update| Ok(event(update)))).keep_alive(KeepAlive::default()))
 }
 
-fn event(update: Result<Update, Problem>) -> Event {
+fn event(update: Result<ShownUpdate, Problem>) -> Event {
     match update {
-        Ok(update) => {
-            let id = update.head.batch.to_string();
-            Event::default().id(id).event("update").data(json::update(&update).to_string())
+        Ok(shown) => {
+            let id = shown.update.head.batch.to_string();
+            Event::default().id(id).event("update").data(json::value(UpdateView::from(&shown)).to_string())
         }
         Err(problem) => Event::default().event("problem").data(json::problem(&problem).to_string()),
     }

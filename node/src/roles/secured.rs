@@ -12,6 +12,12 @@ pub fn identity(files: Option<&Files>, role: Role, listen: SocketAddr) -> Result
     let Some(files) = files else {
         if listen.ip().is_loopback() {
             tracing::info!("connections are not secured; only this machine can connect (--tls-ca secures connections)");
+        } else if role == Role::Desk {
+            tracing::warn!(
+                %listen,
+                "connections are not secured: tokens cross the network in the clear. Set --tls-ca, --tls-certificate and --tls-key \
+                 (docs/security.md)"
+            );
         } else {
             tracing::warn!(
                 %listen,

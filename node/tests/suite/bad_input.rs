@@ -76,6 +76,7 @@ impl RowFixture {
             seen_head: None,
             signers: Vec::new(),
             intent: Intent::Movements(movements),
+            notes: Vec::new(),
             atomic: None,
         }
     }

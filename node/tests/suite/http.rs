@@ -38,13 +38,33 @@ pub(crate) async fn get(url: String) -> (u16, Value) {
 }
 
 pub(crate) async fn post(url: String, body: impl Into<Bytes>) -> (u16, String, Value) {
-    let request = Request::post(url).header("idempotency-key", "k-1").body(Full::new(body.into())).unwrap();
+    let body = body.into();
+    post_as(url, &blake3::hash(&body).to_string(), body).await
+}
+
+async fn post_as(url: String, key: &str, body: impl Into<Bytes>) -> (u16, String, Value) {
+    let request = Request::post(url).header("idempotency-key", key).body(Full::new(body.into())).unwrap();
     let response = send(request).await;
-    assert_eq!(response.headers()["idempotency-key"], "k-1");
+    assert_eq!(response.headers()["idempotency-key"], key);
     let kind = response.headers()["content-type"].to_str().unwrap().to_owned();
     let status = response.status().as_u16();
     let body = response.into_body().collect().await.unwrap().to_bytes();
     (status, kind, serde_json::from_slice(&body).unwrap())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_idempotency_key_is_refused_with_another_payload() {
+    let cluster = TestCluster::start(1).await;
+    let (client, url) = (cluster.client(), format!("{}/v1/submissions", cluster.http(1)));
+    let (one, other) =
+        (issue(&client, &key(1), key(2).party(), 1).await, issue(&client, &key(1), key(2).party(), 2).await);
+    let body =
+        |signed: &client::SignedTransaction| json!({ "transactions": [hex::encode(signed.bytes())] }).to_string();
+    let first = post_as(url.clone(), "k-1", body(&one)).await;
+    assert_eq!((first.0, &post_as(url.clone(), "k-1", body(&one)).await), (200, &first));
+    let (status, kind, problem) = post_as(url, "k-1", body(&other)).await;
+    assert_eq!((status, kind.as_str(), &problem["code"]), (422, "application/problem+json", &json!(327)));
+    assert_eq!(get(format!("{}/v1/transactions/{}", cluster.http(1), other.id())).await.0, 404);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -1,5 +1,8 @@
 //! Single fields: identifiers, canonical bytes, numbers.
 
+use std::fmt::Display;
+use std::str::FromStr;
+
 use borsh::{BorshDeserialize, BorshSerialize};
 use bytes::Bytes;
 use ledger::identifier::canonical_bytes;
@@ -52,6 +55,14 @@ pub fn canonical<T: BorshDeserialize>(field: &'static str, bytes: &[u8]) -> Resu
         return Err(ConversionFault::missing(field));
     }
     T::try_from_slice(bytes).map_err(|fault| ConversionFault::new(field, Doubt::NotCanonical(fault.to_string())))
+}
+
+/// Reads a text.
+///
+/// # Errors
+/// If it is not a valid value.
+pub fn parsed<T: FromStr<Err: Display>>(field: &'static str, text: &str) -> Result<T, ConversionFault> {
+    text.parse().map_err(|fault: T::Err| ConversionFault::new(field, Doubt::NotCanonical(fault.to_string())))
 }
 
 /// Encodes a value in its canonical bytes, for a message.

@@ -1,11 +1,12 @@
 //! Submissions and their outcomes.
 
 use bytes::Bytes;
-use ledger::{Head, LogTime, OutcomeRecord, Rejection, TransactionId};
+use ledger::transaction::ReceivedTransaction;
+use ledger::{Head, LogTime, OutcomeRecord, RecordedOutcome, Rejection, SettlementEvent, TransactionId};
 
 use super::fields::{canonical, encoded, identifier, named, present};
 use super::{ConversionFault, Doubt};
-use crate::problem::Problem;
+use crate::problem::{Problem, explain};
 use crate::wire;
 
 /// The members of a submission: one transaction, or those of an atomic group. Their content is not checked here.
@@ -76,7 +77,33 @@ impl From<&Answer> for wire::Outcome {
             Decision::Rejected(rejection) => (wire::outcome::Result::Rejection(encoded(rejection)), 0),
             Decision::Unknown(problem) => (wire::outcome::Result::Unknown(problem.to_wire()), 0),
         };
-        Self { transaction: named(&answer.transaction), result: Some(result), batch }
+        let reason = match &answer.decision {
+            Decision::Sequenced { record, .. } => reason_of(record),
+            Decision::Rejected(rejection) => Some(rejection.into()),
+            Decision::Unknown(_) => None,
+        };
+        Self { transaction: named(&answer.transaction), result: Some(result), batch, reason: reason.map(Box::new) }
+    }
+}
+
+impl From<&Rejection> for wire::Reason {
+    fn from(rejection: &Rejection) -> Self {
+        let (meaning, advice) =
+            explain(rejection.code()).map(|entry| (entry.meaning, entry.advice)).unwrap_or_default();
+        Self {
+            code: u32::from(rejection.code()),
+            name: rejection.name().to_owned(),
+            meaning: meaning.to_owned(),
+            advice: advice.to_owned(),
+            evidence: rejection.evidence().into_iter().map(|(field, value)| (field.to_owned(), value)).collect(),
+        }
+    }
+}
+
+fn reason_of(record: &OutcomeRecord) -> Option<wire::Reason> {
+    match &record.outcome {
+        RecordedOutcome::Committed { .. } => None,
+        RecordedOutcome::Rejected(rejection) => Some(rejection.into()),
     }
 }
 
@@ -127,6 +154,13 @@ pub struct TransactionStatus {
 }
 
 impl TransactionStatus {
+    /// What the transaction did, if it has committed and its bytes were asked for.
+    #[must_use]
+    pub fn events(&self) -> Vec<SettlementEvent> {
+        let received = self.body.as_ref().and_then(|bytes| ReceivedTransaction::decode(bytes).ok());
+        self.sequenced.iter().zip(received).flat_map(|((record, _), received)| record.events(&received)).collect()
+    }
+
     /// Reads the answer to a question about this transaction.
     ///
     /// # Errors
@@ -161,6 +195,7 @@ impl From<&TransactionStatus> for wire::TransactionStatus {
             body: status.body.clone().unwrap_or_default(),
             head: encoded(&status.head),
             forgotten_until_ms: status.forgotten_until.unix_millis(),
+            reason: status.sequenced.as_ref().and_then(|(record, _)| reason_of(record)),
         }
     }
 }

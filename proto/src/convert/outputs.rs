@@ -4,6 +4,7 @@ use ledger::transaction::Origin;
 use ledger::view::{LiveOutput, Place};
 use ledger::{Contract, LogTime, OutputId, Sequence, TermsAction, TermsEntry};
 
+use super::events::asset_to_wire;
 use super::fields::{canonical, encoded, identifier, named, narrow, present};
 use super::{ConversionFault, Doubt};
 use crate::wire;
@@ -27,12 +28,21 @@ pub fn live_output(wire: &wire::LiveOutput) -> Result<LiveOutput, ConversionFaul
 /// Converts a live output to its wire form.
 #[must_use]
 pub fn live_output_to_wire(output: &LiveOutput) -> wire::LiveOutput {
+    let kind = match output.contract {
+        Contract::Position(_) => "position",
+        Contract::Grant(_) => "grant",
+        Contract::Allocation(_) => "allocation",
+    };
     wire::LiveOutput {
         id: named(&output.id),
         transaction: named(&output.origin.transaction),
         index: u32::from(output.origin.index),
         contract: encoded(&output.contract),
         sequence: output.place.sequence.get(),
+        kind: kind.to_owned(),
+        asset: Some(asset_to_wire(&output.contract.asset())),
+        owner: named(&output.contract.holder()),
+        quantity: output.contract.value().map(|(_, quantity)| quantity.to_string()).unwrap_or_default(),
     }
 }
 

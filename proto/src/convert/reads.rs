@@ -233,6 +233,7 @@ impl From<&Update> for wire::Update {
             consumed: update.consumed.iter().map(wire::ConsumedOutput::from).collect(),
             records: update.records.iter().map(encoded).collect(),
             proposals: update.proposals.iter().map(wire::Proposal::from).collect(),
+            referenced: Vec::new(),
         }
     }
 }

@@ -1,5 +1,4 @@
-//! The wallet's own refusals (`client::AccountFault`), with permanent numbers from 400. There is no transaction yet, and no
-//! node was asked.
+//! Refusals by the wallet (`client::AccountFault`) and the desk, with permanent numbers from 400. No transaction was sent.
 
 use tonic::Code;
 
@@ -100,6 +99,27 @@ pub(super) const CATALOGUE: &[CatalogueEntry] = &[
         retry: Retry::Later,
         http: 503,
         ..refusal(417, "TooManyOpen")
+    },
+    CatalogueEntry {
+        meaning: "The desk does not hold the key of this party.",
+        advice: "Check `party`: it is the one that acts. Put its key into the desk's folder of keys and restart the desk, or sign elsewhere (`POST /v1/prepare`).",
+        ..mistake(418, "NoKey")
+    },
+    CatalogueEntry {
+        meaning: "The party has already used this reference, for something else or in another transaction.",
+        advice: "Look the reference up (`GET /v1/settlements/REFERENCE`). A new settlement needs a new reference, even after a withdrawal.",
+        ..refusal(419, "ReferenceTaken")
+    },
+    CatalogueEntry {
+        meaning: "No open proposal has these terms.",
+        advice: "Compare with what the counterparty has proposed (`GET /v1/settlements?status=open`): its reference and both amounts have to match. If it has not proposed yet, retry later.",
+        retry: Retry::Later,
+        ..refusal(420, "NotProposed")
+    },
+    CatalogueEntry {
+        meaning: "The name already stands for something else: a party, an asset, an asset's description or a token.",
+        advice: "Choose another name. To change what a party's name or a symbol stands for, edit the address book. The description of an asset never changes.",
+        ..refusal(421, "NameTaken")
     },
 ];
 

@@ -53,16 +53,19 @@ fn agrees_with_the_model(
     Ok(Some(is_true))
 }
 
-/// Whether the batch contains terms that another transaction had already settled, or is said to have settled.
+/// Whether the batch contains terms or a note that another transaction had already committed, or is said to have.
 fn settles_again(testimony: &Testimony, known: &[Transaction]) -> bool {
     let mut outcomes = testimony.lines.iter().map(|line| &line.record.outcome);
-    if outcomes.any(|outcome| matches!(outcome, RecordedOutcome::Rejected(Rejection::TermsSettled { .. }))) {
+    if outcomes.any(|outcome| {
+        matches!(outcome, RecordedOutcome::Rejected(Rejection::TermsSettled { .. } | Rejection::NoteRepeated { .. }))
+    }) {
         return true;
     }
     let claims = testimony.lines.iter().map(|line| line.received.transaction());
     let mut settled = BTreeSet::new();
     known.iter().chain(claims).any(|transaction| {
-        let open = rules::open_terms(&transaction.body.intent);
+        let mut open = rules::open_terms(&transaction.body.intent);
+        open.extend(transaction.body.notes.iter().map(|note| (note.id().index_key(), true)));
         let again = open.keys().any(|terms| settled.contains(terms));
         settled.extend(open.into_iter().filter(|(_, settles)| *settles).map(|(terms, _)| terms));
         again

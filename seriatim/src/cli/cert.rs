@@ -38,12 +38,12 @@ Examples:
   seriatim cert issue node/1 --authority ./authority --out ./node-1 --name a.example --name 10.0.0.1
   seriatim cert issue validator --authority ./authority --out ./validator
   seriatim cert issue operator --authority ./authority --out ~/.seriatim
-  seriatim cert issue client --subject desk-7 --authority ./authority --out ./desk-7
+  seriatim cert issue desk --subject desk-7 --name desk-7.example --authority ./authority --out ./desk-7
   seriatim node --id 1 --tls-ca authority/ca.crt --tls-certificate node-1/node-1.crt --tls-key node-1/node-1.key …
 
 What each role may do: docs/security.md.")]
 pub(crate) struct IssueArguments {
-    /// Role of the process or person: node/NUMBER, validator, prover, operator or client
+    /// Role of the process or person: node/NUMBER, validator, prover, desk, operator or client
     #[arg(value_name = "ROLE")]
     role: Role,
     /// Directory of the CA
@@ -93,7 +93,7 @@ fn issue(arguments: &IssueArguments) -> anyhow::Result<()> {
         issued.files.authority = authority.copy_to(directory)?;
     }
     println!("{}", crate::local::flags(&issued.files).join(" "));
-    if matches!(role, Role::Node(_) | Role::Validator | Role::Prover) {
+    if role.serves() {
         let names: Vec<&str> = name.iter().map(String::as_str).chain(LOCAL_NAMES).collect();
         eprintln!("issued a certificate for {role}, valid for {days} days, for connections to {}", names.join(", "));
     } else {

@@ -79,6 +79,9 @@ pub(crate) async fn run(arguments: DevArguments) -> anyhow::Result<ExitCode> {
         print_addresses(&cluster);
         print_finding(&cluster);
         print_verification(&cluster, &options.name, &node_keys);
+        if !options.tls {
+            println!("to settle in JSON, start a desk: seriatim desk");
+        }
     }
     let meter = Arc::new(Meter::default());
     let stop = Arc::new(AtomicBool::new(false));

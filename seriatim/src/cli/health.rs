@@ -16,7 +16,7 @@ const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
 /// Pause between two requests.
 const PAUSE: Duration = Duration::from_millis(200);
 
-/// Check the health of the node, validator or prover on this machine.
+/// Check the health of the node, validator, prover or desk on this machine.
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Exit codes: 0 the check succeeded, 1 it failed or nothing answered. The answer is printed.
@@ -46,7 +46,7 @@ enum HealthProbe {
     /// The process has loaded its data from disk
     Startup,
     /// A node: it votes, knows a leader and has caught up, so clients can use it. A validator or prover: the ledger's
-    /// configuration has its key, and nothing stops it from working
+    /// configuration has its key, and nothing stops it from working. A desk: it follows the ledger
     Ready,
 }
 

@@ -1,4 +1,4 @@
-//! `seriatim explain --settings`: lists every setting of a node, a validator and a prover, taken from the definition of the
+//! `seriatim explain --settings`: lists every setting of each role, taken from the definition of the
 //! command line.
 
 use std::fmt::Write as _;
@@ -9,7 +9,7 @@ use serde_json::{Value, json};
 use super::Cli;
 
 /// The roles that have settings.
-const ROLES: [&str; 3] = ["node", "validator", "prover"];
+const ROLES: [&str; 4] = ["node", "validator", "prover", "desk"];
 
 /// One setting of a role.
 struct Setting {

@@ -3,8 +3,6 @@
 use std::ops::RangeInclusive;
 use std::time::Duration;
 
-use ledger::Quantity;
-
 /// A duration such as `90s`, `2min` or `1h 30min`. A number without a unit means seconds.
 ///
 /// # Errors
@@ -49,22 +47,6 @@ fn has_port(address: &str) -> bool {
         .is_some_and(|(host, port)| !host.is_empty() && port.parse::<u16>().is_ok_and(|port| port > 0))
 }
 
-/// A quantity above zero, in minor units. Digits may be grouped, as in `1_000_000`.
-///
-/// # Errors
-/// If the text is not a valid quantity; the message names the cause.
-pub fn quantity(text: &str) -> Result<Quantity, String> {
-    let digits: String = text.trim().chars().filter(|sign| !matches!(sign, '_' | '\'' | ' ')).collect();
-    if digits.contains(['.', ',']) {
-        return Err("a quantity is a whole number of minor units, without points and commas".to_owned());
-    }
-    match digits.parse() {
-        Ok(units) if units > 0 => Ok(Quantity::new(units)),
-        Ok(_) => Err("a quantity must be above zero".to_owned()),
-        Err(fault) => Err(format!("{fault}: a quantity is a whole number of minor units")),
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -86,18 +68,6 @@ mod tests {
         }
         for text in ["", "127.0.0.1", "a:", "a:port", ":7400", "a:0", "a:1 b:2"] {
             assert!(address(text).is_err(), "{text}");
-        }
-    }
-
-    #[test]
-    fn what_is_no_quantity_is_refused_with_its_cause() {
-        for text in ["1000", " 1_000", "1'000", "1 000"] {
-            assert_eq!(quantity(text), Ok(Quantity::new(1_000)), "{text}");
-        }
-        for (text, cause) in
-            [("-5", "above zero"), ("0", "above zero"), ("1,000", "commas"), ("0.5", "points"), ("ten", "whole number")]
-        {
-            assert!(quantity(text).is_err_and(|fault| fault.contains(cause)), "{text}");
         }
     }
 }

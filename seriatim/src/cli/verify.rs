@@ -11,8 +11,11 @@ use ::node::json;
 use anyhow::{Context, bail};
 use borsh::BorshDeserialize;
 use clap::{Args, Subcommand};
+use ledger::transaction::ReceivedTransaction;
 use ledger::{ClusterId, Party, Receipt, RecordedOutcome};
 use serde_json::{Value, json};
+
+use super::wallet::naming::Naming;
 
 /// Check proofs and backups without trusting any node.
 #[derive(Debug, Subcommand)]
@@ -63,10 +66,16 @@ pub(crate) async fn run(command: VerifyCommand) -> anyhow::Result<ExitCode> {
 }
 
 fn receipt(arguments: &ReceiptArguments) -> anyhow::Result<ExitCode> {
-    let receipt: Receipt = read(&arguments.file, "receipt")?;
+    let content = content_of(&arguments.file)?;
+    let receipt: Receipt = decoded(&content, &arguments.file, "receipt")?;
+    let transaction = transaction_in(&content, &receipt)?;
     let cluster = ClusterId::of_name(&arguments.cluster);
     let required = arguments.require.unwrap_or(arguments.node_keys.len() / 2 + 1);
     let verdict = receipt.verify(&cluster, &arguments.node_keys, required);
+    let events = transaction
+        .filter(|_| verdict.is_ok())
+        .map(|transaction| receipt.record.events(&transaction))
+        .unwrap_or_default();
     let signatures = receipt.head.signers_among(&arguments.node_keys);
     let trusted = arguments.node_keys.len();
     if arguments.json {
@@ -75,6 +84,7 @@ fn receipt(arguments: &ReceiptArguments) -> anyhow::Result<ExitCode> {
             "fault": verdict.as_ref().err().map(ToString::to_string),
             "record": json::record(&receipt.record),
             "head": json::head(&receipt.head.head),
+            "events": events.iter().map(json::event).collect::<Value>(),
             "signatures": signatures,
             "trusted": trusted,
             "required": required,
@@ -82,6 +92,10 @@ fn receipt(arguments: &ReceiptArguments) -> anyhow::Result<ExitCode> {
         println!("{view:#}");
     } else if verdict.is_ok() {
         println!("{}", proved(&receipt, &arguments.cluster, signatures, trusted));
+        if !events.is_empty() {
+            println!("  with amounts in minor units:");
+        }
+        events.iter().for_each(|event| println!("  {}", Naming::default().event(event)));
     }
     match verdict {
         Ok(()) => Ok(ExitCode::SUCCESS),
@@ -104,14 +118,30 @@ fn proved(receipt: &Receipt, cluster: &str, signatures: usize, trusted: usize) -
 
 /// Reads a value from a file or standard input, as canonical bytes, in hexadecimal, or in JSON.
 fn read<T: BorshDeserialize>(file: &Path, what: &str) -> anyhow::Result<T> {
+    decoded(&content_of(file)?, file, what)
+}
+
+fn content_of(file: &Path) -> anyhow::Result<Vec<u8>> {
     let mut content = Vec::new();
     if file == Path::new("-") {
         std::io::stdin().read_to_end(&mut content).context("standard input")?;
     } else {
         content = std::fs::read(file).with_context(|| file.display().to_string())?;
     }
-    let bytes = canonical(&content).unwrap_or(content);
-    T::try_from_slice(&bytes)
+    Ok(content)
+}
+
+/// The transaction that a receipt in JSON comes with.
+fn transaction_in(content: &[u8], receipt: &Receipt) -> anyhow::Result<Option<ReceivedTransaction>> {
+    let view = serde_json::from_slice::<Value>(content).unwrap_or_default();
+    let Some(text) = view.get("transaction_canonical") else { return Ok(None) };
+    let transaction = text.as_str().and_then(|text| ReceivedTransaction::decode(&hex::decode(text).ok()?).ok());
+    let transaction = transaction.filter(|transaction| transaction.id() == receipt.record.transaction);
+    transaction.map(Some).context("the receipt is not valid: the transaction in the file is not the one that it proves")
+}
+
+fn decoded<T: BorshDeserialize>(content: &[u8], file: &Path, what: &str) -> anyhow::Result<T> {
+    T::try_from_slice(canonical(content).as_deref().unwrap_or(content))
         .with_context(|| format!("{} has no valid {what}, as bytes, in hexadecimal or as JSON", file.display()))
 }
 

@@ -1,8 +1,8 @@
 //! `seriatim wallet`: uses a ledger with the key of one party.
 
 mod history;
+pub(super) mod naming;
 mod proposals;
-mod total;
 
 use std::io::IsTerminal;
 use std::path::{Path, PathBuf};
@@ -12,16 +12,17 @@ use std::time::Duration;
 use ::node::json;
 use anyhow::{Context, bail};
 use clap::{Args, Subcommand};
-use client::{Account, AccountFault, BuildFault, Client, Consistency, Key, Outcome};
+use client::{Account, AccountFault, AddressBook, BuildFault, Client, Consistency, DecimalAmount, Key, Outcome, Total};
 use ledger::identifier::canonical_bytes;
-use ledger::{AssetType, Leg, Party, Quantity, Symbol, Terms, TermsId, TransactionId};
+use ledger::note::{AssetName, DECIMALS_MAX};
+use ledger::{AssetType, Leg, Party, Quantity, SettlementReference, Symbol, Terms, TermsId, TransactionId};
 use proto::Problem;
 use seams::OsEntropy;
 use serde_json::{Value, json};
 
 use super::endpoints::Endpoints;
 use super::{explain, typed};
-use total::Total;
+use naming::Naming;
 
 /// Act as one party: hold, issue, pay, propose and settle.
 #[derive(Debug, Args)]
@@ -35,13 +36,17 @@ Alice swaps 100 of her CASH for 5 of Bob's BOND:
   seriatim wallet --key bob.key accept TERMS
   seriatim wallet --key bob.key balance
 
-Write a party as its key in hexadecimal, or as its address (`party1…`), which detects typing errors.
-Write an asset as SYMBOL@ISSUER, or as SYMBOL alone if this party issues it.
-Write quantities as whole numbers of minor units.")]
+Write a party as its key in hexadecimal, or as its address (`party1…`), which detects typing errors, or by its `name`.
+Write an asset as SYMBOL@ISSUER, or as SYMBOL alone if the address book has it or this party issues it.
+A number with a decimal point, such as 1000.50, counts whole units of an asset that its issuer has described (`describe`).
+A number without one counts minor units.")]
 pub(crate) struct WalletArguments {
     /// File with the party's private key
     #[arg(long, env = "SERIATIM_KEY", value_name = "FILE", default_value = "wallet.key", global = true)]
     key: PathBuf,
+    /// File with names of parties and assets [default: address-book.toml beside the key]
+    #[arg(long, env = "SERIATIM_ADDRESS_BOOK", value_name = "FILE", global = true)]
+    address_book: Option<PathBuf>,
     #[command(flatten)]
     endpoints: Endpoints,
     /// Print JSON instead of text
@@ -58,6 +63,13 @@ struct PartyFormat {
     address: bool,
 }
 
+#[derive(Debug, Clone, Args)]
+struct ReferenceOption {
+    /// This party's own name for it, up to 140 bytes. It is public, and a second use is rejected
+    #[arg(long)]
+    reference: Option<SettlementReference>,
+}
+
 #[derive(Debug, Subcommand)]
 enum WalletCommand {
     /// Create a key in the key file, which must not exist yet
@@ -72,47 +84,71 @@ enum WalletCommand {
         /// The asset's symbol
         symbol: Symbol,
         /// Quantity to issue
-        #[arg(value_parser = typed::quantity, allow_negative_numbers = true)]
-        quantity: Quantity,
+        #[arg(allow_negative_numbers = true)]
+        quantity: DecimalAmount,
         /// Party that receives it [default: this party]
         #[arg(long)]
-        to: Option<Party>,
+        to: Option<String>,
+        #[command(flatten)]
+        given: ReferenceOption,
+    },
+    /// Give an asset of this party a name and decimals, for ever
+    Describe {
+        /// The asset's symbol
+        symbol: Symbol,
+        /// Its name, such as "US dollar"
+        name: AssetName,
+        /// One whole unit is ten to this power minor units
+        #[arg(long, value_parser = clap::value_parser!(u8).range(..=i64::from(DECIMALS_MAX)))]
+        decimals: u8,
+    },
+    /// Add a party (`name bob party1…`) or an asset (`name USD@bank`) to the address book, or list it
+    #[command(alias = "names")]
+    Name {
+        /// The party's name, or SYMBOL@ISSUER
+        name: Option<String>,
+        /// The party's address or key
+        party: Option<String>,
     },
     /// Destroy a quantity of an asset that this party issued and now holds
     Redeem {
         /// The asset's symbol
         symbol: Symbol,
         /// Quantity to destroy
-        #[arg(value_parser = typed::quantity, allow_negative_numbers = true)]
-        quantity: Quantity,
+        #[arg(allow_negative_numbers = true)]
+        quantity: DecimalAmount,
     },
     /// Pay another party
     Transfer {
         /// The party to pay
-        to: Party,
+        to: String,
         /// Quantity to pay
-        #[arg(value_parser = typed::quantity, allow_negative_numbers = true)]
-        quantity: Quantity,
+        #[arg(allow_negative_numbers = true)]
+        quantity: DecimalAmount,
         /// The asset to pay
         asset: String,
+        #[command(flatten)]
+        given: ReferenceOption,
     },
     /// Propose a swap and lock what this party pays
     Propose {
         /// The party that is to accept the terms
-        with: Party,
+        with: String,
         /// Quantity that this party pays
-        #[arg(value_parser = typed::quantity, allow_negative_numbers = true)]
-        pay: Quantity,
+        #[arg(allow_negative_numbers = true)]
+        pay: DecimalAmount,
         /// Asset that this party pays
         pay_asset: String,
         /// Quantity that this party receives
-        #[arg(value_parser = typed::quantity, allow_negative_numbers = true)]
-        receive: Quantity,
+        #[arg(allow_negative_numbers = true)]
+        receive: DecimalAmount,
         /// Asset that this party receives
         receive_asset: String,
         /// Time until the proposal expires and can no longer settle, such as 2min; a number without a unit means seconds
         #[arg(long, value_name = "TIME", default_value = "1h", value_parser = typed::duration)]
         expires_in: Duration,
+        #[command(flatten)]
+        given: ReferenceOption,
     },
     /// List the open proposals that name this party
     #[command(alias = "list-proposals")]
@@ -121,6 +157,8 @@ enum WalletCommand {
     Accept {
         /// Id of the terms, as `proposals` shows it
         terms: TermsId,
+        #[command(flatten)]
+        given: ReferenceOption,
     },
     /// Reject a proposal, which returns everything locked to it to the owners
     Reject {
@@ -139,6 +177,14 @@ enum WalletCommand {
     },
     /// Print every transaction that changed what this party holds, oldest first, as far back as history is kept
     History,
+    /// Print the payment or the terms with a reference
+    Find {
+        /// The reference
+        reference: SettlementReference,
+        /// The party whose reference it is [default: this party]
+        #[arg(long, value_name = "PARTY")]
+        of: Option<String>,
+    },
     /// Print whether terms are open, settled, withdrawn, rejected or expired
     Terms {
         /// Id of the terms
@@ -156,6 +202,9 @@ enum WalletCommand {
         /// File to write the receipt to
         #[arg(long, short)]
         output: PathBuf,
+        /// Write JSON that also has the transaction, so that the receipt proves its legs and references
+        #[arg(long)]
+        with_transaction: bool,
     },
 }
 
@@ -186,7 +235,8 @@ fn of_account(fault: anyhow::Error) -> anyhow::Error {
 }
 
 async fn serve(arguments: WalletArguments) -> anyhow::Result<ExitCode> {
-    let WalletArguments { key, endpoints, json, command } = arguments;
+    let WalletArguments { key, address_book, endpoints, json, command } = arguments;
+    let book = address_book.unwrap_or_else(|| key.with_file_name(AddressBook::FILE));
     if let WalletCommand::Keygen(format) = command {
         let made = Key::generate(&OsEntropy);
         made.save(&key)?;
@@ -197,17 +247,33 @@ async fn serve(arguments: WalletArguments) -> anyhow::Result<ExitCode> {
         print_party(load(&key)?.party(), format, json);
         return Ok(ExitCode::SUCCESS);
     }
+    if let WalletCommand::Name { name, party } = &command {
+        return naming::name(&book, name.as_deref(), party.as_deref(), json);
+    }
     // look-ups need no key
+    if let WalletCommand::Find { reference, of } = &command {
+        let book = AddressBook::load(&book)?;
+        let party = match of {
+            Some(party) => book.party(party)?,
+            None => load(&key)?.party(),
+        };
+        return find(&endpoints.client()?.connect()?, &book, &party, reference, json).await;
+    }
     if let WalletCommand::Terms { id } = &command {
         return proposals::terms(&endpoints.client()?.connect()?, id, json).await;
     }
     if let WalletCommand::Transaction { id } = &command {
         return transaction(&endpoints.client()?.connect()?, id).await;
     }
-    if let WalletCommand::Receipt { id, output } = &command {
-        return receipt(&endpoints.client()?.connect()?, id, output, json).await;
+    if let WalletCommand::Receipt { id, output, with_transaction } = &command {
+        return receipt(&endpoints.client()?.connect()?, id, output, *with_transaction, json).await;
     }
-    let session = WalletSession { key: load(&key)?, client: endpoints.client()?.connect()?, json };
+    let session = WalletSession {
+        key: load(&key)?,
+        client: endpoints.client()?.connect()?,
+        book: AddressBook::load(&book)?,
+        json,
+    };
     session.serve(command).await
 }
 
@@ -251,10 +317,52 @@ async fn transaction(client: &Client, id: &TransactionId) -> anyhow::Result<Exit
     Ok(if status.sequenced.is_some() { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }
 
-async fn receipt(client: &Client, id: &TransactionId, output: &Path, as_json: bool) -> anyhow::Result<ExitCode> {
+async fn find(
+    client: &Client,
+    book: &AddressBook,
+    party: &Party,
+    reference: &SettlementReference,
+    as_json: bool,
+) -> anyhow::Result<ExitCode> {
+    let found = client.find_reference(party, reference, Consistency::Linearizable).await?;
+    let (event, head) = found.ok_or_else(|| Problem::not_found("settlement with the reference", reference.as_str()))?;
+    let status = match &event.terms {
+        Some(terms) => client.terms_status(terms, Consistency::Linearizable).await?.parts().0,
+        None => "settled",
+    };
+    if as_json {
+        println!(
+            "{}",
+            json!({ "status": status, "event": json::event(&event), "time": history::time(head.log_time) })
+        );
+    } else {
+        let naming = Naming::of(client, book, event.legs.iter().map(|leg| leg.asset)).await?;
+        println!(
+            "{status}\n{} at {}, {}: {}",
+            event.transaction,
+            event.sequence,
+            history::time(head.log_time),
+            naming.event(&event)
+        );
+    }
+    Ok(ExitCode::SUCCESS)
+}
+
+async fn receipt(
+    client: &Client,
+    id: &TransactionId,
+    output: &Path,
+    with_transaction: bool,
+    as_json: bool,
+) -> anyhow::Result<ExitCode> {
     let receipt = client.receipt(id).await?;
-    std::fs::write(output, canonical_bytes(&receipt))
-        .with_context(|| format!("writing the receipt to {}", output.display()))?;
+    let content = if with_transaction {
+        let transaction = client.transaction(id, Consistency::Linearizable, true).await?.body;
+        format!("{:#}\n", json::receipt_with(&receipt, transaction.as_deref())).into_bytes()
+    } else {
+        canonical_bytes(&receipt)
+    };
+    std::fs::write(output, content).with_context(|| format!("writing the receipt to {}", output.display()))?;
     let signatures = receipt.head.signatures.len();
     if as_json {
         println!("{}", json!({ "transaction": id.to_string(), "file": output, "signatures": signatures }));
@@ -268,6 +376,7 @@ async fn receipt(client: &Client, id: &TransactionId, output: &Path, as_json: bo
 struct WalletSession {
     client: Client,
     key: Key,
+    book: AddressBook,
     json: bool,
 }
 
@@ -276,36 +385,50 @@ impl WalletSession {
         match command {
             WalletCommand::Keygen(_)
             | WalletCommand::Party(_)
+            | WalletCommand::Name { .. }
+            | WalletCommand::Find { .. }
             | WalletCommand::Transaction { .. }
             | WalletCommand::Terms { .. }
             | WalletCommand::Receipt { .. } => Ok(ExitCode::SUCCESS),
             WalletCommand::Balance => self.balance().await,
-            WalletCommand::Issue { symbol, quantity, to } => {
-                let account = self.account().await?;
-                let to = to.unwrap_or(account.party());
+            WalletCommand::Issue { symbol, quantity, to, given } => {
+                let to = to.map(|to| self.book.party(&to)).transpose()?.unwrap_or(self.key.party());
+                let account = self.account_as(given).await?;
+                let quantity = self.quantity(&quantity, &account.asset(symbol)).await?;
                 self.print_outcome(&account.issue(symbol, to, quantity).await?, None)
+            }
+            WalletCommand::Describe { symbol, name, decimals } => {
+                let account = self.account().await?;
+                if let Some(known) = self.client.description(&account.asset(symbol), Consistency::Linearizable).await? {
+                    bail!(
+                        "{symbol} is described for ever as {:?} with {} decimals",
+                        known.name.as_str(),
+                        known.decimals
+                    );
+                }
+                self.print_outcome(&account.describe(symbol, name, decimals).await?, None)
             }
             WalletCommand::Redeem { symbol, quantity } => {
                 let account = self.account().await?;
-                let redeemed = account.redeem(symbol, quantity).await;
-                self.print_outcome(
-                    &redeemed.map_err(|fault| short_of(&account, &[account.asset(symbol)], fault))?,
-                    None,
-                )
+                let asset = account.asset(symbol);
+                let redeemed = account.redeem(symbol, self.quantity(&quantity, &asset).await?).await;
+                self.print_outcome(&redeemed.map_err(|fault| short_of(&account, &[asset], fault))?, None)
             }
-            WalletCommand::Transfer { to, quantity, asset } => {
-                let (asset, account) = (self.asset(&asset)?, self.account().await?);
-                let paid = account.transfer(to, asset, quantity).await;
+            WalletCommand::Transfer { to, quantity, asset, given } => {
+                let (to, asset, account) = (self.book.party(&to)?, self.asset(&asset)?, self.account_as(given).await?);
+                let paid = account.transfer(to, asset, self.quantity(&quantity, &asset).await?).await;
                 self.print_outcome(&paid.map_err(|fault| short_of(&account, &[asset], fault))?, None)
             }
-            WalletCommand::Propose { with, pay, pay_asset, receive, receive_asset, expires_in } => {
-                let paid = (self.asset(&pay_asset)?, pay);
-                let wanted = (self.asset(&receive_asset)?, receive);
-                self.propose(with, paid, wanted, expires_in).await
+            WalletCommand::Propose { with, pay, pay_asset, receive, receive_asset, expires_in, given } => {
+                let (with, paid, wanted) =
+                    (self.book.party(&with)?, self.asset(&pay_asset)?, self.asset(&receive_asset)?);
+                let paid = (paid, self.quantity(&pay, &paid).await?);
+                let wanted = (wanted, self.quantity(&receive, &wanted).await?);
+                self.propose(with, paid, wanted, expires_in, given).await
             }
             WalletCommand::Proposals => self.proposals().await,
-            WalletCommand::Accept { terms } => {
-                let (account, proposal) = (self.account().await?, self.proposal(&terms).await?);
+            WalletCommand::Accept { terms, given } => {
+                let (account, proposal) = (self.account_as(given).await?, self.proposal(&terms).await?);
                 let own = proposal.terms.legs.iter().filter(|leg| leg.payer == account.party());
                 let needed: Vec<AssetType> = own.map(|leg| leg.asset).collect();
                 let settled = account.settle(&proposal).await;
@@ -331,19 +454,22 @@ impl WalletSession {
         Ok(Account::open(&self.client, self.key.clone()).await?)
     }
 
-    /// Parses `SYMBOL@ISSUER`, or the symbol of an asset that this party issues.
-    fn asset(&self, text: &str) -> anyhow::Result<AssetType> {
-        let (symbol, issuer) = match text.split_once('@') {
-            Some((symbol, issuer)) => (symbol, issuer.parse()?),
-            None => (text, self.key.party()),
-        };
-        Ok(AssetType { symbol: symbol.parse()?, issuer })
+    /// The account for an operation with a reference. A used one is named before the funds are looked at, which it may have spent.
+    async fn account_as(&self, given: ReferenceOption) -> anyhow::Result<Account> {
+        let Some(reference) = given.reference else { return self.account().await };
+        if let Some((event, _)) =
+            self.client.find_reference(&self.key.party(), &reference, Consistency::Linearizable).await?
+        {
+            return Err(ledger::Rejection::NoteRepeated { note: 0, winner: event.transaction }.into());
+        }
+        Ok(self.account().await?.with_reference(reference))
     }
 
     async fn balance(&self) -> anyhow::Result<ExitCode> {
         let account = self.account().await?;
         let (wallet, party) = (account.wallet(), account.party());
         let locked = wallet.allocations();
+        let naming = Naming::of(&self.client, &self.book, wallet.assets(&party)).await?;
         let mut rows = Vec::new();
         for asset in wallet.assets(&party) {
             let positions = wallet.positions(&party, &asset);
@@ -358,9 +484,12 @@ impl WalletSession {
                     "free": free.to_string(),
                     "allocated": allocated.to_string(),
                     "positions": positions.len(),
+                    "name": naming.description(&asset).map(|known| known.name.as_str()),
+                    "decimals": naming.description(&asset).map(|known| known.decimals),
                 }));
             } else {
-                println!("{free:>24}  {asset}   ({allocated} locked to proposals)");
+                let (free, allocated) = (naming.number(&asset, &free), naming.number(&asset, &allocated));
+                println!("{free:>24}  {}   ({allocated} locked to proposals)", naming.asset(&asset));
             }
         }
         if self.json {
@@ -377,17 +506,21 @@ impl WalletSession {
         paid: (AssetType, Quantity),
         wanted: (AssetType, Quantity),
         expires_in: Duration,
+        given: ReferenceOption,
     ) -> anyhow::Result<ExitCode> {
         if expires_in.is_zero() {
             bail!("--expires-in 0: the proposal would expire at once and could never settle");
         }
-        let account = self.account().await?;
+        let account = self.account_as(given.clone()).await?;
         if wanted.0.issuer == account.party() {
             eprintln!("{} is this party's own asset: for an asset of another party, write SYMBOL@ISSUER", wanted.0);
         }
         let leg = |payer, receiver, (asset, quantity)| Leg { payer, receiver, asset, quantity };
         let legs = vec![leg(account.party(), with, paid), leg(with, account.party(), wanted)];
-        let terms = Terms { legs, nonce: self.client.nonce() };
+        let terms = match &given.reference {
+            Some(reference) => Terms::referenced(legs, &account.party(), reference),
+            None => Terms { legs, nonce: self.client.nonce() },
+        };
         let expires_in = u64::try_from(expires_in.as_millis()).unwrap_or(u64::MAX);
         let proposed = account.propose(&terms, self.client.now().plus_millis(expires_in)).await;
         let (outcome, _) = proposed.map_err(|fault| short_of(&account, &[paid.0], fault))?;
@@ -406,7 +539,9 @@ impl WalletSession {
         if self.json {
             println!("{}", changes.iter().map(history::HistoryEntry::json).collect::<Value>());
         } else {
-            changes.iter().for_each(|change| println!("{}", change.text()));
+            let naming =
+                Naming::of(&self.client, &self.book, changes.iter().flat_map(history::HistoryEntry::assets)).await?;
+            changes.iter().for_each(|change| println!("{}", change.text(&naming)));
         }
         Ok(ExitCode::SUCCESS)
     }

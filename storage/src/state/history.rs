@@ -9,7 +9,8 @@ use ledger::merkle::LogFault;
 use ledger::transaction::ReceivedTransaction;
 use ledger::view::LiveOutput;
 use ledger::{
-    Command, Head, Intent, LogTime, OutputId, Party, Receipt, Sequence, SignedHead, Terms, TermsId, TransactionId,
+    Command, Head, Intent, LogTime, NoteId, OutputId, Party, Receipt, Sequence, SettlementEvent, SettlementReference,
+    SignedHead, Terms, TermsId, TransactionId,
 };
 
 use super::codec::{self, OwnerKey};
@@ -105,12 +106,11 @@ impl LedgerState {
     /// The store fails.
     pub fn settlement(&self, terms: &TermsId) -> Result<Option<(Terms, TransactionId)>, StateFault> {
         let Some((batch, position)) = self.named(&codec::settlement(terms))? else { return Ok(None) };
-        let bytes = batch.transaction_bytes(position, &self.limits);
-        let received = bytes.and_then(|bytes| ReceivedTransaction::decode(&bytes).ok());
-        let received = received.ok_or(StateFault::Row("batches (transaction)"))?;
+        let received = self.decoded(&batch, position)?;
         let settled_by = received.id();
-        // the table also has the ids of transactions
-        if settled_by == codec::settlement(terms) {
+        // the table also has the ids of transactions and of notes
+        let is_note = received.transaction().body.notes.iter().any(|note| note.id().index_key() == *terms);
+        if settled_by == codec::settlement(terms) || is_note {
             return Ok(None);
         }
         let revealed = match received.into_transaction().body.intent {
@@ -120,6 +120,28 @@ impl LedgerState {
         };
         let found = revealed.into_iter().find(|revealed| revealed.id() == *terms);
         Ok(Some((found.ok_or(StateFault::Row("transactions (terms)"))?, settled_by)))
+    }
+
+    /// The event to which a party has given this reference, within the kept history, and the head after its batch.
+    ///
+    /// # Errors
+    /// The store fails.
+    pub fn referenced(
+        &self,
+        party: &Party,
+        reference: &SettlementReference,
+    ) -> Result<Option<(SettlementEvent, Head)>, StateFault> {
+        let key = codec::settlement(&NoteId::of_reference(party, reference).index_key());
+        let Some((batch, position)) = self.named(&key)? else { return Ok(None) };
+        let received = self.decoded(&batch, position)?;
+        let events = batch.records.get(position).ok_or(StateFault::Row("transactions"))?.events(&received);
+        Ok(events.into_iter().find(|event| event.has_reference(party, reference)).map(|event| (event, batch.head)))
+    }
+
+    fn decoded(&self, batch: &BatchRecord, position: usize) -> Result<ReceivedTransaction, StateFault> {
+        let bytes = batch.transaction_bytes(position, &self.limits);
+        let received = bytes.and_then(|bytes| ReceivedTransaction::decode(&bytes).ok());
+        received.ok_or(StateFault::Row("batches (transaction)"))
     }
 
     /// The last refund of funds that were locked to these terms, within the kept history.

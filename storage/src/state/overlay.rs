@@ -12,7 +12,9 @@ use ledger::effects::Refund;
 use ledger::history::KeptHistory;
 use ledger::merkle::TileId;
 use ledger::view::LiveOutput;
-use ledger::{Contract, Limits, LogTime, OutputId, Party, Sequence, TermsId, TransactionId};
+use ledger::{
+    AssetDescription, AssetType, Contract, Limits, LogTime, OutputId, Party, Sequence, TermsId, TransactionId,
+};
 
 use super::codec::{self, OwnerKey, OwnerPrefix, SpentKey, SpentRow};
 use super::owners::{OwnerChanges, Owners};
@@ -55,9 +57,11 @@ pub(super) struct Overlay {
     /// An index of new allocations by terms and by party, built at the first query.
     proposed: OnceLock<Mutex<Proposed>>,
     pub(super) spent: BTreeMap<SpentKey, SpentRow>,
-    /// By the ids of transactions, and of the terms that they settled.
+    /// By the ids of transactions, of the terms that they settled, and of their notes.
     pub(super) transactions: HashMap<TransactionId, (Sequence, u64)>,
     pub(super) refunds: BTreeMap<TermsId, Refund>,
+    /// The first description of each asset here, and its place in the order.
+    pub(super) descriptions: BTreeMap<AssetType, (Sequence, AssetDescription)>,
     pub(super) batches: BTreeMap<u64, Arc<BatchRecord>>,
     /// Log roots by log size after the batch and batch number.
     pub(super) heads: BTreeMap<(Sequence, u64), [u8; 32]>,

@@ -19,7 +19,7 @@ use std::sync::Arc;
 use super::attestations::Proofs;
 use super::codec::{self, OwnerKey, SpentKey, SpentRow};
 use super::overlay::{LiveChange, Overlay};
-use super::{BatchRecord, CoreRow, Flushed, Memory, StateFault};
+use super::{BatchRecord, CoreRow, Flushed, Memory, StateFault, assets};
 use crate::{KvChanges, KvStore, StorageFault, Table};
 
 /// Key in `Meta` of the core: all values besides rows.
@@ -114,6 +114,14 @@ pub(super) fn emit(overlay: &Overlay, core: &CoreRow, changes: &mut dyn KvChange
     }
     for (terms, refund) in &overlay.refunds {
         encode(&|row| append_canonical_bytes(row, refund), changes, Table::Transactions, &codec::refund_key(terms));
+    }
+    for (asset, (sequence, description)) in &overlay.descriptions {
+        encode(
+            &|row| append_canonical_bytes(row, description),
+            changes,
+            Table::Meta,
+            &assets::key(asset, *sequence),
+        );
     }
     for (number, record) in &overlay.batches {
         encode(&|row| append_canonical_bytes(row, &**record), changes, Table::Batches, &number.to_be_bytes());

@@ -44,6 +44,7 @@ fn body(nonce: u64) -> Body {
         group: 0,
         valid_until: LogTime::from_unix_millis(1),
         nonce,
+        notes: Vec::new(),
         atomic: None,
         seen_head: None,
         signers: vec![from],

@@ -1,21 +1,17 @@
 //! Upkeep: reading the ledger for changes by others, merging and rebalancing positions, returning expired allocations.
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 
 use ledger::view::LiveOutput;
 use ledger::{AssetType, Quantity};
 use proto::Problem;
-use proto::convert::Consistency;
 use tokio::time::Instant;
 
 use super::super::attempt::{Draft, EXPIRED_MAX};
 use super::super::drawing::{Drawing, Drawn, Queue};
 use super::super::funds::{Funds, Stock, quantity_of, sum};
 use super::{Engine, HoldingsTask, Merging, Purpose};
-use crate::client::Client;
-
-/// Outputs per page when the ledger is read.
-const PAGE_OUTPUTS: u32 = 1_000;
 
 impl Engine {
     pub(super) fn launch_upkeep(&mut self, drawn: Drawn) {
@@ -72,9 +68,9 @@ impl Engine {
         }
         self.refresh_at = Instant::now() + self.options.refresh_every;
         self.funds.lock().begin_reading();
-        let (client, party) = (self.sender.client.clone(), self.sender.party());
+        let sender = Arc::clone(&self.sender);
         self.reading_begun = Instant::now();
-        self.reading = Some(seams::tasks::spawn(async move { read_ledger(&client, party).await }));
+        self.reading = Some(seams::tasks::spawn(async move { sender.read_ledger().await }));
     }
 
     pub(super) fn take_reading(&mut self, live: Result<Vec<LiveOutput>, Problem>) {
@@ -121,24 +117,5 @@ pub(super) async fn read_end(reading: &mut Option<HoldingsTask>) -> Result<Vec<L
             .await
             .unwrap_or_else(|_aborted| Err(Problem::new(proto::ProblemKind::Cancelled, "the reading was stopped"))),
         None => std::future::pending().await,
-    }
-}
-
-/// All live outputs of a party. Each was live at some time between the first page and now.
-pub(in crate::strategy) async fn read_ledger(
-    client: &Client,
-    party: ledger::Party,
-) -> Result<Vec<LiveOutput>, Problem> {
-    let mut outputs = Vec::new();
-    let mut after = None;
-    let mut consistency = Consistency::Linearizable;
-    loop {
-        let page = client.holdings(&party, after.as_ref(), PAGE_OUTPUTS, consistency).await?;
-        consistency = Consistency::AtLeast(page.head.size);
-        outputs.extend(page.outputs);
-        after = page.next;
-        if after.is_none() {
-            return Ok(outputs);
-        }
     }
 }

@@ -97,6 +97,7 @@ impl WorkloadGenerator {
             seen_head: None,
             signers,
             intent: Intent::Movements(movements),
+            notes: Vec::new(),
             atomic: None,
         }
     }

@@ -9,12 +9,14 @@ use client::{Client, Consistency, Consumed, Update, Watch};
 use futures::{StreamExt, stream};
 use ledger::transaction::ReceivedTransaction;
 use ledger::view::LiveOutput;
-use ledger::{AssetType, Command, Intent, OutcomeRecord, Party, Sequence};
+use ledger::{AssetType, Command, Intent, OutcomeRecord, Party, Sequence, SettlementReference};
 use proto::{Problem, ProblemKind};
 use serde_json::{Value, json};
 
+use super::naming::Naming;
+
 /// Concurrent requests for transactions.
-const ASKED_AT_ONCE: usize = 32;
+pub(super) const ASKED_AT_ONCE: usize = 32;
 
 /// The change of a party's holdings by one transaction.
 pub(super) struct HistoryEntry {
@@ -22,6 +24,8 @@ pub(super) struct HistoryEntry {
     net: BTreeMap<AssetType, i128>,
     /// The counterparties: payers of what the party received, receivers of what it paid.
     others: BTreeMap<AssetType, BTreeSet<Party>>,
+    /// The references of the payments and terms that name the party.
+    references: Vec<(Party, SettlementReference)>,
 }
 
 /// Reads the changes of a party's holdings up to the newest batch. Returns them with the number of the first batch that is kept.
@@ -80,12 +84,12 @@ fn changes_of(party: Party, update: &Update) -> Vec<HistoryEntry> {
     });
     let of_place = |record: &OutcomeRecord| {
         let net = by_place.get(&record.sequence)?.clone();
-        Some(HistoryEntry { record: record.clone(), net, others: BTreeMap::new() })
+        Some(HistoryEntry { record: record.clone(), net, others: BTreeMap::new(), references: Vec::new() })
     };
     update.records.iter().filter_map(of_place).collect()
 }
 
-/// Adds the counterparties, which the transaction itself names.
+/// Adds the counterparties and the references, which the transaction itself names.
 async fn with_others(client: &Client, party: Party, change: HistoryEntry) -> anyhow::Result<HistoryEntry> {
     let status = client.transaction(&change.record.transaction, Consistency::Local, true).await?;
     // the transaction has just been pruned, or the node lags behind
@@ -123,7 +127,8 @@ async fn with_others(client: &Client, party: Party, change: HistoryEntry) -> any
             others.entry(asset).or_default().insert(who);
         }
     }
-    Ok(HistoryEntry { others, ..change })
+    let own = change.record.events(&received).into_iter().filter(|event| event.parties().any(|named| named == party));
+    Ok(HistoryEntry { others, references: own.flat_map(|event| event.references).collect(), ..change })
 }
 
 /// A log time in the format of RFC 3339.
@@ -133,17 +138,26 @@ pub(super) fn time(log_time: ledger::LogTime) -> String {
 }
 
 impl HistoryEntry {
-    pub(super) fn text(&self) -> String {
-        let Self { record, net, .. } = self;
-        let moved: String = net.iter().map(|(asset, quantity)| self.movement(asset, *quantity)).collect();
-        format!("{} at {}, {}{moved}", record.transaction, record.sequence, time(record.log_time))
+    pub(super) fn assets(&self) -> impl Iterator<Item = AssetType> {
+        self.net.keys().copied()
     }
 
-    fn movement(&self, asset: &AssetType, quantity: i128) -> String {
-        let others: Vec<String> = self.others(asset).map(ToString::to_string).collect();
+    pub(super) fn text(&self, naming: &Naming) -> String {
+        let Self { record, net, .. } = self;
+        let moved: String = net.iter().map(|(asset, quantity)| self.movement(asset, *quantity, naming)).collect();
+        let given: String = self
+            .references
+            .iter()
+            .map(|(party, reference)| format!("  {}", naming.reference(party, reference)))
+            .collect();
+        format!("{} at {}, {}{moved}{given}", record.transaction, record.sequence, time(record.log_time))
+    }
+
+    fn movement(&self, asset: &AssetType, quantity: i128, naming: &Naming) -> String {
+        let others: Vec<String> = self.others(asset).map(|party| naming.party(party)).collect();
         let direction = if quantity > 0 { "from" } else { "to" };
         let whom = if others.is_empty() { String::new() } else { format!(" {direction} {}", others.join(" and ")) };
-        format!("  {quantity:+} {asset}{whom}")
+        format!("  {} {}{whom}", naming.number(asset, &format!("{quantity:+}")), naming.asset(asset))
     }
 
     fn others(&self, asset: &AssetType) -> impl Iterator<Item = &Party> {
@@ -163,6 +177,14 @@ impl HistoryEntry {
             "record": json::record(&self.record),
             "time": time(self.record.log_time),
             "net": self.net.iter().map(asset).collect::<Vec<_>>(),
+            "references": references_json(&self.references),
         })
     }
+}
+
+pub(super) fn references_json(references: &[(Party, SettlementReference)]) -> Value {
+    references
+        .iter()
+        .map(|(party, reference)| json!({ "party": party.to_string(), "reference": reference.as_str() }))
+        .collect()
 }

@@ -1,14 +1,18 @@
 //! `wallet proposals`, and look-ups of proposals for other commands.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::process::ExitCode;
 
 use ::node::json;
 use anyhow::bail;
 use client::{Account, Client, Consistency, Proposal, TermsStatus};
+use futures::{StreamExt, stream};
 use ledger::view::LiveOutput;
-use ledger::{Contract, LogTime, TermsId};
+use ledger::{Contract, LogTime, Party, SettlementReference, TermsId};
+use proto::Problem;
 use serde_json::{Value, json};
 
+use super::naming::Naming;
 use super::{WalletSession, history};
 
 impl WalletSession {
@@ -25,10 +29,19 @@ impl WalletSession {
             }
         };
         all.sort_by_key(|proposal| proposal.has_expired(log_time));
+        let references = self.references_of(&all).await?;
+        let given = |proposal: &Proposal| references.get(&proposal.terms.id()).map(Vec::as_slice).unwrap_or_default();
         if self.json {
-            println!("{}", all.iter().map(|proposal| json::proposal(proposal, log_time)).collect::<Value>());
+            let shown = |proposal| {
+                let mut shown = json::proposal(proposal, log_time);
+                shown["references"] = history::references_json(given(proposal));
+                shown
+            };
+            println!("{}", all.iter().map(shown).collect::<Value>());
         } else {
-            all.iter().for_each(|proposal| self.print(proposal, log_time));
+            let assets = all.iter().flat_map(|proposal| &proposal.terms.legs).map(|leg| leg.asset);
+            let naming = Naming::of(&self.client, &self.book, assets).await?;
+            all.iter().for_each(|proposal| self.print(proposal, given(proposal), &naming, log_time));
         }
         if all.is_empty() && !self.json {
             eprintln!("no open proposals");
@@ -36,21 +49,49 @@ impl WalletSession {
         Ok(ExitCode::SUCCESS)
     }
 
-    fn print(&self, proposal: &Proposal, log_time: LogTime) {
+    /// The references that the proposing transactions have given, as far as they are kept.
+    async fn references_of(
+        &self,
+        proposals: &[Proposal],
+    ) -> Result<BTreeMap<TermsId, Vec<(Party, SettlementReference)>>, Problem> {
+        let locked = proposals.iter().flat_map(|proposal| &proposal.allocations);
+        let transactions: BTreeSet<_> = locked.map(|output| output.origin.transaction).collect();
+        let asked = stream::iter(&transactions).map(|id| self.client.transaction(id, Consistency::Linearizable, true));
+        let (mut asked, mut references) = (asked.buffered(history::ASKED_AT_ONCE), BTreeMap::<_, Vec<_>>::new());
+        while let Some(status) = asked.next().await {
+            for event in status?.events() {
+                event
+                    .terms
+                    .into_iter()
+                    .for_each(|terms| references.entry(terms).or_default().extend(event.references.clone()));
+            }
+        }
+        Ok(references)
+    }
+
+    fn print(
+        &self,
+        proposal: &Proposal,
+        references: &[(Party, SettlementReference)],
+        naming: &Naming,
+        log_time: LogTime,
+    ) {
         let terms = proposal.terms.id();
         println!("{}terms {terms}", if proposal.has_expired(log_time) { "expired " } else { "" });
         for leg in &proposal.terms.legs {
-            println!("    {} pays {} {} of {}", leg.payer, leg.receiver, leg.quantity, leg.asset);
+            println!("    {}", naming.leg(leg));
         }
+        references.iter().for_each(|(party, reference)| println!("    {}", naming.reference(party, reference)));
         for output in &proposal.allocations {
             let Contract::Allocation(locked) = &output.contract else { continue };
             let until = history::time(locked.expires_at);
+            let (payer, amount) = (naming.party(&locked.payer), naming.number(&locked.asset, &locked.quantity));
             match locked.expires_at <= log_time {
-                false => println!("    {} has locked {} until {until}", locked.payer, locked.quantity),
+                false => println!("    {payer} has locked {amount} until {until}"),
                 true if locked.payer == self.key.party() => {
-                    println!("    expired at {until}: `seriatim wallet expire {terms}` returns {}", locked.quantity);
+                    println!("    expired at {until}: `seriatim wallet expire {terms}` returns {amount}");
                 }
-                true => println!("    expired at {until}: {} can take back {}", locked.payer, locked.quantity),
+                true => println!("    expired at {until}: {payer} can take back {amount}"),
             }
         }
     }

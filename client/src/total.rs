@@ -7,15 +7,17 @@ use ledger::Quantity;
 /// The weight of the high part, in minor units.
 const BASE: i128 = 10_000_000_000_000_000_000;
 
-/// A sum, equal to `high` times [`BASE`] plus `low`.
+/// A sum of quantities, written as its minor units.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub(super) struct Total {
+pub struct Total {
+    /// The sum is `high` times [`BASE`] plus `low`.
     high: i128,
     low: i128,
 }
 
 impl Total {
-    pub(super) fn add(&mut self, quantity: Quantity) {
+    /// Adds a quantity to the sum.
+    pub fn add(&mut self, quantity: Quantity) {
         let units = quantity.minor_units();
         let low = self.low + units.rem_euclid(BASE);
         self.high += units.div_euclid(BASE) + low / BASE;

@@ -1,0 +1,64 @@
+//! A second implementation of the order-free rule of notes.
+
+use std::collections::BTreeMap;
+
+use ledger::note::{DECIMALS_MAX, NOTES_MAX, Note, ReferenceTarget};
+use ledger::{AssetType, Body, Command, Contract, Intent, Movements, NoteId, Party, Quantity, Rejection, TermsAction};
+
+use crate::rules::small;
+
+/// The indexes of a transaction's notes, by their identifiers. Of notes with one identifier, the last.
+#[must_use]
+pub fn by_id(body: &Body) -> BTreeMap<NoteId, u16> {
+    body.notes.iter().enumerate().map(|(position, note)| (note.id(), small(position))).collect()
+}
+
+pub(crate) fn judge(body: &Body) -> Result<(), Rejection> {
+    let notes_max = if matches!(body.intent, Intent::Command(Command::Transfer { .. })) { 1 } else { NOTES_MAX };
+    if body.notes.len() > notes_max || by_id(body).len() != body.notes.len() {
+        return Err(Rejection::NoteInvalid { note: small(body.notes.len().saturating_sub(1)) });
+    }
+    let stands = |note: &Note| match note {
+        Note::Description(description) => {
+            body.signers.contains(&description.asset.issuer) && description.decimals <= DECIMALS_MAX
+        }
+        Note::Reference { party, target, .. } => {
+            body.signers.contains(party) && may_refer(party, *target, &body.intent)
+        }
+    };
+    body.notes
+        .iter()
+        .position(|note| !stands(note))
+        .map_or(Ok(()), |note| Err(Rejection::NoteInvalid { note: small(note) }))
+}
+
+fn may_refer(party: &Party, target: ReferenceTarget, intent: &Intent) -> bool {
+    let legs = match (target, intent) {
+        (ReferenceTarget::Payment(0), Intent::Command(Command::Transfer { from, .. })) => return from == party,
+        (ReferenceTarget::Payment(output), Intent::Movements(movements)) => return paid(movements, output).is_some(),
+        (ReferenceTarget::Terms(0), Intent::Command(Command::Settle { terms })) => &terms.legs,
+        (ReferenceTarget::Terms(entry), Intent::Movements(movements)) => {
+            match movements.terms.get(usize::from(entry)) {
+                Some(entry) if matches!(entry.action, TermsAction::Propose | TermsAction::Settle) => &entry.terms.legs,
+                Some(_) | None => return false,
+            }
+        }
+        (ReferenceTarget::Payment(_) | ReferenceTarget::Terms(_), Intent::Command(_)) => return false,
+    };
+    legs.iter().any(|leg| [leg.payer, leg.receiver].contains(party))
+}
+
+/// Receiver, asset and quantity of each payment that has a reference.
+pub(crate) fn payments(notes: &[Note], movements: &Movements) -> impl Iterator<Item = (Party, AssetType, Quantity)> {
+    notes.iter().filter_map(|note| match note {
+        Note::Reference { target: ReferenceTarget::Payment(output), .. } => paid(movements, *output),
+        Note::Reference { .. } | Note::Description(_) => None,
+    })
+}
+
+fn paid(movements: &Movements, output: u16) -> Option<(Party, AssetType, Quantity)> {
+    match movements.outputs.get(usize::from(output))? {
+        Contract::Position(held) if held.quantity > Quantity::ZERO => Some((held.owner, held.asset, held.quantity)),
+        Contract::Position(_) | Contract::Grant(_) | Contract::Allocation(_) => None,
+    }
+}

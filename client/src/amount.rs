@@ -1,0 +1,147 @@
+//! Amounts as people write them, such as `1000.50`. They are converted digit by digit, so they are exact at any size.
+
+use std::fmt;
+use std::str::FromStr;
+
+use ledger::Quantity;
+
+/// A number above zero whose asset is not known yet.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct DecimalAmount {
+    whole: String,
+    /// The digits after the point, if there is one.
+    fraction: Option<String>,
+}
+
+/// Why a text is no amount of an asset.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+pub enum AmountFault {
+    /// It has other characters than digits and one point.
+    #[error("an amount is a whole number, or a number with a decimal point such as 1000.50")]
+    Syntax,
+    /// A comma separates thousands in some countries, and decimals in others.
+    #[error("commas are ambiguous: write the decimals after a point, and group digits by _ if at all")]
+    Comma,
+    /// It is zero or negative.
+    #[error("an amount must be above zero")]
+    NotPositive,
+    /// It has a fraction, and nobody has said how many decimals the asset has.
+    #[error("the issuer has not described the asset: write a whole number of minor units, without points and commas")]
+    Undescribed,
+    /// It is not a whole number of minor units.
+    #[error("the asset has only {0} decimals, and nothing is rounded")]
+    TooPrecise(u8),
+    /// It does not fit in a quantity.
+    #[error("an amount is at most 2^127 - 1 minor units")]
+    TooLarge,
+}
+
+impl FromStr for DecimalAmount {
+    type Err = AmountFault;
+
+    /// Digits may be grouped, as in `1_000`, `1'000` or `1 000`.
+    fn from_str(text: &str) -> Result<Self, AmountFault> {
+        let text: String = text.trim().chars().filter(|sign| !matches!(sign, '_' | '\'' | ' ')).collect();
+        if text.contains(',') {
+            return Err(AmountFault::Comma);
+        }
+        let unsigned = text.strip_prefix(['+', '-']).unwrap_or(&text);
+        let (whole, fraction) = unsigned.split_once('.').map_or((unsigned, None), |(whole, rest)| (whole, Some(rest)));
+        let is_number = |digits: &str| !digits.is_empty() && digits.bytes().all(|digit| digit.is_ascii_digit());
+        if !is_number(whole) || !fraction.is_none_or(is_number) {
+            return Err(AmountFault::Syntax);
+        }
+        if text.starts_with('-') || unsigned.bytes().all(|digit| matches!(digit, b'0' | b'.')) {
+            return Err(AmountFault::NotPositive);
+        }
+        Ok(Self { whole: whole.to_owned(), fraction: fraction.map(str::to_owned) })
+    }
+}
+
+impl DecimalAmount {
+    /// Whether it was written with a decimal point.
+    #[must_use]
+    pub const fn has_point(&self) -> bool {
+        self.fraction.is_some()
+    }
+
+    /// The amount in minor units of an asset with so many decimals. With `None`, it counts minor units itself.
+    ///
+    /// # Errors
+    /// If the result is no whole number, or too large.
+    pub fn quantity(&self, decimals: Option<u8>) -> Result<Quantity, AmountFault> {
+        if decimals.is_none() && self.has_point() {
+            return Err(AmountFault::Undescribed);
+        }
+        let decimals = decimals.unwrap_or_default();
+        let (fraction, width) =
+            (self.fraction.as_deref().unwrap_or_default().trim_end_matches('0'), usize::from(decimals));
+        if fraction.len() > width {
+            return Err(AmountFault::TooPrecise(decimals));
+        }
+        let digits = format!("{}{fraction:0<width$}", self.whole);
+        digits.parse().map(Quantity::new).map_err(|_overflow| AmountFault::TooLarge)
+    }
+}
+
+/// Writes a whole number of minor units, of any size, with so many decimals.
+#[must_use]
+pub fn with_decimals(minor_units: &dyn fmt::Display, decimals: u8) -> String {
+    let text = minor_units.to_string();
+    if decimals == 0 {
+        return text;
+    }
+    let (sign, digits) = text.split_at(usize::from(text.starts_with(['-', '+'])));
+    let digits = format!("{digits:0>width$}", width = usize::from(decimals) + 1);
+    let (whole, fraction) = digits.split_at(digits.len() - usize::from(decimals));
+    format!("{sign}{whole}.{fraction}")
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+
+    fn read(text: &str, decimals: Option<u8>) -> Result<i128, AmountFault> {
+        Ok(text.parse::<DecimalAmount>()?.quantity(decimals)?.minor_units())
+    }
+
+    #[test]
+    fn an_amount_is_exact_or_refused_with_its_cause() {
+        for (text, decimals, expected) in [
+            ("1000.50", Some(2), Ok(100_050)),
+            ("1000.5", Some(2), Ok(100_050)),
+            ("1000.5000", Some(2), Ok(100_050)),
+            (" 1'000 ", Some(2), Ok(100_000)),
+            ("0.01", Some(2), Ok(1)),
+            ("+1_000", None, Ok(1_000)),
+            ("1 000", None, Ok(1_000)),
+            ("5.0", Some(0), Ok(5)),
+            ("1.70141183460469231731687303715884105727", Some(38), Ok(i128::MAX)),
+            ("1.70141183460469231731687303715884105728", Some(38), Err(AmountFault::TooLarge)),
+            ("0.001", Some(2), Err(AmountFault::TooPrecise(2))),
+            ("1.000", None, Err(AmountFault::Undescribed)),
+            ("1,000", Some(3), Err(AmountFault::Comma)),
+            ("0.00", Some(2), Err(AmountFault::NotPositive)),
+            ("-5", None, Err(AmountFault::NotPositive)),
+            ("1e3", None, Err(AmountFault::Syntax)),
+            ("1.000.000", Some(2), Err(AmountFault::Syntax)),
+            ("", None, Err(AmountFault::Syntax)),
+        ] {
+            assert_eq!(read(text, decimals), expected, "{text}");
+        }
+        assert_eq!(with_decimals(&-5, 2), "-0.05");
+        assert_eq!(with_decimals(&0, 2), "0.00");
+    }
+
+    #[test]
+    fn what_is_written_is_read_again() {
+        let amounts = (prop_oneof![1..1_000_i128, 1..=i128::MAX], 0..=38_u8);
+        let read_again = proptest::test_runner::TestRunner::deterministic().run(&amounts, |(units, decimals)| {
+            prop_assert_eq!(read(&with_decimals(&units, decimals), Some(decimals)), Ok(units));
+            Ok(())
+        });
+        assert_eq!(read_again, Ok(()));
+    }
+}

@@ -1,0 +1,85 @@
+//! Reads that need protocol version 5: events, references, descriptions of assets.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use futures::StreamExt;
+use futures::stream::BoxStream;
+use ledger::{AssetDescription, AssetType, Head, Party, SettlementEvent, SettlementReference};
+use proto::convert::{self, BatchEvents, Consistency};
+use proto::{Problem, ProblemKind, wire};
+use seams::compiled_once;
+
+use super::{Client, doubtful};
+use crate::api::LedgerApi;
+
+impl Client {
+    /// Streams the events that concern these parties, or all if none is given. `from_batch` counts from 1; 0 starts with the next
+    /// batch. The stream ends with the first problem: watch again from the batch after the last one received.
+    ///
+    /// # Errors
+    /// If no node answers in time, or the first batch was pruned.
+    #[compiled_once]
+    pub async fn events(
+        &self,
+        from_batch: u64,
+        parties: &[Party],
+    ) -> Result<BoxStream<'static, Result<BatchEvents, Problem>>, Problem> {
+        let parties = parties.iter().map(|party| Bytes::copy_from_slice(party.as_bytes())).collect();
+        let request = wire::WatchEventsRequest { from_batch, parties };
+        let stream = self.call(|node| node.watch_events(request.clone())).await?;
+        let convert = |message: Result<wire::BatchEvents, Problem>| {
+            message.and_then(|batch| BatchEvents::try_from(&batch).map_err(|fault| doubtful(&fault)))
+        };
+        Ok(stream.map(convert).boxed())
+    }
+
+    /// The event to which a party has given this reference, and the head after its batch. `None` if the party has not used the
+    /// reference within the kept history.
+    ///
+    /// # Errors
+    /// If no node answers in time.
+    #[compiled_once]
+    pub async fn find_reference(
+        &self,
+        party: &Party,
+        reference: &SettlementReference,
+        consistency: Consistency,
+    ) -> Result<Option<(SettlementEvent, Head)>, Problem> {
+        let request = wire::FindReferenceRequest {
+            party: Bytes::copy_from_slice(party.as_bytes()),
+            reference: reference.to_string(),
+            consistency: Some(consistency.into()),
+        };
+        let attempt = |node: Arc<dyn LedgerApi>| {
+            let answer = node.find_reference(request.clone());
+            async move {
+                let Some(found) = answer.await?.found else { return Ok(None) };
+                let BatchEvents { head, events } = BatchEvents::try_from(&found).map_err(|fault| doubtful(&fault))?;
+                let event = events.into_iter().find(|event| event.has_reference(party, reference));
+                let other = || Problem::new(ProblemKind::DoubtfulAnswer, "the event has another reference");
+                Ok(Some((event.ok_or_else(other)?, head)))
+            }
+        };
+        self.call(attempt).await
+    }
+
+    /// What the issuer says about its asset; `None` if it has not described it. A description never changes.
+    ///
+    /// # Errors
+    /// If no node answers in time.
+    #[compiled_once]
+    pub async fn description(
+        &self,
+        asset: &AssetType,
+        consistency: Consistency,
+    ) -> Result<Option<AssetDescription>, Problem> {
+        let request =
+            wire::GetAssetRequest { asset: Some(convert::asset_to_wire(asset)), consistency: Some(consistency.into()) };
+        let attempt = |node: Arc<dyn LedgerApi>| {
+            let answer = node.get_asset(request.clone());
+            async move { convert::description(*asset, &answer.await?).map_err(|fault| doubtful(&fault)) }
+        };
+        self.call(attempt).await
+    }
+}

@@ -1,0 +1,31 @@
+//! The seam between those who build transactions and the place where a party's key is kept.
+
+use std::fmt::Debug;
+
+use futures::FutureExt;
+use futures::future::{BoxFuture, ready};
+use ledger::Party;
+use proto::{Problem, ProblemKind};
+
+use crate::key::Key;
+use crate::prepared::Prepared;
+
+/// Signs for one party: a [`Key`] in this process, or a key service that is called.
+pub trait Signer: Send + Sync + Debug + 'static {
+    /// The party that it signs for.
+    fn party(&self) -> Party;
+
+    /// Adds the party's signature. A key service signs [`ledger::Body::signed_message`] of [`Prepared::body`], and returns the
+    /// result of [`Prepared::add_signature`]. After a problem, the transaction is not sent.
+    fn add_signature(&self, prepared: Prepared) -> BoxFuture<'_, Result<Prepared, Problem>>;
+}
+
+impl Signer for Key {
+    fn party(&self) -> Party {
+        Self::party(self)
+    }
+
+    fn add_signature(&self, prepared: Prepared) -> BoxFuture<'_, Result<Prepared, Problem>> {
+        ready(prepared.sign(self).map_err(|fault| Problem::new(ProblemKind::Forbidden, fault.to_string()))).boxed()
+    }
+}

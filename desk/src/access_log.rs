@@ -1,0 +1,108 @@
+//! The access log: who asked for what, and what came of it. One JSON object a line, one file a day (UTC), never a secret.
+//!
+//! Each line is handed to the operating system before the desk goes on, so it survives the process, but not always a power cut.
+
+use std::fs::{self, File};
+use std::io::{self, Write};
+use std::net::IpAddr;
+use std::os::unix::fs::{FileExt, OpenOptionsExt};
+use std::path::{Path, PathBuf};
+use std::sync::{Mutex, PoisonError};
+use std::time::SystemTime;
+
+use ledger::TransactionId;
+use proto::Problem;
+use serde::Serialize;
+
+use crate::fault::{DeskFault, disk_failed};
+use crate::instruction::Instruction;
+
+/// The characters of a date at the start of a time.
+const DATE_LENGTH: usize = "2026-01-01".len();
+
+#[derive(Debug)]
+pub(crate) struct AccessLog {
+    folder: PathBuf,
+    /// The date and its file; `None` after a failure.
+    today: Mutex<Option<(String, File)>>,
+}
+
+/// The request that a line belongs to.
+#[derive(Debug, Clone, Serialize)]
+pub(crate) struct Requester {
+    /// Random, and returned in the header `X-Request-Id`.
+    pub(crate) request: String,
+    pub(crate) from: Option<IpAddr>,
+    /// The token's name; `None` if there was no valid one.
+    pub(crate) token: Option<String>,
+}
+
+#[derive(Debug, Serialize)]
+#[serde(tag = "entry", rename_all = "lowercase")]
+pub(crate) enum AccessEntry<'a> {
+    /// A request was answered, or its stream has begun.
+    Request { method: &'a str, path: &'a str, status: u16 },
+    /// An instruction is about to be carried out.
+    Instruction { index: usize, instruction: &'a Instruction },
+    /// It has ended with a transaction, or with the number of an error.
+    Result { index: usize, reference: Option<&'a str>, transaction: Option<String>, code: Option<u16> },
+    /// A transaction that was signed elsewhere is about to be sent.
+    Submission { transaction: String },
+    /// An administrator is about to change something.
+    Change { what: &'a str, to: serde_json::Value },
+}
+
+impl<'a> AccessEntry<'a> {
+    pub(crate) fn result(index: usize, instruction: &'a Instruction, result: Result<TransactionId, u16>) -> Self {
+        let transaction = result.ok().map(|transaction| transaction.to_string());
+        Self::Result { index, reference: instruction.reference.as_deref(), transaction, code: result.err() }
+    }
+}
+
+#[derive(Serialize)]
+struct AccessLine<'a> {
+    time: &'a str,
+    #[serde(flatten)]
+    requester: &'a Requester,
+    #[serde(flatten)]
+    entry: &'a AccessEntry<'a>,
+}
+
+impl AccessLog {
+    pub(crate) fn open(folder: PathBuf) -> Result<Self, DeskFault> {
+        fs::create_dir_all(&folder).map_err(|fault| DeskFault::file(&folder, fault))?;
+        Ok(Self { folder, today: Mutex::default() })
+    }
+
+    pub(crate) fn write(&self, requester: &Requester, entry: &AccessEntry<'_>) -> Result<(), Problem> {
+        self.append(requester, entry).map_err(|fault| disk_failed("access log", fault))
+    }
+
+    fn append(&self, requester: &Requester, entry: &AccessEntry<'_>) -> io::Result<()> {
+        let time = humantime::format_rfc3339_millis(SystemTime::now()).to_string();
+        let mut line = serde_json::to_vec(&AccessLine { time: &time, requester, entry })?;
+        line.push(b'\n');
+        let date = time.get(..DATE_LENGTH).unwrap_or_default();
+        let mut today = self.today.lock().unwrap_or_else(PoisonError::into_inner);
+        let (date, mut file) = match today.take().filter(|(known, _)| known == date) {
+            Some(open) => open,
+            None => (date.to_owned(), continued(&self.folder.join(format!("{date}.jsonl")))?),
+        };
+        file.write_all(&line)?;
+        *today = Some((date, file));
+        Ok(())
+    }
+}
+
+/// Opens a file for appending, and ends a line that a failure has torn.
+fn continued(path: &Path) -> io::Result<File> {
+    let mut file = File::options().read(true).append(true).create(true).mode(0o640).open(path)?;
+    let mut last = [b'\n'];
+    if let Some(end) = file.metadata()?.len().checked_sub(1) {
+        file.read_exact_at(&mut last, end)?;
+    }
+    if last != [b'\n'] {
+        file.write_all(b"\n")?;
+    }
+    Ok(file)
+}

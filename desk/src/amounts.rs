@@ -1,0 +1,107 @@
+//! Reads and writes amounts such as `1000.50 USD`, with the decimals that the asset's issuer has given.
+
+use std::collections::HashMap;
+use std::fmt::Display;
+use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use client::{AmountFault, Consistency, DecimalAmount, with_decimals};
+use ledger::{AssetDescription, AssetType, Quantity};
+use proto::Problem;
+use tokio::time::Instant;
+
+use crate::desk::Desk;
+
+/// How long an asset counts as undescribed before the ledger is asked again.
+const UNDESCRIBED_FOR: Duration = Duration::from_secs(1);
+/// Anybody can send the desk's parties new assets, so what is known of them is dropped at this number.
+const ASSETS_MAX: usize = 100_000;
+
+/// What the ledger has said about assets.
+#[derive(Debug, Default)]
+pub(crate) struct Descriptions(Mutex<HashMap<AssetType, KnownAsset>>);
+
+#[derive(Debug, Clone)]
+struct KnownAsset {
+    description: Option<AssetDescription>,
+    /// Whether this desk has taken amounts of it in minor units, because it had no description.
+    was_counted: bool,
+    asked_at: Instant,
+}
+
+impl Descriptions {
+    fn lock(&self) -> MutexGuard<'_, HashMap<AssetType, KnownAsset>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn fresh(&self, asset: &AssetType) -> Option<KnownAsset> {
+        let is_fresh = |known: &&KnownAsset| known.description.is_some() || known.asked_at.elapsed() < UNDESCRIBED_FOR;
+        self.lock().get(asset).filter(is_fresh).cloned()
+    }
+
+    pub(crate) fn forget(&self, asset: &AssetType) {
+        self.lock().remove(asset);
+    }
+}
+
+impl Desk {
+    pub(crate) async fn description(&self, asset: &AssetType) -> Result<Option<AssetDescription>, Problem> {
+        Ok(self.known_asset(asset).await?.description)
+    }
+
+    async fn known_asset(&self, asset: &AssetType) -> Result<KnownAsset, Problem> {
+        if let Some(known) = self.descriptions.fresh(asset) {
+            return Ok(known);
+        }
+        let turn = self.turns.of(*blake3::hash(asset.to_string().as_bytes()).as_bytes());
+        let _one_asks = turn.lock().await;
+        if let Some(known) = self.descriptions.fresh(asset) {
+            return Ok(known);
+        }
+        let description = self.client.description(asset, Consistency::Linearizable).await?;
+        let asset = *asset;
+        let was_counted = self.journal.run(move |tables| tables.was_counted(&asset)).await?;
+        let known = KnownAsset { description, was_counted, asked_at: Instant::now() };
+        let mut all = self.descriptions.lock();
+        if all.len() >= ASSETS_MAX {
+            all.clear();
+        }
+        all.insert(asset, known.clone());
+        Ok(known)
+    }
+
+    /// Reads `1000.50 USD` or `USD 1000.50`. An asset without a description is counted in minor units.
+    pub(crate) async fn amount(&self, field: &str, text: &str) -> Result<(AssetType, Quantity), Problem> {
+        let wrong = |why: &dyn Display| Problem::bad_request(field, why.to_string());
+        let text = text.trim();
+        let parts = match text.starts_with(|first: char| first.is_ascii_alphabetic()) {
+            true => text.split_once(char::is_whitespace).map(|(asset, number)| (number, asset)),
+            false => text.rsplit_once(char::is_whitespace),
+        };
+        let (number, asset) =
+            parts.ok_or_else(|| wrong(&"write a number, a space and an asset, such as 1000.50 USD"))?;
+        let number: DecimalAmount = number.parse().map_err(|fault: AmountFault| wrong(&fault))?;
+        let asset = self.names.asset(field, asset)?;
+        let known = self.known_asset(&asset).await?;
+        let decimals = known.description.map(|description| description.decimals);
+        let quantity = number.quantity(decimals).map_err(|fault| wrong(&fault))?;
+        if decimals.is_none() && !known.was_counted {
+            self.journal.run(move |tables| tables.set_counted(&asset)).await?;
+            self.descriptions.lock().entry(asset).and_modify(|known| known.was_counted = true);
+        }
+        // otherwise a description would multiply what a running system sends
+        if let Some(decimals @ 1..) = decimals.filter(|_| known.was_counted && !number.has_point()) {
+            return Err(wrong(&format!(
+                "is ambiguous: this desk took {} in minor units before it had {decimals} decimals. Write a decimal point",
+                asset.symbol
+            )));
+        }
+        Ok((asset, quantity))
+    }
+
+    /// Writes minor units as [`Self::amount`] reads them.
+    pub(crate) async fn amount_text(&self, asset: &AssetType, minor_units: impl Display) -> Result<String, Problem> {
+        let decimals = self.description(asset).await?.map_or(0, |description| description.decimals);
+        Ok(format!("{} {}", with_decimals(&minor_units, decimals), self.names.book().asset_text(asset)))
+    }
+}

@@ -1,0 +1,55 @@
+//! The OpenAPI document of a desk, generated from its handlers.
+
+use utoipa::openapi::path::{ParameterBuilder, ParameterIn};
+use utoipa::openapi::security::{Http, HttpAuthScheme, SecurityScheme};
+use utoipa::{OpenApi, PartialSchema};
+
+use super::{assets, events, instructions, parties, settlements, signing, tokens};
+
+#[derive(OpenApi)]
+#[openapi(
+    info(
+        title = "Seriatim desk",
+        description = "Settle in plain JSON. A party's reference settles once, however often it is sent. To try a call here, press \
+                       Authorize and paste the content of the desk's file `admin.token`."
+    ),
+    security(("token" = [])),
+    paths(
+        instructions::settle,
+        settlements::list_settlements,
+        settlements::get_settlement,
+        settlements::get_receipt,
+        parties::get_balances,
+        events::watch_events,
+        parties::list_parties,
+        parties::add_party,
+        assets::list_assets,
+        assets::get_asset,
+        assets::add_asset,
+        signing::prepare,
+        signing::prepare_description,
+        signing::submit,
+        tokens::list_tokens,
+        tokens::add_token,
+        tokens::revoke_token,
+    ),
+    tags((name = "settlements"), (name = "streams"), (name = "names"), (name = "signing"), (name = "tokens"))
+)]
+struct DeskDocument;
+
+pub(super) fn document() -> utoipa::openapi::OpenApi {
+    let mut document = DeskDocument::openapi();
+    let bearer = SecurityScheme::Http(Http::new(HttpAuthScheme::Bearer));
+    document.components.get_or_insert_default().add_security_scheme("token", bearer);
+    let key = ParameterBuilder::new()
+        .name("Idempotency-Key")
+        .parameter_in(ParameterIn::Header)
+        .required(utoipa::openapi::Required::False)
+        .description(Some("A repeat gets the first answer, and another payload with the same key is refused."))
+        .schema(Some(String::schema()))
+        .build();
+    for operation in document.paths.paths.values_mut().flat_map(|path| [&mut path.post, &mut path.delete]).flatten() {
+        operation.parameters.get_or_insert_default().push(key.clone().into());
+    }
+    document
+}

@@ -1,0 +1,147 @@
+//! What every request with a token passes: authentication, `Idempotency-Key` and the access log. Also reads bodies.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use axum::body::{Body, to_bytes};
+use axum::extract::{FromRequest, FromRequestParts, Request, State};
+use axum::http::request::Parts;
+use axum::http::{HeaderMap, HeaderValue, Method, header};
+use axum::middleware::Next;
+use axum::response::{IntoResponse, Response};
+use bytes::Bytes;
+use proto::{Problem, ProblemKind};
+use rest::{ClientAddress, HttpFailure, IDEMPOTENCY_KEY, json_body};
+use serde::de::DeserializeOwned;
+use tokio::time::timeout;
+
+use super::DeskState;
+use crate::access_log::{AccessEntry, Requester};
+use crate::desk::Desk;
+use crate::settle::Principal;
+use crate::tokens::{AccessToken, TokenRight};
+
+/// The largest body that is read as a whole, in bytes: some 100,000 instructions.
+const BODY_BYTES_MAX: usize = 16 * 1024 * 1024;
+/// How long such a body may take.
+const BODY_PATIENCE: Duration = Duration::from_secs(60);
+/// How much of a path is logged, in bytes. Anybody can send one.
+const PATH_BYTES_MAX: usize = 1_024;
+
+pub(super) async fn guard(State(desk): DeskState, request: Request, next: Next) -> Response {
+    let token = authenticated(&desk, request.headers());
+    let requester = Requester {
+        request: format!("{:016x}", desk.client.nonce()),
+        from: request.extensions().get().map(|ClientAddress(address)| *address),
+        token: token.as_ref().ok().map(|token| token.name.clone()),
+    };
+    let (method, uri) = (request.method().clone(), request.uri().clone());
+    let served = async { admit(&desk, Principal { token: token?, requester: requester.clone() }, request, next).await };
+    let mut response = served.await.into_response();
+    // without a valid token, the query may be a secret in the wrong place
+    let path = uri.path_and_query().filter(|_| requester.token.is_some()).map_or(uri.path(), |path| path.as_str());
+    let path = path.get(..PATH_BYTES_MAX).unwrap_or(path);
+    let entry = AccessEntry::Request { method: method.as_str(), path, status: response.status().as_u16() };
+    // the answer stands, and the failure is logged
+    drop(desk.access_log.write(&requester, &entry));
+    response.headers_mut().extend(
+        HeaderValue::try_from(requester.request).map(|id| (header::HeaderName::from_static("x-request-id"), id)),
+    );
+    response
+}
+
+fn authenticated(desk: &Desk, headers: &HeaderMap) -> Result<Arc<AccessToken>, Problem> {
+    let refused = |why: &str| Problem::new(ProblemKind::Unauthenticated, why);
+    let given = headers.get(header::AUTHORIZATION).and_then(|value| value.to_str().ok()?.split_once(' '));
+    let Some((_, secret)) = given.filter(|(scheme, _)| scheme.eq_ignore_ascii_case("bearer")) else {
+        return Err(refused(
+            "send the header `Authorization: Bearer TOKEN`. The first token is in the desk's file admin.token",
+        ));
+    };
+    desk.tokens.of_secret(secret.trim()).ok_or_else(|| refused("this desk does not know the token"))
+}
+
+async fn admit(desk: &Desk, by: Principal, mut request: Request, next: Next) -> Result<Response, HttpFailure> {
+    if !*desk.started.borrow() {
+        let why = desk.unready().unwrap_or_default();
+        return Err(Problem::new(ProblemKind::Starting, why).after(Duration::from_millis(500)).into());
+    }
+    // a token that is revoked and made again has other keys
+    let client = format!("{:?}", by.token);
+    request.extensions_mut().insert(Arc::new(by));
+    if request.method() == Method::GET || !request.headers().contains_key(IDEMPOTENCY_KEY) {
+        return Ok(next.run(request).await);
+    }
+    let (parts, body) = request.into_parts();
+    let body = whole(body).await?;
+    let payload = [parts.method.as_str().as_bytes(), parts.uri.path().as_bytes(), &body];
+    let used = desk.idempotency_keys.bind(&client, &parts.headers, &payload)?;
+    if let Some(earlier) = used.as_ref().and_then(rest::KeyUse::earlier_response) {
+        return Ok(earlier);
+    }
+    let response = next.run(Request::from_parts(parts, body.into())).await;
+    Ok(match used {
+        Some(used) => desk.idempotency_keys.keep(used, response).await,
+        None => response,
+    })
+}
+
+pub(super) async fn whole(body: Body) -> Result<Bytes, Problem> {
+    let read = timeout(BODY_PATIENCE, to_bytes(body, BODY_BYTES_MAX)).await;
+    read.map_err(|_elapsed| Problem::bad_request("body", "did not arrive within a minute"))?.map_err(|fault| {
+        if !std::error::Error::source(&fault).is_some_and(|cause| cause.is::<http_body_util::LengthLimitError>()) {
+            return Problem::bad_request("body", fault.to_string());
+        }
+        let message =
+            "the body is larger than 16 MiB: send JSON lines (application/x-ndjson), without an Idempotency-Key";
+        Problem::new(ProblemKind::MessageTooLarge, message)
+    })
+}
+
+/// A JSON body, whatever its `Content-Type` says.
+#[derive(Debug)]
+pub(super) struct JsonBody<T>(pub(super) T);
+
+impl<T: DeserializeOwned, S: Send + Sync> FromRequest<S> for JsonBody<T> {
+    type Rejection = HttpFailure;
+
+    async fn from_request(request: Request, _state: &S) -> Result<Self, HttpFailure> {
+        Ok(Self(json_body(&whole(request.into_body()).await?)?))
+    }
+}
+
+macro_rules! rights {
+    ($($(#[$meta:meta])* $name:ident => $right:ident;)+) => {$(
+        $(#[$meta])*
+        #[derive(Debug)]
+        pub(super) struct $name(pub(super) Arc<Principal>);
+
+        impl<S: Send + Sync> FromRequestParts<S> for $name {
+            type Rejection = HttpFailure;
+
+            async fn from_request_parts(parts: &mut Parts, _state: &S) -> Result<Self, HttpFailure> {
+                let by: Option<&Arc<Principal>> = parts.extensions.get();
+                let by = by.ok_or_else(|| Problem::new(ProblemKind::Unauthenticated, "the route has no guard"))?;
+                by.token.may(TokenRight::$right)?;
+                Ok(Self(Arc::clone(by)))
+            }
+        }
+    )+};
+}
+
+rights! {
+    /// A caller with the right `see`.
+    MaySee => See;
+    /// A caller with the right `settle`.
+    MaySettle => Settle;
+    /// A caller with the right `administer`.
+    MayAdminister => Administer;
+}
+
+impl MayAdminister {
+    /// Logs a change before it is made.
+    pub(super) fn log(&self, desk: &Desk, what: &str, to: &impl serde::Serialize) -> Result<(), Problem> {
+        desk.access_log
+            .write(&self.0.requester, &AccessEntry::Change { what, to: serde_json::to_value(to).unwrap_or_default() })
+    }
+}

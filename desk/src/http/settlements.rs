@@ -1,0 +1,207 @@
+//! Reads of settlements: by reference, in pages, and their receipts.
+
+use std::time::UNIX_EPOCH;
+
+use axum::Json;
+use axum::extract::State;
+use client::Consistency;
+use ledger::identifier::canonical_bytes;
+use ledger::{LogTime, Party, SettlementReference};
+use proto::Problem;
+use rest::{HttpFailure, PathParameter, QueryParameters, parsed};
+use serde::{Deserialize, Serialize};
+use utoipa::{IntoParams, ToSchema};
+
+use super::guard::MaySee;
+use super::{Answered, DeskState};
+use crate::desk::Desk;
+use crate::journal::{JournalPage, JournalSearch, SettlementFilter};
+use crate::record::{SettlementRecord, SettlementStatus};
+use crate::view::SettlementView;
+
+const PAGE_USUAL: usize = 100;
+const PAGE_MAX: usize = 1_000;
+
+#[derive(Debug, Deserialize, IntoParams)]
+#[into_params(parameter_in = Query)]
+#[serde(deny_unknown_fields)]
+pub(super) struct SettlementsQuery {
+    /// Only those in which this party pays or receives.
+    party: Option<String>,
+    /// Only those that move this asset.
+    asset: Option<String>,
+    /// Only those to which any party has given this reference.
+    reference: Option<String>,
+    #[param(inline)]
+    status: Option<SettlementStatus>,
+    /// Only those whose last event was at this time or later, such as `2026-12-24` or `2026-12-24T17:00:00Z`.
+    since: Option<String>,
+    /// Only those whose last event was before this time.
+    until: Option<String>,
+    /// Whether the newest come first. Then a settlement that changes while you turn the pages may be missed.
+    #[serde(default)]
+    newest_first: bool,
+    /// `next` of the page before.
+    after: Option<String>,
+    /// The size of the page. The default is 100.
+    #[param(minimum = 1, maximum = 1000)]
+    limit: Option<usize>,
+}
+
+/// A page of settlements.
+#[derive(Debug, Serialize, ToSchema)]
+#[schema(as = Settlements)]
+pub(super) struct SettlementPage {
+    settlements: Vec<SettlementView>,
+    /// `after` of the next page, or null after the last. With filters, a page may be short or empty and still have a next one.
+    next: Option<String>,
+}
+
+/// List the settlements of the desk's parties
+///
+/// They are in the order of their last events. Those that other parties have begun are among them.
+#[utoipa::path(get, path = "/v1/settlements", tag = "settlements", params(SettlementsQuery),
+    responses((status = 200, description = "A page", body = SettlementPage)))]
+pub(super) async fn list_settlements(
+    State(desk): DeskState,
+    _: MaySee,
+    QueryParameters(asked): QueryParameters<SettlementsQuery>,
+) -> Answered<SettlementPage> {
+    let filter = SettlementFilter {
+        status: asked.status,
+        since: asked.since.map(|text| time("since", &text)).transpose()?,
+        until: asked.until.map(|text| time("until", &text)).transpose()?,
+        ..desk.filter(asked.party, asked.asset, asked.reference)?
+    };
+    let (party, limit) = (filter.party, asked.limit.unwrap_or(PAGE_USUAL));
+    if !(1..=PAGE_MAX).contains(&limit) {
+        return Err(Problem::bad_request("limit", format!("is a number from 1 to {PAGE_MAX}")).into());
+    }
+    let after = asked.after.filter(|after| !after.is_empty()).map(|after| parsed("after", &after)).transpose()?;
+    let search = JournalSearch { filter, after, newest_first: asked.newest_first, all_events: false, limit };
+    let JournalPage { records, end, has_more } = desk.journal.run(move |tables| tables.search(&search)).await?;
+    let next = end.filter(|_| has_more).map(|end| end.to_string());
+    Ok(Json(SettlementPage { settlements: desk.views(&records, party).await?, next }))
+}
+
+#[derive(Debug, Deserialize, IntoParams)]
+#[into_params(parameter_in = Query)]
+#[serde(deny_unknown_fields)]
+pub(super) struct WhoseQuery {
+    /// Whose reference it is. By default, that of any party whose key the desk holds.
+    party: Option<String>,
+}
+
+/// A settlement by its reference
+#[utoipa::path(get, path = "/v1/settlements/{reference}", tag = "settlements", params(("reference" = String, Path), WhoseQuery),
+    responses((status = 200, description = "The settlement as it is now", body = SettlementView)))]
+pub(super) async fn get_settlement(
+    State(desk): DeskState,
+    _: MaySee,
+    PathParameter(reference): PathParameter,
+    QueryParameters(asked): QueryParameters<WhoseQuery>,
+) -> Answered<SettlementView> {
+    let (party, record) = desk.by_reference(&reference, asked.party).await?;
+    Ok(Json(desk.view(&record, Some(party)).await?))
+}
+
+/// The proof of a settlement's last event. `seriatim verify receipt` takes it as it is, and checks it offline.
+#[derive(Debug, Serialize, ToSchema)]
+#[schema(as = Receipt)]
+pub(super) struct SettlementReceipt {
+    settlement: SettlementView,
+    /// The outcome, its place in the log and the signed head, in hexadecimal.
+    canonical: String,
+    /// The transaction, with its references, in hexadecimal.
+    transaction_canonical: String,
+}
+
+/// The receipt of a settlement
+#[utoipa::path(get, path = "/v1/settlements/{reference}/receipt", tag = "settlements",
+    params(("reference" = String, Path), WhoseQuery),
+    responses((status = 200, description = "The receipt", body = SettlementReceipt)))]
+pub(super) async fn get_receipt(
+    State(desk): DeskState,
+    _: MaySee,
+    PathParameter(reference): PathParameter,
+    QueryParameters(asked): QueryParameters<WhoseQuery>,
+) -> Answered<SettlementReceipt> {
+    let (party, record) = desk.by_reference(&reference, asked.party).await?;
+    let receipt = desk.client.receipt(&record.transaction).await?;
+    let status = desk.client.transaction(&record.transaction, Consistency::Linearizable, true).await?;
+    let bytes = status.body.ok_or_else(|| Problem::not_found("transaction", record.transaction.to_string()))?;
+    Ok(Json(SettlementReceipt {
+        settlement: desk.view(&record, Some(party)).await?,
+        canonical: hex::encode(canonical_bytes(&receipt)),
+        transaction_canonical: hex::encode(bytes),
+    }))
+}
+
+impl Desk {
+    pub(super) fn filter(
+        &self,
+        party: Option<String>,
+        asset: Option<String>,
+        reference: Option<String>,
+    ) -> Result<SettlementFilter, Problem> {
+        Ok(SettlementFilter {
+            party: party.map(|text| self.names.party("party", &text)).transpose()?,
+            asset: asset.map(|text| self.names.asset("asset", &text)).transpose()?,
+            reference: reference.map(|text| parsed("reference", &text)).transpose()?,
+            ..SettlementFilter::default()
+        })
+    }
+
+    /// Finds everything that the ledger had acknowledged before the call, also through another desk.
+    async fn by_reference(&self, text: &str, party: Option<String>) -> Result<(Party, SettlementRecord), HttpFailure> {
+        let reference: SettlementReference = parsed("reference", text)?;
+        let absent = || Problem::not_found("settlement with the reference", text);
+        let named = party.map(|party| self.names.party("party", &party)).transpose()?;
+        let mut found = self.given(&reference, named).await?;
+        if found.iter().all(|(_, record)| record.status() != SettlementStatus::Settled) {
+            self.until_current().await?;
+            found = self.given(&reference, named).await?;
+        }
+        match (found.as_slice(), named) {
+            ([], Some(party)) => Ok((party, self.on_ledger(party, &reference).await?.ok_or_else(absent)?)),
+            ([], None) => Err(absent().into()),
+            ([first, others @ ..], _) if others.iter().all(|(_, other)| other.position == first.1.position) => {
+                Ok(first.clone())
+            }
+            (several, _) => {
+                let names: Vec<String> = several.iter().map(|(party, _)| self.names.book().party_text(party)).collect();
+                Err(Problem::bad_request("party", format!("is needed: {} use this reference", names.join(" and ")))
+                    .into())
+            }
+        }
+    }
+
+    /// The settlements to which the named party, or else any of the desk's, has given a reference.
+    async fn given(
+        &self,
+        reference: &SettlementReference,
+        named: Option<Party>,
+    ) -> Result<Vec<(Party, SettlementRecord)>, Problem> {
+        let asked = reference.clone();
+        let users = match named {
+            Some(party) => vec![party],
+            None => self.journal.run(move |tables| tables.users_of(&asked)).await?,
+        };
+        let mut found = Vec::new();
+        for party in users.into_iter().filter(|party| named.is_some() || self.names.is_own(party)) {
+            found.extend(self.in_journal(party, reference).await?.map(|record| (party, record)));
+        }
+        Ok(found)
+    }
+}
+
+/// Reads a date, or a time in UTC.
+fn time(field: &str, text: &str) -> Result<LogTime, Problem> {
+    let text = text.trim();
+    let read =
+        humantime::parse_rfc3339_weak(text).or_else(|_| humantime::parse_rfc3339_weak(&format!("{text}T00:00:00")));
+    let millis = read.ok().and_then(|time| u64::try_from(time.duration_since(UNIX_EPOCH).ok()?.as_millis()).ok());
+    millis
+        .map(LogTime::from_unix_millis)
+        .ok_or_else(|| Problem::bad_request(field, "is a date or a time in UTC, such as 2026-12-24T17:00:00Z"))
+}

@@ -1,0 +1,130 @@
+//! `prepare` and `submit`, for keys that are kept elsewhere.
+
+use axum::Json;
+use axum::extract::State;
+use client::Prepared;
+use ledger::Signature;
+use proto::Problem;
+use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
+
+use super::assets::NewAsset;
+use super::guard::{JsonBody, MaySettle};
+use super::{Answered, DeskState};
+use crate::access_log::AccessEntry;
+use crate::desk::Desk;
+use crate::instruction::Instruction;
+use crate::settle::unknown;
+use crate::view::{SettlementView, time_text};
+
+/// A transaction that waits for its signatures.
+#[derive(Debug, Serialize, ToSchema)]
+#[schema(as = Prepared)]
+pub(super) struct PreparedView {
+    /// What it does, in sentences.
+    words: Vec<String>,
+    /// Its id.
+    transaction: String,
+    /// Its canonical bytes in hexadecimal. A signer that does not trust the desk decodes them, and computes `message` itself.
+    body: String,
+    /// The 48 bytes to sign with Ed25519, in hexadecimal.
+    message: String,
+    /// The keys that have to sign, in hexadecimal.
+    signers: Vec<String>,
+    /// From then on, it can no longer happen.
+    valid_until: String,
+}
+
+async fn shown(desk: &Desk, prepared: &Prepared) -> Answered<PreparedView> {
+    let body = prepared.body();
+    Ok(Json(PreparedView {
+        words: desk.words(body).await?,
+        transaction: prepared.id().to_string(),
+        body: hex::encode(prepared.canonical_bytes()),
+        message: hex::encode(body.signed_message()),
+        signers: body.signers.iter().map(ToString::to_string).collect(),
+        valid_until: time_text(body.valid_until),
+    }))
+}
+
+/// Prepare an instruction for signing elsewhere
+///
+/// Nothing happens yet, and nothing is reserved.
+#[utoipa::path(post, path = "/v1/prepare", tag = "signing", request_body = Instruction,
+    responses((status = 200, description = "What to sign", body = PreparedView)))]
+pub(super) async fn prepare(
+    State(desk): DeskState,
+    MaySettle(by): MaySettle,
+    JsonBody(instruction): JsonBody<Instruction>,
+) -> Answered<PreparedView> {
+    let resolution = desk.resolve(&instruction).await?;
+    by.token.may_act_for(&resolution.party)?;
+    shown(&desk, &Box::pin(desk.prepare(resolution)).await?).await
+}
+
+/// Prepare the description of an asset for signing elsewhere
+#[utoipa::path(post, path = "/v1/prepare/description", tag = "signing", request_body = NewAsset,
+    responses((status = 200, description = "What to sign", body = PreparedView)))]
+pub(super) async fn prepare_description(
+    State(desk): DeskState,
+    MaySettle(by): MaySettle,
+    JsonBody(new): JsonBody<NewAsset>,
+) -> Answered<PreparedView> {
+    let (asset, description) = new.resolve(&desk)?;
+    by.token.may_act_for(&asset.issuer)?;
+    let description = description.ok_or_else(|| Problem::bad_request("name", "is missing"))?;
+    shown(&desk, &desk.prepare_description(description).await?).await
+}
+
+/// A prepared transaction with its signatures.
+#[derive(Debug, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+#[schema(as = Signed)]
+pub(super) struct SignedBody {
+    /// As `prepare` gave it.
+    body: String,
+    /// 64 bytes in hexadecimal for each of `signers`, in their order.
+    signatures: Vec<String>,
+}
+
+/// A transaction that has happened.
+#[derive(Debug, Serialize, ToSchema)]
+#[schema(as = Submitted)]
+pub(super) struct SubmittedView {
+    transaction: String,
+    batch: u64,
+    /// What it has paid, issued, proposed, settled or rejected.
+    settlements: Vec<SettlementView>,
+}
+
+/// Send a transaction that was signed elsewhere
+///
+/// Answers when it is final. Sending the same again is always safe. The signatures are the authority here, so a token's limits
+/// do not apply.
+#[utoipa::path(post, path = "/v1/submit", tag = "signing", request_body = SignedBody,
+    responses((status = 200, description = "It has happened", body = SubmittedView)))]
+pub(super) async fn submit(
+    State(desk): DeskState,
+    MaySettle(by): MaySettle,
+    JsonBody(signed): JsonBody<SignedBody>,
+) -> Answered<SubmittedView> {
+    let body = hex::decode(signed.body.trim())
+        .map_err(|fault| Problem::bad_request("body", format!("is not hexadecimal: {fault}")))?;
+    let signature = |(index, text): (usize, &String)| {
+        let bytes = hex::decode(text.trim()).ok().and_then(|bytes| bytes.try_into().ok());
+        bytes
+            .map(Signature::from_bytes)
+            .ok_or_else(|| Problem::bad_request(format!("signatures[{index}]"), "is 128 hexadecimal digits"))
+    };
+    let signatures: Vec<Signature> = signed.signatures.iter().enumerate().map(signature).collect::<Result<_, _>>()?;
+    let prepared = desk.signed(&body, &signatures).await?;
+    let (transaction, signer) = (prepared.id().to_string(), prepared.required_signers().first().copied());
+    prepared.required_signers().iter().try_for_each(|signer| by.token.may_act_for(signer))?;
+    desk.access_log.write(&by.requester, &AccessEntry::Submission { transaction: transaction.clone() })?;
+    let (batch, records) = Box::pin(desk.submit(prepared)).await?;
+    Ok(Json(SubmittedView {
+        transaction,
+        batch,
+        settlements: desk.views(&records, signer).await.map_err(unknown)?,
+    }))
+}

@@ -1,0 +1,108 @@
+//! The administration of tokens.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use axum::Json;
+use axum::extract::State;
+use axum::http::StatusCode;
+use client::AddressBook;
+use proto::Problem;
+use rest::{HttpFailure, PathParameter};
+use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
+
+use super::guard::{JsonBody, MayAdminister};
+use super::{Answered, DeskState};
+use crate::desk::Desk;
+use crate::tokens::{AccessToken, TokenRight, new_secret};
+
+/// A token and what it permits.
+#[derive(Debug, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+#[schema(as = Token, examples(json!({ "name": "trading", "rights": ["see", "settle"], "limits": ["1000.00 USD"] })))]
+pub(super) struct TokenView {
+    /// Its name in the access log.
+    name: String,
+    rights: Vec<TokenRight>,
+    /// The parties that it may act for. Without the field, all.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    parties: Option<Vec<String>>,
+    /// The most that one instruction may deliver of each asset; other assets it may not deliver. Without the field, anything.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    limits: Option<Vec<String>>,
+    /// What callers send. Shown only once. Give one of at least 32 random characters to use the same token on several desks.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    secret: Option<String>,
+}
+
+async fn view(desk: &Desk, token: &AccessToken) -> Result<TokenView, Problem> {
+    let mut limits = Vec::new();
+    for (asset, most) in token.limits.iter().flatten() {
+        limits.push(desk.amount_text(asset, most).await?);
+    }
+    Ok(TokenView {
+        name: token.name.clone(),
+        rights: token.rights.iter().copied().collect(),
+        parties: token
+            .parties
+            .as_ref()
+            .map(|parties| parties.iter().map(|party| desk.names.book().party_text(party)).collect()),
+        limits: token.limits.as_ref().map(|_| limits),
+        secret: None,
+    })
+}
+
+/// List the tokens
+#[utoipa::path(get, path = "/v1/tokens", tag = "tokens",
+    responses((status = 200, description = "Without their secrets", body = Vec<TokenView>)))]
+pub(super) async fn list_tokens(State(desk): DeskState, _: MayAdminister) -> Answered<Vec<TokenView>> {
+    let mut views = Vec::new();
+    for token in desk.tokens.all() {
+        views.push(view(&desk, &token).await?);
+    }
+    Ok(Json(views))
+}
+
+/// Make a token
+#[utoipa::path(post, path = "/v1/tokens", tag = "tokens", request_body = TokenView,
+    responses((status = 200, description = "With its secret", body = TokenView)))]
+pub(super) async fn add_token(
+    State(desk): DeskState,
+    by: MayAdminister,
+    JsonBody(mut new): JsonBody<TokenView>,
+) -> Answered<TokenView> {
+    let secret = new.secret.take().unwrap_or_else(new_secret);
+    by.log(&desk, "token", &new)?;
+    let name = AddressBook::valid_name(&new.name).map_err(|fault| Problem::bad_request("name", fault.to_string()))?;
+    let parties = |parties: &Vec<String>| {
+        parties.iter().map(|party| desk.names.party("parties", party)).collect::<Result<BTreeSet<_>, _>>()
+    };
+    let parties = new.parties.as_ref().map(parties).transpose()?;
+    let mut limits = BTreeMap::new();
+    for limit in new.limits.iter().flatten() {
+        let (asset, most) = desk.amount("limits", limit).await?;
+        if limits.insert(asset, most).is_some() {
+            return Err(Problem::bad_request("limits", format!("names {} twice", asset.symbol)).into());
+        }
+    }
+    let token =
+        AccessToken { name, rights: new.rights.into_iter().collect(), parties, limits: new.limits.map(|_| limits) };
+    let shown = TokenView { secret: Some(secret.clone()), ..view(&desk, &token).await? };
+    desk.blocking(move |desk| desk.tokens.add(token, &secret)).await?;
+    Ok(Json(shown))
+}
+
+/// Revoke a token
+///
+/// Its open streams carry out no further instruction.
+#[utoipa::path(delete, path = "/v1/tokens/{name}", tag = "tokens", params(("name" = String, Path)),
+    responses((status = 204, description = "It is revoked")))]
+pub(super) async fn revoke_token(
+    State(desk): DeskState,
+    by: MayAdminister,
+    PathParameter(name): PathParameter,
+) -> Result<StatusCode, HttpFailure> {
+    by.log(&desk, "revocation", &name)?;
+    desk.blocking(move |desk| desk.tokens.revoke(&name.to_ascii_lowercase())).await?;
+    Ok(StatusCode::NO_CONTENT)
+}

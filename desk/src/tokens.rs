@@ -1,0 +1,217 @@
+//! Bearer tokens and their rights. Only hashes of the secrets are kept, except for the administrator's own file.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::os::unix::fs::PermissionsExt;
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, Mutex, PoisonError};
+use std::{fs, io};
+
+use client::AddressBook;
+use ledger::{AssetType, Leg, Party, Quantity};
+use proto::{Problem, ProblemKind};
+use rest::HttpFailure;
+use seams::{Entropy, OsEntropy};
+use serde::{Deserialize, Serialize};
+use tokio::sync::watch;
+use utoipa::ToSchema;
+
+use crate::fault::{DeskFault, NAME_TAKEN, disk_failed};
+
+/// The name of the token in the administrator's file.
+pub(crate) const ADMINISTRATOR: &str = "admin";
+/// Shortest secret that a caller may choose, in characters.
+const SECRET_CHARACTERS_MIN: usize = 32;
+
+/// What a token permits. No right includes another.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "lowercase")]
+#[schema(as = Right)]
+pub(crate) enum TokenRight {
+    See,
+    Settle,
+    Administer,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct AccessToken {
+    pub(crate) name: String,
+    pub(crate) rights: BTreeSet<TokenRight>,
+    /// The parties that it may act for; `None` for all.
+    pub(crate) parties: Option<BTreeSet<Party>>,
+    /// The most that one instruction may deliver. Assets without a limit are forbidden; `None` permits everything.
+    pub(crate) limits: Option<BTreeMap<AssetType, Quantity>>,
+}
+
+impl AccessToken {
+    pub(crate) fn may(&self, right: TokenRight) -> Result<(), Problem> {
+        let word = format!("{right:?}").to_lowercase();
+        self.unless(self.rights.contains(&right), || format!("lacks the right `{word}`"))
+    }
+
+    pub(crate) fn may_act_for(&self, party: &Party) -> Result<(), Problem> {
+        let permitted = self.parties.as_ref().is_none_or(|parties| parties.contains(party));
+        self.unless(permitted, || "may not act for this party".to_owned())
+    }
+
+    /// Checks all that a party pays in these legs.
+    pub(crate) fn may_deliver(&self, party: &Party, legs: &[Leg]) -> Result<(), Problem> {
+        let Some(limits) = &self.limits else { return Ok(()) };
+        let mut left = limits.clone();
+        for Leg { asset, quantity, .. } in legs.iter().filter(|leg| leg.payer == *party) {
+            let rest = left.get(asset).and_then(|left| left.checked_sub(*quantity)).filter(|rest| !rest.is_negative());
+            let why = if limits.contains_key(asset) { "so much" } else { "any" };
+            self.unless(rest.is_some(), || format!("may not deliver {why} {}: see its limits", asset.symbol))?;
+            left.extend(rest.map(|rest| (*asset, rest)));
+        }
+        Ok(())
+    }
+
+    fn unless(&self, permitted: bool, why: impl FnOnce() -> String) -> Result<(), Problem> {
+        if permitted {
+            Ok(())
+        } else {
+            Err(Problem::new(ProblemKind::Forbidden, format!("token {} {}", self.name, why())))
+        }
+    }
+}
+
+/// A token in the file.
+#[derive(Debug, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+struct StoredToken {
+    name: String,
+    blake3: String,
+    rights: BTreeSet<TokenRight>,
+    parties: Option<Vec<String>>,
+    /// Minor units by asset.
+    limits: Option<BTreeMap<String, i128>>,
+}
+
+/// By the hashes of their secrets.
+type TokenTable = BTreeMap<String, Arc<AccessToken>>;
+
+#[derive(Debug)]
+pub(crate) struct Tokens {
+    /// Locked while the table changes.
+    file: Mutex<PathBuf>,
+    table: watch::Sender<TokenTable>,
+}
+
+impl Tokens {
+    pub(crate) fn open(file: PathBuf, administrators: &Path) -> Result<Self, DeskFault> {
+        let mut table = read(&file).map_err(|fault| DeskFault::file(&file, fault))?;
+        let secret = administrators_secret(administrators).map_err(|fault| DeskFault::file(administrators, fault))?;
+        let rights = [TokenRight::See, TokenRight::Settle, TokenRight::Administer].into();
+        let token = AccessToken { name: ADMINISTRATOR.to_owned(), rights, parties: None, limits: None };
+        table.insert(hash(&secret), Arc::new(token));
+        Ok(Self { file: Mutex::new(file), table: watch::Sender::new(table) })
+    }
+
+    pub(crate) fn of_secret(&self, secret: &str) -> Option<Arc<AccessToken>> {
+        self.table.borrow().get(&hash(secret)).cloned()
+    }
+
+    /// Refuses a token that was revoked after its request began.
+    pub(crate) fn still_valid(&self, token: &Arc<AccessToken>) -> Result<(), Problem> {
+        let is_valid = self.table.borrow().values().any(|known| Arc::ptr_eq(known, token));
+        if is_valid { Ok(()) } else { Err(Problem::new(ProblemKind::Unauthenticated, "the token has been revoked")) }
+    }
+
+    pub(crate) fn all(&self) -> Vec<Arc<AccessToken>> {
+        let mut all: Vec<_> = self.table.borrow().values().cloned().collect();
+        all.sort_by(|one, other| one.name.cmp(&other.name));
+        all
+    }
+
+    /// Adds a token. Blocks on the disk.
+    pub(crate) fn add(&self, token: AccessToken, secret: &str) -> Result<(), HttpFailure> {
+        valid_secret(secret).map_err(|why| Problem::bad_request("secret", why))?;
+        self.change(|table| {
+            if table.get(&hash(secret)).is_some_and(|known| **known == token) {
+                return Ok(());
+            }
+            if table.contains_key(&hash(secret)) || table.values().any(|known| known.name == token.name) {
+                return Err(HttpFailure::numbered(NAME_TAKEN, "a token has this name or this secret: revoke it first"));
+            }
+            table.insert(hash(secret), Arc::new(token));
+            Ok(())
+        })
+    }
+
+    /// Revokes a token. Blocks on the disk.
+    pub(crate) fn revoke(&self, name: &str) -> Result<(), HttpFailure> {
+        if name == ADMINISTRATOR {
+            return Err(
+                Problem::bad_request("name", "to replace this token, delete its file and restart the desk").into()
+            );
+        }
+        self.change(|table| {
+            let before = table.len();
+            table.retain(|_, token| token.name != name);
+            if table.len() == before { Err(Problem::not_found("token", name).into()) } else { Ok(()) }
+        })
+    }
+
+    fn change(&self, change: impl FnOnce(&mut TokenTable) -> Result<(), HttpFailure>) -> Result<(), HttpFailure> {
+        let file = self.file.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut table = self.table.borrow().clone();
+        change(&mut table)?;
+        write(&file, &table).map_err(|fault| disk_failed("file of tokens", fault))?;
+        self.table.send_replace(table);
+        Ok(())
+    }
+}
+
+pub(crate) fn new_secret() -> String {
+    let mut random = [0; 32];
+    OsEntropy.fill(&mut random);
+    format!("seriatim_{}", hex::encode(random))
+}
+
+fn valid_secret(secret: &str) -> Result<(), String> {
+    if secret.len() >= SECRET_CHARACTERS_MIN && secret.bytes().all(|byte| byte.is_ascii_graphic()) {
+        return Ok(());
+    }
+    Err(format!("a token has at least {SECRET_CHARACTERS_MIN} ASCII characters, and no spaces"))
+}
+
+fn hash(secret: &str) -> String {
+    blake3::hash(secret.as_bytes()).to_string()
+}
+
+fn administrators_secret(path: &Path) -> io::Result<String> {
+    if !path.try_exists()? {
+        seams::files::replace_with_mode(path, format!("{}\n", new_secret()).as_bytes(), 0o600)?;
+    }
+    if fs::metadata(path)?.permissions().mode() & 0o007 != 0 {
+        return Err(io::Error::other("other users have access to this token: run chmod 600 on it"));
+    }
+    let secret = fs::read_to_string(path)?.trim_start_matches('\u{feff}').trim().to_owned();
+    valid_secret(&secret).map_err(io::Error::other)?;
+    Ok(secret)
+}
+
+fn read(file: &Path) -> Result<TokenTable, Box<dyn std::error::Error>> {
+    let stored: Vec<StoredToken> =
+        if file.try_exists()? { serde_json::from_slice(&fs::read(file)?)? } else { Vec::new() };
+    let (mut table, keys) = (TokenTable::new(), AddressBook::default());
+    for StoredToken { name, blake3, rights, parties, limits } in stored {
+        let parties = parties.map(|parties| parties.iter().map(|party| keys.party(party)).collect()).transpose()?;
+        let limit = |(asset, units): (String, i128)| keys.asset(&asset).map(|asset| (asset, Quantity::new(units)));
+        let limits = limits.map(|limits| limits.into_iter().map(limit).collect()).transpose()?;
+        table.insert(blake3, Arc::new(AccessToken { name, rights, parties, limits }));
+    }
+    Ok(table)
+}
+
+fn write(file: &Path, table: &TokenTable) -> io::Result<()> {
+    let limit = |(asset, most): (&AssetType, &Quantity)| (asset.to_string(), most.minor_units());
+    let stored = table.iter().filter(|(_, token)| token.name != ADMINISTRATOR).map(|(hash, token)| StoredToken {
+        name: token.name.clone(),
+        blake3: hash.clone(),
+        rights: token.rights.clone(),
+        parties: token.parties.as_ref().map(|parties| parties.iter().map(Party::to_string).collect()),
+        limits: token.limits.as_ref().map(|limits| limits.iter().map(limit).collect()),
+    });
+    seams::files::replace_with_mode(file, &serde_json::to_vec_pretty(&stored.collect::<Vec<_>>())?, 0o600)
+}

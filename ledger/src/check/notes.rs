@@ -1,0 +1,43 @@
+//! The order-free rule of notes.
+
+use std::collections::BTreeSet;
+
+use crate::contract::Contract;
+use crate::identifier::Party;
+use crate::note::{DECIMALS_MAX, NOTES_MAX, Note, ReferenceTarget};
+use crate::rejection::Rejection;
+use crate::transaction::{Body, Command, Intent, TermsAction};
+
+use super::index;
+
+pub(super) fn check(body: &Body) -> Result<(), Rejection> {
+    let mut before = BTreeSet::new();
+    for (position, note) in body.notes.iter().enumerate() {
+        let fits = match note {
+            Note::Reference { party, target, .. } => has_target(&body.intent, party, *target),
+            Note::Description(description) => description.decimals <= DECIMALS_MAX,
+        };
+        let is_signed = body.signers.binary_search(&note.author()).is_ok();
+        // a transfer makes one payment, which must not count as several
+        let is_second_payment = position > 0 && matches!(body.intent, Intent::Command(Command::Transfer { .. }));
+        if position >= NOTES_MAX || !fits || !is_signed || is_second_payment || !before.insert(note.id()) {
+            return Err(Rejection::NoteInvalid { note: index(position) });
+        }
+    }
+    Ok(())
+}
+
+fn has_target(intent: &Intent, party: &Party, target: ReferenceTarget) -> bool {
+    match (intent, target) {
+        (Intent::Movements(movements), ReferenceTarget::Payment(output)) => {
+            let paid = movements.outputs.get(usize::from(output));
+            matches!(paid, Some(Contract::Position(held)) if held.quantity.is_positive())
+        }
+        (Intent::Movements(movements), ReferenceTarget::Terms(entry)) => {
+            let entry = movements.terms.get(usize::from(entry));
+            entry.is_some_and(|entry| entry.action != TermsAction::Reject && entry.terms.names(party))
+        }
+        (Intent::Command(Command::Transfer { from, .. }), _) => target == ReferenceTarget::Payment(0) && from == party,
+        (Intent::Command(Command::Settle { terms }), _) => target == ReferenceTarget::Terms(0) && terms.names(party),
+    }
+}

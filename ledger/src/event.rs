@@ -1,0 +1,214 @@
+//! Events: what a committed transaction did, in the words of those who settle.
+//!
+//! They are derived from transactions, and neither hashed nor stored by nodes. A payment without a reference is no event:
+//! nothing tells it from change.
+
+use std::collections::BTreeMap;
+
+use borsh::{BorshDeserialize, BorshSerialize};
+
+use crate::contract::{Allocation, Contract};
+use crate::effects::small_index;
+use crate::identifier::{Party, TermsId, TransactionId};
+use crate::note::{Note, ReferenceTarget, SettlementReference};
+use crate::outcome::OutcomeRecord;
+use crate::quantity::Sequence;
+use crate::terms::{Leg, Terms};
+use crate::transaction::{Body, Command, Intent, Movements, Origin, ReceivedTransaction, TermsAction, Unlock};
+
+/// What happened.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, BorshSerialize, BorshDeserialize)]
+pub enum EventKind {
+    /// A payment was made.
+    Paid,
+    /// An issuer paid out of new supply.
+    Issued,
+    /// Funds were locked to terms.
+    Proposed,
+    /// Terms settled.
+    Settled,
+    /// A party rejected terms, which returned their funds.
+    Rejected,
+    /// A payer took its funds back.
+    Withdrawn,
+    /// Funds returned after their expiry.
+    Expired,
+}
+
+impl EventKind {
+    /// Every kind.
+    pub const ALL: [Self; 7] =
+        [Self::Paid, Self::Issued, Self::Proposed, Self::Settled, Self::Rejected, Self::Withdrawn, Self::Expired];
+
+    /// The kind as one word.
+    #[must_use]
+    pub const fn name(self) -> &'static str {
+        match self {
+            Self::Paid => "paid",
+            Self::Issued => "issued",
+            Self::Proposed => "proposed",
+            Self::Settled => "settled",
+            Self::Rejected => "rejected",
+            Self::Withdrawn => "withdrawn",
+            Self::Expired => "expired",
+        }
+    }
+}
+
+/// One thing that a transaction did.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct SettlementEvent {
+    /// The transaction.
+    pub transaction: TransactionId,
+    /// Its place in the order.
+    pub sequence: Sequence,
+    /// The event's place among those of the transaction, from 0.
+    pub number: u16,
+    /// What happened.
+    pub kind: EventKind,
+    /// The terms; `None` for a payment.
+    pub terms: Option<TermsId>,
+    /// The payment, or the legs of the terms. Empty if funds were withdrawn or expired: such a transaction does not reveal them.
+    pub legs: Vec<Leg>,
+    /// The nonce of the terms, if the legs are known.
+    pub nonce: u64,
+    /// The allocations that were locked or returned.
+    pub allocations: Vec<(Origin, Allocation)>,
+    /// The references that this transaction gave to the payment or the terms.
+    pub references: Vec<(Party, SettlementReference)>,
+}
+
+impl SettlementEvent {
+    /// The events of a transaction if it commits at `sequence`: its terms in their order, its payments in the order of their
+    /// notes, then its refunds.
+    #[must_use]
+    pub fn of(transaction: TransactionId, sequence: Sequence, body: &Body) -> Vec<Self> {
+        let blank = |kind| Self {
+            transaction,
+            sequence,
+            number: 0,
+            kind,
+            terms: None,
+            legs: Vec::new(),
+            nonce: 0,
+            allocations: Vec::new(),
+            references: Vec::new(),
+        };
+        let of_terms = |kind, terms: &Terms| Self {
+            terms: Some(terms.id()),
+            legs: terms.legs.clone(),
+            nonce: terms.nonce,
+            ..blank(kind)
+        };
+        let mut events: Vec<Self> = match &body.intent {
+            Intent::Movements(movements) => {
+                movements.terms.iter().map(|entry| of_terms(kind_of(entry.action), &entry.terms)).collect()
+            }
+            Intent::Command(Command::Settle { terms }) => vec![of_terms(EventKind::Settled, terms)],
+            Intent::Command(Command::Transfer { .. }) => Vec::new(),
+        };
+        for note in &body.notes {
+            let Note::Reference { party, reference, target } = note else { continue };
+            let reference = (*party, reference.clone());
+            match *target {
+                ReferenceTarget::Terms(entry) => {
+                    events
+                        .get_mut(usize::from(entry))
+                        .into_iter()
+                        .for_each(|event| event.references.push(reference.clone()));
+                }
+                ReferenceTarget::Payment(output) => {
+                    events.extend(payment(&body.intent, *party, output).map(|(kind, leg)| Self {
+                        legs: vec![leg],
+                        references: vec![reference],
+                        ..blank(kind)
+                    }))
+                }
+            }
+        }
+        if let Intent::Movements(movements) = &body.intent {
+            let keyed = |(place, event): (usize, &Self)| Some(((event.terms?, event.kind), place));
+            let mut places: BTreeMap<_, _> = events.iter().enumerate().filter_map(keyed).collect();
+            for (kind, origin, locked) in allocations(transaction, movements) {
+                let place = *places.entry((locked.terms, kind)).or_insert_with(|| {
+                    let place = events.len();
+                    events.push(Self { terms: Some(locked.terms), ..blank(kind) });
+                    place
+                });
+                events.get_mut(place).into_iter().for_each(|event| event.allocations.push((origin, locked)));
+            }
+        }
+        events.iter_mut().enumerate().for_each(|(number, event)| event.number = small_index(number));
+        events
+    }
+
+    /// The parties that the event itself names, some of them repeatedly.
+    pub fn parties(&self) -> impl Iterator<Item = Party> {
+        let of_legs = self.legs.iter().flat_map(|leg| [leg.payer, leg.receiver]);
+        of_legs.chain(self.allocations.iter().map(|(_, locked)| locked.payer))
+    }
+
+    /// Whether the event has this reference of this party.
+    #[must_use]
+    pub fn has_reference(&self, party: &Party, reference: &SettlementReference) -> bool {
+        self.references.iter().any(|(by, given)| by == party && given == reference)
+    }
+}
+
+impl OutcomeRecord {
+    /// The events of this record's transaction. There are none if it was rejected, or if `transaction` is another one.
+    #[must_use]
+    pub fn events(&self, transaction: &ReceivedTransaction) -> Vec<SettlementEvent> {
+        if !self.outcome.is_committed() || transaction.id() != self.transaction {
+            return Vec::new();
+        }
+        SettlementEvent::of(self.transaction, self.sequence, &transaction.transaction().body)
+    }
+}
+
+const fn kind_of(action: TermsAction) -> EventKind {
+    match action {
+        TermsAction::Propose => EventKind::Proposed,
+        TermsAction::Settle => EventKind::Settled,
+        TermsAction::Reject => EventKind::Rejected,
+    }
+}
+
+/// The payment that `payer` has given a reference.
+fn payment(intent: &Intent, payer: Party, output: u16) -> Option<(EventKind, Leg)> {
+    match intent {
+        Intent::Movements(movements) => {
+            let Contract::Position(held) = movements.outputs.get(usize::from(output))? else { return None };
+            let mut issued = movements.supply.iter().filter(|change| change.quantity.is_positive());
+            let is_issued = held.asset.issuer == payer && issued.any(|change| change.asset == held.asset);
+            let kind = if is_issued { EventKind::Issued } else { EventKind::Paid };
+            Some((kind, Leg { payer, receiver: held.owner, asset: held.asset, quantity: held.quantity }))
+        }
+        Intent::Command(Command::Transfer { asset, to, quantity, .. }) => {
+            Some((EventKind::Paid, Leg { payer, receiver: *to, asset: *asset, quantity: *quantity }))
+        }
+        Intent::Command(Command::Settle { .. }) => None,
+    }
+}
+
+/// The allocations that a transaction locks or returns.
+fn allocations(
+    transaction: TransactionId,
+    movements: &Movements,
+) -> impl Iterator<Item = (EventKind, Origin, Allocation)> {
+    let locked = movements.outputs.iter().enumerate().filter_map(move |(position, output)| {
+        let Contract::Allocation(locked) = output else { return None };
+        Some((EventKind::Proposed, Origin { transaction, index: small_index(position) }, *locked))
+    });
+    let returned = movements.inputs.iter().filter_map(|input| {
+        let Contract::Allocation(locked) = input.contract else { return None };
+        let kind = match input.unlock {
+            Unlock::Reject => EventKind::Rejected,
+            Unlock::Withdraw => EventKind::Withdrawn,
+            Unlock::Expire => EventKind::Expired,
+            Unlock::Owner | Unlock::Settle => return None,
+        };
+        Some((kind, input.origin, locked))
+    });
+    locked.chain(returned)
+}

@@ -1,0 +1,37 @@
+//! The OpenAPI document of a node, generated from its handlers.
+
+use utoipa::OpenApi;
+
+use super::query::ConsistencyText;
+use super::{proofs, reads, submit, updates};
+
+#[derive(OpenApi)]
+#[openapi(
+    info(
+        title = "Seriatim node",
+        description = "Any node answers any request. Identifiers and canonical bytes are hexadecimal, and quantities are strings of \
+                       minor units. A party may also be written as its address. To settle in plain JSON, use a desk."
+    ),
+    paths(
+        submit::submit,
+        reads::status,
+        reads::cluster,
+        reads::transaction,
+        reads::receipt,
+        reads::holdings,
+        reads::proposals,
+        reads::terms,
+        reads::reference,
+        reads::asset,
+        reads::latest_head,
+        reads::consistency_proof,
+        updates::updates,
+        proofs::evidence,
+        proofs::proof_status,
+        proofs::attestations,
+        proofs::watch_attestations,
+        proofs::attestations_of,
+    ),
+    components(schemas(ConsistencyText))
+)]
+pub(super) struct NodeDocument;

@@ -1,0 +1,222 @@
+//! Views of the cluster and its members.
+
+use ledger::Head;
+use proto::convert::{ProofStatus, canonical};
+use proto::wire;
+use serde::Serialize;
+use utoipa::ToSchema;
+
+use super::outcomes::HeadView;
+use super::proofs::ProofStatusView;
+use super::views;
+
+/// A node of the cluster.
+#[derive(Debug, Serialize, ToSchema)]
+#[schema(as = Member)]
+pub(crate) struct MemberView {
+    node: u64,
+    address: String,
+    voter: bool,
+    /// The key that signs its heads.
+    key: Option<String>,
+    http_address: Option<String>,
+}
+
+impl From<&wire::Member> for MemberView {
+    fn from(member: &wire::Member) -> Self {
+        Self {
+            node: member.node,
+            address: member.address.clone(),
+            voter: member.voter,
+            key: unless_empty(hex::encode(&member.key)),
+            http_address: unless_empty(member.http_address.clone()),
+        }
+    }
+}
+
+/// What a node knows about an instance of a validator.
+#[derive(Debug, Serialize, ToSchema)]
+#[schema(as = Validator)]
+pub(crate) struct ValidatorView {
+    address: String,
+    state: String,
+    in_flight: u32,
+    bundles: u64,
+    key: Option<String>,
+}
+
+impl From<&wire::ValidatorStatus> for ValidatorView {
+    fn from(validator: &wire::ValidatorStatus) -> Self {
+        Self {
+            address: validator.address.clone(),
+            state: validator.state.clone(),
+            in_flight: validator.in_flight,
+            bundles: validator.bundles,
+            key: unless_empty(hex::encode(&validator.key)),
+        }
+    }
+}
+
+/// The validators whose certificates count.
+#[derive(Debug, Serialize, ToSchema)]
+#[schema(as = ValidatorSet)]
+pub(crate) struct ValidatorSetView {
+    epoch: u64,
+    required: u32,
+    keys: Vec<String>,
+    known: Vec<ValidatorView>,
+}
+
+impl From<&wire::ValidatorSetInfo> for ValidatorSetView {
+    fn from(set: &wire::ValidatorSetInfo) -> Self {
+        Self {
+            epoch: set.epoch,
+            required: set.required,
+            keys: set.keys.iter().map(hex::encode).collect(),
+            known: views(&set.known),
+        }
+    }
+}
+
+/// The limits on transactions and bundles.
+#[derive(Debug, Serialize, ToSchema)]
+#[schema(as = Limits)]
+pub(crate) struct LimitsView {
+    transaction_bytes_max: u64,
+    signers_max: u64,
+    inputs_max: u64,
+    references_max: u64,
+    outputs_max: u64,
+    supply_max: u64,
+    terms_max: u64,
+    legs_max: u64,
+    group_members_max: u64,
+    validity_ms_max: u64,
+    command_inputs_max: u64,
+    bundle_transactions_max: u64,
+    bundle_bytes_max: u64,
+}
+
+impl From<&wire::Limits> for LimitsView {
+    fn from(limits: &wire::Limits) -> Self {
+        Self {
+            transaction_bytes_max: limits.transaction_bytes_max,
+            signers_max: limits.signers_max,
+            inputs_max: limits.inputs_max,
+            references_max: limits.references_max,
+            outputs_max: limits.outputs_max,
+            supply_max: limits.supply_max,
+            terms_max: limits.terms_max,
+            legs_max: limits.legs_max,
+            group_members_max: limits.group_members_max,
+            validity_ms_max: limits.validity_ms_max,
+            command_inputs_max: limits.command_inputs_max,
+            bundle_transactions_max: limits.bundle_transactions_max,
+            bundle_bytes_max: limits.bundle_bytes_max,
+        }
+    }
+}
+
+/// The ledger and its members.
+#[derive(Debug, Serialize, ToSchema)]
+#[schema(as = Cluster)]
+pub(crate) struct ClusterView {
+    /// The ledger's identifier, which every transaction contains.
+    cluster: String,
+    name: String,
+    group: u32,
+    protocol_version: u32,
+    software_version: String,
+    node: u64,
+    log_time_ms: u64,
+    leader: Option<u64>,
+    members: Vec<MemberView>,
+    validators: Option<ValidatorSetView>,
+    limits: LimitsView,
+}
+
+impl From<&wire::ClusterInfo> for ClusterView {
+    fn from(cluster: &wire::ClusterInfo) -> Self {
+        Self {
+            cluster: hex::encode(&cluster.cluster),
+            name: cluster.cluster_name.clone(),
+            group: cluster.group,
+            protocol_version: cluster.protocol_version,
+            software_version: cluster.software_version.clone(),
+            node: cluster.node,
+            log_time_ms: cluster.log_time_ms,
+            leader: unless_zero(cluster.leader),
+            members: views(&cluster.members),
+            validators: cluster.validators.as_ref().map(Into::into),
+            limits: (&cluster.limits.unwrap_or_default()).into(),
+        }
+    }
+}
+
+/// The role, the progress and the disks of a node.
+#[derive(Debug, Serialize, ToSchema)]
+#[schema(as = NodeStatus)]
+pub(crate) struct NodeStatusView {
+    node: u64,
+    role: String,
+    health: String,
+    term: u64,
+    last_log_index: u64,
+    committed_index: u64,
+    applied_index: u64,
+    snapshot_index: u64,
+    purged_index: u64,
+    log_bytes: u64,
+    ledger_bytes: u64,
+    live_outputs: u64,
+    earliest_batch: u64,
+    queued_transactions: u32,
+    keep_history_ms: Option<u64>,
+    protocol: u32,
+    protocol_newest: u32,
+    software_version: String,
+    leader: Option<u64>,
+    head: Option<HeadView>,
+    members: Vec<MemberView>,
+    validators: Option<ValidatorSetView>,
+    proofs: Option<ProofStatusView>,
+}
+
+impl From<&wire::NodeStatus> for NodeStatusView {
+    fn from(status: &wire::NodeStatus) -> Self {
+        Self {
+            node: status.node,
+            role: status.role.clone(),
+            health: status.health.clone(),
+            term: status.term,
+            last_log_index: status.last_log_index,
+            committed_index: status.committed_index,
+            applied_index: status.applied_index,
+            snapshot_index: status.snapshot_index,
+            purged_index: status.purged_index,
+            log_bytes: status.log_bytes,
+            ledger_bytes: status.ledger_bytes,
+            live_outputs: status.live_outputs,
+            earliest_batch: status.earliest_batch,
+            queued_transactions: status.queued_transactions,
+            keep_history_ms: status.keep_history_ms,
+            protocol: status.protocol,
+            protocol_newest: status.protocol_newest,
+            software_version: status.software_version.clone(),
+            leader: unless_zero(status.leader),
+            head: canonical::<Head>("head", &status.head).ok().as_ref().map(Into::into),
+            members: views(&status.members),
+            validators: status.validators.as_ref().map(Into::into),
+            proofs: status.proofs.as_ref().and_then(|it| ProofStatus::try_from(it).ok()).as_ref().map(Into::into),
+        }
+    }
+}
+
+/// Node numbers start at 1; 0 means none.
+fn unless_zero(number: u64) -> Option<u64> {
+    (number != 0).then_some(number)
+}
+
+fn unless_empty(text: String) -> Option<String> {
+    (!text.is_empty()).then_some(text)
+}

@@ -1,0 +1,296 @@
+//! Views of heads, outcomes and receipts.
+
+use std::collections::BTreeMap;
+
+use ledger::head::HeadSignature;
+use ledger::transaction::ReceivedTransaction;
+use ledger::{Head, OutcomeRecord, Receipt, RecordedOutcome, Rejection, SignedHead};
+use proto::convert::{Answer, Decision, SubmissionResult, TransactionStatus};
+use proto::problem::explain;
+use rest::ProblemDetails;
+use serde::Serialize;
+use utoipa::ToSchema;
+
+use super::outputs::EventView;
+use super::{canonical, texts, views};
+
+/// The ledger after a batch.
+#[derive(Debug, Serialize, ToSchema)]
+#[schema(as = Head)]
+pub(crate) struct HeadView {
+    cluster: String,
+    group: u16,
+    batch: u64,
+    /// The number of transactions.
+    size: u64,
+    log_root: String,
+    unspent_digest: String,
+    log_time_ms: u64,
+    epoch: u64,
+    hash: String,
+}
+
+impl From<&Head> for HeadView {
+    fn from(head: &Head) -> Self {
+        Self {
+            cluster: head.cluster.to_string(),
+            group: head.group,
+            batch: head.batch,
+            size: head.size.get(),
+            log_root: head.log_root.to_string(),
+            unspent_digest: head.unspent.to_string(),
+            log_time_ms: head.log_time.unix_millis(),
+            epoch: head.epoch,
+            hash: head.hash().to_string(),
+        }
+    }
+}
+
+/// A node's signature over a head.
+#[derive(Debug, Serialize, ToSchema)]
+#[schema(as = HeadSignature)]
+pub(crate) struct HeadSignatureView {
+    /// The node's key.
+    node: String,
+    signature: String,
+}
+
+impl From<&HeadSignature> for HeadSignatureView {
+    fn from(signed: &HeadSignature) -> Self {
+        Self { node: signed.node.to_string(), signature: hex::encode(signed.signature.as_bytes()) }
+    }
+}
+
+/// A head with its signatures.
+#[derive(Debug, Serialize, ToSchema)]
+#[schema(as = SignedHead)]
+pub(crate) struct SignedHeadView {
+    head: HeadView,
+    signatures: Vec<HeadSignatureView>,
+    canonical: String,
+}
+
+impl From<&SignedHead> for SignedHeadView {
+    fn from(signed: &SignedHead) -> Self {
+        Self { head: (&signed.head).into(), signatures: views(&signed.signatures), canonical: canonical(signed) }
+    }
+}
+
+/// The rule that a transaction breaks.
+#[derive(Debug, Serialize, ToSchema)]
+#[schema(as = Rejection)]
+pub(crate) struct RejectionView {
+    code: u16,
+    name: &'static str,
+    evidence: BTreeMap<String, String>,
+    meaning: &'static str,
+    advice: &'static str,
+}
+
+impl From<&Rejection> for RejectionView {
+    fn from(reason: &Rejection) -> Self {
+        let (meaning, advice) = explain(reason.code()).map(|entry| (entry.meaning, entry.advice)).unwrap_or_default();
+        Self {
+            code: reason.code(),
+            name: reason.name(),
+            evidence: reason.evidence().into_iter().map(|(field, value)| (field.to_owned(), value)).collect(),
+            meaning,
+            advice,
+        }
+    }
+}
+
+/// A transaction's place in the order, and its outcome.
+#[derive(Debug, Serialize, ToSchema)]
+#[schema(as = Record)]
+pub(crate) struct RecordView {
+    transaction: String,
+    sequence: u64,
+    stamp: u64,
+    log_time_ms: u64,
+    /// `committed` or `rejected`.
+    outcome: &'static str,
+    /// The outputs that a command consumed.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    chosen: Vec<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    reason: Option<RejectionView>,
+}
+
+impl From<&OutcomeRecord> for RecordView {
+    fn from(record: &OutcomeRecord) -> Self {
+        let (outcome, chosen, reason) = match &record.outcome {
+            RecordedOutcome::Committed { chosen } => ("committed", texts(chosen), None),
+            RecordedOutcome::Rejected(reason) => ("rejected", Vec::new(), Some(reason.into())),
+        };
+        Self {
+            transaction: record.transaction.to_string(),
+            sequence: record.sequence.get(),
+            stamp: record.stamp.get(),
+            log_time_ms: record.log_time.unix_millis(),
+            outcome,
+            chosen,
+            reason,
+        }
+    }
+}
+
+/// The proof of an outcome, for `seriatim verify receipt`.
+#[derive(Debug, Serialize, ToSchema)]
+#[schema(as = Receipt)]
+pub(crate) struct ReceiptView {
+    record: RecordView,
+    inclusion: Vec<String>,
+    signed_head: SignedHeadView,
+    canonical: String,
+    /// The transaction itself, which has the references.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    transaction_canonical: Option<String>,
+    /// What the transaction did.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    events: Vec<EventView>,
+}
+
+impl From<&Receipt> for ReceiptView {
+    fn from(receipt: &Receipt) -> Self {
+        Self {
+            record: (&receipt.record).into(),
+            inclusion: texts(&receipt.inclusion),
+            signed_head: (&receipt.head).into(),
+            canonical: canonical(receipt),
+            transaction_canonical: None,
+            events: Vec::new(),
+        }
+    }
+}
+
+impl ReceiptView {
+    /// Adds the canonical bytes of the receipt's transaction.
+    pub(crate) fn with(self, receipt: &Receipt, transaction: Option<&[u8]>) -> Self {
+        let received = transaction.and_then(|bytes| ReceivedTransaction::decode(bytes).ok());
+        let events = received.map(|received| receipt.record.events(&received));
+        Self { transaction_canonical: transaction.map(hex::encode), events: views(&events.unwrap_or_default()), ..self }
+    }
+}
+
+/// What became of a transaction.
+#[derive(Debug, Serialize, ToSchema)]
+#[schema(as = TransactionStatus)]
+pub(crate) struct TransactionView {
+    head: HeadView,
+    record: Option<RecordView>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    batch: Option<u64>,
+    /// Without a record: transactions that had expired by then may have been forgotten.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    forgotten_until_ms: Option<u64>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    canonical: Option<String>,
+}
+
+impl From<&TransactionStatus> for TransactionView {
+    fn from(status: &TransactionStatus) -> Self {
+        Self {
+            head: (&status.head).into(),
+            record: status.sequenced.as_ref().map(|(record, _)| record.into()),
+            batch: status.sequenced.as_ref().map(|(_, batch)| *batch),
+            forgotten_until_ms: status.sequenced.is_none().then(|| status.forgotten_until.unix_millis()),
+            canonical: status.body.as_ref().map(hex::encode),
+        }
+    }
+}
+
+/// The result of a submitted transaction.
+#[derive(Debug, Default, Serialize, ToSchema)]
+#[schema(as = Outcome)]
+pub(crate) struct AnswerView {
+    transaction: String,
+    /// `committed`, `rejected` or `unknown`.
+    result: &'static str,
+    /// As `result`, but `refused` for a transaction that was rejected before ordering: the word of release 0.1.0.
+    outcome: &'static str,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    batch: Option<u64>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    sequence: Option<u64>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    stamp: Option<u64>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    log_time_ms: Option<u64>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    chosen: Vec<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    reason: Option<RejectionView>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    problem: Option<ProblemDetails>,
+}
+
+impl From<&Answer> for AnswerView {
+    fn from(answer: &Answer) -> Self {
+        let named = Self { transaction: answer.transaction.to_string(), ..Self::default() };
+        match &answer.decision {
+            Decision::Sequenced { record, batch } => {
+                let RecordView { sequence, stamp, log_time_ms, outcome, chosen, reason, .. } = record.into();
+                let [batch, sequence, stamp, log_time_ms] = [*batch, sequence, stamp, log_time_ms].map(Some);
+                Self { result: outcome, outcome, batch, sequence, stamp, log_time_ms, chosen, reason, ..named }
+            }
+            Decision::Rejected(reason) => {
+                Self { result: "rejected", outcome: "refused", reason: Some(reason.into()), ..named }
+            }
+            Decision::Unknown(why) => {
+                Self { result: "unknown", outcome: "unknown", problem: Some(why.into()), ..named }
+            }
+        }
+    }
+}
+
+/// The result of one of several submissions.
+#[derive(Debug, Serialize, ToSchema)]
+#[schema(as = SubmissionResult)]
+pub(crate) struct SubmissionView {
+    tag: u64,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    outcomes: Option<Vec<AnswerView>>,
+    /// Why the node did not accept it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    refused: Option<ProblemDetails>,
+}
+
+impl From<&SubmissionResult> for SubmissionView {
+    fn from(result: &SubmissionResult) -> Self {
+        Self {
+            tag: result.tag,
+            outcomes: result.answers.as_deref().ok().map(views),
+            refused: result.answers.as_ref().err().map(Into::into),
+        }
+    }
+}
+
+/// The answer to a submission, or to several.
+#[derive(Debug, Serialize, ToSchema)]
+#[schema(as = Submitted)]
+pub(crate) struct SubmitView {
+    /// For `transactions`.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub(crate) outcomes: Vec<AnswerView>,
+    /// For `submissions`.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub(crate) results: Vec<SubmissionView>,
+}
+
+/// The log at one size.
+#[derive(Debug, Serialize, ToSchema)]
+#[schema(as = LogSize)]
+pub(crate) struct LogSizeView {
+    pub(crate) size: u64,
+    pub(crate) log_root: String,
+}
+
+/// The proof that one log continues another, as in RFC 6962.
+#[derive(Debug, Serialize, ToSchema)]
+#[schema(as = ConsistencyProof)]
+pub(crate) struct ConsistencyView {
+    pub(crate) old: LogSizeView,
+    pub(crate) new: LogSizeView,
+    pub(crate) proof: Vec<String>,
+}

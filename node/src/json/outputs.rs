@@ -1,0 +1,316 @@
+//! Views of outputs, terms, events and updates.
+
+use ledger::view::LiveOutput;
+use ledger::{AssetDescription, Contract, Leg, LogTime, Party, SettlementEvent, SettlementReference, Terms, TermsId};
+use proto::convert::{Consumed, Holdings, Proposal, Proposals};
+use serde::Serialize;
+use utoipa::ToSchema;
+
+use super::outcomes::{HeadView, RecordView};
+use super::views;
+use crate::api::updates::ShownUpdate;
+
+/// The content of an output.
+#[derive(Debug, Serialize, ToSchema)]
+#[schema(as = Contract)]
+pub(crate) struct ContractView {
+    /// `position`, `grant` or `allocation`.
+    kind: &'static str,
+    symbol: String,
+    issuer: String,
+    /// Of a position or a grant.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    owner: Option<String>,
+    /// Minor units, of a position or an allocation.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    quantity: Option<String>,
+    /// Of an allocation, like the fields that follow.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    terms: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    leg: Option<u16>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    payer: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    return_to: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    expires_at_ms: Option<u64>,
+}
+
+impl From<&Contract> for ContractView {
+    fn from(contract: &Contract) -> Self {
+        let (kind, locked) = match contract {
+            Contract::Position(_) => ("position", None),
+            Contract::Grant(_) => ("grant", None),
+            Contract::Allocation(locked) => ("allocation", Some(locked)),
+        };
+        Self {
+            kind,
+            symbol: contract.asset().symbol.to_string(),
+            issuer: contract.asset().issuer.to_string(),
+            owner: locked.is_none().then(|| contract.holder().to_string()),
+            quantity: contract.value().map(|(_, quantity)| quantity.to_string()),
+            terms: locked.map(|locked| locked.terms.to_string()),
+            leg: locked.map(|locked| locked.leg),
+            payer: locked.map(|locked| locked.payer.to_string()),
+            return_to: locked.map(|locked| locked.return_to.to_string()),
+            expires_at_ms: locked.map(|locked| locked.expires_at.unix_millis()),
+        }
+    }
+}
+
+/// An output, with the transaction that created it.
+#[derive(Debug, Serialize, ToSchema)]
+#[schema(as = Output)]
+pub(crate) struct OutputView {
+    id: String,
+    transaction: String,
+    index: u16,
+    sequence: u64,
+    contract: ContractView,
+}
+
+impl From<&LiveOutput> for OutputView {
+    fn from(output: &LiveOutput) -> Self {
+        Self {
+            id: output.id.to_string(),
+            transaction: output.origin.transaction.to_string(),
+            index: output.origin.index,
+            sequence: output.place.sequence.get(),
+            contract: (&output.contract).into(),
+        }
+    }
+}
+
+/// A page of holdings.
+#[derive(Debug, Serialize, ToSchema)]
+#[schema(as = Holdings)]
+pub(crate) struct HoldingsView {
+    outputs: Vec<OutputView>,
+    head: HeadView,
+    /// `after` of the next page, if there is one.
+    next: Option<String>,
+}
+
+impl From<&Holdings> for HoldingsView {
+    fn from(page: &Holdings) -> Self {
+        Self { outputs: views(&page.outputs), head: (&page.head).into(), next: page.next.as_ref().map(hex::encode) }
+    }
+}
+
+/// One payment.
+#[derive(Debug, Serialize, ToSchema)]
+#[schema(as = Leg)]
+pub(crate) struct LegView {
+    payer: String,
+    receiver: String,
+    symbol: String,
+    issuer: String,
+    /// Minor units.
+    quantity: String,
+}
+
+impl From<&Leg> for LegView {
+    fn from(leg: &Leg) -> Self {
+        Self {
+            payer: leg.payer.to_string(),
+            receiver: leg.receiver.to_string(),
+            symbol: leg.asset.symbol.to_string(),
+            issuer: leg.asset.issuer.to_string(),
+            quantity: leg.quantity.to_string(),
+        }
+    }
+}
+
+/// Legs that settle together or not at all. Of terms that were refunded, only the id is known.
+#[derive(Debug, Serialize, ToSchema)]
+#[schema(as = Terms)]
+pub(crate) struct TermsView {
+    id: String,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    nonce: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    legs: Option<Vec<LegView>>,
+}
+
+impl From<&Terms> for TermsView {
+    fn from(terms: &Terms) -> Self {
+        Self { id: terms.id().to_string(), nonce: Some(terms.nonce.to_string()), legs: Some(views(&terms.legs)) }
+    }
+}
+
+/// Terms with the allocations locked to them.
+#[derive(Debug, Serialize, ToSchema)]
+#[schema(as = Proposal)]
+pub(crate) struct ProposalView {
+    terms: TermsView,
+    allocations: Vec<OutputView>,
+    expired: bool,
+}
+
+impl ProposalView {
+    pub(crate) fn at(proposal: &Proposal, log_time: LogTime) -> Self {
+        Self {
+            terms: (&proposal.terms).into(),
+            allocations: views(&proposal.allocations),
+            expired: proposal.has_expired(log_time),
+        }
+    }
+}
+
+/// A page of open proposals.
+#[derive(Debug, Serialize, ToSchema)]
+#[schema(as = Proposals)]
+pub(crate) struct ProposalsView {
+    proposals: Vec<ProposalView>,
+    head: HeadView,
+    /// `after` of the next page, if there is one.
+    next: Option<String>,
+}
+
+impl ProposalsView {
+    pub(crate) fn at(page: &Proposals, log_time: LogTime) -> Self {
+        Self {
+            proposals: page.proposals.iter().map(|open| ProposalView::at(open, log_time)).collect(),
+            head: (&page.head).into(),
+            next: page.next.map(|next| next.to_string()),
+        }
+    }
+}
+
+/// Whether terms are open, or how they ended.
+#[derive(Debug, Serialize, ToSchema)]
+#[schema(as = TermsStatus)]
+pub(crate) struct TermsStatusView {
+    /// `open`, `settled`, `withdrawn`, `rejected` or `expired`. Only `settled` is final.
+    status: &'static str,
+    terms: TermsView,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    allocations: Option<Vec<OutputView>>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    expired: Option<bool>,
+    /// The transaction that settled them or returned their funds.
+    ended_by: Option<String>,
+    settled_by: Option<String>,
+}
+
+impl TermsStatusView {
+    pub(crate) fn at(id: &TermsId, found: &Proposals, known: Option<&Proposal>, log_time: LogTime) -> Self {
+        let (status, ended_by) = found.terms_status(log_time).parts();
+        Self {
+            status,
+            terms: known.map_or_else(
+                || TermsView { id: id.to_string(), nonce: None, legs: None },
+                |known| (&known.terms).into(),
+            ),
+            allocations: known.map(|known| views(&known.allocations)),
+            expired: known.map(|known| known.has_expired(log_time)),
+            ended_by: ended_by.map(|transaction| transaction.to_string()),
+            settled_by: found.settled_by.map(|transaction| transaction.to_string()),
+        }
+    }
+}
+
+/// A party's own name for a settlement.
+#[derive(Debug, Serialize, ToSchema)]
+#[schema(as = PartyReference)]
+pub(crate) struct PartyReferenceView {
+    party: String,
+    reference: String,
+}
+
+impl From<&(Party, SettlementReference)> for PartyReferenceView {
+    fn from((party, reference): &(Party, SettlementReference)) -> Self {
+        Self { party: party.to_string(), reference: reference.to_string() }
+    }
+}
+
+/// Something that a committed transaction did.
+#[derive(Debug, Serialize, ToSchema)]
+#[schema(as = Event)]
+pub(crate) struct EventView {
+    transaction: String,
+    sequence: u64,
+    /// `paid`, `issued`, `proposed`, `settled`, `rejected`, `withdrawn` or `expired`.
+    kind: &'static str,
+    terms: Option<String>,
+    legs: Vec<LegView>,
+    references: Vec<PartyReferenceView>,
+}
+
+impl From<&SettlementEvent> for EventView {
+    fn from(event: &SettlementEvent) -> Self {
+        Self {
+            transaction: event.transaction.to_string(),
+            sequence: event.sequence.get(),
+            kind: event.kind.name(),
+            terms: event.terms.map(|terms| terms.to_string()),
+            legs: views(&event.legs),
+            references: views(&event.references),
+        }
+    }
+}
+
+/// What an issuer says about its asset.
+#[derive(Debug, Serialize, ToSchema)]
+#[schema(as = Asset)]
+pub(crate) struct DescriptionView {
+    symbol: String,
+    issuer: String,
+    name: String,
+    /// One whole unit is ten to this power minor units.
+    decimals: u8,
+}
+
+impl From<&AssetDescription> for DescriptionView {
+    fn from(description: &AssetDescription) -> Self {
+        Self {
+            symbol: description.asset.symbol.to_string(),
+            issuer: description.asset.issuer.to_string(),
+            name: description.name.to_string(),
+            decimals: description.decimals,
+        }
+    }
+}
+
+/// An output, and the place of the transaction that consumed it.
+#[derive(Debug, Serialize, ToSchema)]
+#[schema(as = ConsumedOutput)]
+pub(crate) struct ConsumedView {
+    output: OutputView,
+    spender_sequence: u64,
+}
+
+impl From<&Consumed> for ConsumedView {
+    fn from(consumed: &Consumed) -> Self {
+        Self { output: (&consumed.output).into(), spender_sequence: consumed.spender.get() }
+    }
+}
+
+/// What one batch changed.
+#[derive(Debug, Serialize, ToSchema)]
+#[schema(as = Update)]
+pub(crate) struct UpdateView {
+    batch: u64,
+    head: HeadView,
+    created: Vec<OutputView>,
+    consumed: Vec<ConsumedView>,
+    records: Vec<RecordView>,
+    proposals: Vec<ProposalView>,
+    /// The events that have a reference.
+    referenced: Vec<EventView>,
+}
+
+impl From<&ShownUpdate> for UpdateView {
+    fn from(ShownUpdate { update, events }: &ShownUpdate) -> Self {
+        Self {
+            batch: update.head.batch,
+            head: (&update.head).into(),
+            created: views(&update.created),
+            consumed: views(&update.consumed),
+            records: views(&update.records),
+            proposals: update.proposals.iter().map(|made| ProposalView::at(made, update.head.log_time)).collect(),
+            referenced: views(events),
+        }
+    }
+}

@@ -1,0 +1,214 @@
+//! Views of attestations and evidence.
+
+use checker::attestation::ProofStatistics;
+use checker::attestation::Versions;
+use checker::{Attestation, Frontier};
+use proto::convert::{ProofStatus, ProverStatus};
+use serde::Serialize;
+use utoipa::ToSchema;
+
+use super::{canonical, texts, verdict_name, views};
+
+/// The ledger before or after a run of batches.
+#[derive(Debug, Serialize, ToSchema)]
+#[schema(as = Frontier)]
+pub(crate) struct FrontierView {
+    batch: u64,
+    size: u64,
+    log_root: String,
+    unspent_digest: String,
+    log_time_ms: u64,
+    epoch: u64,
+}
+
+impl From<&Frontier> for FrontierView {
+    fn from(frontier: &Frontier) -> Self {
+        Self {
+            batch: frontier.batch,
+            size: frontier.next.get(),
+            log_root: frontier.log_root.to_string(),
+            unspent_digest: frontier.unspent.to_string(),
+            log_time_ms: frontier.log_time.unix_millis(),
+            epoch: frontier.epoch,
+        }
+    }
+}
+
+/// The programs that gave a verdict.
+#[derive(Debug, Serialize, ToSchema)]
+#[schema(as = Versions)]
+pub(crate) struct VersionsView {
+    checker: u16,
+    encoder: u16,
+    solver: String,
+}
+
+impl From<&Versions> for VersionsView {
+    fn from(versions: &Versions) -> Self {
+        Self { checker: versions.checker, encoder: versions.encoder, solver: versions.solver.clone() }
+    }
+}
+
+/// The work behind a verdict.
+#[derive(Debug, Serialize, ToSchema)]
+#[schema(as = Statistics)]
+pub(crate) struct StatisticsView {
+    transactions: u64,
+    chunks: u64,
+    components: u64,
+    windows: u64,
+    pattern_hits: u64,
+    pattern_misses: u64,
+    audits: u64,
+    solver_checks: u64,
+    solver_unknown: u64,
+    undecided: u64,
+    solver_us: u64,
+    total_us: u64,
+}
+
+impl From<&ProofStatistics> for StatisticsView {
+    fn from(statistics: &ProofStatistics) -> Self {
+        Self {
+            transactions: statistics.transactions,
+            chunks: statistics.chunks,
+            components: statistics.components,
+            windows: statistics.windows,
+            pattern_hits: statistics.pattern_hits,
+            pattern_misses: statistics.pattern_misses,
+            audits: statistics.audits,
+            solver_checks: statistics.solver_checks,
+            solver_unknown: statistics.solver_unknown,
+            undecided: statistics.undecided,
+            solver_us: statistics.solver_us,
+            total_us: statistics.total_us,
+        }
+    }
+}
+
+/// A prover's signed verdict on a run of batches.
+#[derive(Debug, Serialize, ToSchema)]
+#[schema(as = Attestation)]
+pub(crate) struct AttestationView {
+    number: u64,
+    prover: String,
+    hash: String,
+    predecessor: String,
+    /// `PROVED`, `REFUTED` or `INCONCLUSIVE`.
+    verdict: &'static str,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    why: Option<String>,
+    first_batch: u64,
+    last_batch: u64,
+    before: FrontierView,
+    after: FrontierView,
+    evidence: Vec<String>,
+    versions: VersionsView,
+    patterns: usize,
+    statistics: StatisticsView,
+    canonical: String,
+}
+
+impl AttestationView {
+    pub(crate) fn numbered(number: u64, attestation: &Attestation) -> Self {
+        let Attestation { findings, prover, .. } = attestation;
+        Self {
+            number,
+            prover: prover.to_string(),
+            hash: attestation.hash().to_string(),
+            predecessor: findings.predecessor.to_string(),
+            verdict: verdict_name(&findings.verdict),
+            why: (!findings.verdict.is_proved()).then(|| findings.verdict.to_string()),
+            first_batch: findings.statement.first_batch,
+            last_batch: findings.statement.last_batch,
+            before: (&findings.statement.before).into(),
+            after: (&findings.statement.after).into(),
+            evidence: texts(&findings.statement.evidence),
+            versions: (&findings.versions).into(),
+            patterns: findings.patterns.len(),
+            statistics: (&findings.statistics).into(),
+            canonical: canonical(attestation),
+        }
+    }
+}
+
+/// The attestations of one batch.
+#[derive(Debug, Serialize, ToSchema)]
+#[schema(as = BatchAttestations)]
+pub(crate) struct BatchAttestationsView {
+    pub(crate) attestations: Vec<AttestationView>,
+}
+
+/// A page of attestations.
+#[derive(Debug, Serialize, ToSchema)]
+#[schema(as = Attestations)]
+pub(crate) struct AttestationsView {
+    pub(crate) attestations: Vec<AttestationView>,
+    /// `from` of the next page, if there is one.
+    pub(crate) next: Option<u64>,
+}
+
+/// A batch's bundle, outcomes, consumed outputs and head.
+#[derive(Debug, Serialize, ToSchema)]
+#[schema(as = Evidence)]
+pub(crate) struct EvidenceView {
+    pub(crate) batch: u64,
+    pub(crate) canonical: String,
+}
+
+/// A batch that a prover has refuted.
+#[derive(Debug, Serialize, ToSchema)]
+#[schema(as = Alarm)]
+pub(crate) struct AlarmView {
+    pub(crate) batch: u64,
+    pub(crate) words: String,
+}
+
+/// How far one prover has come.
+#[derive(Debug, Serialize, ToSchema)]
+#[schema(as = Prover)]
+pub(crate) struct ProverView {
+    key: String,
+    /// The hash of its last attestation.
+    last: Option<String>,
+    number: u64,
+    last_batch: u64,
+    proved_batches: u64,
+    inconclusive_batches: u64,
+    alarm: Option<AlarmView>,
+}
+
+impl From<&ProverStatus> for ProverView {
+    fn from(prover: &ProverStatus) -> Self {
+        Self {
+            key: prover.key.to_string(),
+            last: prover.last.map(|hash| hash.to_string()),
+            number: prover.number,
+            last_batch: prover.last_batch,
+            proved_batches: prover.proved,
+            inconclusive_batches: prover.inconclusive,
+            alarm: prover.alarm.clone().map(|(batch, words)| AlarmView { batch, words }),
+        }
+    }
+}
+
+/// How far the ledger is proved.
+#[derive(Debug, Serialize, ToSchema)]
+#[schema(as = ProofStatus)]
+pub(crate) struct ProofStatusView {
+    attestations: u64,
+    attested_batch: u64,
+    required: u16,
+    provers: Vec<ProverView>,
+}
+
+impl From<&ProofStatus> for ProofStatusView {
+    fn from(status: &ProofStatus) -> Self {
+        Self {
+            attestations: status.attestations,
+            attested_batch: status.attested_batch,
+            required: status.required,
+            provers: views(&status.provers),
+        }
+    }
+}

@@ -1,0 +1,147 @@
+//! Events, and descriptions of assets.
+
+use ledger::note::DECIMALS_MAX;
+use ledger::{AssetDescription, AssetType, EventKind, Head, Leg, Origin, Quantity, Sequence, SettlementEvent, Terms};
+
+use super::fields::{canonical, encoded, identifier, named, narrow, parsed, present};
+use super::{ConversionFault, Doubt};
+use crate::wire;
+
+/// The events of one batch that a watcher has asked for.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct BatchEvents {
+    /// The head of the ledger after the batch.
+    pub head: Head,
+    /// The events, in order. Empty if this only reports progress.
+    pub events: Vec<SettlementEvent>,
+}
+
+impl TryFrom<&wire::BatchEvents> for BatchEvents {
+    type Error = ConversionFault;
+
+    fn try_from(wire: &wire::BatchEvents) -> Result<Self, ConversionFault> {
+        let head: Head = canonical("head", &wire.head)?;
+        let events: Vec<SettlementEvent> = wire.events.iter().map(event).collect::<Result<_, _>>()?;
+        if head.batch != wire.batch || events.iter().any(|event| event.sequence >= head.size) {
+            return Err(ConversionFault::new("head", Doubt::Contradicts("batch or events")));
+        }
+        Ok(Self { head, events })
+    }
+}
+
+impl From<&BatchEvents> for wire::BatchEvents {
+    fn from(batch: &BatchEvents) -> Self {
+        let events = batch.events.iter().map(event_to_wire).collect();
+        Self { batch: batch.head.batch, head: encoded(&batch.head), events }
+    }
+}
+
+fn event(wire: &wire::SettlementEvent) -> Result<SettlementEvent, ConversionFault> {
+    let kind = EventKind::ALL.into_iter().find(|kind| kind.name() == wire.kind);
+    let terms = if wire.terms.is_empty() { None } else { Some(identifier("terms", &wire.terms)?) };
+    let revealed = Terms { legs: wire.legs.iter().map(leg).collect::<Result<_, _>>()?, nonce: wire.nonce };
+    if terms.is_some_and(|terms| !revealed.legs.is_empty() && revealed.id() != terms) {
+        return Err(ConversionFault::new("terms", Doubt::Contradicts("legs and nonce")));
+    }
+    let allocation = |wire: &wire::EventAllocation| {
+        let transaction = identifier("transaction", &wire.transaction)?;
+        let origin = Origin { transaction, index: narrow("index", u64::from(wire.index))? };
+        Ok((origin, canonical("allocation", &wire.allocation)?))
+    };
+    let reference =
+        |wire: &wire::PartyReference| Ok((identifier("party", &wire.party)?, parsed("reference", &wire.reference)?));
+    Ok(SettlementEvent {
+        transaction: identifier("transaction", &wire.transaction)?,
+        sequence: Sequence::new(wire.sequence),
+        number: narrow("number", u64::from(wire.number))?,
+        kind: present("kind", kind)?,
+        terms,
+        legs: revealed.legs,
+        nonce: revealed.nonce,
+        allocations: wire.allocations.iter().map(allocation).collect::<Result<_, _>>()?,
+        references: wire.references.iter().map(reference).collect::<Result<_, _>>()?,
+    })
+}
+
+/// Converts an event to its wire form.
+#[must_use]
+pub fn event_to_wire(event: &SettlementEvent) -> wire::SettlementEvent {
+    let allocations = event.allocations.iter().map(|(origin, locked)| wire::EventAllocation {
+        transaction: named(&origin.transaction),
+        index: u32::from(origin.index),
+        allocation: encoded(locked),
+        expires_at_ms: locked.expires_at.unix_millis(),
+    });
+    let references = event
+        .references
+        .iter()
+        .map(|(party, reference)| wire::PartyReference { party: named(party), reference: reference.to_string() });
+    wire::SettlementEvent {
+        transaction: named(&event.transaction),
+        sequence: event.sequence.get(),
+        number: u32::from(event.number),
+        kind: event.kind.name().to_owned(),
+        terms: event.terms.as_ref().map(named).unwrap_or_default(),
+        legs: event.legs.iter().map(leg_to_wire).collect(),
+        nonce: event.nonce,
+        allocations: allocations.collect(),
+        references: references.collect(),
+    }
+}
+
+fn leg(wire: &wire::Leg) -> Result<Leg, ConversionFault> {
+    Ok(Leg {
+        payer: identifier("payer", &wire.payer)?,
+        receiver: identifier("receiver", &wire.receiver)?,
+        asset: asset(wire.asset.as_ref())?,
+        quantity: Quantity::new(parsed("quantity", &wire.quantity)?),
+    })
+}
+
+fn leg_to_wire(leg: &Leg) -> wire::Leg {
+    wire::Leg {
+        payer: named(&leg.payer),
+        receiver: named(&leg.receiver),
+        asset: Some(asset_to_wire(&leg.asset)),
+        quantity: leg.quantity.to_string(),
+    }
+}
+
+/// Reads an asset type.
+///
+/// # Errors
+/// If it is missing, or a field is invalid.
+pub fn asset(wire: Option<&wire::Asset>) -> Result<AssetType, ConversionFault> {
+    let wire = present("asset", wire)?;
+    Ok(AssetType { issuer: identifier("issuer", &wire.issuer)?, symbol: parsed("symbol", &wire.symbol)? })
+}
+
+/// Converts an asset type to its wire form.
+#[must_use]
+pub fn asset_to_wire(asset: &AssetType) -> wire::Asset {
+    wire::Asset { issuer: named(&asset.issuer), symbol: asset.symbol.as_str().to_owned() }
+}
+
+/// Reads the answer to a question about this asset.
+///
+/// # Errors
+/// If a field is invalid.
+pub fn description(
+    asset: AssetType,
+    wire: &wire::GetAssetResponse,
+) -> Result<Option<AssetDescription>, ConversionFault> {
+    if wire.name.is_empty() {
+        return Ok(None);
+    }
+    let decimals = u8::try_from(wire.decimals).ok().filter(|decimals| *decimals <= DECIMALS_MAX);
+    let decimals = decimals.ok_or(ConversionFault::new("decimals", Doubt::OutOfRange(u64::from(wire.decimals))))?;
+    Ok(Some(AssetDescription { asset, name: parsed("name", &wire.name)?, decimals }))
+}
+
+impl From<Option<AssetDescription>> for wire::GetAssetResponse {
+    fn from(found: Option<AssetDescription>) -> Self {
+        found
+            .map(|found| Self { name: found.name.to_string(), decimals: u32::from(found.decimals) })
+            .unwrap_or_default()
+    }
+}

@@ -1,0 +1,82 @@
+//! The catalogue of errors, to which the `type` of every problem points.
+
+use axum::Json;
+use proto::Problem;
+use proto::problem::{CatalogueEntry, Effect, Family, Retry, catalogue, explain};
+use serde::Serialize;
+use utoipa::ToSchema;
+
+use crate::problem::HttpFailure;
+use crate::request::PathParameter;
+
+/// What an error's number means.
+#[derive(Debug, Serialize, ToSchema)]
+#[schema(as = Explanation)]
+pub struct CatalogueView {
+    advice: &'static str,
+    code: u16,
+    /// `none` or `unknown`.
+    effect: &'static str,
+    family: &'static str,
+    /// The gRPC status.
+    grpc: String,
+    /// The HTTP status.
+    http: u16,
+    meaning: &'static str,
+    name: &'static str,
+    /// `never`, `later` or `elsewhere`.
+    retry: &'static str,
+}
+
+impl From<&CatalogueEntry> for CatalogueView {
+    fn from(entry: &CatalogueEntry) -> Self {
+        let CatalogueEntry { code, name, meaning, advice, family, retry, effect, grpc, http } = *entry;
+        let (family, retry, effect) = (family_name(family), retry_name(retry), effect_name(effect));
+        Self { code, name, meaning, advice, family, retry, effect, grpc: format!("{grpc:?}"), http }
+    }
+}
+
+/// List all errors
+#[utoipa::path(get, path = "/v1/errors", tag = "errors", security(()),
+    responses((status = 200, description = "Every number, ascending", body = Vec<CatalogueView>)))]
+pub(crate) async fn list_errors() -> Json<Vec<CatalogueView>> {
+    Json(catalogue().map(|entry| (&entry).into()).collect())
+}
+
+/// Explain an error
+#[utoipa::path(get, path = "/v1/errors/{code}", tag = "errors", security(()), params(("code" = u16, Path, example = 206)),
+    responses((status = 200, description = "What it means, and what to do", body = CatalogueView)))]
+pub(crate) async fn explain_error(PathParameter(code): PathParameter) -> Result<Json<CatalogueView>, HttpFailure> {
+    let entry = code.parse().ok().and_then(explain);
+    Ok(Json((&entry.ok_or_else(|| Problem::not_found("error", code))?).into()))
+}
+
+/// The name of an error family.
+#[must_use]
+pub const fn family_name(family: Family) -> &'static str {
+    match family {
+        Family::OrderFree => "order-free rejection",
+        Family::OrderBound => "order-bound rejection",
+        Family::Problem => "problem",
+        Family::Wallet => "wallet refusal",
+    }
+}
+
+/// Whether a retry can help, as a word.
+#[must_use]
+pub const fn retry_name(retry: Retry) -> &'static str {
+    match retry {
+        Retry::Never => "never",
+        Retry::Later => "later",
+        Retry::Elsewhere => "elsewhere",
+    }
+}
+
+/// The effect of a failed request, as a word.
+#[must_use]
+pub const fn effect_name(effect: Effect) -> &'static str {
+    match effect {
+        Effect::None => "none",
+        Effect::Unknown => "unknown",
+    }
+}

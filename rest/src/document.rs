@@ -1,0 +1,62 @@
+//! Serves a server's OpenAPI document, and Swagger UI as the page to try it. The page loads nothing from elsewhere.
+
+use std::sync::{Arc, LazyLock};
+
+use axum::Router;
+use axum::http::header;
+use axum::response::{IntoResponse, Redirect, Response};
+use axum::routing::get;
+use bytes::Bytes;
+use proto::Problem;
+use utoipa::OpenApi;
+use utoipa::openapi::{Content, Ref, ResponseBuilder};
+use utoipa_swagger_ui::Config;
+
+use crate::catalogue;
+use crate::problem::{HttpFailure, PROBLEM_JSON, ProblemDetails};
+use crate::request::PathParameter;
+
+/// Swagger UI uses inline styles, and pictures in `data:` addresses.
+const PAGE_POLICY: &str =
+    "default-src 'self'; style-src 'self' 'unsafe-inline'; img-src 'self' data:; frame-ancestors 'none'";
+
+#[derive(OpenApi)]
+#[openapi(paths(catalogue::list_errors, catalogue::explain_error), components(schemas(ProblemDetails)))]
+struct SharedDocument;
+
+/// The routes `/openapi.json`, `/docs/` and `/v1/errors`. `document` is called at the first request for it.
+pub fn described<S: Clone + Send + Sync + 'static>(document: fn() -> utoipa::openapi::OpenApi) -> Router<S> {
+    let text = Arc::new(LazyLock::new(move || completed(document())));
+    Router::new()
+        .route(
+            "/openapi.json",
+            get(async move || ([(header::CONTENT_TYPE, "application/json")], Bytes::clone(&text))),
+        )
+        .route("/docs", get(async || Redirect::permanent("docs/")))
+        .route("/docs/", get(async || page_file("")))
+        .route("/docs/{file}", get(async |PathParameter(file): PathParameter| page_file(&file)))
+        .route("/v1/errors", get(catalogue::list_errors))
+        .route("/v1/errors/{code}", get(catalogue::explain_error))
+}
+
+/// Adds the routes of errors, and to every operation the response of a failure.
+fn completed(mut document: utoipa::openapi::OpenApi) -> Bytes {
+    document.merge(SharedDocument::openapi());
+    let problem = Content::new(Some(Ref::from_schema_name("Problem")));
+    let failure = ResponseBuilder::new().description("A numbered error").content(PROBLEM_JSON, problem).build();
+    for path in document.paths.paths.values_mut() {
+        for operation in [&mut path.get, &mut path.post, &mut path.delete].into_iter().flatten() {
+            operation.responses.responses.insert("default".to_owned(), failure.clone().into());
+        }
+    }
+    document.to_pretty_json().expect("a document has only strings as keys").into()
+}
+
+fn page_file(name: &str) -> Result<Response, HttpFailure> {
+    let config = Config::from("../openapi.json").use_base_layout().validator_url("none").try_it_out_enabled(true);
+    let file = utoipa_swagger_ui::serve(name, Arc::new(config)).ok().flatten();
+    let file = file.ok_or_else(|| Problem::not_found("file", name))?;
+    let headers =
+        [(header::CONTENT_TYPE, file.content_type), (header::CONTENT_SECURITY_POLICY, PAGE_POLICY.to_owned())];
+    Ok((headers, Bytes::from_owner(file.bytes)).into_response())
+}

@@ -1,0 +1,165 @@
+//! `Idempotency-Key`, after the IETF draft of that name: a key stands for one request of one client.
+//!
+//! Keys are remembered in memory, by one process. That is enough, because nothing settles twice without them either: a
+//! transaction has one outcome, and a reference one settlement. For the same reason, a repeat that arrives while the first
+//! request runs is served instead of refused.
+
+use std::collections::HashMap;
+use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use axum::body::{Body, HttpBody, to_bytes};
+use axum::http::{HeaderMap, HeaderName, StatusCode};
+use axum::response::{IntoResponse, Response};
+use bytes::Bytes;
+use proto::{Problem, ProblemKind};
+use tokio::time::Instant;
+
+use crate::problem::Transient;
+
+/// The header.
+pub const IDEMPOTENCY_KEY: HeaderName = HeaderName::from_static("idempotency-key");
+/// A key is remembered for at least this long, unless memory runs out first.
+const KEPT_FOR: Duration = Duration::from_secs(24 * 3_600);
+/// Memory of one generation of keys, in bytes: 100,000 keys without responses.
+const GENERATION_BYTES: usize = 100_000 * KEY_BYTES;
+/// Approximate memory of a key, in bytes.
+const KEY_BYTES: usize = 256;
+/// The largest response that is kept, in bytes. A request with a larger one is served again.
+const RESPONSE_BYTES_MAX: u16 = 16 * 1024;
+
+/// The keys that a server has seen.
+#[derive(Debug)]
+pub struct IdempotencyKeys(Mutex<KeyGenerations>);
+
+#[derive(Debug)]
+struct KeyGenerations {
+    current: HashMap<blake3::Hash, FirstUse>,
+    previous: HashMap<blake3::Hash, FirstUse>,
+    bytes: usize,
+    began: Instant,
+}
+
+#[derive(Debug, Clone)]
+struct FirstUse {
+    payload: blake3::Hash,
+    response: Option<(StatusCode, HeaderMap, Bytes)>,
+}
+
+/// A request with a key.
+#[derive(Debug)]
+pub struct KeyUse {
+    key: blake3::Hash,
+    first: FirstUse,
+}
+
+impl Default for IdempotencyKeys {
+    fn default() -> Self {
+        let (current, previous) = Default::default();
+        Self(Mutex::new(KeyGenerations { current, previous, bytes: 0, began: Instant::now() }))
+    }
+}
+
+impl IdempotencyKeys {
+    /// Binds a request's key, if it has one, to its payload. Each client has keys of its own.
+    ///
+    /// # Errors
+    /// If the client has sent the key with another payload.
+    pub fn bind(&self, client: &str, headers: &HeaderMap, payload: &[&[u8]]) -> Result<Option<KeyUse>, Problem> {
+        let Some(key) = headers.get(IDEMPOTENCY_KEY).map(|key| key.as_bytes()).filter(|key| !key.is_empty()) else {
+            return Ok(None);
+        };
+        // the draft writes keys in quotes, and most clients do not
+        let key = key.strip_prefix(b"\"").and_then(|rest| rest.strip_suffix(b"\"")).unwrap_or(key);
+        let (key, payload) = (fingerprint(&[client.as_bytes(), key]), fingerprint(payload));
+        let mut keys = self.lock();
+        let known = keys.current.get(&key).or_else(|| keys.previous.get(&key)).cloned();
+        if known.as_ref().is_some_and(|first| first.payload != payload) {
+            let message = "this Idempotency-Key belongs to an earlier request with another payload";
+            return Err(Problem::new(ProblemKind::IdempotencyKeyReused, message));
+        }
+        let first = known.unwrap_or_else(|| keys.insert(key, FirstUse { payload, response: None }));
+        Ok(Some(KeyUse { key, first }))
+    }
+
+    /// Keeps the response for repeats of the request, unless it is large, a stream or [`Transient`].
+    pub async fn keep(&self, used: KeyUse, response: Response) -> Response {
+        let is_small = response.body().size_hint().exact().is_some_and(|bytes| bytes <= RESPONSE_BYTES_MAX.into());
+        if !is_small || response.extensions().get::<Transient>().is_some() {
+            return response;
+        }
+        let (parts, body) = response.into_parts();
+        let body = to_bytes(body, RESPONSE_BYTES_MAX.into()).await.unwrap_or_default();
+        let response = Some((parts.status, parts.headers.clone(), body.clone()));
+        self.lock().insert(used.key, FirstUse { response, ..used.first });
+        Response::from_parts(parts, Body::from(body))
+    }
+
+    fn lock(&self) -> MutexGuard<'_, KeyGenerations> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl KeyUse {
+    /// The response to the first request with this key, if it was kept.
+    #[must_use]
+    pub fn earlier_response(&self) -> Option<Response> {
+        self.first.response.clone().map(IntoResponse::into_response)
+    }
+}
+
+impl KeyGenerations {
+    fn insert(&mut self, key: blake3::Hash, first: FirstUse) -> FirstUse {
+        if self.bytes >= GENERATION_BYTES || self.began.elapsed() >= KEPT_FOR {
+            self.previous = std::mem::take(&mut self.current);
+            (self.bytes, self.began) = (0, Instant::now());
+        }
+        self.bytes += KEY_BYTES + first.response.as_ref().map_or(0, |(_, _, body)| KEY_BYTES + body.len());
+        self.current.insert(key, first.clone());
+        first
+    }
+}
+
+fn fingerprint(parts: &[&[u8]]) -> blake3::Hash {
+    let mut hasher = blake3::Hasher::new();
+    for part in parts {
+        hasher.update(&part.len().to_le_bytes()).update(part);
+    }
+    hasher.finalize()
+}
+
+#[cfg(test)]
+mod tests {
+    #![expect(clippy::unwrap_used, reason = "tests")]
+
+    use super::*;
+    use crate::HttpFailure;
+
+    fn bind(keys: &IdempotencyKeys, client: &str, key: &str, payload: &str) -> Result<KeyUse, u16> {
+        let headers = HeaderMap::from_iter([(IDEMPOTENCY_KEY, key.parse().unwrap())]);
+        keys.bind(client, &headers, &[payload.as_bytes()]).map(Option::unwrap).map_err(|problem| problem.kind.code())
+    }
+
+    #[tokio::test]
+    async fn a_key_stands_for_one_payload_of_one_client_and_only_a_final_response_is_repeated() {
+        let keys = IdempotencyKeys::default();
+        let busy = HttpFailure::from(Problem::overloaded(Duration::from_secs(1)));
+        keys.keep(bind(&keys, "a", "k", "one").unwrap(), busy.into_response()).await;
+        let again = bind(&keys, "a", "\"k\"", "one").unwrap();
+        assert!(again.earlier_response().is_none());
+        keys.keep(again, HttpFailure::numbered(400, "too little").into_response()).await;
+        assert_eq!(bind(&keys, "a", "k", "one").unwrap().earlier_response().unwrap().status(), 409);
+        assert_eq!(bind(&keys, "a", "k", "two").unwrap_err(), 327);
+        assert!(bind(&keys, "b", "k", "two").unwrap().earlier_response().is_none());
+    }
+
+    #[tokio::test]
+    async fn the_newest_keys_are_remembered_and_memory_is_bounded() {
+        let keys = IdempotencyKeys::default();
+        for number in 0..250_000 {
+            bind(&keys, "a", &number.to_string(), "one").unwrap();
+        }
+        assert_eq!(bind(&keys, "a", "150000", "two").unwrap_err(), 327);
+        assert!(bind(&keys, "a", "0", "two").is_ok());
+    }
+}

@@ -1,0 +1,16 @@
+//! What the HTTP interfaces of nodes and desks share: errors as `application/problem+json`, the parts of requests,
+//! `Idempotency-Key`, and the OpenAPI document with its page.
+//!
+//! Deliberately absent: sockets, TLS, and every route that needs a ledger.
+
+mod problem;
+mod request;
+mod idempotency;
+mod catalogue;
+mod document;
+
+pub use catalogue::{CatalogueView, effect_name, family_name, retry_name};
+pub use document::described;
+pub use idempotency::{IDEMPOTENCY_KEY, IdempotencyKeys, KeyUse};
+pub use problem::{HttpFailure, ProblemDetails, Transient, no_such_method, no_such_path};
+pub use request::{ClientAddress, PathParameter, QueryParameters, json_body, parsed};

@@ -1,0 +1,198 @@
+//! Errors in the format of RFC 9457, with the numbers that `seriatim explain` describes.
+
+use std::collections::BTreeMap;
+
+use axum::http::{Method, StatusCode, Uri, header};
+use axum::response::{IntoResponse, Response};
+use ledger::Rejection;
+use proto::problem::{Effect, Retry, explain};
+use proto::{Problem, ProblemKind};
+use serde::Serialize;
+use serde_json::Value;
+use utoipa::ToSchema;
+
+use crate::catalogue::{effect_name, retry_name};
+
+/// The media type of RFC 9457.
+pub(crate) const PROBLEM_JSON: &str = "application/problem+json";
+
+/// An error.
+#[derive(Debug, Clone, Serialize, ToSchema)]
+#[schema(as = Problem)]
+pub struct ProblemDetails {
+    /// The path that explains the number.
+    #[serde(rename = "type")]
+    pub kind: String,
+    /// What the number means.
+    pub title: &'static str,
+    /// The HTTP status.
+    pub status: u16,
+    /// What happened in this case.
+    pub detail: String,
+    /// The error's number, which is never reused.
+    pub code: u16,
+    /// The error's name.
+    pub name: &'static str,
+    /// What to do.
+    pub advice: &'static str,
+    /// Whether the same request can succeed: `never`, `later` or `elsewhere`.
+    pub retry: &'static str,
+    /// `none` if nothing happened, `unknown` if it may have happened.
+    pub effect: &'static str,
+    /// How long to wait before a retry.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub retry_after_ms: Option<u64>,
+    /// The first batch that is kept.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub earliest_batch: Option<u64>,
+    /// What is wrong in the request.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub violations: Vec<ViolationView>,
+    /// What was not found.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub resource: Option<ResourceView>,
+    /// With numbers below 300: for example which input was spent, and by which transaction.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub evidence: Option<BTreeMap<String, String>>,
+    /// From a node, for a rejected submission: the outcome of each of its transactions.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub outcomes: Option<Value>,
+}
+
+/// An invalid field of a request.
+#[derive(Debug, Clone, Serialize, ToSchema)]
+#[schema(as = Violation)]
+pub struct ViolationView {
+    field: String,
+    description: String,
+}
+
+/// The thing that a request was about.
+#[derive(Debug, Clone, Serialize, ToSchema)]
+#[schema(as = Resource)]
+pub struct ResourceView {
+    kind: String,
+    name: String,
+}
+
+/// Marks a response that a retry may change, so that it is not kept for an `Idempotency-Key`.
+#[derive(Debug, Clone, Copy)]
+pub struct Transient;
+
+impl ProblemDetails {
+    /// The error with this number of the catalogue.
+    ///
+    /// # Panics
+    /// If the catalogue does not have the number.
+    pub fn numbered(code: u16, detail: impl Into<String>) -> Self {
+        let entry = explain(code).expect("every number that the program uses is in the catalogue");
+        Self {
+            kind: format!("/v1/errors/{code}"),
+            title: entry.meaning,
+            status: entry.http,
+            detail: detail.into(),
+            code,
+            name: entry.name,
+            advice: entry.advice,
+            retry: retry_name(entry.retry),
+            effect: effect_name(entry.effect),
+            retry_after_ms: None,
+            earliest_batch: None,
+            violations: Vec::new(),
+            resource: None,
+            evidence: None,
+            outcomes: None,
+        }
+    }
+
+    /// Whether the request may have had an effect.
+    #[must_use]
+    pub fn is_unknown(&self) -> bool {
+        self.effect == effect_name(Effect::Unknown)
+    }
+
+    /// Whether a retry may end differently.
+    #[must_use]
+    pub fn is_transient(&self) -> bool {
+        self.retry != retry_name(Retry::Never) || self.is_unknown()
+    }
+}
+
+impl From<&Problem> for ProblemDetails {
+    fn from(problem: &Problem) -> Self {
+        let violations = problem.violations.iter().cloned();
+        Self {
+            retry_after_ms: problem.retry_after.map(|pause| u64::try_from(pause.as_millis()).unwrap_or(u64::MAX)),
+            earliest_batch: problem.earliest_batch,
+            violations: violations.map(|it| ViolationView { field: it.field, description: it.description }).collect(),
+            resource: problem.resource.clone().map(|(kind, name)| ResourceView { kind, name }),
+            ..Self::numbered(problem.kind.code(), &problem.message)
+        }
+    }
+}
+
+impl From<&Rejection> for ProblemDetails {
+    fn from(rejection: &Rejection) -> Self {
+        let evidence = rejection.evidence().into_iter().map(|(field, value)| (field.to_owned(), value)).collect();
+        Self { evidence: Some(evidence), ..Self::numbered(rejection.code(), rejection.to_string()) }
+    }
+}
+
+/// The response of a handler that fails.
+#[derive(Debug, Clone)]
+pub struct HttpFailure(pub Box<ProblemDetails>);
+
+impl HttpFailure {
+    /// The error with this number of the catalogue.
+    pub fn numbered(code: u16, detail: impl Into<String>) -> Self {
+        ProblemDetails::numbered(code, detail).into()
+    }
+}
+
+impl From<ProblemDetails> for HttpFailure {
+    fn from(details: ProblemDetails) -> Self {
+        Self(Box::new(details))
+    }
+}
+
+impl From<Problem> for HttpFailure {
+    fn from(problem: Problem) -> Self {
+        ProblemDetails::from(&problem).into()
+    }
+}
+
+impl From<Rejection> for HttpFailure {
+    fn from(rejection: Rejection) -> Self {
+        ProblemDetails::from(&rejection).into()
+    }
+}
+
+impl IntoResponse for HttpFailure {
+    fn into_response(self) -> Response {
+        let status = StatusCode::from_u16(self.0.status).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR);
+        let mut response = (status, [(header::CONTENT_TYPE, PROBLEM_JSON)], axum::Json(&self.0)).into_response();
+        // The header takes whole seconds. Rounded up, because an earlier retry would fail.
+        if let Some(pause) = self.0.retry_after_ms {
+            response.headers_mut().insert(header::RETRY_AFTER, pause.div_ceil(1_000).max(1).into());
+        }
+        if status == StatusCode::UNAUTHORIZED {
+            response.headers_mut().insert(header::WWW_AUTHENTICATE, header::HeaderValue::from_static("Bearer"));
+        }
+        if self.0.is_transient() {
+            response.extensions_mut().insert(Transient);
+        }
+        response
+    }
+}
+
+/// A router's fallback.
+pub async fn no_such_path(uri: Uri) -> HttpFailure {
+    Problem::not_found("path", uri.path().to_owned()).into()
+}
+
+/// A router's fallback for methods. The router adds the `Allow` header.
+pub async fn no_such_method(method: Method, uri: Uri) -> HttpFailure {
+    let problem = Problem::new(ProblemKind::Unsupported, format!("{} does not take {method}", uri.path()));
+    // a retry on another node would fail as well
+    ProblemDetails { status: 405, retry: retry_name(Retry::Never), ..(&problem).into() }.into()
+}

@@ -1,0 +1,182 @@
+//! `seriatim desk`.
+
+use std::io::Write;
+use std::net::{Ipv4Addr, SocketAddr};
+use std::path::PathBuf;
+use std::process::ExitCode;
+use std::sync::Arc;
+use std::time::Duration;
+
+use ::desk::{Desk, DeskOptions, KeyFolder, StrategyChoice};
+use ::node::config::{AddressList, ConfigFault, LogFormat, Settings, tls_files};
+use ::node::roles::{HttpServer, identity};
+use clap::Args;
+use client::strategy::StrategyConfig;
+use client::{Access, AddressBook};
+use ledger::ClusterId;
+use serde::{Deserialize, Serialize};
+use serde_json::json;
+use tls::{Files, Role};
+
+use super::endpoints::LOCAL_NODES;
+use super::role::{self, RoleArgs};
+
+const PORT: u16 = 7780;
+const STRATEGY: &str = "shards:4:200";
+/// How long the desk tries to reach a first node before it says that there is none. It goes on trying.
+const CONTACT_PATIENCE: Duration = Duration::from_secs(2);
+
+/// Run a desk, which settles for a firm in plain JSON.
+#[derive(Debug, Args)]
+#[command(after_help = "\
+Every option can also be set by the environment variable named above, or in a TOML file under the option's name.
+
+With `seriatim dev` running:
+    seriatim desk
+    curl -H \"Authorization: Bearer $(cat data/desk/admin.token)\" http://127.0.0.1:7780/v1/parties -d '{\"name\": \"alice\"}'
+
+Try every call at http://127.0.0.1:7780/docs/. The manual is docs/desk.md.")]
+pub(super) struct DeskArgs {
+    #[command(flatten)]
+    role: RoleArgs<DeskSettings>,
+    /// Set the journal aside and read the ledger anew: after a restore, or with a new `seriatim dev`
+    #[arg(long)]
+    new_journal: bool,
+}
+
+::node::settings! {
+    /// Settings of a desk, as far as they are given.
+    DeskSettings {
+        /// The ledger's name, which the nodes must have [default: whichever they have]
+        #[arg(long, env = "SERIATIM_CLUSTER", value_name = "NAME")]
+        cluster: String,
+        /// Addresses of nodes [default: a node on this machine, or those of `seriatim dev` and Compose]
+        #[arg(long, aliases = ["endpoint", "nodes"], env = "SERIATIM_ENDPOINTS", value_name = "HOST:PORT,…")]
+        endpoints: AddressList,
+        /// Address to serve HTTP on; port 0 picks a free port [default: 127.0.0.1:7780]
+        #[arg(long, alias = "listen", env = "SERIATIM_HTTP_LISTEN", value_name = "ADDRESS")]
+        http_listen: SocketAddr,
+        /// Directory for the journal, the outbox, tokens and the access log [default: data/desk]
+        #[arg(long, env = "SERIATIM_DATA_DIR", value_name = "DIRECTORY")]
+        data_dir: PathBuf,
+        /// Directory with a file NAME.key for each party that the desk acts for [default: <DATA_DIR>/keys]
+        #[arg(long, env = "SERIATIM_KEYS", value_name = "DIRECTORY")]
+        keys: PathBuf,
+        /// File with names of other parties, and the issuers of symbols [default: <DATA_DIR>/address-book.toml]
+        #[arg(long, env = "SERIATIM_ADDRESS_BOOK", value_name = "FILE")]
+        address_book: PathBuf,
+        /// File with the administrator's token, created at the first start [default: <DATA_DIR>/admin.token]
+        #[arg(long, env = "SERIATIM_TOKEN_FILE", value_name = "FILE")]
+        token_file: PathBuf,
+        /// The contention strategy of each party [default: shards:4:200]
+        #[arg(long, env = "SERIATIM_STRATEGY", value_name = "STRATEGY")]
+        strategy: String,
+        /// Other strategies for some assets, such as USD@bank=shards:16:50,BOND=serial
+        #[arg(long, env = "SERIATIM_ASSET_STRATEGIES", value_name = "ASSET=STRATEGY,…")]
+        asset_strategies: String,
+        /// PEM file with the certificate of the cluster's CA, which this process trusts. Together with --tls-certificate and
+        /// --tls-key it secures every connection; without all three, connections are not secured
+        #[arg(long, env = "SERIATIM_TLS_CA", value_name = "FILE")]
+        tls_ca: PathBuf,
+        /// PEM file with this process's certificate, which names its role. Reloaded when the file changes
+        #[arg(long, env = "SERIATIM_TLS_CERTIFICATE", value_name = "FILE")]
+        tls_certificate: PathBuf,
+        /// PEM file with the private key of that certificate
+        #[arg(long, env = "SERIATIM_TLS_KEY", value_name = "FILE")]
+        tls_key: PathBuf,
+        /// Format of log lines [default: text]
+        #[arg(long, env = "SERIATIM_LOG_FORMAT", value_name = "FORMAT")]
+        log_format: LogFormat,
+    }
+}
+
+/// The complete configuration of a desk.
+struct DeskConfig {
+    cluster: Option<String>,
+    endpoints: Vec<String>,
+    http_listen: SocketAddr,
+    tls: Option<Files>,
+    log_format: LogFormat,
+    options: DeskOptions,
+}
+
+impl TryFrom<DeskSettings> for DeskConfig {
+    type Error = ConfigFault;
+
+    fn try_from(settings: DeskSettings) -> Result<Self, ConfigFault> {
+        let data_dir = settings.data_dir.unwrap_or_else(|| PathBuf::from("data/desk"));
+        let given = settings.endpoints.iter().flat_map(AddressList::as_slice).map(|node| node.as_str().to_owned());
+        let given: Vec<String> = given.collect();
+        let of_asset = |text: &str| {
+            let syntax =
+                || ConfigFault::Settings(format!("--asset-strategies: write ASSET=STRATEGY instead of {text:?}"));
+            let (asset, named) = text.split_once('=').ok_or_else(syntax)?;
+            Ok((asset.trim().to_owned(), strategy(named)?))
+        };
+        let by_asset =
+            settings.asset_strategies.iter().flat_map(|list| list.split(',')).filter(|text| !text.trim().is_empty());
+        let strategies = StrategyChoice {
+            usual: strategy(settings.strategy.as_deref().unwrap_or(STRATEGY))?,
+            by_asset: by_asset.map(of_asset).collect::<Result<_, ConfigFault>>()?,
+        };
+        Ok(Self {
+            cluster: settings.cluster,
+            endpoints: if given.is_empty() { LOCAL_NODES.map(str::to_owned).into() } else { given },
+            http_listen: settings.http_listen.unwrap_or((Ipv4Addr::LOCALHOST, PORT).into()),
+            tls: tls_files(settings.tls_ca, settings.tls_certificate, settings.tls_key)?,
+            log_format: settings.log_format.unwrap_or_default(),
+            options: DeskOptions {
+                keys: Arc::new(KeyFolder(settings.keys.unwrap_or_else(|| data_dir.join("keys")))),
+                address_book: settings.address_book.unwrap_or_else(|| data_dir.join(AddressBook::FILE)),
+                token_file: settings.token_file.unwrap_or_else(|| data_dir.join("admin.token")),
+                data_dir,
+                strategies,
+                new_journal: false,
+            },
+        })
+    }
+}
+
+fn strategy(text: &str) -> Result<StrategyConfig, ConfigFault> {
+    text.trim().parse().map_err(|fault| ConfigFault::Settings(format!("{fault}")))
+}
+
+impl DeskArgs {
+    pub(super) async fn run(self) -> anyhow::Result<ExitCode> {
+        let Some(config) = self.role.config::<DeskConfig>()? else { return Ok(ExitCode::SUCCESS) };
+        role::observe("desk", config.log_format);
+        let stopping = super::asked_to_stop(self.role.attached);
+        let tls = identity(config.tls.as_ref(), Role::Desk, config.http_listen)?;
+        let mut client = Access { addresses: config.endpoints, tls: tls.clone() }.client().contact(CONTACT_PATIENCE);
+        if let Some(name) = &config.cluster {
+            client = client.ledger(ClusterId::of_name(name.trim()));
+        }
+        let token_file = config.options.token_file.clone();
+        let desk = Desk::open(client.connect()?, DeskOptions { new_journal: self.new_journal, ..config.options })?;
+        let front = HttpServer::serve(config.http_listen, desk.router(), tls.as_ref()).await?;
+        let (http, scheme) = (front.address(), if tls.is_some() { "https" } else { "http" });
+        let announced = async {
+            desk.until_started().await;
+            tracing::info!(page = %format!("{scheme}://{http}/docs/"), token = %token_file.display(), "serving");
+            if self.role.ready_json {
+                let ready =
+                    json!({ "role": "desk", "http": http, "token_file": token_file, "pid": std::process::id() });
+                writeln!(std::io::stdout().lock(), "{ready}")?;
+            }
+            std::future::pending::<anyhow::Result<()>>().await
+        };
+        // a task of its own, so that requests which are under way at the stop still get their answers
+        let mut running = tokio::spawn(Arc::clone(&desk).run());
+        let ended = tokio::select! {
+            biased;
+            fault = &mut running => Err(fault?.into()),
+            failed = announced => failed,
+            () = stopping => Ok(()),
+        };
+        desk.stop();
+        front.stop().await;
+        ended?;
+        tracing::info!("stopped");
+        Ok(ExitCode::SUCCESS)
+    }
+}
