@@ -8,4 +8,5 @@ mod rules;
 mod properties;
 mod certification;
 mod golden;
+mod vectors;
 mod decoding;
