@@ -1,4 +1,4 @@
-# Seriatim on one machine: three nodes, three validators, one prover. See ../README.md.
+# Seriatim on one machine: three nodes, three validators, one prover, one desk. See ../README.md.
 #
 #   docker compose up --detach                                 (the first time after docker compose build)
 #   docker compose up --detach --scale validator=5
@@ -80,6 +80,16 @@ services:
     depends_on:
       admit-prover: {condition: service_completed_successfully}
 
+  # Its volume holds the parties' keys and the administrator's token.
+  desk:
+    extends: *role
+    command: desk ${SERIATIM_DESK_OPTIONS:-}
+    mem_limit: ${SERIATIM_DESK_MEMORY:-1g}
+    environment: {SERIATIM_ENDPOINTS: *nodes, SERIATIM_HTTP_LISTEN: "0.0.0.0:7780"}
+    volumes: ["desk:/var/lib/seriatim"]
+    ports: ["127.0.0.1:${SERIATIM_DESK_PORT:-7780}:7780"]
+    depends_on: *nodes-are-ready
+
   # Settles at a fixed rate for a fixed time, then audits the result.
   workload:
     extends: *step
@@ -144,6 +154,7 @@ volumes:
   node-3:
   validator-key:
   prover:
+  desk:
   traces:
   prometheus:
   grafana:

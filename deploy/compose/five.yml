@@ -37,9 +37,10 @@ services:
       join-4: {condition: service_completed_successfully}
       node-5: {condition: service_healthy}
 
-  # Validators and the prover use all five nodes.
+  # Validators, the prover and the desk use all five nodes.
   validator: {environment: {SERIATIM_NODES: &five "node-1:7400,node-2:7400,node-3:7400,node-4:7400,node-5:7400"}}
   prover: {environment: {SERIATIM_NODES: *five}}
+  desk: {environment: {SERIATIM_ENDPOINTS: *five}}
 
 volumes:
   node-4:

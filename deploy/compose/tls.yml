@@ -60,6 +60,11 @@ services:
     command: [cert, issue, prover, --authority, /keys, --out, /tls, --file, tls]
     volumes: ["authority:/keys:ro", "prover-tls:/tls"]
     depends_on: {authority: *made}
+  certificate-of-desk:
+    extends: *step
+    command: [cert, issue, desk, --authority, /keys, --out, /tls, --file, tls, --name, desk]
+    volumes: ["authority:/keys:ro", "desk-tls:/tls"]
+    depends_on: {authority: *made}
   certificate-of-operator:
     extends: *step
     command: [cert, issue, operator, --authority, /keys, --out, /tls, --file, tls]
@@ -78,6 +83,10 @@ services:
     environment: *tls
     volumes: ["prover-tls:/tls:ro"]
     depends_on: {certificate-of-prover: *made}
+  desk:
+    environment: *tls
+    volumes: ["desk-tls:/tls:ro"]
+    depends_on: {certificate-of-desk: *made}
   admit-validators:
     environment: *tls
     volumes: ["operator-tls:/tls:ro"]
@@ -102,5 +111,6 @@ volumes:
   node-3-tls:
   validator-tls:
   prover-tls:
+  desk-tls:
   operator-tls:
   client-tls:
