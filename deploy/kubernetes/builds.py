@@ -13,16 +13,19 @@ import sys
 
 import yaml
 
-# An overlay and its further components. `renumbered` is the guide's patch for a node with a new number.
+# An overlay and its further components. `renumbered` is the guide's patch for a node with a new number, and `desk` is a
+# resource.
 BUILDS = [
     "dev",
     "chaos",
     "production",
     "production+flux",
-    "production+ipv6+external-cluster-label+pull-secret+load-balancer+ingress+gateway",
-    "production+cert-manager+ingress+renumbered",
-    "production+cert-manager+openshift-cert-manager",
+    "production+desk+desk-token+desk-keys",
+    "production+desk+ipv6+external-cluster-label+pull-secret+load-balancer+ingress+gateway",
+    "production+desk+cert-manager+ingress+renumbered",
+    "production+desk+cert-manager+openshift-cert-manager+desk-token",
     "production+openshift",
+    "production+desk+openshift",
 ]
 STANDALONE = ["restore.yaml", "rollout-guard.yaml", "issuer.yaml"]
 # The packages of @kubernetes-models that have the types of custom kinds.
@@ -45,6 +48,8 @@ def build(deploy, name):
         if component == "renumbered":
             edited = yaml.safe_load(json.dumps(edited).replace("id = 2", "id = 6").replace(",2=", ",6="))
             edited["patches"] += yaml.safe_load(re.search(r"```yaml\n(- target[^`]*)", (deploy / "README.md").read_text())[1])
+        elif component == "desk":
+            edited["resources"].append("../../desk")
         else:
             edited["components"].append(f"../../components/{component}")
     path.write_text(yaml.safe_dump(edited))

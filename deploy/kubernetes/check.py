@@ -30,6 +30,7 @@ CONNECTIONS = [
     ("node", "validator", 7400),
     ("validator", "node", 7400),
     ("prover", "node", 7400),
+    ("desk", "node", 7400),
     ("admission", "node", 7400),
     ("workload", "node", 7400),
 ]
@@ -98,6 +99,18 @@ def check_addresses(settings, validator):
     require(len(listening) == 1 and fits.get(*listening) == told, f"validators are at {told}, and listen on {listening}")
 
 
+def check_desk(template, settings, monitors):
+    """The desk listens where it is called, accepts the modes of its secrets, and is not scraped."""
+    pod = template["spec"]
+    container = pod["containers"][0]
+    listening = {variable["name"]: variable.get("value") for variable in container["env"]}["SERIATIM_HTTP_LISTEN"]
+    host = settings.get("SERIATIM_HTTP_LISTEN", "0.0.0.0:").rpartition(":")[0]
+    require(listening == f"{host}:{container['ports'][0]['containerPort']}", f"the desk listens on {listening}")
+    modes = [it["secret"].get("defaultMode", 0o644) for it in pod["volumes"] if "secret" in it]
+    require(not any(mode & 0o007 for mode in modes), "others have access to a secret of the desk")
+    require(not any(matches(it["spec"]["selector"], template["metadata"]["labels"]) for it in monitors), "the desk is scraped")
+
+
 def check_changes(overlay, jobs):
     """The guide applies a change only while all nodes are ready, and makes room for the Jobs, which cannot change."""
     block = next((it for it in commands(f"apply -k deploy/kubernetes/overlays/{overlay}") if "condition=Ready" in it), "")
@@ -136,11 +149,17 @@ def check_connections(policies, templates):
     told = commands("kubectl label namespace clients")[0]
     namespace = dict([re.search(r"label namespace clients (\S+)=(\S+)", told).groups()])
     client = json.loads(re.search(r"--patch '(.*)'", told)[1])["spec"]["template"]["metadata"]["labels"]
-    for port in (7400, 7480):
-        require(allowed(policies, "ingress", labels["node"], client, namespace, port), f"no client reaches port {port} of nodes")
+    for called, port in [("node", 7400), ("node", 7480), ("desk", 7780)]:
+        if called not in labels:
+            continue
+        admitted = all(allowed(policies, "ingress", labels[called], client, it, port) for it in (namespace, None))
+        out = allowed(policies, "egress", client, labels[called], None, port)
+        require(admitted and out, f"the policies keep clients from port {port} of {called}")
         strangers = [(client, {}), ({}, namespace), ({}, None)]
-        kept_out = not any(allowed(policies, "ingress", labels["node"], *it, port) for it in strangers)
-        require(kept_out, f"pods that are no clients reach port {port} of nodes")
+        if called == "desk":
+            strangers += [({}, in_namespace("observability")), *((it, None) for it in labels.values())]
+        kept_out = not any(allowed(policies, "ingress", labels[called], *it, port) for it in strangers)
+        require(kept_out, f"pods that are no clients reach port {port} of {called}")
 
 
 def quantity(text):
@@ -167,7 +186,7 @@ def check_room(workloads, scaler):
         scaled = name == scaler["scaleTargetRef"]["name"]
         count = scaler["minReplicas"] + spec["strategy"]["rollingUpdate"]["maxSurge"] if scaled else spec.get("replicas", 1)
         pod = spec["template"]["spec"]
-        pods += [(workload["kind"] != "StatefulSet", name, requests(pod, "cpu"), requests(pod, "memory"))] * count
+        pods += [(name != "seriatim-node", name, requests(pod, "cpu"), requests(pod, "memory"))] * count
     # nodes first, one on each machine: they have the higher priority
     for number, (shares, name, processors, memory) in enumerate(sorted(pods)):
         candidates = machines if shares else machines[number : number + 1]
@@ -266,7 +285,7 @@ def main(path):
         require("selector" not in workload["spec"] or matches(workload["spec"]["selector"], labels), f"{name}: selector")
         for kind, needed, key in references(pod):
             found = named.get((kind, needed))
-            if kind == "Secret" and not secrets_here:
+            if kind == "Secret" and (not secrets_here or needed == "desk-token"):
                 continue  # made outside of git
             require(found, f"{name} needs {kind} {needed}, which is not there")
             require(not found or key is None or key in found["data"], f"{name} takes {key} of {needed}, which has none")
@@ -327,6 +346,7 @@ def main(path):
 
     # Either all connections are secured, or none.
     serving = [("StatefulSet", "seriatim-node"), ("Deployment", "seriatim-validator"), ("Deployment", "seriatim-prover")]
+    serving += named.keys() & {("StatefulSet", "seriatim-desk")}
     secured = set()
     for found in [named[it]["spec"]["template"]["spec"] for it in serving]:
         container = found["containers"][0]
@@ -344,6 +364,11 @@ def main(path):
         require("--patience" in container["args"], "admission does not wait for a slow first start")
         secured.add("SERIATIM_TLS_CERTIFICATE" in {it["name"] for it in container["env"]})
     require(len(secured) == 1, "some connections are secured, and others are not")
+
+    has_desk = "seriatim-desk" in pods
+    require(has_desk == ("desk" in components or "production" not in components), "only `dev` has a desk without asking")
+    if has_desk:
+        check_desk(pods["seriatim-desk"], shared, monitors)
 
     for policy in of_kind("PodDisruptionBudget") + of_kind("Service"):
         selector = policy["spec"]["selector"]

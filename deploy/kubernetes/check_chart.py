@@ -12,6 +12,7 @@ from generate import COMPONENTS, HERE, by_name, difference, helm_template
 ARGUMENTS = {name: [f"--set={values}"] for name, (_, _, values) in COMPONENTS.items()} | {
     "dev": ["--namespace=seriatim-dev", f"--values={HERE}/chart/values-dev.yaml"],
     "production": ["--namespace=seriatim", "--set=monitoring.enabled=true"],
+    "desk": ["--set=desk.enabled=true"],
     "renumbered": ["--set=nodes.numbers.seriatim-node-2=6,nodes.members={1,6,3,4,5}"],
 }
 KUSTOMIZE_ONLY = {"chaos", "flux"}
@@ -31,21 +32,25 @@ REFUSED = {
     "nodes.numbers.node-2=6": "not a node's pod",
     "nodes.numbers.seriatim-node-2=3": "same node number",
     "nodes.persistence.size=200GB": "size",
+    "desk.replicas=2": "replicas",
     "ingress.enabled=true": "external.grpcHost",
     "loadBalancer.enabled=true": "sourceRanges",
     "gateway.enabled=true,external.grpcHost=a.example,tls.enabled=false": "needs tls.enabled",
     "tls.certManager.enabled=true,tls.enabled=false": "needs tls.enabled",
 }
 NODE, VALIDATOR, PROVER, JOB = "seriatim-node", "seriatim-validator", "seriatim-prover", "seriatim-admission-1"
+DESK = "seriatim-desk"
 # Values, and the workloads whose pods they replace.
 RESTARTED = {
-    "settings.SERIATIM_LOG=debug": {NODE, VALIDATOR, PROVER},
+    "settings.SERIATIM_LOG=debug": {NODE, VALIDATOR, PROVER, DESK},
     "initialize=false": {NODE},
-    "nodes.count=7": {VALIDATOR, PROVER},
+    "nodes.count=7": {VALIDATOR, PROVER, DESK},
     "nodes.numbers.seriatim-node-2=6": set(),
-    f"image.digest=sha256:{'0' * 64}": {NODE, VALIDATOR, PROVER, JOB},
+    f"image.digest=sha256:{'0' * 64}": {NODE, VALIDATOR, PROVER, DESK, JOB},
     "nodes.nodeSelector.disk=fast": {NODE},
     "validators.tolerations[0].operator=Exists": {VALIDATOR},
+    "desk.keysSecret=keys": {DESK},
+    "desk.enabled=false": set(),
     "prover.extraEnv[0].name=A,admission.podLabels.a=b,nodes.podAnnotations.a=b": {PROVER, JOB, NODE},
 }
 
@@ -56,7 +61,7 @@ def comparable(text):
 
 
 def pods(*arguments):
-    objects = by_name(helm_template(*arguments))
+    objects = by_name(helm_template("--set=desk.enabled=true", *arguments))
     return {name: it["spec"]["template"] for (_, name), it in objects.items() if "template" in it.get("spec", {})}
 
 

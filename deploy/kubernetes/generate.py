@@ -1,10 +1,11 @@
 #!/usr/bin/env python3
-"""Writes the Kustomize base and components from the Helm chart, which is the source of both. Needs helm and PyYAML.
+"""Writes the Kustomize base, desk and components from the Helm chart, which is their source. Needs helm and PyYAML.
 
 generate.py: writes the files. Run it after changing the chart or ../observability/alerts.yml.
 generate.py --check: fails if a file is out of date.
 
-The base is the chart rendered with BASE. A component is the difference that some values make.
+The base is the chart rendered with BASE. A component is the difference that some values make. The desk has a folder of
+its own, which an overlay lists in `resources`: every component then applies to it, and skips it where it is absent.
 """
 
 import functools
@@ -23,6 +24,7 @@ forKustomize: true
 cluster: local
 image: {repository: seriatim}
 tls: {enabled: false}
+desk: {enabled: true}
 monitoring: {enabled: true}
 validators: {autoscaling: {maxReplicas: 10}}
 nodes:
@@ -55,6 +57,16 @@ COMPONENTS = {
         "For a Prometheus with an external label `cluster`: the monitors do not set their own.",
         "",
         "monitoring.externalClusterLabel=true",
+    ),
+    "desk-token": (
+        "The desk takes its administrator's token from the secret `desk-token`. List it after `cert-manager`.",
+        "",
+        "desk.tokenSecret=desk-token",
+    ),
+    "desk-keys": (
+        "The desk takes its parties' keys from the secret `desk-keys`. List it after `cert-manager`.",
+        "",
+        "desk.keysSecret=desk-keys",
     ),
     "load-balancer": (
         "A LoadBalancer for outside clients. Use it only with TLS.",
@@ -139,7 +151,7 @@ def kustomization(kind, description, **fields):
 
 
 def base():
-    files = dict(render(""))
+    files = dict(render("desk.enabled=false"))
     generators = []
     for (_, name), settings in by_name(files.pop("settings.yaml")).items():
         generators.append({"name": name, "literals": [f"{key}={value}" for key, value in settings["data"].items()]})
@@ -154,6 +166,12 @@ def base():
         configMapGenerator=generators,
     )
     return files
+
+
+def desk():
+    description = "A desk. List it in an overlay's `resources`, beside the base."
+    listing = kustomization("Kustomization", description, resources=["desk.yaml"])
+    return {"desk.yaml": render("")["desk.yaml"], "kustomization.yaml": listing}
 
 
 def component(description, presupposed, values):
@@ -177,7 +195,7 @@ def generated():
     alerts = (HERE.parent / "observability/alerts.yml").read_text()
     yield "chart/files/alerts.yml", "# Copied from deploy/observability by deploy/kubernetes/generate.py.\n" + alerts
     yield "overlays/production/priority.yaml", HEADER + render("nodes.priorityClassName=seriatim-nodes")["priority.yaml"]
-    folders = {"base": base()} | {f"components/{name}": component(*it) for name, it in COMPONENTS.items()}
+    folders = {"base": base(), "desk": desk()} | {f"components/{name}": component(*it) for name, it in COMPONENTS.items()}
     for folder, files in folders.items():
         for name, text in files.items():
             yield f"{folder}/{name}", HEADER + text

@@ -1,7 +1,7 @@
 """A stand-in for a Kubernetes cluster on a Docker engine, with as much of kubectl and the controllers as `walk` needs.
 
 Pods are containers with the environment, arguments, files, user and restrictions of the manifests. Volumes have the owner
-that a kubelet would give them, and nodes have the names of their Services.
+that a kubelet would give them, and nodes and the desk have the names of their Services.
 
     stand_in.py control            runs the pods until it is stopped, then removes them
     stand_in.py kubectl ARGUMENT…  a user's command; there is only one namespace
@@ -104,6 +104,10 @@ def is_ready(pod, spec):
         return False
     probed = any("readinessProbe" in container for container in spec["containers"])
     return not probed or docker("exec", f"{RUN}-{pod}", "/usr/bin/seriatim", "health", "ready", check=False).returncode == 0
+
+
+def is_current(pod, template):
+    return containers().get(pod, ("", ""))[1] == version_of(template) and is_ready(pod, template["spec"])
 
 
 def files_image():
@@ -245,6 +249,10 @@ def end_pod(pod, spec):
     docker("rm", "--volumes", f"{RUN}-{pod}", check=False)
 
 
+def version_of(template):
+    return hashlib.sha256(json.dumps(template).encode()).hexdigest()[:16]
+
+
 def wanted(found):
     """The desired pods, each with its template, claims and DNS names."""
     for thing in found.values():
@@ -253,7 +261,8 @@ def wanted(found):
             for ordinal in range(spec["replicas"]):
                 pod = f"{name}-{spec['ordinals']['start'] + ordinal}"
                 claims = {it["metadata"]["name"]: f"{it['metadata']['name']}-{pod}" for it in spec["volumeClaimTemplates"]}
-                yield pod, spec["template"], claims, [f"{pod}.{spec['serviceName']}", "seriatim"]
+                service = "seriatim" if name == "seriatim-node" else spec["serviceName"]
+                yield pod, spec["template"], claims, [f"{pod}.{spec['serviceName']}", service]
         elif thing["kind"] == "Deployment":
             scaler = found.get(f"HorizontalPodAutoscaler/{name}", {}).get("spec", {})
             for number in range(spec.get("replicas", scaler.get("minReplicas", 1))):
@@ -295,7 +304,7 @@ class Control:
             return
         kubelet, outdated = Kubelet(found), []
         for pod, (template, claims, names) in desired.items():
-            spec, version = template["spec"], hashlib.sha256(json.dumps(template).encode()).hexdigest()[:16]
+            spec, version = template["spec"], version_of(template)
             self.specs[pod] = spec
             state, made_from, _ = there.get(pod, ("", version, []))
             if made_from != version:
@@ -488,14 +497,18 @@ def kubectl(arguments):
         case ["get", "configmap", name, "--output", path]:
             field = re.fullmatch(r"jsonpath=\{\.data\.(.*)\}", path)[1].replace("\\.", ".")
             print(read()[f"ConfigMap/{name}"]["data"][field])
+        case ["patch", "statefulset", name, "--patch", change]:
+            (container,) = json.loads(change)["spec"]["template"]["spec"]["containers"]
+            with objects() as found:
+                found[f"StatefulSet/{name}"]["spec"]["template"]["spec"]["containers"][0].update(container)
         case ["patch", claim, "--patch", change]:
             resize(claim.removeprefix("persistentvolumeclaim/"), change)
         case ["scale", "statefulset", name, replicas]:
             with objects() as found:
                 found[f"StatefulSet/{name}"]["spec"]["replicas"] = int(replicas.removeprefix("--replicas="))
         case ["rollout", "status", "statefulset", name, _]:
-            pods = {pod: template["spec"] for pod, template, *_ in wanted(read()) if pod.startswith(name)}
-            await_that(f"{name} rolled out", lambda: all(is_ready(pod, spec) for pod, spec in pods.items()))
+            pods = {pod: template for pod, template, *_ in wanted(read()) if pod.startswith(name)}
+            await_that(f"{name} rolled out", lambda: all(is_current(*it) for it in pods.items()))
         case ["wait", "pod", name, "--for=condition=Ready", _]:
             await_that(f"{name} ready", lambda: is_ready(name, read()[f"Pod/{name}"]["spec"]))
         case ["wait", "pod", "--selector", label, "--for=condition=Ready", _]:

@@ -1,5 +1,5 @@
 # Generated from the Helm chart by deploy/kubernetes/generate.py.
-# For the Prometheus operator. Every role serves /metrics on its port `http`.
+# For the Prometheus operator. Nodes, validators and provers serve /metrics on their port `http`.
 apiVersion: monitoring.coreos.com/v1
 kind: PodMonitor
 metadata:

@@ -18,6 +18,11 @@ spec:
         - podSelector:
             matchLabels: {app.kubernetes.io/component: node}
       ports: [{port: 7400, protocol: TCP}, {port: 7480, protocol: TCP}]
+    # Clients in this namespace call the desk, whose own policy admits nobody else.
+    - to:
+        - podSelector:
+            matchLabels: {app.kubernetes.io/component: desk}
+      ports: [{port: 7780, protocol: TCP}]
     # The trace collector.
     - to:
         - namespaceSelector:
@@ -38,7 +43,7 @@ spec:
     - from:
         - podSelector:
             matchExpressions:
-              - {key: app.kubernetes.io/component, operator: In, values: [node, validator, prover, admission, workload]}
+              - {key: app.kubernetes.io/component, operator: In, values: [node, validator, prover, desk, admission, workload]}
       ports: [{port: 7400, protocol: TCP}]
     # A support bundle made in one node's pod collects the metrics of all nodes.
     - from:
@@ -79,7 +84,7 @@ spec:
             matchLabels: {app.kubernetes.io/component: node}
       ports: [{port: 7400, protocol: TCP}]
 ---
-# Prometheus scrapes every role.
+# Prometheus scrapes every role that has metrics.
 apiVersion: networking.k8s.io/v1
 kind: NetworkPolicy
 metadata:

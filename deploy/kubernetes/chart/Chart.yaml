@@ -1,6 +1,6 @@
 apiVersion: v2
 name: seriatim
-description: A distributed settlement ledger, with its nodes, validators and a prover
+description: A distributed settlement ledger, with its nodes, validators, a prover and optionally a desk
 type: application
 version: 0.1.0
 appVersion: 0.1.0

@@ -1,4 +1,5 @@
-# A small cluster without TLS on one machine, like the overlay `dev`. It needs the secrets validator-key and prover-key.
+# A small cluster without TLS on one machine, like the overlay `dev`. It needs the secrets validator-key, prover-key
+# and desk-token.
 cluster: dev
 image: {repository: seriatim, tag: local}
 tls: {enabled: false}
@@ -18,5 +19,10 @@ validators:
     requests: {cpu: 100m, memory: 128Mi}
     limits: {cpu: "1", memory: 2Gi}
 prover:
+  persistence: {size: 1Gi}
+  resources: *small
+desk:
+  enabled: true
+  tokenSecret: desk-token
   persistence: {size: 1Gi}
   resources: *small

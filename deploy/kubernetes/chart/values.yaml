@@ -16,7 +16,7 @@ image:
 # For example [{name: registry}].
 imagePullSecrets: []
 
-# Environment variables of nodes, validators and the prover, such as SERIATIM_LOG or OTEL_EXPORTER_OTLP_ENDPOINT.
+# Environment variables of nodes, validators, the prover and the desk, such as SERIATIM_LOG or OTEL_EXPORTER_OTLP_ENDPOINT.
 settings: {}
 # Pods have IPv6 addresses, alone or as their first.
 ipv6: false
@@ -45,7 +45,7 @@ nodes:
   resources:
     requests: {cpu: "2", memory: 4Gi}
     limits: {cpu: "8", memory: 8Gi}
-  # `validators`, `prover` and `admission` also take these six, and `priorityClassName`.
+  # `validators`, `prover`, `desk` and `admission` also take these six, and `priorityClassName`.
   extraEnv: []
   podLabels: {}
   podAnnotations: {}
@@ -72,6 +72,20 @@ prover:
     requests: {cpu: 500m, memory: 1Gi}
     limits: {cpu: "2", memory: 4Gi}
 
+# Settles for one firm in plain JSON (docs/desk.md).
+desk:
+  enabled: false
+  # An existing secret with the file admin.token. Without it, the desk makes a token on its disk, which kubectl cannot copy.
+  tokenSecret: ""
+  # An existing secret with a file NAME.key for each party. Without it, the desk makes keys on its disk.
+  keysSecret: ""
+  persistence:
+    size: 10Gi
+    storageClass: ""
+  resources:
+    requests: {cpu: 250m, memory: 256Mi}
+    limits: {cpu: "2", memory: 2Gi}
+
 # The Job that admits both keys to the ledger.
 admission:
   resources:
@@ -81,9 +95,15 @@ admission:
 tls:
   # Without TLS, anybody who reaches a node can administer the cluster.
   enabled: true
-  # Existing secrets. All hold ca.crt. `node` also holds POD.crt and POD.key for each pod, the next three tls.crt and
+  # Existing secrets. All hold ca.crt. `node` also holds POD.crt and POD.key for each pod, the next four tls.crt and
   # tls.key. Prometheus reads `authority`.
-  secrets: {node: node-tls, validator: validator-tls, prover: prover-tls, operator: operator-tls, authority: authority-tls}
+  secrets:
+    node: node-tls
+    validator: validator-tls
+    prover: prover-tls
+    desk: desk-tls
+    operator: operator-tls
+    authority: authority-tls
   # Get each pod's certificate from cert-manager's CSI driver. Of the secrets, only `authority` is still used.
   certManager:
     enabled: false

@@ -51,3 +51,26 @@ spec:
       resources:
         requests:
           storage: 2Gi
+---
+kind: StatefulSet
+metadata:
+  name: seriatim-desk
+spec:
+  podManagementPolicy: Parallel
+  selector:
+    matchLabels:
+      app.kubernetes.io/component: desk
+  serviceName: seriatim-desk
+  volumeClaimTemplates:
+  - apiVersion: v1
+    kind: PersistentVolumeClaim
+    metadata:
+      labels:
+        app.kubernetes.io/name: seriatim
+      name: data
+    spec:
+      accessModes:
+      - ReadWriteOnce
+      resources:
+        requests:
+          storage: 1Gi

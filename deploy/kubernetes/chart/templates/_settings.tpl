@@ -17,7 +17,7 @@ SERIATIM_MEMBERS: {{ join "," $members }}
 SERIATIM_INITIALIZE: {{ quote .Values.initialize }}
 {{- end }}
 
-{{/* The addresses of all nodes, for validators and provers. */}}
+{{/* The addresses of all nodes, for validators, provers and desks. */}}
 {{- define "seriatim.settings.nodes" -}}
 {{- $addresses := list -}}
 {{- range until (int .Values.nodes.count) -}}

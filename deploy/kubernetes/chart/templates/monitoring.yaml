@@ -18,7 +18,7 @@
       targetLabel: instance
 {{- end }}
 {{- if .Values.monitoring.enabled }}
-# For the Prometheus operator. Every role serves /metrics on its port `http`.
+# For the Prometheus operator. Nodes, validators and provers serve /metrics on their port `http`.
 apiVersion: monitoring.coreos.com/v1
 kind: PodMonitor
 metadata:

@@ -10,6 +10,12 @@ configMapGenerator:
       - SERIATIM_LISTEN=[::]:7400
 patches:
   - target:
+      kind: StatefulSet
+      name: seriatim-desk
+    patch: |
+      - {op: test, path: /spec/template/spec/containers/0/env/1/value, value: '0.0.0.0:7780'}
+      - {op: replace, path: /spec/template/spec/containers/0/env/1/value, value: '[::]:7780'}
+  - target:
       kind: Deployment
       name: seriatim-validator
     patch: |

@@ -10,6 +10,11 @@ patches:
       - {op: add, path: /spec/template/spec/imagePullSecrets, value: [{name: registry}]}
   - target:
       kind: StatefulSet
+      name: seriatim-desk
+    patch: |
+      - {op: add, path: /spec/template/spec/imagePullSecrets, value: [{name: registry}]}
+  - target:
+      kind: StatefulSet
       name: seriatim-node
     patch: |
       - {op: add, path: /spec/template/spec/imagePullSecrets, value: [{name: registry}]}

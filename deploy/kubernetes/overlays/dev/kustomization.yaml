@@ -7,6 +7,10 @@ namespace: seriatim-dev
 resources:
   - namespace.yaml
   - ../../base
+  - ../../desk
+# The desk starts once the secret `desk-token` exists.
+components:
+  - ../../components/desk-token
 
 secretGenerator:
   - name: validator-key
@@ -34,6 +38,10 @@ patches:
     patch: |
       - {op: replace, path: /spec/template/spec/containers/0/resources, value: {requests: {cpu: 100m, memory: 256Mi}, limits: {cpu: "2", memory: 2Gi}}}
       - {op: replace, path: /spec/volumeClaimTemplates/0/spec/resources/requests/storage, value: 2Gi}
+  - target: {kind: StatefulSet, name: seriatim-desk}
+    patch: |
+      - {op: replace, path: /spec/template/spec/containers/0/resources, value: {requests: {cpu: 100m, memory: 128Mi}, limits: {cpu: "1", memory: 2Gi}}}
+      - {op: replace, path: /spec/volumeClaimTemplates/0/spec/resources/requests/storage, value: 1Gi}
   - target: {kind: Deployment}
     patch: |
       - {op: replace, path: /spec/template/spec/containers/0/resources, value: {requests: {cpu: 100m, memory: 128Mi}, limits: {cpu: "1", memory: 2Gi}}}
