@@ -50,9 +50,14 @@ impl Desk {
     }
 
     async fn known_asset(&self, asset: &AssetType) -> Result<KnownAsset, Problem> {
-        if let Some(known) = self.descriptions.fresh(asset) {
-            return Ok(known);
+        match self.descriptions.fresh(asset) {
+            Some(known) => Ok(known),
+            // boxed, so that the rare call does not enlarge the task of every instruction
+            None => Box::pin(self.ask_about(asset)).await,
         }
+    }
+
+    async fn ask_about(&self, asset: &AssetType) -> Result<KnownAsset, Problem> {
         let turn = self.turns.of(*blake3::hash(asset.to_string().as_bytes()).as_bytes());
         let _one_asks = turn.lock().await;
         if let Some(known) = self.descriptions.fresh(asset) {

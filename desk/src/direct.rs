@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use client::{BuildFault, Consistency, Outcome, Prepared, SignatureFault, Signer, TransactionBuilder};
-use ledger::{AssetDescription, Body, OutcomeRecord, SettlementEvent};
+use ledger::{AssetDescription, Body, Leg, OutcomeRecord, SettlementEvent, SettlementReference};
 use rest::HttpFailure;
 
 use crate::desk::Desk;
@@ -37,6 +37,17 @@ impl Desk {
         }
         let (record, batch) = committed(outcome)?;
         Ok(events(&record, batch, &body))
+    }
+
+    pub(crate) async fn issue_directly(
+        &self,
+        signer: &Arc<dyn Signer>,
+        leg: &Leg,
+        reference: &SettlementReference,
+    ) -> Result<(), HttpFailure> {
+        let mut transaction = self.client.begin().await?;
+        transaction.issue(leg.asset, leg.receiver, leg.quantity).reference(leg.payer, reference.clone());
+        self.send_directly(signer, transaction).await.map(drop)
     }
 
     /// Describes an asset, unless it has this very description.

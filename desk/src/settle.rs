@@ -14,6 +14,7 @@ use client::{Consistency, Shortage, Signer};
 use ledger::{AssetType, EventKind, NoteId, Party, SettlementReference, Terms};
 use proto::{Problem, ProblemKind};
 use rest::HttpFailure;
+use tokio::task::JoinHandle;
 use tokio::time::{Instant, timeout_at};
 
 use crate::access_log::{AccessEntry, Requester};
@@ -35,14 +36,29 @@ pub(crate) struct Principal {
     pub(crate) requester: Requester,
 }
 
+/// An instruction that is under way. It goes on if this is dropped.
+#[derive(Debug)]
+pub(crate) struct PendingInstruction {
+    task: JoinHandle<Result<SettlementView, HttpFailure>>,
+    deadline: Instant,
+}
+
+impl PendingInstruction {
+    /// Waits until the instruction is final.
+    pub(crate) async fn answer(self) -> Result<SettlementView, HttpFailure> {
+        let late = || Err(unknown("it has no outcome yet").into());
+        timeout_at(self.deadline, self.task).await.ok().and_then(Result::ok).unwrap_or_else(late)
+    }
+}
+
 impl Desk {
-    /// Answers when the instruction is final. It goes on if the caller leaves. `index` is its place in the request.
+    /// Begins an instruction as soon as there is room. `index` is its place in the request.
     pub(crate) async fn instruct(
         self: Arc<Self>,
         by: Arc<Principal>,
         index: usize,
         instruction: Instruction,
-    ) -> Result<SettlementView, HttpFailure> {
+    ) -> Result<PendingInstruction, HttpFailure> {
         let deadline = Instant::now() + ANSWER_PATIENCE;
         let room = timeout_at(deadline, Arc::clone(&self.under_way).acquire_owned()).await;
         let room = room.map_err(|_elapsed| Problem::overloaded(Duration::from_secs(1)))?;
@@ -50,8 +66,7 @@ impl Desk {
             let _room = room;
             self.logged(&by, index, &instruction).await
         });
-        let late = || Err(unknown("it has no outcome yet").into());
-        timeout_at(deadline, task).await.ok().and_then(Result::ok).unwrap_or_else(late)
+        Ok(PendingInstruction { task, deadline })
     }
 
     async fn logged(
@@ -131,9 +146,7 @@ impl Desk {
         match commitment {
             Commitment::Issue(leg) => {
                 token.may_deliver(&party, &[*leg])?;
-                let mut transaction = self.client.begin().await?;
-                transaction.issue(leg.asset, leg.receiver, leg.quantity).reference(party, reference.clone());
-                Box::pin(self.send_directly(signer, transaction)).await.map(drop)
+                Box::pin(self.issue_directly(signer, leg, reference)).await
             }
             Commitment::Pay(leg) => {
                 let payment = Request::pay(party, leg.receiver, leg.asset, leg.quantity, 0);

@@ -265,3 +265,26 @@ fn a_batch_is_spoken_of_by_those_who_are_asked_for() {
     assert_eq!([0, 1, 2, 3, 4].map(|required| status.spoken_of(&all, required)), [0, 9, 7, 4, 0]);
     assert_eq!(status.spoken_of(&[party(3), party(8)], 1), 4);
 }
+
+#[test]
+fn rejections_and_outputs_are_readable_without_their_canonical_bytes() {
+    let winner = TransactionId::from_bytes([4; 32]);
+    let rejection = Rejection::NoteRepeated { note: 1, winner };
+    let reason = |decision| wire::Outcome::from(&Answer { transaction: winner, decision }).reason;
+    let sequenced = |outcome| Decision::Sequenced { record: record(outcome), batch: 1 };
+    for decision in [sequenced(RecordedOutcome::Rejected(rejection.clone())), Decision::Rejected(rejection)] {
+        let reason = reason(decision).unwrap();
+        assert_eq!(
+            (reason.code, reason.name.as_str(), &reason.evidence["winner"]),
+            (214, "NoteRepeated", &winner.to_string())
+        );
+        assert!(reason.meaning.contains("reference") && !reason.advice.is_empty());
+    }
+    assert_eq!(reason(sequenced(RecordedOutcome::Committed { chosen: Vec::new() })), None);
+    let shown = live_output_to_wire(&position(i128::MIN));
+    assert_eq!(
+        (shown.kind.as_str(), shown.quantity, &shown.owner[..]),
+        ("position", i128::MIN.to_string(), &[1; 32][..])
+    );
+    assert_eq!(proto::convert::asset(shown.asset.as_ref()), Ok(asset()));
+}

@@ -8,6 +8,7 @@ use axum::response::{IntoResponse, Redirect, Response};
 use axum::routing::get;
 use bytes::Bytes;
 use proto::Problem;
+use serde_json::Value;
 use utoipa::OpenApi;
 use utoipa::openapi::{Content, Ref, ResponseBuilder};
 use utoipa_swagger_ui::Config;
@@ -49,7 +50,25 @@ fn completed(mut document: utoipa::openapi::OpenApi) -> Bytes {
             operation.responses.responses.insert("default".to_owned(), failure.clone().into());
         }
     }
-    document.to_pretty_json().expect("a document has only strings as keys").into()
+    let mut document = serde_json::to_value(document).expect("a document has only strings as keys");
+    let operations = document["paths"].as_object_mut().into_iter().flat_map(|paths| paths.values_mut());
+    let operations = operations.filter_map(Value::as_object_mut).flat_map(|path| path.values_mut());
+    let parameters = operations.filter_map(|operation| operation.get_mut("parameters")?.as_array_mut()).flatten();
+    parameters.filter_map(|parameter| parameter.get_mut("schema")).for_each(widen_unsigned);
+    format!("{document:#}").into()
+}
+
+/// utoipa gives unsigned integers the formats of signed ones, which hold only half of their range.
+fn widen_unsigned(schema: &mut Value) {
+    if schema["minimum"] != 0 || schema.get("maximum").is_some() {
+        return;
+    }
+    let (format, maximum) = match schema["format"].as_str() {
+        Some("int32") => ("int64", u64::from(u32::MAX)),
+        Some("int64") => ("uint64", u64::MAX),
+        _ => return,
+    };
+    (schema["format"], schema["maximum"]) = (format.into(), maximum.into());
 }
 
 fn page_file(name: &str) -> Result<Response, HttpFailure> {

@@ -120,7 +120,10 @@ impl Cli {
         }
         let mut runtime = tokio::runtime::Builder::new_multi_thread();
         // One core is left to the threads that apply, check and write. On two cores, this also ends wake-ups between workers.
-        let settles = matches!(self.command, CliCommand::Node(_) | CliCommand::Validator(_) | CliCommand::Bench(_));
+        let settles = matches!(
+            self.command,
+            CliCommand::Node(_) | CliCommand::Validator(_) | CliCommand::Desk(_) | CliCommand::Bench(_)
+        );
         if settles && std::env::var_os("TOKIO_WORKER_THREADS").is_none() {
             runtime.worker_threads(std::thread::available_parallelism().map_or(1, |cores| (cores.get() - 1).max(1)));
         }

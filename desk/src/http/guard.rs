@@ -66,7 +66,7 @@ async fn admit(desk: &Desk, by: Principal, mut request: Request, next: Next) -> 
         let why = desk.unready().unwrap_or_default();
         return Err(Problem::new(ProblemKind::Starting, why).after(Duration::from_millis(500)).into());
     }
-    // a token that is revoked and made again has other keys
+    // with its rights, so that a later token of the same name never gets answers that it may not see
     let client = format!("{:?}", by.token);
     request.extensions_mut().insert(Arc::new(by));
     if request.method() == Method::GET || !request.headers().contains_key(IDEMPOTENCY_KEY) {

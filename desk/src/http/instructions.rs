@@ -16,7 +16,7 @@ use rest::{HttpFailure, ProblemDetails, Transient, json_body};
 use serde::Serialize;
 use serde_json::value::RawValue;
 use tokio::sync::{Semaphore, mpsc};
-use tokio_stream::wrappers::UnboundedReceiverStream;
+use tokio_stream::wrappers::{ReceiverStream, UnboundedReceiverStream};
 use tokio_util::codec::{AnyDelimiterCodec, AnyDelimiterCodecError, FramedRead};
 use tokio_util::io::StreamReader;
 use utoipa::ToSchema;
@@ -94,7 +94,7 @@ pub(super) async fn settle(
     if body.strip_prefix("\u{feff}".as_bytes()).unwrap_or(&body).trim_ascii_start().starts_with(b"[") {
         return settle_array(desk, by, &body).await;
     }
-    let settlement = desk.instruct(by, 0, json_body(&body).map_err(perhaps_lines)?).await?;
+    let settlement = desk.instruct(by, 0, json_body(&body).map_err(perhaps_lines)?).await?.answer().await?;
     Ok(Json(InstructionsAnswer::One(Box::new(settlement))).into_response())
 }
 
@@ -166,22 +166,28 @@ fn as_lines(results: &[InstructionResult]) -> Bytes {
     text.into()
 }
 
+/// Begins instructions ahead, and waits only for the oldest.
 fn results(
     desk: Arc<Desk>,
     by: Arc<Principal>,
-    instructions: impl Stream<Item = (usize, Result<Instruction, Problem>)>,
+    instructions: impl Stream<Item = (usize, Result<Instruction, Problem>)> + Send + 'static,
 ) -> impl Stream<Item = InstructionResult> {
-    let result = move |(index, instruction): (usize, Result<Instruction, Problem>)| {
-        let (desk, by) = (Arc::clone(&desk), Arc::clone(&by));
-        async move {
+    let (begun, under_way) = mpsc::channel(AT_ONCE);
+    drop(seams::tasks::spawn(async move {
+        let mut instructions = std::pin::pin!(instructions);
+        // it ends with the request, or when the caller has left
+        while let (Ok(place), Some((index, instruction))) = (begun.reserve().await, instructions.next().await) {
             let reference = instruction.as_ref().ok().and_then(|instruction| instruction.reference.clone());
-            match async { desk.instruct(by, index, instruction?).await }.await {
-                Ok(settlement) => InstructionResult { index, reference, settlement: Some(settlement), problem: None },
-                Err(HttpFailure(problem)) => {
-                    InstructionResult { index, reference, settlement: None, problem: Some(problem) }
-                }
+            let pending = async { Arc::clone(&desk).instruct(Arc::clone(&by), index, instruction?).await }.await;
+            place.send((index, reference, pending));
+        }
+    }));
+    ReceiverStream::new(under_way).then(|(index, reference, pending)| async move {
+        match async { pending?.answer().await }.await {
+            Ok(settlement) => InstructionResult { index, reference, settlement: Some(settlement), problem: None },
+            Err(HttpFailure(problem)) => {
+                InstructionResult { index, reference, settlement: None, problem: Some(problem) }
             }
         }
-    };
-    instructions.map(result).buffered(AT_ONCE)
+    })
 }

@@ -63,6 +63,8 @@ pub(super) async fn prepare(
 }
 
 /// Prepare the description of an asset for signing elsewhere
+///
+/// It needs `name` and `decimals`.
 #[utoipa::path(post, path = "/v1/prepare/description", tag = "signing", request_body = NewAsset,
     responses((status = 200, description = "What to sign", body = PreparedView)))]
 pub(super) async fn prepare_description(

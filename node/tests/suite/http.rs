@@ -53,6 +53,30 @@ async fn post_as(url: String, key: &str, body: impl Into<Bytes>) -> (u16, String
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn references_and_descriptions_are_shown_and_found() {
+    let cluster = TestCluster::start(1).await;
+    let (client, url, bank) = (cluster.client(), cluster.http(1), key(1));
+    let asset = crate::support::asset(&bank);
+    let mut transaction = client.begin().await.unwrap();
+    transaction.issue(asset, key(2).party(), ledger::Quantity::new(5)).reference(bank.party(), "T 1".parse().unwrap());
+    transaction.describe(ledger::AssetDescription { asset, name: "dollar".parse().unwrap(), decimals: 2 });
+    let signed = transaction.prepare().unwrap().sign(&bank).unwrap().finish().unwrap();
+    let batch = crate::support::commit(&client, &signed).await;
+    let (_, event) = get(format!("{url}/v1/references/{}?reference=T%201", bank.party())).await;
+    assert_eq!((&event["kind"], &event["references"][0]["reference"]), (&json!("issued"), &json!("T 1")));
+    assert_eq!(get(format!("{url}/v1/references/{}?reference=T%201", key(2).party())).await.0, 404);
+    assert_eq!(get(format!("{url}/v1/receipts/{}", signed.id())).await.1["events"], json!([event]));
+    assert_eq!(get(format!("{url}/v1/assets/{asset}")).await.1["decimals"], 2);
+    let watch = Request::get(format!("{url}/v1/updates?from={batch}&party={}", key(2).party()));
+    let mut updates = send(watch.body(Full::default()).unwrap()).await.into_body();
+    let mut text = String::new();
+    while !text.contains("\n\n") {
+        text += std::str::from_utf8(&updates.frame().await.unwrap().unwrap().into_data().unwrap()).unwrap();
+    }
+    assert!(text.contains(&format!("\"referenced\":[{event}]")), "{text}");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_idempotency_key_is_refused_with_another_payload() {
     let cluster = TestCluster::start(1).await;
     let (client, url) = (cluster.client(), format!("{}/v1/submissions", cluster.http(1)));

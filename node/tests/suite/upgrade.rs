@@ -3,13 +3,14 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
+use client::{Account, Outcome};
 use ledger::bundle::is_packed;
 use ledger::protocol::Protocol;
 use node::api::status::Health;
 use node::roles::RunningNode;
 use proto::{Problem, ProblemKind, wire};
 
-use crate::support::{TestCluster, commit_something, eventually, in_time, led};
+use crate::support::{TestCluster, commit_something, eventually, in_time, key, led};
 
 async fn raise(cluster: &TestCluster, node: u64) -> Result<String, Problem> {
     let answer = in_time(cluster.admin_stub(node).await.raise_protocol(wire::RaiseProtocolRequest {})).await;
@@ -121,4 +122,21 @@ async fn a_cluster_that_works_is_upgraded_node_by_node() {
     commit_something(&cluster.client_of(2)).await;
     let heads = || cluster.running().map(|(_, node)| node.replica().state().head()).collect::<Vec<_>>();
     eventually(|| async { heads().windows(2).all(|pair| pair[0] == pair[1]).then_some(()) }).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_reference_is_refused_with_the_way_out_until_its_version_is_active() {
+    let mut cluster = TestCluster::start_of_programs(1, Protocol::TERMS_SETTLE_ONCE).await;
+    cluster.stop_node(1).await;
+    cluster.replace_program(1, Protocol::NEWEST);
+    cluster.start_node(1).await;
+    led(cluster.node(1)).await;
+    let client = cluster.client();
+    let bank = Account::open(&client, key(1)).await.unwrap().with_reference("T-1".parse().unwrap());
+    let issue = async || bank.issue("USD".parse().unwrap(), bank.party(), ledger::Quantity::new(1)).await.unwrap();
+    let Outcome::Refused { problem } = issue().await else { panic!("it is refused") };
+    assert!(problem.message.contains("raise-protocol"), "{problem}");
+    raise(&cluster, 1).await.unwrap();
+    assert!(issue().await.is_committed());
+    assert_eq!(issue().await.rejection().map(ledger::Rejection::code), Some(214));
 }

@@ -285,3 +285,45 @@ async fn a_demo_that_kept_its_cluster_ends_with_its_verdict() {
     demo.signal(Signal::INT);
     assert!(in_time(demo.exited()).await.success());
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_wallet_takes_and_shows_names_decimals_and_references() {
+    let cluster = TestCluster::start(1).await;
+    let wallets = Wallets::at(cluster.address(1));
+    for name in ["alice", "bob"] {
+        let address = wallets.good(name, &["keygen", "--address"]).await;
+        wallets.good(name, &["name", name, &address]).await;
+    }
+    wallets.good("alice", &["name", "USD@alice"]).await;
+    assert!(wallets.bad("alice", &["issue", "USD", "1.50"]).await.contains("not described"));
+    wallets.good("alice", &["describe", "USD", "US dollar", "--decimals", "2"]).await;
+    wallets.good("alice", &["issue", "USD", "2000.00"]).await;
+    wallets.good("bob", &["issue", "BOND", "50"]).await;
+    // as scripts have always written it
+    wallets.good("alice", &["transfer", "bob", "100", "USD"]).await;
+    assert_eq!(wallets.json("alice", &["balance"]).await[0]["free"], "199900");
+    assert!(wallets.bad("alice", &["transfer", "bbo", "1", "USD"]).await.contains("nobody is called"));
+
+    let propose = ["propose", "bob", "1000.50", "USD", "5", "BOND@bob", "--reference", "T-1"];
+    let terms = wallets.json("alice", &propose).await["terms"]["id"].as_str().unwrap().to_owned();
+    assert!(wallets.bad("alice", &propose).await.contains("214"));
+    let listed = wallets.good("bob", &["proposals"]).await;
+    assert!(listed.contains("alice pays bob 1000.50 of USD") && listed.contains("\"T-1\" of alice"), "{listed}");
+    let settled = wallets.json("bob", &["accept", &terms, "--reference", "B-1"]).await;
+    assert!(wallets.good("bob", &["balance"]).await.contains("1001.50  USD "));
+    let history = wallets.good("bob", &["history"]).await;
+    assert!(history.contains("+1000.50 USD from alice") && history.contains("\"B-1\" of bob"), "{history}");
+    assert_eq!(wallets.json("bob", &["find", "T-1", "--of", "alice"]).await["status"], "settled");
+
+    let file = wallets.key("receipt");
+    wallets
+        .good("bob", &["receipt", settled["transaction"].as_str().unwrap(), "--with-transaction", "-o", &file])
+        .await;
+    let node = cluster.node_keys()[0].to_string();
+    let verify =
+        async || run(&["verify", "receipt", &file, "--cluster", crate::support::CLUSTER, "--node-key", &node]).await;
+    assert!(text(&verify().await).contains("reference \"B-1\""));
+    let forged = std::fs::read_to_string(&file).unwrap().replace(&hex::encode("\x03B-1"), &hex::encode("\x03B-2"));
+    std::fs::write(&file, forged).unwrap();
+    assert!(errors(&verify().await).contains("not the one that it proves"));
+}

@@ -5,6 +5,7 @@ use testing::{cluster as support, provers};
 
 mod commands;
 mod first_day;
+mod languages;
 mod released;
 mod service;
 mod readme;

@@ -4,6 +4,7 @@
 use testing::clients;
 
 mod killed_clients;
+mod killed_desks;
 mod process;
 
 mod backups;

@@ -1,0 +1,10 @@
+//! A desk's routes over a ledger in the test's process.
+#![expect(clippy::unwrap_used, reason = "tests")]
+
+mod office;
+
+mod instructions;
+mod once;
+mod reads;
+mod rights;
+mod signing;

@@ -1,0 +1,165 @@
+//! A running desk, and calls to it.
+
+use std::path::Path;
+use std::sync::Arc;
+use std::time::Duration;
+
+use axum::Router;
+use axum::body::Body;
+use axum::http::Request;
+use axum::response::Response;
+use client::testkit::{LocalLedger, LocalNode};
+use desk::{Desk, DeskFault, DeskOptions, KeyFolder, StrategyChoice};
+use http_body_util::BodyExt;
+use serde_json::{Value, json};
+use tower::ServiceExt;
+
+/// Longer than any test takes.
+const PATIENCE: Duration = Duration::from_secs(120);
+
+/// Runs one life of a process. Its end stops every task wherever it is, as a crash does.
+pub(crate) fn life<T>(work: impl Future<Output = T>) -> T {
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
+    runtime.block_on(async { tokio::time::timeout(PATIENCE, Box::pin(work)).await.unwrap() })
+}
+
+pub(crate) fn options(folder: &Path, name: &str) -> DeskOptions {
+    DeskOptions {
+        data_dir: folder.join(name),
+        keys: Arc::new(KeyFolder(folder.join("keys"))),
+        address_book: folder.join("address-book.toml"),
+        token_file: folder.join("admin.token"),
+        strategies: StrategyChoice { usual: "shards:4:50".parse().unwrap(), by_asset: Vec::new() },
+        new_journal: false,
+    }
+}
+
+#[derive(Clone)]
+pub(crate) struct Office {
+    router: Router,
+    pub(crate) token: String,
+    pub(crate) node: Arc<LocalNode>,
+}
+
+impl Office {
+    /// The desk of this name. All desks of a folder have the same keys, names and administrator.
+    pub(crate) async fn open(ledger: &LocalLedger, folder: &Path, name: &str) -> Self {
+        Self::with(ledger, options(folder, name)).await.unwrap()
+    }
+
+    pub(crate) async fn with(ledger: &LocalLedger, options: DeskOptions) -> Result<Self, DeskFault> {
+        let (node, token_file) = (ledger.node(), options.token_file.clone());
+        let desk = Desk::open(ledger.client_builder().node(node.clone()).connect().unwrap(), options)?;
+        tokio::select! {
+            fault = tokio::spawn(Arc::clone(&desk).run()) => return Err(fault.unwrap()),
+            () = desk.until_started() => {}
+        }
+        Ok(Self { router: desk.router(), token: std::fs::read_to_string(token_file).unwrap().trim().to_owned(), node })
+    }
+
+    /// A desk at which Alice has 1000.00 USD, and Bob 50 BOND.
+    pub(crate) async fn funded(ledger: &LocalLedger, folder: &Path) -> Self {
+        let office = Self::open(ledger, folder, "first").await;
+        for (party, symbol, decimals, amount) in [("alice", "USD", 2, "1000 USD"), ("bob", "BOND", 0, "50 BOND")] {
+            office.done("parties", json!({ "name": party })).await;
+            office
+                .done("assets", json!({ "issuer": party, "symbol": symbol, "name": symbol, "decimals": decimals }))
+                .await;
+            office.settle(json!({ "action": "issue", "reference": symbol, "party": party, "deliver": amount })).await;
+        }
+        office
+    }
+
+    pub(crate) fn as_token(&self, token: &Value) -> Self {
+        Self { token: token.as_str().unwrap().to_owned(), ..self.clone() }
+    }
+
+    pub(crate) async fn send(
+        &self,
+        method: &str,
+        path: &str,
+        headers: &[(&str, &str)],
+        body: impl Into<Body>,
+    ) -> Response {
+        let request = Request::builder().method(method).uri(format!("/v1/{path}"));
+        let request = headers.iter().fold(request, |request, (name, value)| request.header(*name, *value));
+        let request = request.header("authorization", format!("Bearer {}", self.token)).body(body.into()).unwrap();
+        self.router.clone().oneshot(request).await.unwrap()
+    }
+
+    pub(crate) async fn post(&self, path: &str, body: Value) -> Value {
+        answer(self.send("POST", path, &[], body.to_string()).await).await
+    }
+
+    pub(crate) async fn get(&self, path: &str) -> Value {
+        answer(self.send("GET", path, &[], ()).await).await
+    }
+
+    pub(crate) async fn done(&self, path: &str, body: Value) -> Value {
+        let answer = self.post(path, body).await;
+        assert!(answer.get("code").is_none(), "{answer}");
+        answer
+    }
+
+    pub(crate) async fn settle(&self, instruction: Value) -> Value {
+        self.done("settlements", instruction).await
+    }
+
+    /// The number of the error with which an instruction fails.
+    pub(crate) async fn refusal(&self, instruction: Value) -> Value {
+        self.post("settlements", instruction).await["code"].clone()
+    }
+
+    /// What a party has free, in alphabetical order.
+    pub(crate) async fn free(&self, party: &str) -> Vec<String> {
+        let mut free = texts(&self.get(&format!("parties/{party}/balances")).await, "/free");
+        free.sort();
+        free
+    }
+}
+
+/// The JSON of a response. Checks that every failure is a problem with its status.
+pub(crate) async fn answer(response: Response) -> Value {
+    let (parts, body) = response.into_parts();
+    let answer: Value = serde_json::from_slice(&body.collect().await.unwrap().to_bytes()).unwrap_or_default();
+    if !parts.status.is_success() {
+        assert_eq!(parts.headers["content-type"], "application/problem+json");
+        assert_eq!(answer["status"], parts.status.as_u16());
+    }
+    answer
+}
+
+/// The text at a JSON pointer in each item of a list; empty where there is none.
+pub(crate) fn texts(list: &Value, pointer: &str) -> Vec<String> {
+    let text = |item: &Value| item.pointer(pointer).and_then(Value::as_str).unwrap_or_default().to_owned();
+    list.as_array().unwrap().iter().map(text).collect()
+}
+
+/// An instruction with some fields changed. Null removes one.
+pub(crate) fn but(instruction: &Value, changes: Value) -> Value {
+    let mut fields = instruction.as_object().unwrap().clone();
+    fields.extend(changes.as_object().unwrap().clone());
+    fields.retain(|_, value| !value.is_null());
+    fields.into()
+}
+
+pub(crate) fn pay(reference: &str, amount: &str) -> Value {
+    json!({ "action": "pay", "reference": reference, "party": "alice", "counterparty": "bob", "deliver": amount })
+}
+
+pub(crate) fn propose(reference: &str) -> Value {
+    but(&pay(reference, "100.50 USD"), json!({ "action": "propose", "receive": "5 BOND" }))
+}
+
+pub(crate) fn accept(reference: &str) -> Value {
+    json!({
+        "action": "accept", "reference": reference, "party": "bob", "counterparty": "alice",
+        "deliver": "5 BOND", "receive": "100.50 USD",
+    })
+}
+
+/// Runs a test with a funded desk on a new ledger.
+pub(crate) fn at_a_desk(test: impl AsyncFnOnce(Office, &LocalLedger, &Path)) {
+    let (ledger, folder) = (LocalLedger::new("desk"), tempfile::tempdir().unwrap());
+    life(async { test(Office::funded(&ledger, folder.path()).await, &ledger, folder.path()).await });
+}

@@ -1,0 +1,101 @@
+//! Tokens and the access log.
+
+use client::testkit::LocalLedger;
+use serde_json::{Value, json};
+
+use crate::office::{Office, accept, answer, at_a_desk, but, life, pay, propose, texts};
+
+#[test]
+fn every_route_needs_its_right() {
+    at_a_desk(async |office, _, _| {
+        let routes = [
+            (
+                "see",
+                "GET",
+                "settlements settlements/x settlements/x/receipt events?after=x parties parties/x/balances assets assets/x",
+            ),
+            ("settle", "POST", "settlements prepare prepare/description submit"),
+            ("administer", "POST", "parties assets tokens"),
+            ("administer", "GET", "tokens"),
+            ("administer", "DELETE", "tokens/x"),
+        ];
+        for right in ["see", "settle", "administer"] {
+            let holder =
+                office.as_token(&office.done("tokens", json!({ "name": right, "rights": [right] })).await["secret"]);
+            let stranger = office.as_token(&json!("x".repeat(73)));
+            for (needed, method, paths) in routes {
+                for path in paths.split(' ') {
+                    assert_eq!(answer(stranger.send(method, path, &[], "{}").await).await["code"], 319, "{path}");
+                    let is_refused = holder.send(method, path, &[], "{}").await.status() == 403;
+                    assert_eq!(is_refused, right != needed, "{right}: {method} {path}");
+                }
+            }
+        }
+    });
+}
+
+#[test]
+fn a_token_settles_only_for_its_parties_and_up_to_its_limits() {
+    let (ledger, folder) = (LocalLedger::new("desk"), tempfile::tempdir().unwrap());
+    let token =
+        |name, party, limit| json!({ "name": name, "rights": ["settle"], "parties": [party], "limits": [limit] });
+    let (alices, bobs) = life(async {
+        let office = Office::funded(&ledger, folder.path()).await;
+        (
+            office.done("tokens", token("a", "alice", "100.50 USD")).await,
+            office.done("tokens", token("b", "bob", "4 BOND")).await,
+        )
+    });
+    life(async {
+        let office = Office::open(&ledger, folder.path(), "first").await;
+        let (alice, bob) = (office.as_token(&alices["secret"]), office.as_token(&bobs["secret"]));
+        let terms = alice.settle(propose("T")).await["terms"].clone();
+        for (by, instruction) in [
+            (&alice, pay("P", "100.51 USD")),
+            (&alice, but(&pay("P", "100.51 USD"), json!({ "action": "issue" }))),
+            (&alice, but(&pay("P", "1 GOLD@alice"), json!({ "action": "issue" }))),
+            (&alice, accept("T")),
+            (&bob, accept("T")),
+            (&bob, json!({ "action": "accept", "reference": "T", "party": "bob", "terms": terms })),
+            (&bob, json!({ "action": "withdraw", "party": "alice", "terms": terms })),
+        ] {
+            assert_eq!(by.refusal(instruction.clone()).await, 320, "{instruction}");
+        }
+        assert_eq!(office.send("DELETE", "tokens/a", &[], ()).await.status(), 204);
+        assert_eq!(alice.refusal(pay("P", "1 USD")).await, 319);
+        assert_eq!(office.free("bob").await, ["50 BOND"]);
+    });
+}
+
+#[test]
+fn the_access_log_says_who_asked_for_what_and_no_file_has_the_secret() {
+    at_a_desk(async |office, _, folder| {
+        let secret = office.done("tokens", json!({ "name": "trading", "rights": ["settle"] })).await["secret"].clone();
+        let paid = office.as_token(&secret).settle(pay("P", "1 USD")).await;
+        office.as_token(&json!("wrong")).get(&format!("tokens?access_token={}", secret.as_str().unwrap())).await;
+        let mut days: Vec<_> =
+            std::fs::read_dir(folder.join("first/access")).unwrap().map(|day| day.unwrap().path()).collect();
+        days.sort();
+        let log: String = days.iter().map(|day| std::fs::read_to_string(day).unwrap()).collect();
+        let lines: Vec<Value> = log.lines().map(|line| serde_json::from_str(line).unwrap()).collect();
+        let last = Value::from(&lines[lines.len() - 4..]);
+        assert_eq!(texts(&last, "/entry"), ["instruction", "result", "request", "request"]);
+        assert_eq!(texts(&last, "/token"), ["trading", "trading", "trading", ""]);
+        assert_eq!((&last[0]["instruction"], &last[1]["transaction"]), (&pay("P", "1 USD"), &paid["transaction"]));
+        assert_eq!((&last[0]["request"], &last[3]["status"]), (&last[2]["request"], &json!(401)));
+        let tokens = std::fs::read_to_string(folder.join("first/tokens.json")).unwrap();
+        assert!(!(log + &tokens).contains(secret.as_str().unwrap()));
+    });
+}
+
+#[test]
+fn nothing_is_carried_out_that_cannot_be_logged() {
+    let (ledger, folder) = (LocalLedger::new("desk"), tempfile::tempdir().unwrap());
+    life(Office::funded(&ledger, folder.path()));
+    life(async {
+        let office = Office::open(&ledger, folder.path(), "first").await;
+        std::fs::remove_dir_all(folder.path().join("first/access")).unwrap();
+        assert_eq!(office.refusal(pay("P", "1 USD")).await, 323);
+        assert_eq!(office.free("alice").await, ["1000.00 USD"]);
+    });
+}
