@@ -2,6 +2,7 @@
 
 mod events;
 mod leader;
+mod probes;
 mod proofs;
 mod reads;
 mod submit;
@@ -27,6 +28,7 @@ use crate::grpc::{GrpcNode, KEEP_ALIVE_INTERVAL};
 use crate::outcome::Outcome;
 use crate::retry::{Budget, RetryPolicy};
 
+pub use probes::NodeProbe;
 pub use proofs::Numbered;
 pub use reads::{ConsistencyProof, Watch};
 pub(crate) use submit::{definite, millis, only, outcomes};
@@ -295,7 +297,8 @@ impl Client {
         let cluster = Cluster::try_from(&answer).map_err(|fault| doubtful(&fault))?;
         match self.shared.expected {
             Some(expected) if expected != cluster.identity.cluster => {
-                let message = format!("the node serves ledger {}, not {expected}", cluster.identity.cluster);
+                let message =
+                    format!("the node serves ledger {:?}, not the expected one with id {expected}", cluster.name);
                 Err(Problem::new(ProblemKind::DoubtfulAnswer, message))
             }
             _ => Ok(cluster),

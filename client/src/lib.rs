@@ -46,7 +46,7 @@ pub use amount::{AmountFault, DecimalAmount, with_decimals};
 pub use api::{AttestationStream, BatchStream, EventStream, EvidenceStream, LedgerApi, UpdateStream};
 pub use audit::{Audit, AuditFault, AuditOptions, DismissedProvers, Replayed, compare, replay_batch};
 pub use builder::{BuildFault, Context, TransactionBuilder};
-pub use client::{Client, ClientBuilder, ConfigurationFault, ConsistencyProof, Numbered, Watch, node_at};
+pub use client::{Client, ClientBuilder, ConfigurationFault, ConsistencyProof, NodeProbe, Numbered, Watch, node_at};
 pub use heads::{HeadFault, HeadTracker, TrustedNodes};
 pub use key::Key;
 pub use outcome::{Outcome, Unresolved};

@@ -1,0 +1,57 @@
+//! Asks each endpoint about itself, once and without retries.
+
+use std::time::Duration;
+
+use futures::future::join_all;
+use ledger::SignedHead;
+use proto::convert::{self, Consistency};
+use proto::{Problem, ProblemKind, wire};
+use seams::compiled_once;
+use tokio::time::{Instant, timeout};
+
+use super::{Client, doubtful};
+use crate::api::LedgerApi;
+
+/// A node that takes longer counts as silent.
+const PATIENCE: Duration = Duration::from_secs(1);
+
+/// What one node says about itself.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct NodeProbe {
+    /// Its number.
+    pub node: u64,
+    /// The node that it takes for the leader.
+    pub leader: Option<u64>,
+    /// The last batch that it has applied.
+    pub batch: u64,
+    /// The version of its program.
+    pub software_version: String,
+    /// How long its first answer took.
+    pub round_trip: Duration,
+}
+
+impl Client {
+    /// What each endpoint says about itself, in the order of the endpoints. Takes a second at most.
+    #[compiled_once]
+    pub async fn probe_nodes(&self) -> Vec<Result<NodeProbe, Problem>> {
+        let silent = || Err(Problem::new(ProblemKind::Timeout, "the node did not answer within a second"));
+        let probes = self.shared.endpoints.iter().map(|node| timeout(PATIENCE, probe(&**node)));
+        join_all(probes).await.into_iter().map(|probe| probe.unwrap_or_else(|_elapsed| silent())).collect()
+    }
+}
+
+async fn probe(node: &dyn LedgerApi) -> Result<NodeProbe, Problem> {
+    let asked = Instant::now();
+    let about = node.get_cluster(wire::GetClusterRequest {}).await?;
+    let round_trip = asked.elapsed();
+    let head = node.get_head(wire::GetHeadRequest { consistency: Some(Consistency::Local.into()) }).await?;
+    let head: SignedHead = convert::canonical("signed_head", &head.signed_head).map_err(|fault| doubtful(&fault))?;
+    Ok(NodeProbe {
+        node: about.node,
+        leader: Some(about.leader).filter(|leader| *leader != 0),
+        batch: head.head.batch,
+        software_version: about.software_version,
+        round_trip,
+    })
+}
