@@ -7,10 +7,10 @@ use bytes::Bytes;
 use futures::future::{BoxFuture, OptionFuture};
 use futures::stream::{FuturesOrdered, FuturesUnordered, Stream};
 use futures::{FutureExt, StreamExt};
-use ledger::TransactionId;
 use ledger::bundle::BundleBuilder;
 use ledger::protocol::Protocol;
 use ledger::transaction::ReceivedTransaction;
+use ledger::{Sequence, TransactionId};
 use proto::convert::{self, Decision, SubmissionResult};
 use proto::{Problem, ProblemKind, wire};
 use seams::traces::{Arrival, Span, SpanKind};
@@ -199,7 +199,9 @@ impl Api {
         if replica.state().protocol() < Protocol::NOTES && members.iter().any(has_notes) {
             let message = "references and descriptions need protocol version 5, which is not active yet: an operator runs \
                            `seriatim admin raise-protocol`";
-            return Err(Problem::new(ProblemKind::Unsupported, message));
+            // a new ledger activates the version by itself within moments, so its first client should try again
+            let is_new = replica.state().head().size == Sequence::default();
+            return Err(Problem::new(if is_new { ProblemKind::Starting } else { ProblemKind::Unsupported }, message));
         }
         let span = Span::entry("submission", SpanKind::Server, &turn.arrival.parent, turn.arrived);
         turn.arrival.call.into_iter().for_each(|call| span.name_call(call));
