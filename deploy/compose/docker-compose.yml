@@ -85,9 +85,9 @@ services:
     extends: *role
     command: desk ${SERIATIM_DESK_OPTIONS:-}
     mem_limit: ${SERIATIM_DESK_MEMORY:-1g}
-    environment: {SERIATIM_ENDPOINTS: *nodes, SERIATIM_HTTP_LISTEN: "0.0.0.0:7780"}
+    environment: {SERIATIM_ENDPOINTS: *nodes, SERIATIM_HTTP_LISTEN: "0.0.0.0:7800"}
     volumes: ["desk:/var/lib/seriatim"]
-    ports: ["127.0.0.1:${SERIATIM_DESK_PORT:-7780}:7780"]
+    ports: ["127.0.0.1:${SERIATIM_DESK_PORT:-7800}:7800"]
     depends_on: *nodes-are-ready
 
   # Settles at a fixed rate for a fixed time, then audits the result.

@@ -149,7 +149,7 @@ def check_connections(policies, templates):
     told = commands("kubectl label namespace clients")[0]
     namespace = dict([re.search(r"label namespace clients (\S+)=(\S+)", told).groups()])
     client = json.loads(re.search(r"--patch '(.*)'", told)[1])["spec"]["template"]["metadata"]["labels"]
-    for called, port in [("node", 7400), ("node", 7480), ("desk", 7780)]:
+    for called, port in [("node", 7400), ("node", 7480), ("desk", 7800)]:
         if called not in labels:
             continue
         admitted = all(allowed(policies, "ingress", labels[called], client, it, port) for it in (namespace, None))

@@ -34,8 +34,8 @@ impl Descriptions {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn fresh(&self, asset: &AssetType) -> Option<KnownAsset> {
-        let is_fresh = |known: &&KnownAsset| known.description.is_some() || known.asked_at.elapsed() < UNDESCRIBED_FOR;
+    fn fresh(&self, asset: &AssetType, since: Instant) -> Option<KnownAsset> {
+        let is_fresh = |known: &&KnownAsset| known.description.is_some() || known.asked_at > since;
         self.lock().get(asset).filter(is_fresh).cloned()
     }
 
@@ -46,27 +46,31 @@ impl Descriptions {
 
 impl Desk {
     pub(crate) async fn description(&self, asset: &AssetType) -> Result<Option<AssetDescription>, Problem> {
-        Ok(self.known_asset(asset).await?.description)
+        Ok(self.known_asset(asset, UNDESCRIBED_FOR).await?.description)
     }
 
-    async fn known_asset(&self, asset: &AssetType) -> Result<KnownAsset, Problem> {
-        match self.descriptions.fresh(asset) {
+    /// If the asset has no description, the ledger has said so at most `age_max` ago.
+    async fn known_asset(&self, asset: &AssetType, age_max: Duration) -> Result<KnownAsset, Problem> {
+        let now = Instant::now();
+        let since = now.checked_sub(age_max).unwrap_or(now);
+        match self.descriptions.fresh(asset, since) {
             Some(known) => Ok(known),
             // boxed, so that the rare call does not enlarge the task of every instruction
-            None => Box::pin(self.ask_about(asset)).await,
+            None => Box::pin(self.ask_about(asset, since)).await,
         }
     }
 
-    async fn ask_about(&self, asset: &AssetType) -> Result<KnownAsset, Problem> {
+    async fn ask_about(&self, asset: &AssetType, since: Instant) -> Result<KnownAsset, Problem> {
         let turn = self.turns.of(*blake3::hash(asset.to_string().as_bytes()).as_bytes());
         let _one_asks = turn.lock().await;
-        if let Some(known) = self.descriptions.fresh(asset) {
+        if let Some(known) = self.descriptions.fresh(asset, since) {
             return Ok(known);
         }
+        let asked_at = Instant::now();
         let description = self.client.description(asset, Consistency::Linearizable).await?;
         let asset = *asset;
         let was_counted = self.journal.run(move |tables| tables.was_counted(&asset)).await?;
-        let known = KnownAsset { description, was_counted, asked_at: Instant::now() };
+        let known = KnownAsset { description, was_counted, asked_at };
         let mut all = self.descriptions.lock();
         if all.len() >= ASSETS_MAX {
             all.clear();
@@ -87,7 +91,11 @@ impl Desk {
             parts.ok_or_else(|| wrong(&"write a number, a space and an asset, such as 1000.50 USD"))?;
         let number: DecimalAmount = number.parse().map_err(|fault: AmountFault| wrong(&fault))?;
         let asset = self.names.asset(field, asset)?;
-        let known = self.known_asset(&asset).await?;
+        let mut known = self.known_asset(&asset, UNDESCRIBED_FOR).await?;
+        // the writer may know of a description that is only moments old, unless it goes on counting as it did before
+        if known.description.is_none() && (!known.was_counted || number.has_point()) {
+            known = self.known_asset(&asset, Duration::ZERO).await?;
+        }
         let decimals = known.description.map(|description| description.decimals);
         let quantity = number.quantity(decimals).map_err(|fault| wrong(&fault))?;
         if decimals.is_none() && !known.was_counted {

@@ -18,7 +18,7 @@ use tokio_util::sync::CancellationToken;
 use crate::access_log::AccessLog;
 use crate::amounts::Descriptions;
 use crate::fault::DeskFault;
-use crate::journal::Journal;
+use crate::journal::DeskJournal;
 use crate::keyed::Keyed;
 use crate::keys::KeyService;
 use crate::names::Names;
@@ -57,7 +57,7 @@ pub struct Desk {
     pub(crate) access_log: AccessLog,
     pub(crate) idempotency_keys: IdempotencyKeys,
     pub(crate) outbox: Outbox,
-    pub(crate) journal: Journal,
+    pub(crate) journal: DeskJournal,
     pub(crate) strategies: Strategies,
     pub(crate) under_way: Arc<Semaphore>,
     /// One instruction at a time for each reference, and for each terms.
@@ -94,7 +94,7 @@ impl Desk {
         let names = Names::open(options.address_book, options.keys)?;
         Ok(Arc::new(Self {
             strategies: Strategies::new(&client, &outbox, options.strategies, &names.book())?,
-            journal: Journal::open(&folder.join("journal.sqlite"), options.new_journal)?,
+            journal: DeskJournal::open(&folder.join("journal.sqlite"), options.new_journal)?,
             tokens: Tokens::open(folder.join("tokens.json"), &options.token_file)?,
             access_log: AccessLog::open(folder.join("access"))?,
             client,

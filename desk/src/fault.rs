@@ -11,6 +11,7 @@ pub(crate) const NO_KEY: u16 = 418;
 pub(crate) const REFERENCE_TAKEN: u16 = 419;
 pub(crate) const NOT_PROPOSED: u16 = 420;
 pub(crate) const NAME_TAKEN: u16 = 421;
+pub(crate) const PROPOSAL_ENDED: u16 = 422;
 
 /// Why a desk cannot start or go on. The message says what to do.
 #[derive(Debug, thiserror::Error)]

@@ -186,6 +186,12 @@ impl Desk {
         Ok(Terms::referenced(vec![got, given], &got.payer, &theirs.unwrap_or_else(|| instruction.reference())?).id())
     }
 
+    /// The proposal that an acceptance without `terms` is about.
+    pub(crate) fn meant_proposal(&self, instruction: &Instruction, party: Party) -> Option<ProposalName> {
+        let reference = instruction.counterparty_reference.as_ref().or(instruction.reference.as_ref())?;
+        Some(ProposalName::Reference(self.counterparty(instruction, party).ok()?, reference.parse().ok()?))
+    }
+
     fn proposal_name(&self, instruction: &Instruction, party: Party) -> Result<ProposalName, Problem> {
         if let Some(terms) = &instruction.terms {
             instruction.only(&["terms"])?;

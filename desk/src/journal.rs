@@ -19,12 +19,12 @@ pub(crate) use tables::{FollowedLedger, JournalTables, ReferenceState};
 type JournalJob = Box<dyn FnOnce(&mut JournalTables) + Send>;
 
 #[derive(Debug)]
-pub(crate) struct Journal {
+pub(crate) struct DeskJournal {
     /// Bounded by the number of requests under way, each of which waits for one job at most. `None` only while it is dropped.
     worker: Option<(mpsc::Sender<JournalJob>, JoinHandle<()>)>,
 }
 
-impl Journal {
+impl DeskJournal {
     pub(crate) fn open(path: &Path, anew: bool) -> Result<Self, DeskFault> {
         if anew && path.exists() {
             set_aside(path).map_err(|fault| DeskFault::file(path, fault))?;
@@ -50,7 +50,7 @@ impl Journal {
     }
 }
 
-impl Drop for Journal {
+impl Drop for DeskJournal {
     /// Waits for the file to be closed, so that it can be opened again.
     fn drop(&mut self) {
         if let Some((jobs, thread)) = self.worker.take() {

@@ -35,10 +35,10 @@ impl KeyService for KeyFolder {
     fn signers(&self) -> Result<BTreeMap<String, Arc<dyn Signer>>, DeskFault> {
         let mut signers = BTreeMap::<String, Arc<dyn Signer>>::new();
         let entries = match fs::read_dir(&self.0) {
-            Err(absent) if absent.kind() == io::ErrorKind::NotFound => return Ok(signers),
-            entries => entries.map_err(|fault| DeskFault::file(&self.0, fault))?,
+            Err(absent) if absent.kind() == io::ErrorKind::NotFound => None,
+            entries => Some(entries.map_err(|fault| DeskFault::file(&self.0, fault))?),
         };
-        for entry in entries {
+        for entry in entries.into_iter().flatten() {
             let path = entry.map_err(|fault| DeskFault::file(&self.0, fault))?.path();
             let file = path.file_name().unwrap_or_default().to_string_lossy();
             let Some(stem) = file.strip_suffix(".key").filter(|stem| !stem.starts_with('.')) else { continue };
@@ -47,6 +47,9 @@ impl KeyService for KeyFolder {
             if signers.insert(name, Arc::new(key)).is_some() {
                 return Err(DeskFault::file(&path, "another key has this name in other letter case"));
             }
+        }
+        if signers.is_empty() {
+            tracing::info!(folder = %self.0.display(), "no files NAME.key: the desk acts for nobody until it makes a key");
         }
         Ok(signers)
     }

@@ -12,7 +12,7 @@ use rest::HttpFailure;
 use tokio::time::timeout;
 
 use crate::desk::Desk;
-use crate::fault::NOT_PROPOSED;
+use crate::fault::{NOT_PROPOSED, PROPOSAL_ENDED};
 use crate::instruction::ProposalName;
 use crate::record::{EventTime, SettlementRecord, SettlementStatus};
 use crate::settle::unknown;
@@ -78,6 +78,14 @@ impl Desk {
         let absent =
             || format!("{} has proposed nothing as {:?}", self.names.book().party_text(&party), reference.as_str());
         record.filter(|record| record.terms.is_some()).ok_or_else(|| HttpFailure::numbered(NOT_PROPOSED, absent()))
+    }
+
+    /// Where an acceptance has found no proposal, says what the counterparty has proposed instead.
+    pub(crate) async fn with_mismatch(&self, failure: HttpFailure, meant: Option<ProposalName>) -> HttpFailure {
+        let Some(meant) = meant.filter(|_| failure.0.code == NOT_PROPOSED) else { return failure };
+        let Ok(record) = self.named_proposal(&meant).await else { return failure };
+        let Ok(legs) = self.legs_text(&record.legs, record.event).await else { return failure };
+        HttpFailure::numbered(NOT_PROPOSED, format!("the counterparty's proposal has other terms: {legs}"))
     }
 
     /// Rejects or withdraws. If the proposal has ended so already, that is the answer.
@@ -163,7 +171,7 @@ fn expect_open(record: &SettlementRecord, party: &Party) -> Result<(), HttpFailu
         SettlementStatus::Open => Ok(()),
         SettlementStatus::Settled => Err(Rejection::TermsSettled { terms: terms(), winner: record.transaction }.into()),
         ended @ (SettlementStatus::Rejected | SettlementStatus::Withdrawn | SettlementStatus::Expired) => Err(
-            HttpFailure::numbered(NOT_PROPOSED, format!("the proposal with terms {} is {}", terms(), ended.name())),
+            HttpFailure::numbered(PROPOSAL_ENDED, format!("the proposal with terms {} is {}", terms(), ended.name())),
         ),
     }
 }

@@ -16,6 +16,8 @@ use crate::record::SettlementStatus;
 
 /// The pause before the ledger is asked again.
 const PAUSE: Duration = Duration::from_millis(200);
+/// After this long without an answer, the desk says what to check.
+const SILENCE: Duration = Duration::from_secs(5);
 /// How often progress is logged.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(2);
 
@@ -49,10 +51,13 @@ impl Desk {
     /// Waits until the journal has everything that the ledger has acknowledged so far.
     async fn catch_up(&self) {
         let newest = loop {
-            match self.client.position(Consistency::Linearizable).await {
-                Ok(head) => break head.batch,
+            match timeout(SILENCE, self.client.position(Consistency::Linearizable)).await {
+                Ok(Ok(head)) => break head.batch,
                 // the follower reports it
-                Err(_problem) => sleep(PAUSE).await,
+                Ok(Err(_problem)) => sleep(PAUSE).await,
+                Err(_elapsed) => tracing::warn!(
+                    "no node answers yet: the endpoints have to be gRPC ports, and a majority of the nodes has to run"
+                ),
             }
         };
         while timeout(PROGRESS_INTERVAL, self.until_reached(newest)).await.is_err() {

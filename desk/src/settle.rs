@@ -95,7 +95,14 @@ impl Desk {
         let signer = self.names.signer(&party)?;
         let record = match operation {
             DeskOperation::Referenced(reference, commitment) => {
-                self.once(token, &signer, reference, &commitment).await?
+                match self.once(token, &signer, reference, &commitment).await {
+                    Ok(record) => record,
+                    Err(failure) => {
+                        return Err(
+                            Box::pin(self.with_mismatch(failure, self.meant_proposal(instruction, party))).await
+                        );
+                    }
+                }
             }
             DeskOperation::Cancel(kind, name) => Box::pin(self.cancel(&signer, kind, &name)).await?,
         };

@@ -7,16 +7,21 @@ use crate::desk::Desk;
 use crate::view::time_text;
 
 impl Desk {
+    /// Such as `alice pays 10.00 USD to bob, and bob pays 1 BOND to alice`.
+    pub(crate) async fn legs_text(&self, legs: &[Leg], kind: EventKind) -> Result<String, Problem> {
+        let (book, mut texts) = (self.names.book(), Vec::new());
+        let verb = if kind == EventKind::Issued { "issues" } else { "pays" };
+        for Leg { payer, receiver, asset, quantity } in legs {
+            let (payer, receiver) = (book.party_text(payer), book.party_text(receiver));
+            texts.push(format!("{payer} {verb} {} to {receiver}", self.amount_text(asset, quantity).await?));
+        }
+        Ok(texts.join(", and "))
+    }
+
     pub(crate) async fn words(&self, body: &Body) -> Result<Vec<String>, Problem> {
         let (book, mut words) = (self.names.book(), Vec::new());
         for event in SettlementEvent::of(body.id(), Sequence::default(), body) {
-            let mut legs = Vec::new();
-            for Leg { payer, receiver, asset, quantity } in &event.legs {
-                let (payer, receiver) = (book.party_text(payer), book.party_text(receiver));
-                let verb = if event.kind == EventKind::Issued { "issues" } else { "pays" };
-                legs.push(format!("{payer} {verb} {} to {receiver}", self.amount_text(asset, quantity).await?));
-            }
-            let legs = legs.join(", and ");
+            let legs = self.legs_text(&event.legs, event.kind).await?;
             match event.kind {
                 EventKind::Paid | EventKind::Issued => words.push(format!("{legs}.")),
                 EventKind::Proposed => words.push(format!("Proposed: {legs}.")),

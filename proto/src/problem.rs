@@ -111,7 +111,7 @@ problems! {
     /// Too few validators are reachable to certify transactions.
     305 NoValidators (Elsewhere, None, Unavailable, 503) => "Check that the validators are running, that the nodes can reach them, and that their keys are configured (`seriatim admin status`).";
     /// The requested item does not exist.
-    306 NotFound (Never, None, NotFound, 404) => "Check the path or the identifier. If the item is only moments old, repeat the read with `linearizable` consistency.";
+    306 NotFound (Never, None, NotFound, 404) => "Check the path or the identifier. If you asked a node for an item that is only moments old, repeat the read with `linearizable` consistency.";
     /// A field of the request is missing or invalid.
     307 BadRequest (Never, None, InvalidArgument, 400) => "Correct the named fields.";
     /// The requested part of the history was pruned, or the ledger has not come that far.
@@ -144,8 +144,8 @@ problems! {
     321 DoubtfulAnswer (Elsewhere, Unknown, Internal, 502) => "Compare the versions of client and node. If they agree, do not trust this node.";
     /// The client cancelled the request before the response.
     322 Cancelled (Never, Unknown, Cancelled, 499) => "Until valid_until has passed, send the same bytes again or ask for the transaction.";
-    /// The node cannot read or write its data.
-    323 StorageFailed (Elsewhere, Unknown, Internal, 500) => "Use another node. The node's log names the file. If the disk is faulty, replace the node.";
+    /// The node or desk cannot read or write its data.
+    323 StorageFailed (Elsewhere, Unknown, Internal, 500) => "Use another node or desk. The log names the file. Correct a file that was edited by hand. If a node's disk is faulty, replace the node.";
     /// The node is starting: it is reading its disks or looking for the other members.
     324 Starting (Elsewhere, None, Unavailable, 503) => "Use another node, or wait. If it takes long, the node's log says what it is waiting for.";
     /// The attestation was refused: it does not continue the chain of a configured prover.

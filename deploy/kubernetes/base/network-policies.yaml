@@ -22,7 +22,7 @@ spec:
     - to:
         - podSelector:
             matchLabels: {app.kubernetes.io/component: desk}
-      ports: [{port: 7780, protocol: TCP}]
+      ports: [{port: 7800, protocol: TCP}]
     # The trace collector.
     - to:
         - namespaceSelector:

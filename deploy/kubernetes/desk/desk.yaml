@@ -18,7 +18,7 @@ spec:
             matchLabels: {seriatim-client: "true"}
           podSelector:
             matchLabels: {seriatim-client: "true"}
-      ports: [{port: 7780, protocol: TCP}]
+      ports: [{port: 7800, protocol: TCP}]
 ---
 apiVersion: v1
 kind: Service
@@ -30,7 +30,7 @@ metadata:
 spec:
   selector: {app.kubernetes.io/component: desk}
   ports:
-    - {name: http, port: 7780, targetPort: http}
+    - {name: http, port: 7800, targetPort: http}
 ---
 apiVersion: apps/v1
 kind: StatefulSet
@@ -88,9 +88,9 @@ spec:
           env:
             - name: SERIATIM_ENDPOINTS
               valueFrom: {configMapKeyRef: {name: nodes, key: NODES}}
-            - {name: SERIATIM_HTTP_LISTEN, value: "0.0.0.0:7780"}
+            - {name: SERIATIM_HTTP_LISTEN, value: "0.0.0.0:7800"}
           ports:
-            - {name: http, containerPort: 7780}
+            - {name: http, containerPort: 7800}
           startupProbe:
             httpGet: {path: /health/startup, port: http}
             periodSeconds: 2

@@ -14,7 +14,9 @@ fn a_swap_settles_only_if_both_sides_state_the_same() {
         let proposed = office.settle(propose("T-1")).await;
         assert_eq!((&proposed["status"], &proposed["kind"]), (&json!("open"), &json!("swap")));
         assert_eq!(texts(&office.get("parties/alice/balances").await, "/locked"), ["100.50 USD"]);
-        assert_eq!(office.refusal(but(&accept("T-1"), json!({ "receive": "100.51 USD" }))).await, 420);
+        let other = office.post("settlements", but(&accept("T-1"), json!({ "receive": "100.51 USD" }))).await;
+        assert_eq!(other["code"], 420);
+        assert!(other["detail"].as_str().unwrap().contains("alice pays 100.50 USD to bob"), "{other}");
         let settled = office.settle(but(&accept("B-9"), json!({ "counterparty_reference": "T-1" }))).await;
         assert_eq!((&settled["status"], &settled["reference"]), (&json!("settled"), &json!("B-9")));
         assert_eq!(texts(&settled["references"], "/reference"), ["T-1", "B-9"]);
@@ -37,7 +39,7 @@ fn a_proposal_is_withdrawn_rejected_or_returned_after_its_expiry() {
             let ended = office.settle(cancel.clone()).await;
             assert_eq!((&ended["status"], &office.settle(cancel.clone()).await), (&json!(status), &ended));
             assert_eq!(office.settle(propose(reference)).await["status"], status);
-            assert_eq!(office.refusal(accept(reference)).await, 420);
+            assert_eq!(office.refusal(accept(reference)).await, 422);
         }
         assert_eq!(office.refusal(but(&withdraw, json!({ "reference": "USD" }))).await, 420);
         office.settle(but(&propose("E"), json!({ "expires_in": "10s" }))).await;
@@ -137,5 +139,16 @@ fn an_asset_is_paid_by_its_own_strategy() {
             assert!(!transactions.contains(""), "{results}");
             assert_eq!(transactions.len() == 40, is_serial, "{symbol}: {}", transactions.len());
         }
+    });
+}
+
+#[test]
+fn a_description_from_elsewhere_counts_at_once() {
+    at_a_desk(async |office, ledger, folder| {
+        let other = Office::open(ledger, folder, "second").await;
+        assert_eq!(other.get("assets/EUR@alice").await["decimals"], json!(null));
+        office.done("assets", json!({ "issuer": "alice", "symbol": "EUR", "name": "euro", "decimals": 2 })).await;
+        let issue = json!({ "action": "issue", "reference": "E", "party": "alice", "deliver": "7 EUR@alice" });
+        assert_eq!(other.settle(issue).await["legs"][0]["minor_units"], "700");
     });
 }

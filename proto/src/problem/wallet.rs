@@ -121,6 +121,11 @@ pub(super) const CATALOGUE: &[CatalogueEntry] = &[
         advice: "Choose another name. To change what a party's name or a symbol stands for, edit the address book. The description of an asset never changes.",
         ..refusal(421, "NameTaken")
     },
+    CatalogueEntry {
+        meaning: "The proposal was rejected or withdrawn, or it has expired.",
+        advice: "Ask the counterparty to propose again, under a new reference.",
+        ..refusal(422, "ProposalEnded")
+    },
 ];
 
 /// A call that cannot succeed, whatever the party holds.

@@ -21,7 +21,7 @@ use tls::{Files, Role};
 use super::endpoints::LOCAL_NODES;
 use super::role::{self, RoleArgs};
 
-const PORT: u16 = 7780;
+const PORT: u16 = 7800;
 const STRATEGY: &str = "shards:4:200";
 /// How long the desk tries to reach a first node before it says that there is none. It goes on trying.
 const CONTACT_PATIENCE: Duration = Duration::from_secs(2);
@@ -33,9 +33,9 @@ Every option can also be set by the environment variable named above, or in a TO
 
 With `seriatim dev` running:
     seriatim desk
-    curl -H \"Authorization: Bearer $(cat data/desk/admin.token)\" http://127.0.0.1:7780/v1/parties -d '{\"name\": \"alice\"}'
+    curl -H \"Authorization: Bearer $(cat data/desk/admin.token)\" http://127.0.0.1:7800/v1/parties -d '{\"name\": \"alice\"}'
 
-Try every call at http://127.0.0.1:7780/docs/. The manual is docs/desk.md.")]
+Try every call at http://127.0.0.1:7800/docs/. The manual is docs/desk.md.")]
 pub(super) struct DeskArgs {
     #[command(flatten)]
     role: RoleArgs<DeskSettings>,
@@ -53,7 +53,7 @@ pub(super) struct DeskArgs {
         /// Addresses of nodes [default: a node on this machine, or those of `seriatim dev` and Compose]
         #[arg(long, aliases = ["endpoint", "nodes"], env = "SERIATIM_ENDPOINTS", value_name = "HOST:PORT,…")]
         endpoints: AddressList,
-        /// Address to serve HTTP on; port 0 picks a free port [default: 127.0.0.1:7780]
+        /// Address to serve HTTP on; port 0 picks a free port [default: 127.0.0.1:7800]
         #[arg(long, alias = "listen", env = "SERIATIM_HTTP_LISTEN", value_name = "ADDRESS")]
         http_listen: SocketAddr,
         /// Directory for the journal, the outbox, tokens and the access log [default: data/desk]

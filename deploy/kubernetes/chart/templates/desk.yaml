@@ -8,7 +8,7 @@ metadata:
 spec:
   selector: {app.kubernetes.io/component: desk}
   ports:
-    - {name: http, port: 7780, targetPort: http}
+    - {name: http, port: 7800, targetPort: http}
 ---
 apiVersion: apps/v1
 kind: StatefulSet
@@ -42,7 +42,7 @@ spec:
           env:
             - name: SERIATIM_ENDPOINTS
               valueFrom: {configMapKeyRef: {name: nodes, key: NODES}}
-            - {name: SERIATIM_HTTP_LISTEN, value: "{{ .Values.ipv6 | ternary "[::]" "0.0.0.0" }}:7780"}
+            - {name: SERIATIM_HTTP_LISTEN, value: "{{ .Values.ipv6 | ternary "[::]" "0.0.0.0" }}:7800"}
             {{- if .Values.tls.enabled }}
             {{- include "seriatim.tlsEnv" "/tls/tls" | nindent 12 }}
             {{- end }}
@@ -56,7 +56,7 @@ spec:
             {{- toYaml . | nindent 12 }}
             {{- end }}
           ports:
-            - {name: http, containerPort: 7780}
+            - {name: http, containerPort: 7800}
           startupProbe:
             {{ include "seriatim.probe" (list $ "startup") }}
             periodSeconds: 2
@@ -127,6 +127,6 @@ spec:
             matchLabels: {seriatim-client: "true"}
           podSelector:
             matchLabels: {seriatim-client: "true"}
-      ports: [{port: 7780, protocol: TCP}]
+      ports: [{port: 7800, protocol: TCP}]
 {{- end }}
 {{- end }}

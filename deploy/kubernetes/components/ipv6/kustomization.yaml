@@ -13,8 +13,8 @@ patches:
       kind: StatefulSet
       name: seriatim-desk
     patch: |
-      - {op: test, path: /spec/template/spec/containers/0/env/1/value, value: '0.0.0.0:7780'}
-      - {op: replace, path: /spec/template/spec/containers/0/env/1/value, value: '[::]:7780'}
+      - {op: test, path: /spec/template/spec/containers/0/env/1/value, value: '0.0.0.0:7800'}
+      - {op: replace, path: /spec/template/spec/containers/0/env/1/value, value: '[::]:7800'}
   - target:
       kind: Deployment
       name: seriatim-validator
