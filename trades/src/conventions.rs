@@ -1,0 +1,271 @@
+//! What a single value leaves open: the decimal mark, the order of day and month, and whose file it is.
+//!
+//! The review reads every value once, and learns from those that have only one reading. A convention counts as proved if some
+//! value shows it, and none shows the opposite.
+
+use std::fmt;
+use std::str::FromStr;
+
+use crate::date::{self, CalendarDay};
+use crate::fault::{LineFault, quoted};
+use crate::number;
+
+/// How many parties a question offers.
+const OWNERS_OFFERED_MAX: usize = 20;
+
+/// What the reader of a file knows beforehand.
+#[derive(Debug, Clone)]
+pub struct ReadingOptions {
+    /// Later settlement dates are not due.
+    pub today: CalendarDay,
+    /// `None` leaves it to the file.
+    pub decimal_mark: Option<DecimalMark>,
+    /// `None` leaves it to the file.
+    pub date_order: Option<DateOrder>,
+    /// The parties whose file it may be. A line that names no party of its own needs exactly one.
+    pub owners: Vec<String>,
+}
+
+/// What stands before the decimals.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum DecimalMark {
+    /// 1,000.50
+    Point,
+    /// 1.000,50
+    Comma,
+}
+
+/// What comes first in a date that ends with the year.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum DateOrder {
+    /// 03/04/2027 is in April.
+    DayFirst,
+    /// 03/04/2027 is in March.
+    MonthFirst,
+}
+
+impl FromStr for DecimalMark {
+    type Err = &'static str;
+
+    fn from_str(text: &str) -> Result<Self, Self::Err> {
+        match text.trim().to_ascii_lowercase().as_str() {
+            "point" | "dot" | "." => Ok(Self::Point),
+            "comma" | "," => Ok(Self::Comma),
+            _ => Err("is `point` or `comma`"),
+        }
+    }
+}
+
+impl FromStr for DateOrder {
+    type Err = &'static str;
+
+    fn from_str(text: &str) -> Result<Self, Self::Err> {
+        match text.trim().to_ascii_lowercase().as_str() {
+            "dmy" => Ok(Self::DayFirst),
+            "mdy" => Ok(Self::MonthFirst),
+            _ => Err("is `dmy` (day first) or `mdy` (month first)"),
+        }
+    }
+}
+
+/// The first value of a file that an option has to decide.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct FileQuestion {
+    /// Its line, from 1.
+    pub line: u64,
+    /// Its column.
+    pub column: String,
+    /// As it is written. Empty if the question is whose file it is.
+    pub value: String,
+    /// `decimal_mark`, `date_order` or `party`.
+    pub option: &'static str,
+    /// What it can mean.
+    pub readings: Vec<QuestionReading>,
+}
+
+/// One answer to a question.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct QuestionReading {
+    /// The value of the option.
+    pub answer: String,
+    /// What the file's value then means.
+    pub meaning: String,
+}
+
+impl FileQuestion {
+    /// The question without its readings.
+    #[must_use]
+    pub fn subject(&self) -> String {
+        match self.value.as_str() {
+            "" => format!("line {} does not say which party it is for", self.line),
+            value => {
+                format!("line {}: {} in column {} has two readings", self.line, quoted(value), quoted(&self.column))
+            }
+        }
+    }
+}
+
+impl fmt::Display for FileQuestion {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let reading = |it: &QuestionReading| format!("{} ({}={})", it.meaning, self.option, it.answer);
+        write!(
+            formatter,
+            "{}: {}",
+            self.subject(),
+            self.readings.iter().map(reading).collect::<Vec<_>>().join(" or ")
+        )
+    }
+}
+
+/// A value, and where it stands.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct PlacedValue<'a> {
+    pub(crate) line: u64,
+    pub(crate) column: &'a str,
+    pub(crate) text: &'a str,
+}
+
+impl PlacedValue<'_> {
+    pub(crate) fn fault(&self, why: &str) -> LineFault {
+        LineFault::new(self.column, format!("{} {why}", quoted(self.text)))
+    }
+}
+
+/// One convention with two alternatives.
+#[derive(Debug, Clone)]
+struct Convention {
+    option: &'static str,
+    answers: [&'static str; 2],
+    stated: Option<usize>,
+    /// For each alternative, whether a value fits only that one.
+    shown: [bool; 2],
+    first_ambiguous: Option<FileQuestion>,
+}
+
+impl Convention {
+    const fn new(option: &'static str, answers: [&'static str; 2], stated: Option<usize>) -> Self {
+        Self { option, answers, stated, shown: [false; 2], first_ambiguous: None }
+    }
+
+    fn decided(&self) -> Option<usize> {
+        self.stated.or(match self.shown {
+            [true, false] => Some(0),
+            [false, true] => Some(1),
+            [true, true] | [false, false] => None,
+        })
+    }
+
+    fn learn<T>(&mut self, readings: &[Option<T>; 2]) {
+        match readings {
+            [Some(_), None] => self.shown[0] = true,
+            [None, Some(_)] => self.shown[1] = true,
+            [Some(_), Some(_)] | [None, None] => {}
+        }
+    }
+
+    /// While the convention is undecided, the result is provisional: the review then ends with a question.
+    fn choose<T: PartialEq + Clone>(
+        &mut self,
+        value: PlacedValue<'_>,
+        readings: &[Option<T>; 2],
+        meaning: impl Fn(&T) -> String,
+    ) -> Result<T, LineFault> {
+        self.learn(readings);
+        if let [Some(one), Some(other)] = readings
+            && one != other
+            && self.first_ambiguous.is_none()
+        {
+            let reading =
+                |(answer, it): (&str, &T)| QuestionReading { answer: answer.to_owned(), meaning: meaning(it) };
+            self.first_ambiguous = Some(FileQuestion {
+                line: value.line,
+                column: value.column.to_owned(),
+                value: value.text.to_owned(),
+                option: self.option,
+                readings: self.answers.into_iter().zip([one, other]).map(reading).collect(),
+            });
+        }
+        let chosen = self.decided().unwrap_or(usize::from(readings[0].is_none()));
+        let contradiction = || value.fault(&format!("does not fit {}={}", self.option, self.answers[chosen]));
+        readings[chosen].clone().ok_or_else(contradiction)
+    }
+
+    fn question(&self) -> Option<FileQuestion> {
+        self.first_ambiguous.clone().filter(|_| self.decided().is_none())
+    }
+}
+
+/// What is known of a file's conventions.
+#[derive(Debug, Clone)]
+pub(crate) struct Conventions {
+    pub(crate) today: CalendarDay,
+    decimal_mark: Convention,
+    date_order: Convention,
+    owners: Vec<String>,
+    first_without_party: Option<u64>,
+}
+
+impl Conventions {
+    pub(crate) fn new(options: ReadingOptions) -> Self {
+        let mark = options.decimal_mark.map(|mark| usize::from(mark == DecimalMark::Comma));
+        let order = options.date_order.map(|order| usize::from(order == DateOrder::MonthFirst));
+        Self {
+            today: options.today,
+            decimal_mark: Convention::new("decimal_mark", ["point", "comma"], mark),
+            date_order: Convention::new("date_order", ["dmy", "mdy"], order),
+            owners: options.owners,
+            first_without_party: None,
+        }
+    }
+
+    /// Learns from a number that may not be needed itself.
+    pub(crate) fn learn_number(&mut self, text: &str) {
+        self.decimal_mark.learn(&['.', ','].map(|mark| number::with_mark(text, mark)));
+    }
+
+    /// Learns from a date that may not be needed itself.
+    pub(crate) fn learn_date(&mut self, text: &str) {
+        self.date_order.learn(&date::readings(text, self.today).unwrap_or_default());
+    }
+
+    /// A number above zero, with a decimal point if it has decimals.
+    pub(crate) fn number(&mut self, value: PlacedValue<'_>) -> Result<String, LineFault> {
+        if let Some(damage) = number::damage(value.text) {
+            return Err(value.fault(damage));
+        }
+        if value.text.starts_with(['-', '\u{2212}', '(']) || value.text.ends_with('-') {
+            return Err(value.fault("is negative: write it without a sign, the other columns give the direction"));
+        }
+        let readings = ['.', ','].map(|mark| number::with_mark(value.text.trim_start_matches('+'), mark));
+        if readings == [None, None] {
+            return Err(value.fault("is no number"));
+        }
+        // 1.500 would be as doubtful in the question as in the file
+        let meaning = |number: &String| number::product(number, "1", 0).unwrap_or_else(|| number.clone());
+        let number = self.decimal_mark.choose(value, &readings, meaning)?;
+        if number::is_zero(&number) { Err(value.fault("is not above zero")) } else { Ok(number) }
+    }
+
+    pub(crate) fn date(&mut self, value: PlacedValue<'_>) -> Result<CalendarDay, LineFault> {
+        let readings = date::readings(value.text, self.today).map_err(|why| value.fault(why))?;
+        self.date_order.choose(value, &readings, |day| day.in_words())
+    }
+
+    /// The party of a line that names none.
+    pub(crate) fn owner(&mut self, line: u64) -> Result<String, LineFault> {
+        self.first_without_party.get_or_insert(line);
+        self.owners.first().cloned().ok_or_else(|| LineFault::new("party", "is missing"))
+    }
+
+    pub(crate) fn questions(&self) -> Vec<FileQuestion> {
+        let reading = |name: &String| QuestionReading { answer: name.clone(), meaning: name.clone() };
+        let party = self.first_without_party.filter(|_| self.owners.len() > 1).map(|line| FileQuestion {
+            line,
+            column: "party".to_owned(),
+            value: String::new(),
+            option: "party",
+            readings: self.owners.iter().take(OWNERS_OFFERED_MAX).map(reading).collect(),
+        });
+        [self.decimal_mark.question(), self.date_order.question(), party].into_iter().flatten().collect()
+    }
+}

@@ -1,0 +1,111 @@
+//! Dates as people type them.
+
+use std::fmt;
+
+use chrono::{DateTime, Datelike, NaiveDate};
+
+use crate::number::is_digits;
+
+/// Each month in English, and then how its names begin in German, French, Spanish, Italian and Dutch.
+const MONTHS: [(&str, &[&str]); 12] = [
+    ("January", &["jan", "jän", "ene", "gen"]),
+    ("February", &["feb", "fév", "fev"]),
+    ("March", &["mar", "mär", "mrz", "maa", "mrt"]),
+    ("April", &["apr", "avr", "abr"]),
+    ("May", &["may", "mai", "mag", "mei"]),
+    ("June", &["jun", "juin", "giu"]),
+    ("July", &["jul", "juil", "lug"]),
+    ("August", &["aug", "aoû", "aou", "ago"]),
+    ("September", &["sep", "set"]),
+    ("October", &["oct", "okt", "ott"]),
+    ("November", &["nov"]),
+    ("December", &["dec", "dez", "déc", "dic"]),
+];
+/// Words that add nothing to a date. A weekday is recognised by its first three letters.
+const FILLERS: [&str; 8] = ["st", "nd", "rd", "th", "of", "de", "er", "the"];
+const WEEKDAYS: [&str; 7] = ["mon", "tue", "wed", "thu", "fri", "sat", "sun"];
+
+/// A day, without a time zone.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub struct CalendarDay(NaiveDate);
+
+impl CalendarDay {
+    /// The day in UTC at so many milliseconds after 1970.
+    #[must_use]
+    pub fn at(unix_millis: u64) -> Self {
+        let time = i64::try_from(unix_millis).ok().and_then(DateTime::from_timestamp_millis);
+        Self(time.map_or(NaiveDate::MAX, |time| time.date_naive()))
+    }
+
+    /// Such as `3 April 2027`, which nobody can misread.
+    pub(crate) fn in_words(self) -> String {
+        let month = (1..).zip(MONTHS).find(|(number, _)| *number == self.0.month()).map_or("", |(_, (name, _))| name);
+        format!("{} {month} {}", self.0.day(), self.0.year())
+    }
+
+    fn of(year: &str, month: &str, day: &str) -> Option<Self> {
+        let year = match year.len() {
+            2 => 2000 + year.parse::<i32>().ok()?,
+            4 => year.parse().ok().filter(|year| *year >= 1970)?,
+            _ => return None,
+        };
+        NaiveDate::from_ymd_opt(year, month.parse().ok()?, day.parse().ok()?).map(Self)
+    }
+
+    fn days_from(self, other: Self) -> i64 {
+        (self.0 - other.0).num_days().abs()
+    }
+}
+
+impl fmt::Display for CalendarDay {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.0.fmt(formatter)
+    }
+}
+
+/// The date if the day comes first, and if the month does. They are equal if its form leaves no doubt.
+pub(crate) fn readings(text: &str, today: CalendarDay) -> Result<[Option<CalendarDay>; 2], &'static str> {
+    let text = without_time(text).to_lowercase();
+    let is_filler = |word: &&str| FILLERS.contains(word) || WEEKDAYS.iter().any(|day| word.starts_with(day));
+    let numbers: Vec<&str> = text.split(|sign: char| !sign.is_ascii_digit()).filter(|part| !part.is_empty()).collect();
+    let words = text.split(|sign: char| !sign.is_alphabetic()).filter(|word| !word.is_empty() && !is_filler(word));
+    let words: Vec<&str> = words.collect();
+    let found = match (numbers.as_slice(), words.as_slice()) {
+        ([serial], []) if serial.len() == 5 => {
+            return Err("is a spreadsheet's count of days: format the column as a date");
+        }
+        ([digits], []) if digits.len() == 8 => [CalendarDay::of(&digits[..4], &digits[4..6], &digits[6..]); 2],
+        ([year, month, day], []) if year.len() == 4 => [CalendarDay::of(year, month, day); 2],
+        ([first, second, year], []) => {
+            let found = [CalendarDay::of(year, second, first), CalendarDay::of(year, first, second)];
+            let is_likelier = |year_first: CalendarDay| {
+                found.iter().flatten().all(|other| year_first.days_from(today) < other.days_from(today))
+            };
+            if CalendarDay::of(first, second, year).is_some_and(is_likelier) {
+                return Err("may begin with the year: write the year with four digits");
+            }
+            found
+        }
+        ([year, day], [month]) if year.len() == 4 => [with_month_name(year, month, day); 2],
+        ([day, year], [month]) => [with_month_name(year, month, day); 2],
+        _ => [None; 2],
+    };
+    if found == [None; 2] { Err("is no date: write it as 2027-04-03") } else { Ok(found) }
+}
+
+/// The date at the start of an XML date or time, which may have a zone.
+pub(crate) fn of_xml(text: &str) -> Option<CalendarDay> {
+    let parts: Vec<&str> = text.get(.."2027-04-03".len())?.split('-').collect();
+    let [year, month, day] = parts.as_slice() else { return None };
+    CalendarDay::of(year, month, day).filter(|_| year.len() == 4)
+}
+
+fn with_month_name(year: &str, name: &str, day: &str) -> Option<CalendarDay> {
+    let month = MONTHS.iter().position(|(_, starts)| starts.iter().any(|start| name.starts_with(start)))?;
+    CalendarDay::of(year, &(month + 1).to_string(), day)
+}
+
+fn without_time(text: &str) -> &str {
+    let before_minutes = text.split_once(':').and_then(|(before, _)| before.rsplit_once([' ', 'T']));
+    before_minutes.filter(|(_, hour)| is_digits(hour)).map_or(text, |(date, _)| date)
+}

@@ -1,0 +1,58 @@
+//! What can be wrong with a file, and with one of its lines.
+
+use std::io;
+
+use crate::conventions::FileQuestion;
+
+/// How much of a value a message quotes, in characters.
+const QUOTED_CHARACTERS_MAX: usize = 60;
+
+/// Why a file gives no lines.
+#[derive(Debug, thiserror::Error)]
+pub enum ReviewFault {
+    /// It cannot be read.
+    #[error(transparent)]
+    Unreadable(#[from] UnreadableFile),
+    /// It can be read in several ways. There is at most one question for each option.
+    #[error("{}", .0.iter().map(ToString::to_string).collect::<Vec<_>>().join(". "))]
+    Questions(Vec<FileQuestion>),
+}
+
+/// Why a file cannot be read.
+#[derive(Debug, thiserror::Error)]
+pub enum UnreadableFile {
+    /// Its content is at fault. The text names the cause and the remedy.
+    #[error("{0}")]
+    Content(String),
+    /// The disk has failed.
+    #[error(transparent)]
+    Io(#[from] io::Error),
+}
+
+impl UnreadableFile {
+    pub(crate) fn at(line: u64, why: impl std::fmt::Display) -> Self {
+        Self::Content(format!("line {line}: {why}"))
+    }
+}
+
+/// Why one line is not understood. The other lines are not affected.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[error("{field}: {reason}")]
+pub struct LineFault {
+    /// The column or the element, as the file names it.
+    pub field: String,
+    /// What is wrong with it.
+    pub reason: String,
+}
+
+impl LineFault {
+    pub(crate) fn new(field: &str, reason: impl Into<String>) -> Self {
+        Self { field: field.to_owned(), reason: reason.into() }
+    }
+}
+
+/// A value of the file for a message: short, and without control characters.
+pub(crate) fn quoted(value: &str) -> String {
+    let shown = value.chars().take(QUOTED_CHARACTERS_MAX).map(|sign| if sign.is_control() { ' ' } else { sign });
+    format!("\"{}\"", shown.collect::<String>())
+}

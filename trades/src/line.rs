@@ -1,0 +1,112 @@
+//! What a line of a file asks for, whatever the kind of file.
+
+use std::fmt;
+
+use crate::date::CalendarDay;
+use crate::fault::LineFault;
+
+/// A row of a table, or one message.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct FileLine {
+    /// The line of the file on which it begins, from 1.
+    pub number: u64,
+    /// The reference under which it settles.
+    pub reference: Option<String>,
+    /// Whether it is to be settled now.
+    pub due: LineDue,
+    /// What it asks for.
+    pub order: Result<LineOrder, LineFault>,
+}
+
+/// Whether a line is to be settled now.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum LineDue {
+    /// It has no settlement date, or one that has come.
+    Now,
+    /// Its settlement date is in the future.
+    On(CalendarDay),
+    /// Its sender has put it on hold.
+    Held,
+}
+
+/// What a line asks for.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum LineOrder {
+    /// One action of one party, such as a payment.
+    Instruction(WrittenInstruction),
+    /// A swap, whichever side proposes it.
+    Trade(WrittenTrade),
+    /// A party expects a delivery for which it gives nothing.
+    Receipt {
+        /// The party that receives.
+        party: String,
+        /// The party that delivers.
+        counterparty: String,
+        /// What is delivered.
+        receive: WrittenAmount,
+    },
+}
+
+/// The fields of a desk's instruction, other than the reference.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct WrittenInstruction {
+    /// `pay`, `issue`, `propose`, `accept`, `reject` or `withdraw`.
+    pub action: &'static str,
+    /// The party that acts.
+    pub party: String,
+    /// The other party.
+    pub counterparty: Option<String>,
+    /// What the party gives.
+    pub deliver: Option<WrittenAmount>,
+    /// What the party gets.
+    pub receive: Option<WrittenAmount>,
+    /// How long a proposal stays open.
+    pub expires_in: Option<String>,
+    /// The counterparty's reference, if it has another one.
+    pub counterparty_reference: Option<String>,
+    /// The id of proposed terms.
+    pub terms: Option<String>,
+}
+
+/// A swap as one of its parties sees it. If the file names a buyer and a seller, that is the seller.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct WrittenTrade {
+    /// The party that gives `deliver`.
+    pub party: String,
+    /// The party that gives `receive`.
+    pub counterparty: String,
+    /// What the party gives.
+    pub deliver: WrittenAmount,
+    /// What the party gets.
+    pub receive: WrittenAmount,
+    /// How long a proposal stays open.
+    pub expires_in: Option<String>,
+    /// The counterparty's reference, if it has another one.
+    pub counterparty_reference: Option<String>,
+    /// For whom the line speaks.
+    pub scope: TradeScope,
+}
+
+/// For whom a trade's line speaks.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum TradeScope {
+    /// For both parties, as far as the reader may act for them.
+    BothSides,
+    /// Only for its party. The other side sends a line of its own, which could not be recognised as the same trade.
+    OwnSide,
+}
+
+/// A number above zero, and an asset.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct WrittenAmount {
+    /// Digits, and perhaps a decimal point between them.
+    pub number: String,
+    /// As the file names it.
+    pub asset: String,
+}
+
+impl fmt::Display for WrittenAmount {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(formatter, "{} {}", self.number, self.asset)
+    }
+}

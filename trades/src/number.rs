@@ -1,0 +1,101 @@
+//! Numbers as spreadsheets write them. They stay digits, so they are exact.
+
+/// What separates groups of digits in every country that uses it.
+const GROUP_SEPARATORS: [char; 7] = [' ', '\u{a0}', '\u{202f}', '\u{2009}', '\'', '\u{2019}', '_'];
+const CURRENCY_SIGNS: [char; 4] = ['$', '€', '£', '¥'];
+
+/// The number with a decimal point and without groups, if it is well-formed with this decimal mark.
+pub(crate) fn with_mark(text: &str, mark: char) -> Option<String> {
+    let (whole, fraction) = text.split_once(mark).map_or((text, None), |(whole, rest)| (whole, Some(rest)));
+    let whole = if whole.is_empty() && fraction.is_some() { "0".to_owned() } else { ungrouped(whole)? };
+    match fraction {
+        None => Some(whole),
+        Some(fraction) => is_digits(fraction).then(|| format!("{whole}.{fraction}")),
+    }
+}
+
+/// Groups have three digits. In India, those before the last one have two.
+fn ungrouped(whole: &str) -> Option<String> {
+    let Some(separator) = whole.chars().find(|sign| !sign.is_ascii_digit()) else {
+        return is_digits(whole).then(|| whole.to_owned());
+    };
+    let groups: Vec<&str> = whole.split(separator).collect();
+    let [first, middle @ .., last] = groups.as_slice() else { return None };
+    let has_groups_of = |digits| first.len() <= digits && middle.iter().all(|group| group.len() == digits);
+    let is_grouped = (matches!(separator, '.' | ',') || GROUP_SEPARATORS.contains(&separator))
+        && groups.iter().all(|group| is_digits(group))
+        && !first.starts_with('0')
+        && last.len() == 3
+        && (has_groups_of(3) || (separator == ',' && has_groups_of(2)));
+    is_grouped.then(|| groups.concat())
+}
+
+pub(crate) fn is_digits(text: &str) -> bool {
+    !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_digit())
+}
+
+pub(crate) fn is_zero(number: &str) -> bool {
+    number.bytes().all(|byte| matches!(byte, b'0' | b'.'))
+}
+
+/// What a spreadsheet has done to a value, if it has destroyed it.
+pub(crate) fn damage(text: &str) -> Option<&'static str> {
+    // without a sign in the exponent, it may be a reference such as 12E45
+    let is_scientific = text.split_once(['E', 'e']).is_some_and(|(mantissa, exponent)| {
+        let digits = mantissa.split_once(['.', ',']);
+        let has_fraction = digits.is_some_and(|(one, rest)| one.len() == 1 && is_digits(one) && is_digits(rest));
+        match exponent.strip_prefix('+') {
+            Some(exponent) => is_digits(exponent) && (has_fraction || is_digits(mantissa)),
+            None => has_fraction && is_digits(exponent.trim_start_matches('-')),
+        }
+    });
+    if is_scientific {
+        return Some(
+            "is in scientific notation, so a spreadsheet may have dropped digits: format the column as text, and enter it again",
+        );
+    }
+    let is_error = text.starts_with('#') && (text.ends_with(['!', '?', '#']) || matches!(text, "#N/A" | "#NV"));
+    is_error.then_some("is a spreadsheet's error, not a value")
+}
+
+/// Separates a number from the asset, currency sign or percent sign before or after it.
+pub(crate) fn split_unit(text: &str) -> (&str, Option<&str>) {
+    let is_sign = |sign: char| CURRENCY_SIGNS.contains(&sign) || sign == '%';
+    let is_word = |word: &str| word.chars().any(|sign| sign.is_alphabetic() || is_sign(sign));
+    let is_unit = |word: &str| is_word(word) && damage(word).is_none();
+    if let Some((number, unit)) = text.rsplit_once(char::is_whitespace)
+        && is_unit(unit)
+        && !unit.ends_with(is_sign)
+    {
+        return (number.trim(), Some(unit));
+    }
+    let (before, after) = (text.trim_start_matches(is_sign), text.trim_end_matches(is_sign));
+    if before.len() < text.len() {
+        return (before.trim(), text.strip_suffix(before));
+    }
+    if after.len() < text.len() {
+        return (after.trim(), text.strip_prefix(after));
+    }
+    match text.split_once(char::is_whitespace) {
+        Some((unit, number)) if is_unit(unit) => (number.trim(), Some(unit)),
+        Some(_) | None => (text, None),
+    }
+}
+
+/// The exact product of two numbers, divided by ten to the power of `shift`. `None` if it exceeds 38 digits.
+pub(crate) fn product(one: &str, other: &str, shift: usize) -> Option<String> {
+    let scaled = |number: &str| {
+        let (whole, fraction) = number.split_once('.').unwrap_or((number, ""));
+        let fraction = fraction.trim_end_matches('0');
+        Some((format!("{whole}{fraction}").parse::<u128>().ok()?, fraction.len()))
+    };
+    let ((one, one_decimals), (other, other_decimals)) = (scaled(one)?, scaled(other)?);
+    let decimals = one_decimals + other_decimals + shift;
+    let digits = one.checked_mul(other)?.to_string();
+    let digits = "0".repeat((decimals + 1).saturating_sub(digits.len())) + &digits;
+    let (whole, fraction) = digits.split_at(digits.len() - decimals);
+    Some(match fraction.trim_end_matches('0') {
+        "" => whole.to_owned(),
+        fraction => format!("{whole}.{fraction}"),
+    })
+}

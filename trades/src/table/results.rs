@@ -1,0 +1,58 @@
+//! Writes a row again, with its result.
+
+use super::columns::key_of;
+use super::layout::TableLayout;
+use super::rows::TableRow;
+use crate::answer::LineOutcome;
+
+const RESULT_COLUMNS: [&str; 4] = ["result", "result_code", "result_detail", "result_transaction"];
+
+impl TableLayout {
+    /// The row without its line end. An earlier answer gets new results in place of its old ones.
+    pub(crate) fn answer(&self, row: TableRow, outcome: Option<&LineOutcome>) -> String {
+        let TableRow { line, mut cells } = row;
+        let results = match outcome {
+            Some(outcome) => Some([
+                outcome.status.name().to_owned(),
+                outcome.code.map(|code| code.to_string()).unwrap_or_default(),
+                harmless(&outcome.detail),
+                outcome.transaction.as_ref().map(|(id, _)| harmless(id)).unwrap_or_default(),
+            ]),
+            None if line == self.header_line => Some(RESULT_COLUMNS.map(str::to_owned)),
+            None => None,
+        };
+        if let Some(results) = results {
+            let width = self.header.len();
+            cells.resize(cells.len().max(width), String::new());
+            // surplus cells stay beyond the header, so that the row fails again
+            let place = self.earlier_results().map_or(width..width, |start| start..start + RESULT_COLUMNS.len());
+            cells.splice(place, results);
+        }
+        let delimiter = char::from(self.delimiter);
+        let written = |cell: String| match cell.contains([delimiter, '"', '\n']) {
+            true => format!("\"{}\"", cell.replace('"', "\"\"")),
+            false => cell,
+        };
+        cells.into_iter().map(written).collect::<Vec<_>>().join(&delimiter.to_string())
+    }
+
+    fn earlier_results(&self) -> Option<usize> {
+        let are_results =
+            |names: &[String]| names.iter().zip(RESULT_COLUMNS).all(|(name, result)| key_of(name) == key_of(result));
+        self.header.windows(RESULT_COLUMNS.len()).rposition(are_results)
+    }
+}
+
+/// Text that no spreadsheet takes for a formula, not even one that splits the row at another delimiter.
+fn harmless(text: &str) -> String {
+    let (mut written, mut may_begin_cell) = (String::with_capacity(text.len()), true);
+    for sign in text.chars() {
+        if may_begin_cell && matches!(sign, '=' | '+' | '-' | '@') {
+            written.push('\'');
+        }
+        written.push(if sign.is_control() { ' ' } else { sign });
+        let is_padding = sign.is_whitespace() || sign.is_control() || sign == '"';
+        may_begin_cell = matches!(sign, ',' | ';' | '|') || (may_begin_cell && is_padding);
+    }
+    written
+}

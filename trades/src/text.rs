@@ -1,0 +1,194 @@
+//! From bytes to text and back: what is no text at all, encodings, and line ends.
+
+use std::io::{self, BufRead, Read, Seek};
+
+use encoding_rs::{DecoderResult, Encoding, UTF_8, UTF_16BE, UTF_16LE, WINDOWS_1252};
+use encoding_rs_io::{DecodeReaderBytes, DecodeReaderBytesBuilder};
+
+use crate::fault::UnreadableFile;
+
+/// How much is read at once, and how much of the start decides the kind of file.
+const CHUNK_BYTES: usize = 32 * 1024;
+
+/// How a file's text is written as bytes.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct TextForm {
+    encoding: &'static Encoding,
+    pub(crate) has_byte_order_mark: bool,
+    pub(crate) line_end: &'static str,
+    pub(crate) is_markup: bool,
+}
+
+impl TextForm {
+    /// Reads the whole file: one byte at its end can show that it is not UTF-8.
+    pub(crate) fn of(source: &mut (impl Read + Seek)) -> Result<Self, UnreadableFile> {
+        let mut start = Vec::new();
+        source.rewind()?;
+        source.by_ref().take(u64::try_from(CHUNK_BYTES).unwrap_or(u64::MAX)).read_to_end(&mut start)?;
+        if let Some(cause) = foreign_format(&start) {
+            return Err(UnreadableFile::Content(cause.to_owned()));
+        }
+        let marked = Encoding::for_bom(&start).map(|(encoding, _)| encoding);
+        let stated = marked.or_else(|| unmarked_utf16(&start));
+        let encoding = match (stated, is_valid(source, stated.unwrap_or(UTF_8))?) {
+            (_, true) => stated.unwrap_or(UTF_8),
+            (None, false) => declared_encoding(&start).unwrap_or(WINDOWS_1252),
+            (Some(stated), false) => {
+                let name = stated.name();
+                return Err(UnreadableFile::Content(format!(
+                    "the file begins as {name}, and has bytes that are not: it is cut off or joined from several files"
+                )));
+            }
+        };
+        let (text, _) = encoding.decode_with_bom_removal(&start);
+        if text.contains('\0') {
+            return Err(UnreadableFile::Content("the file is not text: save it as CSV".to_owned()));
+        }
+        let line_end = match text.find(['\r', '\n']).and_then(|end| text.get(end..)) {
+            Some(rest) if rest.starts_with("\r\n") => "\r\n",
+            Some(rest) if rest.starts_with('\r') => "\r",
+            Some(_) | None => "\n",
+        };
+        let is_markup = text.trim_start().starts_with('<');
+        Ok(Self { encoding, has_byte_order_mark: marked.is_some(), line_end, is_markup })
+    }
+
+    pub(crate) fn charset(&self) -> &'static str {
+        self.encoding.name()
+    }
+
+    pub(crate) fn encode(&self, text: &str, bytes: &mut Vec<u8>) {
+        // the library writes no UTF-16
+        if self.encoding == UTF_16LE {
+            bytes.extend(text.encode_utf16().flat_map(u16::to_le_bytes));
+        } else if self.encoding == UTF_16BE {
+            bytes.extend(text.encode_utf16().flat_map(u16::to_be_bytes));
+        } else {
+            bytes.extend_from_slice(&self.encoding.encode(text).0);
+        }
+    }
+}
+
+fn foreign_format(start: &[u8]) -> Option<&'static str> {
+    let has = |part: &[u8]| start.windows(part.len()).any(|window| window == part);
+    Some(match start {
+        [] => "the file is empty",
+        [b'P', b'K', 3, 4, ..] if has(b"opendocument") => {
+            "the file is an OpenDocument spreadsheet (ods): save the sheet as CSV"
+        }
+        [b'P', b'K', 3, 4, ..] if has(b"xl/") || has(b"[Content_Types].xml") => {
+            "the file is an Excel workbook (xlsx) or another Office document: save the sheet as CSV"
+        }
+        [b'P', b'K', 3 | 5, 4 | 6, ..] => "the file is a zip archive: unpack it, and send each file by itself",
+        [0xD0, 0xCF, 0x11, 0xE0, ..] => "the file is an Excel workbook (xls, or encrypted): save the sheet as CSV",
+        [b'%', b'P', b'D', b'F', ..] => "the file is a PDF: export the trades as CSV from where it was made",
+        [0x1F, 0x8B, ..] => "the file is compressed with gzip: unpack it",
+        [0xFF, 0xFE, 0, 0, ..] | [0, 0, 0xFE, 0xFF, ..] => "the file is UTF-32: save it as UTF-8",
+        [b'{', b'1', b':', ..] => "the file has SWIFT MT messages: send ISO 20022 (sese.023) or CSV",
+        [b'{', b'"' | b'\n' | b'\r' | b' ', ..] | [b'[', b'{' | b'\n' | b'\r', ..] => {
+            "the file is JSON: send it to POST /v1/settlements, or save the trades as CSV"
+        }
+        _ => return None,
+    })
+}
+
+fn unmarked_utf16(start: &[u8]) -> Option<&'static Encoding> {
+    match start {
+        [1..=255, 0, 1..=255, 0, ..] => Some(UTF_16LE),
+        [0, 1..=255, 0, 1..=255, ..] => Some(UTF_16BE),
+        _ => None,
+    }
+}
+
+/// The encoding in an XML declaration, if it is one of single bytes.
+fn declared_encoding(start: &[u8]) -> Option<&'static Encoding> {
+    let text = String::from_utf8_lossy(start.strip_prefix(b"<?xml")?);
+    let label = text.split_once("?>")?.0.split_once("encoding")?.1.split(['"', '\'']).nth(1)?;
+    Encoding::for_label(label.as_bytes()).filter(|encoding| encoding.is_single_byte())
+}
+
+fn is_valid(source: &mut (impl Read + Seek), encoding: &'static Encoding) -> io::Result<bool> {
+    source.rewind()?;
+    let mut decoder = encoding.new_decoder_without_bom_handling();
+    // a byte becomes at most three
+    let (mut bytes, mut text) = (vec![0; CHUNK_BYTES], vec![0; 4 * CHUNK_BYTES]);
+    loop {
+        let length = source.read(&mut bytes)?;
+        let (result, ..) = decoder.decode_to_utf8_without_replacement(&bytes[..length], &mut text, length == 0);
+        if result != DecoderResult::InputEmpty || length == 0 {
+            return Ok(result == DecoderResult::InputEmpty);
+        }
+    }
+}
+
+/// A file as UTF-8 in which every line ends with `\n`, also the last one.
+#[derive(Debug)]
+pub(crate) struct TextReader<R> {
+    decoded: DecodeReaderBytes<R, Vec<u8>>,
+    buffer: Vec<u8>,
+    consumed: usize,
+    /// The last byte that was decoded.
+    previous: u8,
+    line: u64,
+    /// How many more bytes may be consumed before reading fails with [`io::ErrorKind::FileTooLarge`].
+    pub(crate) allowance_bytes: usize,
+}
+
+impl<R: Read + Seek> TextReader<R> {
+    pub(crate) fn new(mut source: R, form: &TextForm) -> io::Result<Self> {
+        source.rewind()?;
+        let decoded = DecodeReaderBytesBuilder::new().encoding(Some(form.encoding)).strip_bom(true).build(source);
+        Ok(Self { decoded, buffer: Vec::new(), consumed: 0, previous: b'\n', line: 1, allowance_bytes: usize::MAX })
+    }
+}
+
+impl<R> TextReader<R> {
+    /// The line of the next byte, from 1.
+    pub(crate) const fn line(&self) -> u64 {
+        self.line
+    }
+}
+
+impl<R: Read> BufRead for TextReader<R> {
+    fn fill_buf(&mut self) -> io::Result<&[u8]> {
+        if self.allowance_bytes == 0 {
+            return Err(io::ErrorKind::FileTooLarge.into());
+        }
+        while self.consumed == self.buffer.len() {
+            self.buffer.resize(CHUNK_BYTES, 0);
+            let length = self.decoded.read(&mut self.buffer)?;
+            self.buffer.truncate(length);
+            self.consumed = 0;
+            if length == 0 && matches!(self.previous, b'\n' | b'\r') {
+                break;
+            }
+            if length == 0 {
+                self.buffer.push(b'\n');
+            }
+            self.buffer.retain_mut(|byte| {
+                let before = std::mem::replace(&mut self.previous, *byte);
+                let is_second_half = before == b'\r' && *byte == b'\n';
+                if *byte == b'\r' {
+                    *byte = b'\n';
+                }
+                !is_second_half
+            });
+        }
+        Ok(&self.buffer[self.consumed..])
+    }
+
+    fn consume(&mut self, length: usize) {
+        let bytes = &self.buffer[self.consumed..self.consumed + length];
+        self.line += bytes.iter().map(|byte| u64::from(*byte == b'\n')).sum::<u64>();
+        self.consumed += length;
+        self.allowance_bytes = self.allowance_bytes.saturating_sub(length);
+    }
+}
+
+impl<R: Read> Read for TextReader<R> {
+    fn read(&mut self, into: &mut [u8]) -> io::Result<usize> {
+        let length = self.fill_buf()?.read(into)?;
+        self.consume(length);
+        Ok(length)
+    }
+}

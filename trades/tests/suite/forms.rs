@@ -1,0 +1,114 @@
+//! Each sample means the same however it is saved, or the cause is named.
+
+use trades::LineStatus;
+
+use crate::reading::{TRADES, answer, line_numbers, outcome, read, saved_forms};
+
+const SAMPLES: [(&str, &[&str]); 4] = [
+    (
+        TRADES,
+        &[
+            "T-1001: bob 5 BOND <> alice 502.50 USD",
+            "T-1002: bob 2 BOND <> alice 201.10 USD",
+            "T-1003: bob 1 BOND <> alice 99.75 USD",
+            "T-1004: bob 12 BOND <> alice 1206.00 USD on 2099-01-15",
+        ],
+    ),
+    (
+        include_str!("../../samples/blotter.csv"),
+        &["B-2001: alice 300.75 USD <> bob 3 BOND", "B-2002: alice 399.5 USD <> bob 4 BOND"],
+    ),
+    (
+        include_str!("../../samples/payments.csv"),
+        &["P-3001: alice pay bob 250.00 USD", "P-3002: alice pay bob 19.99 USD", "P-3003: bob pay alice 2 BOND"],
+    ),
+    (
+        include_str!("../../samples/instructions.csv"),
+        &[
+            "I-4001: alice issue 2500.00 USD",
+            "I-4002: alice pay bob 1000.50 USD",
+            "I-4003: alice propose bob 301.50 USD 3 BOND",
+            "I-4003: bob accept alice 3 BOND 301.50 USD",
+            "I-4004: alice propose bob 10.00 USD 1 BOND",
+            "I-4004: alice withdraw",
+        ],
+    ),
+];
+
+fn layouts(sample: &str) -> Vec<String> {
+    let each_row = |change: &dyn Fn(&str) -> String| sample.lines().map(|row| change(row) + "\n").collect::<String>();
+    let (header, rows) = sample.split_once('\n').unwrap();
+    let european = sample.replace(',', ";").replace('.', ",");
+    vec![
+        sample.to_owned(),
+        sample.replace(',', "\t"),
+        sample.replace(',', "|"),
+        sample.replace(',', " , "),
+        format!("sep=;\n{european}"),
+        format!("Geschäfte für März;;\n;;\n\n{european};;;\nSumme;;;;1.234,50\n"),
+        european,
+        format!("\"Trades, as of today\"\n\n{sample}\nTotal:,,,,20\nExported by the back office\n"),
+        format!("{}\n{rows}", header.to_uppercase().replace(' ', "_")),
+        format!("{header}\n{header}\n{rows}"),
+        sample.replace('\n', "\n\n"),
+        each_row(&|row| format!("\"{}\"", row.replace(',', "\",\""))),
+        each_row(&|row| format!(",{row},\"a \"\"note\"\",\nin two lines\",,")),
+        each_row(&|row| row.split(',').rev().collect::<Vec<_>>().join(",")),
+    ]
+}
+
+#[test]
+fn every_sample_and_its_answer_mean_the_same_in_every_saved_form() {
+    for (sample, expected) in SAMPLES {
+        for file in layouts(sample).iter().flat_map(|layout| saved_forms(layout)) {
+            assert_eq!(read(&file), expected, "{}", String::from_utf8_lossy(&file));
+            let answered = answer(&file, &outcome(LineStatus::Settled, "one, \"two\"; three"));
+            assert_eq!(read(&answered), expected, "{}", String::from_utf8_lossy(&answered));
+        }
+    }
+}
+
+#[test]
+fn a_reference_keeps_its_letters_in_every_encoding() {
+    for file in saved_forms("reference,to,amount,currency\nMärz-1,bob,1,USD\n") {
+        assert_eq!(read(file), ["März-1: alice pay bob 1 USD"]);
+    }
+    assert_eq!(read(b"reference;to;amount\nP;bob;1,50 \x80"), ["P: alice pay bob 1.50 EUR"]);
+}
+
+#[test]
+fn lines_are_counted_as_an_editor_counts_them() {
+    let file = "Title\n\nreference,to,amount,currency,note\nP-1,bob,1,USD,\"a\nb\"\n\nP-2,bob,1,USD\n";
+    for end in ["\n", "\r\n", "\r"] {
+        assert_eq!(line_numbers(&file.replace('\n', end)), [4, 7]);
+    }
+}
+
+#[test]
+fn what_is_no_table_of_trades_is_refused_with_its_cause() {
+    let files: [(&[u8], &str); 19] = [
+        (b"", "is empty"),
+        (b"PK\x03\x04....[Content_Types].xml", "xlsx"),
+        (b"PK\x03\x04....mimetypeapplication/vnd.oasis.opendocument.spreadsheet", "ods"),
+        (b"PK\x03\x04....trades.csv", "zip"),
+        (b"\xd0\xcf\x11\xe0", "xls"),
+        (b"%PDF-1.7", "PDF"),
+        (b"\x89PNG\r\n\x1a\n\0\0", "not text"),
+        (b"{\"action\": \"pay\"}", "JSON"),
+        (b"\xef\xbb\xbfreference,to,amount\nM\xe4rz,bob,1 USD", "begins as UTF-8"),
+        (b"T-1,alice,bob,5,BOND,1.00,USD", "no header"),
+        (b"reference,to,amount\n\n", "no row below"),
+        (b"reference,to,amount\nP,bob,1 USD\nQ,\"bob,1 USD\nR,bob,1 USD", "line 3: a quotation mark"),
+        (b"reference,to,amount,Amount\nP,bob,1 USD,2 USD", "mean the same"),
+        (b"buyer,seller,quantity,security,amount\n", "no column \"reference\""),
+        (b"reference,buyer,seller,quantity,security,cost\n", "no column \"amount\" or \"price\""),
+        (b"reference,counterparty,quantity,security,cost\n", "no column for the parties"),
+        (b"reference,counterparty,pieces,security,amount,currency\n", "no column for the parties"),
+        (b"reference,side,counterparty,pieces,security,amount\n", "no column \"quantity\""),
+        (b"<html><table></table></html>", "without a settlement instruction"),
+    ];
+    for (file, cause) in files {
+        let found = read(file).concat();
+        assert!(found.starts_with("refused: ") && found.contains(cause), "{cause}: {found}");
+    }
+}

@@ -1,0 +1,83 @@
+//! Settlement instructions of ISO 20022, and their answers.
+
+use trades::LineStatus;
+
+use crate::reading::{MESSAGES, answer, line_numbers, outcome, read, saved_forms};
+
+const EXPECTED: [&str; 3] =
+    ["S-5001: bob 5 BOND <> alice 502.50 USD", "S-5001: alice 502.50 USD <> bob 5 BOND", "BOB-2: bob pay alice 1 BOND"];
+
+fn first_message() -> &'static str {
+    &MESSAGES[MESSAGES.find("<Document").unwrap()..MESSAGES.find("</Document>").unwrap() + "</Document>".len()]
+}
+
+#[test]
+fn version_prefix_envelope_and_encoding_do_not_matter() {
+    let header = "<Message><AppHdr><BizMsgIdr>1</BizMsgIdr></AppHdr><!-- one --><Document ";
+    for text in [
+        MESSAGES.to_owned(),
+        MESSAGES.replace("001.11", "001.09"),
+        MESSAGES.replace('<', "<s:").replace("<s:/", "</s:").replace("<s:?", "<?").replace("xmlns", "xmlns:s"),
+        MESSAGES.replace("<Document ", header).replace("</Document>", "</Document></Message>"),
+        MESSAGES.replace("<Messages>", "").replace("</Messages>", "").replace("<Doc", "<?xml version=\"1.0\"?><Doc"),
+        MESSAGES.replace("S-5001", "\n S&#45;<![CDATA[50]]>01 "),
+        MESSAGES.replace('\n', ""),
+    ] {
+        for file in saved_forms(&text) {
+            assert_eq!(read(file), EXPECTED, "{text}");
+        }
+    }
+    assert_eq!(line_numbers(MESSAGES)[..2], [4, 24]);
+}
+
+#[test]
+fn an_instruction_means_one_thing_or_fails() {
+    let owner = "<AcctOwnr><Id><PrtryId><Id>bob</Id><Issr>Seriatim</Issr></PrtryId></Id></AcctOwnr>";
+    for (from, to, expected) in [
+        ("<CmonId>S-5001</CmonId>", "", "BOB-1: bob 5 BOND"),
+        (owner, "<AcctOwnr><Id><AnyBIC>BOBBDEFF</AnyBIC></Id></AcctOwnr>", ": BOBBDEFF 5 BOND"),
+        (owner, "", ": alice 5 BOND"),
+        ("<FinInstrmId>", "<FinInstrmId><ISIN>XS0000000009</ISIN>", "5 XS0000000009"),
+        ("Unit>", "FaceAmt>", "bob 5 BOND"),
+        ("502.50", "1.500", "alice 1.500 USD"),
+        ("2025-11-17", "2027-01-16+01:00", "on 2027-01-16"),
+        ("<SttlmParams>", "<SttlmParams><HldInd><Ind>true</Ind></HldInd>", " held"),
+        ("502.50", "502,50", "is no number"),
+        ("CRDT", "DBIT", "the same way"),
+        ("APMT", "DVP", "neither APMT nor FREE"),
+        ("SttlmAmt>", "OthrAmts>", "SttlmAmt/Amt: is missing"),
+        ("<Unit>5</Unit>", "<Unit>5</Unit><Unit>6</Unit>", "given twice"),
+        ("<TradDtls>", "<Lnkgs><PrcgPos><Cd>WITH</Cd></PrcgPos></Lnkgs><TradDtls>", "linked"),
+        ("SctiesSttlmTxInstr", "SctiesTxCxlReq", "only sese.023"),
+        ("</Document>", "", "refused: line 21: the file ends"),
+        ("</TxId>", "</Tx>", "refused: line 3: the XML is not well-formed"),
+        (
+            "<Document ",
+            "<!DOCTYPE d [<!ENTITY a \"b\">]><Document ",
+            "refused: line 1: the file has a DOCTYPE",
+        ),
+        ("BOB-1", "&a;", "refused: line 3: an entity"),
+        ("BOB-1", &"x".repeat(400_000), "exceeds 256 KiB"),
+        ("BOB-1", &"<a>".repeat(100), "nested"),
+    ] {
+        let found = read(first_message().replace(from, to)).concat();
+        assert!(found.contains(expected), "{expected}: {found}");
+    }
+}
+
+#[test]
+fn each_outcome_has_its_message() {
+    for (status, parts) in [
+        (LineStatus::Settled, ["sese.025", "<SttldAmt><Amt Ccy=\"USD\">502.50</Amt><CdtDbtInd>CRDT"]),
+        (LineStatus::Open, ["sese.024", "<Umtchd><Rsn><Cd><Cd>CMIS"]),
+        (LineStatus::NotDue, ["sese.024", "<Cd>FUTU</Cd>"]),
+        (LineStatus::Failed, ["<Rjctd>", "<AddtlRsnInf>307 a &lt; b</AddtlRsnInf>"]),
+        (LineStatus::Understood, ["sese.024", "<Id>DRYR</Id>"]),
+    ] {
+        let one = String::from_utf8(answer(first_message(), &outcome(status, "a < b"))).unwrap();
+        assert!(parts.iter().all(|part| one.contains(part)) && one.contains("<AcctOwnrTxId>BOB-1<"), "{one}");
+        assert!(!one.contains("<Messages>"));
+        let again = read(answer(MESSAGES, &outcome(status, "a < b")));
+        assert_eq!(again.iter().filter(|line| line.contains("only sese.023")).count(), 3, "{again:?}");
+    }
+}

@@ -1,0 +1,10 @@
+//! Files as people have them, read and answered in memory.
+#![expect(clippy::unwrap_used, reason = "tests")]
+
+mod reading;
+
+mod forms;
+mod values;
+mod iso;
+mod answers;
+mod memory;

@@ -1,0 +1,84 @@
+//! Reads a file into short texts that a table can state.
+
+use std::io::Cursor;
+
+use trades::{CalendarDay, FileLine, LineDue, LineOrder, LineOutcome, LineStatus, ReadingOptions, review};
+
+pub(crate) const TRADES: &str = include_str!("../../samples/trades.csv");
+pub(crate) const MESSAGES: &str = include_str!("../../samples/sese.023.xml");
+
+/// Alice's file on 15 January 2027.
+pub(crate) fn options() -> ReadingOptions {
+    let today = CalendarDay::at(1_800_000_000_000);
+    ReadingOptions { today, decimal_mark: None, date_order: None, owners: vec!["alice".to_owned()] }
+}
+
+/// One text for each line, or one for the file's fault.
+pub(crate) fn read_with(file: impl AsRef<[u8]>, options: ReadingOptions) -> Vec<String> {
+    match review(Cursor::new(&file), options) {
+        Ok(review) => review.read(Cursor::new(&file)).unwrap().map(|line| described(line.unwrap())).collect(),
+        Err(fault) => vec![format!("refused: {fault}")],
+    }
+}
+
+pub(crate) fn read(file: impl AsRef<[u8]>) -> Vec<String> {
+    read_with(file, options())
+}
+
+pub(crate) fn line_numbers(file: &str) -> Vec<u64> {
+    let review = review(Cursor::new(file), options()).unwrap();
+    review.read(Cursor::new(file)).unwrap().map(|line| line.unwrap().number).collect()
+}
+
+fn described(line: FileLine) -> String {
+    let order = match line.order {
+        Ok(LineOrder::Trade(it)) => format!("{} {} <> {} {}", it.party, it.deliver, it.counterparty, it.receive),
+        Ok(LineOrder::Receipt { party, counterparty, receive }) => format!("{party} awaits {counterparty} {receive}"),
+        Ok(LineOrder::Instruction(it)) => {
+            let amounts = [it.deliver, it.receive].into_iter().flatten().map(|amount| amount.to_string());
+            let words = [it.party, it.action.to_owned()].into_iter().chain(it.counterparty).chain(amounts);
+            words.collect::<Vec<_>>().join(" ")
+        }
+        Err(fault) => fault.to_string(),
+    };
+    let due = match line.due {
+        LineDue::Now => String::new(),
+        LineDue::On(day) => format!(" on {day}"),
+        LineDue::Held => " held".to_owned(),
+    };
+    format!("{}: {order}{due}", line.reference.unwrap_or_default())
+}
+
+pub(crate) fn outcome(status: LineStatus, detail: &str) -> LineOutcome {
+    let transaction = ("ab".repeat(32), "2027-01-15T08:00:00.000Z".to_owned());
+    LineOutcome {
+        status,
+        detail: detail.to_owned(),
+        code: (status == LineStatus::Failed).then_some(307),
+        is_unknown: false,
+        transaction: (status == LineStatus::Settled).then_some(transaction),
+    }
+}
+
+/// The answer if every line has this outcome.
+pub(crate) fn answer(file: impl AsRef<[u8]>, outcome: &LineOutcome) -> Vec<u8> {
+    let review = review(Cursor::new(&file), options()).unwrap();
+    let (mut writer, mut bytes) = (review.answer(Cursor::new(&file)).unwrap(), Vec::new());
+    (0..review.lines()).for_each(|_| writer.line(outcome, &mut bytes).unwrap());
+    writer.finish(&mut bytes).unwrap();
+    bytes
+}
+
+/// The text in each encoding, with each line end.
+pub(crate) fn saved_forms(text: &str) -> Vec<Vec<u8>> {
+    let mut forms = Vec::new();
+    for text in [text.to_owned(), text.replace('\n', "\r\n"), text.replace('\n', "\r"), text.trim_end().to_owned()] {
+        forms.push(text.chars().map(|sign| u8::try_from(sign).unwrap()).collect());
+        for text in [format!("\u{feff}{text}"), text] {
+            forms.push(text.encode_utf16().flat_map(u16::to_le_bytes).collect());
+            forms.push(text.encode_utf16().flat_map(u16::to_be_bytes).collect());
+            forms.push(text.into_bytes());
+        }
+    }
+    forms
+}

@@ -1,0 +1,119 @@
+//! Numbers and dates: read exactly, asked about, or refused by name.
+
+use trades::{DateOrder, DecimalMark, ReadingOptions};
+
+use crate::reading::{options, read, read_with};
+
+fn payments(amounts: &[&str]) -> String {
+    let rows: String = amounts.iter().map(|amount| format!("P;bob;{amount};USD\n")).collect();
+    format!("reference;to;amount;currency\n{rows}")
+}
+
+fn dated(dates: &[&str]) -> String {
+    let rows: String = dates.iter().map(|date| format!("P;bob;1 USD;{date}\n")).collect();
+    format!("reference;to;amount;value date\n{rows}")
+}
+
+#[test]
+fn a_number_is_exact_or_refused_with_its_cause() {
+    for (text, expected) in [
+        ("1,234.50", "bob 1234.50 USD"),
+        ("1.234,50", "bob 1234.50 USD"),
+        ("1 234,5", "bob 1234.5 USD"),
+        ("1\u{a0}234\u{a0}567", "bob 1234567 USD"),
+        ("1\u{202f}234,500", "bob 1234.500 USD"),
+        ("1'234.50", "bob 1234.50 USD"),
+        ("1.234.567", "bob 1234567 USD"),
+        ("12,34,567.00", "bob 1234567.00 USD"),
+        ("0,500", "bob 0.500 USD"),
+        ("1234.567", "bob 1234.567 USD"),
+        (".5", "bob 0.5 USD"),
+        ("$1,234.50", "bob 1234.50 USD"),
+        ("USD 1 234.50", "bob 1234.50 USD"),
+        ("5 usd@bank", "bob 5 usd@bank"),
+        ("=\"12\"", "bob 12 USD"),
+        ("12 €", "both in EUR and in USD"),
+        ("1.5 m", "both in m and in USD"),
+        ("5%", "both in % and in USD"),
+        ("5k", "is no number"),
+        ("1,23,4", "is no number"),
+        ("1 2", "is no number"),
+        ("1.2E+11", "scientific notation"),
+        ("1,2E+11 USD", "scientific notation"),
+        ("#####", "spreadsheet's error"),
+        ("#REF!", "spreadsheet's error"),
+        ("-5", "is negative"),
+        ("(5.00)", "is negative"),
+        ("0,00", "not above zero"),
+        ("", "amount: is empty"),
+    ] {
+        let found = read(payments(&[text])).concat();
+        assert!(found.contains(expected), "{text}: {found}");
+    }
+}
+
+#[test]
+fn an_ambiguous_number_is_decided_by_the_file_or_an_option_or_asked_about() {
+    let question = "refused: line 2: \"1,500\" in column \"amount\" has two readings: \
+                    1500 (decimal_mark=point) or 1.5 (decimal_mark=comma)";
+    assert_eq!(read(payments(&["1,500", "7"])), [question]);
+    assert_eq!(read(payments(&["1,500", "2.50", "2,50"])), [question]);
+    assert_eq!(read(payments(&["1,500", "2.50"]))[0], "P: alice pay bob 1500 USD");
+    assert_eq!(read(payments(&["1,500", "1.000.000"]))[0], "P: alice pay bob 1.500 USD");
+    let stated = ReadingOptions { decimal_mark: Some(DecimalMark::Comma), ..options() };
+    let found = read_with(payments(&["1.500", "2.50"]), stated);
+    assert_eq!(found, ["P: alice pay bob 1500 USD", "P: amount: \"2.50\" does not fit decimal_mark=comma"]);
+}
+
+#[test]
+fn a_date_is_read_as_people_type_it() {
+    let forms = "2027-04-23|2027/4/23|20270423|23.04.2027|23/4/27|4/23/2027|23-Apr-27|April 23rd, 2027|23. April 2027|\
+                 Friday, 23 April 2027|23 avr. 2027|2027-04-23T10:00:00Z|4/23/2027 9:30 AM|23APR2027";
+    for text in forms.split('|') {
+        assert_eq!(read(dated(&[text])), ["P: alice pay bob 1 USD on 2027-04-23"], "{text}");
+    }
+    for due in ["2027-01-15", "01/01/2027", ""] {
+        assert_eq!(read(dated(&[due])), ["P: alice pay bob 1 USD"]);
+    }
+    for (text, cause) in
+        [("46500", "count of days"), ("31/02/2027", "no date"), ("T+2", "no date"), ("27-04-23", "four digits")]
+    {
+        assert!(read(dated(&[text])).concat().contains(cause), "{text}");
+    }
+}
+
+#[test]
+fn an_ambiguous_date_is_decided_by_the_file_or_an_option_or_asked_about() {
+    let asked = read(dated(&["03/04/2027"])).concat();
+    assert!(asked.ends_with("3 April 2027 (date_order=dmy) or 4 March 2027 (date_order=mdy)"), "{asked}");
+    assert!(read(dated(&["03/04/2027", "13/04/2027"]))[0].ends_with("2027-04-03"));
+    let stated = ReadingOptions { date_order: Some(DateOrder::MonthFirst), ..options() };
+    assert!(read_with(dated(&["03/04/2027"]), stated)[0].ends_with("2027-03-04"));
+}
+
+#[test]
+fn a_row_means_one_thing_or_fails() {
+    for (file, expected) in [
+        ("ref,b/s,cpty,nominal,isin,price,ccy\nT,S,bob,2000,X,99.5%,USD", "T: alice 2000 X <> bob 1990 USD"),
+        ("ref,b/s,cpty,nominal,isin,price %,ccy\nT,S,bob,2000,X,99.5,USD", "T: alice 2000 X <> bob 1990 USD"),
+        ("ref,b/s,cpty,nominal,isin,price,ccy\nT,S,bob,2000,X,99.5,USD", "may be a percentage"),
+        (
+            "ref,action,cpty,qty,isin,price,Net amount (EUR)\nT,buy,bob,2,X,5,10.20",
+            "T: alice 10.20 EUR <> bob 2 X",
+        ),
+        ("ref,side,cpty,qty,isin,amount\nT,short,bob,2,X,5 USD", "neither buy nor sell"),
+        ("ref,side,cpty,qty,isin,amount\nT,buy,bob,2,X,$5", "does not say of which asset"),
+        ("ref,counterparty,deliver,receive\nT,bob,1 USD,5 912828XG0", "T: alice 1 USD <> bob 5 912828XG0"),
+        ("ref,counterparty,deliver,receive\nT,bob,1 USD,", "receive: is empty"),
+        ("ref,to,currency,amount\nP,bob,USD,1,000.50", "more cells than the header"),
+        ("ref,to,amount\n1.23457E+11,bob,1 USD", "scientific notation"),
+        ("ref,to,amount\n12E45,bob,1 USD", "12E45: alice pay"),
+        ("ref,to,amount\n,bob,1 USD", "ref: is empty"),
+        ("ref,to,amount\nP;bob;1 USD", "to: is empty"),
+        ("ref,to,amount\nP,Total,1 USD", "P: alice pay Total 1 USD"),
+        ("ref,from,to,amount\nP,,bob,1 USD", "from: is empty"),
+    ] {
+        let found = read(file).concat();
+        assert!(found.contains(expected), "{file}: {found}");
+    }
+}
