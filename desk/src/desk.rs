@@ -51,6 +51,7 @@ pub struct DeskOptions {
 #[derive(Debug)]
 pub struct Desk {
     pub(crate) client: Client,
+    pub(crate) data_dir: PathBuf,
     pub(crate) names: Names,
     pub(crate) descriptions: Descriptions,
     pub(crate) tokens: Tokens,
@@ -98,6 +99,7 @@ impl Desk {
             tokens: Tokens::open(folder.join("tokens.json"), &options.token_file)?,
             access_log: AccessLog::open(folder.join("access"))?,
             client,
+            data_dir: folder.clone(),
             names,
             outbox,
             descriptions: Descriptions::default(),

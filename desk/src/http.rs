@@ -2,6 +2,7 @@
 
 mod guard;
 mod instructions;
+mod files;
 mod settlements;
 mod events;
 mod parties;
@@ -32,6 +33,7 @@ impl Desk {
             .route("/v1/settlements", post(instructions::settle).get(settlements::list_settlements))
             .route("/v1/settlements/{reference}", get(settlements::get_settlement))
             .route("/v1/settlements/{reference}/receipt", get(settlements::get_receipt))
+            .route("/v1/files", post(files::settle_file))
             .route("/v1/events", get(events::watch_events))
             .route("/v1/parties", get(parties::list_parties).post(parties::add_party))
             .route("/v1/parties/{party}/balances", get(parties::get_balances))

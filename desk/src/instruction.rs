@@ -42,28 +42,28 @@ pub(crate) enum InstructionAction {
 pub(crate) struct Instruction {
     pub(crate) action: InstructionAction,
     /// The party that acts: a name, an address or 64 hexadecimal digits.
-    party: String,
+    pub(crate) party: String,
     /// The party's own name for the settlement, up to 140 bytes. It is public, and it settles once.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) reference: Option<String>,
     /// The other party.
     #[serde(skip_serializing_if = "Option::is_none")]
-    counterparty: Option<String>,
+    pub(crate) counterparty: Option<String>,
     /// What the party gives, such as `1000.50 USD` or `5 BOND@bob`.
     #[serde(skip_serializing_if = "Option::is_none")]
-    deliver: Option<String>,
+    pub(crate) deliver: Option<String>,
     /// What the party gets.
     #[serde(skip_serializing_if = "Option::is_none")]
-    receive: Option<String>,
+    pub(crate) receive: Option<String>,
     /// How long a proposal stays open, such as `90s`. The default is `1h`.
     #[serde(skip_serializing_if = "Option::is_none")]
-    expires_in: Option<String>,
+    pub(crate) expires_in: Option<String>,
     /// With `accept`: the reference under which the counterparty has proposed, if it is not `reference`.
     #[serde(skip_serializing_if = "Option::is_none")]
-    counterparty_reference: Option<String>,
+    pub(crate) counterparty_reference: Option<String>,
     /// The id of proposed terms, which stands for all their legs.
     #[serde(skip_serializing_if = "Option::is_none")]
-    terms: Option<String>,
+    pub(crate) terms: Option<String>,
 }
 
 /// An instruction whose names and amounts are resolved.

@@ -33,9 +33,12 @@ mod journal;
 mod follower;
 mod recovery;
 mod view;
+mod files;
 mod http;
 
 pub use desk::{Desk, DeskOptions};
 pub use fault::DeskFault;
+pub use files::{FileAnswer, FileFault, FileOptions, FileRun, LineReport, SpooledFile};
 pub use keys::{KeyFolder, KeyService};
 pub use strategies::StrategyChoice;
+pub use trades::{DateOrder, DecimalMark, FileQuestion, LineStatus, QuestionReading};

@@ -20,7 +20,7 @@ pub(crate) struct SettlementView {
     /// The reference of the party that asked; else one of the desk's parties; else any.
     #[serde(skip_serializing_if = "Option::is_none")]
     reference: Option<String>,
-    status: SettlementStatus,
+    pub(crate) status: SettlementStatus,
     /// `payment`, `issue` or `swap`.
     kind: &'static str,
     legs: Vec<SettlementLegView>,
@@ -33,10 +33,10 @@ pub(crate) struct SettlementView {
     #[serde(skip_serializing_if = "Option::is_none")]
     expires_at: Option<String>,
     /// The transaction of its last event.
-    transaction: String,
+    pub(crate) transaction: String,
     batch: u64,
     /// The ledger's time of that event, in RFC 3339.
-    time: String,
+    pub(crate) time: String,
     /// The place of that event in the ledger. It is the same on every desk.
     position: String,
 }

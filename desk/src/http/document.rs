@@ -4,7 +4,7 @@ use utoipa::openapi::path::{ParameterBuilder, ParameterIn};
 use utoipa::openapi::security::{Http, HttpAuthScheme, SecurityScheme};
 use utoipa::{OpenApi, PartialSchema};
 
-use super::{assets, events, instructions, parties, settlements, signing, tokens};
+use super::{assets, events, files, instructions, parties, settlements, signing, tokens};
 
 #[derive(OpenApi)]
 #[openapi(
@@ -16,6 +16,7 @@ use super::{assets, events, instructions, parties, settlements, signing, tokens}
     security(("token" = [])),
     paths(
         instructions::settle,
+        files::settle_file,
         settlements::list_settlements,
         settlements::get_settlement,
         settlements::get_receipt,
@@ -48,7 +49,8 @@ pub(super) fn document() -> utoipa::openapi::OpenApi {
         .description(Some("A repeat gets the first answer, and another payload with the same key is refused."))
         .schema(Some(String::schema()))
         .build();
-    for operation in document.paths.paths.values_mut().flat_map(|path| [&mut path.post, &mut path.delete]).flatten() {
+    let keyed = document.paths.paths.iter_mut().filter(|(name, _)| *name != "/v1/files");
+    for operation in keyed.flat_map(|(_, path)| [&mut path.post, &mut path.delete]).flatten() {
         operation.parameters.get_or_insert_default().push(key.clone().into());
     }
     document

@@ -3,6 +3,7 @@
 
 mod office;
 
+mod files;
 mod instructions;
 mod once;
 mod reads;

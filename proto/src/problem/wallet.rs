@@ -126,6 +126,21 @@ pub(super) const CATALOGUE: &[CatalogueEntry] = &[
         advice: "Ask the counterparty to propose again, under a new reference.",
         ..refusal(422, "ProposalEnded")
     },
+    CatalogueEntry {
+        meaning: "The file cannot be read as trades, so none of its lines was carried out.",
+        advice: "Read the cause. A file is CSV with a header, or XML with ISO 20022 settlement instructions (docs/files.md).",
+        ..mistake(430, "FileUnreadable")
+    },
+    CatalogueEntry {
+        meaning: "The file can be read in more than one way, so none of its lines was carried out.",
+        advice: "Choose one of the readings, and send the file again with the option that the message names.",
+        ..mistake(431, "FileAmbiguous")
+    },
+    CatalogueEntry {
+        meaning: "The counterparty has proposed something else under this reference.",
+        advice: "Agree on the trade. If your line is wrong, correct it and send the file again. If theirs is, reject it, and use a new reference.",
+        ..refusal(432, "TradeMismatch")
+    },
 ];
 
 /// A call that cannot succeed, whatever the party holds.

@@ -1,0 +1,131 @@
+//! Brings one side of a trade as far as it can go, whether the counterparty's file comes before, after or at the same moment.
+//!
+//! ```text
+//! own reference   counterparty's proposal
+//! unused          open          ─► accept it
+//! unused          none          ─► propose, and look again
+//! proposed        open, earlier ─► withdraw the own one, then accept theirs
+//! proposed        none or later ─► wait
+//! ended           open          ─► accept it
+//! ```
+//! If both propose at once, the ledger orders them. The later proposer's journal has both when its own is final, so it always
+//! notices, and the earlier one never yields. Both cannot settle: a party accepts only while it has nothing locked itself.
+
+use ledger::{EventKind, SettlementReference};
+use rest::HttpFailure;
+
+use super::TRADE_MISMATCH;
+use super::lines::{FileSession, reference_taken};
+use super::plan::{TradeSide, has_legs};
+use crate::fault::PROPOSAL_ENDED;
+use crate::instruction::{Instruction, InstructionAction};
+use crate::record::{SettlementRecord, SettlementStatus};
+use crate::settle::unknown;
+use crate::view::SettlementView;
+
+/// Proposing, withdrawing and accepting, and one more look at the result.
+const STEPS_MAX: usize = 4;
+
+/// What a side does next.
+enum MatchingStep {
+    Propose,
+    Withdraw,
+    /// The counterparty's proposal, under this reference of the party.
+    Accept(Box<SettlementRecord>, String),
+    /// It is settled, or waits for the counterparty.
+    Report(Box<SettlementRecord>),
+}
+
+impl FileSession {
+    pub(super) async fn settle_side(&self, line: u64, side: &TradeSide) -> Result<SettlementView, HttpFailure> {
+        let bare = |action, reference| Instruction {
+            action,
+            party: side.proposal.party.clone(),
+            reference: Some(reference),
+            counterparty: None,
+            deliver: None,
+            receive: None,
+            expires_in: None,
+            counterparty_reference: None,
+            terms: None,
+        };
+        for _ in 0..STEPS_MAX {
+            let instruction = match self.next_step(side).await? {
+                MatchingStep::Propose => side.proposal.clone(),
+                MatchingStep::Withdraw => bare(InstructionAction::Withdraw, side.reference.to_string()),
+                MatchingStep::Accept(theirs, reference) => {
+                    let terms = theirs.terms.map(|terms| terms.to_string());
+                    return self
+                        .instruct(line, Instruction { terms, ..bare(InstructionAction::Accept, reference) })
+                        .await;
+                }
+                MatchingStep::Report(record) => {
+                    return Ok(self.desk.view(&record, Some(side.given.payer)).await.map_err(unknown)?);
+                }
+            };
+            self.instruct(line, instruction).await?;
+        }
+        Err(unknown("others change this trade at the same time").into())
+    }
+
+    pub(super) async fn rehearse_side(&self, side: &TradeSide) -> Result<(), HttpFailure> {
+        self.next_step(side).await.map(drop)
+    }
+
+    async fn next_step(&self, side: &TradeSide) -> Result<MatchingStep, HttpFailure> {
+        let (party, other, legs) = (side.given.payer, side.got.payer, [side.given, side.got]);
+        let own = self.desk.in_journal(party, &side.reference).await?;
+        let theirs = self.desk.in_journal(other, &side.counterparty_reference).await?.filter(|record| {
+            record.names(&party) && record.given_to(&other, &side.counterparty_reference) == Some(EventKind::Proposed)
+        });
+        let now = self.desk.client.now();
+        let is_open = |record: &SettlementRecord| record.status() == SettlementStatus::Open;
+        let is_settled = |record: &SettlementRecord| record.status() == SettlementStatus::Settled;
+        let is_live = |record: &SettlementRecord| record.allocations.iter().any(|(_, locked)| locked.expires_at > now);
+        let theirs = match theirs {
+            Some(theirs) if has_legs(&theirs, &legs) => Some(theirs).filter(|it| is_settled(it) || is_live(it)),
+            Some(theirs) if is_live(&theirs) && !own.as_ref().is_some_and(is_settled) => {
+                return Err(self.mismatch(side, &theirs).await?);
+            }
+            Some(_) | None => None,
+        };
+        Ok(match (own, theirs) {
+            (Some(own), _) if !has_legs(&own, &legs) => return Err(reference_taken(&side.reference, &own)),
+            (Some(own), _) if is_settled(&own) => MatchingStep::Report(own.into()),
+            (Some(own), Some(theirs)) if is_open(&own) => {
+                let yields = is_settled(&theirs) || theirs.position < own.position || !is_live(&own);
+                if yields { MatchingStep::Withdraw } else { MatchingStep::Report(own.into()) }
+            }
+            (_, Some(theirs)) if is_settled(&theirs) => MatchingStep::Report(theirs.into()),
+            (None, Some(theirs)) => MatchingStep::Accept(theirs.into(), side.reference.to_string()),
+            (Some(_), Some(theirs)) => MatchingStep::Accept(theirs.into(), second_reference(&side.reference)),
+            (None, None) => MatchingStep::Propose,
+            (Some(own), None) if is_live(&own) => MatchingStep::Report(own.into()),
+            (Some(own), None) => {
+                let status = if is_open(&own) { SettlementStatus::Expired } else { own.status() };
+                let detail = format!("the proposal {:?} is {}", side.reference.as_str(), status.name());
+                return Err(HttpFailure::numbered(PROPOSAL_ENDED, detail));
+            }
+        })
+    }
+
+    async fn mismatch(&self, side: &TradeSide, theirs: &SettlementRecord) -> Result<HttpFailure, HttpFailure> {
+        let mut legs = Vec::new();
+        for leg in &theirs.legs {
+            let [payer, amount, receiver] = self.desk.leg_words(leg).await?;
+            legs.push(format!("{payer} delivers {amount} to {receiver}"));
+        }
+        let (other, reference) = (self.desk.names.book().party_text(&side.got.payer), &side.counterparty_reference);
+        let detail = format!("{other} has proposed as {:?} that {}", reference.as_str(), legs.join(" and "));
+        Ok(HttpFailure::numbered(TRADE_MISMATCH, detail))
+    }
+}
+
+/// The reference of an acceptance, if the party's own proposal has used up the first one.
+fn second_reference(first: &SettlementReference) -> String {
+    let readable = format!("{first} (matched)");
+    match readable.parse::<SettlementReference>() {
+        Ok(_) => readable,
+        Err(_too_long) => format!("{} (matched)", blake3::hash(first.as_str().as_bytes())),
+    }
+}

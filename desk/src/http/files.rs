@@ -1,0 +1,108 @@
+//! `POST /v1/files`: a file of trades in, and its answer out.
+
+use axum::body::Body;
+use axum::extract::{Request, State};
+use axum::http::{HeaderMap, header};
+use axum::response::{IntoResponse, Response};
+use futures::StreamExt;
+use proto::Problem;
+use rest::{HttpFailure, IDEMPOTENCY_KEY, QueryParameters, parsed};
+use serde::Deserialize;
+use utoipa::{IntoParams, ToSchema};
+
+use super::DeskState;
+use super::guard::MaySettle;
+use crate::files::{FileOptions, FileRun, LineReport};
+
+const JSON_LINES: &str = "application/x-ndjson";
+
+#[derive(Debug, Deserialize, IntoParams)]
+#[serde(deny_unknown_fields)]
+#[into_params(parameter_in = Query)]
+pub(super) struct FileQuery {
+    /// Only report what is understood: `true` or `false`.
+    #[param(value_type = Option<bool>)]
+    dry_run: Option<String>,
+    /// The party of lines that name only a counterparty.
+    party: Option<String>,
+    /// `point` or `comma`, if the file does not show which.
+    decimal_mark: Option<String>,
+    /// `dmy` or `mdy`, if the file does not show which.
+    date_order: Option<String>,
+}
+
+/// The bytes of a file.
+#[derive(Debug, ToSchema)]
+#[schema(value_type = String, format = Binary)]
+#[expect(dead_code, reason = "it describes the body, which is streamed")]
+pub(super) struct FileBytes(Vec<u8>);
+
+/// Settle a file of trades
+///
+/// The body is the file itself, up to 1 GiB: CSV as spreadsheets save it, or ISO 20022 settlement instructions (sese.023). It is
+/// read to its end before anything happens. Sending it again settles nothing twice.
+///
+/// The answer is a file of the same kind with a result for each line, or with `Accept: application/x-ndjson` one report a line.
+/// The status is 200 even if lines fail.
+#[utoipa::path(post, path = "/v1/files", tag = "settlements", params(FileQuery),
+    request_body(content = FileBytes, content_type = "application/octet-stream"),
+    responses((status = 200, description = "What became of each line",
+        content((String = "text/csv"), (String = "application/xml"), (LineReport = "application/x-ndjson")))))]
+pub(super) async fn settle_file(
+    State(desk): DeskState,
+    MaySettle(by): MaySettle,
+    QueryParameters(query): QueryParameters<FileQuery>,
+    request: Request,
+) -> Result<Response, HttpFailure> {
+    let (parts, body) = request.into_parts();
+    let options = query.options()?;
+    check_headers(&parts.headers)?;
+    let file = desk.spool(body.into_data_stream()).await?;
+    let FileRun { lines, reports, answer } = desk.run_file(by, file, options).await?;
+    let count = [("x-lines", lines.to_string())];
+    if lowercase(&parts.headers, header::ACCEPT).contains("ndjson") {
+        let lines = reports.map(|report| {
+            let mut line = serde_json::to_vec(&report?).expect("a report has only strings as keys");
+            line.push(b'\n');
+            Ok::<_, Problem>(line)
+        });
+        return Ok((count, [(header::CONTENT_TYPE, JSON_LINES)], Body::from_stream(lines)).into_response());
+    }
+    let headers = [
+        (header::CONTENT_TYPE, answer.media_type.clone()),
+        (header::CONTENT_DISPOSITION, format!("attachment; filename=\"answer.{}\"", answer.extension)),
+    ];
+    Ok((count, headers, Body::from_stream(answer.of(reports))).into_response())
+}
+
+impl FileQuery {
+    fn options(self) -> Result<FileOptions, Problem> {
+        let given = |text: Option<String>| text.filter(|text| !text.trim().is_empty());
+        Ok(FileOptions {
+            // whoever writes the word without a value does not want to settle
+            dry_run: match self.dry_run.map(|text| text.to_ascii_lowercase()).as_deref() {
+                Some("" | "true" | "1") => true,
+                Some("false" | "0") | None => false,
+                Some(_) => return Err(Problem::bad_request("dry_run", "is `true` or `false`")),
+            },
+            party: given(self.party),
+            decimal_mark: given(self.decimal_mark).map(|text| parsed("decimal_mark", &text)).transpose()?,
+            date_order: given(self.date_order).map(|text| parsed("date_order", &text)).transpose()?,
+        })
+    }
+}
+
+fn check_headers(headers: &HeaderMap) -> Result<(), Problem> {
+    if lowercase(headers, header::CONTENT_TYPE).starts_with("multipart/") {
+        return Err(Problem::bad_request("body", "is a form: send the file itself, as with curl --data-binary @FILE"));
+    }
+    // a key does not cover the query, so the answer to a dry run would be repeated for the real one
+    if headers.contains_key(IDEMPOTENCY_KEY) {
+        return Err(Problem::bad_request("Idempotency-Key", "is not taken here: a file's references settle once"));
+    }
+    Ok(())
+}
+
+fn lowercase(headers: &HeaderMap, name: header::HeaderName) -> String {
+    headers.get(name).and_then(|value| value.to_str().ok()).unwrap_or_default().to_ascii_lowercase()
+}
