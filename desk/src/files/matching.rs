@@ -16,7 +16,7 @@ use rest::HttpFailure;
 
 use super::TRADE_MISMATCH;
 use super::lines::{FileSession, reference_taken};
-use super::plan::{TradeSide, has_legs};
+use super::plan::{SideOfTrade, has_legs};
 use crate::fault::PROPOSAL_ENDED;
 use crate::instruction::{Instruction, InstructionAction};
 use crate::record::{SettlementRecord, SettlementStatus};
@@ -37,7 +37,7 @@ enum MatchingStep {
 }
 
 impl FileSession {
-    pub(super) async fn settle_side(&self, line: u64, side: &TradeSide) -> Result<SettlementView, HttpFailure> {
+    pub(super) async fn settle_side(&self, line: u64, side: &SideOfTrade) -> Result<SettlementView, HttpFailure> {
         let bare = |action, reference| Instruction {
             action,
             party: side.proposal.party.clone(),
@@ -68,11 +68,11 @@ impl FileSession {
         Err(unknown("others change this trade at the same time").into())
     }
 
-    pub(super) async fn rehearse_side(&self, side: &TradeSide) -> Result<(), HttpFailure> {
+    pub(super) async fn rehearse_side(&self, side: &SideOfTrade) -> Result<(), HttpFailure> {
         self.next_step(side).await.map(drop)
     }
 
-    async fn next_step(&self, side: &TradeSide) -> Result<MatchingStep, HttpFailure> {
+    async fn next_step(&self, side: &SideOfTrade) -> Result<MatchingStep, HttpFailure> {
         let (party, other, legs) = (side.given.payer, side.got.payer, [side.given, side.got]);
         let own = self.desk.in_journal(party, &side.reference).await?;
         let theirs = self.desk.in_journal(other, &side.counterparty_reference).await?.filter(|record| {
@@ -109,7 +109,7 @@ impl FileSession {
         })
     }
 
-    async fn mismatch(&self, side: &TradeSide, theirs: &SettlementRecord) -> Result<HttpFailure, HttpFailure> {
+    async fn mismatch(&self, side: &SideOfTrade, theirs: &SettlementRecord) -> Result<HttpFailure, HttpFailure> {
         let mut legs = Vec::new();
         for leg in &theirs.legs {
             let [payer, amount, receiver] = self.desk.leg_words(leg).await?;

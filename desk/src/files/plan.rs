@@ -29,14 +29,14 @@ pub(super) struct LinePlan {
 pub(super) enum LineWork {
     Instruct(Instruction),
     /// The sides that the caller acts for: one or both.
-    Trade(Vec<TradeSide>),
+    Trade(Vec<SideOfTrade>),
     /// Only looks whether the payer has delivered under this reference.
     Await(Leg, SettlementReference),
 }
 
 /// A trade as one party sees it.
 #[derive(Debug)]
-pub(super) struct TradeSide {
+pub(super) struct SideOfTrade {
     pub(super) given: Leg,
     pub(super) got: Leg,
     pub(super) reference: SettlementReference,
@@ -178,7 +178,7 @@ impl Desk {
                     counterparty_reference: None,
                     terms: None,
                 };
-                TradeSide { given, got, reference: own.clone(), counterparty_reference: theirs.clone(), proposal }
+                SideOfTrade { given, got, reference: own.clone(), counterparty_reference: theirs.clone(), proposal }
             };
         let mut sides = Vec::new();
         let own_side = self.check_acts_for(by, &party);

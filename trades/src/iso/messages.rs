@@ -33,6 +33,8 @@ pub(crate) struct IsoMessages<R> {
     buffer: Vec<u8>,
     /// The local names of the open elements.
     open: Vec<String>,
+    /// Whether the last `Document` has the namespace of a message. An envelope may have that name, too.
+    is_message_document: bool,
 }
 
 /// What matters of an event of XML.
@@ -47,7 +49,7 @@ impl<R: Read> IsoMessages<R> {
     pub(crate) fn new(text: TextReader<R>) -> Self {
         let mut reader = Reader::from_reader(text);
         reader.config_mut().expand_empty_elements = true;
-        Self { reader, buffer: Vec::new(), open: Vec::new() }
+        Self { reader, buffer: Vec::new(), open: Vec::new(), is_message_document: false }
     }
 
     /// The next instruction, or another message of ISO 20022, which must not be passed over in silence.
@@ -57,7 +59,9 @@ impl<R: Read> IsoMessages<R> {
             match (self.step()?, self.open.as_slice()) {
                 (XmlStep::End, _) => return Ok(None),
                 (XmlStep::Opened { .. }, [.., name]) if name == INSTRUCTION => return self.message().map(Some),
-                (XmlStep::Opened { .. }, [.., parent, name]) if parent == "Document" && name.starts_with("Scties") => {
+                (XmlStep::Opened { .. }, [.., parent, name])
+                    if parent == "Document" && (self.is_message_document || name.starts_with("Scties")) =>
+                {
                     return self.message().map(Some);
                 }
                 _ => {}
@@ -102,6 +106,10 @@ impl<R: Read> IsoMessages<R> {
                 return Err(wrong("elements are nested more than 64 deep"));
             }
             Event::Start(tag) | Event::Empty(tag) => {
+                if tag.local_name().as_ref() == b"Document" {
+                    let attributes = String::from_utf8_lossy(tag.attributes_raw());
+                    self.is_message_document = attributes.contains(":20022:") && !attributes.contains(":head.");
+                }
                 self.open.push(String::from_utf8_lossy(tag.local_name().as_ref()).into_owned());
                 XmlStep::Opened { currency: currency_of(&tag) }
             }

@@ -25,10 +25,12 @@ pub(crate) enum TableColumn {
     ExpiresIn,
     CounterpartyReference,
     Terms,
+    /// Only keeps a cancelled row from settling.
+    Status,
 }
 
 /// Names as [`key_of`] writes them. If a header has several names of one column, the earliest here counts.
-const NAMES: [(TableColumn, &str); 21] = [
+const NAMES: [(TableColumn, &str); 22] = [
     (
         TableColumn::Reference,
         "commonreference commonid reference ref tradereference traderef tradeid tradeno tradenumber paymentreference \
@@ -76,6 +78,7 @@ const NAMES: [(TableColumn, &str); 21] = [
     (TableColumn::ExpiresIn, "expiresin"),
     (TableColumn::CounterpartyReference, "counterpartyreference counterpartyref theirreference theirref"),
     (TableColumn::Terms, "terms"),
+    (TableColumn::Status, "tradestatus status state"),
 ];
 
 /// A header's cell that is understood.

@@ -100,7 +100,7 @@ impl TableLayout {
         let has = |column| self.has(column);
         let moves_one_asset = match (has(Quantity), has(Amount)) {
             (true, false) => has(Payee),
-            (false, true) => true,
+            (false, true) => has(Payee) || !has(Security),
             (true, true) => false,
             (false, false) => !has(Security),
         };

@@ -2,7 +2,7 @@
 
 use super::columns::TableColumn::{
     self, Action, Amount, Buyer, Counterparty, CounterpartyReference, Currency, Deliver, ExpiresIn, Party, Payee,
-    Payer, Price, Quantity, Receive, Reference, Security, Seller, SettlementDate, Side, Terms, TradeDate,
+    Payer, Price, Quantity, Receive, Reference, Security, Seller, SettlementDate, Side, Status, Terms, TradeDate,
 };
 use super::columns::key_of;
 use super::layout::{RowShape, TableLayout};
@@ -15,6 +15,8 @@ use crate::number;
 const ACTIONS: [&str; 6] = ["pay", "issue", "propose", "accept", "reject", "withdraw"];
 const BUYS: [&str; 8] = ["buy", "b", "bought", "buys", "purchase", "rvp", "kauf", "achat"];
 const SELLS: [&str; 8] = ["sell", "s", "sold", "sells", "sale", "dvp", "verkauf", "vente"];
+/// How the words for a cancelled trade begin.
+const CANCELLED: [&str; 6] = ["cancel", "cxl", "void", "delete", "storn", "annul"];
 
 impl TableLayout {
     pub(crate) fn line(&self, row: &TableRow, conventions: &mut Conventions) -> FileLine {
@@ -35,10 +37,7 @@ struct RowReading<'a> {
 
 impl<'a> RowReading<'a> {
     fn understand(&mut self) -> Result<(LineDue, LineOrder), LineFault> {
-        if self.row.cells.iter().skip(self.layout.header.len()).any(|cell| !value_of(cell).is_empty()) {
-            let why = "has more cells than the header: put a value that contains the delimiter in quotation marks";
-            return Err(LineFault::new("row", why));
-        }
+        self.check_cells()?;
         self.learn();
         for reference in [Reference, CounterpartyReference].map(|column| self.cell(column)).into_iter().flatten() {
             let lost = reference.text.contains('\u{fffd}').then_some("has lost a character in another encoding");
@@ -53,6 +52,25 @@ impl<'a> RowReading<'a> {
         };
         let date = self.cell(SettlementDate).map(|value| self.conventions.date(value)).transpose()?;
         Ok((date.filter(|date| *date > self.conventions.today).map_or(LineDue::Now, LineDue::On), order))
+    }
+
+    /// Refuses a row whose cells have slipped, or that is not meant to settle.
+    fn check_cells(&self) -> Result<(), LineFault> {
+        let (cells, width) = (&self.row.cells, self.layout.header.len());
+        if cells.iter().skip(width).any(|cell| !value_of(cell).is_empty()) {
+            let why = "has more cells than the header: put a value that contains the delimiter in quotation marks";
+            return Err(LineFault::new("row", why));
+        }
+        let is_row = |line: &str| line.split(char::from(self.layout.delimiter)).count() >= width;
+        if cells.iter().any(|cell| cell.lines().skip(1).any(is_row)) {
+            return Err(LineFault::new("row", "has further rows in one cell: a quotation mark is closed too late"));
+        }
+        let is_cancelled =
+            |value: &PlacedValue<'_>| CANCELLED.iter().any(|start| key_of(value.text).starts_with(start));
+        match [Status, Action].into_iter().filter_map(|column| self.cell(column)).find(is_cancelled) {
+            Some(value) => Err(value.fault("says that it is not to be settled: remove the row")),
+            None => Ok(()),
+        }
     }
 
     /// Values show the file's conventions even if they are not needed, or if their row fails.
@@ -126,6 +144,12 @@ impl<'a> RowReading<'a> {
     }
 
     fn payment(&mut self) -> Result<LineOrder, LineFault> {
+        let is_side = |cell: &String| ["buy", "sell"].iter().any(|side| value_of(cell).eq_ignore_ascii_case(side));
+        if self.row.cells.iter().any(is_side) {
+            let why =
+                "says buy or sell, but the header is one of payments: name the columns side, quantity and security";
+            return Err(LineFault::new("row", why));
+        }
         let first_of = |one, other| if self.layout.has(one) { one } else { other };
         let (number, asset, payee) =
             (first_of(Amount, Quantity), first_of(Security, Currency), first_of(Payee, Counterparty));

@@ -49,6 +49,7 @@ fn an_instruction_means_one_thing_or_fails() {
         ("<Unit>5</Unit>", "<Unit>5</Unit><Unit>6</Unit>", "given twice"),
         ("<TradDtls>", "<Lnkgs><PrcgPos><Cd>WITH</Cd></PrcgPos></Lnkgs><TradDtls>", "linked"),
         ("SctiesSttlmTxInstr", "SctiesTxCxlReq", "only sese.023"),
+        ("SctiesSttlmTxInstr", "FIToFICstmrCdtTrf", "only sese.023"),
         ("</Document>", "", "refused: line 21: the file ends"),
         ("</TxId>", "</Tx>", "refused: line 3: the XML is not well-formed"),
         (

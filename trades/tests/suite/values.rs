@@ -111,6 +111,10 @@ fn a_row_means_one_thing_or_fails() {
         ("ref,to,amount\n,bob,1 USD", "ref: is empty"),
         ("ref,to,amount\nP;bob;1 USD", "to: is empty"),
         ("ref,to,amount\nP,Total,1 USD", "P: alice pay Total 1 USD"),
+        ("ref,to,amount,status\nP,bob,1 USD,Cancelled", "not to be settled"),
+        ("ref,to,amount,note\nP,bob,1 USD,\"a\nQ,bob,1 USD,b\"", "closed too late"),
+        ("ref,kind,cpty,pieces,product,amount\nT,Sell,bob,5,BOND,1 USD", "says buy or sell"),
+        ("ref,cpty,pieces,security,amount\nT,bob,5,BOND,100", "no column for the parties"),
         ("ref,from,to,amount\nP,,bob,1 USD", "from: is empty"),
     ] {
         let found = read(file).concat();
