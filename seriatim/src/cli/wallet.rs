@@ -3,6 +3,7 @@
 mod history;
 pub(super) mod naming;
 mod proposals;
+mod settle;
 
 use std::io::IsTerminal;
 use std::path::{Path, PathBuf};
@@ -175,6 +176,8 @@ enum WalletCommand {
         /// Id of the terms
         terms: TermsId,
     },
+    /// Settle a file of trades or payments: CSV, or ISO 20022
+    Settle(settle::SettleArguments),
     /// Print every transaction that changed what this party holds, oldest first, as far back as history is kept
     History,
     /// Print the payment or the terms with a reference
@@ -267,6 +270,11 @@ async fn serve(arguments: WalletArguments) -> anyhow::Result<ExitCode> {
     }
     if let WalletCommand::Receipt { id, output, with_transaction } = &command {
         return receipt(&endpoints.client()?.connect()?, id, output, *with_transaction, json).await;
+    }
+    if let WalletCommand::Settle(arguments) = command {
+        let (loaded, client) = (load(&key)?, endpoints.client()?.connect()?);
+        let wallet = settle::SettlingWallet { client, key: loaded, key_file: key, address_book: book, json };
+        return Box::pin(settle::run(wallet, arguments)).await;
     }
     let session = WalletSession {
         key: load(&key)?,
@@ -389,6 +397,7 @@ impl WalletSession {
             | WalletCommand::Find { .. }
             | WalletCommand::Transaction { .. }
             | WalletCommand::Terms { .. }
+            | WalletCommand::Settle(_)
             | WalletCommand::Receipt { .. } => Ok(ExitCode::SUCCESS),
             WalletCommand::Balance => self.balance().await,
             WalletCommand::Issue { symbol, quantity, to, given } => {

@@ -8,6 +8,7 @@ mod first_day;
 mod languages;
 mod released;
 mod service;
+mod settling_files;
 mod readme;
 mod proofs;
 mod secured;

@@ -1,0 +1,314 @@
+//! `seriatim wallet settle`: carries out a file of trades with a desk in this process, which has the one key and serves nothing.
+
+use std::collections::BTreeMap;
+use std::fs::{self, File};
+use std::io::{self, IsTerminal, Write};
+use std::os::fd::AsFd;
+use std::os::unix::fs::MetadataExt;
+use std::path::{Path, PathBuf};
+use std::process::ExitCode;
+use std::sync::Arc;
+
+use ::desk::{
+    DateOrder, DecimalMark, Desk, DeskFault, DeskOptions, FileFault, FileOptions, FileQuestion, FileRun, KeyService,
+    LineReport, LineStatus, SpooledFile, StrategyChoice,
+};
+use anyhow::{Context, anyhow, bail};
+use bytes::{Bytes, BytesMut};
+use clap::Args;
+use client::{AddressBook, Client, Consistency, Key, Signer};
+use futures::{StreamExt, stream};
+use tokio::io::AsyncReadExt;
+use tokio::task::spawn_blocking;
+
+use crate::cli::progress;
+
+/// As a desk has it by default.
+const STRATEGY: &str = "shards:4:200";
+/// How much of the file is read at once.
+const CHUNK_BYTES: usize = 256 * 1024;
+/// Reports that are printed together at most.
+const REPORTS_TOGETHER: usize = 256;
+
+#[derive(Debug, Args)]
+#[command(after_help = "\
+A file of trades as a spreadsheet saves it:
+  reference,side,counterparty,quantity,security,amount,currency
+  T-1,buy,bob,5,BOND,502.50,USD
+
+  seriatim wallet --key alice.key settle trades.csv --dry-run
+  seriatim wallet --key alice.key settle trades.csv --output answer.csv
+
+A trade settles when both parties have sent it under the same reference, in any order. The same file twice settles once.
+Parties and symbols come from the address book (`seriatim wallet name`). In a file, every number counts whole units of a
+described asset, also without a decimal point. The exit code is 1 if a line has failed. The manual is docs/files.md.")]
+pub(super) struct SettleArguments {
+    /// CSV, or XML with ISO 20022 settlement instructions (sese.023); - for standard input
+    file: PathBuf,
+    /// Show what each line means, and settle nothing
+    #[arg(long)]
+    dry_run: bool,
+    /// Write the answer, a file of the same kind with a result for each line; - for standard output
+    #[arg(long, short, value_name = "FILE")]
+    output: Option<PathBuf>,
+    /// What stands before the decimals, if the file does not show it
+    #[arg(long, value_name = "point|comma")]
+    decimal_mark: Option<DecimalMark>,
+    /// Whether the day or the month comes first, if the file does not show it
+    #[arg(long, value_name = "dmy|mdy")]
+    date_order: Option<DateOrder>,
+    /// Set the journal beside the key aside and read the ledger anew: after a restore, or with a new `seriatim dev`
+    #[arg(long)]
+    new_journal: bool,
+}
+
+/// What the wallet's own options say.
+pub(super) struct SettlingWallet {
+    pub(super) client: Client,
+    pub(super) key: Key,
+    pub(super) key_file: PathBuf,
+    pub(super) address_book: PathBuf,
+    pub(super) json: bool,
+}
+
+pub(super) async fn run(wallet: SettlingWallet, arguments: SettleArguments) -> anyhow::Result<ExitCode> {
+    let input = open_input(&arguments.file)?;
+    if let Some(output) = arguments.output.as_deref().filter(|path| !is_standard_stream(path)) {
+        check_output(output, &input, &wallet)?;
+    }
+    // a desk would wait for ever for a ledger that is down
+    wallet.client.position(Consistency::Linearizable).await?;
+    let desk = Desk::open(wallet.client.clone(), desk_options(&wallet, arguments.new_journal)?)?;
+    let settled = async {
+        let file = desk.spool(chunks(input)).await.with_context(|| format!("reading {}", arguments.file.display()))?;
+        desk.until_started().await;
+        let run = begin(&desk, &file, &arguments, wallet.json).await?;
+        report(run, &arguments, wallet.json).await
+    };
+    let mut following = tokio::spawn(Arc::clone(&desk).run());
+    tokio::select! {
+        // transactions that are under way are in the outbox, and the next run finishes them
+        fault = &mut following => Err(fault?.into()),
+        ended = settled => ended,
+    }
+}
+
+fn is_standard_stream(path: &Path) -> bool {
+    path == Path::new("-")
+}
+
+fn open_input(path: &Path) -> anyhow::Result<File> {
+    let opened = match is_standard_stream(path) {
+        true => io::stdin().as_fd().try_clone_to_owned().map(File::from),
+        false => File::open(path),
+    };
+    let file = opened.with_context(|| format!("reading {}", path.display()))?;
+    if file.metadata()?.is_dir() {
+        bail!("{} is a folder: name one file", path.display());
+    }
+    Ok(file)
+}
+
+/// Fails before anything is settled if the answer cannot be written, or would replace a file that this command reads.
+fn check_output(output: &Path, input: &File, wallet: &SettlingWallet) -> anyhow::Result<()> {
+    let unwritable = || format!("the answer cannot be written to {}", output.display());
+    let Ok(existing) = fs::metadata(output) else {
+        return File::create_new(output).and_then(|_| fs::remove_file(output)).with_context(unwritable);
+    };
+    let read = [
+        (input.metadata(), "the file to settle"),
+        (fs::metadata(&wallet.key_file), "the key"),
+        (fs::metadata(&wallet.address_book), "the address book"),
+    ];
+    for (other, what) in read {
+        if existing.is_file() && other.is_ok_and(|other| (other.dev(), other.ino()) == (existing.dev(), existing.ino()))
+        {
+            bail!("--output {} is {what}: name another file", output.display());
+        }
+    }
+    // opening and closing a pipe would end its reader
+    if existing.is_file() || existing.is_dir() {
+        File::options().write(true).open(output).with_context(unwritable)?;
+    }
+    Ok(())
+}
+
+fn chunks(input: File) -> impl futures::Stream<Item = io::Result<Bytes>> {
+    stream::try_unfold(tokio::fs::File::from_std(input), |mut input| async move {
+        let mut chunk = BytesMut::with_capacity(CHUNK_BYTES);
+        Ok((input.read_buf(&mut chunk).await? > 0).then(|| (chunk.freeze(), input)))
+    })
+}
+
+fn desk_options(wallet: &SettlingWallet, new_journal: bool) -> anyhow::Result<DeskOptions> {
+    let mut data_dir = wallet.key_file.clone().into_os_string();
+    data_dir.push(".desk");
+    let data_dir = PathBuf::from(data_dir);
+    // the party keeps its name in the address book; else it is named after its key's file, if that name is free
+    let (book, party) = (AddressBook::load(&wallet.address_book)?, wallet.key.party());
+    let stem = wallet.key_file.file_stem().and_then(|stem| AddressBook::valid_name(&stem.to_string_lossy()).ok());
+    let name = book.name_of(&party).map(str::to_owned).or(stem.filter(|stem| book.party(stem).is_err()));
+    let name = name.unwrap_or_else(|| format!("key-{party}").chars().take("key-".len() + 16).collect());
+    Ok(DeskOptions {
+        keys: Arc::new(OnlyKey { name, key: wallet.key.clone() }),
+        address_book: wallet.address_book.clone(),
+        token_file: data_dir.join("admin.token"),
+        strategies: StrategyChoice { usual: STRATEGY.parse()?, by_asset: Vec::new() },
+        data_dir,
+        new_journal,
+    })
+}
+
+#[derive(Debug)]
+struct OnlyKey {
+    name: String,
+    key: Key,
+}
+
+impl KeyService for OnlyKey {
+    fn signers(&self) -> Result<BTreeMap<String, Arc<dyn Signer>>, DeskFault> {
+        let signer: Arc<dyn Signer> = Arc::new(self.key.clone());
+        Ok(BTreeMap::from([(self.name.clone(), signer)]))
+    }
+
+    fn create(&self, _name: &str) -> Result<Arc<dyn Signer>, DeskFault> {
+        Err(DeskFault::Settings("a wallet has one key".to_owned()))
+    }
+}
+
+/// Begins the file, once all its questions are answered.
+async fn begin(
+    desk: &Arc<Desk>,
+    file: &SpooledFile,
+    arguments: &SettleArguments,
+    json: bool,
+) -> anyhow::Result<FileRun> {
+    let SettleArguments { dry_run, decimal_mark, date_order, .. } = *arguments;
+    let mut options = FileOptions { dry_run, party: None, decimal_mark, date_order };
+    let may_ask =
+        !json && !is_standard_stream(&arguments.file) && io::stdin().is_terminal() && io::stderr().is_terminal();
+    loop {
+        let questions = match desk.run_own_file(file.clone(), options.clone()).await {
+            Ok(run) => return Ok(run),
+            Err(FileFault::Questions(questions)) => questions,
+            Err(fault @ FileFault::Problem(_)) => bail!("nothing was settled: {fault}"),
+        };
+        if !may_ask {
+            bail!("nothing was settled:\n{}", questions.iter().map(question_text).collect::<Vec<_>>().join("\n"));
+        }
+        for question in questions {
+            let option = question.option;
+            let answer = spawn_blocking(move || ask(&question)).await??;
+            match option {
+                "decimal_mark" => options.decimal_mark = answer.parse().ok(),
+                "date_order" => options.date_order = answer.parse().ok(),
+                _ => options.party = Some(answer),
+            }
+        }
+    }
+}
+
+fn question_text(question: &FileQuestion) -> String {
+    let option = question.option.replace('_', "-");
+    let readings = (1..).zip(&question.readings);
+    let readings = readings.map(|(number, it)| format!("\n  {number}) {}  (--{option} {})", it.meaning, it.answer));
+    format!("{}:{}", question.subject(), readings.collect::<String>())
+}
+
+/// There is no default, because that would be a guess.
+fn ask(question: &FileQuestion) -> anyhow::Result<String> {
+    writeln!(io::stderr(), "{}", question_text(question))?;
+    loop {
+        write!(io::stderr(), "Which one holds for the whole file? Type 1 or 2: ")?;
+        let mut typed = String::new();
+        if io::stdin().read_line(&mut typed)? == 0 {
+            bail!("nothing was settled: the question was not answered");
+        }
+        let typed = typed.trim();
+        let mut readings = (1_u8..).zip(&question.readings);
+        if let Some((_, it)) = readings.find(|(number, it)| typed == number.to_string() || typed == it.answer) {
+            return Ok(it.answer.clone());
+        }
+    }
+}
+
+/// Prints each line's report and writes the answer. If either fails, the file is still settled to its end.
+async fn report(run: FileRun, arguments: &SettleArguments, json: bool) -> anyhow::Result<ExitCode> {
+    let FileRun { lines, reports, mut answer } = run;
+    let to_stdout = arguments.output.as_deref().is_some_and(is_standard_stream);
+    let stdout = || -> Box<dyn Write + Send> { Box::new(io::stdout()) };
+    let mut listing = ReportSink((!to_stdout).then(|| Ok(stdout())));
+    let mut answers = ReportSink(arguments.output.as_deref().map(|path| match to_stdout {
+        true => Ok(stdout()),
+        false => File::create(path).map(|file| -> Box<dyn Write + Send> { Box::new(file) }),
+    }));
+    let bar = progress::bar(if arguments.dry_run { "Reading the file" } else { "Settling the file" }, "lines");
+    bar.set_length(lines);
+    let (mut reports, mut counts) = (reports.ready_chunks(REPORTS_TOGETHER), BTreeMap::<LineStatus, u64>::new());
+    while let Some(next) = reports.next().await {
+        let next = next.into_iter().collect::<Result<Vec<_>, _>>()?;
+        next.iter().for_each(|report| *counts.entry(report.status).or_default() += 1);
+        let text = next.iter().map(|report| line_text(report, json)).collect::<anyhow::Result<String>>()?;
+        let bytes = if arguments.output.is_some() { answer.add(&next).await? } else { Bytes::new() };
+        bar.set_position(counts.values().sum());
+        let bar = bar.clone();
+        // a pager may keep this waiting, and the desk has to go on
+        (listing, answers) =
+            spawn_blocking(move || bar.suspend(|| (listing.write(text.as_bytes()), answers.write(&bytes)))).await?;
+    }
+    bar.finish_and_clear();
+    if arguments.output.is_some() {
+        answers = answers.write(&answer.finish().await?);
+    }
+    // standard error may be the pipe that has been closed
+    drop(writeln!(io::stderr(), "{}", summary(&counts, arguments.dry_run)));
+    answers
+        .finish()
+        .context("the answer is incomplete: the same command writes it again, and settles nothing twice")?;
+    listing.finish().context("the list of lines is incomplete")?;
+    Ok(if counts.contains_key(&LineStatus::Failed) { ExitCode::FAILURE } else { ExitCode::SUCCESS })
+}
+
+fn line_text(report: &LineReport, json: bool) -> anyhow::Result<String> {
+    if json {
+        return Ok(serde_json::to_string(report)? + "\n");
+    }
+    let (line, status, reference) = (report.line, report.status.name(), report.reference.as_deref().unwrap_or("-"));
+    let number = report.problem.as_ref().map(|problem| format!(" [{} {}]", problem.code, problem.name));
+    let text = format!("line {line:<6} {status:<10}  {reference}  {}{}", report.detail(), number.unwrap_or_default());
+    // the file's own characters must not steer the terminal
+    Ok(text.replace(char::is_control, " ") + "\n")
+}
+
+fn summary(counts: &BTreeMap<LineStatus, u64>, dry_run: bool) -> String {
+    let parts: Vec<String> = counts.iter().map(|(status, count)| format!("{count} {}", status.name())).collect();
+    let mut text = parts.join(", ") + ".";
+    if dry_run {
+        text.push_str(" This was a dry run: nothing was settled.");
+    }
+    if counts.contains_key(&LineStatus::Open) {
+        text.push_str(" An open line settles when the counterparty sends it, too.");
+    }
+    if counts.contains_key(&LineStatus::Failed) {
+        text.push_str(" Correct what has failed, and send the whole file again: nothing settles twice.");
+    }
+    text
+}
+
+/// An output that keeps its first failure. `None` takes everything, and writes nothing.
+struct ReportSink(Option<io::Result<Box<dyn Write + Send>>>);
+
+impl ReportSink {
+    fn write(self, bytes: &[u8]) -> Self {
+        let written = |mut output: Box<dyn Write + Send>| output.write_all(bytes).and(output.flush()).map(|()| output);
+        Self(self.0.map(|output| output.and_then(written)))
+    }
+
+    /// A reader that has left, such as `head`, is no failure.
+    fn finish(self) -> anyhow::Result<()> {
+        match self.0 {
+            Some(Err(fault)) if fault.kind() != io::ErrorKind::BrokenPipe => Err(anyhow!(fault)),
+            Some(_) | None => Ok(()),
+        }
+    }
+}
