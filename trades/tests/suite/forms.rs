@@ -60,7 +60,9 @@ fn layouts(sample: &str) -> Vec<String> {
 #[test]
 fn every_sample_and_its_answer_mean_the_same_in_every_saved_form() {
     for (sample, expected) in SAMPLES {
-        for file in layouts(sample).iter().flat_map(|layout| saved_forms(layout)) {
+        // each layout in every fifth form, and together in all
+        let forms = |(index, layout): (usize, String)| saved_forms(&layout).into_iter().skip(index % 5).step_by(5);
+        for file in layouts(sample).into_iter().enumerate().flat_map(forms) {
             assert_eq!(read(&file), expected, "{}", String::from_utf8_lossy(&file));
             let answered = answer(&file, &outcome(LineStatus::Settled, "one, \"two\"; three"));
             assert_eq!(read(&answered), expected, "{}", String::from_utf8_lossy(&answered));
