@@ -98,7 +98,8 @@ async fn what_is_mistyped_or_missing_is_refused_with_its_cause() {
         (&["redeem", "CASH", "--", "-5"][..], "above zero"),
         (&["redeem", "CASH", "-5"], "above zero"),
         (&["issue", "CASH", "0"], "above zero"),
-        (&["issue", "CASH", "1,000"], "without points and commas"),
+        (&["issue", "CASH", "1,000"], "commas are ambiguous"),
+        (&["issue", "CASH", "1.5"], "without points and commas"),
         (&["transfer", &bob[1..], "1", "CASH"], "64 hexadecimal digits"),
     ] {
         let reported = wallets.bad("alice", command).await;
