@@ -35,6 +35,7 @@ mod wallet;
 mod account;
 mod receipts;
 mod heads;
+mod proof;
 mod audit;
 pub mod strategy;
 pub mod testkit;
@@ -52,6 +53,7 @@ pub use key::Key;
 pub use outcome::{Outcome, Unresolved};
 pub use outputs::{allocations_of, outputs_of};
 pub use prepared::{Prepared, SignatureFault, SignedTransaction, expected_outputs, group};
+pub use proof::{InvalidProof, ProvedTransaction, SettlementProof, TransactionProof};
 pub use proto::convert::{
     BatchEvents, Cluster, Consistency, Consumed, Holdings, Member, Proposal, TermsStatus, TransactionStatus, Update,
 };

@@ -2,6 +2,7 @@
 
 mod backup;
 mod proofs;
+mod settlement;
 
 use std::io::Read;
 use std::path::{Path, PathBuf};
@@ -21,6 +22,7 @@ use super::wallet::naming::Naming;
 #[derive(Debug, Subcommand)]
 pub(crate) enum VerifyCommand {
     Receipt(ReceiptArguments),
+    Proof(settlement::SettlementProofArguments),
     Attestation(proofs::AttestationArguments),
     Ledger(proofs::LedgerArguments),
     Backup(backup::VerifyBackupArguments),
@@ -59,6 +61,7 @@ pub(crate) struct ReceiptArguments {
 pub(crate) async fn run(command: VerifyCommand) -> anyhow::Result<ExitCode> {
     match command {
         VerifyCommand::Receipt(arguments) => receipt(&arguments),
+        VerifyCommand::Proof(arguments) => settlement::run(&arguments),
         VerifyCommand::Attestation(arguments) => proofs::attestation(&arguments),
         VerifyCommand::Ledger(arguments) => proofs::ledger(arguments).await,
         VerifyCommand::Backup(arguments) => backup::run(arguments).await,

@@ -1,0 +1,155 @@
+//! Proofs that can be taken away: a transaction, its receipt, and the attestations of its batch, all checked offline.
+//!
+//! A receipt shows that nodes signed a log with this outcome. An attestation shows that a prover found a log to be the result of one
+//! serial execution. A consistency proof shows that the shorter of the two logs is the beginning of the longer one.
+//!
+//! Deliberately absent: the evidence. Whoever trusts no prover replays the ledger ([`crate::Client::audit`]).
+
+use std::collections::BTreeSet;
+
+use borsh::{BorshDeserialize, BorshSerialize};
+use checker::Attestation;
+use ledger::merkle::verify_consistency;
+use ledger::transaction::ReceivedTransaction;
+use ledger::{Hash, Party, Receipt, Sequence, TransactionId};
+use proto::convert::Consistency;
+use proto::{Problem, ProblemKind};
+use seams::compiled_once;
+
+use crate::client::Client;
+use crate::heads::TrustedNodes;
+
+/// The transactions of one settlement with their proofs, oldest first. Encodings get new variants, never changes.
+#[derive(Debug, Clone, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
+#[non_exhaustive]
+pub enum SettlementProof {
+    /// The first encoding.
+    V1(Vec<TransactionProof>),
+}
+
+impl SettlementProof {
+    /// The proofs of its transactions.
+    #[must_use]
+    pub fn transactions(&self) -> &[TransactionProof] {
+        let Self::V1(transactions) = self;
+        transactions
+    }
+}
+
+/// What nodes and provers have signed about a transaction. It proves nothing before [`Self::verify`].
+#[derive(Debug, Clone, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
+pub struct TransactionProof {
+    /// The transaction's canonical bytes.
+    pub transaction: Vec<u8>,
+    /// Its outcome in a signed log.
+    pub receipt: Receipt,
+    /// The attestations of its batch, each with the consistency proof between its log and the receipt's.
+    pub attestations: Vec<(Attestation, Vec<Hash>)>,
+}
+
+/// A transaction whose receipt holds.
+#[derive(Debug, Clone)]
+#[non_exhaustive]
+pub struct ProvedTransaction {
+    /// The transaction.
+    pub transaction: ReceivedTransaction,
+    /// How many of the trusted nodes signed the head.
+    pub signatures: usize,
+    /// The trusted provers that proved a log with this outcome.
+    pub provers: BTreeSet<Party>,
+}
+
+/// Why a proof does not hold.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
+pub enum InvalidProof {
+    /// The nodes' part does not hold.
+    #[error(transparent)]
+    Receipt(#[from] ledger::receipt::ReceiptFault),
+    /// The bytes are not those that the receipt is about.
+    #[error("the transaction is not the one that the receipt proves")]
+    OtherTransaction,
+    /// An attestation in the name of a trusted prover does not hold, or it refutes the batch.
+    #[error("the attestation of prover {prover} does not hold: {why}")]
+    Attestation {
+        /// The prover that it names.
+        prover: Party,
+        /// What is wrong with it.
+        why: String,
+    },
+}
+
+impl TransactionProof {
+    /// Checks the receipt, and the attestations of these provers. The caller decides how many provers are enough.
+    ///
+    /// # Errors
+    /// If anything in the name of a trusted node or prover does not hold.
+    pub fn verify(&self, nodes: &TrustedNodes, provers: &[Party]) -> Result<ProvedTransaction, InvalidProof> {
+        self.receipt.verify(&nodes.cluster, &nodes.keys, nodes.required)?;
+        let transaction = ReceivedTransaction::decode(&self.transaction).ok();
+        let transaction = transaction.filter(|decoded| decoded.id() == self.receipt.record.transaction);
+        let mut proved = ProvedTransaction {
+            transaction: transaction.ok_or(InvalidProof::OtherTransaction)?,
+            signatures: self.receipt.head.signers_among(&nodes.keys),
+            provers: BTreeSet::new(),
+        };
+        for (attestation, consistency) in self.attestations.iter().filter(|(it, _)| provers.contains(&it.prover)) {
+            let invalid = |why| InvalidProof::Attestation { prover: attestation.prover, why };
+            attestation.verify_signature(provers).map_err(|fault| invalid(fault.to_string()))?;
+            match &attestation.findings.verdict {
+                checker::Verdict::Proved => self.is_about_receipt(attestation, consistency).map_err(invalid)?,
+                refuted @ checker::Verdict::Refuted(_) => return Err(invalid(format!("it says {refuted}"))),
+                checker::Verdict::Inconclusive(_) => continue,
+            }
+            proved.provers.insert(attestation.prover);
+        }
+        Ok(proved)
+    }
+
+    fn is_about_receipt(&self, attestation: &Attestation, consistency: &[Hash]) -> Result<(), String> {
+        let (statement, head) = (&attestation.findings.statement, &self.receipt.head.head);
+        if (statement.cluster, statement.group) != (head.cluster, head.group) {
+            return Err("it is about another ledger".to_owned());
+        }
+        if !(statement.before.next..statement.after.next).contains(&self.receipt.record.sequence) {
+            return Err("it is about other transactions".to_owned());
+        }
+        let [(old_size, old_root), (new_size, new_root)] = logs(attestation, &self.receipt);
+        verify_consistency(old_size.get(), &old_root, new_size.get(), &new_root, consistency)
+            .map_err(|fault| format!("it is about another log than the receipt: {fault}"))
+    }
+}
+
+/// Size and root of both logs, the shorter one first.
+fn logs(attestation: &Attestation, receipt: &Receipt) -> [(Sequence, Hash); 2] {
+    let (attested, head) = (&attestation.findings.statement.after, &receipt.head.head);
+    let mut logs = [(attested.next, attested.log_root), (head.size, head.log_root)];
+    logs.sort_by_key(|(size, _)| *size);
+    logs
+}
+
+impl Client {
+    /// Collects the proof of a transaction, with the attestations that exist so far.
+    ///
+    /// # Errors
+    /// If no node answers in time, or the transaction has not been ordered or was pruned.
+    #[compiled_once]
+    pub async fn transaction_proof(&self, transaction: &TransactionId) -> Result<TransactionProof, Problem> {
+        let receipt = self.receipt(transaction).await?;
+        let status = self.transaction(transaction, Consistency::AtLeast(receipt.head.head.size), true).await?;
+        let ((_, batch), bytes) = status
+            .sequenced
+            .zip(status.body)
+            .ok_or_else(|| Problem::not_found("transaction", transaction.to_string()))?;
+        let found = match self.attestations_of(batch).await {
+            Err(none) if matches!(none.kind, ProblemKind::NotFound | ProblemKind::Unsupported) => Vec::new(),
+            found => found?,
+        };
+        let mut attestations = Vec::new();
+        for attestation in found.into_iter().map(|numbered| numbered.attestation) {
+            let [(old_size, _), (new_size, _)] = logs(&attestation, &receipt);
+            attestations.push((attestation, self.consistency(old_size, new_size).await?.hashes));
+        }
+        Ok(TransactionProof { transaction: bytes.to_vec(), receipt, attestations })
+    }
+}

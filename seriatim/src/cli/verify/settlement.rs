@@ -1,0 +1,110 @@
+//! `seriatim verify proof`: checks the file that a desk's page gives for a settlement.
+
+use std::collections::BTreeSet;
+use std::path::PathBuf;
+use std::process::ExitCode;
+
+use ::node::json;
+use anyhow::ensure;
+use clap::Args;
+use client::{ProvedTransaction, SettlementProof, TransactionProof, TrustedNodes};
+use ledger::{ClusterId, Party};
+use serde_json::{Value, json};
+
+use super::{proved, read};
+use crate::cli::wallet::naming::Naming;
+
+/// Check a settlement's proof: its receipts, and the attestations of its batches
+///
+/// The nodes that you name must have signed a log with each of its transactions, and the provers that you name must have proved
+/// that log. Needs no network. The file comes from the settlement's page at a desk.
+#[derive(Debug, Args)]
+#[command(after_help = "\
+Example:
+  seriatim verify proof T-1.proof --cluster venue --node-key 6ace85… --node-key da6de5… --node-key 0229e0… --prover-key 67dc93…
+
+Get the keys from the operators of nodes and provers, not from the party that gives you the file.
+Exit code 0: the file proves what is printed. 1: it does not.")]
+pub(crate) struct SettlementProofArguments {
+    /// The file; - reads standard input
+    #[arg(value_name = "FILE")]
+    file: PathBuf,
+    /// The ledger's name
+    #[arg(long, value_name = "NAME")]
+    cluster: String,
+    /// Key of a node that you trust; repeat for several
+    #[arg(long = "node-key", value_name = "KEY", required = true, value_delimiter = ',')]
+    node_keys: Vec<Party>,
+    /// How many of these nodes must have signed [default: a majority of them]
+    #[arg(long, value_name = "COUNT")]
+    require: Option<usize>,
+    /// Key of a prover that you trust; repeat for several. Without one, only the receipts are checked
+    #[arg(long = "prover-key", value_name = "KEY", value_delimiter = ',')]
+    prover_keys: Vec<Party>,
+    /// How many of these provers must have proved each batch
+    #[arg(long, value_name = "COUNT", default_value_t = 1, requires = "prover_keys", value_parser = clap::value_parser!(u16).range(1..))]
+    require_provers: u16,
+    /// Print JSON instead of text
+    #[arg(long)]
+    json: bool,
+}
+
+pub(super) fn run(arguments: &SettlementProofArguments) -> anyhow::Result<ExitCode> {
+    let checked = checked(arguments);
+    match &checked {
+        Ok(transactions) if arguments.json => {
+            println!(
+                "{:#}",
+                json!({ "valid": true, "transactions": transactions.iter().map(view).collect::<Value>() })
+            );
+        }
+        Ok(transactions) => transactions.iter().for_each(|(proof, proved)| print(arguments, proof, proved)),
+        Err(fault) if arguments.json => println!("{:#}", json!({ "valid": false, "fault": format!("{fault:#}") })),
+        Err(_) => {}
+    }
+    checked.map(|_| ExitCode::SUCCESS)
+}
+
+fn checked(arguments: &SettlementProofArguments) -> anyhow::Result<Vec<(TransactionProof, ProvedTransaction)>> {
+    let file: SettlementProof = read(&arguments.file, "proof")?;
+    ensure!(!file.transactions().is_empty(), "the proof is not valid: it has no transaction");
+    let keys: Vec<Party> = BTreeSet::from_iter(arguments.node_keys.iter().copied()).into_iter().collect();
+    let required = arguments.require.unwrap_or(keys.len() / 2 + 1);
+    let nodes = TrustedNodes { cluster: ClusterId::of_name(&arguments.cluster), keys, required };
+    let mut transactions = Vec::new();
+    for proof in file.transactions() {
+        let id = proof.receipt.record.transaction;
+        let proved = proof.verify(&nodes, &arguments.prover_keys);
+        let proved = proved.map_err(|fault| anyhow::anyhow!("the proof of transaction {id} is not valid: {fault}"))?;
+        ensure!(
+            arguments.prover_keys.is_empty() || proved.provers.len() >= usize::from(arguments.require_provers),
+            "{} of the named provers proved transaction {id}, but {} are required. If the file was made before they had, download it again",
+            proved.provers.len(),
+            arguments.require_provers
+        );
+        transactions.push((proof.clone(), proved));
+    }
+    Ok(transactions)
+}
+
+fn view((proof, proved): &(TransactionProof, ProvedTransaction)) -> Value {
+    json!({
+        "record": json::record(&proof.receipt.record),
+        "head": json::head(&proof.receipt.head.head),
+        "events": proof.receipt.record.events(&proved.transaction).iter().map(json::event).collect::<Value>(),
+        "signatures": proved.signatures,
+        "provers": proved.provers.iter().map(ToString::to_string).collect::<Value>(),
+    })
+}
+
+fn print(arguments: &SettlementProofArguments, proof: &TransactionProof, checked: &ProvedTransaction) {
+    println!("{}", proved(&proof.receipt, &arguments.cluster, checked.signatures, arguments.node_keys.len()));
+    match arguments.prover_keys.len() {
+        0 => println!("  not checked: whether a prover has proved its batch. To check it, give --prover-key"),
+        named => println!("  in a batch that {} of the {named} named provers proved", checked.provers.len()),
+    }
+    println!("  with amounts in minor units:");
+    for event in proof.receipt.record.events(&checked.transaction) {
+        println!("  {}", Naming::default().event(&event));
+    }
+}
