@@ -22,8 +22,11 @@ use crate::journal::DeskJournal;
 use crate::keyed::Keyed;
 use crate::keys::KeyService;
 use crate::names::Names;
+use crate::pulse::Pulse;
+use crate::races::Races;
 use crate::strategies::{Strategies, StrategyChoice};
 use crate::tokens::Tokens;
+use crate::uploads::Uploads;
 
 /// Instructions under way at most; further ones wait. Each takes some kilobytes.
 const UNDER_WAY_MAX: usize = 32_768;
@@ -67,10 +70,15 @@ pub struct Desk {
     pub(crate) awaited: Keyed<Notify>,
     /// The last batch whose events the journal has.
     pub(crate) reached: watch::Sender<u64>,
+    /// Whether the ledger has been found to continue the journal.
+    pub(crate) is_own_ledger: watch::Sender<bool>,
     /// Whether it has caught up since its start.
     pub(crate) started: watch::Sender<bool>,
     /// Why it does not follow the ledger at the moment.
     pub(crate) trouble: Mutex<Option<String>>,
+    pub(crate) uploads: Uploads,
+    pub(crate) pulse: Pulse,
+    pub(crate) races: tokio::sync::Mutex<Races>,
     pub(crate) stopping: CancellationToken,
 }
 
@@ -92,7 +100,7 @@ impl Desk {
                 false => DeskFault::file(&fault.path, fault.source),
             }
         })?;
-        let names = Names::open(options.address_book, options.keys)?;
+        let names = Names::open(options.address_book, folder.join("followed.txt"), options.keys)?;
         Ok(Arc::new(Self {
             strategies: Strategies::new(&client, &outbox, options.strategies, &names.book())?,
             journal: DeskJournal::open(&folder.join("journal.sqlite"), options.new_journal)?,
@@ -108,8 +116,12 @@ impl Desk {
             turns: Keyed::default(),
             awaited: Keyed::default(),
             reached: watch::Sender::new(0),
+            is_own_ledger: watch::Sender::new(false),
             started: watch::Sender::new(false),
             trouble: Mutex::default(),
+            uploads: Uploads::default(),
+            pulse: Pulse::default(),
+            races: tokio::sync::Mutex::default(),
             stopping: CancellationToken::new(),
         }))
     }

@@ -121,7 +121,7 @@ impl Desk {
     fn owners(&self, by: &Principal, stated: Option<&str>) -> Result<Vec<String>, Problem> {
         let mut parties = match stated {
             Some(text) => vec![self.names.party("party", text)?],
-            None => self.names.signers.borrow().keys().copied().collect(),
+            None => self.names.own_parties(),
         };
         parties.retain(|party| stated.is_some() || by.token.may_act_for(party).is_ok());
         let book = self.names.book();

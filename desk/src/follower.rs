@@ -47,7 +47,7 @@ impl Desk {
             Err(problem) => return DeskFault::Journal(problem),
         };
         // a key that was added to the folder may have a past, unlike one that the desk makes while it runs
-        let mut starts_over = self.names.signers.borrow().keys().any(|party| !followed.parties.contains(party));
+        let mut starts_over = self.names.followed.borrow().iter().any(|party| !followed.parties.contains(party));
         loop {
             match self.follow_one_node(&mut followed, &mut starts_over).await {
                 Ok(()) => {}
@@ -73,8 +73,8 @@ impl Desk {
             }
             *starts_over = true;
         }
-        let mut signers = self.names.signers.subscribe();
-        followed.parties = signers.borrow_and_update().keys().copied().collect();
+        let mut parties = self.names.followed.subscribe();
+        followed.parties = parties.borrow_and_update().clone();
         if std::mem::take(starts_over) {
             followed.head = None;
         }
@@ -84,14 +84,16 @@ impl Desk {
         let start = followed.clone();
         self.journal.run(move |tables| tables.set_followed(&start)).await.map_err(of_journal)?;
         let mut events = self.events_after(followed).await?.ready_chunks(BATCHES_MAX);
+        followed.head.iter().for_each(|head| self.pulse.saw(head));
         self.reached.send_replace(followed.head.map_or(0, |head| head.batch));
+        self.is_own_ledger.send_replace(true);
         self.set_trouble(None);
         let (mut written_at, mut is_behind) = (Instant::now(), false);
         loop {
             let received = tokio::select! {
                 // what the node has filtered for fewer parties is dropped, and asked for again
                 biased;
-                _changed = signers.changed() => return Ok(()),
+                _changed = parties.changed() => return Ok(()),
                 received = timeout(SILENCE, events.next()) => received,
             };
             let Ok(received) = received else {
@@ -105,9 +107,10 @@ impl Desk {
             let ended = || Problem::new(ProblemKind::ShuttingDown, "the node has ended the stream");
             let batches: Vec<BatchEvents> = received.ok_or_else(ended)?.into_iter().collect::<Result<_, _>>()?;
             let Some(head) = batches.last().map(|last| last.head) else { continue };
-            if signers.has_changed().unwrap_or_default() {
+            if parties.has_changed().unwrap_or_default() {
                 return Ok(());
             }
+            batches.iter().for_each(|batch| self.pulse.saw(&batch.head));
             if batches.iter().any(|batch| !batch.events.is_empty()) || written_at.elapsed() >= PROGRESS_INTERVAL {
                 self.record(batches).await.map_err(of_journal)?;
                 written_at = Instant::now();

@@ -1,12 +1,12 @@
 //! The desk's routes. This module only translates.
 
-mod guard;
+pub(crate) mod guard;
 mod instructions;
 mod files;
 mod settlements;
 mod events;
-mod parties;
-mod assets;
+pub(crate) mod parties;
+pub(crate) mod assets;
 mod signing;
 mod tokens;
 mod document;
@@ -46,7 +46,7 @@ impl Desk {
             .route("/v1/tokens/{name}", delete(tokens::revoke_token))
             .route_layer(from_fn_with_state(Arc::clone(self), guard::guard))
             .merge(rest::described(document::document))
-            .route("/", get(async || axum::response::Redirect::temporary("docs/")))
+            .merge(crate::page::router(self))
             .route("/health/live", get(async || "live"))
             .route("/health/startup", get(async || "live"))
             .route("/health/ready", get(ready))

@@ -35,6 +35,10 @@ mod recovery;
 mod view;
 mod files;
 mod http;
+mod pulse;
+mod races;
+mod uploads;
+mod page;
 
 pub use desk::{Desk, DeskOptions};
 pub use fault::DeskFault;

@@ -1,7 +1,7 @@
 //! The parties that the desk knows: its own, whose keys name them, and those of the address book.
 
-use std::collections::BTreeMap;
-use std::path::PathBuf;
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
@@ -17,7 +17,7 @@ use crate::keys::KeyService;
 /// How often the address book's file is read again.
 const RELOAD_INTERVAL: Duration = Duration::from_secs(1);
 
-pub(crate) type Signers = BTreeMap<Party, Arc<dyn Signer>>;
+type Signers = BTreeMap<Party, Arc<dyn Signer>>;
 
 #[derive(Debug)]
 pub(crate) struct Names {
@@ -26,16 +26,22 @@ pub(crate) struct Names {
     /// The parties of the keys, by name. Locked while the book changes.
     own: Mutex<BTreeMap<String, Party>>,
     book: watch::Sender<Arc<AddressBook>>,
-    pub(crate) signers: watch::Sender<Signers>,
+    signers: watch::Sender<Signers>,
+    /// The parties whose events the journal gets: its own, and those in `followed_file`, which sign elsewhere.
+    pub(crate) followed: watch::Sender<BTreeSet<Party>>,
+    followed_file: PathBuf,
 }
 
 impl Names {
-    pub(crate) fn open(file: PathBuf, keys: Arc<dyn KeyService>) -> Result<Self, DeskFault> {
+    pub(crate) fn open(file: PathBuf, followed_file: PathBuf, keys: Arc<dyn KeyService>) -> Result<Self, DeskFault> {
         let signers = keys.signers()?;
         let own = signers.iter().map(|(name, signer)| (name.clone(), signer.party())).collect();
         let book = watch::Sender::new(Arc::new(read(&file, &own)?));
+        let mut followed = read_followed(&followed_file)?;
+        followed.extend(own.values());
+        let followed = watch::Sender::new(followed);
         let signers = watch::Sender::new(signers.into_values().map(|signer| (signer.party(), signer)).collect());
-        Ok(Self { file, keys, own: Mutex::new(own), book, signers })
+        Ok(Self { file, keys, own: Mutex::new(own), book, signers, followed, followed_file })
     }
 
     pub(crate) fn book(&self) -> Arc<AddressBook> {
@@ -52,6 +58,32 @@ impl Names {
 
     pub(crate) fn is_own(&self, party: &Party) -> bool {
         self.signers.borrow().contains_key(party)
+    }
+
+    pub(crate) fn own_parties(&self) -> Vec<Party> {
+        self.signers.borrow().keys().copied().collect()
+    }
+
+    pub(crate) fn is_followed(&self, party: &Party) -> bool {
+        self.followed.borrow().contains(party)
+    }
+
+    pub(crate) fn followed_by_name(&self) -> BTreeMap<String, Party> {
+        let book = self.book();
+        self.followed.borrow().iter().map(|party| (book.party_text(party), *party)).collect()
+    }
+
+    /// Lets the journal get the events of a party that signs elsewhere, from now on. Blocks on the disk.
+    pub(crate) fn follow(&self, party: Party) -> Result<(), Problem> {
+        let _one_writes = self.own.lock().unwrap_or_else(PoisonError::into_inner);
+        let failed = |fault: &dyn std::fmt::Display| disk_failed("list of followed parties", fault);
+        let mut listed = read_followed(&self.followed_file).map_err(|fault| failed(&fault))?;
+        listed.insert(party);
+        let lines: Vec<String> = listed.iter().map(|party| party.address() + "\n").collect();
+        seams::files::replace_with_mode(&self.followed_file, lines.concat().as_bytes(), 0o600)
+            .map_err(|fault| failed(&fault))?;
+        self.followed.send_if_modified(|followed| followed.insert(party));
+        Ok(())
     }
 
     pub(crate) fn signer(&self, party: &Party) -> Result<Arc<dyn Signer>, HttpFailure> {
@@ -73,6 +105,7 @@ impl Names {
         let signer = self.keys.create(&name).map_err(|fault| disk_failed("store of keys", fault))?;
         let party = signer.party();
         // before anybody learns of the party, so that the follower misses nothing of it
+        self.followed.send_if_modified(|followed| followed.insert(party));
         self.signers.send_modify(|signers| drop(signers.insert(party, signer)));
         book.name_party(&name, party).map_err(refused)?;
         own.insert(name, party);
@@ -115,12 +148,22 @@ impl Names {
     }
 }
 
-fn read(file: &std::path::Path, own: &BTreeMap<String, Party>) -> Result<AddressBook, DeskFault> {
+fn read(file: &Path, own: &BTreeMap<String, Party>) -> Result<AddressBook, DeskFault> {
     let mut book = AddressBook::default();
     for (name, party) in own {
         book.name_party(name, *party).map_err(|fault| DeskFault::Settings(format!("a key's name: {fault}")))?;
     }
     book.extended_by(file).map_err(|fault| DeskFault::Settings(fault.to_string()))
+}
+
+/// One address a line.
+fn read_followed(file: &Path) -> Result<BTreeSet<Party>, DeskFault> {
+    let text = match std::fs::read_to_string(file) {
+        Err(absent) if absent.kind() == std::io::ErrorKind::NotFound => String::new(),
+        text => text.map_err(|fault| DeskFault::file(file, fault))?,
+    };
+    let addresses = text.trim_start_matches('\u{feff}').split_whitespace();
+    addresses.map(|address| address.parse().map_err(|fault| DeskFault::file(file, fault))).collect()
 }
 
 fn refused(fault: NameFault) -> HttpFailure {

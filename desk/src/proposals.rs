@@ -38,7 +38,7 @@ impl Desk {
     }
 
     async fn proposed(&self, party: &Party, terms: &TermsId) -> Result<SettlementRecord, HttpFailure> {
-        if self.names.is_own(party) {
+        if self.names.is_followed(party) {
             let awaited = self.awaited.of(*terms.as_bytes());
             let arrival = awaited.notified();
             if let Some(record) = self.terms_in_journal(*terms).await? {

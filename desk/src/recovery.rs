@@ -23,8 +23,9 @@ const PROGRESS_INTERVAL: Duration = Duration::from_secs(2);
 
 impl Desk {
     pub(crate) async fn recover(&self) -> Result<(), DeskFault> {
-        // first, so that nothing is sent to another ledger than the journal's
+        // first, so that nothing is sent to another ledger than the journal's. An empty ledger needs no catching up
         self.catch_up().await;
+        drop(self.is_own_ledger.subscribe().wait_for(|is_own| *is_own).await);
         let finished = loop {
             let found =
                 self.outbox.recover(&self.client).await.map_err(|fault| DeskFault::file(&fault.path, fault.source))?;

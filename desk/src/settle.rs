@@ -76,7 +76,11 @@ impl Desk {
         instruction: &Instruction,
     ) -> Result<SettlementView, HttpFailure> {
         self.access_log.write(&by.requester, &AccessEntry::Instruction { index, instruction })?;
+        let began = Instant::now();
         let result = self.carry_out(&by.token, instruction).await;
+        if result.is_ok() {
+            self.pulse.answered(self.client.now(), began.elapsed());
+        }
         let ended = result.as_ref().map(|(_, record)| record.transaction).map_err(|failure| failure.0.code);
         // the outcome stands, and the failure is logged
         drop(self.access_log.write(&by.requester, &AccessEntry::result(index, instruction, ended)));
@@ -246,7 +250,7 @@ impl Desk {
     ) -> Result<Option<SettlementRecord>, Problem> {
         let found = self.client.find_reference(&party, reference, Consistency::Linearizable).await?;
         let Some((event, head)) = found else { return Ok(None) };
-        if event.parties().any(|named| self.names.is_own(&named)) {
+        if event.parties().any(|named| self.names.is_followed(&named)) {
             self.until_reached(head.batch).await;
             if let Some(record) = self.in_journal(party, reference).await? {
                 return Ok(Some(record));

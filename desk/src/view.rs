@@ -38,7 +38,7 @@ pub(crate) struct SettlementView {
     /// The ledger's time of that event, in RFC 3339.
     pub(crate) time: String,
     /// The place of that event in the ledger. It is the same on every desk.
-    position: String,
+    pub(crate) position: String,
 }
 
 /// One payment.
@@ -80,14 +80,12 @@ impl Desk {
                 minor_units: leg.quantity.to_string(),
             });
         }
-        let given = record.references.iter();
-        let nearest = given.clone().min_by_key(|(party, ..)| (Some(*party) != asker, !self.names.is_own(party)));
-        let references = given.map(|(party, reference, _)| GivenReferenceView {
+        let references = record.references.iter().map(|(party, reference, _)| GivenReferenceView {
             party: book.party_text(party),
             reference: reference.to_string(),
         });
         Ok(SettlementView {
-            reference: nearest.map(|(_, reference, _)| reference.to_string()),
+            reference: self.nearest_reference(record, asker).map(str::to_owned),
             status: record.status(),
             kind: match record.terms {
                 Some(_) => "swap",
@@ -103,6 +101,12 @@ impl Desk {
             time: time_text(record.time),
             position: record.position.to_string(),
         })
+    }
+
+    /// The reference of the party that asks; else one of the desk's parties; else any.
+    pub(crate) fn nearest_reference<'a>(&self, record: &'a SettlementRecord, asker: Option<Party>) -> Option<&'a str> {
+        let distance = |party: &Party| (Some(*party) != asker, !self.names.is_followed(party));
+        record.references.iter().min_by_key(|(party, ..)| distance(party)).map(|(_, reference, _)| reference.as_str())
     }
 
     pub(crate) async fn views(

@@ -63,8 +63,10 @@ pub struct ProblemDetails {
 #[derive(Debug, Clone, Serialize, ToSchema)]
 #[schema(as = Violation)]
 pub struct ViolationView {
-    field: String,
-    description: String,
+    /// The field's name.
+    pub field: String,
+    /// What is wrong with it.
+    pub description: String,
 }
 
 /// The thing that a request was about.
@@ -181,6 +183,8 @@ impl IntoResponse for HttpFailure {
         if self.0.is_transient() {
             response.extensions_mut().insert(Transient);
         }
+        // for a layer that shows it in another form
+        response.extensions_mut().insert(self);
         response
     }
 }

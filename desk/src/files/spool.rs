@@ -12,13 +12,14 @@ use bytes::Bytes;
 use futures::{Stream, StreamExt};
 use proto::{Problem, ProblemKind};
 use tokio::io::AsyncWriteExt;
-use tokio::time::timeout;
 
-use super::spool_failed;
+use super::{off_the_runtime, spool_failed};
 use crate::desk::Desk;
 
 /// The largest file, in bytes: some ten million rows, or half a million messages.
 const FILE_BYTES_MAX: u64 = 1024 * 1024 * 1024;
+/// How much is read in one visit to another thread.
+const CHUNK_BYTES: u64 = 256 * 1024;
 /// How long an upload may pause.
 const UPLOAD_PATIENCE: Duration = Duration::from_secs(60);
 
@@ -36,6 +37,18 @@ impl SpooledFile {
         self.bytes
     }
 
+    /// Its bytes, read off the runtime.
+    pub(crate) fn chunks(&self) -> impl Stream<Item = Result<Bytes, Problem>> + use<> {
+        futures::stream::try_unfold(self.reader(), async |mut reader| {
+            let read = move || {
+                let mut chunk = Vec::new();
+                let length = reader.by_ref().take(CHUNK_BYTES).read_to_end(&mut chunk).map_err(spool_failed)?;
+                Ok((length > 0).then(|| (chunk.into(), reader)))
+            };
+            off_the_runtime(read).await?
+        })
+    }
+
     pub(super) fn reader(&self) -> SpoolReader {
         SpoolReader { spooled: self.clone(), offset: 0 }
     }
@@ -50,21 +63,33 @@ impl Desk {
         &self,
         chunks: impl Stream<Item = Result<Bytes, E>>,
     ) -> Result<SpooledFile, Problem> {
-        let path = self.scratch_path();
-        let created = tokio::fs::File::options().read(true).write(true).create_new(true).mode(0o600).open(&path).await;
-        let mut file = created.and_then(|file| fs::remove_file(&path).map(|()| file)).map_err(spool_failed)?;
-        let chunks = chunks.map(|chunk| chunk.map_err(|fault| Problem::bad_request("file", fault.to_string())));
-        let (mut chunks, mut bytes) = (std::pin::pin!(chunks), 0_u64);
-        let stalled = |_elapsed| Problem::bad_request("file", "nothing more arrived for a minute");
-        while let Some(chunk) = timeout(UPLOAD_PATIENCE, chunks.next()).await.map_err(stalled)? {
-            let chunk = chunk?;
+        let (chunks, mut bytes) = (tokio_stream::StreamExt::timeout(chunks, UPLOAD_PATIENCE), 0_u64);
+        let checked = chunks.map(|chunk| {
+            let chunk = chunk.map_err(|_elapsed| Problem::bad_request("file", "nothing more arrived for a minute"))?;
+            let chunk = chunk.map_err(|fault| Problem::bad_request("file", fault.to_string()))?;
             bytes = bytes.saturating_add(u64::try_from(chunk.len()).unwrap_or(u64::MAX));
             if bytes > FILE_BYTES_MAX {
                 return Err(Problem::new(ProblemKind::MessageTooLarge, "the file is larger than 1 GiB: split it"));
             }
-            file.write_all(&chunk).await.map_err(spool_failed)?;
+            Ok(chunk)
+        });
+        self.spool_all(checked).await
+    }
+
+    /// Without limits, for what the desk writes itself.
+    pub(crate) async fn spool_all(
+        &self,
+        chunks: impl Stream<Item = Result<Bytes, Problem>>,
+    ) -> Result<SpooledFile, Problem> {
+        let path = self.scratch_path();
+        let created = tokio::fs::File::options().read(true).write(true).create_new(true).mode(0o600).open(&path).await;
+        let mut file = created.and_then(|file| fs::remove_file(&path).map(|()| file)).map_err(spool_failed)?;
+        let mut chunks = std::pin::pin!(chunks);
+        while let Some(chunk) = chunks.next().await {
+            file.write_all(&chunk?).await.map_err(spool_failed)?;
         }
         file.flush().await.map_err(spool_failed)?;
+        let bytes = file.metadata().await.map_err(spool_failed)?.len();
         Ok(SpooledFile { file: Arc::new(file.into_std().await), bytes })
     }
 

@@ -1,17 +1,20 @@
 //! Assets: their descriptions on the ledger, and their symbols in the address book.
 
+use std::sync::Arc;
+
 use axum::Json;
 use axum::extract::State;
 use ledger::note::DECIMALS_MAX;
 use ledger::{AssetDescription, AssetType};
 use proto::Problem;
-use rest::{PathParameter, parsed};
+use rest::{HttpFailure, PathParameter, parsed};
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
 use super::guard::{JsonBody, MayAdminister, MaySee};
 use super::{Answered, DeskState};
 use crate::desk::Desk;
+use crate::settle::Principal;
 
 /// An asset.
 #[derive(Debug, Serialize, ToSchema)]
@@ -30,18 +33,18 @@ pub(super) struct AssetView {
 #[derive(Debug, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 #[schema(examples(json!({ "issuer": "alice", "symbol": "USD", "name": "US dollar", "decimals": 2 })))]
-pub(super) struct NewAsset {
-    issuer: String,
+pub(crate) struct NewAsset {
+    pub(crate) issuer: String,
     /// Up to 16 letters, digits, `.`, `-` or `_`.
-    symbol: String,
+    pub(crate) symbol: String,
     /// Up to 64 bytes. Together with `decimals`, it describes the asset on the ledger, for ever.
-    name: Option<String>,
+    pub(crate) name: Option<String>,
     #[schema(maximum = 38)]
-    decimals: Option<u8>,
+    pub(crate) decimals: Option<u8>,
 }
 
 impl NewAsset {
-    pub(super) fn resolve(&self, desk: &Desk) -> Result<(AssetType, Option<AssetDescription>), Problem> {
+    pub(crate) fn resolve(&self, desk: &Desk) -> Result<(AssetType, Option<AssetDescription>), Problem> {
         let asset =
             AssetType { issuer: desk.names.party("issuer", &self.issuer)?, symbol: parsed("symbol", &self.symbol)? };
         match (&self.name, self.decimals) {
@@ -89,19 +92,25 @@ pub(super) async fn get_asset(
     responses((status = 200, description = "The asset", body = AssetView)))]
 pub(super) async fn add_asset(
     State(desk): DeskState,
-    by: MayAdminister,
+    MayAdminister(by): MayAdminister,
     JsonBody(new): JsonBody<NewAsset>,
 ) -> Answered<AssetView> {
-    by.log(&desk, "asset", &new)?;
-    let (asset, description) = new.resolve(&desk)?;
-    if let Some(description) = &description {
-        by.0.token.may_act_for(&asset.issuer)?;
-        Box::pin(desk.describe(description)).await?;
+    Ok(Json(view(&desk, &desk.add_asset(&by, new).await?).await?))
+}
+
+impl Desk {
+    pub(crate) async fn add_asset(self: &Arc<Self>, by: &Principal, new: NewAsset) -> Result<AssetType, HttpFailure> {
+        self.log_change(by, "asset", &new)?;
+        let (asset, description) = new.resolve(self)?;
+        if let Some(description) = &description {
+            by.token.may_act_for(&asset.issuer)?;
+            Box::pin(self.describe(description)).await?;
+        }
+        let is_described = description.is_some();
+        let name = move |book: &mut client::AddressBook| {
+            book.name_asset(asset).or_else(|taken| is_described.then_some(()).ok_or(taken))
+        };
+        self.blocking(move |desk| desk.names.change(name)).await?;
+        Ok(asset)
     }
-    let is_described = description.is_some();
-    let name = move |book: &mut client::AddressBook| {
-        book.name_asset(asset).or_else(|taken| is_described.then_some(()).ok_or(taken))
-    };
-    desk.blocking(move |desk| desk.names.change(name)).await?;
-    Ok(Json(view(&desk, &asset).await?))
 }

@@ -28,13 +28,16 @@ const BODY_PATIENCE: Duration = Duration::from_secs(60);
 /// How much of a path is logged, in bytes. Anybody can send one.
 const PATH_BYTES_MAX: usize = 1_024;
 
-pub(super) async fn guard(State(desk): DeskState, request: Request, next: Next) -> Response {
-    let token = authenticated(&desk, request.headers());
-    let requester = Requester {
-        request: format!("{:016x}", desk.client.nonce()),
-        from: request.extensions().get().map(|ClientAddress(address)| *address),
-        token: token.as_ref().ok().map(|token| token.name.clone()),
+/// The token of a browser's session. Only the page's routes have it.
+#[derive(Debug, Clone)]
+pub(crate) struct SignedIn(pub(crate) Arc<AccessToken>);
+
+pub(crate) async fn guard(State(desk): DeskState, request: Request, next: Next) -> Response {
+    let token = match request.extensions().get() {
+        Some(SignedIn(token)) => Ok(Arc::clone(token)),
+        None => authenticated(&desk, request.headers()),
     };
+    let requester = requester(&desk, &request, token.as_deref().ok());
     let (method, uri) = (request.method().clone(), request.uri().clone());
     let served = async { admit(&desk, Principal { token: token?, requester: requester.clone() }, request, next).await };
     let mut response = served.await.into_response();
@@ -48,6 +51,14 @@ pub(super) async fn guard(State(desk): DeskState, request: Request, next: Next) 
         HeaderValue::try_from(requester.request).map(|id| (header::HeaderName::from_static("x-request-id"), id)),
     );
     response
+}
+
+pub(crate) fn requester(desk: &Desk, request: &Request, token: Option<&AccessToken>) -> Requester {
+    Requester {
+        request: format!("{:016x}", desk.client.nonce()),
+        from: request.extensions().get().map(|ClientAddress(address)| *address),
+        token: token.map(|token| token.name.clone()),
+    }
 }
 
 fn authenticated(desk: &Desk, headers: &HeaderMap) -> Result<Arc<AccessToken>, Problem> {
@@ -114,7 +125,7 @@ macro_rules! rights {
     ($($(#[$meta:meta])* $name:ident => $right:ident;)+) => {$(
         $(#[$meta])*
         #[derive(Debug)]
-        pub(super) struct $name(pub(super) Arc<Principal>);
+        pub(crate) struct $name(pub(crate) Arc<Principal>);
 
         impl<S: Send + Sync> FromRequestParts<S> for $name {
             type Rejection = HttpFailure;
@@ -138,10 +149,11 @@ rights! {
     MayAdminister => Administer;
 }
 
-impl MayAdminister {
-    /// Logs a change before it is made.
-    pub(super) fn log(&self, desk: &Desk, what: &str, to: &impl serde::Serialize) -> Result<(), Problem> {
-        desk.access_log
-            .write(&self.0.requester, &AccessEntry::Change { what, to: serde_json::to_value(to).unwrap_or_default() })
+impl Desk {
+    /// Checks that the caller may administer, and logs a change before it is made.
+    pub(super) fn log_change(&self, by: &Principal, what: &str, to: &impl serde::Serialize) -> Result<(), Problem> {
+        by.token.may(TokenRight::Administer)?;
+        self.access_log
+            .write(&by.requester, &AccessEntry::Change { what, to: serde_json::to_value(to).unwrap_or_default() })
     }
 }

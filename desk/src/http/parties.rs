@@ -1,18 +1,20 @@
 //! Parties and their balances.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use axum::Json;
 use axum::extract::State;
 use client::Total;
 use ledger::{AssetType, Contract, Party};
-use rest::{PathParameter, parsed};
+use rest::{HttpFailure, PathParameter, parsed};
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
 use super::guard::{JsonBody, MayAdminister, MaySee};
 use super::{Answered, DeskState};
 use crate::desk::Desk;
+use crate::settle::Principal;
 
 /// A party that the desk knows by name.
 #[derive(Debug, Serialize, ToSchema)]
@@ -48,10 +50,13 @@ pub(super) async fn list_parties(State(desk): DeskState, _: MaySee) -> Json<Vec<
 #[derive(Debug, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 #[schema(examples(json!({ "name": "alice" })))]
-pub(super) struct NewParty {
-    name: String,
+pub(crate) struct NewParty {
+    pub(crate) name: String,
     /// The address or key of somebody else, for the address book. Without it, the desk makes a key.
-    address: Option<String>,
+    pub(crate) address: Option<String>,
+    /// With `address`: whether lists, events and the page show its settlements from now on, because it is yours and signs elsewhere.
+    #[serde(default)]
+    pub(crate) follow: bool,
 }
 
 /// Make a key, or name another party
@@ -61,18 +66,27 @@ pub(super) struct NewParty {
     responses((status = 200, description = "The party", body = PartyView)))]
 pub(super) async fn add_party(
     State(desk): DeskState,
-    by: MayAdminister,
+    MayAdminister(by): MayAdminister,
     JsonBody(new): JsonBody<NewParty>,
 ) -> Answered<PartyView> {
-    by.log(&desk, "party", &new)?;
-    let (name, other) =
-        (new.name.clone(), new.address.map(|address| parsed::<Party>("address", &address)).transpose()?);
-    let added = move |desk: &Desk| match other {
-        Some(party) => desk.names.change(|book| book.name_party(&name, party)).map(|()| party),
-        None => desk.names.create(&name),
-    };
-    let party = desk.blocking(added).await?;
-    Ok(Json(PartyView::new(&desk, &new.name.trim().to_ascii_lowercase(), party)))
+    let name = new.name.trim().to_ascii_lowercase();
+    Ok(Json(PartyView::new(&desk, &name, desk.add_party(&by, new).await?)))
+}
+
+impl Desk {
+    pub(crate) async fn add_party(self: &Arc<Self>, by: &Principal, new: NewParty) -> Result<Party, HttpFailure> {
+        self.log_change(by, "party", &new)?;
+        let other = new.address.map(|address| parsed::<Party>("address", &address)).transpose()?;
+        let add = move |desk: &Self| {
+            let Some(party) = other else { return desk.names.create(&new.name) };
+            desk.names.change(|book| book.name_party(&new.name, party))?;
+            if new.follow {
+                desk.names.follow(party)?;
+            }
+            Ok(party)
+        };
+        self.blocking(add).await
+    }
 }
 
 /// What a party holds of one asset.

@@ -138,7 +138,7 @@ pub(super) async fn get_receipt(
 }
 
 impl Desk {
-    pub(super) fn filter(
+    pub(crate) fn filter(
         &self,
         party: Option<String>,
         asset: Option<String>,
@@ -188,7 +188,7 @@ impl Desk {
             None => self.journal.run(move |tables| tables.users_of(&asked)).await?,
         };
         let mut found = Vec::new();
-        for party in users.into_iter().filter(|party| named.is_some() || self.names.is_own(party)) {
+        for party in users.into_iter().filter(|party| named.is_some() || self.names.is_followed(party)) {
             found.extend(self.in_journal(party, reference).await?.map(|record| (party, record)));
         }
         Ok(found)

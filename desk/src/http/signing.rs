@@ -3,8 +3,9 @@
 use axum::Json;
 use axum::extract::State;
 use client::Prepared;
-use ledger::Signature;
+use ledger::{Body, Signature};
 use proto::Problem;
+use rest::HttpFailure;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
@@ -14,7 +15,8 @@ use super::{Answered, DeskState};
 use crate::access_log::AccessEntry;
 use crate::desk::Desk;
 use crate::instruction::Instruction;
-use crate::settle::unknown;
+use crate::record::SettlementRecord;
+use crate::settle::{Principal, unknown};
 use crate::view::{SettlementView, time_text};
 
 /// A transaction that waits for its signatures.
@@ -110,23 +112,34 @@ pub(super) async fn submit(
     MaySettle(by): MaySettle,
     JsonBody(signed): JsonBody<SignedBody>,
 ) -> Answered<SubmittedView> {
-    let body = hex::decode(signed.body.trim())
-        .map_err(|fault| Problem::bad_request("body", format!("is not hexadecimal: {fault}")))?;
-    let signature = |(index, text): (usize, &String)| {
-        let bytes = hex::decode(text.trim()).ok().and_then(|bytes| bytes.try_into().ok());
-        bytes
-            .map(Signature::from_bytes)
-            .ok_or_else(|| Problem::bad_request(format!("signatures[{index}]"), "is 128 hexadecimal digits"))
-    };
-    let signatures: Vec<Signature> = signed.signatures.iter().enumerate().map(signature).collect::<Result<_, _>>()?;
-    let prepared = desk.signed(&body, &signatures).await?;
-    let (transaction, signer) = (prepared.id().to_string(), prepared.required_signers().first().copied());
-    prepared.required_signers().iter().try_for_each(|signer| by.token.may_act_for(signer))?;
-    desk.access_log.write(&by.requester, &AccessEntry::Submission { transaction: transaction.clone() })?;
-    let (batch, records) = Box::pin(desk.submit(prepared)).await?;
-    Ok(Json(SubmittedView {
-        transaction,
-        batch,
-        settlements: desk.views(&records, signer).await.map_err(unknown)?,
-    }))
+    let signatures: Vec<&str> = signed.signatures.iter().map(String::as_str).collect();
+    let (body, batch, records) = desk.submit_signed(&by, &signed.body, &signatures).await?;
+    let settlements = desk.views(&records, body.signers.first().copied()).await.map_err(unknown)?;
+    Ok(Json(SubmittedView { transaction: body.id().to_string(), batch, settlements }))
+}
+
+impl Desk {
+    /// Sends a body with its signatures, all in hexadecimal. Returns the body, its batch, and the settlements as it has left them.
+    pub(crate) async fn submit_signed(
+        &self,
+        by: &Principal,
+        body: &str,
+        signatures: &[&str],
+    ) -> Result<(Body, u64, Vec<SettlementRecord>), HttpFailure> {
+        let body = hex::decode(body.trim())
+            .map_err(|fault| Problem::bad_request("body", format!("is not hexadecimal: {fault}")))?;
+        let signature = |(index, text): (usize, &&str)| {
+            let bytes = hex::decode(text.trim()).ok().and_then(|bytes| bytes.try_into().ok());
+            bytes
+                .map(Signature::from_bytes)
+                .ok_or_else(|| Problem::bad_request(format!("signatures[{index}]"), "is 128 hexadecimal digits"))
+        };
+        let signatures: Vec<Signature> = signatures.iter().enumerate().map(signature).collect::<Result<_, _>>()?;
+        let prepared = self.signed(&body, &signatures).await?;
+        prepared.required_signers().iter().try_for_each(|signer| by.token.may_act_for(signer))?;
+        self.access_log.write(&by.requester, &AccessEntry::Submission { transaction: prepared.id().to_string() })?;
+        let body = prepared.body().clone();
+        let (batch, records) = Box::pin(self.submit(prepared)).await?;
+        Ok((body, batch, records))
+    }
 }

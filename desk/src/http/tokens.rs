@@ -72,7 +72,7 @@ pub(super) async fn add_token(
     JsonBody(mut new): JsonBody<TokenView>,
 ) -> Answered<TokenView> {
     let secret = new.secret.take().unwrap_or_else(new_secret);
-    by.log(&desk, "token", &new)?;
+    desk.log_change(&by.0, "token", &new)?;
     let name = AddressBook::valid_name(&new.name).map_err(|fault| Problem::bad_request("name", fault.to_string()))?;
     let parties = |parties: &Vec<String>| {
         parties.iter().map(|party| desk.names.party("parties", party)).collect::<Result<BTreeSet<_>, _>>()
@@ -102,7 +102,7 @@ pub(super) async fn revoke_token(
     by: MayAdminister,
     PathParameter(name): PathParameter,
 ) -> Result<StatusCode, HttpFailure> {
-    by.log(&desk, "revocation", &name)?;
+    desk.log_change(&by.0, "revocation", &name)?;
     desk.blocking(move |desk| desk.tokens.revoke(&name.to_ascii_lowercase())).await?;
     Ok(StatusCode::NO_CONTENT)
 }

@@ -8,6 +8,8 @@ use crate::record::{SettlementRecord, SettlementStatus};
 
 /// Rows that one page looks at. Then it ends, even if it is empty, because instructions wait for the journal meanwhile.
 const EXAMINED_MAX: usize = 10_000;
+/// Events of one settlement that are read together. It usually has two, but anybody can lock funds to its terms again and again.
+const LIFE_EVENTS_MAX: i64 = 16;
 
 #[derive(Debug, Clone, Default)]
 pub(crate) struct SettlementFilter {
@@ -94,6 +96,18 @@ impl JournalTables {
             page.records.extend(Some(record).filter(|record| filter.admits(record)));
         }
         Ok(page)
+    }
+
+    /// The last events of the settlement that has an event at this position, oldest first.
+    pub(crate) fn life_of(&self, position: u64) -> Result<Vec<SettlementRecord>> {
+        let query =
+            "SELECT record FROM events WHERE position = ?1 OR terms = (SELECT terms FROM events WHERE position = ?1)
+                     ORDER BY position DESC LIMIT ?2";
+        let mut statement = self.connection.prepare_cached(query)?;
+        let mut events =
+            statement.query_map([integer(position), LIFE_EVENTS_MAX], decoded)?.collect::<Result<Vec<_>>>()?;
+        events.reverse();
+        Ok(events)
     }
 
     /// The position of the first event at this time or later. Times never run backwards.

@@ -6,6 +6,7 @@ mod office;
 mod files;
 mod instructions;
 mod once;
+mod page;
 mod reads;
 mod rights;
 mod signing;

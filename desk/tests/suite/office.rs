@@ -84,6 +84,10 @@ impl Office {
         let request = Request::builder().method(method).uri(format!("/v1/{path}"));
         let request = headers.iter().fold(request, |request, (name, value)| request.header(*name, *value));
         let request = request.header("authorization", format!("Bearer {}", self.token)).body(body.into()).unwrap();
+        self.call(request).await
+    }
+
+    pub(crate) async fn call(&self, request: Request<Body>) -> Response {
         self.router.clone().oneshot(request).await.unwrap()
     }
 

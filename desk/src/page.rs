@@ -1,0 +1,113 @@
+//! The page: HTML for people, rendered here. It does only what the calls of `http` do, with the same tokens and access log.
+//!
+//! Each screen is one function from the desk's state to markup. A browser that asks for the same address as an event stream gets the
+//! markup again whenever it has changed, and a small script swaps the parts that are marked `data-live`.
+//!
+//! Invariants:
+//! 1. What users wrote is text: markup is only made by `maud`, which escapes it.
+//! 2. No screen's cost grows with the journal or the ledger.
+//! 3. `GET` changes nothing, and any other request must come from this page.
+
+mod visit;
+mod session;
+mod frame;
+mod parts;
+mod blotter;
+mod positions;
+mod form;
+mod instruct;
+mod signing;
+mod settlement;
+mod life;
+mod proof;
+mod files;
+mod parties;
+mod ledger;
+mod contention;
+mod batch;
+
+use std::sync::Arc;
+
+use axum::Router;
+use axum::extract::{Request, State};
+use axum::http::{HeaderValue, Method, StatusCode, header};
+use axum::middleware::{Next, from_fn_with_state};
+use axum::response::{IntoResponse, Response};
+use axum::routing::{get, post};
+use proto::Problem;
+use rest::{HttpFailure, PathParameter};
+
+use crate::desk::Desk;
+use crate::http::guard::{SignedIn, guard};
+
+/// Nothing inline, nothing from elsewhere, and no framing.
+const POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; connect-src 'self'; \
+                      form-action 'self'; base-uri 'none'; frame-ancestors 'none'";
+
+pub(crate) fn router(desk: &Arc<Desk>) -> Router<Arc<Desk>> {
+    Router::new()
+        .route("/", get(blotter::show))
+        .route("/new", get(instruct::show).post(instruct::send))
+        .route("/submit", post(signing::submit))
+        .route("/settlements/{position}", get(settlement::show).post(settlement::answer))
+        .route("/settlements/{position}/proof", get(proof::download))
+        .route("/files", get(files::show_all).post(files::receive))
+        .route("/files/{id}", get(files::show).post(files::decide))
+        .route("/files/{id}/answer", get(files::download))
+        .route("/parties", get(parties::show).post(parties::add))
+        .route("/assets", post(parties::add_asset))
+        .route("/example", post(parties::add_example))
+        .route("/ledger", get(ledger::show))
+        .route("/batches", get(batch::find))
+        .route("/batches/{number}", get(batch::show))
+        .route_layer(from_fn_with_state(Arc::clone(desk), guard))
+        .route("/sign-in", get(session::show).post(session::sign_in))
+        .route("/sign-out", post(session::sign_out))
+        .route("/page/{file}", get(file))
+        .route_layer(from_fn_with_state(Arc::clone(desk), for_browsers))
+}
+
+/// Takes the token from the session, refuses requests of other sites, and shows problems as pages.
+async fn for_browsers(State(desk): State<Arc<Desk>>, mut request: Request, next: Next) -> Response {
+    let token = session::token(&desk, request.headers());
+    if let Some(token) = &token {
+        request.extensions_mut().insert(SignedIn(Arc::clone(token)));
+    }
+    let is_read = matches!(*request.method(), Method::GET | Method::HEAD);
+    let here = request.uri().path_and_query().filter(|_| is_read).map_or("/", |path| path.as_str()).to_owned();
+    let response = match session::expect_own_origin(request.headers()) {
+        Err(foreign) if !is_read => HttpFailure::from(foreign).into_response(),
+        Ok(()) | Err(_) => next.run(request).await,
+    };
+    let screen = response.extensions().get::<HttpFailure>().map(|failure| match response.status() {
+        StatusCode::UNAUTHORIZED => session::screen(&here, None),
+        _ => frame::failure(failure),
+    });
+    let response = match screen {
+        Some(screen) => {
+            let (mut parts, _problem) = response.into_parts();
+            parts.headers.insert(header::CONTENT_TYPE, HeaderValue::from_static("text/html; charset=utf-8"));
+            parts.headers.remove(header::CONTENT_LENGTH);
+            Response::from_parts(parts, frame::whole(&desk, token.as_deref(), &screen).into_string().into())
+        }
+        None => response,
+    };
+    let headers = [
+        (header::CONTENT_SECURITY_POLICY, POLICY),
+        (header::X_CONTENT_TYPE_OPTIONS, "nosniff"),
+        (header::REFERRER_POLICY, "same-origin"),
+        (header::CACHE_CONTROL, "no-store"),
+    ];
+    (headers, response).into_response()
+}
+
+async fn file(PathParameter(name): PathParameter) -> Result<Response, HttpFailure> {
+    let (media, content) = match name.as_str() {
+        "page.css" => ("text/css", include_str!("../page/page.css")),
+        "page.js" => ("text/javascript", include_str!("../page/page.js")),
+        "keys.js" => ("text/javascript", include_str!("../page/keys.js")),
+        "icon.svg" => ("image/svg+xml", include_str!("../page/icon.svg")),
+        _ => return Err(Problem::not_found("file", name).into()),
+    };
+    Ok(([(header::CONTENT_TYPE, format!("{media}; charset=utf-8"))], content).into_response())
+}

@@ -1,0 +1,193 @@
+//! One batch: its transactions, their dependency graph, and what provers say about it.
+
+use std::collections::BTreeMap;
+
+use axum::response::{Redirect, Response};
+use futures::{FutureExt, StreamExt};
+use ledger::batch::BatchRecord;
+use ledger::dependency::{ConflictKind, Dependencies};
+use ledger::effects::Effects;
+use ledger::transaction::ReceivedTransaction;
+use ledger::{OutcomeRecord, RecordedOutcome};
+use maud::{Markup, html};
+use proto::{Problem, ProblemKind};
+use rest::{HttpFailure, PathParameter, QueryParameters};
+
+use super::form::FormValues;
+use super::frame::Screen;
+use super::life::settlements_in;
+use super::parts::{counted, missing, number, short, time};
+use super::visit::{Visit, promptly};
+use crate::desk::Desk;
+use crate::races::{first_signer, transactions_of, winner_of};
+
+/// Transactions in the table.
+const ROWS_MAX: usize = 100;
+/// Levels of the graph, and transactions in each, that are drawn. Those with conflicts come first.
+const LEVELS_MAX: usize = 40;
+const LEVEL_ROWS_MAX: usize = 16;
+/// Distances in the graph, in pixels.
+const LEVEL_WIDTH: usize = 84;
+const ROW_HEIGHT: usize = 36;
+const RADIUS: usize = 14;
+
+/// Leads to the batch with the typed number, or to the newest.
+pub(super) async fn find(
+    visit: Visit,
+    QueryParameters(asked): QueryParameters<FormValues>,
+) -> Result<Redirect, HttpFailure> {
+    let number = asked.get("number").map(batch_number).transpose()?.unwrap_or(*visit.desk.reached.borrow());
+    Ok(Redirect::to(&format!("/batches/{number}")))
+}
+
+pub(super) async fn show(visit: Visit, PathParameter(number): PathParameter) -> Result<Response, HttpFailure> {
+    let number = batch_number(&number)?;
+    visit.show(move |visit| render(visit, number).boxed()).await
+}
+
+fn batch_number(text: &str) -> Result<u64, Problem> {
+    let digits: String =
+        text.chars().filter(|character| !character.is_whitespace() && !",._'".contains(*character)).collect();
+    digits.parse().map_err(|_no_number| Problem::bad_request("number", "is a whole number from 1"))
+}
+
+async fn render(visit: Visit, batch_number: u64) -> Result<Screen, HttpFailure> {
+    let (desk, newest) = (&visit.desk, *visit.desk.reached.borrow());
+    if !(1..=newest).contains(&batch_number) {
+        let why = format!("there is no batch {batch_number}: the ledger has batches 1 to {newest}");
+        return Err(Problem::new(ProblemKind::NotFound, why).into());
+    }
+    let ended = || Problem::new(ProblemKind::ShuttingDown, "the node has ended the stream");
+    let batch = desk.client.evidence(batch_number).await?.next().await.ok_or_else(ended)??;
+    let attested = promptly(attested(desk, batch_number)).await;
+    let transactions = transactions_of(&batch)?;
+    let effects: Vec<Effects> =
+        transactions.iter().map(|sent| Effects::of(&sent.id(), &sent.transaction().body)).collect();
+    let dependencies =
+        Dependencies::of(&transactions.iter().map(ReceivedTransaction::id).zip(&effects).collect::<Vec<_>>());
+    let body = html! {
+        .heading {
+            h1 { "Batch " (number(batch_number)) }
+            nav .pages aria-label="Batches" {
+                @if batch_number > 1 { a href={ "/batches/" (batch_number - 1) } { "← Earlier" } }
+                @if batch_number < newest { a href={ "/batches/" (batch_number + 1) } { "Later →" } }
+            }
+        }
+        section .card {
+            (facts(desk, &batch, &dependencies))
+            #attested data-live { @match &attested { Ok((markup, _)) => (markup), Err(why) => (missing(why)) } }
+        }
+        @if batch.records.is_empty() {
+            section .card { p .empty { "This batch has no transaction: it changes the configuration, or all of it was sent before." } }
+        } @else {
+            section .card { h2 { "Dependency graph" } (graph(&batch.records, &dependencies)) }
+            section .card { h2 { "Transactions" } (table(desk, &batch, &transactions)) }
+        }
+    };
+    let is_final = attested.is_ok_and(|(_, is_final)| is_final);
+    Ok(Screen::new(format!("Batch {batch_number}"), body).under("/ledger").live(!is_final))
+}
+
+/// What provers have signed about the batch, and whether all have spoken.
+async fn attested(desk: &Desk, batch: u64) -> Result<(Markup, bool), Problem> {
+    let status = desk.client.proof_status(client::Consistency::Local).await?;
+    let provers: Vec<_> = status.provers.iter().map(|prover| prover.key).collect();
+    let mut found = desk.client.attestations_of(batch).await?;
+    found.retain(|found| found.attestation.verify_signature(&provers).is_ok());
+    let is_final =
+        !found.is_empty() && status.provers.iter().all(|prover| prover.last_batch >= batch) || provers.is_empty();
+    let markup = html! {
+        ul .checks {
+            @for attestation in found.iter().map(|found| &found.attestation) {
+                @let (findings, is_proved) = (&attestation.findings, attestation.findings.verdict.is_proved());
+                li .passed[is_proved] .failed[!is_proved] {
+                    strong { @if is_proved { "Proved" } @else { (findings.verdict) } } " by prover " (short(attestation.prover))
+                    ", with batches " (findings.statement.first_batch) " to " (findings.statement.last_batch) "."
+                }
+            }
+            @if provers.is_empty() { li .waiting { "This ledger has no prover." } } @else if !is_final { li .waiting { "Waiting for a prover…" } }
+        }
+    };
+    Ok((markup, is_final))
+}
+
+fn facts(desk: &Desk, batch: &BatchRecord, dependencies: &Dependencies) -> Markup {
+    let rejected = batch.records.iter().filter(|record| !record.outcome.is_committed()).count();
+    html! {
+        dl .facts {
+            div { dt { "UTC" } dd { (time(batch.head.log_time, desk.client.now())) } }
+            div { dt { "Transactions" } dd { (number(batch.records.len())) } }
+            div { dt { "Rejected" } dd { (number(rejected)) } }
+            div { dt { "Longest chain" } dd { (number(dependencies.critical_path().len())) } }
+            div { dt { "Side by side at most" } dd { (number(dependencies.width())) } }
+            div { dt { "Root of the log" } dd { (short(batch.head.log_root)) } }
+        }
+    }
+}
+
+/// A column for each level: its transactions depend only on those to their left.
+fn graph(records: &[OutcomeRecord], dependencies: &Dependencies) -> Markup {
+    let mut meets = vec![false; records.len()];
+    for conflict in dependencies.conflicts() {
+        (meets[conflict.earlier], meets[conflict.later]) = (true, true);
+    }
+    let mut centres = BTreeMap::new();
+    for (level, mut places) in dependencies.levels().into_iter().take(LEVELS_MAX).enumerate() {
+        places.sort_by_key(|place| !meets[*place]);
+        for (row, place) in places.into_iter().take(LEVEL_ROWS_MAX).enumerate() {
+            centres.insert(place, (level * LEVEL_WIDTH + ROW_HEIGHT / 2, row * ROW_HEIGHT + ROW_HEIGHT / 2));
+        }
+    }
+    let (width, height) = centres.values().fold((0, 0), |(width, height), (x, y)| (width.max(*x), height.max(*y)));
+    let edges: BTreeMap<_, _> =
+        dependencies.conflicts().iter().map(|conflict| ((conflict.earlier, conflict.later), conflict.kind)).collect();
+    html! {
+        .scrolls tabindex="0" role="region" aria-label="Dependency graph" {
+            svg .graph width=(width + ROW_HEIGHT / 2) height=(height + ROW_HEIGHT / 2) {
+                @for ((earlier, later), kind) in edges {
+                    @if let (Some((x, y)), Some((to_x, to_y))) = (centres.get(&earlier), centres.get(&later)) {
+                        @let middle = usize::midpoint(*x, *to_x);
+                        path .race[kind == ConflictKind::WriteAfterWrite] d=(format!("M{x} {y}C{middle} {y} {middle} {to_y} {to_x} {to_y}")) {}
+                    }
+                }
+                @for (place, (x, y)) in &centres {
+                    g .rejected[!records[*place].outcome.is_committed()] {
+                        title { (records[*place].transaction) }
+                        circle cx=(x) cy=(y) r=(RADIUS) {}
+                        text x=(x) y=(y) { (place + 1) }
+                    }
+                }
+            }
+        }
+        p .hint {
+            "Each column can run side by side, after those to its left. A line means that one needs an output of the other; a dashed one, that both want the same. Hollow ones were rejected."
+            @if centres.len() < records.len() { " " (counted(records.len() - centres.len(), "transaction is", "transactions are")) " not drawn." }
+        }
+    }
+}
+
+fn table(desk: &Desk, batch: &BatchRecord, transactions: &[ReceivedTransaction]) -> Markup {
+    html! {
+        table .stacked {
+            thead { tr { th { "Place" } th { "Transaction" } th { "Signed by" } th { "Carries" } th { "Outcome" } } }
+            tbody {
+                @for (place, (record, sent)) in batch.records.iter().zip(transactions).enumerate().take(ROWS_MAX) {
+                    tr {
+                        td { (place + 1) }
+                        td { (short(record.transaction)) }
+                        td { @if let Some(signer) = first_signer(sent) { (desk.party_markup(&signer)) } }
+                        td { (counted(settlements_in(&sent.transaction().body), "settlement", "settlements")) }
+                        td {
+                            @match &record.outcome {
+                                RecordedOutcome::Committed { .. } => span .badge.settled { "committed" },
+                                RecordedOutcome::Rejected(why) => span .badge.rejected title=(why) { (why.code()) " " (why.name()) },
+                            }
+                            @if let Some(winner) = winner_of(&record.outcome) { " lost to " (short(winner)) }
+                        }
+                    }
+                }
+            }
+        }
+        @if transactions.len() > ROWS_MAX { p .hint { "These are the first " (ROWS_MAX) "." } }
+    }
+}

@@ -1,0 +1,156 @@
+//! The blotter: settlements as they come, newest first, and the positions beside them.
+
+use axum::response::Response;
+use futures::FutureExt;
+use maud::{Markup, html};
+use proto::Problem;
+use rest::{HttpFailure, QueryParameters, parsed};
+
+use super::form::FormValues;
+use super::frame::Screen;
+use super::parts::{path_of, status, time};
+use super::positions::positions;
+use super::visit::Visit;
+use crate::desk::Desk;
+use crate::journal::{JournalPage, JournalSearch, SettlementFilter};
+use crate::record::{SettlementRecord, SettlementStatus};
+use crate::tokens::TokenRight;
+
+const ROWS: usize = 30;
+/// Open proposals that stand above all else.
+const OPEN_ROWS: usize = 5;
+const STATUSES: [SettlementStatus; 5] = [
+    SettlementStatus::Open,
+    SettlementStatus::Settled,
+    SettlementStatus::Rejected,
+    SettlementStatus::Withdrawn,
+    SettlementStatus::Expired,
+];
+
+pub(super) async fn show(
+    visit: Visit,
+    QueryParameters(asked): QueryParameters<FormValues>,
+) -> Result<Response, HttpFailure> {
+    visit.show(move |visit| render(visit, asked.clone()).boxed()).await
+}
+
+async fn render(visit: Visit, asked: FormValues) -> Result<Screen, HttpFailure> {
+    let desk = &visit.desk;
+    let owned = |name| asked.get(name).map(str::to_owned);
+    let filter = SettlementFilter {
+        status: STATUSES.into_iter().find(|status| asked.get("status") == Some(status.name())),
+        ..desk.filter(owned("party"), None, owned("reference"))?
+    };
+    let after = asked.get("after").map(|after| parsed("after", after)).transpose()?;
+    let is_whole = filter.status.is_none() && filter.reference.is_none() && after.is_none();
+    let open = SettlementFilter { status: Some(SettlementStatus::Open), ..filter.clone() };
+    let open = if is_whole { newest(desk, open, None, OPEN_ROWS).await? } else { JournalPage::default() };
+    let (party, page) = (filter.party, newest(desk, filter, after, ROWS).await?);
+    let is_new = is_whole && party.is_none() && page.records.is_empty();
+    let body = html! {
+        .heading {
+            h1 { "Blotter" }
+            @if visit.may(TokenRight::Settle) { a .button.primary #new href="/new" { "New settlement" } }
+        }
+        .columns {
+            div {
+                #open data-live {
+                    @if !open.records.is_empty() {
+                        section .card {
+                            .heading { h2 { "Waiting for an answer" } @if open.has_more { a href="/?status=open" { "All open proposals" } } }
+                            (table(desk, &open.records).await?)
+                        }
+                    }
+                }
+                section .card {
+                    (filters(desk, &asked))
+                    #settlements data-live {
+                        @if is_new { (first_steps(&visit).await) } @else { (rows(desk, &page, &asked).await?) }
+                    }
+                }
+            }
+            aside #positions .card data-live { (positions(desk, party).await) }
+        }
+    };
+    Ok(Screen::new("Blotter", body).under("/").live(true))
+}
+
+async fn newest(
+    desk: &Desk,
+    filter: SettlementFilter,
+    after: Option<u64>,
+    limit: usize,
+) -> Result<JournalPage, Problem> {
+    let search = JournalSearch { filter, after, newest_first: true, all_events: false, limit };
+    desk.journal.run(move |tables| tables.search(&search)).await
+}
+
+fn filters(desk: &Desk, asked: &FormValues) -> Markup {
+    html! {
+        form .filters role="search" action="/" {
+            input type="search" name="reference" value=[asked.get("reference")] placeholder="Reference" aria-label="Reference";
+            select name="party" aria-label="Party" {
+                option value="" { "All parties" }
+                @for (name, _) in desk.names.book().parties() { option selected[asked.get("party") == Some(name)] { (name) } }
+            }
+            select name="status" aria-label="Status" {
+                option value="" { "Any status" }
+                @for name in STATUSES.map(SettlementStatus::name) { option selected[asked.get("status") == Some(name)] { (name) } }
+            }
+            button { "Find" }
+        }
+    }
+}
+
+async fn rows(desk: &Desk, page: &JournalPage, asked: &FormValues) -> Result<Markup, Problem> {
+    let older = page.end.filter(|_| page.has_more).map(|end| asked.with("after", &end.to_string()).query());
+    Ok(html! {
+        @match (page.records.is_empty(), &older) {
+            (false, _) => (table(desk, &page.records).await?),
+            (true, Some(_)) => p .empty { "None in this part of the journal. There may be older ones." },
+            (true, None) => p .empty { "No settlement matches. A reference has to be whole, and letter case matters." },
+        }
+        .pages {
+            @if asked.get("after").is_some() { a #newest href={ "/?" (asked.with("after", "").query()) } { "← Newest" } }
+            @if let Some(older) = older { a #older href={ "/?" (older) } { "Older →" } }
+        }
+    })
+}
+
+async fn table(desk: &Desk, records: &[SettlementRecord]) -> Result<Markup, Problem> {
+    let now = desk.client.now();
+    Ok(html! {
+        table .blotter {
+            thead { tr { th { "Reference" } th { "Legs" } th { "Status" } th { "UTC" } } }
+            tbody {
+                @for record in records {
+                    tr {
+                        td { a href=(path_of(record)) { bdi { (desk.nearest_reference(record, None).unwrap_or("No reference")) } } }
+                        td { (desk.legs_markup(&record.legs, 3).await?) }
+                        td { (status(record.status())) }
+                        td { (time(record.time, now)) }
+                    }
+                }
+            }
+        }
+    })
+}
+
+async fn first_steps(visit: &Visit) -> Markup {
+    html! {
+        .welcome {
+            h2 { "Nothing has settled yet" }
+            ol {
+                li { a href="/parties" { "Add two parties" } ", and describe an asset for each." }
+                li { a href="/new?action=issue" { "Issue" } " some of each asset." }
+                li { a href="/new" { "Propose a swap" } ", and accept it as the other party." }
+            }
+            @if super::parties::offers_example(visit).await {
+                form method="post" action="/example" {
+                    button #example .primary { "Start with Alice and Bob" }
+                    p .hint { "This takes the first two steps: Alice gets dollars, and Bob gets bonds." }
+                }
+            }
+        }
+    }
+}

@@ -1,0 +1,105 @@
+//! The heat map of lost races: a row for each loser and what it wanted, a column for each winner, and what would have avoided it.
+
+use std::cmp::Reverse;
+use std::collections::BTreeMap;
+
+use ledger::Party;
+use maud::{Markup, html};
+
+use super::parts::{counted, number};
+use crate::desk::Desk;
+use crate::races::{LOOK_BACK, LostRace, RACES_MAX, RacePrize};
+
+const ROWS_MAX: usize = 12;
+const COLUMNS_MAX: usize = 8;
+/// Shades of a cell.
+const SHADES: usize = 4;
+/// With so many losers for one position, taking turns is enough.
+const RIVALS_FOR_SERIAL: usize = 2;
+/// So many fit into one transaction of `batching:50`.
+const RIVALS_FOR_BATCHING: usize = 50;
+
+pub(super) fn heat_map(desk: &Desk, races: &[LostRace]) -> Markup {
+    if races.is_empty() {
+        return html! { p .empty { "No transaction has lately lost a race for a position or a proposal." } };
+    }
+    let rows = most_frequent(races, |race| (race.loser, race.prize));
+    let winners: Vec<Option<Party>> =
+        most_frequent(races, |race| race.winner).into_iter().map(|(winner, _)| winner).take(COLUMNS_MAX).collect();
+    let peak =
+        most_frequent(races, |race| (race.loser, race.prize, race.winner)).first().map_or(1, |(_, lost)| lost.len());
+    let party = |party: &Option<Party>| party.map_or_else(|| html! { "unknown" }, |party| desk.party_markup(&party));
+    html! {
+        .scrolls tabindex="0" role="region" aria-label="Lost races" {
+            table .heat {
+                thead { tr { th { "Loser" } th { "Race for" } @for winner in &winners { th .winner { "to " (party(winner)) } } th { "What avoids it" } } }
+                tbody {
+                    @for ((loser, prize), lost) in rows.iter().take(ROWS_MAX) {
+                        tr {
+                            th scope="row" { (party(loser)) }
+                            td { (prize_name(*prize)) }
+                            @for winner in &winners {
+                                @let here: Vec<_> = lost.iter().filter(|race| race.winner == *winner).collect();
+                                td class={ "cell shade-" ((here.len() * SHADES).div_ceil(peak)) } {
+                                    @if let Some(last) = here.last() {
+                                        a href={ "/batches/" (last.batch) } title="The batch of the last one" { (number(here.len())) }
+                                    }
+                                }
+                            }
+                            td .advice { (advice(desk, *loser, *prize, lost)) }
+                        }
+                    }
+                }
+            }
+        }
+        p .hint {
+            (counted(races.len(), "lost race", "lost races")) " among the last " (number(LOOK_BACK)) " batches, by first signer"
+            @if races.len() == RACES_MAX { "; older ones are left out" }
+            @if rows.len() > ROWS_MAX { "; only the most frequent are shown" }
+            ". A party loses to itself when two of its transactions spend the same position."
+        }
+    }
+}
+
+/// The races by a key, the largest group first.
+fn most_frequent<'a, K: Ord>(
+    races: impl IntoIterator<Item = &'a LostRace>,
+    key: impl Fn(&LostRace) -> K,
+) -> Vec<(K, Vec<&'a LostRace>)> {
+    let mut groups = BTreeMap::<K, Vec<&LostRace>>::new();
+    races.into_iter().for_each(|race| groups.entry(key(race)).or_default().push(race));
+    let mut groups: Vec<_> = groups.into_iter().collect();
+    groups.sort_by_key(|(_, races)| Reverse(races.len()));
+    groups
+}
+
+fn prize_name(prize: RacePrize) -> String {
+    match prize {
+        RacePrize::Position(symbol) => format!("a position in {symbol}"),
+        RacePrize::Proposal => "a proposal".to_owned(),
+        RacePrize::Grant => "a grant".to_owned(),
+        RacePrize::Reference => "a reference".to_owned(),
+    }
+}
+
+fn advice(desk: &Desk, loser: Option<Party>, prize: RacePrize, lost: &[&LostRace]) -> Markup {
+    let rivals = most_frequent(lost.iter().copied(), |race| race.output).first().map_or(0, |(_, lost)| lost.len());
+    let strategy = match rivals {
+        ..=RIVALS_FOR_SERIAL => "serial",
+        ..=RIVALS_FOR_BATCHING => "batching:50",
+        _ => "shards:16:50",
+    };
+    html! {
+        @match prize {
+            RacePrize::Position(_) if loser.is_some_and(|loser| desk.names.is_own(&loser)) => {
+                "Another process also spends with this key. Send all of the party's load to one desk."
+            },
+            RacePrize::Position(_) => {
+                "The strategy " code { (strategy) } ", in one process: up to " (number(rivals + 1)) " transactions wanted one position."
+            },
+            RacePrize::Proposal => "No strategy: it was answered, withdrawn or returned first. Answer sooner, or propose for longer.",
+            RacePrize::Grant => "No strategy: the issuer had revoked the grant.",
+            RacePrize::Reference => "Nothing is needed: a repeat was stopped, so it settled once.",
+        }
+    }
+}

@@ -1,0 +1,251 @@
+//! Files of trades: the drop, the questions, what was understood, and what became of each line.
+
+use std::sync::Arc;
+
+use axum::body::Body;
+use axum::extract::Request;
+use axum::http::header;
+use axum::response::{IntoResponse, Redirect, Response};
+use futures::FutureExt;
+use futures::future::ready;
+use maud::{Markup, html};
+use proto::{Problem, ProblemKind};
+use rest::{HttpFailure, PathParameter, QueryParameters, parsed};
+use trades::{FileQuestion, LineStatus};
+
+use super::form::FormValues;
+use super::frame::Screen;
+use super::parts::{counted, file_stem, number, problem, sentence};
+use super::visit::Visit;
+use crate::files::FileOptions;
+use crate::tokens::TokenRight;
+use crate::uploads::{PassEnd, SHOWN_LINES_MAX, ShownLine, UPLOADS_MAX, Upload, UploadPass};
+
+const NAME_CHARACTERS_MAX: usize = 120;
+const EXAMPLE: &str = "reference,buyer,seller,quantity,security,amount,currency\nT-1001,alice,bob,5,BOND,502.50,USD";
+
+pub(super) async fn show_all(visit: Visit) -> Result<Response, HttpFailure> {
+    visit.by.token.may(TokenRight::Settle)?;
+    visit.show(|visit| ready(Ok(drop_screen(&visit))).boxed()).await
+}
+
+fn drop_screen(visit: &Visit) -> Screen {
+    let uploads = visit.desk.uploads.of(&visit.by);
+    let body = html! {
+        .heading { h1 { "Files" } }
+        form #upload .card {
+            label .drop {
+                h2 { "Drop a file of trades here" }
+                span .hint { "CSV from a spreadsheet, or ISO 20022 (sese.023). You see what was understood before anything settles." }
+                input #file type="file";
+            }
+            progress hidden aria-label="Upload" {}
+            p .wrong role="alert" data-failure {}
+            noscript { p .wrong { "Files need scripts." } }
+            details { summary { "What a file looks like" } pre { (EXAMPLE) } }
+        }
+        @if !uploads.is_empty() {
+            section .card {
+                h2 { "Your last files" }
+                table { tbody {
+                    @for upload in uploads {
+                        tr { td { a href=(path_of(&upload)) { bdi { (upload.name) } } } td .right { (state(&upload.pass())) } }
+                    }
+                } }
+            }
+        }
+    };
+    Screen::new("Files", body).under("/files")
+}
+
+pub(super) async fn receive(
+    visit: Visit,
+    QueryParameters(asked): QueryParameters<FormValues>,
+    request: Request,
+) -> Result<Redirect, HttpFailure> {
+    let (desk, by) = (&visit.desk, &visit.by);
+    by.token.may(TokenRight::Settle)?;
+    let name = asked.get("name").unwrap_or("trades").chars().take(NAME_CHARACTERS_MAX).collect();
+    let file = desk.spool(request.into_body().into_data_stream()).await?;
+    let upload = desk.uploads.add(by, desk.client.nonce(), name, file)?;
+    upload.begin(desk, by, FileOptions { dry_run: true, ..FileOptions::default() });
+    Ok(Redirect::to(&path_of(&upload)))
+}
+
+pub(super) async fn show(visit: Visit, PathParameter(id): PathParameter) -> Result<Response, HttpFailure> {
+    let upload = found(&visit, &id)?;
+    visit.show(move |_visit| ready(Ok(screen(&upload))).boxed()).await
+}
+
+/// Answers questions, checks again, settles or stops.
+pub(super) async fn decide(
+    visit: Visit,
+    PathParameter(id): PathParameter,
+    values: FormValues,
+) -> Result<Redirect, HttpFailure> {
+    visit.by.token.may(TokenRight::Settle)?;
+    let upload = found(&visit, &id)?;
+    let before = upload.pass().options;
+    let options = FileOptions {
+        dry_run: values.get("action") != Some("settle"),
+        party: values.get("party").map(str::to_owned).or(before.party),
+        decimal_mark: values
+            .get("decimal_mark")
+            .map(|text| parsed("decimal_mark", text))
+            .transpose()?
+            .or(before.decimal_mark),
+        date_order: values.get("date_order").map(|text| parsed("date_order", text)).transpose()?.or(before.date_order),
+    };
+    match values.get("action") {
+        Some("stop") => upload.stop(),
+        _ => upload.begin(&visit.desk, &visit.by, options),
+    }
+    Ok(Redirect::to(&path_of(&upload)))
+}
+
+pub(super) async fn download(visit: Visit, PathParameter(id): PathParameter) -> Result<Response, HttpFailure> {
+    let upload = found(&visit, &id)?;
+    let Some(PassEnd::Answered { answer, media_type, extension }) = upload.pass().end else {
+        return Err(Problem::new(ProblemKind::NotFound, "this file has no answer yet").into());
+    };
+    let stem = file_stem(upload.name.rsplit_once('.').map_or(&upload.name, |(stem, _)| stem));
+    let headers = [
+        (header::CONTENT_TYPE, media_type),
+        (header::CONTENT_LENGTH, answer.bytes().to_string()),
+        (header::CONTENT_DISPOSITION, format!("attachment; filename=\"{stem}-answer.{extension}\"")),
+    ];
+    Ok((headers, Body::from_stream(answer.chunks())).into_response())
+}
+
+fn found(visit: &Visit, id: &str) -> Result<Arc<Upload>, Problem> {
+    let gone = || {
+        let why = format!(
+            "the desk keeps only its last {UPLOADS_MAX} files, until it stops. Drop the file again: nothing settles twice"
+        );
+        Problem::new(ProblemKind::NotFound, why)
+    };
+    visit.desk.uploads.of(&visit.by).into_iter().find(|upload| upload.id.to_string() == id).ok_or_else(gone)
+}
+
+fn path_of(upload: &Upload) -> String {
+    format!("/files/{}", upload.id)
+}
+
+fn state(pass: &UploadPass) -> Markup {
+    let (class, text) = match (&pass.end, pass.options.dry_run) {
+        (None, true) => ("", "being checked"),
+        (None, false) => ("open", "settling"),
+        (Some(PassEnd::Questions(_)), _) => ("open", "needs an answer"),
+        (Some(PassEnd::Answered { .. }), true) => ("open", "checked, not settled"),
+        (Some(PassEnd::Answered { .. }), false) if pass.count(LineStatus::Failed) > 0 => {
+            ("failed", "done, with failures")
+        }
+        (Some(PassEnd::Answered { .. }), false) => ("settled", "done"),
+        (Some(PassEnd::Failed(_)), _) => ("failed", "failed"),
+        (Some(PassEnd::Stopped), _) => ("", "stopped"),
+    };
+    html! { span class={ "badge " (class) } { (text) } }
+}
+
+fn screen(upload: &Upload) -> Screen {
+    let (pass, path) = (upload.pass(), path_of(upload));
+    let body = html! {
+        #state .heading data-live { h1 { bdi { (upload.name) } " " (state(&pass)) } }
+        section .card {
+            #progress .stack data-live { @if let Some(lines) = pass.lines { (progress(&pass, lines)) } }
+            form #next .stack data-live method="post" action=(path) { (next_step(&pass, &path)) }
+        }
+        #failed data-live { (lines("Lines that fail", &pass.failed, pass.count(LineStatus::Failed))) }
+        #lines data-live {
+            @let title = if pass.options.dry_run { "What was understood" } else { "What became of each line" };
+            (lines(title, &pass.first, pass.counts.values().sum::<u64>() - pass.count(LineStatus::Failed)))
+        }
+    };
+    Screen::new(&upload.name, body).under("/files").live(pass.end.is_none())
+}
+
+fn progress(pass: &UploadPass, lines: u64) -> Markup {
+    html! {
+        dl .facts {
+            div { dt { "Lines" } dd .figure { (number(lines)) } }
+            @for (status, count) in pass.counts.iter().rev() {
+                div { dt { (sentence(status).trim_end_matches('.')) } dd .figure data-count=(status) { (number(count)) } }
+            }
+        }
+        @if pass.end.is_none() { progress max=(lines.max(1)) value=(pass.counts.values().sum::<u64>()) aria-label="Lines that are done" {} }
+    }
+}
+
+fn next_step(pass: &UploadPass, path: &str) -> Markup {
+    let again = html! { button name="action" value="check" { "Check it again" } };
+    html! {
+        @match &pass.end {
+            None => .actions {
+                button name="action" value="stop" { "Stop" }
+                span .hint { @if pass.lines.is_none() { "Reading the file…" } @else { "The desk goes on if you leave this page." } }
+            },
+            Some(PassEnd::Questions(questions)) => {
+                p { "This file can be read in more than one way. Nothing has settled." }
+                @for asked in questions { (question(asked)) }
+                .actions { button .primary name="action" value="check" { "Read it so" } }
+            },
+            Some(PassEnd::Answered { .. }) => .actions {
+                @let understood = pass.count(LineStatus::Understood);
+                @if pass.options.dry_run && understood > 0 {
+                    button .primary name="action" value="settle" { "Settle\u{a0}" (number(understood)) "\u{a0}" @if understood == 1 { "line" } @else { "lines" } }
+                }
+                a #answer .button.primary[!pass.options.dry_run] href={ (path) "/answer" } download { "Download all results" }
+                (again)
+                @if pass.options.dry_run { span .hint { "Nothing has settled yet. Funds are checked when it does." } }
+            },
+            Some(PassEnd::Failed(why)) => { (problem(why)) .actions { (again) a href="/files" { "Drop another file" } } },
+            Some(PassEnd::Stopped) => .actions {
+                (again)
+                @if !pass.options.dry_run { span .hint { "Lines that were under way may still have settled. A check shows which." } }
+            },
+        }
+    }
+}
+
+fn question(question: &FileQuestion) -> Markup {
+    html! {
+        fieldset {
+            legend { bdi { (sentence(&question.subject())) } }
+            @for reading in &question.readings {
+                label { input type="radio" name=(question.option) value=(reading.answer) required; " " bdi { (reading.meaning) } }
+            }
+        }
+    }
+}
+
+fn lines(title: &str, shown: &[ShownLine], all: u64) -> Markup {
+    html! {
+        @if !shown.is_empty() {
+            section .card {
+                h2 { (title) }
+                table .stacked.lines {
+                    thead { tr { th { "Line" } th { "Reference" } th { "Meaning" } th .right { "Result" } } }
+                    tbody { @for line in shown { (row(line)) } }
+                }
+                @if shown.len() == SHOWN_LINES_MAX {
+                    p .hint { "These are the first " (SHOWN_LINES_MAX) " of " (counted(all, "line", "lines")) ". The download has all." }
+                }
+            }
+        }
+    }
+}
+
+fn row(line: &ShownLine) -> Markup {
+    let reference = html! { bdi { (line.reference.as_deref().unwrap_or_default()) } };
+    html! {
+        tr {
+            td .hint { (line.line) }
+            td { @match &line.position { Some(position) => a href={ "/settlements/" (position) } { (reference) }, None => (reference) } }
+            td {
+                bdi { (line.understood.as_deref().unwrap_or_default()) }
+                @if let Some(why) = &line.problem { p .wrong { bdi { (why.detail) } " (" (why.code) " " (why.name) ")" } }
+            }
+            td .right { span class={ "badge " (line.status.name()) } { (line.status.name()) } }
+        }
+    }
+}

@@ -1,0 +1,149 @@
+//! Forms: what a person has typed, and fields that show it again with what is wrong.
+
+use std::collections::BTreeMap;
+
+use axum::extract::{FromRequest, Request};
+use axum::http::StatusCode;
+use maud::{Markup, html};
+use proto::Problem;
+use rest::HttpFailure;
+use serde::Deserialize;
+
+use super::parts::{problem, sentence};
+use crate::desk::Desk;
+
+/// The largest form, in bytes. It has to hold a transaction in hexadecimal.
+const FORM_BYTES_MAX: usize = 1024 * 1024;
+
+#[derive(Debug, Clone, Default, Deserialize)]
+#[serde(transparent)]
+pub(super) struct FormValues(BTreeMap<String, String>);
+
+impl<S: Send + Sync> FromRequest<S> for FormValues {
+    type Rejection = HttpFailure;
+
+    async fn from_request(request: Request, _state: &S) -> Result<Self, HttpFailure> {
+        Ok(Self::read(request).await?)
+    }
+}
+
+impl FormValues {
+    pub(super) async fn read(request: Request) -> Result<Self, Problem> {
+        let unreadable = |why: String| Problem::bad_request("form", why);
+        let body = axum::body::to_bytes(request.into_body(), FORM_BYTES_MAX).await;
+        serde_urlencoded::from_bytes(&body.map_err(|fault| unreadable(fault.to_string()))?)
+            .map_err(|fault| unreadable(fault.to_string()))
+    }
+
+    /// Without spaces at its ends; `None` if it is empty.
+    pub(super) fn get(&self, name: &str) -> Option<&str> {
+        self.0.get(name).map(|value| value.trim()).filter(|value| !value.is_empty())
+    }
+
+    pub(super) fn required(&self, name: &str) -> Result<&str, Problem> {
+        self.get(name).ok_or_else(|| Problem::bad_request(name, "is missing"))
+    }
+
+    pub(super) fn with(&self, name: &str, value: &str) -> Self {
+        let mut values = self.0.clone();
+        values.insert(name.to_owned(), value.to_owned());
+        Self(values)
+    }
+
+    pub(super) fn query(&self) -> String {
+        let given: Vec<_> = self.0.iter().filter(|(_, value)| !value.is_empty()).collect();
+        serde_urlencoded::to_string(given).unwrap_or_default()
+    }
+}
+
+/// A form as it is shown: empty, or as it was sent, with its failure.
+#[derive(Debug, Clone, Default)]
+pub(super) struct FilledForm {
+    pub(super) values: FormValues,
+    pub(super) failure: Option<HttpFailure>,
+}
+
+impl FilledForm {
+    pub(super) fn failed(values: FormValues, failure: HttpFailure) -> Self {
+        Self { values, failure: Some(failure) }
+    }
+
+    pub(super) fn status(&self) -> StatusCode {
+        self.failure.as_ref().and_then(|failure| StatusCode::from_u16(failure.0.status).ok()).unwrap_or(StatusCode::OK)
+    }
+
+    /// The failure, unless one of these fields shows it.
+    pub(super) fn failure_besides(&self, fields: &[&str]) -> Markup {
+        let is_shown = fields.iter().any(|field| self.wrong(field).is_some());
+        html! { @if let Some(failure) = self.failure.as_ref().filter(|_| !is_shown) { (problem(&failure.0)) } }
+    }
+
+    /// A labelled text field. `list` names its suggestions.
+    pub(super) fn field(&self, name: &str, label: &str, hint: &str, list: Option<&str>) -> Markup {
+        self.labelled(name, label, hint, &self.input(name, name, list))
+    }
+
+    /// A number and an asset, as `NAME` and `NAME_asset`.
+    pub(super) fn amount(&self, name: &str, label: &str) -> Markup {
+        let (asset, wrong) = (format!("{name}_asset"), self.wrong(name).is_some());
+        let inputs = html! {
+            .pair {
+                input id=(name) name=(name) value=[self.values.get(name)] inputmode="decimal" placeholder="0.00" autocomplete="off"
+                    required autofocus[wrong] aria-invalid=[wrong.then_some("true")] aria-describedby={ (name) "-hint" };
+                input id=(asset) name=(asset) value=[self.values.get(&asset)] list="assets" placeholder="Asset" autocomplete="off"
+                    required aria-label={ (label) ": asset" };
+            }
+        };
+        self.labelled(name, label, "", &inputs)
+    }
+
+    /// A choice among values, each with its text.
+    pub(super) fn choice(&self, name: &str, label: &str, options: &[(String, String)]) -> Markup {
+        let select = html! {
+            select id=(name) name=(name) aria-describedby={ (name) "-hint" } {
+                @for (value, text) in options { option value=(value) selected[self.values.get(name) == Some(value)] { (text) } }
+            }
+        };
+        self.labelled(name, label, "", &select)
+    }
+
+    /// A text field whose id differs from its name, because the screen has that name twice.
+    pub(super) fn field_as(&self, id: &str, name: &str, label: &str, hint: &str) -> Markup {
+        html! { .field { label for=(id) { (label) } (self.input(id, name, None)) (self.hint(id, name, hint)) } }
+    }
+
+    fn input(&self, id: &str, name: &str, list: Option<&str>) -> Markup {
+        let wrong = self.wrong(name).is_some();
+        html! {
+            input id=(id) name=(name) value=[self.values.get(name)] list=[list] autocomplete="off" autocapitalize="off" spellcheck="false"
+                autofocus[wrong] aria-invalid=[wrong.then_some("true")] aria-describedby={ (id) "-hint" };
+        }
+    }
+
+    fn labelled(&self, name: &str, label: &str, hint: &str, control: &Markup) -> Markup {
+        html! { .field { label for=(name) { (label) } (control) (self.hint(name, name, hint)) } }
+    }
+
+    fn hint(&self, id: &str, name: &str, hint: &str) -> Markup {
+        html! {
+            @match self.wrong(name) {
+                Some(why) => p .wrong id={ (id) "-hint" } role="alert" { (why) },
+                None => p .hint id={ (id) "-hint" } { (hint) },
+            }
+        }
+    }
+
+    fn wrong(&self, name: &str) -> Option<String> {
+        let why = &self.failure.as_ref()?.0.violations.iter().find(|violation| violation.field == name)?.description;
+        Some(sentence(&if why.starts_with("is ") { format!("this {why}") } else { why.clone() }))
+    }
+}
+
+/// The lists `parties` and `assets`.
+pub(super) fn suggestions(desk: &Desk) -> Markup {
+    let book = desk.names.book();
+    html! {
+        datalist #parties { @for (name, _) in book.parties() { option value=(name) {} } }
+        datalist #assets { @for asset in book.assets() { option value=(book.asset_text(&asset)) {} } }
+    }
+}

@@ -1,0 +1,94 @@
+//! What surrounds every screen, and the screen of a problem.
+
+use maud::{DOCTYPE, Markup, html};
+use rest::HttpFailure;
+
+use super::parts::problem;
+use crate::desk::Desk;
+use crate::tokens::AccessToken;
+
+const SECTIONS: [(&str, &str); 4] =
+    [("/", "Blotter"), ("/files", "Files"), ("/parties", "Parties"), ("/ledger", "Ledger")];
+
+#[derive(Debug)]
+pub(super) struct Screen {
+    title: String,
+    /// The path of its section in the navigation.
+    section: &'static str,
+    body: Markup,
+    /// Whether it may still change.
+    pub(super) is_live: bool,
+}
+
+impl Screen {
+    pub(super) fn new(title: impl Into<String>, body: Markup) -> Self {
+        Self { title: title.into(), section: "", body, is_live: false }
+    }
+
+    pub(super) fn under(self, section: &'static str) -> Self {
+        Self { section, ..self }
+    }
+
+    pub(super) fn live(self, is_live: bool) -> Self {
+        Self { is_live, ..self }
+    }
+}
+
+pub(super) fn failure(failure: &HttpFailure) -> Screen {
+    let body = html! {
+        .card.narrow #failure data-live {
+            h1 { (failure.0.title.trim_end_matches('.')) }
+            (problem(&failure.0))
+            p { a href="/" { "Back to the blotter" } }
+        }
+    };
+    Screen::new(failure.0.name, body).live(failure.0.status >= 500 && !failure.0.is_unknown())
+}
+
+pub(super) fn whole(desk: &Desk, token: Option<&AccessToken>, screen: &Screen) -> Markup {
+    html! {
+        (DOCTYPE)
+        html lang="en" {
+            head {
+                meta charset="utf-8";
+                meta name="viewport" content="width=device-width, initial-scale=1";
+                title { (screen.title) " · Seriatim" }
+                link rel="icon" href="/page/icon.svg";
+                link rel="stylesheet" href="/page/page.css";
+                script type="module" src="/page/page.js" {}
+            }
+            body {
+                a .skip href="#main" { "Skip to the content" }
+                header {
+                    a .brand href="/" { img src="/page/icon.svg" alt="" width="22" height="22"; "Seriatim" }
+                    @if let Some(token) = token {
+                        nav aria-label="Sections" {
+                            @for (path, name) in SECTIONS {
+                                a href=(path) aria-current=[(path == screen.section).then_some("page")] { (name) }
+                            }
+                            a href="/docs/" { "API" }
+                        }
+                        form .who method="post" action="/sign-out" { span { (token.name) } button .quiet { "Sign out" } }
+                    }
+                }
+                p #cut-off .banner role="status" hidden { "The desk does not answer. What you see may be out of date." }
+                @match token {
+                    Some(_) => (main(desk, screen)),
+                    None => main #main { (screen.body) },
+                }
+            }
+        }
+    }
+}
+
+/// The part that updates replace.
+pub(super) fn main(desk: &Desk, screen: &Screen) -> Markup {
+    html! {
+        main #main data-updates[screen.is_live] {
+            #trouble data-live role="status" {
+                @if let Some(why) = desk.unready() { p .banner { "What you see may be out of date: " (why) "." } }
+            }
+            (screen.body)
+        }
+    }
+}

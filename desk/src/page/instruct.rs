@@ -1,0 +1,105 @@
+//! The form for a new swap, payment or issue, and the way of every form to its instruction.
+
+use std::sync::Arc;
+
+use axum::response::{IntoResponse, Redirect, Response};
+use maud::html;
+use proto::Problem;
+use rest::{HttpFailure, QueryParameters};
+use serde_json::{Map, Value};
+
+use super::form::{FilledForm, FormValues, suggestions};
+use super::frame::Screen;
+use super::signing;
+use super::visit::Visit;
+use crate::instruction::Instruction;
+use crate::tokens::TokenRight;
+
+const ACTIONS: [(&str, &str); 3] = [("propose", "Swap"), ("pay", "Payment"), ("issue", "Issue")];
+const FIELDS: [&str; 6] = ["party", "counterparty", "deliver", "receive", "reference", "expires_in"];
+
+pub(super) async fn show(
+    visit: Visit,
+    QueryParameters(values): QueryParameters<FormValues>,
+) -> Result<Response, HttpFailure> {
+    visit.by.token.may(TokenRight::Settle)?;
+    // made with the form, so that sending it twice settles once
+    let reference = format!("T-{:010X}", visit.desk.client.nonce() >> 24);
+    let values = values.with("reference", values.get("reference").unwrap_or(&reference)).with("expires_in", "1h");
+    Ok(answer(&visit, &FilledForm { values, failure: None }))
+}
+
+pub(super) async fn send(visit: Visit, values: FormValues) -> Response {
+    carried_out(&visit, &values).await.unwrap_or_else(|failure| answer(&visit, &FilledForm::failed(values, failure)))
+}
+
+/// Leads to the settlement, or to its signing if the desk does not hold the key.
+pub(super) async fn carried_out(visit: &Visit, values: &FormValues) -> Result<Response, HttpFailure> {
+    visit.by.token.may(TokenRight::Settle)?;
+    let (desk, instruction) = (&visit.desk, instruction(values)?);
+    if !desk.names.is_own(&desk.names.party("party", values.required("party")?)?) {
+        let resolution = desk.resolve(&instruction).await?;
+        visit.by.token.may_act_for(&resolution.party)?;
+        return signing::ask(visit, &Box::pin(desk.prepare(resolution)).await?).await;
+    }
+    let settlement = Arc::clone(desk).instruct(Arc::clone(&visit.by), 0, instruction).await?.answer().await?;
+    Ok(Redirect::to(&format!("/settlements/{}", settlement.position)).into_response())
+}
+
+pub(super) fn instruction(values: &FormValues) -> Result<Instruction, Problem> {
+    let mut fields = Map::new();
+    values.required("party")?;
+    for name in FIELDS.into_iter().chain(["action", "terms"]) {
+        let Some(value) = values.get(name) else { continue };
+        let value =
+            values.get(&format!("{name}_asset")).map_or_else(|| value.to_owned(), |asset| format!("{value} {asset}"));
+        fields.insert(name.to_owned(), value.into());
+    }
+    serde_json::from_value(Value::Object(fields)).map_err(|fault| Problem::bad_request("action", fault.to_string()))
+}
+
+/// The names of the parties that the visitor may act for, each with its text.
+pub(super) fn actors(visit: &Visit) -> Vec<(String, String)> {
+    let permitted =
+        visit.desk.names.followed_by_name().into_iter().filter(|(_, party)| visit.by.token.may_act_for(party).is_ok());
+    let named = permitted.map(|(name, party)| match visit.desk.names.is_own(&party) {
+        true => (name.clone(), name),
+        false => (name.clone(), format!("{name} (signs in a browser)")),
+    });
+    named.collect()
+}
+
+fn answer(visit: &Visit, form: &FilledForm) -> Response {
+    let known = ACTIONS.into_iter().find(|(action, _)| form.values.get("action") == Some(action));
+    let ((action, _), actors) = (known.unwrap_or(ACTIONS[0]), actors(visit));
+    let (is_swap, is_issue) = (action == "propose", action == "issue");
+    let body = html! {
+        form .card.narrow method="post" action="/new" {
+            h1 { "New settlement" }
+            nav .tabs aria-label="Kind of settlement" {
+                @for (other, name) in ACTIONS { a href={ "/new?action=" (other) } aria-current=[(other == action).then_some("page")] { (name) } }
+            }
+            @if actors.is_empty() {
+                p .empty { "You can act for no party yet. " a href="/parties" { "Add a party" } " first." }
+            } @else {
+                (form.failure_besides(&FIELDS))
+                input type="hidden" name="action" value=(action);
+                .two {
+                    (form.choice("party", if is_issue { "Issuer" } else { "Party" }, &actors))
+                    (form.amount("deliver", if is_issue { "Issues" } else { "Delivers" }))
+                    @let hint = if is_issue { "Leave it empty to keep the new supply." } else { "A name or an address." };
+                    (form.field("counterparty", if is_swap { "Counterparty" } else { "To" }, hint, Some("parties")))
+                    @if is_swap { (form.amount("receive", "Delivers in return")) }
+                    (form.field("reference", "Reference", "Your number for it. It is public, and settles once.", None))
+                    @if is_swap { (form.field("expires_in", "Open for", "Such as 90s, 15min or 2h.", None)) }
+                }
+                .actions {
+                    button .primary { @if is_swap { "Propose" } @else if is_issue { "Issue" } @else { "Pay" } }
+                    span .hint { @if is_swap { "This locks what the party delivers, until the other one answers." } @else { "This is final." } }
+                }
+                (suggestions(&visit.desk))
+            }
+        }
+    };
+    visit.answer(form.status(), &Screen::new("New settlement", body).under("/"))
+}

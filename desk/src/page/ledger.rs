@@ -1,0 +1,179 @@
+//! The ledger as a whole: its nodes, rate and latency, how far the provers are, and lost races.
+
+use std::fmt::Write as _;
+use std::time::Duration;
+
+use axum::response::Response;
+use client::{Cluster, Consistency, NodeProbe};
+use futures::FutureExt;
+use maud::{Markup, html};
+use proto::convert::ProofStatus;
+use rest::HttpFailure;
+
+use super::contention::heat_map;
+use super::frame::Screen;
+use super::parts::{counted, missing, number, short};
+use super::visit::{Visit, promptly};
+use crate::pulse::{PULSE_SECONDS, PulseSecond};
+
+/// The seconds over which the present rate is averaged.
+const PRESENT_SECONDS: u8 = 5;
+/// The height of a chart in its own units.
+const CHART_HEIGHT: u64 = 100;
+
+pub(super) async fn show(visit: Visit) -> Result<Response, HttpFailure> {
+    visit.show(|visit| render(visit).boxed()).await
+}
+
+async fn render(visit: Visit) -> Result<Screen, HttpFailure> {
+    let (desk, client) = (&visit.desk, &visit.desk.client);
+    let (cluster, probes, proofs, races) = tokio::join!(
+        promptly(client.fetch_cluster()),
+        client.probe_nodes(),
+        promptly(client.proof_status(Consistency::Local)),
+        promptly(desk.lost_races()),
+    );
+    let cluster = match cluster {
+        Ok(cluster) => cluster,
+        Err(_silent) => Cluster::clone(&*client.cluster().await?),
+    };
+    let (endpoints, probes): (_, Vec<NodeProbe>) = (probes.len(), probes.into_iter().flatten().collect());
+    let (newest, seconds) = (*desk.reached.borrow(), desk.pulse.until(client.now()));
+    let body = html! {
+        .heading {
+            h1 { "Ledger " bdi .name { (cluster.name) } }
+            form .filters action="/batches" {
+                input name="number" inputmode="numeric" placeholder="Batch number" aria-label="Batch number";
+                button { "Show the batch" }
+            }
+        }
+        #pulse .tiles data-live {
+            section .card { (rate(&seconds, desk.pulse.size().get())) }
+            section .card { (latency(&seconds)) }
+        }
+        .tiles {
+            section #nodes .card data-live { h2 { "Nodes" } (nodes(&cluster, &probes, endpoints)) }
+            section #provers .card data-live {
+                h2 { "Provers" }
+                @match &proofs { Ok(proofs) => (provers(proofs, newest)), Err(why) => (missing(why)) }
+            }
+        }
+        section #races .card data-live {
+            h2 { "Lost races" }
+            @match &races { Ok(races) => (heat_map(desk, races)), Err(why) => (missing(why)) }
+        }
+    };
+    Ok(Screen::new("Ledger", body).under("/ledger").live(true))
+}
+
+fn nodes(cluster: &Cluster, probes: &[NodeProbe], endpoints: usize) -> Markup {
+    let leads = |node: u64| probes.iter().filter(|probe| probe.leader == Some(node)).count() * 2 > probes.len();
+    let silence =
+        if endpoints < cluster.members.len() { "silent, or not among the desk's endpoints" } else { "does not answer" };
+    html! {
+        table {
+            thead { tr { th { "Node" } th { "State" } th .right { "Batch" } th .right { "Answers in" } } }
+            tbody {
+                @for member in &cluster.members {
+                    tr data-node=(member.node) {
+                        td { (member.node) " " span .hint.address { (member.address) } }
+                        @match probes.iter().find(|probe| probe.node == member.node) {
+                            Some(probe) => {
+                                td {
+                                    @if probe.leader.is_none() { span .badge.open { "no leader" } }
+                                    @else if probe.leader == Some(member.node) && leads(member.node) { span .badge.settled { "leads" } }
+                                    @else { span .badge { @if member.voter { "follows" } @else { "learns" } } }
+                                }
+                                td .right { (number(probe.batch)) }
+                                td .right { (milliseconds(probe.round_trip)) " ms" }
+                            },
+                            None => td colspan="3" { span .badge.rejected { (silence) } },
+                        }
+                    }
+                }
+            }
+        }
+    }
+}
+
+fn provers(status: &ProofStatus, newest: u64) -> Markup {
+    html! {
+        @if status.provers.is_empty() { p .empty { "This ledger has no prover." } }
+        @for prover in &status.provers {
+            .prover {
+                .heading {
+                    span { (short(prover.key)) " has reached " a href={ "/batches/" (prover.last_batch.max(1)) } { "batch " (number(prover.last_batch)) } }
+                    @match newest.saturating_sub(prover.last_batch) {
+                        0 => span .badge.settled { "up to date" },
+                        behind => span .badge { (number(behind)) " behind" },
+                    }
+                }
+                progress max=(newest.max(1)) value=(prover.last_batch) aria-label="Batches that it has reached" {}
+                p .hint { (counted(prover.proved, "batch", "batches")) " proved, " (number(prover.inconclusive)) " undecided" }
+                @if let Some((batch, why)) = &prover.alarm { p .wrong role="alert" { "Alarm at batch " (batch) ": " (why) } }
+            }
+        }
+    }
+}
+
+fn rate(seconds: &[PulseSecond], size: u64) -> Markup {
+    let counts: Vec<u64> = seconds.iter().map(|second| second.transactions).collect();
+    let lately: u64 = counts.iter().rev().take(PRESENT_SECONDS.into()).sum();
+    let instructions: usize = seconds.iter().rev().take(PRESENT_SECONDS.into()).map(|second| second.instructions).sum();
+    let peak = counts.iter().copied().max().unwrap_or_default();
+    html! {
+        h2 { "Rate" }
+        p .figure { (number(lately.div_ceil(PRESENT_SECONDS.into()))) span { " transactions a second, " (number(size)) " in all" } }
+        (chart(&[("strong", &counts)], "Transactions in each second"))
+        p .axis { span { "2 min ago" } span { "peak " (number(peak)) "/s" } span { "now" } }
+        p .hint { "A transaction can carry many settlements. This desk answers " (counted(instructions.div_ceil(PRESENT_SECONDS.into()), "instruction", "instructions")) " a second." }
+    }
+}
+
+fn latency(seconds: &[PulseSecond]) -> Markup {
+    let series = |percent| -> Vec<u64> {
+        let micros =
+            |second: &PulseSecond| percentile(second.latencies.clone(), percent).unwrap_or_default().as_micros();
+        seconds.iter().map(|second| u64::try_from(micros(second)).unwrap_or(u64::MAX / CHART_HEIGHT)).collect()
+    };
+    let (medians, tails) = (series(50), series(99));
+    let last = seconds.iter().rev().filter(|second| !second.latencies.is_empty()).take(PRESENT_SECONDS.into());
+    let median = percentile(last.flat_map(|second| second.latencies.iter().copied()).collect(), 50);
+    let peak = Duration::from_micros(tails.iter().copied().max().unwrap_or_default());
+    html! {
+        h2 { "Latency" }
+        @match median {
+            Some(median) => p .figure { (milliseconds(median)) span { " ms at the median, lately" } },
+            None => p .figure { "–" span { " no instruction for two minutes" } },
+        }
+        (chart(&[("pale", &tails), ("strong", &medians)], "Median and 99th percentile in each second"))
+        p .axis { span { "2 min ago" } span { "peak " (milliseconds(peak)) " ms" } span { "now" } }
+        p .hint { "From an instruction's start at this desk until it is final. Pale bars are the 99th percentile." }
+    }
+}
+
+fn percentile(mut samples: Vec<Duration>, percent: usize) -> Option<Duration> {
+    samples.sort_unstable();
+    samples.get(samples.len() * percent / 100).copied()
+}
+
+fn milliseconds(time: Duration) -> Markup {
+    number(format!("{:.*}", usize::from(time.as_millis() < 100), time.as_secs_f64() * 1_000.0))
+}
+
+/// A bar for each second. All series have one scale.
+fn chart(series: &[(&str, &[u64])], label: &str) -> Markup {
+    let peak = series.iter().flat_map(|(_, values)| values.iter().copied()).max().unwrap_or_default().max(1);
+    let bars = |values: &[u64]| {
+        values.iter().enumerate().filter(|(_, value)| **value > 0).fold(String::new(), |mut path, (second, value)| {
+            let height = (value.saturating_mul(CHART_HEIGHT) / peak).max(2);
+            write!(path, "M{second} {CHART_HEIGHT}v-{height}h.75v{height}z").expect("writing to memory cannot fail");
+            path
+        })
+    };
+    html! {
+        svg .chart viewBox={ "0 0 " (PULSE_SECONDS) " " (CHART_HEIGHT) } preserveAspectRatio="none" role="img" aria-label=(label) {
+            @for (class, values) in series { path class=(class) d=(bars(values)) {} }
+        }
+    }
+}

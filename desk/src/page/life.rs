@@ -1,0 +1,125 @@
+//! A settlement's life as a picture: for each of its transactions the positions that went in, the event, and those that came out.
+
+use std::collections::BTreeMap;
+
+use client::Total;
+use ledger::{Body, Contract, EventKind, Intent, Leg, Position};
+use maud::{Markup, html};
+use proto::Problem;
+
+use super::parts::{counted, short, time};
+use super::proof::CheckedProofs;
+use crate::desk::Desk;
+use crate::record::SettlementRecord;
+
+/// Positions on one side of a transaction.
+const POSITIONS_MAX: usize = 6;
+
+pub(super) async fn life(
+    desk: &Desk,
+    events: &[SettlementRecord],
+    proofs: Option<&CheckedProofs>,
+) -> Result<Markup, Problem> {
+    let now = desk.client.now();
+    Ok(html! {
+        .flow.captions aria-hidden="true" { span { "Positions in" } span {} span { "Transaction" } span {} span { "Positions out" } }
+        @for record in events {
+            @let body = proofs.and_then(|proofs| proofs.body_of(&record.transaction));
+            @let [inputs, outputs] = sides(desk, record, body).await?;
+            .flow {
+                ul aria-label="Positions in" { @for input in &inputs { (input) } }
+                (fan(inputs.len(), true))
+                div class={ "event " (record.status().name()) } {
+                    strong { (event_name(record.event)) }
+                    span { (time(record.time, now)) " · " a href={ "/batches/" (record.batch) } { "batch " (record.batch) } }
+                    (short(record.transaction))
+                    @if let Some(others @ 1..) = body.map(|body| settlements_in(body).saturating_sub(1)) {
+                        span .hint { "shared with " (counted(others, "other settlement", "other settlements")) }
+                    }
+                }
+                (fan(outputs.len(), false))
+                ul aria-label="Positions out" { @for output in &outputs { (output) } }
+            }
+        }
+    })
+}
+
+const fn event_name(kind: EventKind) -> &'static str {
+    match kind {
+        EventKind::Paid => "Paid",
+        EventKind::Issued => "Issued",
+        EventKind::Proposed => "Proposed",
+        EventKind::Settled => "Settled, all legs at once",
+        EventKind::Rejected => "Rejected",
+        EventKind::Withdrawn => "Withdrawn",
+        EventKind::Expired => "Expired",
+    }
+}
+
+pub(super) fn settlements_in(body: &Body) -> usize {
+    ledger::SettlementEvent::of(body.id(), ledger::Sequence::default(), body).len()
+}
+
+/// What the transaction consumed and created for the settlement's parties and assets.
+async fn sides(desk: &Desk, record: &SettlementRecord, body: Option<&Body>) -> Result<[Vec<Markup>; 2], Problem> {
+    let note = |text: &str| vec![html! { li .note { (text) } }];
+    let movements = match body.map(|body| &body.intent) {
+        Some(Intent::Movements(movements)) => movements,
+        Some(Intent::Command(_)) => {
+            let received = |leg: &Leg| Position { asset: leg.asset, owner: leg.receiver, quantity: leg.quantity };
+            let received: Vec<Contract> = record.legs.iter().map(received).map(Contract::Position).collect();
+            let received = side(desk, received.iter().collect()).await?.unwrap_or_default();
+            return Ok([note("chosen by the ledger; the change returns"), received]);
+        }
+        None => return Ok([note("not at hand"), note("not at hand")]),
+    };
+    let belongs = |contract: &&Contract| match contract {
+        Contract::Position(position) => {
+            record.names(&position.owner) && record.legs.iter().any(|leg| leg.asset == position.asset)
+        }
+        Contract::Allocation(locked) => Some(locked.terms) == record.terms,
+        Contract::Grant(_) => false,
+    };
+    let inputs = side(desk, movements.inputs.iter().map(|input| &input.contract).filter(belongs).collect()).await?;
+    let outputs = side(desk, movements.outputs.iter().filter(belongs).collect()).await?;
+    let nothing_in = if record.event == EventKind::Issued { "new supply" } else { "nothing" };
+    Ok([inputs.unwrap_or_else(|| note(nothing_in)), outputs.unwrap_or_else(|| note("nothing"))])
+}
+
+/// Positions of one owner in one asset are added up, because strategies spread a holding over many.
+async fn side(desk: &Desk, contracts: Vec<&Contract>) -> Result<Option<Vec<Markup>>, Problem> {
+    let mut sums = BTreeMap::<_, (Total, usize)>::new();
+    for (contract, (asset, quantity)) in
+        contracts.into_iter().filter_map(|contract| Some((contract, contract.value()?)))
+    {
+        let (is_free, holder) = (matches!(contract, Contract::Position(_)), contract.holder());
+        let (sum, count) = sums.entry((is_free, desk.names.book().party_text(&holder), holder, asset)).or_default();
+        sum.add(quantity);
+        *count += 1;
+    }
+    let mut shown = Vec::new();
+    for ((is_free, _, holder, asset), (sum, count)) in sums.iter().take(POSITIONS_MAX) {
+        shown.push(html! {
+            li .locked[!is_free] {
+                span { (desk.party_markup(holder)) @if !is_free { ", locked" } @if *count > 1 { span .hint { " in " (count) " parts" } } }
+                (desk.amount_markup(asset, sum).await?)
+            }
+        });
+    }
+    if let more @ 1.. = sums.len() - shown.len() {
+        shown.push(html! { li .note { "and " (more) " more" } });
+    }
+    Ok(Some(shown).filter(|shown| !shown.is_empty()))
+}
+
+/// Curves between the middles of `count` rows of equal height and the middle of the event.
+fn fan(count: usize, is_inward: bool) -> Markup {
+    html! {
+        svg .fan viewBox={ "0 0 10 " (2 * count) } preserveAspectRatio="none" aria-hidden="true" {
+            @for row in 0..count {
+                @let (from, to) = if is_inward { (2 * row + 1, count) } else { (count, 2 * row + 1) };
+                path d={ "M0 " (from) "C5 " (from) " 5 " (to) " 10 " (to) } {}
+            }
+        }
+    }
+}

@@ -1,0 +1,198 @@
+//! Parties and assets: who is known, where the keys are, and forms to add more.
+
+use std::sync::Arc;
+
+use axum::response::{IntoResponse, Redirect, Response};
+use futures::FutureExt;
+use maud::{Markup, html};
+use proto::{Problem, ProblemKind};
+use rest::HttpFailure;
+
+use super::form::{FilledForm, FormValues, suggestions};
+use super::frame::Screen;
+use super::visit::{Visit, promptly};
+use super::{instruct, signing};
+use crate::desk::Desk;
+use crate::http::assets::NewAsset;
+use crate::http::parties::NewParty;
+use crate::tokens::TokenRight;
+
+/// Rows of each table.
+const ROWS_MAX: usize = 500;
+/// Party, symbol, name, decimals and first issue.
+const EXAMPLE: [(&str, &str, &str, u8, &str); 2] =
+    [("alice", "USD", "US dollar", 2, "100000000.00"), ("bob", "BOND", "4 % bond 2031", 0, "1000000")];
+
+pub(super) async fn show(visit: Visit) -> Result<Response, HttpFailure> {
+    visit.show(|visit| render(visit, FilledForm::default(), FilledForm::default()).boxed()).await
+}
+
+pub(super) async fn add(visit: Visit, values: FormValues) -> Result<Response, HttpFailure> {
+    let added = async {
+        let key = values.get("key").unwrap_or("desk");
+        let address = (key != "desk").then(|| values.required("address").map(str::to_owned)).transpose()?;
+        let new = NewParty { name: values.required("name")?.to_owned(), address, follow: key == "browser" };
+        visit.desk.add_party(&visit.by, new).await
+    };
+    let Err(failure) = added.await else { return Ok(Redirect::to("/parties").into_response()) };
+    let form = FilledForm::failed(values, failure);
+    Ok(visit.answer(form.status(), &render(visit.clone(), form, FilledForm::default()).await?))
+}
+
+pub(super) async fn add_asset(visit: Visit, values: FormValues) -> Result<Response, HttpFailure> {
+    let failure = match described(&visit, &values).await {
+        Ok(response) => return Ok(response),
+        Err(failure) => failure,
+    };
+    let form = FilledForm::failed(values, failure);
+    Ok(visit.answer(form.status(), &render(visit.clone(), FilledForm::default(), form).await?))
+}
+
+async fn described(visit: &Visit, values: &FormValues) -> Result<Response, HttpFailure> {
+    let not_a_number = |_fault| Problem::bad_request("decimals", "is a number from 0 to 38");
+    let new = NewAsset {
+        issuer: values.required("issuer")?.to_owned(),
+        symbol: values.required("symbol")?.to_owned(),
+        name: values.get("name").map(str::to_owned),
+        decimals: values.get("decimals").map(str::parse).transpose().map_err(not_a_number)?,
+    };
+    let desk = &visit.desk;
+    if let (asset, Some(description)) = new.resolve(desk)?
+        && !desk.names.is_own(&asset.issuer)
+    {
+        visit.by.token.may_act_for(&asset.issuer)?;
+        desk.add_asset(&visit.by, NewAsset { name: None, decimals: None, ..new }).await?;
+        return signing::ask(visit, &desk.prepare_description(description).await?).await;
+    }
+    desk.add_asset(&visit.by, new).await?;
+    Ok(Redirect::to("/parties").into_response())
+}
+
+/// Only on a ledger for development, because nothing on a ledger can be taken back.
+pub(super) async fn offers_example(visit: &Visit) -> bool {
+    let may = visit.may(TokenRight::Administer) && visit.may(TokenRight::Settle);
+    may && promptly(visit.desk.client.cluster()).await.is_ok_and(|cluster| cluster.name == "dev")
+}
+
+pub(super) async fn add_example(visit: Visit) -> Result<Redirect, HttpFailure> {
+    if !offers_example(&visit).await {
+        return Err(
+            Problem::new(ProblemKind::Forbidden, "the example is for administrators of a ledger named dev").into()
+        );
+    }
+    let (desk, by) = (&visit.desk, &visit.by);
+    for (party, symbol, name, decimals, amount) in EXAMPLE {
+        desk.add_party(by, NewParty { name: party.to_owned(), address: None, follow: false }).await?;
+        let (issuer, name) = (party.to_owned(), Some(name.to_owned()));
+        desk.add_asset(by, NewAsset { issuer, symbol: symbol.to_owned(), name, decimals: Some(decimals) }).await?;
+        let (reference, amount) = (format!("First {symbol}"), format!("{amount} {symbol}@{party}"));
+        let fields = [("action", "issue"), ("party", party), ("reference", &reference), ("deliver", &amount)];
+        let issue = fields.into_iter().fold(FormValues::default(), |values, (name, value)| values.with(name, value));
+        Arc::clone(desk).instruct(Arc::clone(by), 0, instruct::instruction(&issue)?).await?.answer().await?;
+    }
+    Ok(Redirect::to("/"))
+}
+
+async fn render(visit: Visit, party: FilledForm, asset: FilledForm) -> Result<Screen, HttpFailure> {
+    let (desk, may_add) = (&visit.desk, visit.may(TokenRight::Administer));
+    let body = html! {
+        .heading { h1 { "Parties and assets" } }
+        .columns.wide {
+            section .card { h2 { "Parties" } (parties(desk)) }
+            @if may_add { (party_form(&party)) }
+        }
+        .columns.wide {
+            section .card { h2 { "Assets" } (assets(desk).await?) }
+            @if may_add { (asset_form(&asset)) }
+        }
+        (suggestions(desk))
+    };
+    Ok(Screen::new("Parties", body).under("/parties"))
+}
+
+fn parties(desk: &Desk) -> Markup {
+    let book = desk.names.book();
+    html! {
+        @if book.parties().next().is_none() { p .empty { "No party yet." } } @else {
+            table .stacked {
+                thead { tr { th { "Name" } th { "Key" } th { "Address" } } }
+                tbody {
+                    @for (name, party) in book.parties().take(ROWS_MAX) {
+                        tr {
+                            td { a href={ "/?party=" (name) } { (name) } }
+                            @if desk.names.is_own(&party) { td { "at the desk" } }
+                            @else if desk.names.is_followed(&party) { td data-key=(party) { "in another browser" } }
+                            @else { td { "its own" } }
+                            td { code .address { (party.address()) } }
+                        }
+                    }
+                }
+            }
+            @if book.parties().nth(ROWS_MAX).is_some() { p .hint { "The address book has more." } }
+        }
+    }
+}
+
+async fn assets(desk: &Desk) -> Result<Markup, Problem> {
+    let assets: Vec<_> = desk.names.book().assets().take(ROWS_MAX).collect();
+    Ok(html! {
+        @if assets.is_empty() { p .empty { "No asset yet." } } @else {
+            table {
+                thead { tr { th { "Symbol" } th { "Issuer" } th { "Name" } th .right { "Decimals" } } }
+                tbody {
+                    @for asset in assets {
+                        tr {
+                            td { (asset.symbol) }
+                            td { (desk.party_markup(&asset.issuer)) }
+                            @match desk.description(&asset).await? {
+                                Some(described) => { td { bdi { (described.name) } } td .right { (described.decimals) } },
+                                None => td .hint colspan="2" { "not described: amounts count minor units" },
+                            }
+                        }
+                    }
+                }
+            }
+        }
+    })
+}
+
+fn party_form(form: &FilledForm) -> Markup {
+    let keys = [
+        ("desk", "The desk makes and keeps it"),
+        ("browser", "This browser keeps it"),
+        ("other", "The party keeps it: a counterparty"),
+    ];
+    html! {
+        form #add-party .card method="post" action="/parties" {
+            h2 { "Add a party" }
+            (form.failure_besides(&["name", "address"]))
+            (form.field("name", "Name", "", None))
+            (form.choice("key", "Key", &keys.map(|(value, text)| (value.to_owned(), text.to_owned()))))
+            .for-other { (form.field("address", "Address", "It begins with party1.", None)) }
+            .for-browser.field {
+                label for="key-file" { "Key file, if you have one" }
+                input #key-file type="file";
+                p .hint { "Otherwise a new key is made, and saved to your downloads. Keep that file: it is the only copy outside this browser." }
+            }
+            p .wrong role="alert" data-failure {}
+            button .primary { "Add the party" }
+        }
+    }
+}
+
+fn asset_form(form: &FilledForm) -> Markup {
+    html! {
+        form #add-asset .card method="post" action="/assets" {
+            h2 { "Add an asset" }
+            (form.failure_besides(&["issuer", "symbol", "name", "decimals"]))
+            .two {
+                (form.field("issuer", "Issuer", "", Some("parties")))
+                (form.field("symbol", "Symbol", "", None))
+                (form.field_as("asset-name", "name", "Name", ""))
+                (form.field("decimals", "Decimals", "", None))
+            }
+            p .hint { "The issuer gives name and decimals once and for ever. Leave both empty for the asset of a counterparty." }
+            button .primary { "Add the asset" }
+        }
+    }
+}

@@ -1,0 +1,129 @@
+//! Small pieces that several screens show.
+
+use std::fmt::Display;
+
+use client::with_decimals;
+use ledger::{AssetType, Leg, LogTime, Party};
+use maud::{Markup, html};
+use proto::Problem;
+use rest::ProblemDetails;
+
+use crate::desk::Desk;
+use crate::record::{SettlementRecord, SettlementStatus};
+use crate::view::time_text;
+
+/// Characters of an identifier that tell it from others at a glance.
+const SHORT: usize = 10;
+
+/// A number in groups of three digits. The gaps are style, so that it can be copied into a form.
+pub(super) fn number(number: impl Display) -> Markup {
+    let text = number.to_string();
+    let (sign, text) = text.split_at(usize::from(text.starts_with('-')));
+    let (whole, fraction) = text.split_at(text.find('.').unwrap_or(text.len()));
+    html! {
+        span .number {
+            (sign)
+            @for group in whole.as_bytes().rchunks(3).rev() { span { (String::from_utf8_lossy(group)) } }
+            (fraction)
+        }
+    }
+}
+
+/// Such as `1 batch` and `2 batches`.
+pub(super) fn counted(count: impl Display, one: &str, many: &str) -> Markup {
+    let count = count.to_string();
+    html! { (number(&count)) " " (if count == "1" { one } else { many }) }
+}
+
+/// The beginning of an identifier, and all of it under the pointer.
+pub(super) fn short(identifier: impl Display) -> Markup {
+    let text = identifier.to_string();
+    html! { code title=(text) { (text.get(..SHORT).unwrap_or(&text)) "…" } }
+}
+
+/// The time of day in UTC, with the date unless it is today.
+pub(super) fn time(time: LogTime, now: LogTime) -> Markup {
+    let (text, now) = (time_text(time), time_text(now));
+    let (date, clock) = text.split_once('T').unwrap_or_default();
+    html! { time datetime=(text) title=(text) { @if !now.starts_with(date) { (date) " " } (clock.get(..8).unwrap_or(clock)) } }
+}
+
+pub(super) fn status(status: SettlementStatus) -> Markup {
+    html! { span class={ "badge " (status.name()) } { (status.name()) } }
+}
+
+/// Begins with a capital and ends with a full stop.
+pub(super) fn sentence(text: &str) -> String {
+    let mut characters = text.trim_end_matches('.').chars();
+    characters.next().into_iter().flat_map(char::to_uppercase).chain(characters).chain(['.']).collect()
+}
+
+pub(super) fn problem(problem: &ProblemDetails) -> Markup {
+    html! {
+        .problem role="alert" {
+            p { (sentence(&problem.detail)) }
+            p .hint { (problem.advice) " " a href=(problem.kind) { (problem.code) " " (problem.name) } }
+        }
+    }
+}
+
+/// Stands in for a part that cannot be shown.
+pub(super) fn missing(why: &Problem) -> Markup {
+    html! { p .empty { (sentence(&why.message)) } }
+}
+
+/// A name for a download that is safe in a header and in a shell.
+pub(super) fn file_stem(text: &str) -> String {
+    let plain: String =
+        text.chars().map(|character| if character.is_ascii_alphanumeric() { character } else { '-' }).collect();
+    Some(plain.trim_matches('-')).filter(|stem| !stem.is_empty()).unwrap_or("settlement").to_owned()
+}
+
+pub(super) fn path_of(record: &SettlementRecord) -> String {
+    format!("/settlements/{}", record.position)
+}
+
+impl Desk {
+    pub(super) fn party_markup(&self, party: &Party) -> Markup {
+        let address = party.address();
+        match self.names.book().name_of(party) {
+            Some(name) => html! { span .party title=(address) { (name) } },
+            None => html! { code .party title=(address) { (address.get(..SHORT + 4).unwrap_or(&address)) "…" } },
+        }
+    }
+
+    /// A symbol alone stands only for the asset that the address book names, because anybody can issue a `USD`.
+    pub(super) fn asset_markup(&self, asset: &AssetType) -> Markup {
+        let is_named = !self.names.book().asset_text(asset).contains('@');
+        html! { span .asset { (asset.symbol) @if !is_named { "@" (self.party_markup(&asset.issuer)) } } }
+    }
+
+    pub(super) async fn amount_markup(&self, asset: &AssetType, minor_units: impl Display) -> Result<Markup, Problem> {
+        let decimals = self.description(asset).await?.map_or(0, |description| description.decimals);
+        Ok(html! { span .amount { (number(with_decimals(&minor_units, decimals))) " " (self.asset_markup(asset)) } })
+    }
+
+    /// The first `most` legs, one a line.
+    pub(super) async fn legs_markup(&self, legs: &[Leg], most: usize) -> Result<Markup, Problem> {
+        let mut shown = Vec::new();
+        for leg in legs.iter().take(most) {
+            shown.push((leg, self.amount_markup(&leg.asset, leg.quantity).await?));
+        }
+        Ok(html! {
+            ul .legs {
+                @for (leg, amount) in shown {
+                    li {
+                        span .between {
+                            (self.party_markup(&leg.payer))
+                            @if leg.payer == leg.receiver { span .to { " issues" } } @else {
+                                span .to aria-label="pays" { " → " } (self.party_markup(&leg.receiver))
+                            }
+                        }
+                        " " (amount)
+                    }
+                }
+                @if legs.len() > most { li .hint { "and " (counted(legs.len() - most, "more leg", "more legs")) } }
+            }
+        })
+    }
+}

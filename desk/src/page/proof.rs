@@ -1,0 +1,149 @@
+//! A settlement's receipts and attestations: checked by the desk for the screen, and as one file to check elsewhere.
+
+use axum::http::header;
+use axum::response::{IntoResponse, Response};
+use client::{Consistency, InvalidProof, ProvedTransaction, SettlementProof, TransactionProof, TrustedNodes};
+use futures::future::try_join_all;
+use ledger::identifier::canonical_bytes;
+use ledger::{Body, Party, TransactionId};
+use maud::{Markup, html};
+use proto::{Problem, ProblemKind};
+use rest::{HttpFailure, PathParameter, parsed};
+use serde_json::json;
+
+use super::parts::{counted, file_stem, missing, number, path_of, sentence, short};
+use super::settlement::events_of;
+use super::visit::Visit;
+use crate::desk::Desk;
+use crate::record::SettlementRecord;
+
+/// The proofs of a settlement's transactions, checked against the keys that the ledger names.
+#[derive(Debug)]
+pub(super) struct CheckedProofs {
+    ledger: String,
+    nodes: TrustedNodes,
+    provers: Vec<Party>,
+    provers_required: usize,
+    transactions: Vec<(TransactionProof, Result<ProvedTransaction, InvalidProof>)>,
+}
+
+impl CheckedProofs {
+    pub(super) async fn of(desk: &Desk, events: &[SettlementRecord]) -> Result<Self, Problem> {
+        let (cluster, status, proofs) = tokio::try_join!(
+            desk.client.fetch_cluster(),
+            desk.client.proof_status(Consistency::Local),
+            collected(desk, events)
+        )?;
+        let keys: Vec<Party> =
+            cluster.members.iter().filter(|member| member.voter).filter_map(|member| member.key).collect();
+        let nodes = TrustedNodes { cluster: cluster.identity.cluster, required: keys.len() / 2 + 1, keys };
+        let provers: Vec<Party> = status.provers.iter().map(|prover| prover.key).collect();
+        let checked = proofs.into_iter().map(|proof| {
+            let verdict = proof.verify(&nodes, &provers);
+            (proof, verdict)
+        });
+        let provers_required = usize::from(status.required).max(1).min(provers.len());
+        Ok(Self { transactions: checked.collect(), ledger: cluster.name, nodes, provers, provers_required })
+    }
+
+    pub(super) fn body_of(&self, id: &TransactionId) -> Option<&Body> {
+        let mut proved = self.transactions.iter().filter_map(|(_, proved)| proved.as_ref().ok());
+        proved.find(|proved| proved.transaction.id() == *id).map(|proved| &proved.transaction.transaction().body)
+    }
+
+    /// Whether enough nodes and enough provers vouch for every transaction.
+    pub(super) fn are_complete(&self) -> bool {
+        let is_enough = |proved: &ProvedTransaction| proved.provers.len() >= self.provers_required;
+        self.transactions.iter().all(|(_, proved)| proved.as_ref().is_ok_and(is_enough))
+    }
+
+    fn command(&self, file: &str) -> String {
+        let nodes = self.nodes.keys.iter().map(|key| format!(" \\\n  --node-key {key}"));
+        let keys: String = nodes.chain(self.provers.iter().map(|key| format!(" \\\n  --prover-key {key}"))).collect();
+        format!("seriatim verify proof {file} --cluster '{}'{keys}", self.ledger.replace('\'', r"'\''"))
+    }
+}
+
+async fn collected(desk: &Desk, events: &[SettlementRecord]) -> Result<Vec<TransactionProof>, Problem> {
+    let mut ids: Vec<TransactionId> = events.iter().map(|record| record.transaction).collect();
+    ids.dedup();
+    try_join_all(ids.iter().map(|id| desk.client.transaction_proof(id))).await
+}
+
+/// Whether the proofs may be at hand later.
+pub(super) fn may_pass(why: &Problem) -> bool {
+    !matches!(why.kind, ProblemKind::PositionUnavailable | ProblemKind::NotFound | ProblemKind::Unsupported)
+}
+
+pub(super) fn section(record: &SettlementRecord, proofs: &Result<CheckedProofs, Problem>) -> Markup {
+    let proofs = match proofs {
+        Ok(proofs) => proofs,
+        Err(why) => return missing(why),
+    };
+    html! {
+        @for (proof, proved) in &proofs.transactions {
+            h3 { "Transaction " (short(proof.receipt.record.transaction)) }
+            ul .checks {
+                @match proved {
+                    Ok(proved) => (checks(proofs, proof, proved)),
+                    Err(invalid) => li .failed { (sentence(&invalid.to_string())) },
+                }
+            }
+        }
+        @if proofs.transactions.iter().all(|(_, proved)| proved.is_ok()) {
+            .actions {
+                a #download .button.primary[proofs.are_complete()] href={ (path_of(record)) "/proof" } download { "Download the proof" }
+                span .hint { @if proofs.are_complete() { "Anybody can check this file offline." } @else { "So far it has only the receipts." } }
+            }
+            details #offline {
+                summary { "Check it offline" }
+                pre #command { (proofs.command(&file_name(record))) }
+                p .hint { "The desk has checked with these keys, which the ledger names. To trust no node, get the keys from their operators." }
+            }
+        }
+    }
+}
+
+fn checks(proofs: &CheckedProofs, proof: &TransactionProof, proved: &ProvedTransaction) -> Markup {
+    let receipt = &proof.receipt;
+    html! {
+        li .passed {
+            strong { "Receipt." } " It is number " (number(receipt.record.sequence)) " of the ledger's log, which "
+            (proved.signatures) " of " (counted(proofs.nodes.keys.len(), "node", "nodes")) " signed."
+        }
+        @for (attestation, _) in proof.attestations.iter().filter(|(attestation, _)| proofs.provers.contains(&attestation.prover)) {
+            @let (findings, prover) = (&attestation.findings, short(attestation.prover));
+            @if proved.provers.contains(&attestation.prover) {
+                li .passed {
+                    strong { "Proved." } " Prover " (prover) " found that its batch follows from one serial order ("
+                    (findings.versions.solver) ")."
+                }
+            } @else {
+                li .failed { strong { "Not proved." } " Prover " (prover) " says " (findings.verdict) }
+            }
+        }
+        @if proofs.provers.is_empty() {
+            li .waiting { "This ledger has no prover." }
+        } @else if proved.provers.len() < proofs.provers_required {
+            li .waiting { "Waiting for " (counted(proofs.provers_required - proved.provers.len(), "prover", "provers")) "…" }
+        }
+    }
+}
+
+fn file_name(record: &SettlementRecord) -> String {
+    let reference = record.references.first().map_or("settlement", |(_, reference, _)| reference.as_str());
+    format!("{}.proof", file_stem(reference))
+}
+
+pub(super) async fn download(visit: Visit, PathParameter(position): PathParameter) -> Result<Response, HttpFailure> {
+    let events = events_of(&visit.desk, parsed("position", &position)?).await?;
+    let proof = SettlementProof::V1(collected(&visit.desk, &events).await?);
+    // nothing readable beside the bytes, because nothing would vouch for it
+    let file = json!({ "check_with": "seriatim verify proof", "canonical": hex::encode(canonical_bytes(&proof)) });
+    let name = file_name(events.last().expect("there is an event"));
+    let headers = [
+        (header::CONTENT_TYPE, "application/octet-stream".to_owned()),
+        (header::CONTENT_DISPOSITION, format!("attachment; filename=\"{name}\"")),
+    ];
+    Ok((headers, format!("{file:#}\n")).into_response())
+}

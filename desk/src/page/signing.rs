@@ -1,0 +1,46 @@
+//! Signing with a key that the desk does not hold: in the browser, or anywhere else by hand.
+
+use axum::http::StatusCode;
+use axum::response::{IntoResponse, Redirect, Response};
+use client::Prepared;
+use maud::html;
+use rest::HttpFailure;
+
+use super::form::FormValues;
+use super::frame::Screen;
+use super::parts::path_of;
+use super::visit::Visit;
+use crate::tokens::TokenRight;
+
+pub(super) async fn ask(visit: &Visit, prepared: &Prepared) -> Result<Response, HttpFailure> {
+    let (desk, body) = (&visit.desk, prepared.body());
+    let message = hex::encode(body.signed_message());
+    let markup = html! {
+        form #signing .card.narrow method="post" action="/submit" {
+            h1 { "Sign this transaction" }
+            ul .words { @for words in desk.words(body).await? { li { bdi { (words) } } } }
+            input type="hidden" name="body" value=(hex::encode(prepared.canonical_bytes()));
+            details #by-hand {
+                summary { "Sign elsewhere" }
+                p .hint { "Sign these bytes with Ed25519, and paste the signature in hexadecimal." }
+                pre { (message) }
+                @for (index, signer) in body.signers.iter().enumerate() {
+                    .field {
+                        label for={ "signature-" (index) } { "Signature of " (desk.party_markup(signer)) }
+                        input id={ "signature-" (index) } name={ "signature-" (index) } data-signer=(signer) data-message=(message) autocomplete="off";
+                    }
+                }
+            }
+            p .wrong role="alert" data-failure {}
+            .actions { button .primary { "Sign and send" } a href="/" { "Cancel" } }
+        }
+    };
+    Ok(visit.answer(StatusCode::OK, &Screen::new("Sign", markup).under("/")))
+}
+
+pub(super) async fn submit(visit: Visit, values: FormValues) -> Result<Response, HttpFailure> {
+    visit.by.token.may(TokenRight::Settle)?;
+    let signatures: Vec<&str> = (0..).map_while(|index| values.get(&format!("signature-{index}"))).collect();
+    let (_, _, records) = visit.desk.submit_signed(&visit.by, values.required("body")?, &signatures).await?;
+    Ok(Redirect::to(&records.first().map_or_else(|| "/parties".to_owned(), path_of)).into_response())
+}

@@ -1,0 +1,109 @@
+//! One request of a person who is signed in, and how a screen answers it: once, or as a stream.
+
+use std::convert::Infallible;
+use std::sync::Arc;
+use std::time::Duration;
+
+use axum::extract::FromRequestParts;
+use axum::http::request::Parts;
+use axum::http::{StatusCode, header};
+use axum::response::sse::{Event, KeepAlive, Sse};
+use axum::response::{Html, IntoResponse, Response};
+use futures::future::BoxFuture;
+use futures::{StreamExt, stream};
+use proto::{Problem, ProblemKind};
+use rest::HttpFailure;
+use tokio::time::{Instant, sleep, timeout};
+
+use super::frame::{self, Screen};
+use crate::desk::Desk;
+use crate::http::guard::MaySee;
+use crate::settle::Principal;
+use crate::tokens::TokenRight;
+
+/// How long a screen may take. The client would go on trying for far longer than anybody waits.
+const SCREEN_PATIENCE: Duration = Duration::from_secs(6);
+/// How long one of its parts waits for a node, before it says that none answers.
+const PART_PATIENCE: Duration = Duration::from_secs(2);
+/// The shortest pause between two updates.
+const UPDATE_PAUSE: Duration = Duration::from_millis(500);
+/// A pause is also this many times as long as the update took, so that an open page takes little from the instructions.
+const PAUSE_FACTOR: u32 = 4;
+const UPDATE_PAUSE_MAX: Duration = Duration::from_secs(3);
+
+pub(super) type Rendering = BoxFuture<'static, Result<Screen, HttpFailure>>;
+
+#[derive(Debug, Clone)]
+pub(super) struct Visit {
+    pub(super) desk: Arc<Desk>,
+    pub(super) by: Arc<Principal>,
+    wants_updates: bool,
+}
+
+impl FromRequestParts<Arc<Desk>> for Visit {
+    type Rejection = HttpFailure;
+
+    async fn from_request_parts(parts: &mut Parts, desk: &Arc<Desk>) -> Result<Self, HttpFailure> {
+        let MaySee(by) = MaySee::from_request_parts(parts, desk).await?;
+        let wants_updates = parts.headers.get(header::ACCEPT).is_some_and(|media| media == "text/event-stream");
+        Ok(Self { desk: Arc::clone(desk), by, wants_updates })
+    }
+}
+
+impl Visit {
+    pub(super) fn may(&self, right: TokenRight) -> bool {
+        self.by.token.may(right).is_ok()
+    }
+
+    pub(super) fn answer(&self, status: StatusCode, screen: &Screen) -> Response {
+        (status, Html(frame::whole(&self.desk, Some(&self.by.token), screen).into_string())).into_response()
+    }
+
+    /// Answers with a screen, or with its updates.
+    pub(super) async fn show(
+        self,
+        render: impl Fn(Self) -> Rendering + Send + Sync + 'static,
+    ) -> Result<Response, HttpFailure> {
+        if self.wants_updates {
+            return Ok(self.updates(Arc::new(render)));
+        }
+        Ok(self.answer(StatusCode::OK, &within(SCREEN_PATIENCE, render(self.clone())).await?))
+    }
+
+    /// Ends after the first screen that is not live, and when the token is revoked or the session is over.
+    fn updates(self, render: Arc<dyn Fn(Self) -> Rendering + Send + Sync>) -> Response {
+        let stopping = self.desk.stopping.clone().cancelled_owned();
+        let updates = stream::unfold(Some((String::new(), Duration::ZERO)), move |state| {
+            let (visit, render) = (self.clone(), Arc::clone(&render));
+            async move {
+                let (shown, mut pause) = state?;
+                loop {
+                    sleep(pause).await;
+                    visit.desk.tokens.still_valid(&visit.by.token).ok()?;
+                    let began = Instant::now();
+                    let screen = within(SCREEN_PATIENCE, render(visit.clone())).await;
+                    let screen = screen.unwrap_or_else(|failure| frame::failure(&failure));
+                    pause = (began.elapsed() * PAUSE_FACTOR).clamp(UPDATE_PAUSE, UPDATE_PAUSE_MAX);
+                    let markup = frame::main(&visit.desk, &screen).into_string().replace('\r', "");
+                    if markup != shown {
+                        let next = screen.is_live.then(|| (markup.clone(), pause));
+                        return Some((Ok::<_, Infallible>(Event::default().data(markup)), next));
+                    }
+                }
+            }
+        });
+        // a stream is opened again by its browser, which has to show its session again
+        let updates = updates.take_until(sleep(Duration::from_secs(600))).take_until(stopping);
+        Sse::new(updates).keep_alive(KeepAlive::default()).into_response()
+    }
+}
+
+/// Waits only briefly for a part of a screen that needs a node.
+pub(super) async fn promptly<T, E: From<Problem>>(part: impl Future<Output = Result<T, E>>) -> Result<T, E> {
+    within(PART_PATIENCE, part).await
+}
+
+async fn within<T, E: From<Problem>>(time: Duration, work: impl Future<Output = Result<T, E>>) -> Result<T, E> {
+    let silent = |_elapsed| Err(Problem::new(ProblemKind::Unreachable, "no node answers at the moment").into());
+    timeout(time, work).await.unwrap_or_else(silent)
+}

@@ -1,0 +1,160 @@
+//! Files that people have dropped on the page. Each is checked, and settled when its owner says so, also if the browser is closed.
+//!
+//! Deliberately absent: anything that outlives the process. After a restart, the file is dropped again, and settles nothing twice.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use futures::{StreamExt, TryStreamExt};
+use proto::Problem;
+use rest::ProblemDetails;
+use tokio_util::sync::CancellationToken;
+use trades::{FileQuestion, LineStatus};
+
+use crate::desk::Desk;
+use crate::files::{FileFault, FileOptions, FileRun, LineReport, SpooledFile};
+use crate::settle::Principal;
+
+/// Files that are kept, each with its answer, on the disk. A further one displaces the oldest that rests.
+pub(crate) const UPLOADS_MAX: usize = 8;
+/// Lines that are kept for the screen: of the first ones, and again of those that have failed.
+pub(crate) const SHOWN_LINES_MAX: usize = 100;
+
+#[derive(Debug, Default)]
+pub(crate) struct Uploads(Mutex<VecDeque<Arc<Upload>>>);
+
+#[derive(Debug)]
+pub(crate) struct Upload {
+    pub(crate) id: u64,
+    pub(crate) name: String,
+    /// The name of the token that has brought it.
+    owner: String,
+    file: SpooledFile,
+    pass: Mutex<UploadPass>,
+}
+
+/// One pass over a file: a check, or its settlement.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct UploadPass {
+    pub(crate) options: FileOptions,
+    /// `None` until the file has been read once.
+    pub(crate) lines: Option<u64>,
+    /// Lines by the name of their status.
+    pub(crate) counts: BTreeMap<&'static str, u64>,
+    pub(crate) first: Vec<ShownLine>,
+    pub(crate) failed: Vec<ShownLine>,
+    pub(crate) end: Option<PassEnd>,
+    stop: CancellationToken,
+}
+
+#[derive(Debug, Clone)]
+pub(crate) enum PassEnd {
+    Answered { answer: SpooledFile, media_type: String, extension: &'static str },
+    Questions(Vec<FileQuestion>),
+    Failed(Box<ProblemDetails>),
+    Stopped,
+}
+
+#[derive(Debug, Clone)]
+pub(crate) struct ShownLine {
+    pub(crate) line: u64,
+    pub(crate) reference: Option<String>,
+    pub(crate) understood: Option<String>,
+    pub(crate) status: LineStatus,
+    pub(crate) problem: Option<Box<ProblemDetails>>,
+    /// That of its settlement.
+    pub(crate) position: Option<String>,
+}
+
+impl Uploads {
+    pub(crate) fn add(&self, by: &Principal, id: u64, name: String, file: SpooledFile) -> Result<Arc<Upload>, Problem> {
+        let mut all = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        if all.len() >= UPLOADS_MAX {
+            let resting = all.iter().position(|upload| upload.lock().end.is_some());
+            all.remove(resting.ok_or_else(|| Problem::overloaded(Duration::from_secs(10)))?);
+        }
+        let pass = Mutex::new(UploadPass { end: Some(PassEnd::Stopped), ..UploadPass::default() });
+        let upload = Arc::new(Upload { id, name, owner: by.token.name.clone(), file, pass });
+        all.push_back(Arc::clone(&upload));
+        Ok(upload)
+    }
+
+    /// The caller's own, newest first.
+    pub(crate) fn of(&self, by: &Principal) -> Vec<Arc<Upload>> {
+        let all = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        all.iter().rev().filter(|upload| upload.owner == by.token.name).cloned().collect()
+    }
+}
+
+impl Upload {
+    pub(crate) fn pass(&self) -> UploadPass {
+        self.lock().clone()
+    }
+
+    /// No further line begins. Those that are under way go on.
+    pub(crate) fn stop(&self) {
+        self.lock().stop.cancel();
+    }
+
+    /// Begins a pass, unless one is under way. It settles only right after a whole check, and with the options of that check.
+    pub(crate) fn begin(self: &Arc<Self>, desk: &Arc<Desk>, by: &Arc<Principal>, options: FileOptions) {
+        let mut pass = self.lock();
+        let options = match &pass.end {
+            Some(_) if options.dry_run => options,
+            Some(PassEnd::Answered { .. }) if pass.options.dry_run => {
+                FileOptions { dry_run: false, ..pass.options.clone() }
+            }
+            Some(_) | None => return,
+        };
+        *pass = UploadPass { options: options.clone(), ..UploadPass::default() };
+        let (upload, desk, by, stop) = (Arc::clone(self), Arc::clone(desk), Arc::clone(by), pass.stop.clone());
+        drop(seams::tasks::spawn(async move {
+            let end = match stop.run_until_cancelled(upload.run(&desk, by, options)).await {
+                Some(Ok(answered)) => answered,
+                Some(Err(FileFault::Questions(questions))) => PassEnd::Questions(questions),
+                Some(Err(FileFault::Problem(problem))) => PassEnd::Failed(problem),
+                None => PassEnd::Stopped,
+            };
+            upload.lock().end = Some(end);
+        }));
+    }
+
+    async fn run(
+        self: &Arc<Self>,
+        desk: &Arc<Desk>,
+        by: Arc<Principal>,
+        options: FileOptions,
+    ) -> Result<PassEnd, FileFault> {
+        let FileRun { lines, reports, answer } = desk.run_file(by, self.file.clone(), options).await?;
+        self.lock().lines = Some(lines);
+        let (media_type, extension, upload) = (answer.media_type.clone(), answer.extension, Arc::clone(self));
+        let bytes = answer.of(reports.inspect_ok(move |report| upload.lock().note(report)).boxed());
+        Ok(PassEnd::Answered { answer: desk.spool_all(bytes).await?, media_type, extension })
+    }
+
+    fn lock(&self) -> MutexGuard<'_, UploadPass> {
+        self.pass.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl UploadPass {
+    pub(crate) fn count(&self, status: LineStatus) -> u64 {
+        self.counts.get(status.name()).copied().unwrap_or_default()
+    }
+
+    fn note(&mut self, report: &LineReport) {
+        *self.counts.entry(report.status.name()).or_default() += 1;
+        let shown = if report.status == LineStatus::Failed { &mut self.failed } else { &mut self.first };
+        if shown.len() < SHOWN_LINES_MAX {
+            shown.push(ShownLine {
+                line: report.line,
+                reference: report.reference.clone(),
+                understood: report.understood.clone(),
+                status: report.status,
+                problem: report.problem.clone(),
+                position: report.settlement.as_ref().map(|settlement| settlement.position.clone()),
+            });
+        }
+    }
+}

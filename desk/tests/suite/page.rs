@@ -1,0 +1,98 @@
+//! What the page guards, and what it costs. Its looks and clicks are tested in a browser (`desk/tests/browser`).
+
+use axum::body::Body;
+use axum::http::Request;
+use axum::response::Response;
+use http_body_util::BodyExt;
+use serde_json::json;
+
+use crate::office::{Office, at_a_desk, pay};
+
+const PAYMENT: &str = "action=pay&party=alice&counterparty=bob&deliver=1&deliver_asset=USD&reference=P";
+
+async fn visit(office: &Office, path: &str, headers: &[(&str, &str)], form: Option<&str>) -> Response {
+    let request =
+        Request::builder().method(if form.is_some() { "POST" } else { "GET" }).uri(path).header("host", "desk:7800");
+    let request = headers.iter().fold(request, |request, (name, value)| request.header(*name, *value));
+    office.call(request.body(Body::from(form.unwrap_or_default().to_owned())).unwrap()).await
+}
+
+async fn cookie(office: &Office, token: &str) -> String {
+    let answer = visit(office, "/sign-in", &[], Some(&format!("token={token}"))).await;
+    answer.headers()["set-cookie"].to_str().unwrap().split(';').next().unwrap().to_owned()
+}
+
+async fn text(response: Response) -> String {
+    String::from_utf8(response.into_body().collect().await.unwrap().to_bytes().to_vec()).unwrap()
+}
+
+#[test]
+fn a_session_has_the_rights_of_its_token_and_ends_with_it() {
+    at_a_desk(async |office, _, _| {
+        let token = office.done("tokens", json!({ "name": "reader", "rights": ["see"] })).await["secret"].clone();
+        let cookie = cookie(&office, token.as_str().unwrap()).await;
+        assert!(!cookie.contains(token.as_str().unwrap()));
+        let signed_in = [("cookie", cookie.as_str())];
+        assert_eq!(visit(&office, "/", &[], None).await.status(), 401);
+        assert_eq!(visit(&office, "/", &signed_in, None).await.status(), 200);
+        assert_eq!(visit(&office, "/v1/parties", &signed_in, None).await.status(), 401);
+        for (path, form) in [
+            ("/new", PAYMENT),
+            ("/parties", "name=eve"),
+            ("/assets", "issuer=bob&symbol=X"),
+            ("/submit", "body=00"),
+            ("/example", ""),
+            ("/files", "a"),
+        ] {
+            assert_eq!(visit(&office, path, &signed_in, Some(form)).await.status(), 403, "{path}");
+        }
+        let longer = cookie.replacen("=1", "=9", 1);
+        assert_eq!(visit(&office, "/", &[("cookie", &longer)], None).await.status(), 401);
+        office.send("DELETE", "tokens/reader", &[], ()).await;
+        assert_eq!(visit(&office, "/", &signed_in, None).await.status(), 401);
+    });
+}
+
+#[test]
+fn only_the_page_itself_sends_forms_and_is_led_to() {
+    at_a_desk(async |office, _, _| {
+        let cookie = cookie(&office, &office.token).await;
+        for (name, value, status) in [
+            ("sec-fetch-site", "same-site", 403),
+            ("sec-fetch-site", "cross-site", 403),
+            ("origin", "http://desk:8000", 403),
+            ("origin", "null", 403),
+            ("origin", "http://desk:7800", 303),
+            ("sec-fetch-site", "same-origin", 303),
+        ] {
+            let answer = visit(&office, "/new", &[("cookie", &cookie), (name, value)], Some(PAYMENT)).await;
+            assert_eq!(answer.status(), status, "{value}");
+            assert!(!answer.headers()["content-security-policy"].to_str().unwrap().contains("unsafe"));
+        }
+        assert_eq!(office.free("alice").await, ["999.00 USD"]);
+        for (next, led_to) in [
+            ("/ledger", "/ledger"),
+            ("//other.example", "/"),
+            ("/%5Cother.example", "/"),
+            ("https://other.example", "/"),
+        ] {
+            let answer = visit(&office, "/sign-in", &[], Some(&format!("token={}&next={next}", office.token))).await;
+            assert_eq!(answer.headers()["location"], led_to);
+        }
+    });
+}
+
+#[test]
+fn the_blotter_shows_one_page_however_many_have_settled() {
+    at_a_desk(async |office, _, _| {
+        office.done("settlements", (0..100).map(|number| pay(&format!("P-{number}"), "1 USD")).collect()).await;
+        let cookie = cookie(&office, &office.token).await;
+        let (mut path, mut rows) = (Some("/".to_owned()), Vec::new());
+        while let Some(next) = path {
+            let page = text(visit(&office, &next, &[("cookie", &cookie)], None).await).await;
+            rows.push(page.matches("href=\"/settlements/").count());
+            path = page.split_once("id=\"older\" href=\"").map(|(_, rest)| rest.split('"').next().unwrap().to_owned());
+        }
+        assert_eq!(rows, [30, 30, 30, 12]);
+    });
+}
