@@ -3,6 +3,8 @@
 //! Every node, validator and prover is a child process with its own ports and log file. A child stops when this process ends,
 //! because its standard input is a pipe from it (`--attached`).
 
+mod desk;
+
 use std::io::ErrorKind;
 use std::net::TcpListener;
 use std::ops::Range;
@@ -24,6 +26,8 @@ use tokio::time::{Instant, sleep, timeout};
 use tonic::transport::Channel;
 
 use crate::laboratory;
+
+pub use desk::LocalDesk;
 
 /// How long the cluster may take to become ready.
 const START_MAX: Duration = Duration::from_secs(60);
@@ -128,6 +132,7 @@ pub struct LocalCluster {
     nodes: Vec<LocalProcess>,
     validators: Vec<LocalProcess>,
     provers: Vec<LocalProcess>,
+    desk: Option<LocalProcess>,
     prover_keys: Vec<Party>,
     certificates: Option<Certificates>,
 }
@@ -236,6 +241,7 @@ impl LocalCluster {
             nodes: Vec::new(),
             validators: Vec::new(),
             provers: Vec::new(),
+            desk: None,
             prover_keys: Vec::new(),
             certificates: None,
         }
@@ -415,7 +421,8 @@ impl LocalCluster {
     }
 
     fn check_alive(&mut self) -> Result<(), LocalFault> {
-        for process in self.nodes.iter_mut().chain(&mut self.validators).chain(&mut self.provers) {
+        for process in self.nodes.iter_mut().chain(&mut self.validators).chain(&mut self.provers).chain(&mut self.desk)
+        {
             let ended = process.child.as_mut().and_then(ChildProcess::exit_status);
             if let Some(status) = ended {
                 return Err(LocalFault::Ended {
@@ -573,8 +580,8 @@ impl LocalCluster {
     /// # Errors
     /// If the directory cannot be removed.
     pub async fn stop(mut self) -> Result<(), LocalFault> {
-        // provers stop first, because they still attest what they have proved, and that needs running nodes
-        stop_all(&mut self.provers).await;
+        // provers stop first, because they still attest what they have proved, and that needs running nodes. So does a desk
+        stop_all(self.provers.iter_mut().chain(&mut self.desk)).await;
         stop_all(self.nodes.iter_mut().chain(&mut self.validators)).await;
         self.remove_temporary().map_err(io("removing the temporary directory"))
     }
@@ -592,7 +599,8 @@ impl LocalCluster {
 
 impl Drop for LocalCluster {
     fn drop(&mut self) {
-        for process in self.nodes.iter_mut().chain(&mut self.validators).chain(&mut self.provers) {
+        for process in self.nodes.iter_mut().chain(&mut self.validators).chain(&mut self.provers).chain(&mut self.desk)
+        {
             // dropping a child kills it
             drop(process.child.take());
         }

@@ -1,11 +1,12 @@
 //! `seriatim dev`: runs a cluster on this machine, to develop against.
 
+use std::io::IsTerminal;
 use std::path::PathBuf;
 use std::process::ExitCode;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use crate::local::{LocalCluster, LocalOptions};
+use crate::local::{LocalCluster, LocalDesk, LocalOptions};
 use ::bench::meter::Meter;
 use ::bench::proofs::{AttestationTimes, audit_proofs};
 use ::bench::report::Report;
@@ -23,8 +24,9 @@ use super::{INTERRUPTED, fresh_run, progress, view};
 
 /// Run a whole cluster on this machine, for development
 ///
-/// The nodes, validators and provers run as child processes, with a live view of the cluster. The cluster takes the ports from
-/// 7401 on, unless they are in use; other commands find it there without options. Ctrl-C stops it.
+/// The nodes, validators, provers and a desk run as child processes, with a live view of the cluster. The cluster takes the ports
+/// from 7401 on, unless they are in use; other commands find it there without options. The last line is the address of the desk's
+/// page. Ctrl-C stops it.
 #[derive(Debug, clap::Args)]
 #[command(
     after_help = "Examples:\n  seriatim dev\n  seriatim dev --nodes 5 --data-dir ./ledger      keep the data between runs\n  seriatim dev --tls                              with certificates for every role\n  seriatim dev --pairs 32                         with settlements running all the time"
@@ -68,19 +70,26 @@ pub(crate) async fn run(arguments: DevArguments) -> anyhow::Result<ExitCode> {
     };
     // already running while the cluster starts, because a user may interrupt that, too
     let mut stopping = tokio::spawn(super::asked_to_stop(false));
-    let cluster = tokio::select! {
+    let mut cluster = tokio::select! {
         started = LocalCluster::start(&options) => started?,
         _asked = &mut stopping => return Ok(ExitCode::from(INTERRUPTED)),
     };
     let node_keys = node_keys(&cluster).await?;
+    // the cluster is of use without it
+    let desk = cluster.start_desk().await.inspect_err(|fault| eprintln!("There is no page: {fault}")).ok();
+    let mut footer = String::new();
     if arguments.json {
-        println!("{}", addresses(&cluster, &node_keys));
+        println!("{}", addresses(&cluster, &node_keys, desk.as_ref()));
     } else {
         print_addresses(&cluster);
         print_finding(&cluster);
         print_verification(&cluster, &options.name, &node_keys);
-        if !options.tls {
-            println!("to settle in JSON, start a desk: seriatim desk");
+        if let Some(desk) = &desk {
+            footer = format!("open {}\n", desk.page);
+        }
+        // in a terminal, it stays the last line below the live view
+        if !(std::io::stdout().is_terminal() && std::io::stderr().is_terminal()) {
+            print!("{}", std::mem::take(&mut footer));
         }
     }
     let meter = Arc::new(Meter::default());
@@ -102,7 +111,7 @@ pub(crate) async fn run(arguments: DevArguments) -> anyhow::Result<ExitCode> {
     } else {
         None
     };
-    let drawing = tokio::spawn(view::draw(cluster.access(), meter, None));
+    let drawing = tokio::spawn(view::draw_above(footer, cluster.access(), meter, None));
     stopping.await?;
     drawing.abort();
     eprintln!("Stopping");
@@ -218,7 +227,7 @@ pub(crate) fn print_addresses(cluster: &LocalCluster) {
     }
 }
 
-fn addresses(cluster: &LocalCluster, node_keys: &[Party]) -> serde_json::Value {
+fn addresses(cluster: &LocalCluster, node_keys: &[Party], desk: Option<&LocalDesk>) -> serde_json::Value {
     json!({
         "endpoints": cluster.endpoints(),
         "http_endpoints": cluster.http_endpoints(),
@@ -227,6 +236,9 @@ fn addresses(cluster: &LocalCluster, node_keys: &[Party]) -> serde_json::Value {
         "validator_http_endpoints": cluster.validator_http_endpoints(),
         "provers": cluster.prover_endpoints(),
         "prover_keys": cluster.prover_keys().iter().map(ToString::to_string).collect::<Vec<_>>(),
+        "page": desk.map(|desk| &desk.page),
+        "desk": desk.map(|desk| &desk.http),
+        "desk_token_file": desk.map(|desk| &desk.token_file),
         "directory": cluster.directory(),
         "tls_flags": cluster.tls_flags().map(|(operator, _)| operator),
     })

@@ -17,6 +17,11 @@ const FRAME: Duration = Duration::from_secs(1);
 
 /// Draws until the future is dropped. Draws nothing if standard error is not a terminal.
 pub async fn draw(nodes: Access, meter: Arc<Meter>, length: Option<Duration>) {
+    draw_above(String::new(), nodes, meter, length).await;
+}
+
+/// As [`draw`], with lines that stay below the view.
+pub(super) async fn draw_above(footer: String, nodes: Access, meter: Arc<Meter>, length: Option<Duration>) {
     if !std::io::stderr().is_terminal() {
         return;
     }
@@ -33,7 +38,7 @@ pub async fn draw(nodes: Access, meter: Arc<Meter>, length: Option<Duration>) {
         let seconds = before.0.elapsed().as_secs_f64().max(0.001);
         let rates = (rate(size, before.1, seconds), rate(settled, before.2, seconds));
         before = (Instant::now(), size, settled);
-        let frame = frame(&views, size, rates, &meter, begun.elapsed(), length);
+        let frame = frame(&views, size, rates, &meter, begun.elapsed(), length) + &footer;
         let up = if drawn > 0 { format!("\x1b[{drawn}A") } else { String::new() };
         drawn = frame.lines().count();
         let text: String = frame.lines().fold(up, |mut text, line| {

@@ -1,0 +1,75 @@
+//! The desk of a local cluster, which serves the page of `seriatim dev`.
+
+use std::net::TcpListener;
+use std::os::unix::fs::DirBuilderExt;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use seams::{Entropy, OsEntropy};
+use tls::Role;
+use tokio::net::TcpStream;
+use tokio::time::{Instant, sleep};
+
+use super::{LocalCluster, LocalFault, START_MAX, free_ports, io, spawn};
+
+/// One above the port of `seriatim desk`, so that both can run. It stays the same, because a browser keeps keys by address.
+const USUAL_PORT: u16 = 7_801;
+
+/// A desk that runs with a local cluster.
+#[derive(Debug, Clone)]
+pub struct LocalDesk {
+    /// The address that it serves HTTP at.
+    pub http: String,
+    /// The file with its administrator's token.
+    pub token_file: PathBuf,
+    /// The address of its page, which signs in.
+    pub page: String,
+}
+
+impl LocalCluster {
+    /// Starts a desk, and waits until it listens. It stops with the cluster.
+    ///
+    /// # Errors
+    /// If its files cannot be written, or it does not start.
+    pub async fn start_desk(&mut self) -> Result<LocalDesk, LocalFault> {
+        let is_free = TcpListener::bind(("127.0.0.1", USUAL_PORT)).is_ok();
+        let http = format!("127.0.0.1:{}", if is_free { USUAL_PORT } else { free_ports(1)?[0] });
+        let data = self.directory.join("desk");
+        let token_file = data.join("admin.token");
+        let token = token(&data, &token_file).map_err(io("writing the desk's token"))?;
+        let mut arguments = vec!["desk".to_owned(), "--attached".to_owned()];
+        for (flag, value) in [
+            ("--endpoints", self.endpoints().join(",")),
+            ("--data-dir", data.display().to_string()),
+            ("--token-file", token_file.display().to_string()),
+            ("--http-listen", http.clone()),
+        ] {
+            arguments.extend([flag.to_owned(), value]);
+        }
+        arguments.extend(self.secured(Role::Desk, "desk")?);
+        let mut process = self.process("desk".to_owned(), arguments, http.clone(), http.clone());
+        spawn(&self.program, &mut process)?;
+        self.desk = Some(process);
+        let begun = Instant::now();
+        while TcpStream::connect(&http).await.is_err() {
+            self.check_alive()?;
+            if begun.elapsed() > START_MAX {
+                return Err(LocalFault::Late("the desk's start", START_MAX, self.directory.display().to_string()));
+            }
+            sleep(Duration::from_millis(20)).await;
+        }
+        let scheme = if self.certificates.is_some() { "https" } else { "http" };
+        Ok(LocalDesk { page: format!("{scheme}://{http}/#token={token}"), http, token_file })
+    }
+}
+
+/// Shorter than the one that a desk would make, so that the page's address fits into a line of a terminal.
+fn token(data: &Path, file: &Path) -> std::io::Result<String> {
+    if !file.try_exists()? {
+        let mut random = [0; 16];
+        OsEntropy.fill(&mut random);
+        std::fs::DirBuilder::new().recursive(true).mode(0o700).create(data)?;
+        seams::files::replace_with_mode(file, format!("{}\n", hex::encode(random)).as_bytes(), 0o600)?;
+    }
+    Ok(std::fs::read_to_string(file)?.trim().to_owned())
+}
