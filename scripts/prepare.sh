@@ -32,7 +32,7 @@ install_packages() {
 install_what_tests_use() {
     if command -v apt-get >/dev/null && [ "$(id -u)" -eq 0 ]; then
         (apt-get update -qq && DEBIAN_FRONTEND=noninteractive apt-get install -y -qq --no-install-recommends \
-            docker.io docker-compose debootstrap iproute2 iptables jq openssl patchelf prometheus python3-venv strace xxd >/dev/null) >&2 || true
+            chromium chromium-driver docker.io docker-compose debootstrap iproute2 iptables jq openssl patchelf procps prometheus python3-venv strace xxd >/dev/null) >&2 || true
     fi
     # An S3 server. The rclone of Debian 12 is too old for that.
     local rclone="${XDG_CACHE_HOME:-$HOME/.cache}/seriatim-rclone"

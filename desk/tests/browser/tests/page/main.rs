@@ -1,0 +1,257 @@
+//! The page as people use it: a real browser, and `seriatim dev` behind it.
+
+mod browser;
+
+use std::path::Path;
+use std::process::Output;
+
+use browser::{Browser, program};
+use thirtyfour::By;
+
+async fn propose(browser: &Browser, party: &str, reference: &str, dollars: &str) {
+    browser.go("/new").await;
+    let delivered = [("party", party), ("deliver", dollars), ("deliver_asset", "USD")];
+    browser.fill(&delivered).await;
+    browser
+        .send(&[("counterparty", "bob"), ("receive", "5"), ("receive_asset", "BOND"), ("reference", reference)])
+        .await;
+}
+
+async fn pay(browser: &Browser, party: &str, to: &str, reference: &str, dollars: &str) {
+    browser.go("/new?action=pay").await;
+    browser
+        .send(&[
+            ("party", party),
+            ("deliver", dollars),
+            ("deliver_asset", "USD"),
+            ("counterparty", to),
+            ("reference", reference),
+        ])
+        .await;
+}
+
+/// Runs the command that the page shows, on any file.
+fn verify(command: &str, file: &Path) -> Output {
+    let options = command.split_whitespace().skip(4).filter(|word| *word != "\\").map(|word| word.trim_matches('\''));
+    program().args(["verify", "proof"]).arg(file).args(options).output().unwrap()
+}
+
+#[tokio::test]
+async fn two_parties_swap_by_hand_and_the_proof_holds_offline() {
+    let mut browser = Browser::open().await;
+    browser.look("first").await;
+    for (party, symbol, decimals, amount) in [("alice", "USD", "2", "50000.00"), ("bob", "BOND", "0", "50")] {
+        browser.follow("Parties").await;
+        browser.send(&[("name", party)]).await;
+        browser.until("table", party).await;
+        browser
+            .send(&[("issuer", party), ("symbol", symbol), ("asset-name", "An asset"), ("decimals", decimals)])
+            .await;
+        browser.until(".columns + .columns table", symbol).await;
+        browser.go("/new?action=issue").await;
+        browser.send(&[("party", party), ("deliver", amount), ("deliver_asset", symbol)]).await;
+        browser.until("h1", "settled").await;
+    }
+    propose(&browser, "alice", "T-1", "1000.50").await;
+    browser.until("h1", "T-1 open").await;
+    browser.look("proposal").await;
+    browser.follow("Blotter").await;
+    browser.until("#positions", "1000.50 USD locked\nuntil").await;
+    browser.look("blotter").await;
+    browser.follow("T-1").await;
+    browser.click("[value=accept]").await;
+    browser.until("h1", "T-1 settled").await;
+    browser.until("#proof", "Anybody can check this file offline").await;
+    let life = browser.until("#life", "Settled").await;
+    assert!(
+        ["50000.00 USD", "alice, locked", "48999.50 USD", "45 BOND"].iter().all(|shown| life.contains(shown)),
+        "{life}"
+    );
+    browser.look("settlement").await;
+    browser.click("#offline summary").await;
+    let command = browser.until("#command", "--prover-key").await;
+    browser.click("#download").await;
+    let file = browser.downloaded("T-1.proof").await;
+    browser.click("#life a").await;
+    browser.until("#attested", "Proved by prover").await;
+
+    browser.stop_cluster();
+    let verified = verify(&command, &file);
+    let said = String::from_utf8_lossy(&verified.stdout);
+    assert!(verified.status.success(), "{verified:?}");
+    assert_eq!(
+        (said.matches("1 of the 1 named provers proved").count(), said.contains("100050")),
+        (2, true),
+        "{said}"
+    );
+    assert!(!verify(&command.replace("'dev'", "other"), &file).status.success());
+    browser.close().await;
+}
+
+#[tokio::test]
+async fn the_blotter_follows_by_itself_while_the_leader_dies_and_all_restarts() {
+    let mut browser = Browser::with_example().await;
+    let blotter = browser.driver.window().await.unwrap();
+    browser.evaluate("return window.loadedOnce = 1").await;
+    browser.driver.switch_to_window(browser.driver.new_window().await.unwrap()).await.unwrap();
+    propose(&browser, "alice", "Before", "10").await;
+    browser.until("h1", "Before open").await;
+    browser.click("[value=reject]").await;
+    browser.until("h1", "Before rejected").await;
+    browser.follow("Ledger").await;
+    let nodes = browser.until("#nodes", "leads").await;
+    let leader = nodes.lines().find(|line| line.contains("leads")).unwrap()[..1].to_owned();
+    browser.kill_node(&leader);
+    browser.until(&format!("[data-node='{leader}']"), "does not answer").await;
+    browser.until("#nodes", "leads").await;
+    browser.look("ledger").await;
+    propose(&browser, "alice", "After", "20").await;
+    browser.click("[value=withdraw]").await;
+    browser.until("h1", "After withdrawn").await;
+
+    browser.driver.switch_to_window(blotter).await.unwrap();
+    assert!(browser.until("#settlements", "withdrawn").await.contains("rejected"));
+    browser.stop_cluster();
+    browser.until("#cut-off", "out of date").await;
+    browser.restart_cluster();
+    pay_elsewhere(&browser, "Again").await;
+    browser.until("#settlements", "Again").await;
+    assert_eq!(browser.evaluate("return window.loadedOnce * document.querySelector('#cut-off').hidden").await, 1);
+    browser.close().await;
+}
+
+/// Pays in another window, and returns.
+async fn pay_elsewhere(browser: &Browser, reference: &str) {
+    let here = browser.driver.window().await.unwrap();
+    browser.driver.switch_to_window(browser.driver.new_window().await.unwrap()).await.unwrap();
+    pay(browser, "alice", "bob", reference, "1").await;
+    browser.until("h1", "settled").await;
+    browser.driver.switch_to_window(here).await.unwrap();
+}
+
+#[tokio::test]
+async fn wrong_input_is_named_and_kept_and_what_users_wrote_stays_text() {
+    let browser = Browser::with_example().await;
+    for (to, dollars, place, why) in [
+        ("bob", "1,000", "#deliver-hint", "Commas are ambiguous"),
+        ("bob", "0.001", "#deliver-hint", "decimals"),
+        ("bbo", "1", "#counterparty-hint", "bbo"),
+        ("bob", "999999999999", ".problem", "has 100000000.00 USD free"),
+    ] {
+        pay(&browser, "alice", to, "P-1", dollars).await;
+        browser.until(place, why).await;
+        let typed = browser.driver.find(By::Id("deliver")).await.unwrap().value().await.unwrap();
+        assert_eq!(typed.as_deref(), Some(dollars));
+    }
+    browser.look("wrong-input").await;
+    let hostile = "\"><img src=x onerror=alert(1)></title><script>alert(2)</script>";
+    propose(&browser, "alice", hostile, "1").await;
+    browser.until("h1", hostile).await;
+    browser.look("long-reference").await;
+    browser.follow("Blotter").await;
+    browser.until("#settlements", hostile).await;
+    assert_eq!(browser.evaluate("return document.querySelectorAll('main :is(img, script)').length").await, 0);
+    browser.go("/batches/999999").await;
+    browser.until(".problem", "no batch 999999").await;
+    browser.look("problem").await;
+    browser.click(".who button").await;
+    browser.send(&[("token", "guessed")]).await;
+    browser.until("#token-hint", "does not know").await;
+    browser.look("sign-in").await;
+    browser.close().await;
+}
+
+#[tokio::test]
+async fn a_key_stays_in_the_browser_and_a_lost_race_is_shown() {
+    let browser = Browser::with_example().await;
+    browser.follow("Parties").await;
+    browser.send(&[("key", "browser"), ("name", "carol")]).await;
+    browser.until("[data-key]", "in this browser").await;
+    browser.look("parties").await;
+    assert_eq!(std::fs::read_to_string(browser.downloaded("carol.key").await).unwrap().len(), 65);
+    assert!(!browser.file("ledger/desk/keys/carol.key").exists());
+    pay(&browser, "alice", "carol", "To Carol", "100").await;
+    browser.until("h1", "settled").await;
+
+    // both are prepared before either is signed, so they spend the same position
+    let first = browser.driver.window().await.unwrap();
+    propose(&browser, "carol", "C-1", "30").await;
+    browser.until(".words", "carol pays 30.00 USD to bob").await;
+    browser.look("signing").await;
+    browser.driver.switch_to_window(browser.driver.new_window().await.unwrap()).await.unwrap();
+    propose(&browser, "carol", "C-2", "40").await;
+    browser.click("#signing button").await;
+    browser.click("[value=accept]").await;
+    browser.until("h1", "C-2 settled").await;
+    browser.driver.switch_to_window(first).await.unwrap();
+    browser.click("#signing button").await;
+    browser.until(".problem", "206 InputSpent").await;
+
+    browser.follow("Ledger").await;
+    let races = browser.until("#races", "to carol").await;
+    assert!(races.contains("a position in USD") && races.contains("serial"), "{races}");
+    browser.look("races").await;
+    browser.click(".heat a").await;
+    browser.until("table", "206 InputSpent lost to").await;
+    browser.look("batch").await;
+    browser.go("/?party=carol").await;
+    assert!(browser.until("#positions", "60.00 USD").await.contains("5 BOND"));
+    browser.close().await;
+}
+
+/// Drops a file on the page, as a person does from a folder.
+async fn drop_file(browser: &Browser, name: &str, content: &[u8]) {
+    std::fs::write(browser.file(name), content).unwrap();
+    browser.go("/files").await;
+    let data = serde_json::json!({ "items": [], "files": [browser.file(name)], "dragOperationsMask": 1 });
+    for event in ["dragEnter", "dragOver", "drop"] {
+        browser
+            .devtools("Input.dispatchDragEvent", serde_json::json!({ "type": event, "x": 600, "y": 250, "data": data }))
+            .await;
+    }
+    browser.until("h1", name).await;
+}
+
+#[tokio::test]
+async fn a_spreadsheet_of_ten_thousand_trades_is_dropped_and_settles_once() {
+    let browser = Browser::with_example().await;
+    browser.follow("Files").await;
+    browser.look("files").await;
+    let mut file =
+        b"Gesch\xe4fte vom 24.12.;;;;;;\r\n;;;;;;\r\nReference;Buyer;Seller;Quantity;Security;Amount;Currency\r\n"
+            .to_vec();
+    file.extend((1..=10_000).flat_map(|number| format!("T-{number};Alice;Bob;2;BOND;1.200,50;USD\r\n").into_bytes()));
+    file.extend(b"T-0;Alice;Bbo;2;BOND;1,00;USD\r\n");
+    for name in ["trades.csv", "again.csv"] {
+        drop_file(&browser, name, &file).await;
+        browser.until("h1", "checked, not settled").await;
+        browser.until("#lines", "1200.50 USD").await;
+        browser.until("#failed", "bbo").await;
+        browser.look(&format!("checked-{name}")).await;
+        browser.click("[value=settle]").await;
+        browser.until("h1", "done, with failures").await;
+        assert_eq!(browser.until("[data-count=settled]", "").await, "10000");
+    }
+    browser.look("settled-file").await;
+    browser.click("#answer").await;
+    let answer = std::fs::read(browser.downloaded("again-answer.csv").await).unwrap();
+    assert_eq!(String::from_utf8_lossy(&answer).matches(";settled;").count(), 10_000);
+    browser.follow("Blotter").await;
+    assert!(browser.until("#positions", "980000 BOND").await.contains("12005000.00 USD"));
+    browser.look("full-blotter").await;
+    browser.click("#settlements a").await;
+    browser.until("#proof", "Anybody can check").await;
+    browser.look("shared-settlement").await;
+    browser.follow("Ledger").await;
+    browser.look("busy-ledger").await;
+
+    drop_file(&browser, "doubtful.csv", b"reference;payer;payee;amount;currency\nP-1;alice;bob;1,500;USD\n").await;
+    browser.until("legend", "has two readings").await;
+    browser.look("question").await;
+    browser.click("[value=comma]").await;
+    browser.click("#next button").await;
+    browser.until("#lines", "1.50 USD").await;
+    drop_file(&browser, "trades.xlsx", b"PK\x03\x04\x14\0\0\0").await;
+    browser.until(".problem", "CSV").await;
+    browser.close().await;
+}
