@@ -113,7 +113,8 @@ impl Desk {
         // another desk, or the counterparty, may just have done its part
         self.until_current().await?;
         let answer = FileAnswer::new(&review, &file)?;
-        let reports = self.begin_lines(by, review.read(file.reader())?, options.dry_run).await?;
+        let reports =
+            self.begin_lines(by, [review.read(file.reader())?, review.read(file.reader())?], options.dry_run).await?;
         Ok(FileRun { lines: review.lines(), reports, answer })
     }
 

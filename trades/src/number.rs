@@ -89,12 +89,15 @@ pub(crate) fn product(one: &str, other: &str, shift: usize) -> Option<String> {
         let fraction = fraction.trim_end_matches('0');
         Some((format!("{whole}{fraction}").parse::<u128>().ok()?, fraction.len()))
     };
+    let has_point = one.contains('.') || other.contains('.');
     let ((one, one_decimals), (other, other_decimals)) = (scaled(one)?, scaled(other)?);
     let decimals = one_decimals + other_decimals + shift;
     let digits = one.checked_mul(other)?.to_string();
     let digits = "0".repeat((decimals + 1).saturating_sub(digits.len())) + &digits;
     let (whole, fraction) = digits.split_at(digits.len() - decimals);
     Some(match fraction.trim_end_matches('0') {
+        // the point says that these are no minor units
+        "" if has_point => format!("{whole}.0"),
         "" => whole.to_owned(),
         fraction => format!("{whole}.{fraction}"),
     })

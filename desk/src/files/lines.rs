@@ -13,7 +13,7 @@ use tokio_stream::wrappers::ReceiverStream;
 use trades::{FileLine, FileLines, LineDue, LineStatus};
 
 use super::plan::{LinePlan, LineStage, LineWork, has_legs};
-use super::repeats::{EarlierLine, SeenReferences};
+use super::repeats::{OtherLine, SeenReferences};
 use super::report::LineReport;
 use super::spool::SpoolReader;
 use super::{off_the_runtime, spool_failed};
@@ -44,7 +44,7 @@ struct PlannedLine {
     reference: Option<String>,
     due: LineDue,
     plan: Result<LinePlan, HttpFailure>,
-    earlier: Option<EarlierLine>,
+    other: Option<OtherLine>,
 }
 
 type BegunLine = Result<JoinHandle<(PlannedLine, LineReport)>, Problem>;
@@ -53,11 +53,14 @@ impl Desk {
     pub(super) async fn begin_lines(
         self: &Arc<Self>,
         by: Arc<Principal>,
-        lines: FileLines<SpoolReader>,
+        [ahead, lines]: [FileLines<SpoolReader>; 2],
         dry_run: bool,
     ) -> Result<BoxStream<'static, Result<LineReport, Problem>>, Problem> {
         let path = self.scratch_path();
-        let seen = off_the_runtime(move || SeenReferences::open(&path)).await??;
+        let seen = off_the_runtime(move || {
+            SeenReferences::open(&path).and_then(|seen| seen.note_stopped(ahead).map(|()| seen))
+        })
+        .await??;
         let session = Arc::new(FileSession { desk: Arc::clone(self), by, dry_run });
         let (begun, under_way) = mpsc::channel(usize::from(AT_ONCE));
         let feeding = Arc::clone(&session);
@@ -124,7 +127,7 @@ impl FileSession {
             Ok(order) => self.desk.plan(&self.by, reference.as_deref(), order).await,
             Err(fault) => Err(Problem::bad_request(fault.field, fault.reason).into()),
         };
-        PlannedLine { number, reference, due, plan, earlier: None }
+        PlannedLine { number, reference, due, plan, other: None }
     }
 
     /// Waits for a line. All earlier ones have ended, so one that lacked funds is tried again: they may have brought them.
@@ -142,12 +145,16 @@ impl FileSession {
             Err(failure) => return report.failed(failure.clone()),
         };
         report.understood = Some(plan.sentence.clone());
-        match line.earlier {
-            Some(EarlierLine::Different(earlier)) => {
+        match line.other {
+            Some(OtherLine::Different(earlier)) => {
                 let detail = format!("line {earlier} has the same reference, for something else");
                 return report.failed(HttpFailure::numbered(REFERENCE_TAKEN, detail));
             }
-            Some(EarlierLine::Same(earlier)) => report.remark(&format!("repeats line {earlier}, and settles once")),
+            Some(OtherLine::Same(earlier)) => report.remark(&format!("repeats line {earlier}, and settles once")),
+            Some(OtherLine::Stopped(other)) => {
+                return report
+                    .not_due(&format!("line {other} has the same reference, and is cancelled, on hold or not due"));
+            }
             None => {}
         }
         let done = match line.due {
@@ -164,6 +171,18 @@ impl FileSession {
 
     /// Finds what would fail whatever the funds are.
     async fn rehearse(&self, plan: &LinePlan, report: &mut LineReport) -> Result<(), HttpFailure> {
+        if self.check_references(plan).await? {
+            report.remark("has settled before, and does not again");
+        } else if let LineWork::Trade(sides) = &plan.work {
+            for side in sides {
+                self.rehearse_side(side).await?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Checks the rights for every party of a line, and that its references are free or stand for it. Returns whether it has settled.
+    async fn check_references(&self, plan: &LinePlan) -> Result<bool, HttpFailure> {
         let mut has_settled = false;
         for (party, reference) in &plan.references {
             self.desk.check_acts_for(&self.by, party)?;
@@ -176,14 +195,7 @@ impl FileSession {
             }
             has_settled |= record.status() == SettlementStatus::Settled;
         }
-        if has_settled {
-            report.remark("has settled before, and does not again");
-        } else if let LineWork::Trade(sides) = &plan.work {
-            for side in sides {
-                self.rehearse_side(side).await?;
-            }
-        }
-        Ok(())
+        Ok(has_settled)
     }
 
     async fn carry_out(&self, line: u64, plan: &LinePlan, report: &mut LineReport) -> Result<(), HttpFailure> {
@@ -209,6 +221,10 @@ impl FileSession {
                 let least = references.map(SettlementReference::as_str).min().unwrap_or_default();
                 let turn = self.desk.turns.of(blake3::derive_key("seriatim desk trade", least.as_bytes()));
                 let _turn = turn.lock().await;
+                // so that the first side locks nothing if the second cannot accept
+                if sides.len() > 1 {
+                    self.check_references(plan).await?;
+                }
                 for side in sides {
                     if report.status != LineStatus::Settled {
                         report.reached(self.settle_side(line, side).await?);
@@ -237,7 +253,8 @@ pub(super) fn reference_taken(reference: &SettlementReference, record: &Settleme
 fn with_repeats(mut lines: Vec<PlannedLine>, seen: &SeenReferences) -> rusqlite::Result<Vec<PlannedLine>> {
     for line in &mut lines {
         if let Ok(plan) = &line.plan {
-            line.earlier = seen.note(line.number, plan)?;
+            let stopped = seen.stopped(line.reference.as_deref())?.filter(|_| line.due == LineDue::Now);
+            line.other = stopped.or(seen.note(line.number, plan)?);
         }
     }
     Ok(lines)

@@ -96,7 +96,10 @@ impl FileSession {
                 let yields = is_settled(&theirs) || theirs.position < own.position || !is_live(&own);
                 if yields { MatchingStep::Withdraw } else { MatchingStep::Report(own.into()) }
             }
-            (_, Some(theirs)) if is_settled(&theirs) => MatchingStep::Report(theirs.into()),
+            (_, Some(theirs)) if is_settled(&theirs) => {
+                expect_own_acceptance(side, &theirs)?;
+                MatchingStep::Report(theirs.into())
+            }
             (None, Some(theirs)) => MatchingStep::Accept(theirs.into(), side.reference.to_string()),
             (Some(_), Some(theirs)) => MatchingStep::Accept(theirs.into(), second_reference(&side.reference)),
             (None, None) => MatchingStep::Propose,
@@ -119,6 +122,22 @@ impl FileSession {
         let detail = format!("{other} has proposed as {:?} that {}", reference.as_str(), legs.join(" and "));
         Ok(HttpFailure::numbered(TRADE_MISMATCH, detail))
     }
+}
+
+/// Two trades that name one reference of the counterparty must not both be reported as settled.
+fn expect_own_acceptance(side: &SideOfTrade, settled: &SettlementRecord) -> Result<(), HttpFailure> {
+    let is_own =
+        |given: &SettlementReference| *given == side.reference || given.as_str() == second_reference(&side.reference);
+    let Some((_, other, _)) =
+        settled.references.iter().find(|(by, given, _)| *by == side.given.payer && !is_own(given))
+    else {
+        return Ok(());
+    };
+    let (theirs, other) = (side.counterparty_reference.as_str(), other.as_str());
+    Err(HttpFailure::numbered(
+        TRADE_MISMATCH,
+        format!("the counterparty's {theirs:?} has settled already, against your {other:?}"),
+    ))
 }
 
 /// The reference of an acceptance, if the party's own proposal has used up the first one.

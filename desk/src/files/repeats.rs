@@ -5,16 +5,19 @@ use std::path::Path;
 use ledger::NoteId;
 use ledger::identifier::canonical_bytes;
 use proto::Problem;
-use rusqlite::{Connection, params};
+use rusqlite::{Connection, OptionalExtension, params};
+use trades::{FileLines, LineDue};
 
 use super::plan::LinePlan;
+use super::spool::SpoolReader;
 use super::spool_failed;
 
-/// An earlier line with the same reference of the same party.
+/// Another line with the same reference: an earlier one of the same party, or any that is not to be settled now.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum EarlierLine {
+pub(super) enum OtherLine {
     Same(u64),
     Different(u64),
+    Stopped(u64),
 }
 
 #[derive(Debug)]
@@ -26,15 +29,35 @@ impl SeenReferences {
         // one transaction that never ends, without a journal: pages go to the file only when 2 MiB of cache are full
         let tables = "PRAGMA locking_mode = EXCLUSIVE; PRAGMA journal_mode = OFF; PRAGMA synchronous = OFF;
             PRAGMA cache_size = -2048; BEGIN;
-            CREATE TABLE seen (reference BLOB PRIMARY KEY, content BLOB NOT NULL, line INTEGER NOT NULL) WITHOUT ROWID;";
+            CREATE TABLE seen (reference BLOB PRIMARY KEY, content BLOB NOT NULL, line INTEGER NOT NULL) WITHOUT ROWID;
+            CREATE TABLE stopped (reference TEXT PRIMARY KEY, line INTEGER NOT NULL) WITHOUT ROWID;";
         let opened =
             Connection::open(path).and_then(|connection| connection.execute_batch(tables).map(|()| connection));
         std::fs::remove_file(path).map_err(spool_failed)?;
         opened.map(Self).map_err(spool_failed)
     }
 
+    /// Notes the references of all lines that are cancelled, on hold or not due, before any line is carried out. Blocks on the disk.
+    pub(super) fn note_stopped(&self, lines: FileLines<SpoolReader>) -> Result<(), Problem> {
+        let mut insert = self.0.prepare("INSERT OR IGNORE INTO stopped VALUES (?, ?)").map_err(spool_failed)?;
+        for line in lines {
+            let line = line.map_err(spool_failed)?;
+            if let Some(reference) = line.reference.filter(|_| line.due != LineDue::Now) {
+                insert
+                    .execute(params![reference, i64::try_from(line.number).unwrap_or(i64::MAX)])
+                    .map_err(spool_failed)?;
+            }
+        }
+        Ok(())
+    }
+
+    pub(super) fn stopped(&self, reference: Option<&str>) -> rusqlite::Result<Option<OtherLine>> {
+        let mut query = self.0.prepare_cached("SELECT line FROM stopped WHERE reference = ?")?;
+        query.query_row([reference], |row| Ok(OtherLine::Stopped(row.get::<_, i64>(0)?.unsigned_abs()))).optional()
+    }
+
     /// Notes a line's references, unless one of them stands for something else. Blocks on the disk.
-    pub(super) fn note(&self, line: u64, plan: &LinePlan) -> rusqlite::Result<Option<EarlierLine>> {
+    pub(super) fn note(&self, line: u64, plan: &LinePlan) -> rusqlite::Result<Option<OtherLine>> {
         let mut legs: Vec<Vec<u8>> = plan.legs.iter().map(canonical_bytes).collect();
         legs.sort();
         let content = blake3::hash(&if legs.is_empty() { plan.sentence.clone().into_bytes() } else { legs.concat() });
@@ -45,9 +68,9 @@ impl SeenReferences {
             if let Some(row) = query.query([content.as_bytes(), key.as_bytes()])?.next()? {
                 let line = row.get::<_, i64>(1)?.unsigned_abs();
                 if !row.get::<_, bool>(0)? {
-                    return Ok(Some(EarlierLine::Different(line)));
+                    return Ok(Some(OtherLine::Different(line)));
                 }
-                earlier = Some(EarlierLine::Same(line));
+                earlier = Some(OtherLine::Same(line));
             }
         }
         for key in &keys {

@@ -238,3 +238,35 @@ fn a_file_has_more_lines_than_are_under_way_together() {
         assert!(shown.lines().last().unwrap().contains("repeats line 2"));
     });
 }
+
+#[test]
+fn a_line_that_cancels_or_holds_a_reference_stops_the_others_with_it() {
+    at_a_desk(async |office, _, _| {
+        let rows = ["P-1,new", "P-2,new", "P-3,new", "P-1,cancelled", "P-2,On hold"]
+            .map(|row| format!("alice,bob,1 USD,{row}\n"));
+        let file = format!("payer,payee,amount,reference,status\n{}", rows.concat());
+        assert_eq!(results(&office, "", &file).await, ["not due", "not due", "settled", "307", "not due"]);
+        assert_eq!(office.free("alice").await, ["999.00 USD"]);
+    });
+}
+
+#[test]
+fn a_trade_locks_nothing_if_its_other_side_has_used_the_reference() {
+    at_a_desk(async |office, _, _| {
+        assert_eq!(results(&office, "", &format!("{HEADER}USD,alice,bob,1,BOND,10.00,USD\n")).await, ["419"]);
+        assert_eq!(office.free("bob").await, ["50 BOND"]);
+    });
+}
+
+#[test]
+fn one_proposal_of_the_counterparty_settles_only_one_line() {
+    at_a_desk(async |_, ledger, folder| {
+        let (alice, bob) = (firm(ledger, folder, "alice").await, firm(ledger, folder, "bob").await);
+        assert_eq!(results(&bob, "", &blotter("sell", "alice", [1])).await, ["open"]);
+        for (reference, expected) in [("A-1", "settled"), ("A-2", "432"), ("A-1", "settled")] {
+            let file =
+                format!("ref,their ref,side,cpty,qty,symbol,price,ccy\n{reference},T-1,buy,bob,1,BOND,10.00,USD\n");
+            assert_eq!(results(&alice, "", &file).await, [expected]);
+        }
+    });
+}

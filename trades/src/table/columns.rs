@@ -25,7 +25,7 @@ pub(crate) enum TableColumn {
     ExpiresIn,
     CounterpartyReference,
     Terms,
-    /// Only keeps a cancelled row from settling.
+    /// Only keeps a row from settling.
     Status,
 }
 

@@ -32,6 +32,8 @@ pub(crate) struct TableLayout {
     pub(super) header_line: u64,
     pub(super) header: Vec<String>,
     pub(super) headings: BTreeMap<TableColumn, ColumnHeading>,
+    /// The places of all columns of currencies, also of those that another one outranks.
+    pub(super) currencies: Vec<usize>,
 }
 
 impl TableLayout {
@@ -66,13 +68,15 @@ impl TableLayout {
 
     fn with_header(delimiter: u8, row: TableRow) -> Self {
         let mut headings: BTreeMap<TableColumn, ColumnHeading> = BTreeMap::new();
+        let mut currencies = Vec::new();
         for heading in row.cells.iter().enumerate().filter_map(|(index, cell)| ColumnHeading::of(index, value_of(cell)))
         {
+            currencies.extend((heading.column == Currency).then_some(heading.index));
             if headings.get(&heading.column).is_none_or(|known| heading.rank < known.rank) {
                 headings.insert(heading.column, heading);
             }
         }
-        Self { delimiter, header_line: row.line, header: row.cells, headings }
+        Self { delimiter, header_line: row.line, header: row.cells, headings, currencies }
     }
 
     /// Refuses two columns with the same name, because either could be meant.
@@ -124,6 +128,7 @@ impl TableLayout {
             RowShape::Instructions => vec![
                 (has(Reference) || has(Terms), "\"reference\""),
                 (has(Action) || has(Counterparty), "\"action\" or \"counterparty\""),
+                (has(Action) || has(TableColumn::Receive), "\"receive\" for a swap, or \"action\" for a payment"),
             ],
             RowShape::Trades => vec![
                 (has(Reference), "\"reference\", by which a trade settles only once"),

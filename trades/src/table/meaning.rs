@@ -17,12 +17,19 @@ const BUYS: [&str; 8] = ["buy", "b", "bought", "buys", "purchase", "rvp", "kauf"
 const SELLS: [&str; 8] = ["sell", "s", "sold", "sells", "sale", "dvp", "verkauf", "vente"];
 /// How the words for a cancelled trade begin.
 const CANCELLED: [&str; 6] = ["cancel", "cxl", "void", "delete", "storn", "annul"];
+const HELD: [&str; 3] = ["hold", "onhold", "held"];
+/// The statuses of a row that is to be settled. Any other one may mean the opposite.
+const AGREED: &str = "new open pending unsettled tosettle due ready released instructed booked executed filled done confirmed affirmed \
+                      matched agreed approved active live valid ok neu offen";
+/// Hundredths of the currency that has the same letters in capitals.
+const HUNDREDTHS: [&str; 4] = ["GBp", "ZAc", "USd", "ILa"];
 
 impl TableLayout {
     pub(crate) fn line(&self, row: &TableRow, conventions: &mut Conventions) -> FileLine {
         let mut reading = RowReading { layout: self, row, conventions };
         let (due, order) = match reading.understand() {
             Ok((due, order)) => (due, Ok(order)),
+            Err(fault) if reading.check_status().is_err() => (LineDue::Held, Err(fault)),
             Err(fault) => (LineDue::Now, Err(fault)),
         };
         FileLine { number: row.line, reference: self.value(row, Reference).map(str::to_owned), due, order }
@@ -38,6 +45,7 @@ struct RowReading<'a> {
 impl<'a> RowReading<'a> {
     fn understand(&mut self) -> Result<(LineDue, LineOrder), LineFault> {
         self.check_cells()?;
+        let is_held = self.check_status()?;
         self.learn();
         for reference in [Reference, CounterpartyReference].map(|column| self.cell(column)).into_iter().flatten() {
             let lost = reference.text.contains('\u{fffd}').then_some("has lost a character in another encoding");
@@ -51,13 +59,22 @@ impl<'a> RowReading<'a> {
             RowShape::Payments => self.required(Reference).and_then(|_| self.payment())?,
         };
         let date = self.cell(SettlementDate).map(|value| self.conventions.date(value)).transpose()?;
-        Ok((date.filter(|date| *date > self.conventions.today).map_or(LineDue::Now, LineDue::On), order))
+        let due = date.filter(|date| *date > self.conventions.today).map_or(LineDue::Now, LineDue::On);
+        Ok((if is_held { LineDue::Held } else { due }, order))
     }
 
-    /// Refuses a row whose cells have slipped, or that is not meant to settle.
+    /// Refuses a row whose cells have slipped.
     fn check_cells(&self) -> Result<(), LineFault> {
         let (cells, width) = (&self.row.cells, self.layout.header.len());
-        if cells.iter().skip(width).any(|cell| !value_of(cell).is_empty()) {
+        // empty cells at the end are padding, unless a comma in a number may have pushed them there
+        let is_split = |column| {
+            let next = self.layout.headings.get(&column).and_then(|heading| cells.get(heading.index + 1));
+            self.layout.delimiter == b','
+                && next.is_some_and(|next| next.starts_with(|sign: char| sign.is_ascii_digit()))
+        };
+        if cells.iter().skip(width).any(|cell| !value_of(cell).is_empty())
+            || (cells.len() > width && [Deliver, Receive, Quantity, Amount, Price].into_iter().any(is_split))
+        {
             let why = "has more cells than the header: put a value that contains the delimiter in quotation marks";
             return Err(LineFault::new("row", why));
         }
@@ -65,11 +82,22 @@ impl<'a> RowReading<'a> {
         if cells.iter().any(|cell| cell.lines().skip(1).any(is_row)) {
             return Err(LineFault::new("row", "has further rows in one cell: a quotation mark is closed too late"));
         }
+        Ok(())
+    }
+
+    /// Refuses a row that is not meant to settle. Returns whether it is on hold.
+    fn check_status(&self) -> Result<bool, LineFault> {
         let is_cancelled =
             |value: &PlacedValue<'_>| CANCELLED.iter().any(|start| key_of(value.text).starts_with(start));
-        match [Status, Action].into_iter().filter_map(|column| self.cell(column)).find(is_cancelled) {
-            Some(value) => Err(value.fault("says that it is not to be settled: remove the row")),
-            None => Ok(()),
+        if let Some(value) = [Status, Action].into_iter().filter_map(|column| self.cell(column)).find(is_cancelled) {
+            return Err(value.fault("says that it is not to be settled: remove the row"));
+        }
+        let Some(status) = self.cell(Status) else { return Ok(false) };
+        match key_of(status.text).as_str() {
+            word if HELD.contains(&word) => Ok(true),
+            word if word.is_empty() || AGREED.split_whitespace().any(|agreed| agreed == word) => Ok(false),
+            _ => Err(status
+                .fault("may mean that it is not to be settled: write confirmed, empty the cell, or remove the row")),
         }
     }
 
@@ -86,8 +114,7 @@ impl<'a> RowReading<'a> {
     fn instruction(&mut self) -> Result<LineOrder, LineFault> {
         let action = match self.layout.has(Action) {
             true => self.action(&[&ACTIONS[..], &["trade"]].concat())?,
-            false if self.layout.has(Receive) => "trade",
-            false => "pay",
+            false => "trade",
         };
         let party = self.party(&[Party])?;
         let (expires_in, counterparty_reference) = (self.text(ExpiresIn), self.text(CounterpartyReference));
@@ -213,7 +240,17 @@ impl<'a> RowReading<'a> {
             return Err(asset.fault(damage));
         }
         let all = in_column.map(|asset| asset.text).into_iter().chain(units.into_iter().flatten());
-        let all: Vec<&str> = all.map(currency_of_sign).collect();
+        // only a settlement amount is known to be in the settlement currency
+        let is_in_doubt = column == Some(Currency) && !key_of(value.column).starts_with("settlementamount");
+        let others =
+            self.layout.currencies.iter().filter(|_| is_in_doubt).filter_map(|index| self.row.cells.get(*index));
+        let others = others.map(|cell| value_of(cell)).filter(|other| !other.is_empty());
+        let all: Vec<&str> = all.chain(others).map(currency_of_sign).collect();
+        if let Some(unit) = all.iter().find(|name| HUNDREDTHS.contains(name)) {
+            return Err(
+                value.fault(&format!("is in {unit}, which means hundredths: give it in whole units of the currency"))
+            );
+        }
         let Some(asset) = all.iter().find(|name| !matches!(**name, "$" | "¥")) else {
             return Err(match column.filter(|column| self.layout.has(*column)) {
                 Some(column) if in_column.is_none() => self.missing(column),

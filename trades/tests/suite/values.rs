@@ -94,8 +94,8 @@ fn an_ambiguous_date_is_decided_by_the_file_or_an_option_or_asked_about() {
 #[test]
 fn a_row_means_one_thing_or_fails() {
     for (file, expected) in [
-        ("ref,b/s,cpty,nominal,isin,price,ccy\nT,S,bob,2000,X,99.5%,USD", "T: alice 2000 X <> bob 1990 USD"),
-        ("ref,b/s,cpty,nominal,isin,price %,ccy\nT,S,bob,2000,X,99.5,USD", "T: alice 2000 X <> bob 1990 USD"),
+        ("ref,b/s,cpty,nominal,isin,price,ccy\nT,S,bob,2000,X,99.5%,USD", "T: alice 2000 X <> bob 1990.0 USD"),
+        ("ref,b/s,cpty,nominal,isin,price %,ccy\nT,S,bob,2000,X,99.5,USD", "T: alice 2000 X <> bob 1990.0 USD"),
         ("ref,b/s,cpty,nominal,isin,price,ccy\nT,S,bob,2000,X,99.5,USD", "may be a percentage"),
         (
             "ref,action,cpty,qty,isin,price,Net amount (EUR)\nT,buy,bob,2,X,5,10.20",
@@ -112,6 +112,14 @@ fn a_row_means_one_thing_or_fails() {
         ("ref,to,amount\nP;bob;1 USD", "to: is empty"),
         ("ref,to,amount\nP,Total,1 USD", "P: alice pay Total 1 USD"),
         ("ref,to,amount,status\nP,bob,1 USD,Cancelled", "not to be settled"),
+        ("ref,to,amount,status\nP,bob,1 USD,Draft", "not to be settled"),
+        ("ref,to,amount,status\nP,bob,1 USD,Confirmed", "bob 1 USD"),
+        ("ref,counterparty,deliver,recieve\nT,bob,5 BOND,502.50 USD", "no column \"receive\""),
+        ("ref,side,cpty,qty,symbol,price,ccy\nT,buy,bob,100,X,250,GBp", "means hundredths"),
+        ("ref,to,amount,currency,settlement currency\nP,bob,100,EUR,USD", "both in EUR and in USD"),
+        ("ref,to,settlement amount,currency,settlement currency\nP,bob,100,EUR,USD", "bob 100 USD"),
+        ("ref,to,currency,amount,note\nP,bob,USD,1,500.00,", "more cells than the header"),
+        ("ref,to,currency,amount,note\nP,bob,USD,15,late,", "bob 15 USD"),
         ("ref,to,amount,note\nP,bob,1 USD,\"a\nQ,bob,1 USD,b\"", "closed too late"),
         ("ref,kind,cpty,pieces,product,amount\nT,Sell,bob,5,BOND,1 USD", "says buy or sell"),
         ("ref,cpty,pieces,security,amount\nT,bob,5,BOND,100", "no column for the parties"),
