@@ -55,8 +55,8 @@ impl Desk {
             .with_state(Arc::clone(self))
     }
 
-    /// Runs something that blocks on the disk or on a key service.
-    async fn blocking<T: Send + 'static>(
+    /// Runs something that computes for long, or blocks on the disk or on a key service.
+    pub(crate) async fn blocking<T: Send + 'static>(
         self: &Arc<Self>,
         work: impl FnOnce(&Self) -> Result<T, HttpFailure> + Send + 'static,
     ) -> Result<T, HttpFailure> {

@@ -81,6 +81,8 @@ async fn for_browsers(State(desk): State<Arc<Desk>>, mut request: Request, next:
     };
     let screen = response.extensions().get::<HttpFailure>().map(|failure| match response.status() {
         StatusCode::UNAUTHORIZED => session::screen(&here, None),
+        // reloading the answer to a form would send it again
+        _ if !is_read => frame::failure(failure).live(false),
         _ => frame::failure(failure),
     });
     let response = match screen {

@@ -89,10 +89,14 @@ impl Desk {
         let (mut batches, mut bytes) = (self.client.evidence(races.reached + 1).await?, 0);
         while races.reached < newest && bytes < LOOK_BYTES_MAX {
             let Some(batch) = batches.next().await.transpose()? else { break };
-            races.lost.extend(lost_in(&batch)?);
+            let (number, length) = (batch.head.batch, batch.bundle.len());
+            if batch.records.iter().any(|record| winner_of(&record.outcome).is_some()) {
+                let lost = tokio::task::spawn_blocking(move || lost_in(&batch)).await;
+                races.lost.extend(lost.map_err(|stopped| Problem::new(ProblemKind::Internal, stopped.to_string()))??);
+            }
             races.lost.drain(..races.lost.len().saturating_sub(RACES_MAX));
-            races.reached = batch.head.batch;
-            bytes += batch.bundle.len();
+            races.reached = number;
+            bytes += length;
         }
         Ok(())
     }
@@ -111,9 +115,6 @@ impl Desk {
 }
 
 fn lost_in(batch: &BatchRecord) -> Result<Vec<LostRace>, Problem> {
-    if batch.records.iter().all(|record| winner_of(&record.outcome).is_none()) {
-        return Ok(Vec::new());
-    }
     let transactions = transactions_of(batch)?;
     let signers: BTreeMap<_, _> = transactions.iter().map(|sent| (sent.id(), first_signer(sent))).collect();
     let lost = batch.records.iter().zip(&transactions).filter_map(|(record, sent)| {

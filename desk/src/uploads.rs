@@ -6,11 +6,12 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use client::AddressBook;
 use futures::{StreamExt, TryStreamExt};
 use proto::Problem;
 use rest::ProblemDetails;
 use tokio_util::sync::CancellationToken;
-use trades::{FileQuestion, LineStatus};
+use trades::{CalendarDay, FileQuestion, LineStatus};
 
 use crate::desk::Desk;
 use crate::files::{FileFault, FileOptions, FileRun, LineReport, SpooledFile};
@@ -45,6 +46,9 @@ pub(crate) struct UploadPass {
     pub(crate) first: Vec<ShownLine>,
     pub(crate) failed: Vec<ShownLine>,
     pub(crate) end: Option<PassEnd>,
+    /// Whether it is a check instead of the settlement that was asked for, because `read_with` had changed.
+    pub(crate) is_repeated: bool,
+    read_with: Option<(CalendarDay, Arc<AddressBook>)>,
     stop: CancellationToken,
 }
 
@@ -97,17 +101,20 @@ impl Upload {
         self.lock().stop.cancel();
     }
 
-    /// Begins a pass, unless one is under way. It settles only right after a whole check, and with the options of that check.
-    pub(crate) fn begin(self: &Arc<Self>, desk: &Arc<Desk>, by: &Arc<Principal>, options: FileOptions) {
+    /// Begins a pass, unless one is under way. It settles only what a whole check has shown: with the options of that check, on the
+    /// same day, and with the same names. Otherwise it checks again.
+    pub(crate) fn begin(self: &Arc<Self>, desk: &Arc<Desk>, by: &Arc<Principal>, asked: FileOptions) {
         let mut pass = self.lock();
-        let options = match &pass.end {
-            Some(_) if options.dry_run => options,
+        let read_with = Some((CalendarDay::at(desk.client.now().unix_millis()), desk.names.book()));
+        let (options, is_repeated) = match &pass.end {
+            Some(_) if asked.dry_run => (asked, false),
             Some(PassEnd::Answered { .. }) if pass.options.dry_run => {
-                FileOptions { dry_run: false, ..pass.options.clone() }
+                let is_stale = pass.read_with != read_with;
+                (FileOptions { dry_run: is_stale, ..pass.options.clone() }, is_stale)
             }
             Some(_) | None => return,
         };
-        *pass = UploadPass { options: options.clone(), ..UploadPass::default() };
+        *pass = UploadPass { options: options.clone(), read_with, is_repeated, ..UploadPass::default() };
         let (upload, desk, by, stop) = (Arc::clone(self), Arc::clone(desk), Arc::clone(by), pass.stop.clone());
         drop(seams::tasks::spawn(async move {
             let end = match stop.run_until_cancelled(upload.run(&desk, by, options)).await {

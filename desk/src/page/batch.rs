@@ -1,6 +1,7 @@
 //! One batch: its transactions, their dependency graph, and what provers say about it.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use axum::response::{Redirect, Response};
 use futures::{FutureExt, StreamExt};
@@ -12,6 +13,7 @@ use ledger::{OutcomeRecord, RecordedOutcome};
 use maud::{Markup, html};
 use proto::{Problem, ProblemKind};
 use rest::{HttpFailure, PathParameter, QueryParameters};
+use tokio::sync::OnceCell;
 
 use super::form::FormValues;
 use super::frame::Screen;
@@ -42,7 +44,8 @@ pub(super) async fn find(
 
 pub(super) async fn show(visit: Visit, PathParameter(number): PathParameter) -> Result<Response, HttpFailure> {
     let number = batch_number(&number)?;
-    visit.show(move |visit| render(visit, number).boxed()).await
+    let content = Arc::new(OnceCell::new());
+    visit.show(move |visit| render(visit, number, Arc::clone(&content)).boxed()).await
 }
 
 fn batch_number(text: &str) -> Result<u64, Problem> {
@@ -51,20 +54,15 @@ fn batch_number(text: &str) -> Result<u64, Problem> {
     digits.parse().map_err(|_no_number| Problem::bad_request("number", "is a whole number from 1"))
 }
 
-async fn render(visit: Visit, batch_number: u64) -> Result<Screen, HttpFailure> {
+/// `content` keeps what never changes for all updates: the facts, and the graph with the table.
+async fn render(visit: Visit, batch_number: u64, content: Arc<OnceCell<[Markup; 2]>>) -> Result<Screen, HttpFailure> {
     let (desk, newest) = (&visit.desk, *visit.desk.reached.borrow());
     if !(1..=newest).contains(&batch_number) {
         let why = format!("there is no batch {batch_number}: the ledger has batches 1 to {newest}");
         return Err(Problem::new(ProblemKind::NotFound, why).into());
     }
-    let ended = || Problem::new(ProblemKind::ShuttingDown, "the node has ended the stream");
-    let batch = desk.client.evidence(batch_number).await?.next().await.ok_or_else(ended)??;
+    let [facts, transactions] = content.get_or_try_init(|| read(desk, batch_number)).await?;
     let attested = promptly(attested(desk, batch_number)).await;
-    let transactions = transactions_of(&batch)?;
-    let effects: Vec<Effects> =
-        transactions.iter().map(|sent| Effects::of(&sent.id(), &sent.transaction().body)).collect();
-    let dependencies =
-        Dependencies::of(&transactions.iter().map(ReceivedTransaction::id).zip(&effects).collect::<Vec<_>>());
     let body = html! {
         .heading {
             h1 { "Batch " (number(batch_number)) }
@@ -74,18 +72,35 @@ async fn render(visit: Visit, batch_number: u64) -> Result<Screen, HttpFailure> 
             }
         }
         section .card {
-            (facts(desk, &batch, &dependencies))
+            (facts)
             #attested data-live { @match &attested { Ok((markup, _)) => (markup), Err(why) => (missing(why)) } }
         }
-        @if batch.records.is_empty() {
-            section .card { p .empty { "This batch has no transaction: it changes the configuration, or all of it was sent before." } }
-        } @else {
-            section .card { h2 { "Dependency graph" } (graph(&batch.records, &dependencies)) }
-            section .card { h2 { "Transactions" } (table(desk, &batch, &transactions)) }
-        }
+        (transactions)
     };
     let is_final = attested.is_ok_and(|(_, is_final)| is_final);
     Ok(Screen::new(format!("Batch {batch_number}"), body).under("/ledger").live(!is_final))
+}
+
+async fn read(desk: &Arc<Desk>, number: u64) -> Result<[Markup; 2], HttpFailure> {
+    let ended = || Problem::new(ProblemKind::ShuttingDown, "the node has ended the stream");
+    let batch = desk.client.evidence(number).await?.next().await.ok_or_else(ended)??;
+    let draw = move |desk: &Desk| {
+        let transactions = transactions_of(&batch)?;
+        let effects: Vec<Effects> =
+            transactions.iter().map(|sent| Effects::of(&sent.id(), &sent.transaction().body)).collect();
+        let dependencies =
+            Dependencies::of(&transactions.iter().map(ReceivedTransaction::id).zip(&effects).collect::<Vec<_>>());
+        let content = html! {
+            @if batch.records.is_empty() {
+                section .card { p .empty { "This batch has no transaction: it changes the configuration, or all of it was sent before." } }
+            } @else {
+                section .card { h2 { "Dependency graph" } (graph(&batch.records, &dependencies)) }
+                section .card { h2 { "Transactions" } (table(desk, &batch, &transactions)) }
+            }
+        };
+        Ok([facts(desk, &batch, &dependencies), content])
+    };
+    desk.blocking(draw).await
 }
 
 /// What provers have signed about the batch, and whether all have spoken.
@@ -102,7 +117,8 @@ async fn attested(desk: &Desk, batch: u64) -> Result<(Markup, bool), Problem> {
                 @let (findings, is_proved) = (&attestation.findings, attestation.findings.verdict.is_proved());
                 li .passed[is_proved] .failed[!is_proved] {
                     strong { @if is_proved { "Proved" } @else { (findings.verdict) } } " by prover " (short(attestation.prover))
-                    ", with batches " (findings.statement.first_batch) " to " (findings.statement.last_batch) "."
+                    @let (first, last) = (findings.statement.first_batch, findings.statement.last_batch);
+                    @if first < last { ", with batches " (first) " to " (last) } "."
                 }
             }
             @if provers.is_empty() { li .waiting { "This ledger has no prover." } } @else if !is_final { li .waiting { "Waiting for a prover…" } }

@@ -179,9 +179,11 @@ fn progress(pass: &UploadPass, lines: u64) -> Markup {
 fn next_step(pass: &UploadPass, path: &str) -> Markup {
     let again = html! { button name="action" value="check" { "Check it again" } };
     html! {
+        @if pass.is_repeated { p .wrong role="alert" { "The day or the address book has changed, so the file was checked again. Nothing has settled." } }
         @match &pass.end {
             None => .actions {
-                button name="action" value="stop" { "Stop" }
+                // not during a check, where the button that settles would take its place under the pointer
+                @if !pass.options.dry_run { button name="action" value="stop" { "Stop" } }
                 span .hint { @if pass.lines.is_none() { "Reading the file…" } @else { "The desk goes on if you leave this page." } }
             },
             Some(PassEnd::Questions(questions)) => {

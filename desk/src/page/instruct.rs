@@ -86,9 +86,14 @@ fn answer(visit: &Visit, form: &FilledForm) -> Response {
                 input type="hidden" name="action" value=(action);
                 .two {
                     (form.choice("party", if is_issue { "Issuer" } else { "Party" }, &actors))
-                    (form.amount("deliver", if is_issue { "Issues" } else { "Delivers" }))
-                    @let hint = if is_issue { "Leave it empty to keep the new supply." } else { "A name or an address." };
-                    (form.field("counterparty", if is_swap { "Counterparty" } else { "To" }, hint, Some("parties")))
+                    // a field that may stay empty comes first, so that Enter after the amount does not skip it
+                    @if is_issue {
+                        (form.field("counterparty", "To", "Leave it empty to keep the new supply.", Some("parties")))
+                        (form.amount("deliver", "Issues"))
+                    } @else {
+                        (form.amount("deliver", "Delivers"))
+                        (form.field("counterparty", if is_swap { "Counterparty" } else { "To" }, "A name or an address.", Some("parties")))
+                    }
                     @if is_swap { (form.amount("receive", "Delivers in return")) }
                     (form.field("reference", "Reference", "Your number for it. It is public, and settles once.", None))
                     @if is_swap { (form.field("expires_in", "Open for", "Such as 90s, 15min or 2h.", None)) }

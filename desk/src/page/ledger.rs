@@ -123,7 +123,7 @@ fn rate(seconds: &[PulseSecond], size: u64) -> Markup {
     let peak = counts.iter().copied().max().unwrap_or_default();
     html! {
         h2 { "Rate" }
-        p .figure { (number(lately.div_ceil(PRESENT_SECONDS.into()))) span { " transactions a second, " (number(size)) " in all" } }
+        p .figure { (number(lately.div_ceil(PRESENT_SECONDS.into()))) span { " " @if (1..=PRESENT_SECONDS.into()).contains(&lately) { "transaction" } @else { "transactions" } " a second, " (number(size)) " in all" } }
         (chart(&[("strong", &counts)], "Transactions in each second"))
         p .axis { span { "2 min ago" } span { "peak " (number(peak)) "/s" } span { "now" } }
         p .hint { "A transaction can carry many settlements. This desk answers " (counted(instructions.div_ceil(PRESENT_SECONDS.into()), "instruction", "instructions")) " a second." }

@@ -13,7 +13,7 @@ use super::instruct::carried_out;
 use super::life::life;
 use super::parts::{path_of, short, status, time};
 use super::proof::CheckedProofs;
-use super::visit::{Visit, promptly};
+use super::visit::{Visit, in_time, promptly};
 use crate::desk::Desk;
 use crate::record::{SettlementRecord, SettlementStatus};
 use crate::tokens::TokenRight;
@@ -33,12 +33,15 @@ pub(super) async fn answer(
 ) -> Result<Response, HttpFailure> {
     // only an acceptance has a reference
     let sent = if values.get("action") == Some("accept") { values.clone() } else { values.with("reference", "") };
-    let form = match carried_out(&visit, &sent).await {
+    let failure = match carried_out(&visit, &sent).await {
         Ok(done) => return Ok(done),
-        Err(failure) => FilledForm::failed(values, failure),
+        Err(failure) => failure,
     };
-    let status = form.status();
-    Ok(visit.answer(status, &render(visit.clone(), parsed("position", &position)?, form).await?.live(false)))
+    let form = FilledForm::failed(values, failure.clone());
+    // whatever else fails, the person has to learn what became of the instruction
+    let screen =
+        in_time(render(visit.clone(), parsed("position", &position)?, form.clone())).await.map_err(|_other| failure)?;
+    Ok(visit.answer(form.status(), &screen.live(false)))
 }
 
 /// The settlement after each of its events, oldest first. Never empty.

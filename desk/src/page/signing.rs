@@ -6,9 +6,9 @@ use client::Prepared;
 use maud::html;
 use rest::HttpFailure;
 
-use super::form::FormValues;
+use super::form::{FilledForm, FormValues};
 use super::frame::Screen;
-use super::parts::path_of;
+use super::parts::{path_of, problem};
 use super::visit::Visit;
 use crate::tokens::TokenRight;
 
@@ -41,6 +41,23 @@ pub(super) async fn ask(visit: &Visit, prepared: &Prepared) -> Result<Response, 
 pub(super) async fn submit(visit: Visit, values: FormValues) -> Result<Response, HttpFailure> {
     visit.by.token.may(TokenRight::Settle)?;
     let signatures: Vec<&str> = (0..).map_while(|index| values.get(&format!("signature-{index}"))).collect();
-    let (_, _, records) = visit.desk.submit_signed(&visit.by, values.required("body")?, &signatures).await?;
-    Ok(Redirect::to(&records.first().map_or_else(|| "/parties".to_owned(), path_of)).into_response())
+    let body = values.required("body")?;
+    let failure = match visit.desk.submit_signed(&visit.by, body, &signatures).await {
+        Ok((_, _, records)) => {
+            return Ok(Redirect::to(&records.first().map_or_else(|| "/parties".to_owned(), path_of)).into_response());
+        }
+        Err(failure) if failure.0.is_transient() => failure,
+        Err(failure) => return Err(failure),
+    };
+    // a new form would have a new reference, and might settle a second time
+    let markup = html! {
+        form .card.narrow method="post" action="/submit" {
+            h1 { @if failure.0.is_unknown() { "It may have happened" } @else { "It was not sent" } }
+            (problem(&failure.0))
+            input type="hidden" name="body" value=(body);
+            @for (index, signature) in signatures.iter().enumerate() { input type="hidden" name={ "signature-" (index) } value=(signature); }
+            .actions { button .primary { "Send it again" } span .hint { "It happens at most once." } }
+        }
+    };
+    Ok(visit.answer(FilledForm::failed(values, failure).status(), &Screen::new("Sign", markup).under("/")))
 }

@@ -30,6 +30,8 @@ const UPDATE_PAUSE: Duration = Duration::from_millis(500);
 /// A pause is also this many times as long as the update took, so that an open page takes little from the instructions.
 const PAUSE_FACTOR: u32 = 4;
 const UPDATE_PAUSE_MAX: Duration = Duration::from_secs(3);
+/// Then the browser opens the stream again, and so has to show that its session still holds.
+const STREAM_LENGTH: Duration = Duration::from_secs(600);
 
 pub(super) type Rendering = BoxFuture<'static, Result<Screen, HttpFailure>>;
 
@@ -67,7 +69,7 @@ impl Visit {
         if self.wants_updates {
             return Ok(self.updates(Arc::new(render)));
         }
-        Ok(self.answer(StatusCode::OK, &within(SCREEN_PATIENCE, render(self.clone())).await?))
+        Ok(self.answer(StatusCode::OK, &in_time(render(self.clone())).await?))
     }
 
     /// Ends after the first screen that is not live, and when the token is revoked or the session is over.
@@ -81,7 +83,7 @@ impl Visit {
                     sleep(pause).await;
                     visit.desk.tokens.still_valid(&visit.by.token).ok()?;
                     let began = Instant::now();
-                    let screen = within(SCREEN_PATIENCE, render(visit.clone())).await;
+                    let screen = in_time(render(visit.clone())).await;
                     let screen = screen.unwrap_or_else(|failure| frame::failure(&failure));
                     pause = (began.elapsed() * PAUSE_FACTOR).clamp(UPDATE_PAUSE, UPDATE_PAUSE_MAX);
                     let markup = frame::main(&visit.desk, &screen).into_string().replace('\r', "");
@@ -92,10 +94,13 @@ impl Visit {
                 }
             }
         });
-        // a stream is opened again by its browser, which has to show its session again
-        let updates = updates.take_until(sleep(Duration::from_secs(600))).take_until(stopping);
+        let updates = updates.take_until(sleep(STREAM_LENGTH)).take_until(stopping);
         Sse::new(updates).keep_alive(KeepAlive::default()).into_response()
     }
+}
+
+pub(super) async fn in_time(screen: impl Future<Output = Result<Screen, HttpFailure>>) -> Result<Screen, HttpFailure> {
+    within(SCREEN_PATIENCE, screen).await
 }
 
 /// Waits only briefly for a part of a screen that needs a node.

@@ -83,6 +83,27 @@ fn only_the_page_itself_sends_forms_and_is_led_to() {
 }
 
 #[test]
+fn a_file_settles_only_what_its_check_has_shown() {
+    at_a_desk(async |office, _, _| {
+        let cookie = cookie(&office, &office.token).await;
+        let signed_in = [("cookie", cookie.as_str())];
+        let file = "reference,payer,payee,amount\nP-1,alice,bob,1 USD\nP-2,alice,carol,10 USD\n";
+        let dropped = visit(&office, "/files", &signed_in, Some(file)).await;
+        let path = dropped.headers()["location"].to_str().unwrap();
+        // the stream of updates ends with the pass
+        let end =
+            async || text(visit(&office, path, &[signed_in[0], ("accept", "text/event-stream")], None).await).await;
+        assert!(end().await.contains("checked, not settled"));
+        office.done("parties", json!({ "name": "carol" })).await;
+        for (shown, free) in [("checked again", "1000.00 USD"), ("done", "989.00 USD")] {
+            visit(&office, path, &signed_in, Some("action=settle")).await;
+            assert!(end().await.contains(shown));
+            assert_eq!(office.free("alice").await, [free]);
+        }
+    });
+}
+
+#[test]
 fn the_blotter_shows_one_page_however_many_have_settled() {
     at_a_desk(async |office, _, _| {
         office.done("settlements", (0..100).map(|number| pay(&format!("P-{number}"), "1 USD")).collect()).await;

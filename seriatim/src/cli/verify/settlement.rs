@@ -68,6 +68,15 @@ pub(super) fn run(arguments: &SettlementProofArguments) -> anyhow::Result<ExitCo
 fn checked(arguments: &SettlementProofArguments) -> anyhow::Result<Vec<(TransactionProof, ProvedTransaction)>> {
     let file: SettlementProof = read(&arguments.file, "proof")?;
     ensure!(!file.transactions().is_empty(), "the proof is not valid: it has no transaction");
+    let records = || file.transactions().iter().map(|proof| &proof.receipt.record);
+    ensure!(
+        records().is_sorted_by(|one, next| one.sequence < next.sequence),
+        "the proof is not valid: it repeats a transaction, or is out of order"
+    );
+    ensure!(
+        records().all(|record| record.outcome.is_committed()),
+        "the proof is not valid: one of its transactions was rejected"
+    );
     let keys: Vec<Party> = BTreeSet::from_iter(arguments.node_keys.iter().copied()).into_iter().collect();
     let required = arguments.require.unwrap_or(keys.len() / 2 + 1);
     let nodes = TrustedNodes { cluster: ClusterId::of_name(&arguments.cluster), keys, required };
