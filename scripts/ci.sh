@@ -25,6 +25,7 @@ if_time() {
 }
 
 tests="cargo test --release --locked"
+page_in_a_browser() { desk/tests/browser/run; }
 packages() {
     typed README.md 'deploy/package/build'
     SERIATIM_PROGRAM="${CARGO_TARGET_DIR:-target}/release/seriatim" deploy/package/test
@@ -53,11 +54,12 @@ new_seeds() {
     rm "$told"
     return $code
 }
-export -f packages deployments from_nothing real_processes planted_bugs new_seeds typed block stop
+export -f page_in_a_browser packages deployments from_nothing real_processes planted_bugs new_seeds typed block stop
 export tests
 
 # The parts that take turns, one a day, with what they are about: whose files changed, runs whatever the day.
 PARTS="
+page_in_a_browser ^(desk/|trades/|client/src/proof.rs|seriatim/src/(cli/(dev|verify/settlement).rs|local/))
 packages        ^deploy/(package/|README.md|blocks.sh|check-blocks)
 deployments     ^deploy/(compose|docker|kubernetes|observability|README.md|blocks.sh|check-blocks)
 from_nothing    ^(README.md|demo|scripts/(prepare|rocksdb).sh|Cargo.toml|\.cargo/.*|prerequisites/.*|.*/build.rs)$
