@@ -95,7 +95,10 @@ fn an_ambiguous_date_is_decided_by_the_file_or_an_option_or_asked_about() {
 fn a_row_means_one_thing_or_fails() {
     for (file, expected) in [
         ("ref,b/s,cpty,nominal,isin,price,ccy\nT,S,bob,2000,X,99.5%,USD", "T: alice 2000 X <> bob 1990.0 USD"),
-        ("ref,b/s,cpty,nominal,isin,price %,ccy\nT,S,bob,2000,X,99.5,USD", "T: alice 2000 X <> bob 1990.0 USD"),
+        (
+            "ref,b/s,cpty,nominal,isin,price %,ccy\nT,S,bob,2000,X,99.5,USD",
+            "T: alice 2000 X <> bob 1990.0 USD",
+        ),
         ("ref,b/s,cpty,nominal,isin,price,ccy\nT,S,bob,2000,X,99.5,USD", "may be a percentage"),
         (
             "ref,action,cpty,qty,isin,price,Net amount (EUR)\nT,buy,bob,2,X,5,10.20",
