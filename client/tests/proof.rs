@@ -39,7 +39,7 @@ fn attestation(before: &Head, after: &Head, verdict: Verdict) -> Attestation {
         last_batch: after.batch,
         before: frontier(before),
         after: frontier(after),
-        evidence: (before.batch..after.batch).map(|_| Hash::of(b"evidence")).collect(),
+        evidence: (before.batch..after.batch).map(|_| Hash::from_bytes([7; 32])).collect(),
     };
     let (versions, statistics) =
         (Versions { checker: 1, encoder: 1, solver: "none".to_owned() }, ProofStatistics::default());

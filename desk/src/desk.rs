@@ -18,6 +18,7 @@ use tokio_util::sync::CancellationToken;
 use crate::access_log::AccessLog;
 use crate::amounts::Descriptions;
 use crate::fault::DeskFault;
+use crate::holdings::HoldingCounts;
 use crate::journal::DeskJournal;
 use crate::keyed::Keyed;
 use crate::keys::KeyService;
@@ -78,6 +79,7 @@ pub struct Desk {
     pub(crate) trouble: Mutex<Option<String>>,
     pub(crate) uploads: Uploads,
     pub(crate) pulse: Pulse,
+    pub(crate) holding_counts: HoldingCounts,
     pub(crate) races: tokio::sync::Mutex<Races>,
     pub(crate) stopping: CancellationToken,
 }
@@ -121,6 +123,7 @@ impl Desk {
             trouble: Mutex::default(),
             uploads: Uploads::default(),
             pulse: Pulse::default(),
+            holding_counts: HoldingCounts::default(),
             races: tokio::sync::Mutex::default(),
             stopping: CancellationToken::new(),
         }))

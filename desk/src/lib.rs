@@ -33,6 +33,7 @@ mod journal;
 mod follower;
 mod recovery;
 mod view;
+mod holdings;
 mod files;
 mod http;
 mod pulse;

@@ -1,12 +1,10 @@
 //! Parties and their balances.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use axum::Json;
 use axum::extract::State;
-use client::Total;
-use ledger::{AssetType, Contract, Party};
+use ledger::Party;
 use rest::{HttpFailure, PathParameter, parsed};
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
@@ -14,6 +12,7 @@ use utoipa::ToSchema;
 use super::guard::{JsonBody, MayAdminister, MaySee};
 use super::{Answered, DeskState};
 use crate::desk::Desk;
+use crate::holdings::{HeldAsset, sums_of};
 use crate::settle::Principal;
 
 /// A party that the desk knows by name.
@@ -111,16 +110,9 @@ pub(super) async fn get_balances(
     _: MaySee,
     PathParameter(party): PathParameter,
 ) -> Answered<Vec<BalanceView>> {
-    let mut sums = BTreeMap::<AssetType, (Total, Total)>::new();
-    for output in desk.client.holdings_at_once(&desk.names.party("party", &party)?).await? {
-        match output.contract {
-            Contract::Position(held) => sums.entry(held.asset).or_default().0.add(held.quantity),
-            Contract::Allocation(locked) => sums.entry(locked.asset).or_default().1.add(locked.quantity),
-            Contract::Grant(_) => {}
-        }
-    }
+    let outputs = desk.client.holdings_at_once(&desk.names.party("party", &party)?).await?;
     let mut balances = Vec::new();
-    for (asset, (free, locked)) in sums {
+    for (asset, HeldAsset { free, locked, .. }) in sums_of(&outputs) {
         balances.push(BalanceView {
             free: desk.amount_text(&asset, free).await?,
             locked: desk.amount_text(&asset, locked).await?,

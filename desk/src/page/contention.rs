@@ -84,10 +84,12 @@ fn prize_name(prize: RacePrize) -> String {
 
 fn advice(desk: &Desk, loser: Option<Party>, prize: RacePrize, lost: &[&LostRace]) -> Markup {
     let rivals = most_frequent(lost.iter().copied(), |race| race.output).first().map_or(0, |(_, lost)| lost.len());
-    let strategy = match rivals {
-        ..=RIVALS_FOR_SERIAL => "serial",
-        ..=RIVALS_FOR_BATCHING => "batching:50",
-        _ => "shards:16:50",
+    let strategy = if rivals <= RIVALS_FOR_SERIAL {
+        "serial"
+    } else if rivals <= RIVALS_FOR_BATCHING {
+        "batching:50"
+    } else {
+        "shards:16:50"
     };
     html! {
         @match prize {

@@ -117,3 +117,26 @@ fn the_blotter_shows_one_page_however_many_have_settled() {
         assert_eq!(rows, [30, 30, 30, 12]);
     });
 }
+
+#[test]
+fn the_blotter_sums_all_positions_however_many_there_are() {
+    at_a_desk(async |office, _, _| {
+        let cookie = cookie(&office, &office.token).await;
+        let mut paid = 0;
+        for (payments, sum) in [(1_100, "11.00 USD"), (50, "11.50 USD")] {
+            let cents = (paid..paid + payments).map(|number| pay(&format!("P-{number}"), "0.01 USD"));
+            office.done("settlements", cents.collect()).await;
+            paid += payments;
+            loop {
+                let page = text(visit(&office, "/?party=bob", &[("cookie", &cookie)], None).await).await;
+                let markup = page.split_once("id=\"positions\"").unwrap().1;
+                let shown: String = markup.split('<').filter_map(|tag| Some(tag.split_once('>')?.1)).collect();
+                if !shown.contains("Counting") && !shown.contains("as of") {
+                    assert!(shown.contains(sum), "{shown}");
+                    break;
+                }
+                tokio::time::sleep(std::time::Duration::from_millis(20)).await;
+            }
+        }
+    });
+}

@@ -157,7 +157,7 @@ impl DeskArgs {
         let (http, scheme) = (front.address(), if tls.is_some() { "https" } else { "http" });
         let announced = async {
             desk.until_started().await;
-            tracing::info!(page = %format!("{scheme}://{http}/docs/"), token = %token_file.display(), "serving");
+            tracing::info!(page = %format!("{scheme}://{http}/"), token = %token_file.display(), "serving");
             if self.role.ready_json {
                 let ready =
                     json!({ "role": "desk", "http": http, "token_file": token_file, "pid": std::process::id() });
