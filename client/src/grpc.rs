@@ -40,6 +40,7 @@ const PIPELINE_MESSAGES: usize = 4;
 pub(crate) struct GrpcNode {
     /// In the form `host:port`.
     address: Arc<str>,
+    is_secured: bool,
     channel: Channel,
 }
 
@@ -59,11 +60,12 @@ impl GrpcNode {
             .keep_alive_timeout(KEEP_ALIVE_TIMEOUT)
             .initial_stream_window_size(STREAM_WINDOW_BYTES)
             .initial_connection_window_size(CONNECTION_WINDOW_BYTES);
+        let is_secured = connector.is_some();
         let channel = match connector {
             Some(connector) => endpoint.connect_with_connector_lazy(connector),
             None => endpoint.connect_lazy(),
         };
-        Ok(Self { address: authority, channel })
+        Ok(Self { address: authority, is_secured, channel })
     }
 
     fn proofs(&self) -> ProofsClient<Channel> {
@@ -99,17 +101,39 @@ fn answer<T>(address: &str, result: Result<Response<T>, Status>) -> Result<T, Pr
     result.map(Response::into_inner).map_err(|status| problem(address, &status))
 }
 
+/// A read changes nothing, so a connection that breaks leaves nothing unknown.
+fn failed_read(address: &str, is_secured: bool, status: &Status) -> Problem {
+    match problem(address, status) {
+        // a status with a source is the connection's failure, not the node's answer
+        broken if broken.kind == ProblemKind::OutcomeUnknown && status.source().is_some() => {
+            let hint = if is_secured { "" } else { " (if it uses TLS, give --tls-ca, or `ClientBuilder::tls`)" };
+            Problem::new(ProblemKind::Unreachable, format!("{address}: the connection broke{hint}"))
+        }
+        problem => problem,
+    }
+}
+
+fn failed_write(address: &str, _is_secured: bool, status: &Status) -> Problem {
+    problem(address, status)
+}
+
 macro_rules! unary {
     ($name:ident, $request:ident, $response:ident) => {
         unary!(stub: $name, $request, $response);
     };
     ($service:ident: $name:ident, $request:ident, $response:ident) => {
+        unary!($service: $name, $request, $response, failed_read);
+    };
+    ($service:ident: $name:ident, $request:ident, $response:ident, $failed:ident) => {
         fn $name(&self, request: wire::$request) -> BoxFuture<'static, Result<wire::$response, Problem>> {
             let mut stub = self.$service();
             let mut request = Request::new(request);
             Parent::current().name_in(request.metadata_mut().as_mut());
-            let address = Arc::clone(&self.address);
-            async move { answer(&address, stub.$name(request).await) }.boxed()
+            let (address, is_secured) = (Arc::clone(&self.address), self.is_secured);
+            async move {
+                stub.$name(request).await.map(Response::into_inner).map_err(|status| $failed(&address, is_secured, &status))
+            }
+            .boxed()
         }
     };
 }
@@ -133,7 +157,7 @@ impl LedgerApi for GrpcNode {
         Some(&self.address)
     }
 
-    unary!(submit, SubmitRequest, SubmitResponse);
+    unary!(stub: submit, SubmitRequest, SubmitResponse, failed_write);
     unary!(get_transaction, GetTransactionRequest, TransactionStatus);
     unary!(get_receipt, GetReceiptRequest, GetReceiptResponse);
     unary!(get_head, GetHeadRequest, GetHeadResponse);
@@ -141,7 +165,7 @@ impl LedgerApi for GrpcNode {
     unary!(list_holdings, ListHoldingsRequest, ListHoldingsResponse);
     unary!(list_proposals, ListProposalsRequest, ListProposalsResponse);
     unary!(get_cluster, GetClusterRequest, ClusterInfo);
-    unary!(proofs: submit_attestation, SubmitAttestationRequest, SubmitAttestationResponse);
+    unary!(proofs: submit_attestation, SubmitAttestationRequest, SubmitAttestationResponse, failed_write);
     unary!(proofs: get_attestation, GetAttestationRequest, GetAttestationResponse);
     unary!(proofs: list_attestations, ListAttestationsRequest, ListAttestationsResponse);
     unary!(proofs: get_proof_status, GetProofStatusRequest, ProofStatus);

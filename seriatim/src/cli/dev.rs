@@ -222,7 +222,7 @@ pub(crate) fn print_addresses(cluster: &LocalCluster) {
     println!("try: seriatim admin status --endpoint {}{more}", cluster.endpoints().join(" --endpoint "));
     if let Some((_, trust_only)) = tls {
         println!(
-            "connections are secured: clients need {trust_only}, and may present client.crt from the same directory"
+            "connections are secured: clients need {trust_only}, and may present client.crt from the same directory. A browser has to trust the same CA"
         );
     }
 }

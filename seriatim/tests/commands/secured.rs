@@ -158,6 +158,9 @@ async fn dev_with_tls_settles_through_the_sdk_and_lets_only_operators_administer
     let wallet = ["wallet", "--key", path(&key), "--endpoint", &endpoint, "--tls-ca", path(&ca), "issue", "GOLD", "5"];
     let issued = run(&wallet).await;
     assert!(issued.status.success(), "{issued:?}");
+    let plain = run(&["wallet", "--key", path(&key), "--endpoint", &endpoints[1], "balance"]).await;
+    let said = String::from_utf8_lossy(&plain.stderr);
+    assert!(said.contains("317 Unreachable") && said.contains("give --tls-ca"), "{said}");
     // the cluster verifies every attestation before it ends
     assert!(tokio::task::spawn_blocking(|| dev.interrupt()).await.unwrap());
 }
