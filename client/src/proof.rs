@@ -10,8 +10,9 @@ use std::collections::BTreeSet;
 use borsh::{BorshDeserialize, BorshSerialize};
 use checker::Attestation;
 use ledger::merkle::verify_consistency;
+use ledger::signature::SignatureClaim;
 use ledger::transaction::ReceivedTransaction;
-use ledger::{Hash, Party, Receipt, Sequence, TransactionId};
+use ledger::{Hash, Party, Receipt, Sequence, Transaction, TransactionId};
 use proto::convert::Consistency;
 use proto::{Problem, ProblemKind};
 use seams::compiled_once;
@@ -69,6 +70,9 @@ pub enum InvalidProof {
     /// The bytes are not those that the receipt is about.
     #[error("the transaction is not the one that the receipt proves")]
     OtherTransaction,
+    /// The transaction has committed, but the proof lacks the signature of one of its signers.
+    #[error("the transaction does not have the signatures of its signers")]
+    Unsigned,
     /// An attestation in the name of a trusted prover does not hold, or it refutes the batch.
     #[error("the attestation of prover {prover} does not hold: {why}")]
     Attestation {
@@ -80,10 +84,10 @@ pub enum InvalidProof {
 }
 
 impl TransactionProof {
-    /// Checks the receipt, and the attestations of these provers. The caller decides how many provers are enough.
+    /// Checks the receipt, the parties' signatures, and the attestations of these provers. The caller decides how many provers are enough.
     ///
     /// # Errors
-    /// If anything in the name of a trusted node or prover does not hold.
+    /// If too few trusted nodes have signed, or anything in the name of a party or a trusted prover does not hold.
     pub fn verify(&self, nodes: &TrustedNodes, provers: &[Party]) -> Result<ProvedTransaction, InvalidProof> {
         self.receipt.verify(&nodes.cluster, &nodes.keys, nodes.required)?;
         let transaction = ReceivedTransaction::decode(&self.transaction).ok();
@@ -93,6 +97,9 @@ impl TransactionProof {
             signatures: self.receipt.head.signers_among(&nodes.keys),
             provers: BTreeSet::new(),
         };
+        if self.receipt.record.outcome.is_committed() && !is_signed(proved.transaction.transaction()) {
+            return Err(InvalidProof::Unsigned);
+        }
         for (attestation, consistency) in self.attestations.iter().filter(|(it, _)| provers.contains(&it.prover)) {
             let invalid = |why| InvalidProof::Attestation { prover: attestation.prover, why };
             attestation.verify_signature(provers).map_err(|fault| invalid(fault.to_string()))?;
@@ -118,6 +125,12 @@ impl TransactionProof {
         verify_consistency(old_size.get(), &old_root, new_size.get(), &new_root, consistency)
             .map_err(|fault| format!("it is about another log than the receipt: {fault}"))
     }
+}
+
+fn is_signed(Transaction { body, signatures }: &Transaction) -> bool {
+    let message = body.signed_message();
+    let holds = |(&signer, &signature)| SignatureClaim { signer, message, signature }.holds();
+    body.signers.len() == signatures.len() && body.signers.iter().zip(signatures).all(holds)
 }
 
 /// Size and root of both logs, the shorter one first.

@@ -75,6 +75,9 @@ async fn an_attestation_counts_only_for_the_log_and_the_transactions_that_it_is_
     assert!(matches!(forged.verify(&nodes, &[prover().party()]), Err(InvalidProof::Attestation { .. })));
     let exchanged = TransactionProof { transaction: other.transaction, ..proof.clone() };
     assert_eq!(exchanged.verify(&nodes, &[]).unwrap_err(), InvalidProof::OtherTransaction);
+    let mut unsigned = proof.clone();
+    *unsigned.transaction.last_mut().unwrap() ^= 1;
+    assert_eq!(unsigned.verify(&nodes, &[]).unwrap_err(), InvalidProof::Unsigned);
     let strangers = TrustedNodes { keys: vec![key(1).party()], ..nodes };
     assert!(matches!(proof.verify(&strangers, &[]), Err(InvalidProof::Receipt(_))));
 }

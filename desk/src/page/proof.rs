@@ -57,10 +57,12 @@ impl CheckedProofs {
         self.transactions.iter().all(|(_, proved)| proved.as_ref().is_ok_and(is_enough))
     }
 
-    fn command(&self, file: &str) -> String {
+    fn command(&self, record: &SettlementRecord) -> String {
+        let quoted = |text: &str| format!("'{}'", text.replace('\'', r"'\''"));
+        let reference = reference_of(record).map(|it| format!(" --reference {}", quoted(it))).unwrap_or_default();
         let nodes = self.nodes.keys.iter().map(|key| format!(" \\\n  --node-key {key}"));
         let keys: String = nodes.chain(self.provers.iter().map(|key| format!(" \\\n  --prover-key {key}"))).collect();
-        format!("seriatim verify proof {file} --cluster '{}'{keys}", self.ledger.replace('\'', r"'\''"))
+        format!("seriatim verify proof {}{reference} --cluster {}{keys}", file_name(record), quoted(&self.ledger))
     }
 }
 
@@ -97,7 +99,7 @@ pub(super) fn section(record: &SettlementRecord, proofs: &Result<CheckedProofs, 
             }
             details #offline {
                 summary { "Check it offline" }
-                pre #command { (proofs.command(&file_name(record))) }
+                pre #command { (proofs.command(record)) }
                 p .hint { "The desk has checked with these keys, which the ledger names. To trust no node, get the keys from their operators." }
             }
         }
@@ -130,9 +132,12 @@ fn checks(proofs: &CheckedProofs, proof: &TransactionProof, proved: &ProvedTrans
     }
 }
 
+fn reference_of(record: &SettlementRecord) -> Option<&str> {
+    record.references.first().map(|(_, reference, _)| reference.as_str())
+}
+
 fn file_name(record: &SettlementRecord) -> String {
-    let reference = record.references.first().map_or("settlement", |(_, reference, _)| reference.as_str());
-    format!("{}.proof", file_stem(reference))
+    format!("{}.proof", file_stem(reference_of(record).unwrap_or_default()))
 }
 
 pub(super) async fn download(visit: Visit, PathParameter(position): PathParameter) -> Result<Response, HttpFailure> {

@@ -5,10 +5,11 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 
 use ::node::json;
-use anyhow::ensure;
+use anyhow::{anyhow, ensure};
 use clap::Args;
-use client::{ProvedTransaction, SettlementProof, TransactionProof, TrustedNodes};
-use ledger::{ClusterId, Party};
+use client::{InvalidProof, ProvedTransaction, SettlementProof, TransactionProof, TrustedNodes};
+use ledger::receipt::ReceiptFault;
+use ledger::{ClusterId, Party, SettlementEvent, SettlementReference};
 use serde_json::{Value, json};
 
 use super::{proved, read};
@@ -29,6 +30,9 @@ pub(crate) struct SettlementProofArguments {
     /// The file; - reads standard input
     #[arg(value_name = "FILE")]
     file: PathBuf,
+    /// Show only the settlement with this reference; a transaction may carry hundreds
+    #[arg(long, allow_hyphen_values = true)]
+    reference: Option<SettlementReference>,
     /// The ledger's name
     #[arg(long, value_name = "NAME")]
     cluster: String,
@@ -49,6 +53,13 @@ pub(crate) struct SettlementProofArguments {
     json: bool,
 }
 
+struct CheckedTransaction {
+    proof: TransactionProof,
+    proved: ProvedTransaction,
+    /// Those that are shown.
+    events: Vec<SettlementEvent>,
+}
+
 pub(super) fn run(arguments: &SettlementProofArguments) -> anyhow::Result<ExitCode> {
     let checked = checked(arguments);
     match &checked {
@@ -58,14 +69,17 @@ pub(super) fn run(arguments: &SettlementProofArguments) -> anyhow::Result<ExitCo
                 json!({ "valid": true, "transactions": transactions.iter().map(view).collect::<Value>() })
             );
         }
-        Ok(transactions) => transactions.iter().for_each(|(proof, proved)| print(arguments, proof, proved)),
+        Ok(transactions) => {
+            transactions.iter().for_each(|transaction| print(arguments, transaction));
+            println!("The proof is valid.");
+        }
         Err(fault) if arguments.json => println!("{:#}", json!({ "valid": false, "fault": format!("{fault:#}") })),
         Err(_) => {}
     }
     checked.map(|_| ExitCode::SUCCESS)
 }
 
-fn checked(arguments: &SettlementProofArguments) -> anyhow::Result<Vec<(TransactionProof, ProvedTransaction)>> {
+fn checked(arguments: &SettlementProofArguments) -> anyhow::Result<Vec<CheckedTransaction>> {
     let file: SettlementProof = read(&arguments.file, "proof")?;
     ensure!(!file.transactions().is_empty(), "the proof is not valid: it has no transaction");
     let records = || file.transactions().iter().map(|proof| &proof.receipt.record);
@@ -84,36 +98,56 @@ fn checked(arguments: &SettlementProofArguments) -> anyhow::Result<Vec<(Transact
     for proof in file.transactions() {
         let id = proof.receipt.record.transaction;
         let proved = proof.verify(&nodes, &arguments.prover_keys);
-        let proved = proved.map_err(|fault| anyhow::anyhow!("the proof of transaction {id} is not valid: {fault}"))?;
+        let proved = proved.map_err(|fault| match fault {
+            InvalidProof::Receipt(ReceiptFault::OtherLedger { .. }) => {
+                anyhow!("the proof is not valid: it is not from a ledger named {:?}", arguments.cluster)
+            }
+            fault => anyhow!("the proof of transaction {id} is not valid: {fault}"),
+        })?;
         ensure!(
             arguments.prover_keys.is_empty() || proved.provers.len() >= usize::from(arguments.require_provers),
             "{} of the named provers proved transaction {id}, but {} are required. If the file was made before they had, download it again",
             proved.provers.len(),
             arguments.require_provers
         );
-        transactions.push((proof.clone(), proved));
+        let events = proof.receipt.record.events(&proved.transaction);
+        transactions.push(CheckedTransaction { proof: proof.clone(), proved, events });
+    }
+    if let Some(reference) = &arguments.reference {
+        keep_only(reference, &mut transactions)?;
     }
     Ok(transactions)
 }
 
-fn view((proof, proved): &(TransactionProof, ProvedTransaction)) -> Value {
+/// Keeps the events that give this reference, and all others of the same terms.
+fn keep_only(reference: &SettlementReference, transactions: &mut [CheckedTransaction]) -> anyhow::Result<()> {
+    let gives = |event: &SettlementEvent| event.references.iter().any(|(_, given)| given == reference);
+    let events = transactions.iter().flat_map(|transaction| &transaction.events);
+    let terms: BTreeSet<_> = events.filter(|event| gives(event)).map(|event| event.terms).collect();
+    ensure!(!terms.is_empty(), "the proof has no settlement with the reference {:?}", reference.as_str());
+    for transaction in transactions {
+        transaction.events.retain(|event| gives(event) || event.terms.is_some() && terms.contains(&event.terms));
+    }
+    Ok(())
+}
+
+fn view(CheckedTransaction { proof, proved, events }: &CheckedTransaction) -> Value {
     json!({
         "record": json::record(&proof.receipt.record),
         "head": json::head(&proof.receipt.head.head),
-        "events": proof.receipt.record.events(&proved.transaction).iter().map(json::event).collect::<Value>(),
+        "events": events.iter().map(json::event).collect::<Value>(),
         "signatures": proved.signatures,
         "provers": proved.provers.iter().map(ToString::to_string).collect::<Value>(),
     })
 }
 
-fn print(arguments: &SettlementProofArguments, proof: &TransactionProof, checked: &ProvedTransaction) {
+fn print(arguments: &SettlementProofArguments, transaction: &CheckedTransaction) {
+    let CheckedTransaction { proof, proved: checked, events } = transaction;
     println!("{}", proved(&proof.receipt, &arguments.cluster, checked.signatures, arguments.node_keys.len()));
     match arguments.prover_keys.len() {
         0 => println!("  not checked: whether a prover has proved its batch. To check it, give --prover-key"),
         named => println!("  in a batch that {} of the {named} named provers proved", checked.provers.len()),
     }
     println!("  with amounts in minor units:");
-    for event in proof.receipt.record.events(&checked.transaction) {
-        println!("  {}", Naming::default().event(&event));
-    }
+    events.iter().for_each(|event| println!("  {}", Naming::with_addresses().event(event)));
 }

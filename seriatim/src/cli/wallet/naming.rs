@@ -18,9 +18,15 @@ use super::WalletSession;
 pub(crate) struct Naming {
     book: AddressBook,
     descriptions: BTreeMap<AssetType, AssetDescription>,
+    /// Whether a party without a name is written as its address, instead of its key.
+    has_addresses: bool,
 }
 
 impl Naming {
+    pub(crate) fn with_addresses() -> Self {
+        Self { has_addresses: true, ..Self::default() }
+    }
+
     pub(super) async fn of(
         client: &Client,
         book: &AddressBook,
@@ -30,7 +36,7 @@ impl Naming {
         for asset in std::collections::BTreeSet::from_iter(assets) {
             descriptions.extend(description(client, &asset).await?.map(|found| (asset, found)));
         }
-        Ok(Self { book: book.clone(), descriptions })
+        Ok(Self { book: book.clone(), descriptions, has_addresses: false })
     }
 
     pub(super) fn description(&self, asset: &AssetType) -> Option<&AssetDescription> {
@@ -38,7 +44,8 @@ impl Naming {
     }
 
     pub(super) fn party(&self, party: &Party) -> String {
-        self.book.name_of(party).map_or_else(|| party.to_string(), str::to_owned)
+        let unnamed = || if self.has_addresses { party.address() } else { party.to_string() };
+        self.book.name_of(party).map_or_else(unnamed, str::to_owned)
     }
 
     pub(super) fn asset(&self, asset: &AssetType) -> String {
