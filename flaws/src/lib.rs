@@ -60,6 +60,8 @@ flaws! {
     AllocationStays;
     /// Terms settle as often as somebody settles them.
     TermsSettleAgain;
+    /// A reference of an earlier batch can be used again.
+    ReferenceUsedAgain;
     /// Where a member of a group is rejected, those before it stay committed.
     HalfAGroup;
     /// Log time is what the leader's clock says, also where that runs backwards.

@@ -4,14 +4,18 @@ use std::time::Duration;
 
 use ledger::transaction::SupplyChange;
 use ledger::{
-    Allocation, AtomicGroupId, Body, Command, Contract, Input, Intent, Leg, LogTime, Movements, Origin, Party,
-    Position, Quantity, Signature, Terms, TermsAction, TermsEntry, Transaction, Unlock,
+    Allocation, AtomicGroupId, Body, Command, Contract, Input, Intent, Leg, LogTime, Movements, Note, Origin, Party,
+    Position, Quantity, ReferenceTarget, Signature, Terms, TermsAction, TermsEntry, Transaction, Unlock,
 };
 
 use super::market::{FundedTerms, VALIDITY, WorkloadMarket};
 
 /// How long the few transactions stay valid that are meant to expire.
 const SHORT_VALIDITY: Duration = Duration::from_millis(1_500);
+/// One payment or proposal in so many has a reference.
+const REFERENCED_EVERY: u64 = 7;
+/// Each party has so few references that it repeats them, also across snapshots and pruning.
+const REFERENCES: u64 = 8;
 
 /// A kind of transaction that a client may submit. If the market lacks what a kind needs, the client issues an asset instead.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -146,7 +150,7 @@ impl WorkloadMarket {
 
     fn transfer(&self) -> Option<Body> {
         let (origin, position) = self.some_position()?;
-        Some(self.pay(origin, position, self.some_other(position.owner)))
+        Some(referenced(self.pay(origin, position, self.some_other(position.owner)), ReferenceTarget::Payment(0)))
     }
 
     /// Pays a part of a position to this party, and returns the rest to its owner.
@@ -202,7 +206,7 @@ impl WorkloadMarket {
             terms: vec![TermsEntry { action: TermsAction::Propose, terms }],
             ..Movements::default()
         };
-        Some(self.body(vec![payer], Intent::Movements(movements)))
+        Some(referenced(self.body(vec![payer], Intent::Movements(movements)), ReferenceTarget::Terms(0)))
     }
 
     /// Accepts a proposal and settles it: the payer of the second leg signs and spends a position.
@@ -315,6 +319,14 @@ impl WorkloadMarket {
         transaction.signatures.fill(Signature::from_bytes([7; 64]));
         transaction
     }
+}
+
+fn referenced(mut body: Body, target: ReferenceTarget) -> Body {
+    if let Some(&party) = body.signers.first().filter(|_| body.nonce.is_multiple_of(REFERENCED_EVERY)) {
+        let reference = format!("R-{}", body.nonce % REFERENCES).parse().expect("a letter and digits are a reference");
+        body.notes.push(Note::Reference { party, reference, target });
+    }
+    body
 }
 
 fn spend(origin: Origin, position: Position) -> Input {

@@ -56,7 +56,7 @@ const fn meant(flaw: Flaw) -> Option<ExpectedDetection> {
         Flaw::StaleInputs => by(&[SingleSpend, Outcomes], 40),
         Flaw::ConflictsUnlinked => by(&[SingleSpend, Outcomes], 40),
         Flaw::AllocationStays => by(&[SingleSpend, Outcomes], 20),
-        Flaw::TermsSettleAgain => by(&[Outcomes], 40),
+        Flaw::TermsSettleAgain | Flaw::ReferenceUsedAgain => by(&[Outcomes], 40),
         Flaw::HalfAGroup => by(&[Atomicity, Outcomes], 20),
         Flaw::LogTimeRunsBack => by(&[AppendOnly], 40),
         Flaw::LogTimeStandsStill => by(&[LogTime], 20),
@@ -79,8 +79,13 @@ const fn meant(flaw: Flaw) -> Option<ExpectedDetection> {
 
 /// Bugs that the provers have to find on their own too: they judge by their own rules, and refuse to attest. With the number
 /// of seeds within which they have to.
-const PROVED: [(Flaw, u64); 4] =
-    [(Flaw::StaleInputs, 200), (Flaw::ConflictsUnlinked, 200), (Flaw::HalfAGroup, 40), (Flaw::TermsSettleAgain, 200)];
+const PROVED: [(Flaw, u64); 5] = [
+    (Flaw::StaleInputs, 200),
+    (Flaw::ConflictsUnlinked, 200),
+    (Flaw::HalfAGroup, 40),
+    (Flaw::TermsSettleAgain, 200),
+    (Flaw::ReferenceUsedAgain, 200),
+];
 
 fn simulate_with(flaw: Flaw, kinds: &'static [SimFault]) -> impl Fn(u64) -> SeedReport + Sync {
     move |seed| {

@@ -327,7 +327,8 @@ fn judge_terms(settled: &IdMap<TermsId, TransactionId>, prepared: &PreparedMembe
 fn judge_notes(settled: &IdMap<TermsId, TransactionId>, prepared: &PreparedMember) -> Result<(), Rejection> {
     let keys = || prepared.effects.noted.iter().map(NoteId::index_key);
     let here = keys().filter_map(|key| Some((key, *settled.get(&key)?)));
-    let Some((repeated, winner)) = here.chain(prepared.noted_before).min() else { return Ok(()) };
+    let before = prepared.noted_before.filter(|_| !is_planted(Flaw::ReferenceUsedAgain));
+    let Some((repeated, winner)) = here.chain(before).min() else { return Ok(()) };
     let note = keys().position(|key| key == repeated).unwrap_or_default();
     Err(Rejection::NoteRepeated { note: small_index(note), winner })
 }
