@@ -82,7 +82,7 @@ async fn against(nodes: &Access, watched: &[Watched], load: Load, run_options: R
     let mut report = Report { audit_skipped: !run_options.audited, ..Report::default() };
     report.nodes = u64::try_from(nodes.addresses.len())?;
     report.validators = healthy_validators(nodes).await;
-    let screen = Screen::new(nodes, &meter, load.warm_up + load.duration, run_options);
+    let screen = RunDisplay::new(nodes, &meter, load.warm_up + load.duration, run_options);
     let done = load.run(nodes, watched, &meter, &screen, &mut report).await;
     screen.close();
     let done = done?;
@@ -99,7 +99,7 @@ async fn against(nodes: &Access, watched: &[Watched], load: Load, run_options: R
 }
 
 /// Shows the progress of a running load.
-struct Screen {
+struct RunDisplay {
     nodes: Access,
     meter: Arc<Meter>,
     length: Duration,
@@ -113,7 +113,7 @@ struct ProgressDisplay {
     view: Option<JoinHandle<()>>,
 }
 
-impl Screen {
+impl RunDisplay {
     fn new(nodes: &Access, meter: &Arc<Meter>, length: Duration, run_options: RunOptions) -> Self {
         let (nodes, meter) = (nodes.clone(), Arc::clone(meter));
         Self { nodes, meter, length, run_options, shown: Mutex::default() }
@@ -125,7 +125,7 @@ impl Screen {
     }
 }
 
-impl LoadObserver for Screen {
+impl LoadObserver for RunDisplay {
     fn preloaded(&self, done: u64, of: u64) {
         let mut shown = self.shown.lock().unwrap_or_else(PoisonError::into_inner);
         let bar = shown.preload.get_or_insert_with(|| progress::bar("Issuing live outputs", "outputs"));
