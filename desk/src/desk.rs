@@ -98,7 +98,7 @@ impl Desk {
             .map_err(|fault| DeskFault::file(folder, fault))?;
         let outbox = Outbox::open(folder.join("outbox")).map_err(|fault| {
             match fault.source.kind() == ErrorKind::ResourceBusy {
-                true => DeskFault::file(folder, "another desk uses this folder: give each one its own --data-dir"),
+                true => DeskFault::InUse(folder.clone()),
                 false => DeskFault::file(&fault.path, fault.source),
             }
         })?;

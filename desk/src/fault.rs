@@ -24,6 +24,9 @@ pub enum DeskFault {
         /// What is wrong with it.
         reason: String,
     },
+    /// Another process has the data directory.
+    #[error("{0}: another desk uses this folder: give each one its own --data-dir")]
+    InUse(PathBuf),
     /// A setting cannot be used.
     #[error("{0}")]
     Settings(String),

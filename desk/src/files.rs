@@ -54,7 +54,7 @@ pub struct FileOptions {
 }
 
 /// Why none of a file's lines was carried out.
-#[derive(Debug, thiserror::Error)]
+#[derive(Debug, Clone, thiserror::Error)]
 pub enum FileFault {
     /// It cannot be read, or the caller may not settle.
     #[error("{} {}: {}", .0.code, .0.name, .0.detail)]
@@ -62,6 +62,14 @@ pub enum FileFault {
     /// Options have to say how it is read.
     #[error("{}", ReviewFault::Questions(.0.clone()))]
     Questions(Vec<FileQuestion>),
+}
+
+impl FileFault {
+    /// As a desk answers it over HTTP.
+    #[must_use]
+    pub fn details(&self) -> Box<ProblemDetails> {
+        HttpFailure::from(self.clone()).0
+    }
 }
 
 /// A file that is being carried out.

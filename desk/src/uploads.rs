@@ -43,6 +43,8 @@ pub(crate) struct UploadPass {
     pub(crate) lines: Option<u64>,
     /// Lines by the name of their status.
     pub(crate) counts: BTreeMap<&'static str, u64>,
+    /// Those of the understood lines that have settled before.
+    pub(crate) settled_before: u64,
     pub(crate) first: Vec<ShownLine>,
     pub(crate) failed: Vec<ShownLine>,
     pub(crate) end: Option<PassEnd>,
@@ -150,8 +152,14 @@ impl UploadPass {
         self.counts.get(status.name()).copied().unwrap_or_default()
     }
 
+    /// The lines that a check has understood, and that have not settled before.
+    pub(crate) fn new_lines(&self) -> u64 {
+        self.count(LineStatus::Understood).saturating_sub(self.settled_before)
+    }
+
     fn note(&mut self, report: &LineReport) {
         *self.counts.entry(report.status.name()).or_default() += 1;
+        self.settled_before += u64::from(report.has_settled_before);
         let shown = if report.status == LineStatus::Failed { &mut self.failed } else { &mut self.first };
         if shown.len() < SHOWN_LINES_MAX {
             shown.push(ShownLine {

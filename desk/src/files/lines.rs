@@ -45,6 +45,8 @@ struct PlannedLine {
     due: LineDue,
     plan: Result<LinePlan, HttpFailure>,
     other: Option<OtherLine>,
+    /// The line that accepts, rejects or withdraws what this one proposes.
+    answered_by: Option<u64>,
 }
 
 type BegunLine = Result<JoinHandle<(PlannedLine, LineReport)>, Problem>;
@@ -57,10 +59,9 @@ impl Desk {
         dry_run: bool,
     ) -> Result<BoxStream<'static, Result<LineReport, Problem>>, Problem> {
         let path = self.scratch_path();
-        let seen = off_the_runtime(move || {
-            SeenReferences::open(&path).and_then(|seen| seen.note_stopped(ahead).map(|()| seen))
-        })
-        .await??;
+        let seen =
+            off_the_runtime(move || SeenReferences::open(&path).and_then(|seen| seen.look_ahead(ahead).map(|()| seen)))
+                .await??;
         let session = Arc::new(FileSession { desk: Arc::clone(self), by, dry_run });
         let (begun, under_way) = mpsc::channel(usize::from(AT_ONCE));
         let feeding = Arc::clone(&session);
@@ -127,7 +128,7 @@ impl FileSession {
             Ok(order) => self.desk.plan(&self.by, reference.as_deref(), order).await,
             Err(fault) => Err(Problem::bad_request(fault.field, fault.reason).into()),
         };
-        PlannedLine { number, reference, due, plan, other: None }
+        PlannedLine { number, reference, due, plan, other: None, answered_by: None }
     }
 
     /// Waits for a line. All earlier ones have ended, so one that lacked funds is tried again: they may have brought them.
@@ -163,9 +164,16 @@ impl FileSession {
             LineDue::Now if self.dry_run => self.rehearse(plan, &mut report).await,
             LineDue::Now => Box::pin(self.carry_out(line.number, plan, &mut report)).await,
         };
-        match done {
-            Ok(()) => report,
-            Err(failure) => report.failed(failure),
+        match (done, line.answered_by) {
+            (Ok(()), Some(answer)) if report.status == LineStatus::Open => {
+                report.remark(&format!("until line {answer} answers it"));
+                report
+            }
+            (Ok(()), _) => report,
+            (Err(failure), Some(answer)) if failure.0.code == PROPOSAL_ENDED => {
+                report.not_due(&format!("{}: see line {answer}", failure.0.detail))
+            }
+            (Err(failure), _) => report.failed(failure),
         }
     }
 
@@ -173,6 +181,7 @@ impl FileSession {
     async fn rehearse(&self, plan: &LinePlan, report: &mut LineReport) -> Result<(), HttpFailure> {
         if self.check_references(plan).await? {
             report.remark("has settled before, and does not again");
+            report.has_settled_before = true;
         } else if let LineWork::Trade(sides) = &plan.work {
             for side in sides {
                 self.rehearse_side(side).await?;
@@ -255,6 +264,9 @@ fn with_repeats(mut lines: Vec<PlannedLine>, seen: &SeenReferences) -> rusqlite:
         if let Ok(plan) = &line.plan {
             let stopped = seen.stopped(line.reference.as_deref())?.filter(|_| line.due == LineDue::Now);
             line.other = stopped.or(seen.note(line.number, plan)?);
+            if plan.only_proposes() {
+                line.answered_by = seen.answered(line.reference.as_deref())?;
+            }
         }
     }
     Ok(lines)

@@ -54,6 +54,10 @@ pub(super) enum LineStage {
 }
 
 impl LinePlan {
+    pub(super) const fn only_proposes(&self) -> bool {
+        matches!(&self.work, LineWork::Instruct(Instruction { action: InstructionAction::Propose, .. }))
+    }
+
     pub(super) const fn stage(&self) -> LineStage {
         match &self.work {
             LineWork::Trade(_) => LineStage::Move,

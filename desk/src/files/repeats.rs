@@ -6,7 +6,7 @@ use ledger::NoteId;
 use ledger::identifier::canonical_bytes;
 use proto::Problem;
 use rusqlite::{Connection, OptionalExtension, params};
-use trades::{FileLines, LineDue};
+use trades::{FileLines, LineDue, LineOrder};
 
 use super::plan::LinePlan;
 use super::spool::SpoolReader;
@@ -30,25 +30,40 @@ impl SeenReferences {
         let tables = "PRAGMA locking_mode = EXCLUSIVE; PRAGMA journal_mode = OFF; PRAGMA synchronous = OFF;
             PRAGMA cache_size = -2048; BEGIN;
             CREATE TABLE seen (reference BLOB PRIMARY KEY, content BLOB NOT NULL, line INTEGER NOT NULL) WITHOUT ROWID;
-            CREATE TABLE stopped (reference TEXT PRIMARY KEY, line INTEGER NOT NULL) WITHOUT ROWID;";
+            CREATE TABLE stopped (reference TEXT PRIMARY KEY, line INTEGER NOT NULL) WITHOUT ROWID;
+            CREATE TABLE answered (reference TEXT PRIMARY KEY, line INTEGER NOT NULL) WITHOUT ROWID;";
         let opened =
             Connection::open(path).and_then(|connection| connection.execute_batch(tables).map(|()| connection));
         std::fs::remove_file(path).map_err(spool_failed)?;
         opened.map(Self).map_err(spool_failed)
     }
 
-    /// Notes the references of all lines that are cancelled, on hold or not due, before any line is carried out. Blocks on the disk.
-    pub(super) fn note_stopped(&self, lines: FileLines<SpoolReader>) -> Result<(), Problem> {
-        let mut insert = self.0.prepare("INSERT OR IGNORE INTO stopped VALUES (?, ?)").map_err(spool_failed)?;
+    /// Before any line is carried out, notes the references of those that are cancelled, on hold or not due, and of the proposals
+    /// that lines answer. Blocks on the disk.
+    pub(super) fn look_ahead(&self, lines: FileLines<SpoolReader>) -> Result<(), Problem> {
+        let mut stopped = self.0.prepare("INSERT OR IGNORE INTO stopped VALUES (?, ?)").map_err(spool_failed)?;
+        let mut answered = self.0.prepare("INSERT OR IGNORE INTO answered VALUES (?, ?)").map_err(spool_failed)?;
         for line in lines {
             let line = line.map_err(spool_failed)?;
-            if let Some(reference) = line.reference.filter(|_| line.due != LineDue::Now) {
-                insert
-                    .execute(params![reference, i64::try_from(line.number).unwrap_or(i64::MAX)])
-                    .map_err(spool_failed)?;
+            let (insert, reference) = match line.order {
+                _ if line.due != LineDue::Now => (&mut stopped, line.reference),
+                Ok(LineOrder::Instruction(it)) if matches!(it.action, "accept" | "reject" | "withdraw") => {
+                    (&mut answered, it.counterparty_reference.or(line.reference))
+                }
+                Ok(_) | Err(_) => continue,
+            };
+            if let Some(reference) = reference {
+                let number = i64::try_from(line.number).unwrap_or(i64::MAX);
+                insert.execute(params![reference, number]).map_err(spool_failed)?;
             }
         }
         Ok(())
+    }
+
+    /// The first line that accepts, rejects or withdraws a proposal with this reference.
+    pub(super) fn answered(&self, reference: Option<&str>) -> rusqlite::Result<Option<u64>> {
+        let mut query = self.0.prepare_cached("SELECT line FROM answered WHERE reference = ?")?;
+        query.query_row([reference], |row| Ok(row.get::<_, i64>(0)?.unsigned_abs())).optional()
     }
 
     pub(super) fn stopped(&self, reference: Option<&str>) -> rusqlite::Result<Option<OtherLine>> {

@@ -34,6 +34,9 @@ pub struct LineReport {
     pub status: LineStatus,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) settlement: Option<SettlementView>,
+    /// Known only in a dry run.
+    #[serde(skip)]
+    pub(crate) has_settled_before: bool,
     /// Why it has failed.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub problem: Option<Box<ProblemDetails>>,
@@ -62,7 +65,15 @@ impl LineReport {
     }
 
     pub(super) const fn new(line: u64, reference: Option<String>) -> Self {
-        Self { line, reference, understood: None, status: LineStatus::Understood, settlement: None, problem: None }
+        Self {
+            line,
+            reference,
+            understood: None,
+            status: LineStatus::Understood,
+            settlement: None,
+            has_settled_before: false,
+            problem: None,
+        }
     }
 
     pub(super) fn remark(&mut self, remark: &str) {

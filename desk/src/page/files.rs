@@ -136,6 +136,9 @@ fn state(pass: &UploadPass) -> Markup {
         (None, true) => ("", "being checked"),
         (None, false) => ("open", "settling"),
         (Some(PassEnd::Questions(_)), _) => ("open", "needs an answer"),
+        (Some(PassEnd::Answered { .. }), true) if pass.settled_before > 0 && pass.new_lines() == 0 => {
+            ("settled", "settled before")
+        }
         (Some(PassEnd::Answered { .. }), true) => ("open", "checked, not settled"),
         (Some(PassEnd::Answered { .. }), false) if pass.count(LineStatus::Failed) > 0 => {
             ("failed", "done, with failures")
@@ -171,6 +174,7 @@ fn progress(pass: &UploadPass, lines: u64) -> Markup {
             @for (status, count) in pass.counts.iter().rev() {
                 div { dt { (sentence(status).trim_end_matches('.')) } dd .figure data-count=(status) { (number(count)) } }
             }
+            @if pass.settled_before > 0 { div { dt { "Settled before" } dd .figure data-count="before" { (number(pass.settled_before)) } } }
         }
         @if pass.end.is_none() { progress max=(lines.max(1)) value=(pass.counts.values().sum::<u64>()) aria-label="Lines that are done" {} }
     }
@@ -192,13 +196,15 @@ fn next_step(pass: &UploadPass, path: &str) -> Markup {
                 .actions { button .primary name="action" value="check" { "Read it so" } }
             },
             Some(PassEnd::Answered { .. }) => .actions {
-                @let understood = pass.count(LineStatus::Understood);
-                @if pass.options.dry_run && understood > 0 {
-                    button .primary name="action" value="settle" { "Settle\u{a0}" (number(understood)) "\u{a0}" @if understood == 1 { "line" } @else { "lines" } }
+                @let new = pass.new_lines();
+                @if pass.options.dry_run && pass.count(LineStatus::Understood) > 0 {
+                    button .primary[new > 0] name="action" value="settle" {
+                        @if new == 0 { "Report on each line" } @else { "Settle\u{a0}" (number(new)) "\u{a0}" @if new == 1 { "line" } @else { "lines" } }
+                    }
                 }
                 a #answer .button.primary[!pass.options.dry_run] href={ (path) "/answer" } download { "Download all results" }
                 (again)
-                @if pass.options.dry_run { span .hint { "Nothing has settled yet. Funds are checked when it does." } }
+                @if pass.options.dry_run && new > 0 { span .hint { "The check has settled nothing, and has not looked at funds." } }
             },
             Some(PassEnd::Failed(why)) => { (problem(why)) .actions { (again) a href="/files" { "Drop another file" } } },
             Some(PassEnd::Stopped) => .actions {

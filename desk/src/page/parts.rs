@@ -59,10 +59,12 @@ pub(super) fn sentence(text: &str) -> String {
 }
 
 pub(super) fn problem(problem: &ProblemDetails) -> Markup {
+    // a sentence that quotes a call or an option is for programmers
+    let advice: String = problem.advice.split_inclusive(". ").filter(|sentence| !sentence.contains('`')).collect();
     html! {
         .problem role="alert" {
             p { (sentence(&problem.detail)) }
-            p .hint { (problem.advice) " " a href=(problem.kind) { (problem.code) " " (problem.name) } }
+            p .hint { (advice) " " a href=(problem.kind) { (problem.code) " " (problem.name) } }
         }
     }
 }

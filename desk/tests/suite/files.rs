@@ -82,6 +82,8 @@ fn every_sample_settles() {
         // a proposal is reported as it is at that moment
         found[2] = found[2].replace("settled", "open");
         assert_eq!(found, expected);
+        let again = ["settled", "settled", "settled", "settled", "not due", "settled"];
+        assert_eq!(results(&office, "", instructions).await, again);
         let payments = include_str!("../../../trades/samples/payments.csv");
         assert_eq!(results(&office, "", payments).await, ["settled"; 3]);
         let blotter = include_str!("../../../trades/samples/blotter.csv");

@@ -56,7 +56,22 @@ pub fn page(file: &Path, html: &str) -> anyhow::Result<()> {
 /// # Errors
 /// If the file cannot be written.
 pub fn write(file: &Path, text: &str) -> anyhow::Result<()> {
+    spare_keys(file)?;
     std::fs::write(file, format!("{text}\n")).with_context(|| format!("writing the report to {}", file.display()))
+}
+
+/// Fails if writing this file would destroy a private key.
+pub(crate) fn spare_keys(file: &Path) -> anyhow::Result<()> {
+    const KEY_BYTES_MAX: u64 = 64 * 1024;
+    let is_small = std::fs::metadata(file).is_ok_and(|found| found.is_file() && found.len() <= KEY_BYTES_MAX);
+    let content = is_small.then(|| std::fs::read_to_string(file).ok()).flatten().unwrap_or_default();
+    let is_seed = hex::decode(content.trim_start_matches('\u{feff}').trim()).is_ok_and(|seed| seed.len() == 32);
+    anyhow::ensure!(
+        !is_seed && !content.contains("PRIVATE KEY-----"),
+        "{} holds a key, which would be lost: name another file",
+        file.display()
+    );
+    Ok(())
 }
 
 fn print(report: &Report) {

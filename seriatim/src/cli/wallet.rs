@@ -218,7 +218,10 @@ pub(crate) async fn run(arguments: WalletArguments) -> anyhow::Result<ExitCode> 
     if let (true, Err(fault)) = (as_json, &ended) {
         let detail = fault.chain().find_map(|cause| cause.downcast_ref::<Problem>()).map(json::problem);
         let detail = detail.unwrap_or_else(|| {
-            let mut detail = explain::of_fault(fault).as_ref().map_or_else(|| json!({}), json::catalogue_entry);
+            let mut detail = match fault.downcast_ref::<::desk::FileFault>() {
+                Some(of_file) => json!(of_file.details()),
+                None => explain::of_fault(fault).as_ref().map_or_else(|| json!({}), json::catalogue_entry),
+            };
             detail["message"] = crate::with_causes(fault).into();
             detail
         });
@@ -363,6 +366,7 @@ async fn receipt(
     with_transaction: bool,
     as_json: bool,
 ) -> anyhow::Result<ExitCode> {
+    super::output::spare_keys(output)?;
     let receipt = client.receipt(id).await?;
     let content = if with_transaction {
         let transaction = client.transaction(id, Consistency::Linearizable, true).await?.body;

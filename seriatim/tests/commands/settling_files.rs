@@ -1,6 +1,7 @@
 //! `seriatim wallet settle`.
 
 use std::fs::{self, File};
+use std::io::Read;
 use std::path::Path;
 use std::process::{Command, Output, Stdio};
 
@@ -86,8 +87,14 @@ async fn a_question_a_failed_line_and_a_wrong_output_end_with_an_error() {
         fs::write(wallets.folder.join("pay.csv"), "ref;to;amount\nP-1;bob;1,500 USD\nP-2;nobody;1 USD\n").unwrap();
         let asked = errors(&wallets.failed("alice", "settle pay.csv --output answer.csv"));
         assert!(asked.contains("line 2") && asked.contains("1.5  (--decimal-mark comma)"), "{asked}");
+        let asked: Value = serde_json::from_slice(&wallets.failed("alice", "settle pay.csv --json").stdout).unwrap();
+        let asked = &asked["detail"];
+        assert_eq!(
+            (asked["code"].as_u64(), asked["violations"][0]["field"].as_str()),
+            (Some(431), Some("decimal_mark"))
+        );
         assert!(!wallets.folder.join("answer.csv").exists());
-        for output in ["./pay.csv", "alice.key", "address-book.toml", "missing/answer.csv"] {
+        for output in ["./pay.csv", "alice.key", "bob.key", "address-book.toml", "missing/answer.csv"] {
             wallets.failed("alice", &format!("settle pay.csv --decimal-mark comma --output {output}"));
         }
         assert!(wallets.done("alice", "balance").contains("1000.00"));
@@ -107,6 +114,26 @@ async fn a_file_is_settled_to_its_end_after_the_reader_has_left() {
         drop(settling.stdout.take());
         assert!(settling.wait().unwrap().success());
         assert!(wallets.done("alice", "balance").contains("950.00"));
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_interrupted_file_says_so_and_is_finished_by_the_next_run() {
+    with_wallets(|wallets| {
+        let rows: String = (0..20_000).map(|number| format!("P-{number},bob,0.01 USD\n")).collect();
+        fs::write(wallets.folder.join("pay.csv"), format!("ref,to,amount\n{rows}")).unwrap();
+        let mut command = wallets.command("alice", "settle pay.csv");
+        let mut settling = command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
+        // the rest stays unread, which holds the file up
+        let mut listing = settling.stdout.take().unwrap();
+        listing.read_exact(&mut [0]).unwrap();
+        assert!(errors(&wallets.failed("alice", "settle pay.csv")).contains("another file is being settled"));
+        assert!(Command::new("kill").args(["-INT", &settling.id().to_string()]).status().unwrap().success());
+        let ended = settling.wait_with_output().unwrap();
+        assert!(ended.status.code() == Some(130) && errors(&ended).contains("incomplete"), "{ended:?}");
+        wallets.done("alice", "settle pay.csv");
+        assert!(wallets.done("alice", "balance").contains("800.00"));
     })
     .await;
 }

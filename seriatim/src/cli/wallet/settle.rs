@@ -21,7 +21,8 @@ use futures::{StreamExt, stream};
 use tokio::io::AsyncReadExt;
 use tokio::task::spawn_blocking;
 
-use crate::cli::progress;
+use crate::cli::output::spare_keys;
+use crate::cli::{INTERRUPTED, asked_to_stop, progress};
 
 /// As a desk has it by default.
 const STRATEGY: &str = "shards:4:200";
@@ -72,18 +73,30 @@ pub(super) struct SettlingWallet {
 }
 
 pub(super) async fn run(wallet: SettlingWallet, arguments: SettleArguments) -> anyhow::Result<ExitCode> {
+    if wallet.json && arguments.output.as_deref().is_some_and(is_standard_stream) {
+        bail!("--json and `--output -` both write to standard output: name a file for the answer");
+    }
     let input = open_input(&arguments.file)?;
     if let Some(output) = arguments.output.as_deref().filter(|path| !is_standard_stream(path)) {
         check_output(output, &input, &wallet)?;
     }
     // a desk would wait for ever for a ledger that is down
     wallet.client.position(Consistency::Linearizable).await?;
-    let desk = Desk::open(wallet.client.clone(), desk_options(&wallet, arguments.new_journal)?)?;
+    let desk =
+        Desk::open(wallet.client.clone(), desk_options(&wallet, arguments.new_journal)?).map_err(
+            |fault| match fault {
+                DeskFault::InUse(_) => anyhow!("another file is being settled with this key: wait for its end"),
+                fault => fault.into(),
+            },
+        )?;
     let settled = async {
         let file = desk.spool(chunks(input)).await.with_context(|| format!("reading {}", arguments.file.display()))?;
         desk.until_started().await;
         let run = begin(&desk, &file, &arguments, wallet.json).await?;
-        report(run, &arguments, wallet.json).await
+        tokio::select! {
+            () = asked_to_stop(false) => exit_interrupted(arguments.dry_run),
+            ended = report(run, &arguments, wallet.json) => ended,
+        }
     };
     let mut following = tokio::spawn(Arc::clone(&desk).run());
     tokio::select! {
@@ -91,6 +104,16 @@ pub(super) async fn run(wallet: SettlingWallet, arguments: SettleArguments) -> a
         fault = &mut following => Err(fault?.into()),
         ended = settled => ended,
     }
+}
+
+/// Does not wait for an output that a pager holds up.
+fn exit_interrupted(dry_run: bool) -> ! {
+    let rest = match dry_run {
+        true => "Nothing was settled.",
+        false => "More lines may have settled than they show. Run the same command again: nothing settles twice.",
+    };
+    drop(writeln!(io::stderr(), "\nInterrupted: the results are incomplete. {rest}"));
+    std::process::exit(INTERRUPTED.into())
 }
 
 fn is_standard_stream(path: &Path) -> bool {
@@ -109,17 +132,14 @@ fn open_input(path: &Path) -> anyhow::Result<File> {
     Ok(file)
 }
 
-/// Fails before anything is settled if the answer cannot be written, or would replace a file that this command reads.
+/// Fails before anything is settled if the answer cannot be written, or would replace a key or a file that this command reads.
 fn check_output(output: &Path, input: &File, wallet: &SettlingWallet) -> anyhow::Result<()> {
     let unwritable = || format!("the answer cannot be written to {}", output.display());
     let Ok(existing) = fs::metadata(output) else {
         return File::create_new(output).and_then(|_| fs::remove_file(output)).with_context(unwritable);
     };
-    let read = [
-        (input.metadata(), "the file to settle"),
-        (fs::metadata(&wallet.key_file), "the key"),
-        (fs::metadata(&wallet.address_book), "the address book"),
-    ];
+    spare_keys(output)?;
+    let read = [(input.metadata(), "the file to settle"), (fs::metadata(&wallet.address_book), "the address book")];
     for (other, what) in read {
         if existing.is_file() && other.is_ok_and(|other| (other.dev(), other.ino()) == (existing.dev(), existing.ino()))
         {
@@ -185,13 +205,13 @@ async fn begin(
 ) -> anyhow::Result<FileRun> {
     let SettleArguments { dry_run, decimal_mark, date_order, .. } = *arguments;
     let mut options = FileOptions { dry_run, party: None, decimal_mark, date_order };
-    let may_ask =
-        !json && !is_standard_stream(&arguments.file) && io::stdin().is_terminal() && io::stderr().is_terminal();
+    let may_ask = !is_standard_stream(&arguments.file) && io::stdin().is_terminal() && io::stderr().is_terminal();
     loop {
         let questions = match desk.run_own_file(file.clone(), options.clone()).await {
             Ok(run) => return Ok(run),
+            Err(fault) if json => return Err(anyhow::Error::new(fault).context("nothing was settled")),
             Err(FileFault::Questions(questions)) => questions,
-            Err(fault @ FileFault::Problem(_)) => bail!("nothing was settled: {fault}"),
+            Err(fault) => bail!("nothing was settled: {fault}"),
         };
         if !may_ask {
             bail!("nothing was settled:\n{}", questions.iter().map(question_text).collect::<Vec<_>>().join("\n"));

@@ -222,9 +222,9 @@ async fn a_spreadsheet_of_ten_thousand_trades_is_dropped_and_settles_once() {
             .to_vec();
     file.extend((1..=10_000).flat_map(|number| format!("T-{number};Alice;Bob;2;BOND;1.200,50;USD\r\n").into_bytes()));
     file.extend(b"T-0;Alice;Bbo;2;BOND;1,00;USD\r\n");
-    for name in ["trades.csv", "again.csv"] {
+    for (name, state) in [("trades.csv", "checked, not settled"), ("again.csv", "settled before")] {
         drop_file(&browser, name, &file).await;
-        browser.until("h1", "checked, not settled").await;
+        browser.until("h1", state).await;
         browser.until("#lines", "1200.50 USD").await;
         browser.until("#failed", "bbo").await;
         browser.look(&format!("checked-{name}")).await;
