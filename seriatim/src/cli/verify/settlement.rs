@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 
 use ::node::json;
-use anyhow::{anyhow, ensure};
+use anyhow::{bail, ensure};
 use clap::Args;
 use client::{InvalidProof, ProvedTransaction, SettlementProof, TransactionProof, TrustedNodes};
 use ledger::receipt::ReceiptFault;
@@ -97,13 +97,13 @@ fn checked(arguments: &SettlementProofArguments) -> anyhow::Result<Vec<CheckedTr
     let mut transactions = Vec::new();
     for proof in file.transactions() {
         let id = proof.receipt.record.transaction;
-        let proved = proof.verify(&nodes, &arguments.prover_keys);
-        let proved = proved.map_err(|fault| match fault {
-            InvalidProof::Receipt(ReceiptFault::OtherLedger { .. }) => {
-                anyhow!("the proof is not valid: it is not from a ledger named {:?}", arguments.cluster)
+        let proved = match proof.verify(&nodes, &arguments.prover_keys) {
+            Ok(proved) => proved,
+            Err(InvalidProof::Receipt(ReceiptFault::OtherLedger { .. })) => {
+                bail!("the proof is not valid: it is not from a ledger named {:?}", arguments.cluster)
             }
-            fault => anyhow!("the proof of transaction {id} is not valid: {fault}"),
-        })?;
+            Err(fault) => bail!("the proof of transaction {id} is not valid: {fault}"),
+        };
         ensure!(
             arguments.prover_keys.is_empty() || proved.provers.len() >= usize::from(arguments.require_provers),
             "{} of the named provers proved transaction {id}, but {} are required. If the file was made before they had, download it again",

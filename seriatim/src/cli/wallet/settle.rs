@@ -82,13 +82,10 @@ pub(super) async fn run(wallet: SettlingWallet, arguments: SettleArguments) -> a
     }
     // a desk would wait for ever for a ledger that is down
     wallet.client.position(Consistency::Linearizable).await?;
-    let desk =
-        Desk::open(wallet.client.clone(), desk_options(&wallet, arguments.new_journal)?).map_err(
-            |fault| match fault {
-                DeskFault::InUse(_) => anyhow!("another file is being settled with this key: wait for its end"),
-                fault => fault.into(),
-            },
-        )?;
+    let desk = match Desk::open(wallet.client.clone(), desk_options(&wallet, arguments.new_journal)?) {
+        Err(DeskFault::InUse(_)) => bail!("another file is being settled with this key: wait for its end"),
+        opened => opened?,
+    };
     let settled = async {
         let file = desk.spool(chunks(input)).await.with_context(|| format!("reading {}", arguments.file.display()))?;
         desk.until_started().await;
