@@ -243,11 +243,14 @@ async fn run(options: SimulationOptions, kept: &RunArtifacts) -> SeedReport {
     let network = SimNetwork::new(&world);
     let history = Recorder::new(&world, &kept.journal);
     let observations = Observations::new(&world, &history);
-    let cluster = SimCluster::new(&world, &network, &observations, draw_cluster(&world, &options));
+    let drawn = draw_cluster(&world, &options);
+    let protocol = drawn.protocol;
+    let cluster = SimCluster::new(&world, &network, &observations, drawn);
     cluster.found().await;
     let provers = Provers::new(&world, &network, &cluster);
     provers.start_all().await;
-    let market = WorkloadMarket::new(&world, Arc::new(NodeClock::right(&world)), cluster.identity());
+    let market =
+        WorkloadMarket::new(&world, Arc::new(NodeClock::right(&world)), cluster.identity()).for_protocol(protocol);
     let market = if cluster.forgets() { market.with_validity(FORGOTTEN_VALIDITY) } else { market };
     let client = |number: u64| SimClient::new(number, &world, &network, &cluster, &history, &market, options.bug);
     let clients: Vec<SimClient> = (1..=world.between(CLIENTS)).map(client).collect();

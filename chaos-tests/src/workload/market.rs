@@ -5,6 +5,7 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
 use ledger::check::LedgerIdentity;
+use ledger::protocol::Protocol;
 use ledger::signature::SigningKey;
 use ledger::transaction::SeenHead;
 use ledger::{
@@ -40,6 +41,7 @@ pub struct WorkloadMarket {
     pub(super) identity: LedgerIdentity,
     /// How long most transactions stay valid.
     pub(super) validity: Duration,
+    pub(super) has_references: bool,
     pub(super) keys: Arc<Vec<SigningKey>>,
     pub(super) assets: Arc<Vec<AssetType>>,
     registers: Arc<Vec<SigningKey>>,
@@ -85,6 +87,7 @@ impl WorkloadMarket {
             clock,
             identity,
             validity: VALIDITY,
+            has_references: true,
             keys: Arc::new(keys),
             assets: Arc::new(assets),
             registers: Arc::new((0..REGISTERS).map(|_| SigningKey::from_seed(dice.key_seed())).collect()),
@@ -97,6 +100,12 @@ impl WorkloadMarket {
     #[must_use]
     pub fn with_validity(self, validity: Duration) -> Self {
         Self { validity, ..self }
+    }
+
+    /// The same market for a ledger that has this protocol version, and perhaps never a later one.
+    #[must_use]
+    pub fn for_protocol(self, protocol: Protocol) -> Self {
+        Self { has_references: protocol >= Protocol::NOTES, ..self }
     }
 
     fn known(&self) -> MutexGuard<'_, MarketState> {

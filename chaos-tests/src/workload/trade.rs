@@ -150,7 +150,7 @@ impl WorkloadMarket {
 
     fn transfer(&self) -> Option<Body> {
         let (origin, position) = self.some_position()?;
-        Some(referenced(self.pay(origin, position, self.some_other(position.owner)), ReferenceTarget::Payment(0)))
+        Some(self.referenced(self.pay(origin, position, self.some_other(position.owner)), ReferenceTarget::Payment(0)))
     }
 
     /// Pays a part of a position to this party, and returns the rest to its owner.
@@ -206,7 +206,7 @@ impl WorkloadMarket {
             terms: vec![TermsEntry { action: TermsAction::Propose, terms }],
             ..Movements::default()
         };
-        Some(referenced(self.body(vec![payer], Intent::Movements(movements)), ReferenceTarget::Terms(0)))
+        Some(self.referenced(self.body(vec![payer], Intent::Movements(movements)), ReferenceTarget::Terms(0)))
     }
 
     /// Accepts a proposal and settles it: the payer of the second leg signs and spends a position.
@@ -302,6 +302,16 @@ impl WorkloadMarket {
         }
     }
 
+    fn referenced(&self, mut body: Body, target: ReferenceTarget) -> Body {
+        let is_due = self.has_references && body.nonce.is_multiple_of(REFERENCED_EVERY);
+        if let Some(&party) = body.signers.first().filter(|_| is_due) {
+            let reference =
+                format!("R-{}", body.nonce % REFERENCES).parse().expect("a letter and digits are a reference");
+            body.notes.push(Note::Reference { party, reference, target });
+        }
+        body
+    }
+
     /// A time from now on, by the client's own clock, which is correct.
     fn time_in(&self, time: Duration) -> LogTime {
         let millis = u64::try_from(time.as_millis()).unwrap_or(u64::MAX);
@@ -319,14 +329,6 @@ impl WorkloadMarket {
         transaction.signatures.fill(Signature::from_bytes([7; 64]));
         transaction
     }
-}
-
-fn referenced(mut body: Body, target: ReferenceTarget) -> Body {
-    if let Some(&party) = body.signers.first().filter(|_| body.nonce.is_multiple_of(REFERENCED_EVERY)) {
-        let reference = format!("R-{}", body.nonce % REFERENCES).parse().expect("a letter and digits are a reference");
-        body.notes.push(Note::Reference { party, reference, target });
-    }
-    body
 }
 
 fn spend(origin: Origin, position: Position) -> Input {
