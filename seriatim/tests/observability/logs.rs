@@ -19,7 +19,7 @@ fn every_line_of_a_log_in_json_is_an_object_with_time_level_and_message() {
 
     let files = fs::read_dir(directory.path()).unwrap().map(|entry| entry.unwrap().path());
     let logs: Vec<_> = files.filter(|path| path.extension().is_some_and(|ending| ending == "log")).collect();
-    assert_eq!(logs.len(), 3, "{logs:?}");
+    assert_eq!(logs.len(), 4, "{logs:?}");
     for log in logs {
         let text = fs::read_to_string(&log).unwrap();
         assert!(!text.is_empty(), "{log:?}");
