@@ -389,6 +389,12 @@ impl Client {
         (position, Arc::clone(node.expect("the constructor refuses an empty list")))
     }
 
+    /// Which endpoint new calls go to, counted from 0. It changes when a node fails, and when a [`crate::Submitter`] finds the leader.
+    #[must_use]
+    pub fn endpoint_in_use(&self) -> usize {
+        self.endpoint().0 % self.shared.endpoints.len()
+    }
+
     /// The number of endpoints.
     pub(crate) fn endpoints(&self) -> u32 {
         u32::try_from(self.shared.endpoints.len()).unwrap_or(u32::MAX)

@@ -84,6 +84,7 @@ impl Desk {
         let start = followed.clone();
         self.journal.run(move |tables| tables.set_followed(&start)).await.map_err(of_journal)?;
         let mut events = self.events_after(followed).await?.ready_chunks(BATCHES_MAX);
+        let endpoint = self.client.endpoint_in_use();
         followed.head.iter().for_each(|head| self.pulse.saw(head));
         self.reached.send_replace(followed.head.map_or(0, |head| head.batch));
         self.is_own_ledger.send_replace(true);
@@ -117,6 +118,10 @@ impl Desk {
             }
             followed.head = Some(head);
             self.reached.send_replace(head.batch);
+            // instructions have moved to the leader, which knows of a commit some milliseconds before the others
+            if self.client.endpoint_in_use() != endpoint {
+                return Ok(());
+            }
         }
     }
 
