@@ -1,18 +1,22 @@
 //! Sums of what a party holds. A party that only receives has a position for every payment, so its sums can take seconds.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
 
-use client::{Consistency, Total};
+use client::{Consistency, Total, Watch};
+use futures::StreamExt;
 use ledger::view::LiveOutput;
-use ledger::{AssetType, Contract, LogTime, Party, Sequence};
-use proto::Problem;
-use tokio::time::Instant;
+use ledger::{Allocation, AssetType, Contract, LogTime, OutputId, Party, Quantity, Sequence};
+use proto::{Problem, ProblemKind};
+use tokio::time::{Instant, timeout};
 
 use crate::desk::Desk;
 
-/// So many outputs are read while a screen waits.
-const PROMPT_OUTPUTS: u32 = 1_000;
+/// Outputs in one answer of a node. A screen waits for only one.
+const PAGE_OUTPUTS: u32 = 1_000;
+/// How long a node may send no update that it has.
+const SILENCE_MAX: Duration = Duration::from_secs(5);
 /// The pause after a count is this many times as long as the count, so that an open page takes little from the instructions.
 const PAUSE_FACTOR: u32 = 9;
 
@@ -26,21 +30,54 @@ pub(crate) struct HeldAsset {
 
 pub(crate) type HeldAssets = BTreeMap<AssetType, HeldAsset>;
 
-pub(crate) fn sums_of(outputs: &[LiveOutput]) -> HeldAssets {
-    let mut assets = HeldAssets::new();
-    for output in outputs {
+/// Sums of live outputs. Of a position it keeps only 16 bytes, because there may be millions.
+#[derive(Debug, Default)]
+struct HoldingTally {
+    /// Half of each identifier, which is a hash.
+    positions: BTreeSet<u128>,
+    /// The sum and the number of each asset's positions.
+    free: BTreeMap<AssetType, (Total, usize)>,
+    allocations: BTreeMap<OutputId, Allocation>,
+}
+
+impl HoldingTally {
+    /// Changes nothing if the output is known to be live, or spent, already.
+    fn set_live(&mut self, output: &LiveOutput, is_live: bool) {
         match output.contract {
-            Contract::Position(position) => assets.entry(position.asset).or_default().free.add(position.quantity),
-            Contract::Allocation(locked) => {
-                let held = assets.entry(locked.asset).or_default();
-                let (first, last) = held.until.unwrap_or((locked.expires_at, locked.expires_at));
-                held.until = Some((first.min(locked.expires_at), last.max(locked.expires_at)));
-                held.locked.add(locked.quantity);
+            Contract::Position(position) => {
+                let key = u128::from_le_bytes(*output.id.as_bytes().first_chunk().expect("an identifier has 32 bytes"));
+                let (sum, count) = self.free.entry(position.asset).or_default();
+                if is_live && self.positions.insert(key) {
+                    sum.add(position.quantity);
+                    *count += 1;
+                } else if !is_live && self.positions.remove(&key) {
+                    sum.add(Quantity::new(-position.quantity.minor_units()));
+                    *count -= 1;
+                }
             }
+            Contract::Allocation(locked) if is_live => _ = self.allocations.insert(output.id, locked),
+            Contract::Allocation(_) => _ = self.allocations.remove(&output.id),
             Contract::Grant(_) => {}
         }
     }
-    assets
+
+    fn with(mut self, outputs: &[LiveOutput]) -> Self {
+        outputs.iter().for_each(|output| self.set_live(output, true));
+        self
+    }
+
+    fn sums(self) -> HeldAssets {
+        let free = self.free.into_iter().filter(|(_, (_, count))| *count > 0);
+        let mut assets: HeldAssets =
+            free.map(|(asset, (free, _))| (asset, HeldAsset { free, ..HeldAsset::default() })).collect();
+        for locked in self.allocations.into_values() {
+            let held = assets.entry(locked.asset).or_default();
+            let (first, last) = held.until.unwrap_or((locked.expires_at, locked.expires_at));
+            held.until = Some((first.min(locked.expires_at), last.max(locked.expires_at)));
+            held.locked.add(locked.quantity);
+        }
+        assets
+    }
 }
 
 /// The sums that can be shown without waiting. They are never partial.
@@ -56,7 +93,7 @@ pub(crate) enum KnownSums {
 #[derive(Debug, Default)]
 pub(crate) struct HoldingCounts {
     by_party: Mutex<BTreeMap<Party, PartyCounts>>,
-    /// One count at a time, because it has all outputs in memory.
+    /// One count at a time.
     turn: tokio::sync::Mutex<()>,
 }
 
@@ -82,14 +119,37 @@ impl HoldingCounts {
 }
 
 impl Desk {
+    /// What a party holds at one moment. Later pages may show later heads, so the updates between the first and the last are applied.
+    pub(crate) async fn sums(&self, party: &Party) -> Result<HeldAssets, Problem> {
+        let mut page = self.client.holdings(party, None, PAGE_OUTPUTS, Consistency::Linearizable).await?;
+        let (mut tally, mut batch) = (HoldingTally::default().with(&page.outputs), page.head.batch);
+        while let Some(after) = page.next {
+            page =
+                self.client.holdings(party, Some(&after), PAGE_OUTPUTS, Consistency::AtLeast(page.head.size)).await?;
+            tally = tally.with(&page.outputs);
+        }
+        if batch < page.head.batch {
+            let watch = Watch { from_batch: batch + 1, parties: vec![*party], with_records: false };
+            let mut updates = self.client.updates(&watch).await?;
+            while batch < page.head.batch {
+                let silent = || Err(Problem::new(ProblemKind::StaleRead, "the node sends no updates"));
+                let update = timeout(SILENCE_MAX, updates.next()).await.ok().flatten().unwrap_or_else(silent)?;
+                tally = tally.with(&update.created);
+                update.consumed.iter().for_each(|consumed| tally.set_live(&consumed.output, false));
+                batch = update.head.batch;
+            }
+        }
+        Ok(tally.sums())
+    }
+
     /// Begins a count in the background if one is needed and due.
     pub(crate) async fn known_sums(self: &Arc<Self>, party: &Party) -> Result<KnownSums, Problem> {
         let size = self.pulse.size();
-        let page = self.client.holdings(party, None, PROMPT_OUTPUTS, Consistency::AtLeast(size)).await?;
+        let page = self.client.holdings(party, None, PAGE_OUTPUTS, Consistency::AtLeast(size)).await?;
         let mut by_party = self.holding_counts.lock();
         if page.next.is_none() {
             by_party.remove(party);
-            return Ok(KnownSums::Current(Arc::new(sums_of(&page.outputs))));
+            return Ok(KnownSums::Current(Arc::new(HoldingTally::default().with(&page.outputs).sums())));
         }
         let counts = by_party.entry(*party).or_insert(PartyCounts { last: None, next_at: Some(Instant::now()) });
         let known = match counts.last.clone() {
@@ -106,7 +166,7 @@ impl Desk {
     async fn count_holdings(self: Arc<Self>, party: Party) {
         let _turn = self.holding_counts.turn.lock().await;
         let (began, size, time) = (Instant::now(), self.pulse.size(), self.client.now());
-        let sums = self.client.holdings_at_once(&party).await.map(|outputs| Arc::new(sums_of(&outputs)));
+        let sums = self.sums(&party).await.map(Arc::new);
         if let Some(counts) = self.holding_counts.lock().get_mut(&party) {
             counts.next_at = Some(Instant::now());
             // the screen itself says so if no node answers
@@ -115,5 +175,32 @@ impl Desk {
                 counts.next_at = Some(Instant::now() + began.elapsed() * PAUSE_FACTOR);
             }
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #![expect(clippy::unwrap_used, reason = "tests")]
+
+    use ledger::view::Place;
+    use ledger::{Origin, Position, TransactionId};
+
+    use super::*;
+
+    #[test]
+    fn an_update_counts_once_whether_or_not_a_page_has_shown_it() {
+        let owner = Party::from_bytes([1; 32]);
+        let output = |index, symbol: &str, units| {
+            let asset = AssetType { symbol: symbol.parse().unwrap(), issuer: owner };
+            let contract = Contract::Position(Position { asset, owner, quantity: Quantity::new(units) });
+            let origin = Origin { transaction: TransactionId::from_bytes([2; 32]), index };
+            let place = Place { sequence: Sequence::default(), index };
+            LiveOutput { id: OutputId::from_bytes([u8::try_from(index).unwrap(); 32]), origin, place, contract }
+        };
+        let (kept, spent, unseen, new) =
+            (output(0, "USD", 1), output(1, "USD", 20), output(2, "EUR", 300), output(3, "USD", 4_000));
+        let mut tally = HoldingTally::default().with(&[kept, spent, new]).with(&[new]);
+        [spent, unseen].iter().for_each(|output| tally.set_live(output, false));
+        assert_eq!(tally.sums().values().map(|held| held.free.to_string()).collect::<Vec<_>>(), ["4001"]);
     }
 }

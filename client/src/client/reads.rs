@@ -1,14 +1,13 @@
 //! Reads: transactions, receipts, heads, holdings, updates.
 
 use seams::compiled_once;
-use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
 use futures::StreamExt;
 use futures::stream::BoxStream;
 use ledger::view::LiveOutput;
-use ledger::{Hash, Head, OutputId, Party, Receipt, Sequence, SignedHead, TermsId, TransactionId};
+use ledger::{Hash, Head, Party, Receipt, Sequence, SignedHead, TermsId, TransactionId};
 use proto::convert::{self, Consistency, Holdings, Proposal, Proposals, TermsStatus, TransactionStatus, Update};
 use proto::{Problem, ProblemKind, wire};
 use tokio::time::{Instant, timeout};
@@ -163,41 +162,12 @@ impl Client {
     /// If no node answers in time.
     #[compiled_once]
     pub async fn all_holdings(&self, owner: &Party) -> Result<Vec<LiveOutput>, Problem> {
-        Ok(self.pages_of(owner).await?.0)
-    }
-
-    /// All live outputs of an owner at one moment, so that they can be summed up while the owner settles.
-    ///
-    /// # Errors
-    /// If no node answers in time.
-    #[compiled_once]
-    pub async fn holdings_at_once(&self, owner: &Party) -> Result<Vec<LiveOutput>, Problem> {
-        let (outputs, first, last) = self.pages_of(owner).await?;
-        if first == last {
-            return Ok(outputs);
-        }
-        let mut live: BTreeMap<OutputId, LiveOutput> = outputs.into_iter().map(|output| (output.id, output)).collect();
-        let mut updates =
-            self.updates(&Watch { from_batch: first + 1, parties: vec![*owner], with_records: false }).await?;
-        loop {
-            let silent = || Err(Problem::new(ProblemKind::StaleRead, "the node sends no updates"));
-            let update = timeout(self.silence_max(), updates.next()).await.ok().flatten().unwrap_or_else(silent)?;
-            live.extend(update.created.into_iter().map(|output| (output.id, output)));
-            update.consumed.iter().for_each(|consumed| _ = live.remove(&consumed.output.id));
-            if update.head.batch >= last {
-                return Ok(live.into_values().collect());
-            }
-        }
-    }
-
-    /// The outputs of all pages, and the batches that the first and the last page reflect.
-    async fn pages_of(&self, owner: &Party) -> Result<(Vec<LiveOutput>, u64, u64), Problem> {
         const PAGE_OUTPUTS: u32 = 1_000;
         let mut page = self.holdings(owner, None, PAGE_OUTPUTS, Consistency::Linearizable).await?;
-        let (mut outputs, first) = (Vec::new(), page.head.batch);
+        let mut outputs = Vec::new();
         loop {
             outputs.extend(page.outputs);
-            let Some(after) = page.next else { return Ok((outputs, first, page.head.batch.max(first))) };
+            let Some(after) = page.next else { return Ok(outputs) };
             page = self.holdings(owner, Some(&after), PAGE_OUTPUTS, Consistency::AtLeast(page.head.size)).await?;
         }
     }

@@ -12,7 +12,7 @@ use utoipa::ToSchema;
 use super::guard::{JsonBody, MayAdminister, MaySee};
 use super::{Answered, DeskState};
 use crate::desk::Desk;
-use crate::holdings::{HeldAsset, sums_of};
+use crate::holdings::HeldAsset;
 use crate::settle::Principal;
 
 /// A party that the desk knows by name.
@@ -110,9 +110,9 @@ pub(super) async fn get_balances(
     _: MaySee,
     PathParameter(party): PathParameter,
 ) -> Answered<Vec<BalanceView>> {
-    let outputs = desk.client.holdings_at_once(&desk.names.party("party", &party)?).await?;
+    let sums = desk.sums(&desk.names.party("party", &party)?).await?;
     let mut balances = Vec::new();
-    for (asset, HeldAsset { free, locked, .. }) in sums_of(&outputs) {
+    for (asset, HeldAsset { free, locked, .. }) in sums {
         balances.push(BalanceView {
             free: desk.amount_text(&asset, free).await?,
             locked: desk.amount_text(&asset, locked).await?,
