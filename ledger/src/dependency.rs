@@ -164,7 +164,7 @@ impl Dependencies {
 }
 
 /// The kind of access to an output. Terms count as outputs, too: settling consumes them, because they settle only once, and
-/// proposing references them, because they must not have settled.
+/// proposing references them, because they must not have settled. A note is consumed by each transaction that has it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum AccessKind {
     Reference,
@@ -177,7 +177,8 @@ fn accesses(effects: &Effects) -> impl Iterator<Item = (AccessKind, &[u8; 32])> 
     let consumed = effects.consumed.iter().map(|(id, _)| (AccessKind::Consume, id.as_bytes()));
     let settled = effects.settled.iter().map(|terms| (AccessKind::Consume, terms.as_bytes()));
     let created = effects.created.iter().map(|(id, _)| (AccessKind::Create, id.as_bytes()));
-    needed.chain(consumed).chain(settled).chain(created)
+    let noted = effects.noted.iter().map(|note| (AccessKind::Consume, note.as_bytes()));
+    needed.chain(consumed).chain(settled).chain(noted).chain(created)
 }
 
 /// The accesses to each output so far. The hash table holds only indexes into a list. Most outputs are named once, and a table
@@ -361,5 +362,12 @@ mod tests {
     fn an_empty_batch_has_no_levels() {
         let dependencies = analyse("");
         assert_eq!((dependencies.width(), dependencies.critical_path(), dependencies.levels().len()), (0, vec![], 0));
+    }
+
+    #[test]
+    fn transactions_with_the_same_note_are_linked() {
+        let noted = Effects { noted: vec![crate::NoteId::from_bytes([1; 32])], ..Effects::default() };
+        let [one, other] = [2, 3].map(|byte| (TransactionId::from_bytes([byte; 32]), &noted));
+        assert_eq!(Dependencies::of(&[one, other]).levels().len(), 2);
     }
 }
