@@ -44,6 +44,15 @@ pub(crate) struct ReceiptArguments {
     /// File with the receipt, as bytes, in hexadecimal or as JSON; - reads standard input
     #[arg(value_name = "FILE")]
     file: PathBuf,
+    #[command(flatten)]
+    trust: NodeTrustArguments,
+    /// Print JSON instead of text
+    #[arg(long)]
+    json: bool,
+}
+
+#[derive(Debug, Args)]
+struct NodeTrustArguments {
     /// The ledger's name
     #[arg(long, value_name = "NAME")]
     cluster: String,
@@ -53,9 +62,6 @@ pub(crate) struct ReceiptArguments {
     /// How many of these nodes must have signed the head [default: a majority of them]
     #[arg(long, value_name = "COUNT")]
     require: Option<usize>,
-    /// Print JSON instead of text
-    #[arg(long)]
-    json: bool,
 }
 
 pub(crate) async fn run(command: VerifyCommand) -> anyhow::Result<ExitCode> {
@@ -72,15 +78,15 @@ fn receipt(arguments: &ReceiptArguments) -> anyhow::Result<ExitCode> {
     let content = content_of(&arguments.file)?;
     let receipt: Receipt = decoded(&content, &arguments.file, "receipt")?;
     let transaction = transaction_in(&content, &receipt)?;
-    let cluster = ClusterId::of_name(&arguments.cluster);
-    let required = arguments.require.unwrap_or(arguments.node_keys.len() / 2 + 1);
-    let verdict = receipt.verify(&cluster, &arguments.node_keys, required);
+    let cluster = ClusterId::of_name(&arguments.trust.cluster);
+    let required = arguments.trust.require.unwrap_or(arguments.trust.node_keys.len() / 2 + 1);
+    let verdict = receipt.verify(&cluster, &arguments.trust.node_keys, required);
     let events = transaction
         .filter(|_| verdict.is_ok())
         .map(|transaction| receipt.record.events(&transaction))
         .unwrap_or_default();
-    let signatures = receipt.head.signers_among(&arguments.node_keys);
-    let trusted = arguments.node_keys.len();
+    let signatures = receipt.head.signers_among(&arguments.trust.node_keys);
+    let trusted = arguments.trust.node_keys.len();
     if arguments.json {
         let view = json!({
             "valid": verdict.is_ok(),
@@ -94,7 +100,7 @@ fn receipt(arguments: &ReceiptArguments) -> anyhow::Result<ExitCode> {
         });
         println!("{view:#}");
     } else if verdict.is_ok() {
-        println!("{}", proved(&receipt, &arguments.cluster, signatures, trusted));
+        println!("{}", proved(&receipt, &arguments.trust.cluster, signatures, trusted));
         if !events.is_empty() {
             println!("  with amounts in minor units:");
         }

@@ -12,7 +12,7 @@ use ledger::receipt::ReceiptFault;
 use ledger::{ClusterId, Party, SettlementEvent, SettlementReference};
 use serde_json::{Value, json};
 
-use super::{proved, read};
+use super::{NodeTrustArguments, proved, read};
 use crate::cli::wallet::naming::Naming;
 
 /// Check a settlement's proof: its receipts, and the attestations of its batches
@@ -33,15 +33,8 @@ pub(crate) struct SettlementProofArguments {
     /// Show only the settlement with this reference; a transaction may carry hundreds
     #[arg(long, allow_hyphen_values = true)]
     reference: Option<SettlementReference>,
-    /// The ledger's name
-    #[arg(long, value_name = "NAME")]
-    cluster: String,
-    /// Key of a node that you trust; repeat for several
-    #[arg(long = "node-key", value_name = "KEY", required = true, value_delimiter = ',')]
-    node_keys: Vec<Party>,
-    /// How many of these nodes must have signed [default: a majority of them]
-    #[arg(long, value_name = "COUNT")]
-    require: Option<usize>,
+    #[command(flatten)]
+    trust: NodeTrustArguments,
     /// Key of a prover that you trust; repeat for several. Without one, only the receipts are checked
     #[arg(long = "prover-key", value_name = "KEY", value_delimiter = ',')]
     prover_keys: Vec<Party>,
@@ -91,16 +84,16 @@ fn checked(arguments: &SettlementProofArguments) -> anyhow::Result<Vec<CheckedTr
         records().all(|record| record.outcome.is_committed()),
         "the proof is not valid: one of its transactions was rejected"
     );
-    let keys: Vec<Party> = BTreeSet::from_iter(arguments.node_keys.iter().copied()).into_iter().collect();
-    let required = arguments.require.unwrap_or(keys.len() / 2 + 1);
-    let nodes = TrustedNodes { cluster: ClusterId::of_name(&arguments.cluster), keys, required };
+    let keys: Vec<Party> = BTreeSet::from_iter(arguments.trust.node_keys.iter().copied()).into_iter().collect();
+    let required = arguments.trust.require.unwrap_or(keys.len() / 2 + 1);
+    let nodes = TrustedNodes { cluster: ClusterId::of_name(&arguments.trust.cluster), keys, required };
     let mut transactions = Vec::new();
     for proof in file.transactions() {
         let id = proof.receipt.record.transaction;
         let proved = match proof.verify(&nodes, &arguments.prover_keys) {
             Ok(proved) => proved,
             Err(InvalidProof::Receipt(ReceiptFault::OtherLedger { .. })) => {
-                bail!("the proof is not valid: it is not from a ledger named {:?}", arguments.cluster)
+                bail!("the proof is not valid: it is not from a ledger named {:?}", arguments.trust.cluster)
             }
             Err(fault) => bail!("the proof of transaction {id} is not valid: {fault}"),
         };
@@ -143,7 +136,10 @@ fn view(CheckedTransaction { proof, proved, events }: &CheckedTransaction) -> Va
 
 fn print(arguments: &SettlementProofArguments, transaction: &CheckedTransaction) {
     let CheckedTransaction { proof, proved: checked, events } = transaction;
-    println!("{}", proved(&proof.receipt, &arguments.cluster, checked.signatures, arguments.node_keys.len()));
+    println!(
+        "{}",
+        proved(&proof.receipt, &arguments.trust.cluster, checked.signatures, arguments.trust.node_keys.len())
+    );
     match arguments.prover_keys.len() {
         0 => println!("  not checked: whether a prover has proved its batch. To check it, give --prover-key"),
         named => println!("  in a batch that {} of the {named} named provers proved", checked.provers.len()),
