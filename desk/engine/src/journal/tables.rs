@@ -17,9 +17,10 @@ use crate::error::DeskFault;
 use crate::record::SettlementRecord;
 
 /// The version of the tables and of the encodings in them.
-const FORMAT: i64 = 1;
+const FORMAT: i64 = 2;
 
-const TABLES: &str = "
+/// The tables of format 1.
+const TABLES_1: &str = "
     -- each event with the settlement after it; `status` is null once a later event has followed
     CREATE TABLE events (position INTEGER PRIMARY KEY, terms BLOB, status TEXT, time INTEGER NOT NULL, record BLOB NOT NULL);
     CREATE INDEX events_by_terms ON events (terms) WHERE terms IS NOT NULL;
@@ -33,6 +34,10 @@ const TABLES: &str = "
     CREATE TABLE counted (asset BLOB PRIMARY KEY) WITHOUT ROWID;
     CREATE TABLE followed (one INTEGER PRIMARY KEY, head BLOB, parties BLOB);
     INSERT INTO followed VALUES (1, NULL, NULL);
+";
+
+/// What format 2 adds to them.
+const TABLES_2: &str = "
 ";
 
 /// How far the journal has followed the ledger, and for whom.
@@ -66,7 +71,9 @@ pub(super) fn open(disk: &dyn DeskDisk, path: &Path) -> Result<(SharedDatabase, 
         let connection = database.lock().unwrap_or_else(PoisonError::into_inner);
         connection.set_prepared_statement_cache_capacity(64);
         match connection.query_row("PRAGMA user_version", [], |row| row.get(0))? {
-            0 => connection.execute_batch(&format!("BEGIN; {TABLES} PRAGMA user_version = {FORMAT}; COMMIT;"))?,
+            0 => connection
+                .execute_batch(&format!("BEGIN; {TABLES_1} {TABLES_2} PRAGMA user_version = {FORMAT}; COMMIT;"))?,
+            1 => connection.execute_batch(&format!("BEGIN; {TABLES_2} PRAGMA user_version = {FORMAT}; COMMIT;"))?,
             FORMAT => {}
             other => return Ok(Err(other)),
         }
