@@ -62,7 +62,7 @@ pub use metrics::Metrics;
 pub use model::{Cost, CostModel, CostModelFault, WorkClock};
 pub use outbox::{Outbox, OutboxDisk, OutboxFault};
 pub use plan::{PlanBounds, SplitPlan};
-pub use request::{Kept, Request, Settled, Settlement, Unsettled};
+pub use request::{Kept, ReferencePair, Request, Settled, Settlement, Unsettled};
 pub use scope::{AssetScope, StrategyOwner};
 
 /// The most open transactions of one queue, where nothing else bounds them: more would only wait in the node.
@@ -86,6 +86,14 @@ pub trait Strategy: Send + Sync + Debug + 'static {
     fn settle_as(&self, _request: Request, _reference: SettlementReference) -> Settlement {
         let (reply, settlement) = Settlement::pending();
         reply.respond(Err(Unsettled::Unsupported("give references")), None);
+        settlement
+    }
+
+    /// As [`Self::settle_as`], with two references, of which neither may have been used. A payment has room for only one, so
+    /// it is made by settling its terms, and their nonce has to be new.
+    fn settle_as_pair(&self, _request: Request, _references: ReferencePair) -> Settlement {
+        let (reply, settlement) = Settlement::pending();
+        reply.respond(Err(Unsettled::Unsupported("give two references")), None);
         settlement
     }
 

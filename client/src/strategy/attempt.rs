@@ -155,8 +155,12 @@ impl TransactionSender {
             transaction.under_grant(grant);
         }
         for item in &draft.items {
-            item.request.add_to(&item.legs, &mut transaction);
-            if let Some(reference) = &item.reference {
+            if item.second_reference.is_some() && item.request.payment().is_some() {
+                transaction.settle(item.request.terms(), &[]);
+            } else {
+                item.request.add_to(&item.legs, &mut transaction);
+            }
+            for reference in item.references() {
                 transaction.reference(party, reference.clone());
             }
         }
@@ -256,9 +260,9 @@ impl Draft {
         {
             return AttemptResult::ItemFailed(item, rejection);
         }
-        let mut with_note = self.items.iter().enumerate().filter(|(_, item)| item.reference.is_some());
+        let mut with_note = self.items.iter().enumerate().flat_map(|(at, item)| item.references().map(move |_| at));
         if let Rejection::NoteRepeated { note, .. } = &rejection
-            && let Some((item, _)) = with_note.nth(usize::from(*note))
+            && let Some(item) = with_note.nth(usize::from(*note))
         {
             return AttemptResult::ItemFailed(item, rejection);
         }

@@ -10,7 +10,7 @@ use super::attempt::TransactionSender;
 use super::engine::SharedFunds;
 use super::funds::Stock;
 use super::metrics::Metrics;
-use super::request::{Item, Request, Settlement};
+use super::request::{Item, ReferencePair, Request, Settlement};
 use super::{Strategy, StrategyOptions};
 
 /// Passes requests to a strategy's task, and shows the state that the task shares.
@@ -34,10 +34,11 @@ impl RequestIntake {
         (Self { sender, funds, requests, permits: options.permits() }, arrivals)
     }
 
-    fn begin(&self, request: Request, reference: Option<SettlementReference>) -> Settlement {
+    fn begin(&self, request: Request, [reference, second]: [Option<SettlementReference>; 2]) -> Settlement {
         let (item, settlement) = Item::new(request, reference, &self.sender.party(), &self.permits);
         self.sender.metrics.count_request(item.is_some());
-        if let Some(item) = item {
+        if let Some(mut item) = item {
+            item.second_reference = second;
             // if the task is gone, dropping the item ends its future with an error
             let _sent = self.requests.send(item);
         }
@@ -47,11 +48,15 @@ impl RequestIntake {
 
 impl Strategy for RequestIntake {
     fn settle(&self, request: Request) -> Settlement {
-        self.begin(request, None)
+        self.begin(request, [None, None])
     }
 
     fn settle_as(&self, request: Request, reference: SettlementReference) -> Settlement {
-        self.begin(request, Some(reference))
+        self.begin(request, [Some(reference), None])
+    }
+
+    fn settle_as_pair(&self, request: Request, references: ReferencePair) -> Settlement {
+        self.begin(request, [Some(references.first), Some(references.second)])
     }
 
     fn stocks(&self) -> BTreeMap<AssetType, Stock> {

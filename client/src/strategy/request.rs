@@ -38,6 +38,25 @@ pub enum Request {
     Settle(Proposal),
 }
 
+/// Two references of a party for one request, such as that of a trade and that of its own instruction. Events show them in
+/// this order.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct ReferencePair {
+    /// The first reference.
+    pub first: SettlementReference,
+    /// Another one.
+    pub second: SettlementReference,
+}
+
+impl ReferencePair {
+    /// The pair of these references.
+    #[must_use]
+    pub const fn new(first: SettlementReference, second: SettlementReference) -> Self {
+        Self { first, second }
+    }
+}
+
 /// A request that was carried out.
 #[derive(Debug, Clone)]
 pub struct Settled {
@@ -301,6 +320,7 @@ pub(super) enum QueueKind {
 pub(super) struct Item {
     pub(super) request: Request,
     pub(super) reference: Option<SettlementReference>,
+    pub(super) second_reference: Option<SettlementReference>,
     pub(super) legs: Vec<u16>,
     pub(super) needs: Vec<(AssetType, Quantity)>,
     pub(super) arrived: tokio::time::Instant,
@@ -349,6 +369,7 @@ impl Item {
                     Some(Self {
                         request,
                         reference,
+                        second_reference: None,
                         legs,
                         needs,
                         arrived,
@@ -366,6 +387,10 @@ impl Item {
                 (None, settlement)
             }
         }
+    }
+
+    pub(super) fn references(&self) -> impl Iterator<Item = &SettlementReference> {
+        self.reference.iter().chain(&self.second_reference)
     }
 
     /// The quantity that it needs of its first asset; zero if it needs nothing.

@@ -26,6 +26,8 @@ pub use answer::AnswerWriter;
 pub use conventions::{DateOrder, DecimalMark, FileQuestion, QuestionReading, ReadingOptions};
 pub use date::CalendarDay;
 pub use fault::{LineFault, UnreadableFile};
-pub use line::{FileLine, LineDue, LineOrder, TradeScope, WrittenAmount, WrittenInstruction, WrittenTrade};
-pub use outcome::{LineOutcome, LineStatus};
+pub use line::{
+    FileLine, LineDue, LineOrder, MessageKeys, TradeScope, WrittenAmount, WrittenInstruction, WrittenTrade,
+};
+pub use outcome::{LineOutcome, LineReason, LineStatus, TradeDifference};
 pub use review::{FileLines, FileReview, ReviewFault, review};

@@ -16,17 +16,34 @@ pub struct FileLine {
     pub due: LineDue,
     /// What it asks for.
     pub order: Result<LineOrder, LineFault>,
+    /// What a message has besides. `None` for a row.
+    pub message: Option<MessageKeys>,
 }
 
-/// Whether a line is to be settled now.
+/// What tells a message from the others of its trade.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct MessageKeys {
+    /// Its sender's name for the instruction that it is, or is about. The line's reference names the trade.
+    pub instruction: String,
+    /// Whether it names its trade. Otherwise the line's reference is that of the instruction.
+    pub has_common_id: bool,
+    /// The settlement date, on which both sides have to agree.
+    pub date: Option<CalendarDay>,
+}
+
+/// Whether a line is to be settled now. If not, no line with its reference is, and a proposal of it is withdrawn.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum LineDue {
     /// It has no settlement date, or one that has come.
     Now,
     /// Its settlement date is in the future.
     On(CalendarDay),
-    /// Its sender has put it on hold.
+    /// It is due from this instant on, in milliseconds since 1970, which may have come.
+    At(u64),
+    /// Its sender has put it on hold. If its order is a fault, nothing is withdrawn.
     Held,
+    /// Its sender has called it off for good. That counts even if its order is a fault.
+    Cancelled,
 }
 
 /// What a line asks for.
@@ -44,6 +61,11 @@ pub enum LineOrder {
         counterparty: String,
         /// What is delivered.
         receive: WrittenAmount,
+    },
+    /// It only names what it cancels.
+    Cancellation {
+        /// The party whose instruction it is, if the line says so.
+        party: Option<String>,
     },
 }
 

@@ -9,7 +9,7 @@ pub enum LineStatus {
     Settled,
     /// It waits for the counterparty.
     Open,
-    /// Its date has not come, or it is on hold. Nothing was done.
+    /// Its date has not come, or it is on hold or cancelled. Nobody can settle it.
     NotDue,
     /// It has a problem.
     Failed,
@@ -29,6 +29,48 @@ impl LineStatus {
     }
 }
 
+/// Why a line has not settled, as far as ISO 20022 has a code for it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum LineReason {
+    /// Its date has not come.
+    Later,
+    /// It is on hold.
+    Held,
+    /// It is cancelled.
+    Cancelled,
+    /// Its reference is used otherwise, or names nothing.
+    Reference,
+    /// Its party lacks what it has to deliver.
+    Lacks,
+    /// The counterparty lacks what it has to deliver.
+    CounterpartyLacks,
+    /// The counterparty states the same trade under another reference.
+    OtherReference,
+    /// The counterparty states something else.
+    Differs(TradeDifference),
+}
+
+/// The first thing in which the two sides of a trade differ, as the line's party sees it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum TradeDifference {
+    /// Who trades with whom.
+    Counterparty,
+    /// Whether anything is given in return.
+    Payment,
+    /// Who delivers and who receives.
+    Direction,
+    /// The asset that the party gives.
+    GivenAsset,
+    /// The asset that the party gets.
+    ReceivedAsset,
+    /// How much the party gives.
+    GivenQuantity,
+    /// How much the party gets.
+    ReceivedQuantity,
+    /// The settlement date.
+    Date,
+}
+
 /// What the answer says about a line.
 #[derive(Debug, Clone)]
 pub struct LineOutcome {
@@ -38,6 +80,8 @@ pub struct LineOutcome {
     pub detail: String,
     /// The number of the problem.
     pub code: Option<u16>,
+    /// Why it has not settled.
+    pub reason: Option<LineReason>,
     /// Whether it may have happened although it failed.
     pub is_unknown: bool,
     /// The transaction of its last event, and that event's time in RFC 3339.

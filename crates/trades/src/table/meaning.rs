@@ -32,7 +32,13 @@ impl TableLayout {
             Err(fault) if reader.check_status().is_err() => (LineDue::Held, Err(fault)),
             Err(fault) => (LineDue::Now, Err(fault)),
         };
-        FileLine { number: row.line, reference: self.value(row, Reference).map(str::to_owned), due, order }
+        FileLine {
+            number: row.line,
+            reference: self.value(row, Reference).map(str::to_owned),
+            due,
+            order,
+            message: None,
+        }
     }
 }
 

@@ -39,12 +39,15 @@ fn described(line: FileLine) -> String {
             let words = [it.party, it.action.to_owned()].into_iter().chain(it.counterparty).chain(amounts);
             words.collect::<Vec<_>>().join(" ")
         }
+        Ok(LineOrder::Cancellation { party }) => party.unwrap_or_default(),
         Err(fault) => fault.to_string(),
     };
     let due = match line.due {
         LineDue::Now => String::new(),
         LineDue::On(day) => format!(" on {day}"),
         LineDue::Held => " held".to_owned(),
+        LineDue::At(millis) => format!(" at {millis}"),
+        LineDue::Cancelled => " cancelled".to_owned(),
     };
     format!("{}: {order}{due}", line.reference.unwrap_or_default())
 }
@@ -55,6 +58,7 @@ pub(crate) fn outcome(status: LineStatus, detail: &str) -> LineOutcome {
         status,
         detail: detail.to_owned(),
         code: (status == LineStatus::Failed).then_some(307),
+        reason: None,
         is_unknown: false,
         transaction: (status == LineStatus::Settled).then_some(transaction),
     }

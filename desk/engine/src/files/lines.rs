@@ -158,7 +158,7 @@ impl FileSession {
     }
 
     async fn planned(&self, line: FileLine) -> PlannedLine {
-        let FileLine { number, reference, due, order } = line;
+        let FileLine { number, reference, due, order, .. } = line;
         let plan = match order {
             Ok(order) => self.runner.planner.plan(&*self.caller, reference.as_deref(), order).await,
             Err(fault) => Err(Problem::bad_request(fault.field, fault.reason).into()),
@@ -195,6 +195,10 @@ impl FileSession {
         }
         let done = match line.due {
             LineDue::On(day) => return report.not_due(&format!("send it again on {day}")),
+            LineDue::At(_) => return report.not_due("send it again at its time"),
+            LineDue::Cancelled => {
+                return report.failed(Problem::bad_request("reference", "is cancelled, and is not settled").into());
+            }
             LineDue::Held => return report.not_due("on hold: send it again without the hold"),
             LineDue::Now if self.dry_run => self.check(plan, &mut report).await,
             LineDue::Now => Box::pin(self.carry_out(line.number, plan, &mut report)).await,

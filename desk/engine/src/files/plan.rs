@@ -121,6 +121,7 @@ impl Planner {
         match order {
             LineOrder::Instruction(written) => Ok(self.plan_instruction(reference, written).await?),
             LineOrder::Trade(written) => self.plan_trade(caller, required()?, written).await,
+            LineOrder::Cancellation { .. } => Err(Problem::bad_request("reference", "is cancelled").into()),
             LineOrder::Receipt { party, counterparty, receive } => {
                 let (receiver, payer) = self.two_parties(&party, &counterparty)?;
                 self.check_acts_for(caller, &receiver)?;

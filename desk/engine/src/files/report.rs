@@ -48,6 +48,7 @@ impl LineReport {
             status: self.status,
             detail: self.detail(),
             code: self.error.as_ref().map(EngineError::code),
+            reason: None,
             is_unknown: self.error.as_ref().is_some_and(EngineError::is_unknown),
             transaction: self.settlement.as_ref().map(|it| (it.transaction.clone(), it.time.clone())),
         }
