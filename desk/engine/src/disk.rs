@@ -1,6 +1,7 @@
 //! The seam to the engine's files, and to the threads that may block on them.
 
 pub(crate) mod local;
+pub(crate) mod memory;
 
 use std::fmt::Debug;
 use std::io;

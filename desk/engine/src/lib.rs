@@ -46,6 +46,7 @@ pub use assets::Assets;
 pub use caller::{Caller, KeyOwner};
 pub use direct::DirectSender;
 pub use disk::local::{KeyFolder, LocalDisk};
+pub use disk::memory::MemoryDisk;
 pub use disk::{BlockingJob, DeskDisk, ScratchFile, SharedDatabase, Worker};
 pub use engine::{Engine, EngineOptions};
 pub use error::{DeskFault, EngineError, disk_failed, outcome_unknown};

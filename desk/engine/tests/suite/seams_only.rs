@@ -10,12 +10,10 @@ use client::testkit::LocalLedger;
 use client::{Key, Signer};
 use desk_engine::{
     DeskFault, Engine, EngineError, EngineOptions, FileOptions, Instruction, InstructionAction, KeyOwner, KeyService,
-    LineStatus, StrategyChoice,
+    LineStatus, MemoryDisk, StrategyChoice,
 };
 use futures::{TryStreamExt, stream};
 use ledger::Party;
-
-use crate::memory_disk::MemoryDisk;
 
 const FILE: &str = "action,reference,party,counterparty,deliver\npay,P,alice,bob,10 USD\n";
 

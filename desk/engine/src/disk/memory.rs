@@ -1,0 +1,249 @@
+//! A disk in memory, for simulations and tests. It needs no thread, and its power can be cut.
+
+use std::collections::BTreeMap;
+use std::io;
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::{Duration, SystemTime};
+
+use client::AddressBook;
+use client::strategy::{Outbox, OutboxDisk, OutboxFault};
+use rusqlite::Connection;
+use rusqlite::types::Value;
+use seams::Entropy;
+use tokio::runtime::Handle;
+use tokio::sync::mpsc;
+
+use super::{BlockingJob, DeskDisk, ScratchFile, SharedDatabase, Worker};
+
+/// Files in memory. Whatever was written is durable at once, but a removal only after a sync. Clones share the files.
+#[derive(Debug, Clone, Default)]
+pub struct MemoryDisk {
+    files: Arc<Mutex<MemoryFiles>>,
+    /// The files whose removal is not durable yet.
+    removed: Arc<Mutex<MemoryFiles>>,
+    /// Draws how long jobs wait for the disk; without it they run at once.
+    delays: Option<Arc<dyn Entropy>>,
+}
+
+type MemoryFiles = BTreeMap<PathBuf, MemoryFile>;
+
+#[derive(Debug, Clone)]
+enum MemoryFile {
+    Bytes(Vec<u8>),
+    Book(AddressBook),
+    Database(SharedDatabase),
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+impl MemoryDisk {
+    /// A disk on which some jobs wait for a few milliseconds of the runtime's clock, so that other things happen meanwhile.
+    #[must_use]
+    pub fn with_delays(entropy: Arc<dyn Entropy>) -> Self {
+        Self { delays: Some(entropy), ..Self::default() }
+    }
+
+    /// Another disk with what is durable on this one: what a power cut or a snapshot of the volume leaves.
+    ///
+    /// # Errors
+    /// If a database cannot be copied.
+    pub fn durable_copy(&self) -> rusqlite::Result<Self> {
+        let mut files = lock(&self.removed).clone();
+        files.extend(self.files().clone());
+        for file in files.values_mut() {
+            if let MemoryFile::Database(database) = file {
+                let copy = copy_database(&lock(database))?;
+                *database = Arc::new(Mutex::new(copy));
+            }
+        }
+        Ok(Self { files: Arc::new(Mutex::new(files)), removed: Arc::default(), delays: self.delays.clone() })
+    }
+
+    fn files(&self) -> MutexGuard<'_, MemoryFiles> {
+        lock(&self.files)
+    }
+
+    /// How long the next job waits, if at all.
+    fn delay(&self) -> Option<Duration> {
+        let mut drawn = [0];
+        self.delays.as_ref()?.fill(&mut drawn);
+        let [drawn] = drawn;
+        (drawn % 4 == 0).then(|| Duration::from_millis(u64::from(drawn / 32)))
+    }
+
+    fn run_job(&self, job: BlockingJob) {
+        let Some(delay) = self.delay() else { return job() };
+        drop(seams::tasks::spawn(async move {
+            tokio::time::sleep(delay).await;
+            job();
+        }));
+    }
+}
+
+fn copy_database(source: &Connection) -> rusqlite::Result<Connection> {
+    let copy = Connection::open_in_memory()?;
+    let mut objects = source.prepare("SELECT type = 'table', name, sql FROM sqlite_schema WHERE sql IS NOT NULL")?;
+    for object in objects.query_map([], |row| <(bool, String, String)>::try_from(row))? {
+        let (is_table, name, definition) = object?;
+        copy.execute_batch(&definition)?;
+        if is_table {
+            let mut select = source.prepare(&format!("SELECT * FROM {name}"))?;
+            let columns = select.column_count();
+            let mut insert = copy.prepare(&format!("INSERT INTO {name} VALUES ({})", vec!["?"; columns].join(", ")))?;
+            let values = |row: &rusqlite::Row<'_>| (0..columns).map(|column| row.get(column)).collect();
+            for row in select.query_map([], values)? {
+                let row: Vec<Value> = row?;
+                insert.execute(rusqlite::params_from_iter(row))?;
+            }
+        }
+    }
+    for pragma in ["user_version", "application_id"] {
+        copy.pragma_update(None, pragma, source.pragma_query_value(None, pragma, |row| row.get::<_, i64>(0))?)?;
+    }
+    Ok(copy)
+}
+
+impl DeskDisk for MemoryDisk {
+    fn execute(&self, job: BlockingJob) {
+        self.run_job(job);
+    }
+
+    fn start_worker(&self, _name: &str) -> io::Result<Box<dyn Worker>> {
+        let (disk, (jobs, mut queue)) = (self.clone(), mpsc::unbounded_channel::<BlockingJob>());
+        drop(seams::tasks::spawn(async move {
+            while let Some(job) = queue.recv().await {
+                if let Some(delay) = disk.delay() {
+                    tokio::time::sleep(delay).await;
+                }
+                job();
+            }
+        }));
+        Ok(Box::new(TaskWorker(jobs)))
+    }
+
+    fn create_folder(&self, _path: &Path) -> io::Result<()> {
+        Ok(())
+    }
+
+    fn exists(&self, path: &Path) -> bool {
+        self.files().contains_key(path)
+    }
+
+    /// Only the engine writes here, so it has nothing to reload.
+    fn modified(&self, _path: &Path) -> io::Result<SystemTime> {
+        Err(io::ErrorKind::Unsupported.into())
+    }
+
+    fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
+        let file = self.files().remove(from).ok_or(io::ErrorKind::NotFound)?;
+        self.files().insert(to.to_owned(), file);
+        Ok(())
+    }
+
+    fn read_text(&self, path: &Path) -> io::Result<String> {
+        String::from_utf8(self.read(path)?).map_err(io::Error::other)
+    }
+
+    fn write_text(&self, path: &Path, text: &str) -> io::Result<()> {
+        self.replace(path, text.as_bytes())
+    }
+
+    fn read_address_book(&self, path: &Path, mut base: AddressBook) -> io::Result<AddressBook> {
+        if let Some(MemoryFile::Book(book)) = self.files().get(path) {
+            book.parties().try_for_each(|(name, party)| base.name_party(name, party)).map_err(io::Error::other)?;
+            book.assets().try_for_each(|asset| base.name_asset(asset)).map_err(io::Error::other)?;
+        }
+        Ok(base)
+    }
+
+    fn write_address_book(&self, path: &Path, book: &AddressBook) -> io::Result<()> {
+        self.files().insert(path.to_owned(), MemoryFile::Book(book.clone()));
+        Ok(())
+    }
+
+    fn open_outbox(&self, folder: &Path) -> Result<Outbox, OutboxFault> {
+        Ok(Outbox::on_disk(folder, self.clone()))
+    }
+
+    fn open_database(&self, path: &Path) -> rusqlite::Result<SharedDatabase> {
+        if let Some(MemoryFile::Database(database)) = self.files().get(path) {
+            return Ok(Arc::clone(database));
+        }
+        let database = Arc::new(Mutex::new(Connection::open_in_memory()?));
+        self.files().insert(path.to_owned(), MemoryFile::Database(Arc::clone(&database)));
+        Ok(database)
+    }
+
+    fn scratch_database(&self, _path: &Path, setup: &str) -> io::Result<Connection> {
+        let connection = Connection::open_in_memory().map_err(io::Error::other)?;
+        connection.execute_batch(setup).map_err(io::Error::other)?;
+        Ok(connection)
+    }
+
+    fn scratch_file(&self, _path: &Path) -> io::Result<Arc<dyn ScratchFile>> {
+        Ok(Arc::new(MemoryScratch::default()))
+    }
+}
+
+impl OutboxDisk for MemoryDisk {
+    fn execute(&self, _runtime: &Handle, job: BlockingJob) {
+        self.run_job(job);
+    }
+
+    fn list(&self, folder: &Path) -> io::Result<Vec<PathBuf>> {
+        Ok(self.files().keys().filter(|path| path.parent() == Some(folder)).cloned().collect())
+    }
+
+    fn exists(&self, path: &Path) -> bool {
+        self.files().contains_key(path)
+    }
+
+    fn read(&self, path: &Path) -> io::Result<Vec<u8>> {
+        let Some(MemoryFile::Bytes(bytes)) = self.files().get(path).cloned() else {
+            return Err(io::ErrorKind::NotFound.into());
+        };
+        Ok(bytes)
+    }
+
+    fn replace(&self, path: &Path, content: &[u8]) -> io::Result<()> {
+        self.files().insert(path.to_owned(), MemoryFile::Bytes(content.to_vec()));
+        Ok(())
+    }
+
+    fn remove(&self, path: &Path) -> io::Result<()> {
+        lock(&self.removed).extend(self.files().remove_entry(path));
+        Ok(())
+    }
+
+    fn sync(&self, folder: &Path) -> io::Result<()> {
+        lock(&self.removed).retain(|path, _| path.parent() != Some(folder));
+        Ok(())
+    }
+}
+
+#[derive(Debug)]
+struct TaskWorker(mpsc::UnboundedSender<BlockingJob>);
+
+impl Worker for TaskWorker {
+    fn execute(&self, job: BlockingJob) {
+        drop(self.0.send(job));
+    }
+}
+
+#[derive(Debug, Default)]
+struct MemoryScratch(Mutex<Vec<u8>>);
+
+impl ScratchFile for MemoryScratch {
+    fn append(&self, bytes: &[u8]) -> io::Result<()> {
+        lock(&self.0).extend(bytes);
+        Ok(())
+    }
+
+    fn read_at(&self, into: &mut [u8], offset: u64) -> io::Result<usize> {
+        let bytes = lock(&self.0);
+        io::Read::read(&mut bytes.get(usize::try_from(offset).unwrap_or(usize::MAX)..).unwrap_or_default(), into)
+    }
+}
