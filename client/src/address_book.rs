@@ -3,37 +3,51 @@
 //! ```toml
 //! [parties]
 //! bank = "party1…"
+//! "Société Générale" = "party1…"
 //!
 //! [assets]
 //! USD = "bank"
 //! ```
+
+mod name;
+mod file;
 
 use std::collections::BTreeMap;
 use std::io;
 use std::path::{Path, PathBuf};
 
 use ledger::{AssetType, Party, Symbol};
-use toml::{Table, Value};
 
-/// Longest name of a party, in bytes. A key in hexadecimal is longer.
-const NAME_BYTES_MAX: usize = 63;
+use crate::text::{doubtful_character, quoted_text};
+use file::BookSource;
 
-/// Names of parties and assets. Letter case does not matter in the name of a party.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
+/// Names of parties and assets. A party may have several names.
+///
+/// Names that people cannot tell apart are one name, and letter case does not matter. A BIC of 8 characters is the same name as
+/// that of its head office, which ends with `XXX`.
+#[derive(Debug, Clone, Default)]
 pub struct AddressBook {
-    parties: BTreeMap<String, Party>,
+    /// Names and their parties, by the names' keys.
+    parties: BTreeMap<String, (String, Party)>,
     /// The first name of each party.
     names: BTreeMap<Party, String>,
     issuers: BTreeMap<Symbol, Party>,
+    source: BookSource,
 }
+
+impl PartialEq for AddressBook {
+    fn eq(&self, other: &Self) -> bool {
+        (&self.parties, &self.names, &self.issuers) == (&other.parties, &other.names, &other.issuers)
+    }
+}
+
+impl Eq for AddressBook {}
 
 /// Why a name cannot be used.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum NameFault {
     /// The text cannot be a name.
-    #[error(
-        "{0:?} is no name: use 1 to 63 letters, digits, '.', '-' or '_', and begin with a letter, but not with party1"
-    )]
+    #[error("{} is no name: {}", quoted_text(.0), name_rule(.0))]
     Syntax(String),
     /// The book has no such name.
     #[error(
@@ -77,59 +91,53 @@ impl AddressBook {
     /// As [`Self::load`], or if an entry contradicts this book.
     pub fn extended_by(self, path: &Path) -> Result<Self, AddressBookFault> {
         let fault = |reason: String| AddressBookFault { path: path.to_owned(), reason };
-        match std::fs::read_to_string(path) {
-            Ok(text) => self.parse(&text).map_err(fault),
-            Err(absent) if absent.kind() == io::ErrorKind::NotFound => Ok(self),
-            Err(other) => Err(fault(other.to_string())),
-        }
+        let text = match std::fs::read_to_string(path) {
+            Err(absent) if absent.kind() == io::ErrorKind::NotFound => String::new(),
+            text => text.map_err(|other| fault(other.to_string()))?,
+        };
+        let mut book = self.parse(&text).map_err(fault)?;
+        path.clone_into(&mut book.source.path);
+        Ok(book)
     }
 
-    fn parse(self, text: &str) -> Result<Self, String> {
-        let mut file: Table = text.trim_start_matches('\u{feff}').parse().map_err(|fault| format!("{fault}"))?;
-        let mut book = self;
-        for section in ["parties", "assets"] {
-            let Value::Table(entries) = file.remove(section).unwrap_or_else(|| Table::new().into()) else {
-                return Err(format!("write [{section}] on a line of its own"));
-            };
-            for (name, value) in entries {
-                let text = value.as_str().ok_or_else(|| format!("{section}.{name}: write a party in quotes"))?;
-                let added = match section {
-                    "parties" => text.parse().map_err(mistyped).and_then(|party| book.name_party(&name, party)),
-                    _ => book.asset(&format!("{name}@{text}")).and_then(|asset| book.name_asset(asset)),
-                };
-                added.map_err(|fault| format!("{section}.{name}: {fault}"))?;
-            }
-        }
-        file.keys().next().map_or(Ok(book), |other| Err(format!("{other} is in neither [parties] nor [assets]")))
-    }
-
-    /// Replaces the file atomically. Comments in it are not kept.
+    /// Writes the book to a file, which keeps its comments, order, line ends, links and permissions. If the book was read from
+    /// this file, what others have changed in it since is kept too.
     ///
     /// # Errors
-    /// If it cannot be written.
+    /// If it cannot be written, or somebody has meanwhile given a new name another meaning.
     pub fn save(&self, path: &Path) -> Result<(), AddressBookFault> {
-        let parties: Table = self.parties().map(|(name, party)| (name.to_owned(), party.address().into())).collect();
-        let assets: Table =
-            self.assets().map(|asset| (asset.symbol.to_string(), self.party_text(&asset.issuer).into())).collect();
-        let text = format!("[parties]\n{parties}\n[assets]\n{assets}");
-        seams::files::replace(path, text.as_bytes())
+        let is_source = self.source.path == path;
+        let edit = |old: &[u8]| {
+            let text =
+                str::from_utf8(old).or_else(|fault| if is_source { Err(io::Error::other(fault)) } else { Ok("") })?;
+            self.written_into(text, is_source).map(String::into_bytes).map_err(io::Error::other)
+        };
+        seams::files::edit(path, 0o666, edit)
             .map_err(|fault| AddressBookFault { path: path.to_owned(), reason: fault.to_string() })
     }
 
-    /// The form in which a name is kept.
+    /// The form in which a name is kept. One that has only letters, digits, `.`, `-` and `_` of ASCII, and begins with a letter, is
+    /// kept in lower case.
     ///
     /// # Errors
     /// If the text cannot be a name.
     pub fn valid_name(text: &str) -> Result<String, NameFault> {
-        let name = text.trim().to_ascii_lowercase();
-        let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || matches!(byte, b'.' | b'-' | b'_');
-        let has_valid_start =
-            name.starts_with(|first: char| first.is_ascii_alphabetic()) && !name.starts_with("party1");
-        if has_valid_start && name.len() <= NAME_BYTES_MAX && name.bytes().all(is_allowed) {
-            Ok(name)
-        } else {
-            Err(NameFault::Syntax(text.chars().take(80).collect()))
-        }
+        name::kept(text).ok_or_else(|| NameFault::Syntax(text.chars().take(160).collect()))
+    }
+
+    /// What all spellings of a name have in common, other than the two forms of a BIC. It is for comparing, and is never shown.
+    ///
+    /// # Errors
+    /// If the text cannot be a name.
+    pub fn name_key(text: &str) -> Result<String, NameFault> {
+        Self::valid_name(text).map(|name| name::key(&name))
+    }
+
+    /// Whether two texts are one name.
+    #[must_use]
+    pub fn is_same_name(one: &str, other: &str) -> bool {
+        let (Ok(one), Ok(other)) = (Self::name_key(one), Self::name_key(other)) else { return false };
+        one == other || name::other_bic(&one) == Some(other)
     }
 
     /// Gives a party a name. A name never changes its meaning by this call, because payments would go elsewhere.
@@ -137,13 +145,28 @@ impl AddressBook {
     /// # Errors
     /// If the text cannot be a name, or names another party.
     pub fn name_party(&mut self, name: &str, party: Party) -> Result<(), NameFault> {
-        let name = Self::valid_name(name)?;
-        let known = *self.parties.entry(name.clone()).or_insert(party);
-        if known != party {
-            return Err(NameFault::Taken(name, known.address()));
+        match self.entry(name) {
+            Some((_, known)) if known == party => Ok(()),
+            Some((name, known)) => Err(NameFault::Taken(name.to_owned(), known.address())),
+            None => self.insert(Self::valid_name(name)?, party),
         }
-        self.names.entry(party).or_insert(name);
+    }
+
+    fn insert(&mut self, name: String, party: Party) -> Result<(), NameFault> {
+        let (name, known) = self.parties.entry(name::key(&name)).or_insert((name, party));
+        if *known != party {
+            return Err(NameFault::Taken(name.clone(), known.address()));
+        }
+        self.names.entry(party).or_insert_with(|| name.clone());
         Ok(())
+    }
+
+    /// A name as the book spells it, and its party.
+    #[must_use]
+    pub fn entry(&self, name: &str) -> Option<(&str, Party)> {
+        let key = Self::name_key(name).ok()?;
+        let found = self.parties.get(&key).or_else(|| self.parties.get(&name::other_bic(&key)?));
+        found.map(|(name, party)| (name.as_str(), *party))
     }
 
     /// Lets the asset's symbol alone stand for it.
@@ -163,10 +186,29 @@ impl AddressBook {
     /// # Errors
     /// If the name is not in the book, or the key is mistyped.
     pub fn party(&self, text: &str) -> Result<Party, NameFault> {
-        match Self::valid_name(text) {
-            Ok(name) => self.parties.get(&name).copied().ok_or(NameFault::Unknown(name)),
-            Err(_no_name) => text.parse().map_err(mistyped),
+        if let Some((_, party)) = self.entry(text) {
+            return Ok(party);
         }
+        match Self::valid_name(text) {
+            Ok(name) => Err(self.unknown(name)),
+            Err(no_name) => text.parse().map_err(|fault| if text.is_ascii() { mistyped(fault) } else { no_name }),
+        }
+    }
+
+    /// Nothing is guessed, but a name that differs only in zeros, accents or signs is pointed out.
+    fn unknown(&self, name: String) -> NameFault {
+        let key = name::key(&name);
+        let similar = self.parties.iter().find(|(known, _)| name::outline(known).eq(name::outline(&key)));
+        let Some((known_key, (known, _))) = similar else { return NameFault::Unknown(name) };
+        let advice = match known_key.starts_with('0') && known_key.len() > key.len() {
+            true => "a spreadsheet may have dropped the leading zero. Format the column as text",
+            false => "if that is meant, write it so, or add this spelling to the address book",
+        };
+        NameFault::Mistyped(format!(
+            "nobody is called {}, but there is {}: {advice}",
+            quoted_text(&name),
+            quoted_text(known)
+        ))
     }
 
     /// Reads `SYMBOL@ISSUER`, or a symbol that is in the book.
@@ -206,13 +248,20 @@ impl AddressBook {
 
     /// All names with their parties, in alphabetical order.
     pub fn parties(&self) -> impl Iterator<Item = (&str, Party)> {
-        self.parties.iter().map(|(name, party)| (name.as_str(), *party))
+        self.parties.values().map(|(name, party)| (name.as_str(), *party))
     }
 
     /// All assets that their symbol alone stands for.
     pub fn assets(&self) -> impl Iterator<Item = AssetType> {
         self.issuers.iter().map(|(symbol, issuer)| AssetType { issuer: *issuer, symbol: *symbol })
     }
+}
+
+fn name_rule(text: &str) -> String {
+    let rule = "use up to 140 bytes of letters, digits, spaces and & . , / ' \" - _ ( ) + : ! * #, begin with a letter or a digit, \
+                and write nothing like an address (party1…) or a key";
+    doubtful_character(text.trim())
+        .map_or_else(|| rule.to_owned(), |character| format!("it has the character {character}"))
 }
 
 fn mistyped(fault: impl std::fmt::Display) -> NameFault {

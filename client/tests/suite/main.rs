@@ -2,6 +2,7 @@
 #![expect(clippy::unwrap_used, reason = "tests")]
 
 mod support;
+mod address_book;
 mod audit;
 mod everyday;
 mod evidence;
@@ -10,6 +11,7 @@ mod outcomes;
 mod proof;
 mod refusals;
 mod submitter;
+mod text;
 mod trades;
 mod wallet;
 mod endpoints;

@@ -1,8 +1,8 @@
 //! Files that are replaced as a whole. A crash leaves the old content or the new one, and never a part of it.
 
 use std::fs::{self, File, OpenOptions};
-use std::io::{self, Write as _};
-use std::os::unix::fs::OpenOptionsExt as _;
+use std::io::{self, Read as _, Write as _};
+use std::os::unix::fs::{MetadataExt as _, OpenOptionsExt as _, fchown};
 use std::path::{Path, PathBuf};
 
 /// The suffix of a file's name while its content is being written.
@@ -45,6 +45,55 @@ pub fn replace_by(path: &Path, mode: u32, fill: impl FnOnce(&mut File) -> io::Re
         return Err(fault);
     }
     sync_directory_of(path)
+}
+
+/// Changes a file that people look after, or creates it with `mode`. It keeps its symbolic and hard links, its permissions, and its
+/// owner as far as the process may. `change` gets the content, which is empty for a new file, and other calls wait meanwhile.
+///
+/// A file that has hard links, is mounted by itself, or is in a read-only directory is written in place, which is not atomic.
+///
+/// # Errors
+/// As [`replace`], or the error of `change`.
+pub fn edit(path: &Path, mode: u32, change: impl FnOnce(&[u8]) -> io::Result<Vec<u8>>) -> io::Result<()> {
+    let (target, mut locked) = lock_target(path, mode)?;
+    let (found, mut old) = (locked.metadata()?, Vec::new());
+    locked.read_to_end(&mut old)?;
+    let new = change(&old)?;
+    let in_place = || {
+        let mut file = OpenOptions::new().write(true).open(&target)?;
+        file.write_all(&new)?;
+        file.set_len(u64::try_from(new.len()).map_err(io::Error::other)?)?;
+        file.sync_all()
+    };
+    if found.nlink() > 1 {
+        return in_place();
+    }
+    let replaced = replace_by(&target, 0o600, |file| {
+        // only root may give a file away, and others only to a group of their own
+        drop(fchown(&*file, Some(found.uid()), Some(found.gid())).or_else(|_| fchown(&*file, None, Some(found.gid()))));
+        file.set_permissions(found.permissions())?;
+        file.write_all(&new)
+    });
+    let is_fixed = |fault: &io::Error| {
+        use io::ErrorKind::{PermissionDenied, ReadOnlyFilesystem, ResourceBusy};
+        matches!(fault.kind(), ResourceBusy | PermissionDenied | ReadOnlyFilesystem)
+    };
+    replaced.or_else(|fault| if is_fixed(&fault) { in_place() } else { Err(fault) })
+}
+
+/// The file that a path leads to, locked. It is created if it is missing.
+fn lock_target(path: &Path, mode: u32) -> io::Result<(PathBuf, File)> {
+    loop {
+        // some network file systems lock only what is open for writing
+        let writable = OpenOptions::new().read(true).write(true).create(true).truncate(false).mode(mode).open(path);
+        let file = writable.or_else(|fault| File::open(path).or(Err(fault)))?;
+        file.lock().or_else(|fault| if fault.kind() == io::ErrorKind::Unsupported { Ok(()) } else { Err(fault) })?;
+        let target = fs::canonicalize(path)?;
+        // whoever had the lock before may have replaced the file
+        if fs::metadata(&target)?.ino() == file.metadata()?.ino() {
+            return Ok((target, file));
+        }
+    }
 }
 
 /// Removes what an interrupted [`replace`] has left in a directory.

@@ -12,6 +12,8 @@ pub struct FileLine {
     pub number: u64,
     /// The reference under which it settles.
     pub reference: Option<String>,
+    /// The references that earlier releases formed of the same line, where they differ. It may have settled under one of them.
+    pub earlier_references: Vec<String>,
     /// Whether it is to be settled now.
     pub due: LineDue,
     /// What it asks for.

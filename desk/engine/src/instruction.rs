@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use client::ReferenceForms;
 use ledger::{EventKind, Leg, Party, SettlementReference, Terms, TermsId};
 use proto::Problem;
 use serde::{Deserialize, Serialize};
@@ -11,6 +12,7 @@ use utoipa::ToSchema;
 use crate::assets::Assets;
 use crate::error::parsed;
 use crate::names::Names;
+use crate::references::{References, forms};
 
 /// How long a proposal stays open unless the instruction says so.
 const EXPIRES_IN: Duration = Duration::from_secs(3_600);
@@ -68,6 +70,9 @@ pub struct Instruction {
     /// The id of proposed terms, which stands for all their legs.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub terms: Option<String>,
+    /// What an earlier release made the `reference` of the same line of a file. If the party has used one, that counts.
+    #[serde(skip)]
+    pub earlier_references: Vec<String>,
 }
 
 /// An instruction whose names and amounts are resolved.
@@ -121,8 +126,16 @@ impl Instruction {
         }
     }
 
-    fn reference(&self) -> Result<SettlementReference, Problem> {
-        parsed("reference", required("reference", self.reference.as_deref())?)
+    fn reference(&self) -> Result<ReferenceForms, Problem> {
+        let written = forms("reference", required("reference", self.reference.as_deref())?)?;
+        Ok(written.with_earlier(&self.earlier_references))
+    }
+
+    /// The reference of the proposal that it accepts.
+    fn proposers_reference(&self) -> Result<ReferenceForms, Problem> {
+        self.counterparty_reference
+            .as_deref()
+            .map_or_else(|| self.reference(), |text| forms("counterparty_reference", text))
     }
 
     fn expires_in(&self) -> Result<Duration, Problem> {
@@ -137,11 +150,16 @@ impl Instruction {
 pub(crate) struct Resolver {
     names: Arc<Names>,
     assets: Arc<Assets>,
+    references: References,
 }
 
 impl Resolver {
-    pub(crate) fn new(names: &Arc<Names>, assets: &Arc<Assets>) -> Arc<Self> {
-        Arc::new(Self { names: Arc::clone(names), assets: Arc::clone(assets) })
+    pub(crate) fn new(names: &Arc<Names>, assets: &Arc<Assets>, references: References) -> Arc<Self> {
+        Arc::new(Self { names: Arc::clone(names), assets: Arc::clone(assets), references })
+    }
+
+    pub(crate) const fn references(&self) -> &References {
+        &self.references
     }
 
     pub(crate) async fn resolve(&self, instruction: &Instruction) -> Result<Resolution, Problem> {
@@ -149,33 +167,44 @@ impl Resolver {
         let operation = match instruction.action {
             InstructionAction::Pay => {
                 instruction.allow_only(&["reference", "counterparty", "deliver"])?;
-                let (reference, receiver) = (instruction.reference()?, self.counterparty(instruction, party)?);
+                let (reference, receiver) =
+                    (self.reference(instruction, party).await?, self.counterparty(instruction, party)?);
                 DeskOperation::Referenced(
                     reference,
                     Commitment::Pay(self.leg("deliver", &instruction.deliver, party, receiver).await?),
                 )
             }
-            InstructionAction::Issue => {
-                DeskOperation::Referenced(instruction.reference()?, self.issue(instruction, party).await?)
-            }
+            InstructionAction::Issue => DeskOperation::Referenced(
+                self.reference(instruction, party).await?,
+                self.issue(instruction, party).await?,
+            ),
             InstructionAction::Propose => {
                 instruction.allow_only(&["reference", "counterparty", "deliver", "receive", "expires_in"])?;
-                let (reference, [given, got]) = (instruction.reference()?, self.swap(instruction, party).await?);
+                let (reference, [given, got]) =
+                    (self.reference(instruction, party).await?, self.swap(instruction, party).await?);
                 let terms = Terms::referenced(vec![given, got], &party, &reference);
                 DeskOperation::Referenced(reference, Commitment::Propose(terms, instruction.expires_in()?))
             }
             InstructionAction::Accept => DeskOperation::Referenced(
-                instruction.reference()?,
+                self.reference(instruction, party).await?,
                 Commitment::Accept(self.accepted(instruction, party).await?),
             ),
             InstructionAction::Reject => {
-                DeskOperation::Cancel(EventKind::Rejected, self.proposal_name(instruction, party)?)
+                DeskOperation::Cancel(EventKind::Rejected, self.proposal_name(instruction, party).await?)
             }
             InstructionAction::Withdraw => {
-                DeskOperation::Cancel(EventKind::Withdrawn, self.proposal_name(instruction, party)?)
+                DeskOperation::Cancel(EventKind::Withdrawn, self.proposal_name(instruction, party).await?)
             }
         };
         Ok(Resolution { party, operation })
+    }
+
+    async fn reference(&self, instruction: &Instruction, party: Party) -> Result<SettlementReference, Problem> {
+        let forms = instruction.reference()?;
+        if instruction.action == InstructionAction::Accept && instruction.terms.is_none() {
+            return self.references.answering([party, self.counterparty(instruction, party)?], &forms).await;
+        }
+        self.references.own(party, &forms).await
     }
 
     async fn issue(&self, instruction: &Instruction, party: Party) -> Result<Commitment, Problem> {
@@ -197,17 +226,17 @@ impl Resolver {
         }
         instruction.allow_only(&["reference", "counterparty", "deliver", "receive", "counterparty_reference"])?;
         let [given, got] = self.swap(instruction, party).await?;
-        let theirs = instruction.counterparty_reference.as_deref().map(|text| parsed("counterparty_reference", text));
-        Ok(Terms::referenced(vec![got, given], &got.payer, &theirs.unwrap_or_else(|| instruction.reference())?).id())
+        let theirs = self.references.stored(got.payer, &instruction.proposers_reference()?).await?;
+        Ok(Terms::referenced(vec![got, given], &got.payer, &theirs).id())
     }
 
     /// The proposal that an acceptance without `terms` is about.
-    pub(crate) fn intended_proposal(&self, instruction: &Instruction, party: Party) -> Option<ProposalName> {
-        let reference = instruction.counterparty_reference.as_ref().or(instruction.reference.as_ref())?;
-        Some(ProposalName::Reference(self.counterparty(instruction, party).ok()?, reference.parse().ok()?))
+    pub(crate) async fn intended_proposal(&self, instruction: &Instruction, party: Party) -> Option<ProposalName> {
+        let (proposer, forms) = (self.counterparty(instruction, party).ok()?, instruction.proposers_reference().ok()?);
+        Some(ProposalName::Reference(proposer, self.references.known(proposer, &forms).await.ok()?))
     }
 
-    fn proposal_name(&self, instruction: &Instruction, party: Party) -> Result<ProposalName, Problem> {
+    async fn proposal_name(&self, instruction: &Instruction, party: Party) -> Result<ProposalName, Problem> {
         if let Some(terms) = &instruction.terms {
             instruction.allow_only(&["terms"])?;
             return Ok(ProposalName::Terms(parsed("terms", terms)?));
@@ -219,7 +248,7 @@ impl Resolver {
                 .allow_only(&["reference", "counterparty"])
                 .and_then(|()| self.counterparty(instruction, party))?
         };
-        Ok(ProposalName::Reference(proposer, instruction.reference()?))
+        Ok(ProposalName::Reference(proposer, self.references.known(proposer, &instruction.reference()?).await?))
     }
 
     /// The leg that the party pays, and the one that it receives.

@@ -1,5 +1,6 @@
 //! The journal: every event of the desk's parties, in an SQLite database that one worker reads and writes.
 
+mod alike;
 mod search;
 mod tables;
 

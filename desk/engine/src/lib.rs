@@ -32,6 +32,7 @@ mod view;
 mod pulse;
 mod follower;
 mod lookup;
+mod references;
 mod strategies;
 mod direct;
 mod proposals;

@@ -4,13 +4,13 @@ use std::sync::Arc;
 
 use client::{Client, Consistency, TermsStatus};
 use ledger::{EventKind, Party, SettlementReference};
-use proto::Problem;
+use proto::{Problem, ProblemKind};
 
-use crate::error::parsed;
 use crate::follower::Follower;
 use crate::journal::{Journal, SettlementFilter};
 use crate::names::Names;
 use crate::record::{EventTime, SettlementRecord, SettlementStatus};
+use crate::references::forms;
 
 /// Finds settlements.
 #[derive(Debug)]
@@ -49,7 +49,9 @@ impl Lookup {
         Ok(SettlementFilter {
             party: party.map(|text| self.names.party("party", &text)).transpose()?,
             asset: asset.map(|text| self.names.asset("asset", &text)).transpose()?,
-            reference: reference.map(|text| parsed("reference", &text)).transpose()?,
+            reference: reference
+                .map(|text| forms("reference", &text).map(|forms| forms.as_written().clone()))
+                .transpose()?,
             ..SettlementFilter::default()
         })
     }
@@ -59,8 +61,23 @@ impl Lookup {
     /// # Errors
     /// If there is no such settlement, several parties use the reference, or a node or the journal fails.
     pub async fn by_reference(&self, text: &str, party: Option<String>) -> Result<(Party, SettlementRecord), Problem> {
-        let reference: SettlementReference = parsed("reference", text)?;
-        let absent = || Problem::not_found("settlement with the reference", text);
+        let forms = forms("reference", text)?;
+        for earlier in forms.earlier() {
+            match self.by_form(earlier, party.clone()).await {
+                Err(absent) if absent.kind == ProblemKind::NotFound => {}
+                found => return found,
+            }
+        }
+        self.by_form(forms.plain(), party).await
+    }
+
+    async fn by_form(
+        &self,
+        reference: &SettlementReference,
+        party: Option<String>,
+    ) -> Result<(Party, SettlementRecord), Problem> {
+        let reference = reference.clone();
+        let absent = || Problem::not_found("settlement with the reference", reference.as_str());
         let named = party.map(|party| self.names.party("party", &party)).transpose()?;
         let mut found = self.given(&reference, named).await?;
         if found.iter().all(|(_, record)| record.status() != SettlementStatus::Settled) {

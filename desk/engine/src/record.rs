@@ -3,6 +3,7 @@
 use std::time::{Duration, UNIX_EPOCH};
 
 use borsh::{BorshDeserialize, BorshSerialize};
+use client::look_alike;
 use ledger::{
     Allocation, EventKind, Head, Leg, LogTime, Origin, Party, SettlementEvent, SettlementReference, TermsId,
     TransactionId,
@@ -130,9 +131,22 @@ impl SettlementRecord {
         self.legs.iter().any(|leg| leg.payer == *party || leg.receiver == *party)
     }
 
-    /// The event to which a party has given this reference.
+    /// The event to which a party has given this reference, or one that looks like it.
     pub(crate) fn given_to(&self, party: &Party, reference: &SettlementReference) -> Option<EventKind> {
-        self.references.iter().find(|(by, given, _)| by == party && given == reference).map(|(.., kind)| *kind)
+        self.given_as(party, reference).map(|(_, kind)| kind)
+    }
+
+    /// As [`Self::given_to`], with the reference as it is stored.
+    pub(crate) fn given_as(
+        &self,
+        party: &Party,
+        reference: &SettlementReference,
+    ) -> Option<(&SettlementReference, EventKind)> {
+        let alike = self
+            .references
+            .iter()
+            .filter(|(by, given, _)| by == party && look_alike(given.as_str(), reference.as_str()));
+        alike.min_by_key(|(_, given, _)| given != reference).map(|(_, given, kind)| (given, *kind))
     }
 }
 

@@ -155,7 +155,7 @@ impl Settler {
                 match self.committer.once(caller, &signer, reference, &commitment).await {
                     Ok(record) => record,
                     Err(error) => {
-                        let intended = self.resolver.intended_proposal(instruction, party);
+                        let intended = Box::pin(self.resolver.intended_proposal(instruction, party)).await;
                         return Err(Box::pin(self.proposals.explain_mismatch(error, intended)).await);
                     }
                 }

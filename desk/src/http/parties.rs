@@ -69,8 +69,9 @@ pub(super) async fn add_party(
     MayAdminister(by): MayAdminister,
     JsonBody(new): JsonBody<NewParty>,
 ) -> Answered<PartyView> {
-    let name = new.name.trim().to_ascii_lowercase();
-    Ok(Json(PartyView::new(&desk, &name, register_party(&desk, &by, new).await?)))
+    let written = new.name.clone();
+    let (party, book) = (register_party(&desk, &by, new).await?, desk.engine.names().book());
+    Ok(Json(PartyView::new(&desk, book.entry(&written).map_or(&written, |(name, _)| name), party)))
 }
 
 pub(crate) async fn register_party(desk: &Arc<Desk>, by: &Principal, new: NewParty) -> Result<Party, HttpFailure> {

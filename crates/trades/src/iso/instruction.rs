@@ -25,7 +25,7 @@ impl IsoMessage {
             Ok((due, order)) => (due, Ok(order)),
             Err(fault) => (LineDue::Now, Err(fault)),
         };
-        FileLine { number: self.line, reference, due, order, message: None }
+        FileLine { number: self.line, reference, earlier_references: Vec::new(), due, order, message: None }
     }
 
     fn order(&self, conventions: &mut Conventions) -> Result<LineOrder, LineFault> {

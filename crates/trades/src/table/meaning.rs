@@ -35,6 +35,7 @@ impl TableLayout {
         FileLine {
             number: row.line,
             reference: self.value(row, Reference).map(str::to_owned),
+            earlier_references: Vec::new(),
             due,
             order,
             message: None,

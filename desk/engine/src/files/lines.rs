@@ -158,9 +158,11 @@ impl FileSession {
     }
 
     async fn planned(&self, line: FileLine) -> PlannedLine {
-        let FileLine { number, reference, due, order, .. } = line;
+        let FileLine { number, reference, earlier_references, due, order, .. } = line;
         let plan = match order {
-            Ok(order) => self.runner.planner.plan(&*self.caller, reference.as_deref(), order).await,
+            Ok(order) => {
+                self.runner.planner.plan(&*self.caller, reference.as_deref(), &earlier_references, order).await
+            }
             Err(fault) => Err(Problem::bad_request(fault.field, fault.reason).into()),
         };
         PlannedLine { number, reference, due, plan, other: None, answered_by: None }

@@ -82,6 +82,7 @@ impl Matcher {
             expires_in: None,
             counterparty_reference: None,
             terms: None,
+            earlier_references: Vec::new(),
         };
         for _ in 0..STEPS_MAX {
             let instruction = match self.next_step(side).await? {

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use client::ReferenceForms;
 use ledger::{EventKind, Leg, Party, SettlementReference};
 use proto::Problem;
 use serde::Deserialize;
@@ -10,12 +11,13 @@ use trades::{LineOrder, TradeScope, WrittenAmount, WrittenInstruction, WrittenTr
 
 use crate::assets::Assets;
 use crate::caller::Caller;
-use crate::error::{EngineError, parsed};
+use crate::error::EngineError;
 use crate::instruction::{
     Commitment, DeskOperation, Instruction, InstructionAction, ProposalName, Resolution, Resolver,
 };
 use crate::names::Names;
 use crate::record::SettlementRecord;
+use crate::references::forms;
 use crate::view::Presenter;
 
 /// How long a trade waits for the counterparty's file, unless its line says so. Firms send their files once a day.
@@ -115,11 +117,12 @@ impl Planner {
         &self,
         caller: &dyn Caller,
         reference: Option<&str>,
+        earlier: &[String],
         order: LineOrder,
     ) -> Result<LinePlan, EngineError> {
-        let required = || parsed::<SettlementReference>("reference", reference.unwrap_or_default());
+        let required = || forms("reference", reference.unwrap_or_default()).map(|forms| forms.with_earlier(earlier));
         match order {
-            LineOrder::Instruction(written) => Ok(self.plan_instruction(reference, written).await?),
+            LineOrder::Instruction(written) => Ok(self.plan_instruction(reference, earlier, written).await?),
             LineOrder::Trade(written) => self.plan_trade(caller, required()?, written).await,
             LineOrder::Cancellation { .. } => Err(Problem::bad_request("reference", "is cancelled").into()),
             LineOrder::Receipt { party, counterparty, receive } => {
@@ -128,7 +131,8 @@ impl Planner {
                 let leg = self.written_leg(payer, receiver, &receive).await?;
                 let [payer, amount, receiver] = self.presenter.leg_words(&leg).await?;
                 let sentence = format!("{receiver} expects {amount} from {payer}");
-                Ok(LinePlan { sentence, work: LineWork::Await(leg, required()?), legs: vec![leg], references: vec![] })
+                let reference = self.resolver.references().known(leg.payer, &required()?).await?;
+                Ok(LinePlan { sentence, work: LineWork::Await(leg, reference), legs: vec![leg], references: vec![] })
             }
         }
     }
@@ -136,6 +140,7 @@ impl Planner {
     async fn plan_instruction(
         &self,
         reference: Option<&str>,
+        earlier: &[String],
         written: WrittenInstruction,
     ) -> Result<LinePlan, Problem> {
         let action = InstructionAction::deserialize(written.action.into_deserializer());
@@ -151,6 +156,7 @@ impl Planner {
             expires_in: written.expires_in,
             counterparty_reference: written.counterparty_reference,
             terms: written.terms,
+            earlier_references: earlier.to_vec(),
         };
         let Resolution { party, operation } = self.resolver.resolve(&instruction).await?;
         let book = self.names.book();
@@ -194,14 +200,17 @@ impl Planner {
     async fn plan_trade(
         &self,
         caller: &dyn Caller,
-        reference: SettlementReference,
+        reference: ReferenceForms,
         written: WrittenTrade,
     ) -> Result<LinePlan, EngineError> {
         let (party, other) = self.two_parties(&written.party, &written.counterparty)?;
         let given = self.written_leg(party, other, &written.deliver).await?;
         let got = self.written_leg(other, party, &written.receive).await?;
-        let theirs = written.counterparty_reference.as_deref().map(|text| parsed("counterparty_reference", text));
-        let theirs: SettlementReference = theirs.transpose()?.unwrap_or_else(|| reference.clone());
+        let theirs = written.counterparty_reference.as_deref().map(|text| forms("counterparty_reference", text));
+        let theirs = theirs.transpose()?.unwrap_or_else(|| reference.clone());
+        let references = self.resolver.references();
+        let theirs = references.answering([other, party], &theirs).await?;
+        let reference = references.answering([party, other], &reference).await?;
         let book = self.names.book();
         let (deliver, receive) = (self.written_text(&written.deliver)?, self.written_text(&written.receive)?);
         let side =
@@ -216,6 +225,7 @@ impl Planner {
                     expires_in: Some(written.expires_in.clone().unwrap_or_else(|| TRADE_EXPIRES_IN.to_owned())),
                     counterparty_reference: None,
                     terms: None,
+                    earlier_references: Vec::new(),
                 };
                 SideOfTrade { given, got, reference: own.clone(), counterparty_reference: theirs.clone(), proposal }
             };

@@ -1,5 +1,6 @@
 //! Pages of settlements and of events. A page costs the same, however long the journal is.
 
+use client::{look_alike, plain_text};
 use ledger::{AssetType, LogTime, Party, SettlementReference};
 use rusqlite::{Result, ToSql};
 
@@ -18,7 +19,7 @@ pub struct SettlementFilter {
     pub party: Option<Party>,
     /// This asset moves.
     pub asset: Option<AssetType>,
-    /// Any party has given this reference.
+    /// Any party has given this reference, or one that looks like it.
     pub reference: Option<SettlementReference>,
     /// It has this status.
     pub status: Option<SettlementStatus>,
@@ -58,10 +59,9 @@ impl SettlementFilter {
     fn matches(&self, record: &SettlementRecord) -> bool {
         self.party.is_none_or(|party| record.involves(&party))
             && self.asset.is_none_or(|asset| record.legs.iter().any(|leg| leg.asset == asset))
-            && self
-                .reference
-                .as_ref()
-                .is_none_or(|wanted| record.references.iter().any(|(_, given, _)| given == wanted))
+            && self.reference.as_ref().is_none_or(|wanted| {
+                record.references.iter().any(|(_, given, _)| look_alike(given.as_str(), wanted.as_str()))
+            })
             && self.status.is_none_or(|status| record.status() == status)
             && self.since.is_none_or(|since| record.time >= since)
             && self.until.is_none_or(|until| record.time < until)
@@ -86,7 +86,7 @@ impl JournalTables<'_> {
             (Some(_), _) => (
                 "AND position IN (
                     SELECT coalesce((SELECT max(position) FROM events WHERE terms = first.terms), first.position)
-                    FROM given JOIN events AS first USING (position) WHERE reference = ?3)",
+                    FROM given JOIN events AS first USING (position) WHERE reference IN (?3, ?4))",
                 reference,
             ),
             (None, Some(_)) => ("AND status = ?3", status),
@@ -96,8 +96,10 @@ impl JournalTables<'_> {
         let query = format!(
             "SELECT record FROM events WHERE position > ?1 AND position < ?2 {condition} ORDER BY position {order}"
         );
+        let plain = reference.filter(|_| !all_events).map(plain_text);
         let mut values: Vec<&dyn ToSql> = vec![&low, &high];
         values.extend(value.iter().map(|value| -> &dyn ToSql { value }));
+        values.extend(plain.iter().map(|plain| -> &dyn ToSql { plain }));
         let mut statement = self.connection.prepare_cached(&query)?;
         let mut page = JournalPage::default();
         for (examined, record) in statement.query_map(values.as_slice(), decoded::<SettlementRecord>)?.enumerate() {

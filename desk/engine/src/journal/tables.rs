@@ -12,6 +12,7 @@ use ledger::{AssetType, Head, Party, SettlementEvent, SettlementReference, Terms
 use rusqlite::types::Type;
 use rusqlite::{Connection, OptionalExtension, Params, Result, Row, params};
 
+use super::alike;
 use crate::disk::{DeskDisk, SharedDatabase};
 use crate::error::DeskFault;
 use crate::record::SettlementRecord;
@@ -73,7 +74,10 @@ pub(super) fn open(disk: &dyn DeskDisk, path: &Path) -> Result<(SharedDatabase, 
         match connection.query_row("PRAGMA user_version", [], |row| row.get(0))? {
             0 => connection
                 .execute_batch(&format!("BEGIN; {TABLES_1} {TABLES_2} PRAGMA user_version = {FORMAT}; COMMIT;"))?,
-            1 => connection.execute_batch(&format!("BEGIN; {TABLES_2} PRAGMA user_version = {FORMAT}; COMMIT;"))?,
+            1 => {
+                alike::add_second_rows(&connection)?;
+                connection.execute_batch(&format!("BEGIN; {TABLES_2} PRAGMA user_version = {FORMAT}; COMMIT;"))?;
+            }
             FORMAT => {}
             other => return Ok(Err(other)),
         }
@@ -127,10 +131,7 @@ impl JournalTables<'_> {
         let row = params![position, terms, record.status().name(), time, canonical_bytes(&record)];
         self.execute("INSERT OR IGNORE INTO events VALUES (?, ?, ?, ?, ?)", row)?;
         for (party, reference) in &event.references {
-            self.execute(
-                "INSERT OR IGNORE INTO given VALUES (?, ?, ?)",
-                params![reference.as_str(), party.as_bytes(), position],
-            )?;
+            self.add_given(party, reference, position)?;
         }
         Ok(())
     }
@@ -173,8 +174,10 @@ impl JournalTables<'_> {
         self.has_forgotten.store(true, Ordering::Relaxed);
         let transaction = self.connection.unchecked_transaction()?;
         for (party, reference) in references {
-            let row = params![reference.as_str(), party.as_bytes(), sent.as_bytes()];
-            self.execute("INSERT OR IGNORE INTO forgotten VALUES (?, ?, ?)", row)?;
+            for form in [reference.to_string()].into_iter().chain(alike::other_form(reference.as_str())) {
+                let row = params![form, party.as_bytes(), sent.as_bytes()];
+                self.execute("INSERT OR IGNORE INTO forgotten VALUES (?, ?, ?)", row)?;
+            }
         }
         transaction.commit()
     }

@@ -73,6 +73,7 @@ async fn settle(
         expires_in: None,
         counterparty_reference: None,
         terms: None,
+        earlier_references: Vec::new(),
     };
     Ok(engine.settler().settle(Arc::new(KeyOwner), 0, instruction).await?.transaction)
 }

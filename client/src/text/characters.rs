@@ -1,0 +1,114 @@
+//! Classes of single characters.
+
+use unicode_normalization::char::{canonical_combining_class, is_combining_mark, is_public_assigned};
+
+const NON_JOINER: char = '\u{200c}';
+/// The combining class of the sign that joins consonants in Indic scripts.
+const VIRAMA: u8 = 9;
+/// From Devanagari to Sinhala.
+const INDIC: std::ops::RangeInclusive<char> = '\u{900}'..='\u{dff}';
+
+/// Unicode's property `Default_Ignorable_Code_Point`, and the marks of annotations.
+pub(super) const fn is_invisible(character: char) -> bool {
+    matches!(
+        character,
+        '\u{ad}'
+            | '\u{34f}'
+            | '\u{61c}'
+            | '\u{115f}'..='\u{1160}'
+            | '\u{17b4}'..='\u{17b5}'
+            | '\u{180b}'..='\u{180f}'
+            | '\u{200b}'..='\u{200f}'
+            | '\u{202a}'..='\u{202e}'
+            | '\u{2060}'..='\u{206f}'
+            | '\u{3164}'
+            | '\u{fe00}'..='\u{fe0f}'
+            | '\u{feff}'
+            | '\u{ffa0}'
+            | '\u{fff0}'..='\u{fffb}'
+            | '\u{1bca0}'..='\u{1bca3}'
+            | '\u{1d173}'..='\u{1d17a}'
+            | '\u{e0000}'..='\u{e0fff}'
+    )
+}
+
+/// White space, and the empty cell of Braille and the empty note head, which are drawn like it.
+pub(super) const fn is_blank(character: char) -> bool {
+    character.is_whitespace() || matches!(character, '\u{2800}' | '\u{1d159}')
+}
+
+/// Control characters, and those that fonts draw as one and the same box, or not at all.
+pub(super) fn is_unreadable(character: char) -> bool {
+    character.is_control()
+        || !is_public_assigned(character)
+        || matches!(character, '\u{fffc}' | '\u{13430}'..='\u{1343f}' | '\u{16fe4}')
+}
+
+/// Whether it is only another way to print what it decomposes to. Raised and circled digits, fractions and `№` are not:
+/// `2²` is not `22`.
+pub(super) const fn is_variant(character: char) -> bool {
+    matches!(
+        character,
+        // micro, and letters that are two letters
+        '\u{b5}' | '\u{132}'..='\u{133}' | '\u{1c4}'..='\u{1cc}' | '\u{1f1}'..='\u{1f3}'
+            // dots and doubled punctuation
+            | '\u{2024}'..='\u{2026}' | '\u{203c}' | '\u{2047}'..='\u{2049}'
+            // letters of mathematics, and Roman numerals
+            | '\u{2102}' | '\u{210a}'..='\u{2115}' | '\u{2119}'..='\u{211d}' | '\u{2124}'..='\u{2134}'
+            | '\u{2139}' | '\u{2145}'..='\u{2149}' | '\u{2160}'..='\u{217f}'
+            | '\u{1d400}'..='\u{1d7ff}' | '\u{1fbf0}'..='\u{1fbf9}'
+            // radicals, which text from a PDF has for ideographs
+            | '\u{2e80}'..='\u{2fdf}'
+            // ligatures, the shapes of Arabic letters, and small, full and half widths
+            | '\u{fb00}'..='\u{fdff}' | '\u{fe50}'..='\u{ffef}'
+    )
+}
+
+/// The key of a keyboard for a sign that word processors and input methods put in its place.
+pub(super) fn typed_sign(character: char, previous: Option<char>) -> char {
+    match character {
+        '\u{2010}'..='\u{2015}' | '\u{2212}' | '\u{2043}' | '\u{2d7}' | '\u{58a}' | '\u{2796}' => '-',
+        '\u{23af}' | '\u{2500}' | '\u{2501}' | '\u{2e3a}' | '\u{fe31}' | '\u{fe32}' => '-',
+        // after kana it lengthens a vowel
+        '\u{30fc}' if previous.is_some_and(|it| it.is_ascii_digit() || it.is_uppercase() || it.is_lowercase()) => '-',
+        '\u{2018}' | '\u{2019}' | '\u{201b}' | '\u{2032}' | '\u{b4}' | '\u{2b9}' | '\u{2bc}' => '\'',
+        '\u{201c}'..='\u{201f}' | '\u{2033}' => '"',
+        '\u{2044}' | '\u{2215}' | '\u{29f8}' | '\u{2571}' => '/',
+        '\u{2216}' | '\u{29f5}' | '\u{29f9}' => '\\',
+        '\u{2236}' | '\u{a789}' | '\u{2d0}' | '\u{2f8}' | '\u{589}' => ':',
+        '\u{201a}' => ',',
+        '\u{2217}' | '\u{204e}' => '*',
+        '\u{2223}' => '|',
+        '\u{223c}' | '\u{301c}' => '~',
+        other => other,
+    }
+}
+
+pub(super) const fn is_joiner(character: char) -> bool {
+    matches!(character, NON_JOINER | '\u{200d}')
+}
+
+/// Whether it is a joiner that changes the shapes of its neighbours, as in Persian and in Indic scripts.
+pub(super) fn joiner_shows(before: &str, character: char, next: Option<char>) -> bool {
+    let Some(next) = next.filter(|next| is_joiner(character) && next.is_alphabetic() && !is_combining_mark(*next))
+    else {
+        return false;
+    };
+    let letter = before.chars().rev().find(|previous| !is_combining_mark(*previous));
+    (before.ends_with(|previous| canonical_combining_class(previous) == VIRAMA) && INDIC.contains(&next))
+        || (character == NON_JOINER && letter.is_some_and(joins_next) && is_arabic_letter(next))
+}
+
+const fn is_arabic_letter(character: char) -> bool {
+    matches!(character, '\u{622}'..='\u{64a}' | '\u{66e}'..='\u{6d5}' | '\u{6ee}'..='\u{6ef}' | '\u{6fa}'..='\u{6fc}')
+}
+
+/// Whether it is an Arabic letter that is joined to the one after it.
+const fn joins_next(character: char) -> bool {
+    is_arabic_letter(character)
+        && !matches!(
+            character,
+            '\u{622}'..='\u{625}' | '\u{627}' | '\u{629}' | '\u{62f}'..='\u{632}' | '\u{648}' | '\u{671}'..='\u{677}'
+                | '\u{688}'..='\u{699}' | '\u{6c0}' | '\u{6c3}'..='\u{6cb}' | '\u{6cd}' | '\u{6cf}' | '\u{6d2}'..='\u{6ef}'
+        )
+}

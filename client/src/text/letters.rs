@@ -1,0 +1,87 @@
+//! Letters that Latin, Cyrillic and Greek draw alike.
+
+use unicode_normalization::UnicodeNormalization;
+use unicode_normalization::char::is_combining_mark;
+use unicode_security::{GeneralSecurityProfile, skeleton};
+
+/// The script has no such letter.
+const NONE: char = '\0';
+
+/// One shape in Latin, Cyrillic and Greek.
+#[rustfmt::skip]
+const SHAPES: [[char; 3]; 39] = [
+    ['A', '\u{410}', '\u{391}'], ['B', '\u{412}', '\u{392}'], ['C', '\u{421}', '\u{3f9}'],
+    ['E', '\u{415}', '\u{395}'], ['H', '\u{41d}', '\u{397}'], ['I', '\u{406}', '\u{399}'],
+    ['J', '\u{408}', '\u{37f}'], ['K', '\u{41a}', '\u{39a}'], ['M', '\u{41c}', '\u{39c}'],
+    ['N', NONE, '\u{39d}'], ['O', '\u{41e}', '\u{39f}'], ['P', '\u{420}', '\u{3a1}'],
+    ['Q', '\u{51a}', NONE], ['S', '\u{405}', NONE], ['T', '\u{422}', '\u{3a4}'],
+    ['V', '\u{474}', NONE], ['W', '\u{51c}', NONE], ['X', '\u{425}', '\u{3a7}'],
+    ['Y', '\u{423}', '\u{3a5}'], ['Z', NONE, '\u{396}'], ['a', '\u{430}', NONE],
+    ['c', '\u{441}', '\u{3f2}'], ['d', '\u{501}', NONE], ['e', '\u{435}', NONE],
+    ['h', '\u{4bb}', NONE], ['i', '\u{456}', NONE], ['j', '\u{458}', '\u{3f3}'],
+    ['l', '\u{4cf}', NONE], ['o', '\u{43e}', '\u{3bf}'], ['p', '\u{440}', '\u{3c1}'],
+    ['q', '\u{51b}', NONE], ['s', '\u{455}', NONE], ['v', '\u{475}', '\u{3bd}'],
+    ['w', '\u{51d}', NONE], ['x', '\u{445}', NONE], ['y', '\u{443}', NONE],
+    [NONE, '\u{413}', '\u{393}'], [NONE, '\u{41f}', '\u{3a0}'], [NONE, '\u{424}', '\u{3a6}'],
+];
+
+/// Writes each word in the first of the three scripts that has the shapes of all its letters. So a Russian word stays Russian, unless
+/// it could just as well be Latin.
+pub(super) fn unified(text: &str) -> String {
+    let mut letters: Vec<char> = text.nfd().collect();
+    for word in letters.split_mut(|character| script_of(*character).is_none() && !is_combining_mark(*character)) {
+        let has_all = |script: &usize| {
+            word.iter().all(|letter| is_combining_mark(*letter) || written_in(*script, *letter).is_some())
+        };
+        let common = (0..3).find(has_all);
+        for letter in word {
+            *letter = common.into_iter().chain(0..3).find_map(|script| written_in(script, *letter)).unwrap_or(*letter);
+        }
+    }
+    letters.into_iter().nfc().collect()
+}
+
+/// A letter of any other script, or a rare one, in a word that reads as Latin.
+pub(super) fn imitation(text: &str) -> Option<char> {
+    let imitates = |letter: &char| {
+        let is_armenian = matches!(letter, '\u{531}'..='\u{586}');
+        let is_rare = !letter.identifier_allowed() && [*letter].into_iter().nfkd().eq([*letter]);
+        let looks_latin = || skeleton(letter.encode_utf8(&mut [0; 4])).all(|shape| shape.is_ascii_alphanumeric());
+        // Armenian has short words that consist of such letters
+        let is_foreign = is_rare || (is_armenian && !text.chars().any(is_plainly_armenian));
+        !letter.is_ascii() && is_foreign && looks_latin()
+    };
+    let words = text.split(|character: char| !character.is_alphabetic());
+    words
+        .filter(|word| word.chars().all(|it| script_of(it) == Some(0) || imitates(&it)))
+        .flat_map(str::chars)
+        .find(imitates)
+}
+
+fn is_plainly_armenian(letter: char) -> bool {
+    matches!(letter, '\u{531}'..='\u{586}') && !skeleton(letter.encode_utf8(&mut [0; 4])).all(|shape| shape.is_ascii())
+}
+
+/// The letter's column in [`SHAPES`].
+fn script_of(letter: char) -> Option<usize> {
+    match letter {
+        _ if !letter.is_alphabetic() => None,
+        'A'..='z' | '\u{c0}'..='\u{2af}' | '\u{1e00}'..='\u{1eff}' => Some(0),
+        '\u{400}'..='\u{52f}' => Some(1),
+        '\u{370}'..='\u{3ff}' => Some(2),
+        _ => None,
+    }
+}
+
+fn written_in(script: usize, letter: char) -> Option<char> {
+    if script_of(letter) == Some(script) {
+        return Some(letter);
+    }
+    // Cyrillic has a second letter of these shapes
+    let letter = match letter {
+        '\u{4c0}' => 'I',
+        '\u{4ae}' => 'Y',
+        other => other,
+    };
+    SHAPES.iter().find(|shape| shape.contains(&letter))?.get(script).copied().filter(|alike| *alike != NONE)
+}

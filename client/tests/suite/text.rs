@@ -1,0 +1,131 @@
+//! The rule for references, and text as it is shown.
+
+use client::{ReferenceFault, ReferenceForms, look_alike, plain_text, quoted_text, visible_text};
+use proptest::prelude::*;
+
+fn new(text: &str) -> Result<String, ReferenceFault> {
+    Ok(text.parse::<ReferenceForms>()?.for_new()?.to_string())
+}
+
+#[test]
+fn what_people_cannot_tell_apart_is_one_reference() {
+    let invisible = "\u{ad}\u{34f}\u{61c}\u{115f}\u{180e}\u{200b}\u{200c}\u{200d}\u{200e}\u{200f}\u{202a}\u{202c}\u{2060}\
+                     \u{2066}\u{2069}\u{3164}\u{fe0f}\u{feff}\u{ffa0}\u{e0041}\u{e0100}";
+    let blanks = "\u{a0}\u{1680}\u{2003}\u{2007}\u{2009}\u{2028}\u{2029}\u{202f}\u{205f}\u{2800}\u{3000}";
+    for odd in invisible.chars() {
+        assert_eq!(new(&format!("{odd}IN{odd}V-2{odd}")).unwrap(), "INV-2", "{odd:?}");
+    }
+    for odd in blanks.chars() {
+        assert_eq!(new(&format!("{odd}INV{odd} 2{odd}")).unwrap(), "INV 2", "{odd:?}");
+    }
+    for dash in "\u{2010}\u{2011}\u{2012}\u{2013}\u{2014}\u{2212}\u{ff0d}\u{fe63}\u{30fc}".chars() {
+        assert_eq!(new(&format!("INV{dash}2")).unwrap(), "INV-2", "{dash:?}");
+    }
+    for (written, plain) in [
+        ("INV  2", "INV 2"),
+        ("Mu\u{308}ller", "Müller"),
+        ("Mu\u{200b}\u{308}\u{308}ller", "Müller"),
+        ("\u{212b}-1", "Å-1"),
+        ("ＩＮＶ－２", "INV-2"),
+        ("o\u{fb03}ce", "office"),
+        ("𝐈𝐍𝐕-𝟐", "INV-2"),
+        ("Q\u{2163}", "QIV"),
+        ("O\u{2019}Neil", "O'Neil"),
+        ("ｾｲｷｭｳｼｮ ｶﾞ", "セイキュウショ ガ"),
+        ("\u{406}NV-2", "INV-2"),
+        ("I\u{39d}V-2", "INV-2"),
+        ("\u{410}\u{412}\u{421}-1", "ABC-1"),
+        ("Cч\u{eb}т 5", "Счёт 5"),
+        ("ΤIMΟΛOΓIO", "ΤΙΜΟΛΟΓΙΟ"),
+        ("در\u{200c}یافت", "دریافت"),
+    ] {
+        assert_eq!(new(written).unwrap(), plain, "{written:?}");
+    }
+    assert_eq!(new(&"e\u{301}".repeat(70)).unwrap(), "é".repeat(70));
+}
+
+#[test]
+fn honest_references_stay_as_they_are_and_stay_apart() {
+    let honest = [
+        "INV-10",
+        "inv-10",
+        "INV-1O",
+        "INV-l0",
+        "INV 10",
+        "INV10",
+        "INV-1⁰",
+        "Muller",
+        "Müller",
+        "請求書-2026-001",
+        "コーヒー豆 3",
+        "فاتورة ١٢٣",
+        "پیش\u{200c}فاکتور ۱۲",
+        "پیشفاکتور ۱۲",
+        "Счёт № 5 от 01.02",
+        "СЧЕТ-17",
+        "Оплата INV-7",
+        "Τιμολόγιο 12",
+        "חשבונית 7",
+        "청구서-1",
+        "क्\u{200d}ष 1",
+        "ใบแจ้งหนี้ 1",
+        "Hóa đơn số 1",
+        "açıklama ıı",
+        "Հաշիվ 1",
+        "Nº 5",
+        "Œuvre ß ø",
+        "½ 🎉",
+    ];
+    for (index, text) in honest.iter().enumerate() {
+        assert_eq!(new(text).as_deref(), Ok(*text));
+        assert_eq!(text.parse::<ReferenceForms>().unwrap().earlier(), []);
+        assert_eq!(visible_text(text), *text);
+        assert!(honest[..index].iter().all(|other| !look_alike(text, other)), "{text}");
+    }
+}
+
+#[test]
+fn a_refusal_names_the_character_and_the_text_still_finds_what_is_stored() {
+    for (text, cause) in [
+        ("INV-\u{202e}1234-X", "U+202E"),
+        ("\u{202d}INV", "U+202D"),
+        ("M\u{fffd}ller", "U+FFFD"),
+        ("INV\u{e000}", "U+E000"),
+        ("INV\u{ffff}", "U+FFFF"),
+        ("\u{13aa}BC-1", "U+13AA"),
+        ("\u{a4ee}-1", "U+A4EE"),
+        ("b\u{585}nd", "U+0585"),
+        ("\u{200b}\u{a0}", "invisible"),
+    ] {
+        assert!(new(text).unwrap_err().to_string().contains(cause), "{text:?}");
+        assert_eq!(text.parse::<ReferenceForms>().unwrap().earlier()[0].as_str(), text);
+    }
+}
+
+#[test]
+fn earlier_forms_come_first() {
+    let forms = "A\u{a0}1".parse::<ReferenceForms>().unwrap().with_earlier(&["B", "", "A 1", "B"].map(str::to_owned));
+    assert_eq!(forms.all().map(ToString::to_string).collect::<Vec<_>>(), ["A\u{a0}1", "B", "A 1"]);
+}
+
+#[test]
+fn what_cannot_be_seen_is_spelled_out() {
+    assert_eq!(visible_text("INV-\u{202e}1234-X\u{a0}\u{3164}\u{1b}"), "INV-<U+202E>1234-X<U+00A0><U+3164><U+001B>");
+    assert_eq!(quoted_text("a\" of \\"), r#""a\" of \\""#);
+}
+
+#[test]
+fn a_plain_form_is_its_own_plain_form() {
+    let tricky = "[ aCeNIy1\u{a0}\u{b4}\u{b5}\u{2bc}\u{300}\u{306}\u{308}\u{323}\u{391}-\u{3c9}\u{400}-\u{45f}\u{4ae}\u{4c0}\u{627}\u{628}\
+                  \u{64e}\u{915}\u{94d}\u{1100}\u{1161}\u{200b}-\u{200d}\u{2013}\u{30ab}\u{30fc}\u{fe70}\u{ff70}\u{ff9e}\u{ffe3}]{0,8}";
+    let joined = "[ \u{627}\u{628}\u{64e}\u{915}\u{93c}\u{94d}\u{200b}-\u{200d}\u{30fc}a\u{410}\u{2bc}]{0,6}";
+    let config = proptest::test_runner::Config { cases: 20_000, failure_persistence: None, ..Default::default() };
+    let random = proptest::test_runner::TestRng::deterministic_rng(config.rng_algorithm);
+    let mut runner = proptest::test_runner::TestRunner::new_with_rng(config, random);
+    let is_stable = runner.run(&prop_oneof![tricky, joined, "\\PC{0,6}"], |text| {
+        let plain = plain_text(&text);
+        prop_assert_eq!(plain_text(&plain), &*plain);
+        Ok(())
+    });
+    assert_eq!(is_stable, Ok(()));
+}
