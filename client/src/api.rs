@@ -112,6 +112,14 @@ pub trait LedgerApi: Send + Sync + Debug + 'static {
         unsupported()
     }
 
+    /// What the ledger knows about a reference, and which ones it has forgotten.
+    fn get_reference(
+        &self,
+        _request: wire::FindReferenceRequest,
+    ) -> BoxFuture<'static, Result<wire::ReferenceStatus, Problem>> {
+        unsupported()
+    }
+
     /// The description of an asset.
     fn get_asset(
         &self,

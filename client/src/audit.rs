@@ -98,6 +98,7 @@ impl DismissedProvers {
     /// Applies a batch's change of the configuration. Batches have to come in order.
     pub fn take(&mut self, record: &BatchRecord) {
         match &record.change {
+            Some(change) if ledger::setting::Setting::of(change).is_some() => {}
             Some(ConfigurationChange::RemoveProvers(keys)) => {
                 self.0.extend(keys.iter().map(|key| (*key, record.head.batch)));
             }

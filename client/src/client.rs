@@ -6,6 +6,7 @@ mod leader;
 mod probes;
 mod proofs;
 mod reads;
+mod references;
 mod submit;
 
 use std::ops::Range;

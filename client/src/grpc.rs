@@ -184,6 +184,7 @@ impl LedgerApi for GrpcNode {
     unary!(proofs: list_attestations, ListAttestationsRequest, ListAttestationsResponse);
     unary!(proofs: get_proof_status, GetProofStatusRequest, ProofStatus);
     unary!(find_reference, FindReferenceRequest, FindReferenceResponse);
+    unary!(get_reference, FindReferenceRequest, ReferenceStatus);
     unary!(get_asset, GetAssetRequest, GetAssetResponse);
     streaming!(stub: watch_updates, WatchUpdatesRequest, UpdateStream);
     streaming!(stub: watch_events, WatchEventsRequest, EventStream);

@@ -59,6 +59,7 @@ pub use client::{Client, ClientBuilder, ConsistencyProof, NodeProbe, Numbered, W
 pub use context::Context;
 pub use heads::{HeadFault, HeadTracker, TrustedNodes};
 pub use key::Key;
+pub use ledger::memory::{ForgottenReferences, ReferenceStatus};
 pub use outcome::{Outcome, Unresolved};
 pub use outputs::{allocations_of, outputs_of};
 pub use prepared::{Prepared, SignatureFault, SignedTransaction, expected_outputs, group};

@@ -6,6 +6,7 @@
 
 use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
+use std::io::{self, Read, Write};
 use std::ops::Range;
 
 use borsh::{BorshDeserialize, BorshSerialize};
@@ -20,6 +21,7 @@ use crate::head::Head;
 use crate::identifier::{OutputId, Party, TermsId, TransactionId, append_canonical_bytes};
 use crate::limits::Limits;
 use crate::outcome::{OutcomeRecord, RecordedOutcome};
+use crate::protocol::Protocol;
 use crate::quantity::Sequence;
 use crate::terms::Terms;
 use crate::transaction::{Command, Input, Intent, Movements, Origin, ReceivedTransaction, TermsAction, TermsEntry};
@@ -48,7 +50,32 @@ pub struct BatchRecord {
     /// outputs is in the transactions that consumed them.
     creators: Vec<Sequence>,
     /// The change of the configuration, if the batch is one.
+    #[borsh(serialize_with = "write_change", deserialize_with = "read_change")]
     pub change: Option<ConfigurationChange>,
+}
+
+/// From protocol 7 on, the change that activates a version has that version where others have 1 for `Some`. So a prover or auditor
+/// whose program does not know the new rules stops at this record, and does not accuse the ledger by the old ones.
+fn write_change<W: Write>(change: &Option<ConfigurationChange>, writer: &mut W) -> io::Result<()> {
+    change_tag(change.as_ref()).serialize(writer)?;
+    change.as_ref().map_or(Ok(()), |change| change.serialize(writer))
+}
+
+fn read_change<R: Read>(reader: &mut R) -> io::Result<Option<ConfigurationChange>> {
+    let fault = |message: String| Err(io::Error::new(io::ErrorKind::InvalidData, message));
+    let (tag, newest) = (u8::deserialize_reader(reader)?, Protocol::NEWEST);
+    if tag > newest.number() {
+        return fault(format!("a batch of protocol {tag}; this program knows protocol {newest}: start a newer one"));
+    }
+    let change = (tag > 0).then(|| ConfigurationChange::deserialize_reader(reader)).transpose()?;
+    if tag == change_tag(change.as_ref()) { Ok(change) } else { fault(format!("no such change has the tag {tag}")) }
+}
+
+fn change_tag(change: Option<&ConfigurationChange>) -> u8 {
+    match change {
+        Some(ConfigurationChange::RaiseProtocol(raised)) if *raised >= Protocol::REFERENCES => raised.number(),
+        Some(_) | None => u8::from(change.is_some()),
+    }
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, BorshSerialize, BorshDeserialize)]

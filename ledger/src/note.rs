@@ -2,8 +2,8 @@
 //!
 //! A note moves nothing. It gives a payment or terms the reference under which a party knows them, or it describes an asset.
 //!
-//! Invariant: no two committed notes in the kept history have the same [`NoteId`]. So a party's reference stands for one
-//! settlement, however often and by whomever it is sent.
+//! Invariant: no two committed notes that the ledger remembers ([`crate::memory`]) have the same [`NoteId`]. So a party's
+//! reference stands for one settlement, however often and by whomever it is sent.
 
 use std::fmt;
 use std::io::{self, Read, Write};

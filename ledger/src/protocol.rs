@@ -13,6 +13,7 @@
 //! | 4 | terms settle once |
 //! | 5 | transactions carry notes: references and descriptions of assets |
 //! | 6 | the cluster has an incarnation and a registry of its members' starts; a leap of log time prunes nothing |
+//! | 7 | references, descriptions and settled terms are remembered apart from history |
 
 use std::fmt;
 
@@ -26,7 +27,7 @@ impl Protocol {
     /// The version with which every ledger starts.
     pub const FIRST: Self = Self(1);
     /// The newest version that this program knows.
-    pub const NEWEST: Self = Self(6);
+    pub const NEWEST: Self = Self(7);
     /// From this version on, bundles are packed ([`crate::bundle::pack`]).
     pub const PACKED: Self = Self(3);
     /// From this version on, terms that have settled can neither settle nor be proposed again
@@ -38,6 +39,8 @@ impl Protocol {
     pub const REGISTRY: Self = Self(6);
     /// From this version on, history does not age by a leap of log time ([`crate::history::KeptHistory::advance_under`]).
     pub const LEAPS_PRUNE_NOTHING: Self = Self(6);
+    /// From this version on, notes and settled terms outlast history ([`crate::memory`]).
+    pub const REFERENCES: Self = Self(7);
 
     /// The version with this number; `None` for 0.
     #[must_use]

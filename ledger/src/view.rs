@@ -62,7 +62,7 @@ pub trait LedgerView: Sync {
     }
 
     /// The terms with the smallest identifier among these that have settled, and the transaction that settled them. Each terms are
-    /// given with a place in the order, and only settlements from there on count. The kept history limits the search.
+    /// given with a place in the order, and only settlements from there on count. The ledger's memory limits the search.
     /// Committed notes are found in the same way, by [`crate::NoteId::index_key`].
     ///
     /// # Errors

@@ -9,6 +9,7 @@ pub mod admin;
 pub mod backup;
 pub mod proofs;
 pub mod reads;
+mod references;
 pub mod status;
 pub mod submit;
 pub mod updates;

@@ -171,6 +171,8 @@ impl LedgerApi for SimNodeApi {
     unary!(ledger_service: get_consistency, GetConsistencyRequest, GetConsistencyResponse);
     unary!(ledger_service: list_holdings, ListHoldingsRequest, ListHoldingsResponse);
     unary!(ledger_service: list_proposals, ListProposalsRequest, ListProposalsResponse);
+    unary!(ledger_service: find_reference, FindReferenceRequest, FindReferenceResponse);
+    unary!(ledger_service: get_reference, FindReferenceRequest, ReferenceStatus);
     unary!(ledger_service: get_cluster, GetClusterRequest, ClusterInfo);
     unary!(proofs_service: submit_attestation, SubmitAttestationRequest, SubmitAttestationResponse);
     unary!(proofs_service: get_attestation, GetAttestationRequest, GetAttestationResponse);

@@ -83,6 +83,7 @@ const fn expected_detection(flaw: Flaw) -> Option<ExpectedDetection> {
         | Flaw::OldSnapshotInstalled
         | Flaw::MembersInOneStep
         | Flaw::OldEpochAccepted
+        | Flaw::ReferenceForgottenWithHistory
         | Flaw::AttestationLinkUnchecked => None,
     }
 }

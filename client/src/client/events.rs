@@ -35,7 +35,7 @@ impl Client {
     }
 
     /// The event to which a party has given this reference, and the head after its batch. `None` if the party has not used the
-    /// reference within the kept history.
+    /// reference, or the ledger has forgotten it: [`Self::reference_status`] says whether that can be.
     ///
     /// # Errors
     /// If no node answers in time.

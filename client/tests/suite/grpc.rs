@@ -51,6 +51,7 @@ impl Ledger for Served {
         list_proposals(ListProposalsRequest) -> ListProposalsResponse;
         get_cluster(GetClusterRequest) -> ClusterInfo;
         find_reference(FindReferenceRequest) -> FindReferenceResponse;
+        get_reference(FindReferenceRequest) -> ReferenceStatus;
         get_asset(GetAssetRequest) -> GetAssetResponse;
     }
 

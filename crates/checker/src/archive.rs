@@ -11,6 +11,8 @@ use std::sync::{Arc, OnceLock};
 use borsh::{BorshDeserialize, BorshSerialize};
 use ledger::{Hash, Origin, OutputId, Sequence, TermsId, TransactionId};
 
+use crate::kept::ReplayedHistory;
+
 /// The rows (transactions, outputs and batches) that a replay gathers before it archives them: about 40 MB.
 pub const RECENT_ROWS: usize = 500_000;
 
@@ -34,7 +36,7 @@ pub enum Fact {
     Sequenced(TransactionId, Sequence),
     /// An output was consumed by this transaction. The place is that of its creator.
     Spent(Origin, OutputId, TransactionId, Sequence),
-    /// Terms were settled by the transaction at this place.
+    /// Terms were settled, or a note was committed, by the transaction at this place.
     Settled(TermsId, TransactionId, Sequence),
     /// At this size the log had this root. The number is the last batch that ended there.
     Root(Sequence, Hash, u64),
@@ -58,14 +60,21 @@ impl Fact {
 pub struct HistoryHorizon {
     pub(crate) place: Sequence,
     pub(crate) batch: u64,
+    /// The place from which notes and settled terms are remembered.
+    pub(crate) references: Sequence,
 }
 
 impl HistoryHorizon {
+    pub(crate) fn of(kept: &ReplayedHistory) -> Self {
+        Self { place: kept.first(), batch: kept.first_batch(), references: kept.first_reference() }
+    }
+
     /// Whether the ledger still answers from this fact.
     #[must_use]
     pub fn includes(&self, fact: &Fact) -> bool {
         match *fact {
-            Fact::Sequenced(_, place) | Fact::Spent(.., place) | Fact::Settled(.., place) => place >= self.place,
+            Fact::Sequenced(_, place) | Fact::Spent(.., place) => place >= self.place,
+            Fact::Settled(.., place) => place >= self.references,
             Fact::Root(.., batch) => batch >= self.batch,
         }
     }

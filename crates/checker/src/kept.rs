@@ -3,10 +3,15 @@
 //! The order alone decides where history begins, once per batch, from the time for which history is to be kept. It
 //! begins at one of a few marks between batches, and only at one before which every transaction has expired. So nothing
 //! that was forgotten can be ordered again. From protocol 6 on, history does not age by a leap of log time.
+//!
+//! From protocol 7 on, notes and settled terms stay when history goes: for ever, or until they are older than a period of their own.
+
+use std::io::{self, Read, Write};
 
 use borsh::{BorshDeserialize, BorshSerialize};
 use ledger::entry::ConfigurationChange;
 use ledger::protocol::Protocol;
+use ledger::setting::Setting;
 use ledger::{Limits, LogTime, Sequence};
 
 /// Marks divide the time for which history is kept into this many steps.
@@ -28,8 +33,15 @@ struct BatchBoundary {
 }
 
 /// The history from which the ledger answers.
-#[derive(Debug, Clone, Default, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct ReplayedHistory {
+    history: Window,
+    references: Option<References>,
+}
+
+/// A part of the order that reaches back for a period.
+#[derive(Debug, Clone, Default, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
+struct Window {
     keep_ms: Option<u64>,
     beginning: Option<BatchBoundary>,
     /// The places where it can begin later, oldest first.
@@ -37,35 +49,48 @@ pub struct ReplayedHistory {
     expired_by: LogTime,
 }
 
+/// How far back notes and settled terms count, from protocol 7 on.
+#[derive(Debug, Clone, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
+struct References {
+    first: Sequence,
+    period: Window,
+}
+
 impl ReplayedHistory {
     /// The first place in the order that is remembered.
     #[must_use]
     pub fn first(&self) -> Sequence {
-        self.beginning.map(|mark| mark.next).unwrap_or_default()
+        self.history.first()
+    }
+
+    /// The first place in the order whose notes and settled terms are remembered. Never after [`Self::first`].
+    #[must_use]
+    pub fn first_reference(&self) -> Sequence {
+        self.references.as_ref().map_or(self.first(), |references| references.first)
     }
 
     /// The first batch that is remembered.
     #[must_use]
     pub fn first_batch(&self) -> u64 {
-        self.beginning.map_or(1, |mark| mark.next_batch)
+        self.history.beginning.map_or(1, |mark| mark.next_batch)
     }
 
     /// Whether a transaction with this `valid_until` may have been ordered and forgotten. If so, it must not be ordered.
     #[must_use]
     pub fn may_have_forgotten(&self, valid_until: LogTime) -> bool {
-        self.beginning.is_some_and(|mark| valid_until <= mark.expired_by)
+        self.history.beginning.is_some_and(|mark| valid_until <= mark.expired_by)
     }
 
     /// The limits for ordering transactions: none may be valid for longer than history is kept.
     #[must_use]
     pub fn limits(&self) -> Limits {
-        let validity_ms_max = Limits::V1.validity_ms_max.min(self.keep_ms.unwrap_or(u64::MAX));
+        let validity_ms_max = Limits::V1.validity_ms_max.min(self.history.keep_ms.unwrap_or(u64::MAX));
         Limits { validity_ms_max, ..Limits::V1 }
     }
 
     /// Whether history is kept only for a limited time.
     pub(crate) const fn forgets(&self) -> bool {
-        self.keep_ms.is_some()
+        self.history.keep_ms.is_some()
     }
 
     /// Advances past a batch: its number, its first place and its log time; the log time by which all its transactions have
@@ -73,18 +98,69 @@ impl ReplayedHistory {
     pub(crate) fn pass(
         &mut self,
         protocol: Protocol,
-        (batch, next, log_time): (u64, Sequence, LogTime),
+        batch: (u64, Sequence, LogTime),
         expired_by: LogTime,
         change: Option<&ConfigurationChange>,
     ) {
+        self.remember_under(protocol);
+        self.history.pass(protocol, batch, expired_by);
+        if let Some(References { first, period }) = &mut self.references {
+            period.pass(protocol, batch, LogTime::ZERO);
+            if period.keep_ms.is_some() {
+                *first = period.first().min(self.history.first()).max(*first);
+            }
+            if let Some(Setting::KeepReferences(keep_ms)) = change.and_then(Setting::of) {
+                period.keep_ms = keep_ms;
+            }
+        }
+        match change {
+            Some(ConfigurationChange::KeepHistory(keep_ms)) => self.history.keep_ms = *keep_ms,
+            Some(ConfigurationChange::RaiseProtocol(raised)) => self.remember_under(*raised),
+            Some(_) | None => {}
+        }
+    }
+
+    /// With protocol 7, the references that history has begin to outlast it.
+    fn remember_under(&mut self, protocol: Protocol) {
+        if protocol >= Protocol::REFERENCES && self.references.is_none() {
+            self.references = Some(References { first: self.first(), period: Window::default() });
+        }
+    }
+}
+
+// Before protocol 7 the encoding is that of the history alone, which begins with 0 or 1. From then on it begins with 7, so that
+// programs which would forget references cannot read it.
+impl BorshSerialize for ReplayedHistory {
+    fn serialize<W: Write>(&self, writer: &mut W) -> io::Result<()> {
+        match &self.references {
+            None => self.history.serialize(writer),
+            Some(references) => (Protocol::REFERENCES, &self.history, references).serialize(writer),
+        }
+    }
+}
+
+impl BorshDeserialize for ReplayedHistory {
+    fn deserialize_reader<R: Read>(reader: &mut R) -> io::Result<Self> {
+        let first = u8::deserialize_reader(reader)?;
+        if first == Protocol::REFERENCES.number() {
+            let (history, references) = BorshDeserialize::deserialize_reader(reader)?;
+            return Ok(Self { history, references: Some(references) });
+        }
+        Ok(Self { history: Window::deserialize_reader(&mut [first].as_slice().chain(reader))?, references: None })
+    }
+}
+
+impl Window {
+    fn first(&self) -> Sequence {
+        self.beginning.map(|mark| mark.next).unwrap_or_default()
+    }
+
+    fn pass(&mut self, protocol: Protocol, (batch, next, log_time): (u64, Sequence, LogTime), expired_by: LogTime) {
         let here = BatchBoundary { next_batch: batch, next, log_time, expired_by: self.expired_by };
         self.expired_by = self.expired_by.max(expired_by);
         match self.keep_ms {
             None => self.marks.clear(),
             Some(keep_ms) => self.forget(protocol, here, keep_ms),
-        }
-        if let Some(ConfigurationChange::KeepHistory(keep_ms)) = change {
-            self.keep_ms = *keep_ms;
         }
     }
 
@@ -136,7 +212,7 @@ mod tests {
         for (keep_ms, protocol) in [10_000, 5 * HOUR_MS, 720 * HOUR_MS].into_iter().flat_map(|keep_ms| {
             [Protocol::NOTES, Protocol::LEAPS_PRUNE_NOTHING].map(|protocol| (Some(keep_ms), protocol))
         }) {
-            let mut replayed = ReplayedHistory { keep_ms, ..ReplayedHistory::default() };
+            let mut replayed = ReplayedHistory { history: Window { keep_ms, ..Window::default() }, references: None };
             let mut kept = ledger::history::KeptHistory::default();
             let mut time = LogTime::ZERO;
             for batch in 1..3_000_u64 {

@@ -11,6 +11,7 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock};
 
 use ledger::entry::{ConfigurationChange, KEEP_HISTORY_MS_MIN};
+use ledger::setting::Setting;
 use ledger::{ClusterId, Hash, Head, LogTime, Sequence, TermsId, TransactionId, merkle};
 
 use crate::archive::{Archive, ArchiveLink};
@@ -460,9 +461,17 @@ impl Replay {
             Some(ConfigurationChange::KeepHistory(Some(keep_ms))) if *keep_ms < KEEP_HISTORY_MS_MIN => {
                 wrong(format!("history was to be kept for {keep_ms} ms, which is too short"))
             }
+            Some(change) if Setting::of(change).is_some_and(|setting| !self.allows(setting)) => wrong(
+                "a setting is said to have changed that the protocol lacks, or to a value that it refuses".to_owned(),
+            ),
             Some(_) if head.epoch.checked_sub(1) == Some(here) => Ok(head.epoch),
             Some(_) => wrong(format!("a change of the configuration of epoch {here} led to epoch {}", head.epoch)),
         }
+    }
+
+    fn allows(&self, setting: Setting) -> bool {
+        let is_too_short = matches!(setting, Setting::KeepReferences(Some(keep_ms)) if keep_ms < KEEP_HISTORY_MS_MIN);
+        !is_too_short && (self.state.protocol() >= setting.protocol() || self.state.history() == History::Claimed)
     }
 }
 

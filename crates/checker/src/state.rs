@@ -110,6 +110,8 @@ pub(crate) struct ReplayState {
     /// The first batch that the ledger remembers. The place does not determine it: a batch without transactions has a head,
     /// but takes no place.
     remembered_from_batch: u64,
+    /// The first place whose notes and settled terms the ledger remembers.
+    references_from: Sequence,
     /// The first place of the current batch, in which nothing is forgotten.
     batch_begins: Sequence,
     /// The number of rows when forgotten ones were last removed.
@@ -138,6 +140,7 @@ impl ReplayState {
             roots: BTreeMap::new(),
             remembered_from: Sequence::default(),
             remembered_from_batch: ReplayedHistory::default().first_batch(),
+            references_from: Sequence::default(),
             batch_begins: Sequence::default(),
             rows_after_compaction: 0,
             roots_from: Sequence::default(),
@@ -184,6 +187,7 @@ impl ReplayState {
         state.roots.extend(snapshot.roots.iter().map(|(size, root, batch)| (*size, (*root, *batch))));
         state.remembered_from = snapshot.kept.first();
         state.remembered_from_batch = snapshot.kept.first_batch();
+        state.references_from = snapshot.kept.first_reference();
         state.batch_begins = snapshot.frontier.next;
         state.rows_after_compaction = state.names.len();
         state.roots_from = if snapshot.whole { Sequence::default() } else { snapshot.frontier.next };
@@ -267,10 +271,17 @@ impl ReplayState {
     /// The transaction that settled these terms, as far as the ledger remembers.
     pub(crate) fn settled_by(&self, terms: &TermsId) -> Option<TransactionId> {
         if let Some(row) = self.settled.get(terms) {
-            return self.name(*row).filter(|settled_by| self.sequence_of(settled_by).is_some());
+            return self.remembered_winner(*row).map(|(winner, _)| winner);
         }
         let Fact::Settled(_, by, _) = self.archived(FactKey::Settled(*terms))? else { return None };
         Some(by)
+    }
+
+    /// The transaction of a row and its place, if its notes and settled terms are remembered.
+    fn remembered_winner(&self, row: u32) -> Option<(TransactionId, Sequence)> {
+        let name = self.name(row)?;
+        let place = self.transactions.get(&name)?.sequence?;
+        (place >= self.references_from).then_some((name, place))
     }
 
     /// Whether terms can settle only once.

@@ -62,6 +62,8 @@ flaws! {
     TermsSettleAgain;
     /// A reference of an earlier batch can be used again.
     ReferenceUsedAgain;
+    /// A reference is forgotten when its batch is pruned.
+    ReferenceForgottenWithHistory;
     /// Where a member of a group is rejected, those before it stay committed.
     HalfAGroup;
     /// Log time is what the leader's clock says, also where that runs backwards.

@@ -172,6 +172,12 @@ pub struct NodeStatusView {
     earliest_batch: u64,
     queued_transactions: u32,
     keep_history_ms: Option<u64>,
+    /// How long references are remembered, unless history is kept for longer. Absent: for ever.
+    keep_references_ms: Option<u64>,
+    /// The references of earlier batches are forgotten, and can settle again. Absent if none is.
+    references_forgotten_before_batch: Option<u64>,
+    /// No forgotten reference was used after this log time.
+    references_forgotten_until_ms: Option<u64>,
     protocol: u32,
     protocol_newest: u32,
     software_version: String,
@@ -206,6 +212,12 @@ impl From<&wire::NodeStatus> for NodeStatusView {
             earliest_batch: status.earliest_batch,
             queued_transactions: status.queued_transactions,
             keep_history_ms: status.keep_history_ms,
+            keep_references_ms: match status.protocol < u32::from(ledger::protocol::Protocol::REFERENCES.number()) {
+                true => status.keep_history_ms,
+                false => status.keep_references_ms,
+            },
+            references_forgotten_before_batch: status.forgotten_references.map(|forgotten| forgotten.before_batch),
+            references_forgotten_until_ms: status.forgotten_references.map(|forgotten| forgotten.until_ms),
             protocol: status.protocol,
             protocol_newest: status.protocol_newest,
             software_version: status.software_version.clone(),

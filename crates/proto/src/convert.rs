@@ -6,6 +6,7 @@ mod outputs;
 mod outcomes;
 mod reads;
 mod events;
+mod references;
 mod cluster;
 mod proofs;
 

@@ -232,8 +232,15 @@ pub(super) const fn settlement(terms: &TermsId) -> TransactionId {
 /// Value of `Transactions`: place, batch and outcome. With the outcome in it, a transaction that is submitted again
 /// can be answered without reading the batch.
 pub(super) fn append_transaction(value: &mut Vec<u8>, sequence: Sequence, batch: u64, outcome: &RecordedOutcome) {
-    value.extend_from_slice(&pair(sequence.get(), batch));
+    value.extend_from_slice(&places(sequence, batch));
     ledger::identifier::append_canonical_bytes(value, outcome);
+}
+
+pub(super) const PLACES_BYTES: usize = 16;
+
+/// The beginning of such a value.
+pub(super) fn places(sequence: Sequence, batch: u64) -> [u8; PLACES_BYTES] {
+    pair(sequence.get(), batch)
 }
 
 pub(super) fn read_transaction(value: &[u8]) -> Option<(Sequence, u64)> {

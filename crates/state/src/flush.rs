@@ -10,6 +10,7 @@ use ledger::Head;
 use storage::{KvChanges, SnapshotSource, WriteOptions, WrittenPart};
 
 use super::overlay::Overlay;
+use super::remnants::Remnants;
 use super::{
     DurableState, FlushSize, Flushed, LedgerState, OverlayMetrics, StateFault, lock, percent, proposals, prune, tables,
 };
@@ -89,6 +90,7 @@ impl LedgerState {
         // to be written
         let beginning = self.read().core.history.beginning();
         let deletions = prune::Deletions::find(&*self.kv, beginning)?;
+        let remnants = Remnants::find(self)?;
         let (overlay, core, before) = {
             let mut memory = self.write();
             let successor = memory.current.successor(&memory.core.history);
@@ -112,12 +114,14 @@ impl LedgerState {
         if is_planted(Flaw::FlushInTwoSteps) {
             self.kv.write(WriteOptions::default(), &|changes| tables::emit(&Overlay::default(), &core, changes))?;
         }
+        let remembered = core.remembered_from();
         let emit = |changes: &mut dyn KvChanges| {
             deletions.emit(core.history.beginning(), changes);
             proposals.emit(core.commitments.head().batch, changes);
             tables::emit(&overlay, &core, changes);
+            remnants.emit(remembered, changes);
         };
-        let bytes_about = deletions.bytes() + proposals.bytes() + overlay.written_bytes_about();
+        let bytes_about = deletions.bytes() + proposals.bytes() + remnants.bytes() + overlay.written_bytes_about();
         let pause = |part: WrittenPart| {
             if paced {
                 self.pause(&part, percent(part.written_bytes, bytes_about).min(100));
@@ -132,7 +136,7 @@ impl LedgerState {
         }
         *lock(&self.durable) = DurableState::of(&core);
         self.flush_times.record(began.elapsed());
-        prune::expire_before(&*self.kv, core.history.beginning())
+        prune::expire_before(&*self.kv, remnants.first_whole(remembered), remembered.sequence)
     }
 
     /// Pauses while the flush is ahead of the new changes and nobody waits for it.

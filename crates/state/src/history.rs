@@ -4,19 +4,17 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use ledger::batch::BatchUpdate;
-use ledger::effects::Refund;
 use ledger::merkle::LogFault;
 use ledger::transaction::ReceivedTransaction;
 use ledger::view::LiveOutput;
 use ledger::{
-    Command, Head, Intent, LogTime, NoteId, OutputId, Party, Receipt, Sequence, SettlementEvent, SettlementReference,
-    SignedHead, Terms, TermsId, TransactionId,
+    Command, Head, Intent, LogTime, OutputId, Party, Receipt, Sequence, SignedHead, Terms, TermsId, TransactionId,
 };
 
 use super::codec::{self, OwnerKey};
 use super::proposals::{OpenProposal, OpenProposals};
 use super::proposed::terms_of;
-use super::tables::{self, View};
+use super::tables::View;
 use super::{BatchRecord, LedgerState, StateFault};
 
 /// A page of an owner's holdings.
@@ -101,7 +99,7 @@ impl LedgerState {
             .filter(|(batch, position)| batch.records.get(*position).is_some_and(|record| record.transaction == *id)))
     }
 
-    /// The terms with this id, and the transaction that settled them.
+    /// The terms with this id, and the transaction that settled them, within the kept history.
     ///
     /// # Errors
     /// The store fails.
@@ -123,40 +121,10 @@ impl LedgerState {
         Ok(Some((found.ok_or(StateFault::Row("transactions (terms)"))?, settled_by)))
     }
 
-    /// The event to which a party has given this reference, within the kept history, and the head after its batch.
-    ///
-    /// # Errors
-    /// The store fails.
-    pub fn referenced(
-        &self,
-        party: &Party,
-        reference: &SettlementReference,
-    ) -> Result<Option<(SettlementEvent, Head)>, StateFault> {
-        let key = codec::settlement(&NoteId::of_reference(party, reference).index_key());
-        let Some((batch, position)) = self.locate(&key)? else { return Ok(None) };
-        let received = self.decoded(&batch, position)?;
-        let events = batch.records.get(position).ok_or(StateFault::Row("transactions"))?.events(&received);
-        Ok(events.into_iter().find(|event| event.has_reference(party, reference)).map(|event| (event, batch.head)))
-    }
-
     fn decoded(&self, batch: &BatchRecord, position: usize) -> Result<ReceivedTransaction, StateFault> {
         let bytes = batch.transaction_bytes(position, &self.limits);
         let received = bytes.and_then(|bytes| ReceivedTransaction::decode(&bytes).ok());
         received.ok_or(StateFault::Row("batches (transaction)"))
-    }
-
-    /// The last refund of funds that were locked to these terms, within the kept history.
-    ///
-    /// # Errors
-    /// The store fails.
-    pub fn refund(&self, terms: &TermsId) -> Result<Option<Refund>, StateFault> {
-        self.view(|view| {
-            let refund = match view.overlays().find_map(|overlay| overlay.refunds.get(terms)) {
-                Some(recent) => Some(*recent),
-                None => tables::read_refund(view.kv, terms)?,
-            };
-            Ok(refund.filter(|refund| refund.sequence >= view.beginning().sequence))
-        })
     }
 
     fn locate(&self, name: &TransactionId) -> Result<Option<(Arc<BatchRecord>, usize)>, StateFault> {

@@ -24,7 +24,9 @@ mod proposals;
 mod proposed;
 mod prune;
 mod redo;
+mod references;
 mod registry;
+mod remnants;
 mod tables;
 mod verified;
 
@@ -40,11 +42,13 @@ use ledger::bundle;
 use ledger::check::LedgerIdentity;
 use ledger::commitments::Commitments;
 use ledger::entry::{CertifiedBundle, Configuration, ConfigurationChange, LogEntry, LogPayload};
-use ledger::history::KeptHistory;
+use ledger::history::{KeptHistory, Mark};
 use ledger::identifier::append_canonical_bytes;
+use ledger::memory::ReferenceMemory;
 use ledger::merkle::TileId;
 use ledger::parallel::Parallel;
 use ledger::protocol::Protocol;
+use ledger::setting::Setting;
 use ledger::view::ViewFault;
 use ledger::{BundleDigest, Head, Limits, LogTime};
 use seams::meters::{Distribution, Durations};
@@ -274,6 +278,9 @@ struct CoreRow {
     /// Has a row of its own, so that older programs can read this one and name the version that they lack.
     #[borsh(skip)]
     registry: Option<Registry>,
+    /// From protocol 7 on. Has a row of its own too.
+    #[borsh(skip)]
+    references: Option<ReferenceMemory>,
 }
 
 impl CoreRow {
@@ -288,6 +295,7 @@ impl CoreRow {
             proofs: Proofs::default(),
             position: None,
             registry: None,
+            references: None,
         }
     }
 
@@ -331,6 +339,39 @@ impl CoreRow {
         self.history.advance_under(self.configuration.protocol, next, expired_by, self.configuration.keep_history_ms);
         let beginning = self.history.beginning();
         assert!(beginning == before || beginning.expired_by <= log_time, "only expired transactions are forgotten");
+        if let Some(references) = &mut self.references {
+            references.advance(next, &self.history);
+        }
+        assert!(self.remembered_from().batch <= beginning.batch, "references are remembered as long as history");
+    }
+
+    /// Where the ledger's memory of references begins.
+    fn remembered_from(&self) -> Mark {
+        self.references.as_ref().map_or(self.history.beginning(), ReferenceMemory::beginning)
+    }
+
+    /// The configuration after a change; `None` if it has no effect or is not allowed.
+    fn configuration_after(&self, change: &ConfigurationChange) -> Option<Configuration> {
+        let (Some(Setting::KeepReferences(keep_ms)), Some(references)) = (Setting::of(change), &self.references) else {
+            return self.configuration.after(change);
+        };
+        let mut next = references.keeping(keep_ms).map(|_| self.configuration.clone())?;
+        next.validators.epoch = next.validators.epoch.checked_add(1)?;
+        Some(next)
+    }
+
+    /// Activates a change, which leads to this configuration.
+    fn activate(&mut self, change: &ConfigurationChange, next: Configuration) {
+        self.proofs.clear_removed(&next);
+        if let (Some(Setting::KeepReferences(keep_ms)), Some(references)) = (Setting::of(change), &mut self.references)
+        {
+            *references = references.keeping(keep_ms).expect("the change has an effect");
+        }
+        if next.protocol >= Protocol::REFERENCES {
+            let batch = self.commitments.head().batch + 1;
+            self.references.get_or_insert_with(|| ReferenceMemory::of(&self.history, batch));
+        }
+        self.configuration = next;
     }
 }
 
@@ -545,15 +586,14 @@ impl LedgerState {
     fn configure(&self, change: &ConfigurationChange, stamped: LogTime, position: Bytes) -> AppliedEntry {
         let mut memory = self.write();
         memory.move_to(&position);
-        let next = memory.core.configuration.after(change);
+        let next = memory.core.configuration_after(change);
         let changed = next.is_some();
         if let Some(next) = next {
             let log_time = stamped.max(memory.core.commitments.head().log_time);
             let epoch = next.validators.epoch;
             assert_eq!(epoch, memory.core.configuration.validators.epoch + 1, "every change begins the next epoch");
             memory.core.advance_history(log_time, LogTime::ZERO);
-            memory.core.proofs.clear_removed(&next);
-            memory.core.configuration = next;
+            memory.core.activate(change, next);
             let tiles = memory.core.commitments.advance(&BatchEffects::default(), log_time, epoch);
             assert!(tiles.is_empty(), "a change of the configuration adds no leaf");
             let head = *memory.core.commitments.head();

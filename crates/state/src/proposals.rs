@@ -176,7 +176,7 @@ pub(super) fn catch_up(kv: &dyn KvStore, batch: u64, limits: &Limits) -> Result<
 }
 
 /// The batch that contains a place, if it is still on disk.
-fn stored_batch_at(kv: &dyn KvStore, place: Sequence) -> Result<Option<Arc<BatchRecord>>, StateFault> {
+pub(super) fn stored_batch_at(kv: &dyn KvStore, place: Sequence) -> Result<Option<Arc<BatchRecord>>, StateFault> {
     let from = codec::head_key(place.plus(1), 0);
     let rows = kv.scan(Table::Heads, &[], &from, 1)?;
     let Some((key, _)) = rows.first() else { return Ok(None) };

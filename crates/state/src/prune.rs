@@ -7,12 +7,14 @@
 
 use borsh::BorshDeserialize;
 use bytes::Bytes;
+use ledger::Sequence;
 use ledger::effects::Refund;
 use ledger::history::Mark;
 use ledger::merkle::{TILE_HEIGHT, TileId};
 use storage::{KvChanges, KvStore, RowExpiry, Table};
 
 use super::codec::{self, SpentKey};
+use super::remnants::{self, FirstWhole};
 use super::{StateFault, attestations};
 
 /// Key in `Meta` of the batch with which release 0.1.0 continues to prune, after a downgrade.
@@ -46,8 +48,9 @@ impl Deletions {
     }
 }
 
-/// Lets the rows before a durable beginning expire.
-pub(super) fn expire_before(kv: &dyn KvStore, Mark { batch, sequence, .. }: Mark) -> Result<(), StateFault> {
+/// Lets the rows before a batch expire, but refunds and remnants only before the place from which references are remembered.
+pub(super) fn expire_before(kv: &dyn KvStore, first: FirstWhole, remembered: Sequence) -> Result<(), StateFault> {
+    let FirstWhole { batch, sequence } = first;
     if batch == 1 {
         return Ok(());
     }
@@ -63,12 +66,13 @@ pub(super) fn expire_before(kv: &dyn KvStore, Mark { batch, sequence, .. }: Mark
         kv.expire(table, RowExpiry::Before(first))?;
     }
     let is_old = move |key: &[u8], value: &[u8]| {
-        let place = if codec::is_refund_key(key) {
-            Refund::try_from_slice(value).ok().map(|refund| refund.sequence)
-        } else {
-            codec::read_transaction(value).map(|(place, _)| place)
-        };
-        place.is_some_and(|place| place < sequence)
+        if codec::is_refund_key(key) {
+            return Refund::try_from_slice(value).is_ok_and(|refund| refund.sequence < remembered);
+        }
+        match remnants::place_of(key, value) {
+            Some(place) => place < remembered,
+            None => codec::read_transaction(value).is_some_and(|(place, _)| place < sequence),
+        }
     };
     Ok(kv.expire(Table::Transactions, RowExpiry::Where(Box::new(is_old)))?)
 }

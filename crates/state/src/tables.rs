@@ -11,7 +11,9 @@ use ledger::digest::UnspentDigest;
 use ledger::effects::Refund;
 use ledger::history::Mark;
 use ledger::identifier::append_canonical_bytes;
+use ledger::memory::ReferenceMemory;
 use ledger::merkle::{TileId, TileSource};
+use ledger::protocol::Protocol;
 use ledger::view::{LedgerView, LiveOutput, Place, ViewFault};
 use ledger::{AssetType, Hash, LogTime, Origin, OutputId, Party, RecordedOutcome, Sequence, TermsId, TransactionId};
 use storage::{KvChanges, KvStore, StorageFault, Table};
@@ -19,12 +21,15 @@ use storage::{KvChanges, KvStore, StorageFault, Table};
 use super::codec::{self, OwnerKey, SpentKey, SpentRow};
 use super::live::LiveChange;
 use super::overlay::Overlay;
+use super::references::Claim;
 use super::{BatchRecord, CoreRow, Flushed, Memory, Registry, StateFault, assets};
 
 /// Key in `Meta` of the core: all values besides rows.
 const CORE: &[u8] = b"core";
 /// Key in `Meta` of the registry.
 const REGISTRY: &[u8] = b"registry";
+/// Key in `Meta` of the memory of references.
+const REFERENCES: &[u8] = b"references";
 
 pub(super) fn read_core(kv: &dyn KvStore, identity: &LedgerIdentity) -> Result<CoreRow, StateFault> {
     let Some(row) = kv.get(Table::Meta, CORE)? else {
@@ -33,6 +38,10 @@ pub(super) fn read_core(kv: &dyn KvStore, identity: &LedgerIdentity) -> Result<C
     let mut core = CoreRow::read(&row).ok_or(StateFault::Row("meta/core"))?;
     let registry = kv.get(Table::Meta, REGISTRY)?.map(|row| Registry::try_from_slice(&row));
     core.registry = registry.transpose().map_err(|_reason| StateFault::Row("meta/registry"))?;
+    if (Protocol::REFERENCES..=Protocol::NEWEST).contains(&core.configuration.protocol) {
+        let references = kv.get(Table::Meta, REFERENCES)?.and_then(|row| ReferenceMemory::try_from_slice(&row).ok());
+        core.references = Some(references.ok_or(StateFault::Row("meta/references"))?);
+    }
     let head = core.commitments.head();
     if (head.cluster, head.group) != (identity.cluster, identity.group) {
         return Err(StateFault::OtherLedger);
@@ -134,6 +143,9 @@ pub(super) fn emit(overlay: &Overlay, core: &CoreRow, changes: &mut dyn KvChange
     if let Some(registry) = &core.registry {
         encode(&|row| append_canonical_bytes(row, registry), changes, Table::Meta, REGISTRY);
     }
+    if let Some(references) = &core.references {
+        encode(&|row| append_canonical_bytes(row, references), changes, Table::Meta, REFERENCES);
+    }
 }
 
 pub(super) fn read_refund(kv: &dyn KvStore, terms: &TermsId) -> Result<Option<Refund>, StateFault> {
@@ -207,12 +219,11 @@ impl View<'_> {
     /// The smallest of these terms that settled at the place given with them or later, and the transaction that settled them.
     fn settled(&self, terms: &[(TermsId, Sequence)]) -> Result<Option<(TermsId, TransactionId)>, StateFault> {
         let in_memory_from = self.in_memory_from();
-        let mut found: Vec<(&TermsId, &Sequence, TransactionLocation)> = Vec::new();
+        let mut found: Vec<(&TermsId, &Sequence, Claim)> = Vec::new();
         let mut on_disk: Vec<(&TermsId, &Sequence)> = Vec::new();
         for (name, since) in terms {
-            let key = codec::settlement(name);
-            match self.overlays().find_map(|overlay| overlay.transactions.get(&key)) {
-                Some(places) => found.push((name, since, *places)),
+            match self.recent_claim(name) {
+                Some(claim) => found.push((name, since, claim)),
                 None if *since < in_memory_from => on_disk.push((name, since)),
                 None => {}
             }
@@ -221,15 +232,14 @@ impl View<'_> {
             let keys: Vec<&[u8]> = on_disk.iter().map(|(name, _)| name.as_bytes().as_slice()).collect();
             for ((name, since), row) in on_disk.into_iter().zip(self.kv.get_many(Table::Transactions, &keys)?) {
                 let Some(row) = row else { continue };
-                found.push((name, since, codec::read_transaction(&row).ok_or(StateFault::Row("transactions"))?));
+                found.push((name, since, Claim::read(&row)?));
             }
         }
         // Whether an old row was still found depends on this replica's memory, so it must not count.
-        let beginning = self.beginning().sequence;
-        let counted = found.into_iter().filter(|(_, since, (sequence, _))| *sequence >= beginning.max(**since));
-        let Some((name, _, (sequence, number))) = counted.min() else { return Ok(None) };
-        let transaction = self.batch(number)?.and_then(|batch| Some(batch.record(sequence)?.transaction));
-        transaction.map(|transaction| Some((*name, transaction))).ok_or(StateFault::Row("transactions (terms)"))
+        let beginning = self.remembered_from().sequence;
+        let counted = found.into_iter().filter(|(_, since, claim)| claim.sequence >= beginning.max(**since));
+        let Some((name, _, claim)) = counted.min_by_key(|(name, ..)| **name) else { return Ok(None) };
+        Ok(Some((*name, self.claimant(claim)?)))
     }
 
     /// The first place in the order from which on everything is in memory.
@@ -242,13 +252,7 @@ impl View<'_> {
     }
 
     pub(super) fn batch(&self, number: u64) -> Result<Option<Arc<BatchRecord>>, StateFault> {
-        if number < self.beginning().batch {
-            return Ok(None);
-        }
-        match self.recent_batch(number) {
-            Some(recent) => Ok(Some(recent)),
-            None => self.batch_bytes(number)?.map(|value| read_batch(&value).map(Arc::new)).transpose(),
-        }
+        if number < self.beginning().batch { Ok(None) } else { self.unpruned_batch(number) }
     }
 
     /// Checks that a batch is not pruned.

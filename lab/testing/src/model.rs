@@ -1,13 +1,15 @@
 //! The naive ledger, against which the ledger, the checkers and whole clusters are tested: plain maps, and one transaction
 //! after another. It shares only definitions with the ledger: transactions, identifiers, rejections, and where the kept history
-//! begins.
+//! and the memory of references begin.
 
 use std::collections::BTreeMap;
 
 use ledger::entry::ConfigurationChange;
 use ledger::history::KeptHistory;
+use ledger::memory::ReferenceMemory;
 use ledger::merkle::empty_root;
 use ledger::protocol::Protocol;
+use ledger::setting::Setting;
 use ledger::transaction::SeenHead;
 use ledger::{
     AssetType, Body, Command, Contract, Hash, Head, Input, Intent, Leg, Limits, LogTime, Movements, Origin,
@@ -56,6 +58,8 @@ pub struct Model {
     /// `None` keeps history for ever.
     keep_history_ms: Option<u64>,
     history: KeptHistory,
+    /// From the first batch of protocol 7 on.
+    references: Option<ReferenceMemory>,
     protocol: Protocol,
     /// The first place of the current batch, and the time by which its transactions have expired.
     batch_start: Sequence,
@@ -131,12 +135,17 @@ impl Model {
     /// Moves the beginning of the kept history, and activates a change of the configuration. The caller provides the head,
     /// because the model has no Merkle tree.
     pub fn end_batch(&mut self, head: &Head, change: Option<&ConfigurationChange>) {
-        self.history.advance_under(
-            self.protocol,
-            (head.batch, self.batch_start, head.log_time),
-            self.batch_expiry,
-            self.keep_history_ms,
-        );
+        if self.protocol >= Protocol::REFERENCES {
+            self.references.get_or_insert_with(|| ReferenceMemory::of(&self.history, head.batch - 1));
+        }
+        let batch = (head.batch, self.batch_start, head.log_time);
+        self.history.advance_under(self.protocol, batch, self.batch_expiry, self.keep_history_ms);
+        if let Some(references) = &mut self.references {
+            references.advance(batch, &self.history);
+            if let Some(Setting::KeepReferences(keep_ms)) = change.and_then(Setting::of) {
+                *references = references.keeping(keep_ms).unwrap_or_else(|| references.clone());
+            }
+        }
         (self.batch_start, self.batch_expiry) = (head.size, LogTime::ZERO);
         if head.size > Sequence::default() {
             self.roots.insert(head.size, (head.log_root, head.batch));
@@ -216,8 +225,8 @@ impl Model {
         Ok(change)
     }
 
-    /// The terms that this intent settles. Neither these nor proposed terms may have settled before, as far as the kept
-    /// history shows.
+    /// The terms that this intent settles. Neither these nor proposed terms may have settled before, as far as the ledger
+    /// remembers.
     fn settles(&self, intent: &Intent) -> Result<Vec<TermsId>, Rejection> {
         let (settled, proposed): (Vec<TermsId>, Vec<TermsId>) = match intent {
             Intent::Command(Command::Transfer { .. }) => return Ok(Vec::new()),
@@ -237,12 +246,13 @@ impl Model {
         }
     }
 
-    /// The transaction that settled these terms or committed this note, as far as the kept history shows.
+    /// The transaction that settled these terms or committed this note, as far as the ledger remembers.
     fn remembered(&self, key: &TermsId) -> Option<TransactionId> {
         let winner = self.settled.get(key)?;
         // a winner in the current unit has no record yet
         let sequence = self.records.get(winner).map_or(self.sequence(), |record| record.sequence);
-        (sequence >= self.history.beginning().sequence).then_some(*winner)
+        let beginning = self.references.as_ref().map_or(self.history.beginning(), ReferenceMemory::beginning);
+        (sequence >= beginning.sequence).then_some(*winner)
     }
 
     fn movements(&self, movements: &Movements, time: LogTime) -> Result<Change, Rejection> {

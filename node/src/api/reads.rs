@@ -198,10 +198,9 @@ impl Api {
     pub async fn proposal(&self, terms: TermsId, consistency: Consistency) -> Result<Proposals, Problem> {
         self.await_freshness(consistency).await?;
         let read = move |state: &LedgerState| {
-            Ok((state.proposal(&terms)?, state.settlement(&terms)?, state.refund(&terms)?, state.head()))
+            Ok((state.proposal(&terms)?, state.settled_by(&terms)?, state.refund(&terms)?, state.head()))
         };
-        let (found, settled, refund, head) = self.read(read).await?;
-        let settled_by = settled.map(|(_, transaction)| transaction);
+        let (found, settled_by, refund, head) = self.read(read).await?;
         Ok(Proposals { proposals: found.into_iter().map(proposal).collect(), head, next: None, settled_by, refund })
     }
 

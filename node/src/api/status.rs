@@ -189,6 +189,8 @@ impl Api {
             health: self.health().to_string(),
             earliest_batch: state.earliest_batch(),
             keep_history_ms: state.configuration().keep_history_ms,
+            keep_references_ms: state.keep_references_ms(),
+            forgotten_references: state.forgotten_references().1.map(Into::into),
             proofs: Some((&proof_status(&state.proof_status())).into()),
             protocol: u32::from(state.configuration().protocol.number()),
             protocol_newest: u32::from(state.protocol_newest().number()),

@@ -169,6 +169,11 @@ impl Admin for AdminService {
         reply(self.api.keep_history(request.get_ref().keep_ms.map(Duration::from_millis)).await?)
     }
 
+    async fn keep_references(&self, request: Request<wire::KeepReferencesRequest>) -> AdminReply {
+        let wire::KeepReferencesRequest { keep_ms, allow_repeats } = request.into_inner();
+        reply(self.api.keep_references(keep_ms, allow_repeats).await?)
+    }
+
     async fn backup(&self, request: Request<wire::BackupRequest>) -> Result<Response<Self::BackupStream>, Status> {
         let parts = self.api.backup(request.into_inner().known.into_iter().collect())?;
         Ok(Response::new(ReceiverStream::new(parts).map_err(Status::from).boxed()))

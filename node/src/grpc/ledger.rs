@@ -222,6 +222,16 @@ impl Ledger for LedgerService {
         Ok(Response::new(wire::FindReferenceResponse { found }))
     }
 
+    async fn get_reference(
+        &self,
+        request: Request<wire::FindReferenceRequest>,
+    ) -> Result<Response<wire::ReferenceStatus>, Status> {
+        let wire::FindReferenceRequest { party, reference, consistency: freshness } = request.into_inner();
+        let named = || Ok((convert::identifier("party", &party)?, convert::parsed("reference", &reference)?));
+        let named = (!party.is_empty() || !reference.is_empty()).then(named).transpose().map_err(invalid_field)?;
+        Ok(Response::new((&self.api.reference_status(named, consistency(freshness.as_ref())?).await?).into()))
+    }
+
     async fn get_asset(
         &self,
         request: Request<wire::GetAssetRequest>,

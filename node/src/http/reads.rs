@@ -155,9 +155,9 @@ pub(super) async fn reference(
     QueryParameters(query): QueryParameters<ReferenceQuery>,
 ) -> JsonResult {
     let (party, reference) = (parsed("party", &party)?, parsed("reference", &query.reference)?);
-    let found = api.referenced(party, reference, consistency(query.consistency)?).await?;
-    let (event, _) = found.ok_or_else(|| Problem::not_found("reference", query.reference))?;
-    respond(EventView::from(&event))
+    let status = api.reference_status(Some((party, reference)), consistency(query.consistency)?).await?;
+    let (event, _) = status.found.as_ref().ok_or_else(|| Api::no_reference(query.reference, &status))?;
+    respond(EventView::from(event))
 }
 
 /// What an issuer says about its asset

@@ -86,8 +86,7 @@ impl MemoryCopy {
         out.write_all(WHOLE)?;
         let mut frames = FrameChain::default();
         frames.write(&mut out, &self.copy.to_bytes())?;
-        let kept = &self.copy.snapshot.kept;
-        let horizon = HistoryHorizon { place: kept.first(), batch: kept.first_batch() };
+        let horizon = HistoryHorizon::of(&self.copy.snapshot.kept);
         let mut facts = archive.facts().filter(|fact| fact.as_ref().map_or(true, |fact| horizon.includes(fact))).fuse();
         loop {
             let part: Vec<Fact> = facts.by_ref().take(FRAME_FACTS).collect::<io::Result<_>>()?;

@@ -12,6 +12,7 @@ impl ReplayState {
     /// Forgets what the ledger has forgotten. The rows of spent outputs are removed only when the number of rows has
     /// doubled.
     pub(crate) fn prune_to(&mut self, kept: &ReplayedHistory) {
+        self.references_from = kept.first_reference();
         if (kept.first(), kept.first_batch()) == (self.remembered_from, self.remembered_from_batch) {
             return;
         }
@@ -23,8 +24,11 @@ impl ReplayState {
         }
     }
 
-    /// Rebuilds the rows. Transactions before this place keep only their live outputs.
+    /// Rebuilds the rows. Transactions before this place keep only their live outputs, and what may happen only once.
     fn compact_before(&mut self, first: Sequence) {
+        let mut winners: Vec<u32> = self.settled.values().copied().collect();
+        winners.retain(|row| self.remembered_winner(*row).is_some());
+        winners.sort_unstable();
         let (names, outputs) = (std::mem::take(&mut self.names), std::mem::take(&mut self.outputs));
         let empty = NameMap::with_hasher(self.transactions.hasher().clone());
         let transactions = std::mem::replace(&mut self.transactions, empty);
@@ -36,6 +40,8 @@ impl ReplayState {
                 row.sequence.is_some_and(|sequence| sequence >= first)
                     || of(row).any(|output| matches!(output.fate, RowFate::Live(_)))
             });
+            let has_won = row.filter(|row| winners.binary_search(&row.row).is_ok());
+            let stays = stays.or(has_won.map(|row| TransactionRow { outputs: 0, ..row }));
             moved.push(stays.map(|row| self.add_row(*name, row.sequence, row.outputs, RowFate::Void).row));
         }
         for name in names.iter() {
@@ -68,8 +74,8 @@ impl ReplayState {
         let mut facts: Vec<_> =
             self.roots.iter().map(|(size, (root, batch))| Fact::Root(*size, *root, *batch)).collect();
         facts.extend(self.settled.iter().filter_map(|(terms, row)| {
-            let by = self.name(*row)?;
-            Some(Fact::Settled(*terms, by, self.sequence_of(&by)?))
+            let (by, place) = self.remembered_winner(*row)?;
+            Some(Fact::Settled(*terms, by, place))
         }));
         for name in self.names.iter() {
             let Some(row) = self.transactions.get(name) else { continue };
@@ -114,7 +120,11 @@ impl ReplayState {
     }
 
     const fn horizon(&self) -> HistoryHorizon {
-        HistoryHorizon { place: self.remembered_from, batch: self.remembered_from_batch }
+        HistoryHorizon {
+            place: self.remembered_from,
+            batch: self.remembered_from_batch,
+            references: self.references_from,
+        }
     }
 
     /// The archived fact, if the ledger still remembers it.

@@ -33,7 +33,7 @@ pub struct Snapshot {
     /// The active protocol version at that frontier.
     #[borsh(serialize_with = "write_protocol", deserialize_with = "read_protocol")]
     pub protocol: Protocol,
-    /// Settled terms with the transactions that settled them, as far as the ledger remembers.
+    /// Settled terms and notes with their transactions, as far as the ledger remembers. Those count that `sequenced` has too.
     #[borsh(serialize_with = "write_settled", deserialize_with = "read_settled")]
     pub settled: Vec<(TermsId, TransactionId)>,
 }
@@ -44,7 +44,10 @@ impl Snapshot {
             match fact {
                 Fact::Sequenced(transaction, place) => self.sequenced.push((transaction, place)),
                 Fact::Spent(origin, id, by, _) => self.spent.push((origin, id, by)),
-                Fact::Settled(terms, by, _) => self.settled.push((terms, by)),
+                Fact::Settled(terms, by, place) => {
+                    self.settled.push((terms, by));
+                    self.sequenced.extend((place < self.kept.first()).then_some((by, place)));
+                }
                 Fact::Root(size, root, batch) => self.roots.push((size, root, batch)),
             }
         }

@@ -126,12 +126,24 @@ enum AdminCommand {
         #[arg(value_name = "TIME", value_parser = parse_retention)]
         time: Retention,
     },
+    /// Set how long references are remembered: for ever, unless this is used
+    ///
+    /// While the ledger remembers a reference, it cannot settle again, even if its history is pruned. After the period it CAN
+    /// BE PAID AGAIN. The same holds for terms that have settled. The period cannot be shorter than that of history.
+    KeepReferences {
+        /// A time such as 400days or 10years, or `everything`
+        #[arg(value_name = "TIME", value_parser = parse_retention)]
+        time: Retention,
+        /// Confirm a shorter period than before. What is forgotten cannot be brought back
+        #[arg(long)]
+        allow_repeats: bool,
+    },
 }
 
 /// Pause between two attempts of a change.
 const RETRY_PAUSE: Duration = Duration::from_secs(1);
 
-/// How long history is kept; `None` means for ever.
+/// How long something is kept; `None` means for ever.
 #[derive(Debug, Clone, Copy)]
 struct Retention(Option<Duration>);
 
@@ -286,6 +298,11 @@ async fn execute(endpoints: &Endpoints, command: AdminCommand) -> Result<Command
                 admin.keep_history(wire::KeepHistoryRequest { keep_ms }).await
             };
             endpoints.ask(ask).await
+        }
+        AdminCommand::KeepReferences { time: Retention(time), allow_repeats } => {
+            let keep_ms = time.map(|time| u64::try_from(time.as_millis()).unwrap_or(u64::MAX));
+            let request = wire::KeepReferencesRequest { keep_ms, allow_repeats };
+            endpoints.ask(|mut admin: AdminConnection| async move { admin.keep_references(request).await }).await
         }
     };
     let message = done?.message;

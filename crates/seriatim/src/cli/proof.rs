@@ -15,6 +15,7 @@ use json::verdict_name;
 use ledger::batch::BatchRecord;
 use ledger::dependency::ConflictKind;
 use ledger::entry::ConfigurationChange;
+use ledger::setting::Setting;
 use ledger::{ClusterId, Hash};
 use prover::graph::Graph;
 use prover::{Prover, ProverSettings, TimedAnswer};
@@ -321,6 +322,10 @@ fn print(shown: &ProvedBatch) {
 }
 
 fn describe(change: &ConfigurationChange) -> String {
+    if let Some(Setting::KeepReferences(keep_ms)) = Setting::of(change) {
+        let period = keep_ms.map(|keep| humantime::format_duration(std::time::Duration::from_millis(keep)).to_string());
+        return format!("references are remembered for {}", period.as_deref().unwrap_or("ever"));
+    }
     let list = |keys: &[ledger::Party]| keys.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ");
     match change {
         ConfigurationChange::AddValidators(keys) => format!("validators added: {}", list(keys)),

@@ -8,4 +8,5 @@ mod opening;
 mod proposals;
 mod pruning;
 mod reads;
+mod references;
 mod support;

@@ -35,7 +35,7 @@ fn notes_get_no_place_before_their_version_is_active() {
 #[test]
 fn the_first_description_of_an_asset_survives_pruning() {
     let mut replica = TestReplica::new();
-    replica.raise_protocol();
+    replica.raise_protocol_to(ledger::protocol::Protocol::REGISTRY);
     replica.apply(LogPayload::Configure(ConfigurationChange::KeepHistory(Some(20_000))));
     let soon = |replica: &TestReplica, number| until(replica.now().plus_millis(10_000), &issue(number, 1, 1), 0);
     let with = |decimals| ledger::AssetDescription { asset: asset(), name: "dollar".parse().unwrap(), decimals };

@@ -71,7 +71,12 @@ fn swap(nonce: u64, from: u8, to: u8) -> Terms {
     Terms { legs: vec![leg(from, to, 2), leg(to, from, 1)], nonce }
 }
 
-fn propose(state: &LedgerState, nonce: u64, (from, to): (u8, u8), expires_at: LogTime) -> (Terms, Transaction) {
+pub(crate) fn propose(
+    state: &LedgerState,
+    nonce: u64,
+    (from, to): (u8, u8),
+    expires_at: LogTime,
+) -> (Terms, Transaction) {
     let terms = swap(nonce, from, to);
     let payer = key(from).party();
     let (paid, rest) = position_covering(state, from, 3);
@@ -93,7 +98,13 @@ fn propose(state: &LedgerState, nonce: u64, (from, to): (u8, u8), expires_at: Lo
     (terms, transaction(nonce, Intent::Movements(movements), &[key(from)]))
 }
 
-fn conclude(state: &LedgerState, nonce: u64, terms: &Terms, output: &LiveOutput, unlock: Unlock) -> Transaction {
+pub(crate) fn conclude(
+    state: &LedgerState,
+    nonce: u64,
+    terms: &Terms,
+    output: &LiveOutput,
+    unlock: Unlock,
+) -> Transaction {
     let (payer, other) = (terms.legs[0].payer, terms.legs[0].receiver);
     let number = |party: Party| (1..4).find(|number| key(*number).party() == party).unwrap();
     let mut movements = Movements { inputs: vec![input(output, unlock)], ..Movements::default() };
@@ -237,7 +248,7 @@ fn terms_settle_once_within_the_kept_history() {
     let (old, new) = (issuer_terms(1), issuer_terms(2));
     assert!(settle(&mut replica, &old).is_ok() && settle(&mut replica, &old).is_ok());
     assert_eq!(replica.state().settlement(&old.id()).unwrap(), None);
-    replica.raise_protocol();
+    replica.raise_protocol_to(ledger::protocol::Protocol::REGISTRY);
     let first_old = settle(&mut replica, &old).expect("what settled before that version counts for nothing");
     let first_new = settle(&mut replica, &new).unwrap();
     for _ in 0..2 {

@@ -98,7 +98,7 @@ fn transaction_of(
 }
 
 /// The same replay after a restart, in one of three ways: from its saved archive, or from a whole copy with or without a disk.
-fn reopened(replay: &Replay, scratch: &Path, way: usize) -> Replay {
+pub(crate) fn reopened(replay: &Replay, scratch: &Path, way: usize) -> Replay {
     let (mut whole, mut archive) = (Vec::new(), open_archive(scratch, None).unwrap());
     copy::write(replay, &mut whole).unwrap();
     assert!(ReplayCopy::from_bytes(&whole[..whole.len() - 40]).is_err(), "a copy that is cut off is noticed");
@@ -117,7 +117,7 @@ fn reopened(replay: &Replay, scratch: &Path, way: usize) -> Replay {
 }
 
 /// Applies every new batch of another ledger, as a restore does.
-fn redo(restored: &LedgerState, state: &LedgerState) {
+pub(crate) fn redo(restored: &LedgerState, state: &LedgerState) {
     for batch in restored.head().batch + 1..=state.head().batch {
         restored.redo(&state.batch(batch).unwrap().unwrap()).unwrap();
     }
@@ -136,7 +136,8 @@ fn check_pruned(replica: &TestReplica, kept: &[(u64, OutcomeRecord)]) {
         || (earliest..=newest).map(|batch| state.batch(batch).unwrap().unwrap().closed_terms(state.limits()).unwrap());
     let settled: BTreeMap<TermsId, Sequence> = closed().flat_map(|closed| closed.settled).collect();
     let refunds: BTreeMap<_, _> = closed().flat_map(|closed| closed.refunds).collect();
-    assert_eq!(replica.rows(Table::Transactions).len(), kept.len() + settled.len() + refunds.len());
+    let rows = replica.rows(Table::Transactions).iter().filter(|row| !crate::references::is_remnant(row)).count();
+    assert_eq!(rows, kept.len() + settled.len() + refunds.len());
     for (terms, refund) in refunds {
         assert_eq!(state.refund(&terms).unwrap(), Some(refund));
     }

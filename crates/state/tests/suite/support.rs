@@ -71,6 +71,11 @@ impl TestReplica {
         &self.state.as_ref().unwrap().0
     }
 
+    /// Holds until the next crash.
+    pub(crate) fn set_flush_size(&mut self, size: state::FlushSize) {
+        self.state = self.state.take().map(|(state, kv)| (state.with_flush_size(size), kv));
+    }
+
     pub(crate) fn rows(&self, table: Table) -> Vec<(Bytes, Bytes)> {
         self.state.as_ref().unwrap().1.scan(table, &[], &[], usize::MAX).unwrap()
     }
@@ -121,7 +126,11 @@ impl TestReplica {
 
     /// Raises the protocol to the newest version.
     pub(crate) fn raise_protocol(&mut self) {
-        while self.state().configuration().protocol < Protocol::NEWEST {
+        self.raise_protocol_to(Protocol::NEWEST);
+    }
+
+    pub(crate) fn raise_protocol_to(&mut self, protocol: Protocol) {
+        while self.state().configuration().protocol < protocol {
             let next = self.state().configuration().protocol.next().unwrap();
             self.apply(LogPayload::Configure(ConfigurationChange::RaiseProtocol(next)));
         }

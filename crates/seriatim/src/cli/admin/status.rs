@@ -126,6 +126,7 @@ fn status_text(found: &[(wire::Member, Result<wire::NodeStatus, Problem>)], firs
     let kept = first.keep_history_ms.map(|keep| humantime::format_duration(Duration::from_millis(keep)).to_string());
     let kept = kept.unwrap_or("ever".to_owned());
     text.push_str(&format!("\n\nhistory: from batch {}, kept for {kept}", first.earliest_batch));
+    text.push_str(&format!("\nreferences: {}", references_text(first)));
     let Some(set) = &first.validators else { return text };
     text.push_str(&format!(
         "\n\nvalidators: {} keys, {} required, epoch {} (as node {} sees them)\n",
@@ -146,6 +147,23 @@ fn status_text(found: &[(wire::Member, Result<wire::NodeStatus, Problem>)], firs
     }
     let proofs = first.proofs.as_ref().and_then(|proofs| ProofStatus::try_from(proofs).ok());
     text + &proofs.map_or_else(String::new, |proofs| proofs_text(&proofs))
+}
+
+/// How long references are remembered, and which are forgotten.
+fn references_text(status: &wire::NodeStatus) -> String {
+    let period = match status.keep_references_ms.zip(status.keep_history_ms) {
+        _ if status.protocol < u32::from(Protocol::REFERENCES.number()) => {
+            format!(
+                "only as long as history before protocol {} (`seriatim admin raise-protocol`)",
+                Protocol::REFERENCES
+            )
+        }
+        Some((own, history)) => format!("for {}", humantime::format_duration(Duration::from_millis(own.max(history)))),
+        None => "for ever".to_owned(),
+    };
+    let Some(forgotten) = status.forgotten_references else { return format!("remembered {period}") };
+    let until = humantime::format_rfc3339_millis(std::time::UNIX_EPOCH + Duration::from_millis(forgotten.until_ms));
+    format!("remembered {period}; FORGOTTEN before batch {} ({until})", forgotten.before_batch)
 }
 
 /// The batch from which nodes refuse strangers and old copies of disks.

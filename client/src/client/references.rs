@@ -1,0 +1,78 @@
+//! What the ledger remembers of references, and what it has forgotten.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use ledger::memory::{ForgottenReferences, ReferenceStatus};
+use ledger::{Head, LogTime, Party, SettlementReference};
+use proto::convert::{self, Consistency};
+use proto::{Problem, ProblemKind, wire};
+use seams::compiled_once;
+
+use super::{Client, invalid_answer};
+use crate::api::LedgerApi;
+
+impl Client {
+    /// What the ledger knows about a party's reference: its event, how a proposal has ended, and whether the ledger may have
+    /// forgotten it. Nodes that do not know protocol 7 leave out the end, which [`Self::terms_status`] has.
+    ///
+    /// # Errors
+    /// If no node answers in time.
+    #[compiled_once]
+    pub async fn reference_status(
+        &self,
+        party: &Party,
+        reference: &SettlementReference,
+        consistency: Consistency,
+    ) -> Result<ReferenceStatus, Problem> {
+        let request = wire::FindReferenceRequest {
+            party: Bytes::copy_from_slice(party.as_bytes()),
+            reference: reference.to_string(),
+            consistency: Some(consistency.into()),
+        };
+        let request = &request;
+        let attempt = |node| async move {
+            let status = status_at(node, request).await?;
+            match &status.found {
+                Some((event, _)) if !event.has_reference(party, reference) => {
+                    Err(Problem::new(ProblemKind::DoubtfulAnswer, "the event has another reference"))
+                }
+                Some(_) | None => Ok(status),
+            }
+        };
+        self.call(attempt).await
+    }
+
+    /// The status of no reference: the head, and which references the ledger has forgotten at it.
+    ///
+    /// # Errors
+    /// If no node answers in time.
+    #[compiled_once]
+    pub async fn forgotten_references(&self, consistency: Consistency) -> Result<ReferenceStatus, Problem> {
+        let request = wire::FindReferenceRequest { consistency: Some(consistency.into()), ..Default::default() };
+        self.call(|node| status_at(node, &request)).await
+    }
+}
+
+async fn status_at(node: Arc<dyn LedgerApi>, request: &wire::FindReferenceRequest) -> Result<ReferenceStatus, Problem> {
+    let answer = match node.get_reference(request.clone()).await {
+        Err(problem) if problem.kind == ProblemKind::Unsupported => from_history(&*node, request).await,
+        answer => answer,
+    };
+    ReferenceStatus::try_from(&answer?).map_err(|fault| invalid_answer(&fault))
+}
+
+/// The answer of a node that remembers references as long as history. It says only that it has pruned, not up to which batch.
+async fn from_history(
+    node: &dyn LedgerApi,
+    request: &wire::FindReferenceRequest,
+) -> Result<wire::ReferenceStatus, Problem> {
+    let found = if request.party.is_empty() { None } else { node.find_reference(request.clone()).await?.found };
+    let transaction = Bytes::from_static(&[0; 32]);
+    let asked = wire::GetTransactionRequest { transaction, consistency: request.consistency, with_body: false };
+    let answer = node.get_transaction(asked).await?;
+    let head: Head = convert::canonical("head", &answer.head).map_err(|fault| invalid_answer(&fault))?;
+    let forgotten = ForgottenReferences::new(head.batch, LogTime::from_unix_millis(answer.forgotten_until_ms));
+    let forgotten = (answer.forgotten_until_ms > 0).then(|| forgotten.into());
+    Ok(wire::ReferenceStatus { head: answer.head, found, ended: None, forgotten })
+}

@@ -1,0 +1,237 @@
+//! Queries on what may happen only once: references and the ends of terms. They reach back as far as the ledger's memory
+//! ([`ledger::memory`]), and read a batch while this node has it, and else what is left of it ([`super::remnants`]).
+
+use std::sync::Arc;
+
+use flaws::{Flaw, is_planted};
+use ledger::effects::Refund;
+use ledger::history::Mark;
+use ledger::memory::{ForgottenReferences, ReferenceStatus};
+use ledger::transaction::ReceivedTransaction;
+use ledger::{
+    EventKind, Head, Limits, NoteId, Party, Sequence, SettlementEvent, SettlementReference, TermsId, TransactionId,
+};
+use storage::Table;
+
+use super::remnants::{self, Winner};
+use super::tables::{self, View};
+use super::{BatchRecord, LedgerState, StateFault, codec, proposals};
+
+/// The transaction that has settled terms or committed a note.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Claim {
+    pub(super) sequence: Sequence,
+    pub(super) batch: u64,
+    /// Present once the batch may have left the disk.
+    pub(super) winner: Option<Winner>,
+}
+
+impl Claim {
+    pub(super) fn read(row: &[u8]) -> Result<Self, StateFault> {
+        let (sequence, batch) = codec::read_transaction(row).ok_or(StateFault::Row("transactions"))?;
+        Ok(Self { sequence, batch, winner: Winner::read(row)? })
+    }
+}
+
+impl LedgerState {
+    /// How long references are remembered, in milliseconds of log time; `None` is for ever. Before protocol 7, as long as history.
+    #[must_use]
+    pub fn keep_references_ms(&self) -> Option<u64> {
+        let core = &self.read().core;
+        core.references.as_ref().map_or(core.configuration.keep_history_ms, |references| references.keep_ms())
+    }
+
+    /// The head, and the references that are forgotten at it.
+    #[must_use]
+    pub fn forgotten_references(&self) -> (Head, Option<ForgottenReferences>) {
+        self.view(|view| view.forgotten_references())
+    }
+
+    /// The event to which a party has given this reference, and the head after its batch.
+    ///
+    /// # Errors
+    /// The store fails.
+    pub fn referenced(
+        &self,
+        party: &Party,
+        reference: &SettlementReference,
+    ) -> Result<Option<(SettlementEvent, Head)>, StateFault> {
+        self.view(|view| view.referenced(party, reference, &self.limits))
+    }
+
+    /// The same, with the end of a proposal and with what is forgotten, all at one head.
+    ///
+    /// # Errors
+    /// The store fails.
+    pub fn reference_status(
+        &self,
+        party: &Party,
+        reference: &SettlementReference,
+    ) -> Result<ReferenceStatus, StateFault> {
+        self.view(|view| {
+            let (head, forgotten) = view.forgotten_references();
+            let mut status = ReferenceStatus::absent(head, forgotten);
+            status.found = view.referenced(party, reference, &self.limits)?;
+            if let Some((proposal, _)) = status.found.as_ref().filter(|(event, _)| event.kind == EventKind::Proposed) {
+                status.ended = view.end_of(proposal, &self.limits)?;
+            }
+            Ok(status)
+        })
+    }
+
+    /// The transaction that settled these terms.
+    ///
+    /// # Errors
+    /// The store fails.
+    pub fn settled_by(&self, terms: &TermsId) -> Result<Option<TransactionId>, StateFault> {
+        Ok(self.view(|view| view.settlement_of(terms, &self.limits))?.map(|(_, transaction, _)| transaction))
+    }
+
+    /// The last refund of funds that were locked to these terms.
+    ///
+    /// # Errors
+    /// The store fails.
+    pub fn refund(&self, terms: &TermsId) -> Result<Option<Refund>, StateFault> {
+        self.view(|view| view.refund(terms))
+    }
+}
+
+impl View<'_> {
+    /// Where the ledger's memory begins. It does not depend on what this node still has on disk.
+    pub(super) fn remembered_from(&self) -> Mark {
+        if is_planted(Flaw::ReferenceForgottenWithHistory) {
+            return self.beginning();
+        }
+        self.memory.core.remembered_from()
+    }
+
+    fn forgotten_references(&self) -> (Head, Option<ForgottenReferences>) {
+        (
+            *self.memory.core.commitments.head(),
+            ForgottenReferences::before(self.memory.core.remembered_from()),
+        )
+    }
+
+    /// The claim of a key, if memory has it.
+    pub(super) fn recent_claim(&self, key: &TermsId) -> Option<Claim> {
+        let key = codec::settlement(key);
+        let (sequence, batch) = *self.overlays().find_map(|overlay| overlay.transactions.get(&key))?;
+        Some(Claim { sequence, batch, winner: None })
+    }
+
+    pub(super) fn claim(&self, key: &TermsId) -> Result<Option<Claim>, StateFault> {
+        let stored = || self.kv.get(Table::Transactions, key.as_bytes())?.map(|row| Claim::read(&row)).transpose();
+        let claim = self.recent_claim(key).map_or_else(stored, |recent| Ok(Some(recent)))?;
+        Ok(claim.filter(|claim| claim.sequence >= self.remembered_from().sequence))
+    }
+
+    /// The transaction of a claim that is remembered.
+    pub(super) fn claimant(&self, claim: Claim) -> Result<TransactionId, StateFault> {
+        if let Some(winner) = claim.winner {
+            return Ok(winner.transaction);
+        }
+        let transaction = self.unpruned_batch(claim.batch)?.and_then(|it| Some(it.record(claim.sequence)?.transaction));
+        transaction.ok_or(StateFault::Row("transactions (terms)"))
+    }
+
+    fn referenced(
+        &self,
+        party: &Party,
+        reference: &SettlementReference,
+        limits: &Limits,
+    ) -> Result<Option<(SettlementEvent, Head)>, StateFault> {
+        let Some(claim) = self.claim(&NoteId::of_reference(party, reference).index_key())? else { return Ok(None) };
+        let (events, head) = self.events_of_claim(claim, limits)?;
+        let event = events.into_iter().find(|event| event.has_reference(party, reference));
+        Ok(Some((event.ok_or(StateFault::Row("transactions (reference)"))?, head)))
+    }
+
+    /// The claim of terms that have settled, with its transaction and the number of its event.
+    fn settlement_of(
+        &self,
+        terms: &TermsId,
+        limits: &Limits,
+    ) -> Result<Option<(Claim, TransactionId, u16)>, StateFault> {
+        let Some(claim) = self.claim(terms)? else { return Ok(None) };
+        if let Some(Winner { transaction, settled_event }) = claim.winner {
+            return Ok(settled_event.map(|number| (claim, transaction, number)));
+        }
+        // The table also has the ids of transactions and of notes. Only the former can have lost their batch.
+        let Some(batch) = self.unpruned_batch(claim.batch)? else { return Ok(None) };
+        let events = events_in(&batch, claim.sequence, limits)?;
+        let settled = events.iter().find(|event| event.kind == EventKind::Settled && event.terms == Some(*terms));
+        Ok(settled.map(|event| (claim, event.transaction, event.number)))
+    }
+
+    fn refund(&self, terms: &TermsId) -> Result<Option<Refund>, StateFault> {
+        let refund = match self.overlays().find_map(|overlay| overlay.refunds.get(terms)) {
+            Some(recent) => Some(*recent),
+            None => tables::read_refund(self.kv, terms)?,
+        };
+        Ok(refund.filter(|refund| refund.sequence >= self.remembered_from().sequence))
+    }
+
+    /// The event that has ended a proposal, unless it is open.
+    fn end_of(
+        &self,
+        proposal: &SettlementEvent,
+        limits: &Limits,
+    ) -> Result<Option<(SettlementEvent, Head)>, StateFault> {
+        let Some(terms) = &proposal.terms else { return Ok(None) };
+        if let Some((claim, transaction, number)) = self.settlement_of(terms, limits)? {
+            let (events, head) = self.events_of_claim(claim, limits)?;
+            // a settlement without a reference leaves no event behind
+            let plain = || SettlementEvent {
+                transaction,
+                sequence: claim.sequence,
+                number,
+                kind: EventKind::Settled,
+                allocations: Vec::new(),
+                references: Vec::new(),
+                ..proposal.clone()
+            };
+            return Ok(Some((events.into_iter().find(|event| event.number == number).unwrap_or_else(plain), head)));
+        }
+        if self.open_proposal(terms, limits)?.is_some() {
+            return Ok(None);
+        }
+        let Some(Refund { transaction, sequence, .. }) = self.refund(terms)? else { return Ok(None) };
+        let mut recent = self.overlays().filter_map(|overlay| overlay.batch_at(sequence));
+        let batch = match recent.find(|batch| batch.record(sequence).is_some()) {
+            Some(recent) => Some(recent),
+            None => proposals::stored_batch_at(self.kv, sequence)?,
+        };
+        let (events, head) = match batch {
+            Some(batch) => (events_in(&batch, sequence, limits)?, batch.head),
+            None => remnants::events(self.kv, transaction, sequence)?,
+        };
+        let event = events.into_iter().rfind(|event| remnants::is_refund(event) && event.terms == Some(*terms));
+        Ok(Some((event.ok_or(StateFault::Row("transactions (refund)"))?, head)))
+    }
+
+    /// The events of a claim's transaction that have references, and perhaps others; and the head after its batch.
+    fn events_of_claim(&self, claim: Claim, limits: &Limits) -> Result<(Vec<SettlementEvent>, Head), StateFault> {
+        if let Some(winner) = claim.winner {
+            return remnants::events(self.kv, winner.transaction, claim.sequence);
+        }
+        let batch = self.unpruned_batch(claim.batch)?.ok_or(StateFault::Row("batches (missing)"))?;
+        Ok((events_in(&batch, claim.sequence, limits)?, batch.head))
+    }
+
+    /// A batch that this node has, even if it is older than the kept history.
+    pub(super) fn unpruned_batch(&self, number: u64) -> Result<Option<Arc<BatchRecord>>, StateFault> {
+        match self.recent_batch(number) {
+            Some(recent) => Ok(Some(recent)),
+            None => self.batch_bytes(number)?.map(|value| tables::read_batch(&value).map(Arc::new)).transpose(),
+        }
+    }
+}
+
+/// The events of the transaction at a place of this batch.
+fn events_in(batch: &BatchRecord, sequence: Sequence, limits: &Limits) -> Result<Vec<SettlementEvent>, StateFault> {
+    let events = batch.records.binary_search_by_key(&sequence, |record| record.sequence).ok().and_then(|position| {
+        let received = ReceivedTransaction::decode(&batch.transaction_bytes(position, limits)?).ok()?;
+        Some(batch.records.get(position)?.events(&received))
+    });
+    events.ok_or(StateFault::Row("batches (transaction)"))
+}

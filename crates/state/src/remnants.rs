@@ -1,0 +1,199 @@
+//! What is left of a pruned batch for as long as the ledger remembers references ([`ledger::memory`]).
+//!
+//! | Key in `Transactions` | Value |
+//! |---|---|
+//! | id of a note, or of terms that settled | place, batch, [`FORMAT`], [`Winner`]. It replaces the row that points into the batch |
+//! | [`EVENT`], place, number | an event that has a reference or returns funds |
+//! | [`HEAD`], the last place of a batch that has any of these | the head after that batch |
+//!
+//! Flushes write these rows for batches that have left the kept history. So they cost nothing while history is kept, and nothing
+//! when a transaction is applied; and the references that history has when protocol 7 begins need no migration.
+//!
+//! Invariant: a batch that is remembered expires on disk only once its remnants are durable. How far that is differs between
+//! replicas, and changes no answer.
+
+use borsh::{BorshDeserialize, BorshSerialize};
+use ledger::history::Mark;
+use ledger::identifier::{append_canonical_bytes, canonical_bytes};
+use ledger::protocol::Protocol;
+use ledger::{
+    Allocation, EventKind, Head, Leg, Origin, Party, Sequence, SettlementEvent, SettlementReference, TermsId,
+    TransactionId,
+};
+use storage::{KvChanges, KvStore, Table};
+
+use super::{BatchRecord, LedgerState, StateFault, codec};
+
+/// Key in `Meta` of the [`FirstWhole`].
+const FIRST_WHOLE: &[u8] = b"first-whole-batch";
+/// Prefixes of keys, too long for a hash to begin with them.
+const EVENT: &[u8; 16] = b"seriatim event..";
+const HEAD: &[u8; 16] = b"seriatim head...";
+/// Stands where other rows have the first byte of an outcome, which is 0 or 1.
+const FORMAT: u8 = Protocol::REFERENCES.number();
+
+/// The transaction that has settled terms or committed a note.
+#[derive(Debug, Clone, Copy, BorshSerialize, BorshDeserialize)]
+pub(super) struct Winner {
+    pub(super) transaction: TransactionId,
+    /// For terms: the number of the event in which they settled.
+    pub(super) settled_event: Option<u16>,
+}
+
+impl Winner {
+    /// `None` if the row is no remnant.
+    pub(super) fn read(row: &[u8]) -> Result<Option<Self>, StateFault> {
+        let winner = winner_bytes(row).map(Self::try_from_slice);
+        winner.transpose().map_err(|_reason| StateFault::Row("transactions (remnant)"))
+    }
+}
+
+fn winner_bytes(row: &[u8]) -> Option<&[u8]> {
+    row.get(codec::PLACES_BYTES..)?.strip_prefix(&[FORMAT])
+}
+
+/// An event without its transaction and its place.
+#[derive(BorshSerialize, BorshDeserialize)]
+struct EventRow {
+    number: u16,
+    kind: EventKind,
+    terms: Option<TermsId>,
+    legs: Vec<Leg>,
+    nonce: u64,
+    allocations: Vec<(Origin, Allocation)>,
+    references: Vec<(Party, SettlementReference)>,
+}
+
+/// The first batch that has to stay on disk, and its first place in the order.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, BorshSerialize, BorshDeserialize)]
+pub(super) struct FirstWhole {
+    pub(super) batch: u64,
+    pub(super) sequence: Sequence,
+}
+
+impl From<Mark> for FirstWhole {
+    fn from(mark: Mark) -> Self {
+        Self { batch: mark.batch, sequence: mark.sequence }
+    }
+}
+
+/// The rows that one flush adds.
+#[derive(Debug)]
+pub(super) struct Remnants {
+    /// Place in the order, key and value.
+    rows: Vec<(Sequence, Vec<u8>, Vec<u8>)>,
+    /// The batch after those of the rows.
+    next: FirstWhole,
+}
+
+impl Remnants {
+    /// The remnants of the next batches that have left the history. If much is due, a flush takes only a part: twice as many bytes
+    /// of batches as it writes and some more, so that pruning catches up.
+    pub(super) fn find(state: &LedgerState) -> Result<Self, StateFault> {
+        let (remembered, kept, written_bytes) = {
+            let memory = state.read();
+            (memory.core.remembered_from(), memory.core.history.beginning(), memory.current.bytes())
+        };
+        let stored = state.kv.get(Table::Meta, FIRST_WHOLE)?.map(|row| FirstWhole::try_from_slice(&row));
+        let stored = stored.transpose().map_err(|_reason| StateFault::Row("meta/first-whole-batch"))?;
+        let mut remnants = Self { rows: Vec::new(), next: stored.unwrap_or(remembered.into()).max(remembered.into()) };
+        let (mut bytes, bytes_max) = (0, 2 * written_bytes + state.flush_size.bytes / 2);
+        while remnants.next.batch < kept.batch && bytes <= bytes_max {
+            let batch = state.view(|view| view.unpruned_batch(remnants.next.batch))?;
+            let batch = batch.ok_or(StateFault::Row("batches (missing)"))?;
+            remnants.add(&batch, state)?;
+            bytes += batch.bundle.len();
+        }
+        Ok(remnants)
+    }
+
+    fn add(&mut self, batch: &BatchRecord, state: &LedgerState) -> Result<(), StateFault> {
+        let (head, rows_before) = (&batch.head, self.rows.len());
+        // terms that settled before protocol 4 have no row, and must not get one
+        let is_recent = state.read().core.references.as_ref().is_some_and(|it| head.batch > it.made_after_batch());
+        let is_claimed = |key: &TermsId, sequence| {
+            state.view(|view| view.claim(key)).map(|claim| claim.is_some_and(|claim| claim.sequence == sequence))
+        };
+        let transactions = batch.records.iter().zip(batch.transactions(&state.limits)?);
+        for (record, received) in transactions.filter(|(record, _)| record.outcome.is_committed()) {
+            let (sequence, events) = (record.sequence, record.events(&received));
+            let notes = received.transaction().body.notes.iter().map(|note| (note.id().index_key(), None));
+            let settled = events.iter().filter(|event| event.kind == EventKind::Settled);
+            for (key, settled_event) in notes.chain(settled.filter_map(|it| Some((it.terms?, Some(it.number))))) {
+                if settled_event.is_some() && !is_recent && !is_claimed(&key, sequence)? {
+                    continue;
+                }
+                let mut row = [codec::places(sequence, head.batch).as_slice(), &[FORMAT]].concat();
+                append_canonical_bytes(&mut row, &Winner { transaction: record.transaction, settled_event });
+                self.rows.push((sequence, key.as_bytes().to_vec(), row));
+            }
+            for event in events.into_iter().filter(|event| !event.references.is_empty() || is_refund(event)) {
+                let SettlementEvent { number, kind, terms, legs, nonce, allocations, references, .. } = event;
+                let row = EventRow { number, kind, terms, legs, nonce, allocations, references };
+                let key = [key(EVENT, sequence).as_slice(), &number.to_be_bytes()].concat();
+                self.rows.push((sequence, key, canonical_bytes(&row)));
+            }
+        }
+        if let Some((last, ..)) = self.rows.get(rows_before..).and_then(<[_]>::last) {
+            self.rows.push((*last, key(HEAD, *last), canonical_bytes(head)));
+        }
+        self.next = FirstWhole { batch: head.batch + 1, sequence: head.size };
+        Ok(())
+    }
+
+    /// Passes on the rows, for a state whose memory has this beginning. They have to follow the overlay's, which they replace.
+    pub(super) fn emit(&self, remembered: Mark, changes: &mut dyn KvChanges) {
+        // what was forgotten since the rows were found may have been used again
+        for (_, key, row) in self.rows.iter().filter(|(sequence, ..)| *sequence >= remembered.sequence) {
+            changes.put(Table::Transactions, key, row);
+        }
+        if self.next > remembered.into() {
+            changes.put(Table::Meta, FIRST_WHOLE, &canonical_bytes(&self.next));
+        }
+    }
+
+    /// The first batch that has to stay once the rows are durable.
+    pub(super) fn first_whole(&self, remembered: Mark) -> FirstWhole {
+        self.next.max(remembered.into())
+    }
+
+    /// Size of the rows and their keys, in bytes.
+    pub(super) fn bytes(&self) -> usize {
+        self.rows.iter().map(|(_, key, row)| key.len() + row.len()).sum()
+    }
+}
+
+fn key(prefix: &[u8; 16], sequence: Sequence) -> Vec<u8> {
+    [prefix.as_slice(), &sequence.get().to_be_bytes()].concat()
+}
+
+/// The place in the order to which a row belongs, if it is a remnant.
+pub(super) fn place_of(key: &[u8], value: &[u8]) -> Option<Sequence> {
+    match key.strip_prefix(EVENT).or_else(|| key.strip_prefix(HEAD)) {
+        Some(rest) => Some(Sequence::new(u64::from_be_bytes(*rest.first_chunk()?))),
+        None => winner_bytes(value).and(codec::read_transaction(value)).map(|(place, _)| place),
+    }
+}
+
+/// Whether the event returns locked funds.
+pub(super) const fn is_refund(event: &SettlementEvent) -> bool {
+    matches!(event.kind, EventKind::Rejected | EventKind::Withdrawn | EventKind::Expired)
+}
+
+/// The events that are left of a transaction, and the head after its batch.
+pub(super) fn events(
+    kv: &dyn KvStore,
+    transaction: TransactionId,
+    sequence: Sequence,
+) -> Result<(Vec<SettlementEvent>, Head), StateFault> {
+    let event = |row: &[u8]| {
+        let EventRow { number, kind, terms, legs, nonce, allocations, references } =
+            EventRow::try_from_slice(row).map_err(|_reason| StateFault::Row("transactions (event)"))?;
+        Ok(SettlementEvent { transaction, sequence, number, kind, terms, legs, nonce, allocations, references })
+    };
+    let rows = kv.scan(Table::Transactions, &key(EVENT, sequence), &[], usize::MAX)?;
+    let events = rows.iter().map(|(_, row)| event(row)).collect::<Result<_, StateFault>>()?;
+    let heads = kv.scan(Table::Transactions, HEAD, &key(HEAD, sequence), 1)?;
+    let head = heads.first().and_then(|(_, row)| Head::try_from_slice(row).ok());
+    Ok((events, head.ok_or(StateFault::Row("transactions (head)"))?))
+}

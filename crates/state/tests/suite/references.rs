@@ -1,0 +1,369 @@
+//! References, descriptions and settled terms outlast history, alike on every replica and in every replay.
+
+use std::collections::BTreeMap;
+
+use checker::collect::{self, Testimony};
+use checker::{Finding, Replay};
+use ledger::batch::BatchRecord;
+use ledger::entry::{ConfigurationChange, LogPayload};
+use ledger::identifier::canonical_bytes;
+use ledger::memory::ReferenceStatus;
+use ledger::protocol::Protocol;
+use ledger::setting::Setting;
+use ledger::{
+    AssetDescription, Body, EventKind, LogTime, Note, RecordedOutcome, ReferenceTarget, Rejection, Transaction, Unlock,
+};
+use proptest::prelude::*;
+use state::{EntryResult, FlushSize};
+use storage::Table;
+
+use crate::proposals::{conclude, propose};
+use crate::pruning::{redo, reopened};
+use crate::support::{
+    TestReplica, archiving, asset, follow, identity, issue, issuer_terms, key, restored, settle_by_issue, until,
+};
+
+fn reference(party: u8, number: u64, target: ReferenceTarget) -> Note {
+    Note::Reference { party: key(party).party(), reference: format!("INV-{number}").parse().unwrap(), target }
+}
+
+fn status(replica: &TestReplica, party: u8, number: u64) -> ReferenceStatus {
+    replica.state().reference_status(&key(party).party(), &format!("INV-{number}").parse().unwrap()).unwrap()
+}
+
+/// The transaction with these notes, valid for a short time and unlike any other.
+fn noted(replica: &TestReplica, transaction: &Transaction, signer: u8, notes: Vec<Note>) -> Transaction {
+    let body = until(replica.now().plus_millis(5_000), transaction, signer).body;
+    let body = Body { notes, ..body };
+    Transaction { signatures: vec![key(signer).sign_transaction(&body)], body }
+}
+
+fn payment(replica: &TestReplica, number: u64) -> Transaction {
+    noted(replica, &issue(0, 1, 100), 0, vec![reference(0, number, ReferenceTarget::Payment(0))])
+}
+
+fn submit(replica: &mut TestReplica, transaction: &Transaction) -> RecordedOutcome {
+    replica.submit(std::slice::from_ref(transaction)).remove(0)
+}
+
+fn pay(replica: &mut TestReplica, number: u64) -> RecordedOutcome {
+    submit(replica, &payment(replica, number))
+}
+
+fn repeats(first: &Transaction) -> RecordedOutcome {
+    RecordedOutcome::Rejected(Rejection::NoteRepeated { note: 0, winner: first.id() })
+}
+
+/// Orders one batch a second.
+fn wait(replica: &mut TestReplica, seconds: u64) {
+    for _ in 0..seconds {
+        submit(replica, &noted(replica, &issue(0, 3, 1), 0, Vec::new()));
+    }
+}
+
+fn clear_disk(replica: &mut TestReplica) {
+    replica.state().flush().unwrap();
+    replica.compact();
+    replica.crash_and_recover();
+}
+
+fn keep_references(seconds: Option<u64>) -> LogPayload {
+    LogPayload::Configure(Setting::KeepReferences(seconds.map(|seconds| seconds * 1_000)).change())
+}
+
+fn pruning(protocol: Protocol) -> TestReplica {
+    let mut replica = TestReplica::new();
+    replica.raise_protocol_to(protocol);
+    replica.apply(LogPayload::Configure(ConfigurationChange::KeepHistory(Some(10_000))));
+    replica
+}
+
+/// Whether a reference settles again after its batch has left the disk. Also returns the replica.
+fn settles_again_after_pruning() -> (bool, TestReplica) {
+    let mut replica = pruning(Protocol::NEWEST);
+    assert!(pay(&mut replica, 1).is_committed());
+    wait(&mut replica, 30);
+    clear_disk(&mut replica);
+    (pay(&mut replica, 1).is_committed(), replica)
+}
+
+#[test]
+fn a_reference_does_not_settle_again_after_pruning() {
+    assert!(!settles_again_after_pruning().0);
+}
+
+/// The test above detects the planted bug.
+#[cfg(feature = "planted")]
+#[test]
+fn planted_bugs_are_found_here() {
+    let flaw = flaws::Flaw::ReferenceForgottenWithHistory;
+    flaws::plant(Some(flaw));
+    let (is_paid_twice, _) = settles_again_after_pruning();
+    flaws::plant(None);
+    assert!(is_paid_twice);
+    println!(
+        "| `{flaw}` | {} | `crates/state/tests/suite/references.rs` | a second payment | case 1 |",
+        flaw.sentence()
+    );
+}
+
+/// Feeds a replay the records of a replica with one change of the configuration exchanged. Returns the first finding.
+fn first_finding(
+    replica: &TestReplica,
+    records: &[BatchRecord],
+    (actual, claimed): (ConfigurationChange, ConfigurationChange),
+) -> Option<(u64, Finding)> {
+    let scratch = tempfile::tempdir().unwrap();
+    let mut replay = archiving(scratch.path());
+    assert_eq!(records.last().unwrap().head, replica.state().head());
+    records.iter().find_map(|record| {
+        let mut testimony = Testimony::of_record(record).unwrap();
+        testimony.change = testimony.change.map(|change| if change == actual { claimed.clone() } else { change });
+        let chunks = collect::chunks(&testimony, &replay);
+        chunks.iter().find_map(|chunk| replay.accept(chunk).err()).map(|finding| (record.head.batch, finding))
+    })
+}
+
+/// A node that works by another period than the one in its evidence is a node that forgets too early, or too late.
+#[test]
+fn a_replay_refutes_a_reference_that_settles_again_and_a_forgotten_one_that_is_rejected() {
+    for (actual, claimed, is_paid_again) in [(20, 900, true), (900, 20, false)] {
+        let (mut replica, mut records) = (pruning(Protocol::NEWEST), Vec::<BatchRecord>::new());
+        replica.apply(keep_references(Some(actual)));
+        for second in 0..=40 {
+            let outcome = pay(&mut replica, second % 40);
+            assert_eq!(outcome.is_committed(), second < 40 || is_paid_again);
+            let new = u64::try_from(records.len()).unwrap() + 1..=replica.state().head().batch;
+            records.extend(new.map(|batch| (*replica.state().batch(batch).unwrap().unwrap()).clone()));
+        }
+        let [actual, claimed] = [actual, claimed].map(|it| Setting::KeepReferences(Some(it * 1_000)).change());
+        assert_eq!(first_finding(&replica, &records, (actual.clone(), actual.clone())), None);
+        let (batch, finding) = first_finding(&replica, &records, (actual.clone(), claimed)).unwrap();
+        assert!(batch == replica.state().head().batch && matches!(finding, Finding::Refuted(_)), "{finding}");
+        let too_short = Setting::KeepReferences(Some(9_999)).change();
+        assert!(matches!(first_finding(&replica, &records, (actual, too_short)), Some((..10, Finding::Refuted(_)))));
+    }
+}
+
+#[test]
+fn what_history_has_at_the_raise_is_remembered_and_the_rest_is_said_to_be_forgotten() {
+    let mut replica = pruning(Protocol::REGISTRY);
+    assert!(matches!(replica.apply(keep_references(Some(60))), EntryResult::Configured { changed: false }));
+    assert!(pay(&mut replica, 1).is_committed());
+    let lost = status(&replica, 0, 1);
+    assert_eq!(lost.forgotten, None);
+    wait(&mut replica, 30);
+    let kept = payment(&replica, 2);
+    submit(&mut replica, &kept);
+    let found = status(&replica, 0, 2).found;
+    clear_disk(&mut replica);
+    replica.raise_protocol();
+    let forgotten = status(&replica, 0, 1).forgotten.unwrap();
+    assert_eq!(forgotten.before_batch, replica.state().earliest_batch());
+    assert!(lost.head.batch < forgotten.before_batch && lost.head.log_time <= forgotten.until);
+    for _ in 0..3 {
+        wait(&mut replica, 30);
+        assert_eq!(pay(&mut replica, 2), repeats(&kept));
+        clear_disk(&mut replica);
+        assert_eq!((status(&replica, 0, 2).found, status(&replica, 0, 1).found), (found.clone(), None));
+        assert_eq!(status(&replica, 0, 1).forgotten, Some(forgotten));
+    }
+    let (_directory, copy) = restored(&*replica.state().snapshot().unwrap());
+    assert_eq!(copy.referenced(&key(0).party(), &"INV-2".parse().unwrap()).unwrap(), found);
+    assert!(pay(&mut replica, 1).is_committed());
+}
+
+#[test]
+fn a_period_frees_the_disk_and_the_references() {
+    let (_, mut replica) = settles_again_after_pruning();
+    let remnants = |replica: &TestReplica| replica.rows(Table::Transactions).iter().filter(is_remnant).count();
+    assert_eq!(remnants(&replica), 3, "the claim, its event and its head");
+    for (seconds, changed) in [(9, false), (20, true), (20, false)] {
+        let result = replica.apply(keep_references(Some(seconds)));
+        assert!(matches!(result, EntryResult::Configured { changed: found } if found == changed), "{seconds}");
+    }
+    wait(&mut replica, 10);
+    assert!(!pay(&mut replica, 1).is_committed(), "nothing is forgotten at once");
+    wait(&mut replica, 20);
+    clear_disk(&mut replica);
+    assert_eq!((remnants(&replica), replica.state().keep_references_ms()), (0, Some(20_000)));
+    assert!(status(&replica, 0, 1).forgotten.is_some() && pay(&mut replica, 1).is_committed());
+}
+
+/// Whether a row of `Transactions` is what is left of a pruned batch.
+pub(crate) fn is_remnant((key, value): &&(bytes::Bytes, bytes::Bytes)) -> bool {
+    key.starts_with(b"seriatim ") || (key.len() == 32 && value[16] == 7)
+}
+
+#[test]
+fn a_proposal_is_open_until_it_ends_and_its_end_outlasts_history() {
+    for (unlock, kind) in [
+        (Unlock::Settle, EventKind::Settled),
+        (Unlock::Withdraw, EventKind::Withdrawn),
+        (Unlock::Reject, EventKind::Rejected),
+        (Unlock::Expire, EventKind::Expired),
+    ] {
+        let mut replica = pruning(Protocol::NEWEST);
+        for party in [1, 2] {
+            let issued = noted(&replica, &issue(0, party, 100), 0, Vec::new());
+            submit(&mut replica, &issued);
+        }
+        let expires_at = LogTime::from_unix_millis(if unlock == Unlock::Expire { 30_000 } else { 9_000_000 });
+        let proposal = |replica: &TestReplica, notes| {
+            let (terms, transaction) = propose(replica.state(), 3, (1, 2), expires_at);
+            (terms, noted(replica, &transaction, 1, notes))
+        };
+        let notes = vec![reference(1, 1, ReferenceTarget::Terms(0))];
+        let (terms, proposed) = proposal(&replica, notes.clone());
+        assert!(submit(&mut replica, &proposed).is_committed());
+        let open = status(&replica, 1, 1);
+        wait(&mut replica, 30);
+        clear_disk(&mut replica);
+        assert_eq!((status(&replica, 1, 1).found, status(&replica, 1, 1).ended), (open.found.clone(), None));
+
+        let locked = replica.state().proposal(&terms.id()).unwrap().unwrap().allocations;
+        let ending = conclude(replica.state(), 4, &terms, &locked[0], unlock);
+        let signer = (0..4).find(|party| ending.body.signers.contains(&key(*party).party())).unwrap_or(1);
+        let ending = noted(&replica, &ending, signer, Vec::new());
+        assert!(submit(&mut replica, &ending).is_committed());
+        let ended = status(&replica, 1, 1).ended.unwrap();
+        assert_eq!((ended.0.kind, ended.0.transaction, ended.1), (kind, ending.id(), replica.state().head()));
+        wait(&mut replica, 30);
+        for _ in 0..2 {
+            assert_eq!(
+                (status(&replica, 1, 1).found, status(&replica, 1, 1).ended),
+                (open.found.clone(), Some(ended.clone()))
+            );
+            let settled_by = replica.state().settled_by(&terms.id()).unwrap();
+            assert_eq!(settled_by, (unlock == Unlock::Settle).then_some(ending.id()));
+            clear_disk(&mut replica);
+        }
+        let (_, again) = proposal(&replica, notes);
+        let settled = RecordedOutcome::Rejected(Rejection::TermsSettled { terms: terms.id(), winner: ending.id() });
+        assert_eq!(submit(&mut replica, &again), if unlock == Unlock::Settle { settled } else { repeats(&proposed) });
+    }
+}
+
+#[test]
+fn programs_that_would_forget_references_can_read_neither_the_raise_nor_a_later_copy() {
+    let mut replica = TestReplica::new();
+    let mut replay = Replay::genesis(identity().cluster, identity().group, 5);
+    for (protocol, tag) in [(Protocol::REGISTRY, 1), (Protocol::REFERENCES, 7)] {
+        replica.raise_protocol_to(protocol);
+        follow(&mut replay, replica.state());
+        let record = replica.state().batch_bytes(replica.state().head().batch).unwrap().unwrap();
+        assert!(record.ends_with(&[tag, 8, protocol.number()]));
+        let kept = canonical_bytes(&replay.snapshot().unwrap().kept);
+        assert_eq!((kept[0], kept.len()), if tag == 1 { (0, 14) } else { (7, 37) });
+        let newer = [&record[..record.len() - 3], &[Protocol::NEWEST.number() + 1, 8, Protocol::NEWEST.number() + 1]];
+        let fault = borsh::from_slice::<BatchRecord>(&newer.concat()).unwrap_err();
+        assert!(fault.to_string().contains("start a newer one"), "{fault}");
+    }
+}
+
+#[derive(Debug, Clone)]
+enum MemoryStep {
+    Pay(u64),
+    /// Settles terms, with the reference of the same number or without.
+    Settle(u8, bool),
+    Describe,
+    Wait(u64),
+    Raise,
+    KeepHistory(Option<u64>),
+    KeepReferences(Option<u64>),
+    Flush,
+    Crash,
+}
+
+fn memory_step() -> impl Strategy<Value = MemoryStep> {
+    prop_oneof![
+        6 => (0..8_u64).prop_map(MemoryStep::Pay),
+        4 => (0..8_u8, any::<bool>()).prop_map(|(terms, is_named)| MemoryStep::Settle(terms, is_named)),
+        1 => Just(MemoryStep::Describe),
+        2 => (1..6_u64).prop_map(MemoryStep::Wait),
+        3 => Just(MemoryStep::Raise),
+        1 => proptest::option::weighted(0.8, 10..20_u64).prop_map(MemoryStep::KeepHistory),
+        1 => proptest::option::of(10..40_u64).prop_map(MemoryStep::KeepReferences),
+        3 => Just(MemoryStep::Flush),
+        1 => Just(MemoryStep::Crash),
+    ]
+}
+
+fn take(replica: &mut TestReplica, step: &MemoryStep) -> Option<RecordedOutcome> {
+    let mut configure = |change| drop(replica.apply(LogPayload::Configure(change)));
+    let (transaction, notes) = match *step {
+        MemoryStep::Pay(number) => (issue(0, 1, 100), vec![reference(0, number, ReferenceTarget::Payment(0))]),
+        MemoryStep::Settle(terms, is_named) => {
+            let note = is_named.then(|| reference(0, terms.into(), ReferenceTarget::Terms(0)));
+            (settle_by_issue(0, &issuer_terms(terms)), note.into_iter().collect())
+        }
+        MemoryStep::Describe => {
+            let description = AssetDescription { asset: asset(), name: "dollar".parse().unwrap(), decimals: 2 };
+            (issue(0, 1, 100), vec![Note::Description(description)])
+        }
+        MemoryStep::KeepHistory(seconds) => {
+            configure(ConfigurationChange::KeepHistory(seconds.map(|seconds| seconds * 1_000)));
+            return None;
+        }
+        MemoryStep::KeepReferences(seconds) => {
+            configure(Setting::KeepReferences(seconds.map(|seconds| seconds * 1_000)).change());
+            return None;
+        }
+        MemoryStep::Wait(seconds) => {
+            wait(replica, seconds);
+            return None;
+        }
+        MemoryStep::Raise => {
+            replica.raise_protocol_to(replica.state().protocol().next().unwrap().min(Protocol::NEWEST));
+            return None;
+        }
+        MemoryStep::Flush | MemoryStep::Crash => return None,
+    };
+    let transaction = noted(replica, &transaction, 0, notes);
+    replica.submit(&[transaction]).pop()
+}
+
+proptest! {
+    #![proptest_config(ProptestConfig { cases: 12, ..ProptestConfig::default() })]
+
+    /// One replica never flushes. The other flushes at random, too little to keep up with pruning, and drops all that has expired.
+    /// A third is rebuilt from the records. All answer as when the reference was new, until they say that it is forgotten, and
+    /// replays confirm every outcome, with and without an archive and across restarts.
+    #[test]
+    fn every_replica_and_replay_remembers_the_same(
+        first in 3..=7_u8,
+        steps in proptest::collection::vec(memory_step(), 40..120),
+    ) {
+        let first = Protocol::new(first).unwrap();
+        let (mut unflushed, mut flushing, redone) = (pruning(first), pruning(first), TestReplica::new());
+        let scratch = tempfile::tempdir().unwrap();
+        let (mut replay, mut archived) = (Replay::genesis(identity().cluster, identity().group, 5), archiving(scratch.path()));
+        let mut when_new = BTreeMap::new();
+        for (index, step) in steps.iter().enumerate() {
+            prop_assert_eq!(take(&mut unflushed, step), take(&mut flushing, step));
+            prop_assert_eq!(follow(&mut replay, flushing.state()), follow(&mut archived, flushing.state()));
+            redo(redone.state(), flushing.state());
+            if matches!(step, MemoryStep::Flush) {
+                flushing.set_flush_size(FlushSize { bytes: 0, ..FlushSize::default() });
+                flushing.state().flush().unwrap();
+                flushing.state().flush().unwrap();
+                flushing.compact();
+            } else if matches!(step, MemoryStep::Crash) {
+                flushing.crash_and_recover();
+                let kept = borsh::from_slice(&canonical_bytes(&replay.snapshot().unwrap())).unwrap();
+                replay = Replay::from_snapshot(identity().cluster, identity().group, &kept, 6).unwrap();
+                archived = reopened(&archived, scratch.path(), index);
+            }
+            for number in 0..8 {
+                let now = status(&unflushed, 0, number);
+                prop_assert_eq!([&status(&flushing, 0, number), &status(&redone, 0, number)], [&now; 2]);
+                let remembered_from = now.forgotten.map_or(0, |forgotten| forgotten.before_batch);
+                when_new.retain(|_, (_, head): &mut (_, ledger::Head)| head.batch >= remembered_from);
+                if let Some(new) = now.found.clone().filter(|(_, head)| *head == now.head) {
+                    when_new.entry(number).or_insert(new);
+                }
+                prop_assert_eq!(now.found.as_ref(), when_new.get(&number));
+            }
+        }
+    }
+}

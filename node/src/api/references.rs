@@ -1,0 +1,95 @@
+//! The ledger's memory of references: what it has, and how long it keeps them.
+
+use std::time::{Duration, UNIX_EPOCH};
+
+use ledger::memory::ReferenceStatus;
+use ledger::protocol::Protocol;
+use ledger::setting::Setting;
+use ledger::{Party, SettlementReference};
+use proto::Problem;
+use proto::convert::Consistency;
+use tokio::time::Instant;
+
+use super::admin::CHANGE_TIMEOUT;
+use super::{Api, faults};
+use crate::gateway::ConfigureFault;
+
+impl Api {
+    /// What the ledger knows about a party's reference. Without one, only what it has forgotten.
+    ///
+    /// # Errors
+    /// If the requested freshness is not reached.
+    pub async fn reference_status(
+        &self,
+        named: Option<(Party, SettlementReference)>,
+        consistency: Consistency,
+    ) -> Result<ReferenceStatus, Problem> {
+        self.await_freshness(consistency).await?;
+        let Some((party, reference)) = named else {
+            let (head, forgotten) = self.replica()?.state().forgotten_references();
+            return Ok(ReferenceStatus::absent(head, forgotten));
+        };
+        self.read(move |state| state.reference_status(&party, &reference)).await
+    }
+
+    /// The problem for a reference that is not found.
+    #[must_use]
+    pub fn no_reference(reference: String, status: &ReferenceStatus) -> Problem {
+        let unknown = Problem::not_found("reference", reference);
+        let Some(forgotten) = status.forgotten else { return unknown };
+        let until = humantime::format_rfc3339_millis(UNIX_EPOCH + Duration::from_millis(forgotten.until.unix_millis()));
+        let message = format!(
+            "{}, or it is forgotten: the ledger no longer knows references from before {until}",
+            unknown.message
+        );
+        Problem { message, earliest_batch: Some(forgotten.before_batch), ..unknown }
+    }
+
+    /// Sets how long references are remembered; `None` means for ever.
+    ///
+    /// # Errors
+    /// If protocol 7 is not active, the period is shorter than that of history, it is shorter than before without
+    /// `allow_repeats`, or no leader confirms the change.
+    pub async fn keep_references(&self, keep_ms: Option<u64>, allow_repeats: bool) -> Result<String, Problem> {
+        self.initialized()?;
+        self.refuse_clock_leap()?;
+        self.await_freshness(Consistency::Linearizable).await?;
+        let replica = self.replica()?;
+        let configuration = replica.state().configuration();
+        if configuration.protocol < Protocol::REFERENCES {
+            let why = format!(
+                "needs protocol {}, before which references are forgotten with history: `seriatim admin raise-protocol`",
+                Protocol::REFERENCES
+            );
+            return Err(Problem::bad_request("keep_ms", why));
+        }
+        let is_below = |other: Option<u64>| keep_ms.is_some_and(|keep| other.is_none_or(|other| keep < other));
+        if is_below(configuration.keep_history_ms) {
+            let history = period(configuration.keep_history_ms);
+            let why = format!("is shorter than history, which is kept for {history}: `seriatim admin keep-history`");
+            return Err(Problem::bad_request("keep_ms", why));
+        }
+        let (kept, before) = (period(keep_ms), replica.state().keep_references_ms());
+        let danger = format!("an instruction that is sent again after more than {kept} is PAID AGAIN");
+        if is_below(before) && !allow_repeats {
+            let why = format!(
+                "is shorter than now ({}): {danger}, and what is forgotten cannot be brought back. Confirm with --allow-repeats",
+                period(before)
+            );
+            return Err(Problem::bad_request("keep_ms", why));
+        }
+        match replica.configure(Setting::KeepReferences(keep_ms).change(), Instant::now() + CHANGE_TIMEOUT).await {
+            // the value was already set
+            Ok(()) | Err(ConfigureFault::Void) => {}
+            Err(fault @ ConfigureFault::Unconfirmed) => return Err(faults::configure(&fault)),
+        }
+        Ok(match keep_ms {
+            Some(_) => format!("references are remembered for {kept}: {danger}"),
+            None => "references are remembered for ever".to_owned(),
+        })
+    }
+}
+
+fn period(keep_ms: Option<u64>) -> String {
+    keep_ms.map_or("ever".to_owned(), |keep| humantime::format_duration(Duration::from_millis(keep)).to_string())
+}
