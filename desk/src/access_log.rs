@@ -15,14 +15,23 @@ use ledger::TransactionId;
 use proto::Problem;
 use serde::Serialize;
 
+use crate::strangers::{SUMMARY_INTERVAL, Strangers};
+
 /// The characters of a date at the start of a time.
 const DATE_LENGTH: usize = "2026-01-01".len();
+/// How much of a path is logged, in bytes.
+const PATH_BYTES_MAX: usize = 1_024;
+/// The same without a valid token.
+const STRANGERS_PATH_BYTES_MAX: usize = 128;
+/// The same of a method.
+const METHOD_BYTES_MAX: usize = 16;
 
 #[derive(Debug)]
 pub(crate) struct AccessLog {
     folder: PathBuf,
     /// The date and its file; `None` after a failure.
     today: Mutex<Option<(String, File)>>,
+    strangers: Mutex<Strangers>,
 }
 
 /// The request that a line belongs to.
@@ -40,6 +49,8 @@ pub(crate) struct Requester {
 pub(crate) enum AccessEntry<'a> {
     /// A request was answered, or its stream has begun.
     Request { method: &'a str, path: &'a str, status: u16 },
+    /// Requests without a valid token that have no lines of their own.
+    Unauthenticated(&'a Strangers),
     /// An instruction is about to be carried out.
     Instruction { index: usize, instruction: &'a Instruction },
     /// It has ended with a transaction, or with the number of an error.
@@ -69,11 +80,37 @@ struct AccessLine<'a> {
 impl AccessLog {
     pub(crate) fn open(folder: PathBuf) -> Result<Self, DeskFault> {
         fs::create_dir_all(&folder).map_err(|fault| DeskFault::file(&folder, fault))?;
-        Ok(Self { folder, today: Mutex::default() })
+        Ok(Self { folder, today: Mutex::default(), strangers: Mutex::default() })
     }
 
     pub(crate) fn write(&self, requester: &Requester, entry: &AccessEntry<'_>) -> Result<(), Problem> {
         self.append(requester, entry).map_err(|fault| disk_failed("access log", fault))
+    }
+
+    /// Writes that a request was answered. Of those without a valid token, all but the first are only counted.
+    pub(crate) fn write_request(&self, by: &Requester, method: &str, path: &str, status: u16) -> Result<(), Problem> {
+        if by.token.is_none() && !self.strangers.lock().unwrap_or_else(PoisonError::into_inner).admit(by.from) {
+            return Ok(());
+        }
+        let path = start_of(path, if by.token.is_some() { PATH_BYTES_MAX } else { STRANGERS_PATH_BYTES_MAX });
+        self.write(by, &AccessEntry::Request { method: start_of(method, METHOD_BYTES_MAX), path, status })
+    }
+
+    /// Writes what was only counted since the last time.
+    pub(crate) fn summarise(&self) {
+        let strangers = std::mem::take(&mut *self.strangers.lock().unwrap_or_else(PoisonError::into_inner));
+        if strangers.requests > 0 {
+            let nobody = Requester { request: String::new(), from: None, token: None };
+            // the failure is logged
+            drop(self.write(&nobody, &AccessEntry::Unauthenticated(&strangers)));
+        }
+    }
+
+    pub(crate) async fn summarise_for_ever(&self) -> ! {
+        loop {
+            tokio::time::sleep(SUMMARY_INTERVAL).await;
+            self.summarise();
+        }
     }
 
     fn append(&self, requester: &Requester, entry: &AccessEntry<'_>) -> io::Result<()> {
@@ -90,6 +127,10 @@ impl AccessLog {
         *today = Some((date, file));
         Ok(())
     }
+}
+
+fn start_of(text: &str, bytes_max: usize) -> &str {
+    (0..=bytes_max.min(text.len())).rev().find_map(|end| text.get(..end)).unwrap_or_default()
 }
 
 /// Opens a file for appending, and ends a line that a failure has torn.

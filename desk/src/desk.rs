@@ -10,6 +10,7 @@ use rest::{HttpFailure, IdempotencyKeys};
 
 use crate::access_log::AccessLog;
 use crate::races::Races;
+use crate::sessions::Sessions;
 use crate::tokens::Tokens;
 use crate::uploads::Uploads;
 
@@ -35,6 +36,7 @@ pub struct DeskOptions {
 pub struct Desk {
     pub(crate) engine: Arc<Engine>,
     pub(crate) tokens: Arc<Tokens>,
+    pub(crate) sessions: Sessions,
     pub(crate) access_log: Arc<AccessLog>,
     pub(crate) idempotency_keys: IdempotencyKeys,
     pub(crate) uploads: Uploads,
@@ -49,12 +51,15 @@ impl Desk {
     pub fn open(client: Client, options: DeskOptions) -> Result<Arc<Self>, DeskFault> {
         let DeskOptions { data_dir, keys, address_book, token_file, strategies, new_journal } = options;
         let (tokens, access_log) = (data_dir.join("tokens.json"), data_dir.join("access"));
+        let sessions = data_dir.join("sessions.json");
         let options =
             EngineOptions { disk: Arc::new(LocalDisk), data_dir, keys, address_book, strategies, new_journal };
         // first, because it creates and locks the folder
         let engine = Engine::open(client, options)?;
+        let tokens = Arc::new(Tokens::open(tokens, &token_file)?);
         Ok(Arc::new(Self {
-            tokens: Arc::new(Tokens::open(tokens, &token_file)?),
+            sessions: Sessions::open(sessions, &tokens, engine.client().now()),
+            tokens,
             access_log: Arc::new(AccessLog::open(access_log)?),
             idempotency_keys: IdempotencyKeys::default(),
             uploads: Uploads::default(),
@@ -66,7 +71,10 @@ impl Desk {
     /// Follows the ledger, finishes what an earlier process has left, and then lets the desk serve. Waits for nodes that are
     /// down. Returns only if the desk cannot go on.
     pub async fn run(self: Arc<Self>) -> DeskFault {
-        Arc::clone(&self.engine).run().await
+        tokio::select! {
+            fault = Arc::clone(&self.engine).run() => fault,
+            never = self.access_log.summarise_for_ever() => never,
+        }
     }
 
     /// Waits until the desk serves.
@@ -77,6 +85,7 @@ impl Desk {
     /// Ends the streams of events. Instructions that are under way go on.
     pub fn stop(&self) {
         self.engine.stop();
+        self.access_log.summarise();
     }
 
     /// Runs something that computes for long, or blocks on the disk or on a key service.

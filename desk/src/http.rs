@@ -1,6 +1,8 @@
 //! The routes of the API. This module only translates.
 
 pub(crate) mod guard;
+mod dry_run;
+mod repeats;
 mod instructions;
 mod files;
 mod settlements;
@@ -17,16 +19,16 @@ use axum::Router;
 use axum::extract::State;
 use axum::middleware::from_fn_with_state;
 use axum::routing::{delete, get, post};
-use rest::HttpFailure;
+use rest::{DeclaredRoutes, HttpFailure, declared_only};
 
 use crate::desk::Desk;
 
 type DeskState = State<Arc<Desk>>;
 type Answered<T> = Result<axum::Json<T>, HttpFailure>;
 
-/// The routes of the API, and its document.
+/// The routes of the API, and its document. A route takes only the parameters and the body that the document gives it.
 pub(crate) fn router(desk: &Arc<Desk>) -> Router<Arc<Desk>> {
-    Router::new()
+    let routes = Router::new()
         .route("/v1/settlements", post(instructions::settle).get(settlements::list_settlements))
         .route("/v1/settlements/{reference}", get(settlements::get_settlement))
         .route("/v1/settlements/{reference}/receipt", get(settlements::get_receipt))
@@ -41,6 +43,8 @@ pub(crate) fn router(desk: &Arc<Desk>) -> Router<Arc<Desk>> {
         .route("/v1/submit", post(signing::submit))
         .route("/v1/tokens", get(tokens::list_tokens).post(tokens::add_token))
         .route("/v1/tokens/{name}", delete(tokens::revoke_token))
+        .route_layer(from_fn_with_state(Arc::clone(desk), repeats::replay));
+    declared_only(routes, || DeclaredRoutes::of(&document::document()))
         .route_layer(from_fn_with_state(Arc::clone(desk), guard::guard))
         .merge(rest::described(document::document))
 }

@@ -10,6 +10,8 @@
 
 mod problems;
 mod tokens;
+mod sessions;
+mod strangers;
 mod access_log;
 mod principal;
 mod races;

@@ -35,17 +35,17 @@ use axum::middleware::{Next, from_fn_with_state};
 use axum::response::{IntoResponse, Response};
 use axum::routing::{get, post};
 use proto::Problem;
-use rest::{HttpFailure, PathParameter};
+use rest::{DeclaredBody, DeclaredRoutes, HttpFailure, PathParameter, declared_only};
 
 use crate::desk::Desk;
-use crate::http::guard::{SignedIn, guard};
+use crate::http::guard::guard;
 
 /// Nothing inline, nothing from elsewhere, and no framing.
 const POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; connect-src 'self'; \
                       form-action 'self'; base-uri 'none'; frame-ancestors 'none'";
 
 pub(crate) fn router(desk: &Arc<Desk>) -> Router<Arc<Desk>> {
-    Router::new()
+    let screens = Router::new()
         .route("/", get(blotter::show))
         .route("/new", get(instruct::show).post(instruct::send))
         .route("/submit", post(signing::submit))
@@ -59,19 +59,52 @@ pub(crate) fn router(desk: &Arc<Desk>) -> Router<Arc<Desk>> {
         .route("/example", post(parties::add_example))
         .route("/ledger", get(ledger::show))
         .route("/batches", get(batch::find))
-        .route("/batches/{number}", get(batch::show))
-        .route_layer(from_fn_with_state(Arc::clone(desk), guard))
+        .route("/batches/{number}", get(batch::show));
+    let sessions = Router::new()
         .route("/sign-in", get(session::show).post(session::sign_in))
-        .route("/sign-out", post(session::sign_out))
+        .route("/sign-out", post(session::sign_out));
+    declared_only(screens, declared)
+        .route_layer(from_fn_with_state(Arc::clone(desk), guard))
+        .merge(declared_only(sessions, declared))
         .route("/page/{file}", get(file))
         .route_layer(from_fn_with_state(Arc::clone(desk), for_browsers))
 }
 
+/// The parameters and the fields of forms that routes take. Any other is refused.
+fn declared() -> DeclaredRoutes {
+    use DeclaredBody::{Form, None, Other};
+    const INSTRUCTION: &[&str] = &[
+        "action",
+        "party",
+        "counterparty",
+        "deliver",
+        "deliver_asset",
+        "receive",
+        "receive_asset",
+        "reference",
+        "expires_in",
+        "terms",
+    ];
+    DeclaredRoutes::default()
+        .with("GET", "/", &["reference", "party", "status", "after"], None)
+        .with("GET", "/new", INSTRUCTION, None)
+        .with("POST", "/new", &[], Form(INSTRUCTION))
+        .with("POST", "/submit", &[], Form(&["body", "signature-*"]))
+        .with("POST", "/settlements/{position}", &[], Form(&["action", "party", "terms", "reference"]))
+        .with("POST", "/files", &["name"], Other)
+        .with("POST", "/files/{id}", &[], Form(&["action", "party", "decimal_mark", "date_order"]))
+        .with("POST", "/parties", &[], Form(&["name", "key", "address"]))
+        .with("POST", "/assets", &[], Form(&["issuer", "symbol", "name", "decimals"]))
+        .with("GET", "/batches", &["number"], None)
+        .with("POST", "/sign-in", &[], Form(&["token", "next"]))
+}
+
 /// Takes the token from the session, refuses requests of other sites, and shows problems as pages.
 async fn for_browsers(State(desk): State<Arc<Desk>>, mut request: Request, next: Next) -> Response {
-    let token = session::token(&desk, request.headers());
-    if let Some(token) = &token {
-        request.extensions_mut().insert(SignedIn(Arc::clone(token)));
+    let signed_in = session::signed_in(&desk, request.headers());
+    let token = signed_in.as_ref().map(|session| Arc::clone(&session.token));
+    if let Some(session) = signed_in {
+        request.extensions_mut().insert(session);
     }
     let is_read = matches!(*request.method(), Method::GET | Method::HEAD);
     let here = request.uri().path_and_query().filter(|_| is_read).map_or("/", |path| path.as_str()).to_owned();

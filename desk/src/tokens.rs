@@ -95,8 +95,6 @@ pub(crate) struct Tokens {
     /// Locked while the table changes.
     file: Mutex<PathBuf>,
     table: watch::Sender<TokenTable>,
-    /// Seals passes. It is made from the administrator's secret, so the file of tokens is not enough to forge one.
-    pass_key: [u8; 32],
 }
 
 impl Tokens {
@@ -106,29 +104,15 @@ impl Tokens {
         let rights = [TokenRight::See, TokenRight::Settle, TokenRight::Administer].into();
         let token = AccessToken { name: ADMINISTRATOR.to_owned(), rights, parties: None, limits: None };
         table.insert(hash(&secret), Arc::new(token));
-        let pass_key = blake3::derive_key("seriatim desk 2026-12 passes of sessions", secret.as_bytes());
-        Ok(Self { file: Mutex::new(file), table: watch::Sender::new(table), pass_key })
+        Ok(Self { file: Mutex::new(file), table: watch::Sender::new(table) })
     }
 
     pub(crate) fn of_secret(&self, secret: &str) -> Option<Arc<AccessToken>> {
-        self.table.borrow().get(&hash(secret)).cloned()
+        self.of_hash(&hash(secret))
     }
 
-    /// The token of a secret, and a pass that stands for it until a time, in milliseconds since 1970.
-    pub(crate) fn pass_for(&self, secret: &str, until: u64) -> Option<(Arc<AccessToken>, String)> {
-        Some((self.of_secret(secret)?, format!("{until}.{}", self.seal(&hash(secret), until))))
-    }
-
-    /// The token of a pass, unless the pass has ended or the token is revoked.
-    pub(crate) fn of_pass(&self, pass: &str, now: u64) -> Option<Arc<AccessToken>> {
-        let (until, seal) = pass.split_once('.')?;
-        let (until, seal) = (until.parse().ok().filter(|until| now < *until)?, blake3::Hash::from_hex(seal).ok()?);
-        // hashes compare in constant time
-        self.table.borrow().iter().find(|(hash, _)| self.seal(hash, until) == seal).map(|(_, token)| Arc::clone(token))
-    }
-
-    fn seal(&self, hash: &str, until: u64) -> blake3::Hash {
-        blake3::keyed_hash(&self.pass_key, format!("{until}.{hash}").as_bytes())
+    pub(crate) fn of_hash(&self, hash: &str) -> Option<Arc<AccessToken>> {
+        self.table.borrow().get(hash).cloned()
     }
 
     /// Refuses a token that was revoked after its request began.
@@ -195,7 +179,7 @@ fn valid_secret(secret: &str) -> Result<(), String> {
     Err(format!("a token has at least {SECRET_CHARACTERS_MIN} ASCII characters, and no spaces"))
 }
 
-fn hash(secret: &str) -> String {
+pub(crate) fn hash(secret: &str) -> String {
     blake3::hash(secret.as_bytes()).to_string()
 }
 

@@ -15,7 +15,7 @@ use axum::Router;
 use axum::extract::State;
 use axum::response::Response;
 use axum::routing::{get, post};
-use rest::HttpFailure;
+use rest::{DeclaredRoutes, HttpFailure, declared_only};
 use service::http::{log_level_router, metrics_response, with_probes_and_metrics};
 use tls::Identity;
 use utoipa::OpenApi;
@@ -53,8 +53,7 @@ pub fn node_router(api: &Api) -> Router {
         .route("/attestations", get(proofs::attestations))
         .route("/attestations/watch", get(proofs::watch_attestations))
         .route("/attestations/{batch}", get(proofs::attestations_of));
-    Router::new()
-        .nest("/v1", v1)
+    declared_only(Router::new().nest("/v1", v1), || DeclaredRoutes::of(&NodeDocument::openapi()))
         .merge(rest::described(NodeDocument::openapi))
         .merge(health::node_router())
         .merge(log_level_router())

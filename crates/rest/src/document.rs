@@ -14,6 +14,7 @@ use utoipa::openapi::{Content, Ref, ResponseBuilder};
 use utoipa_swagger_ui::Config;
 
 use crate::catalogue;
+use crate::declared::{DeclaredRoutes, declared_only};
 use crate::problem::{HttpFailure, PROBLEM_JSON, ProblemDetails};
 use crate::request::PathParameter;
 
@@ -28,7 +29,11 @@ struct SharedDocument;
 /// The routes `/openapi.json`, `/docs/` and `/v1/errors`. `document` is called at the first request for it.
 pub fn described<S: Clone + Send + Sync + 'static>(document: fn() -> utoipa::openapi::OpenApi) -> Router<S> {
     let text = Arc::new(LazyLock::new(move || complete(document())));
-    Router::new()
+    let errors = Router::new()
+        .route("/v1/errors", get(catalogue::list_errors))
+        .route("/v1/errors/{code}", get(catalogue::explain_error));
+    // the rest are files, to whose addresses browsers and generators add parameters of their own
+    declared_only(errors, || DeclaredRoutes::of(&SharedDocument::openapi()))
         .route(
             "/openapi.json",
             get(async move || ([(header::CONTENT_TYPE, "application/json")], Bytes::clone(&text))),
@@ -36,8 +41,6 @@ pub fn described<S: Clone + Send + Sync + 'static>(document: fn() -> utoipa::ope
         .route("/docs", get(async || Redirect::permanent("docs/")))
         .route("/docs/", get(async || page_file("")))
         .route("/docs/{file}", get(async |PathParameter(file): PathParameter| page_file(&file)))
-        .route("/v1/errors", get(catalogue::list_errors))
-        .route("/v1/errors/{code}", get(catalogue::explain_error))
 }
 
 /// Adds the routes of errors, and to every operation the response of a failure.

@@ -9,7 +9,7 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use axum::body::{Body, HttpBody, to_bytes};
-use axum::http::{HeaderMap, HeaderName, StatusCode};
+use axum::http::{HeaderMap, HeaderName, HeaderValue, StatusCode};
 use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
 use proto::{Problem, ProblemKind};
@@ -19,6 +19,8 @@ use crate::problem::Transient;
 
 /// The header.
 pub const IDEMPOTENCY_KEY: HeaderName = HeaderName::from_static("idempotency-key");
+/// Marks the answer to a request that was answered before.
+const REPLAYED: HeaderName = HeaderName::from_static("idempotent-replayed");
 /// A key is remembered for at least this long, unless memory runs out first.
 const RETENTION: Duration = Duration::from_secs(24 * 3_600);
 /// Memory of one generation of keys, in bytes: 100,000 keys without responses.
@@ -43,6 +45,7 @@ struct KeyGenerations {
 #[derive(Debug, Clone)]
 struct FirstUse {
     payload: blake3::Hash,
+    is_answered: bool,
     response: Option<(StatusCode, HeaderMap, Bytes)>,
 }
 
@@ -78,7 +81,7 @@ impl IdempotencyKeys {
             let message = "this Idempotency-Key belongs to an earlier request with another payload";
             return Err(Problem::new(ProblemKind::IdempotencyKeyReused, message));
         }
-        let first = known.unwrap_or_else(|| keys.insert(key, FirstUse { payload, response: None }));
+        let first = known.unwrap_or_else(|| keys.insert(key, FirstUse { payload, is_answered: false, response: None }));
         Ok(Some(KeyUse { key, first }))
     }
 
@@ -91,8 +94,22 @@ impl IdempotencyKeys {
         let (parts, body) = response.into_parts();
         let body = to_bytes(body, RESPONSE_BYTES_MAX.into()).await.unwrap_or_default();
         let response = Some((parts.status, parts.headers.clone(), body.clone()));
-        self.lock().insert(used.key, FirstUse { response, ..used.first });
+        self.lock().insert(used.key, FirstUse { response, is_answered: true, ..used.first });
         Response::from_parts(parts, Body::from(body))
+    }
+
+    /// For a server that keeps no responses, because it comes to the same final answer again: marks all but the first.
+    pub fn mark_repeat(&self, used: &KeyUse, response: &mut Response) {
+        if response.extensions().get::<Transient>().is_some() {
+            return;
+        }
+        if used.first.is_answered {
+            response.headers_mut().insert(REPLAYED, HeaderValue::from_static("true"));
+        }
+        let keys = &mut *self.lock();
+        if let Some(first) = keys.current.get_mut(&used.key).or_else(|| keys.previous.get_mut(&used.key)) {
+            first.is_answered = true;
+        }
     }
 
     fn lock(&self) -> MutexGuard<'_, KeyGenerations> {
@@ -101,10 +118,10 @@ impl IdempotencyKeys {
 }
 
 impl KeyUse {
-    /// The response to the first request with this key, if it was kept.
+    /// The response to the first request with this key, if it was kept. It is marked as replayed.
     #[must_use]
     pub fn earlier_response(&self) -> Option<Response> {
-        self.first.response.clone().map(IntoResponse::into_response)
+        self.first.response.clone().map(|first| ([(REPLAYED, "true")], first.into_response()).into_response())
     }
 }
 

@@ -104,6 +104,11 @@ impl Assets {
     /// # Errors
     /// If the text is invalid or ambiguous, no node answers, or the journal fails.
     pub async fn amount(&self, field: &str, text: &str) -> Result<(AssetType, Quantity), Problem> {
+        self.read(field, text, false).await
+    }
+
+    /// A trial does not record that the asset was counted in minor units.
+    pub(crate) async fn read(&self, field: &str, text: &str, is_trial: bool) -> Result<(AssetType, Quantity), Problem> {
         let wrong = |why: &dyn Display| Problem::bad_request(field, why.to_string());
         let text = text.trim();
         let parts = match text.starts_with(|first: char| first.is_ascii_alphabetic()) {
@@ -121,7 +126,7 @@ impl Assets {
         }
         let decimals = known.description.map(|description| description.decimals);
         let quantity = number.quantity(decimals).map_err(|fault| wrong(&fault))?;
-        if decimals.is_none() && !known.was_counted {
+        if decimals.is_none() && !known.was_counted && !is_trial {
             self.journal.set_counted(asset).await?;
             self.lock().entry(asset).and_modify(|known| known.was_counted = true);
         }

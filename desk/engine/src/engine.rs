@@ -11,6 +11,7 @@ use tokio_util::sync::CancellationToken;
 use crate::assets::Assets;
 use crate::direct::DirectSender;
 use crate::disk::DeskDisk;
+use crate::dry_run::DryRuns;
 use crate::error::DeskFault;
 use crate::files::{Files, LineRunner, Matcher, Planner, Spool};
 use crate::follower::Follower;
@@ -59,6 +60,7 @@ pub struct Engine {
     lookup: Arc<Lookup>,
     direct: Arc<DirectSender>,
     settler: Arc<Settler>,
+    dry_runs: Arc<DryRuns>,
     signing: ExternalSigning,
     holdings: Arc<Holdings>,
     spool: Arc<Spool>,
@@ -102,9 +104,19 @@ impl Engine {
         let planner = Planner::new(&names, &assets, &resolver, &presenter);
         let matcher = Matcher::new(&client, &journal, &names, &presenter, &settler);
         let lines = LineRunner::new(&spool, planner, matcher, &journal, &presenter, &settler, &stopping);
+        let holdings = Holdings::new(&client, &pulse);
+        let dry_runs = Arc::new(DryRuns {
+            client: client.clone(),
+            names: Arc::clone(&names),
+            resolver: Arc::clone(&resolver),
+            follower: Arc::clone(&follower),
+            lookup: Arc::clone(&lookup),
+            proposals: Arc::clone(&proposals),
+            holdings: Arc::clone(&holdings),
+            presenter: Arc::clone(&presenter),
+        });
         Ok(Arc::new(Self {
             signing: ExternalSigning::new(&client, &assets, &resolver, &follower, &lookup, &proposals, &presenter),
-            holdings: Holdings::new(&client, &pulse),
             files: Files::new(&client, &disk, &names, &follower, lines),
             recovery: Recovery::new(&client, &outbox, &journal, &names, &follower, &strategies),
             started: watch::Sender::new(false),
@@ -118,6 +130,8 @@ impl Engine {
             lookup,
             direct,
             settler,
+            dry_runs,
+            holdings,
             spool,
             stopping,
         }))
@@ -215,6 +229,11 @@ impl Engine {
     /// Carries out instructions.
     pub fn settler(&self) -> &Arc<Settler> {
         &self.settler
+    }
+
+    /// Says what instructions would do.
+    pub fn dry_runs(&self) -> &Arc<DryRuns> {
+        &self.dry_runs
     }
 
     /// Transactions for keys that are kept elsewhere.

@@ -11,6 +11,7 @@ use utoipa::ToSchema;
 
 use crate::assets::Assets;
 use crate::error::parsed;
+use crate::expiry::expiry_duration;
 use crate::names::Names;
 use crate::references::{References, forms};
 
@@ -39,7 +40,7 @@ pub enum InstructionAction {
 /// * `accept`: `reference`, and either `terms` or `counterparty`, `deliver` and `receive`.
 /// * `reject`: `terms`, or `counterparty` and its `reference`.
 /// * `withdraw`: `terms`, or the `reference` of the proposal.
-#[derive(Debug, Clone, Deserialize, Serialize, ToSchema)]
+#[derive(Debug, Clone, PartialEq, Eq, Deserialize, Serialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 #[schema(examples(json!({
     "action": "pay", "reference": "T-1", "party": "alice", "counterparty": "bob", "deliver": "1000.50 USD"
@@ -140,14 +141,14 @@ impl Instruction {
 
     fn expires_in(&self) -> Result<Duration, Problem> {
         let Some(text) = &self.expires_in else { return Ok(EXPIRES_IN) };
-        let time = humantime::parse_duration(text.trim()).ok().filter(|time| !time.is_zero());
-        time.ok_or_else(|| Problem::bad_request("expires_in", "is a time above zero, such as 90s, 15min or 2h"))
+        expiry_duration(text).map_err(|why| Problem::bad_request("expires_in", why))
     }
 }
 
 /// Resolves the names and amounts of instructions.
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 pub(crate) struct Resolver {
+    is_trial: bool,
     names: Arc<Names>,
     assets: Arc<Assets>,
     references: References,
@@ -155,11 +156,16 @@ pub(crate) struct Resolver {
 
 impl Resolver {
     pub(crate) fn new(names: &Arc<Names>, assets: &Arc<Assets>, references: References) -> Arc<Self> {
-        Arc::new(Self { names: Arc::clone(names), assets: Arc::clone(assets), references })
+        Arc::new(Self { is_trial: false, names: Arc::clone(names), assets: Arc::clone(assets), references })
     }
 
     pub(crate) const fn references(&self) -> &References {
         &self.references
+    }
+
+    /// The same, but it leaves no record of what it has read.
+    pub(crate) fn trial(&self) -> Self {
+        Self { is_trial: true, ..self.clone() }
     }
 
     pub(crate) async fn resolve(&self, instruction: &Instruction) -> Result<Resolution, Problem> {
@@ -264,7 +270,7 @@ impl Resolver {
     }
 
     async fn leg(&self, field: &str, text: &Option<String>, payer: Party, receiver: Party) -> Result<Leg, Problem> {
-        let (asset, quantity) = self.assets.amount(field, required(field, text.as_deref())?).await?;
+        let (asset, quantity) = self.assets.read(field, required(field, text.as_deref())?, self.is_trial).await?;
         Ok(Leg { payer, receiver, asset, quantity })
     }
 }

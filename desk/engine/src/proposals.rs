@@ -135,9 +135,7 @@ impl Proposals {
         let (party, terms) = (signer.party(), terms_of(&self.named(name).await?).id());
         let lock = self.lock_of(&terms);
         let _guard = lock.lock().await;
-        let is_done = |record: &SettlementRecord| {
-            record.event == kind && record.involves(&party) && returned(record, &party, kind).is_empty()
-        };
+        let is_done = |record: &SettlementRecord| has_ended_by(record, &party, kind);
         let record = self.of_terms(&terms).await?;
         if is_done(&record) {
             return Ok(record);
@@ -171,9 +169,7 @@ pub(crate) fn cancellation(
     expect_open(record, party)?;
     let allocations = returned(record, party, kind);
     if allocations.is_empty() {
-        return Err(
-            Problem::bad_request("action", "the party has locked nothing to these terms: it can reject them").into()
-        );
+        return Err(nothing_locked().into());
     }
     if kind == EventKind::Rejected {
         transaction.reject(&terms_of(record), &allocations, *party);
@@ -183,7 +179,16 @@ pub(crate) fn cancellation(
     Ok(transaction)
 }
 
-fn expect_open(record: &SettlementRecord, party: &Party) -> Result<(), EngineError> {
+pub(crate) fn nothing_locked() -> Problem {
+    Problem::bad_request("action", "the party has locked nothing to these terms: it can reject them")
+}
+
+/// Whether the party's rejection or withdrawal has nothing left to do.
+pub(crate) fn has_ended_by(record: &SettlementRecord, party: &Party, kind: EventKind) -> bool {
+    record.event == kind && record.involves(party) && returned(record, party, kind).is_empty()
+}
+
+pub(crate) fn expect_open(record: &SettlementRecord, party: &Party) -> Result<(), EngineError> {
     let terms = || terms_of(record).id();
     match record.status() {
         _ if !record.involves(party) => Err(Problem::bad_request("party", "is no party to these terms").into()),

@@ -16,7 +16,7 @@ pub(crate) fn forms(field: &str, text: &str) -> Result<ReferenceForms, Problem> 
 }
 
 /// Chooses among the forms of references. An ordinary reference has one, and costs nothing here.
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 pub(crate) struct References {
     journal: Arc<Journal>,
     lookup: Arc<Lookup>,

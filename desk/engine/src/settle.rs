@@ -1,8 +1,8 @@
 //! Carries out an instruction, once for its reference.
 //!
 //! ```text
-//! the reference's lock ─► in the journal? ─no─► strategy ─► ledger ─► wait for the journal ─► the record
-//!                              └─yes─► the same instruction? ─► the record, or a refusal
+//! its turn ─► in the journal? ─no─► strategy ─► ledger ─► wait for the journal ─► the record
+//!                  └─yes─► the same instruction? ─► the record, or a refusal
 //! ```
 
 use std::mem::ManuallyDrop;
@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use client::strategy::Request;
 use client::{Client, Signer};
-use ledger::{AssetType, EventKind, NoteId, Party, SettlementReference, Terms};
+use ledger::{AssetType, EventKind, NoteId, Party, SettlementReference, Terms, TermsId};
 use proto::Problem;
 use tokio::sync::{Mutex, Semaphore};
 use tokio::task::JoinHandle;
@@ -21,11 +21,14 @@ use crate::caller::Caller;
 use crate::direct::DirectSender;
 use crate::error::{EngineError, outcome_unknown};
 use crate::follower::Follower;
-use crate::instruction::{Commitment, DeskOperation, Instruction, Resolution, Resolver};
+use crate::instruction::{
+    Commitment, DeskOperation, Instruction, InstructionAction, ProposalName, Resolution, Resolver,
+};
 use crate::journal::Journal;
 use crate::keyed::Keyed;
 use crate::lookup::Lookup;
 use crate::names::Names;
+use crate::order::{Subject, SubjectUse, Turn, TurnOrder};
 use crate::proposals::Proposals;
 use crate::pulse::Pulse;
 use crate::record::SettlementRecord;
@@ -55,7 +58,7 @@ impl PendingInstruction {
     }
 }
 
-/// Carries out instructions, side by side.
+/// Carries out instructions side by side, but those about one reference or proposal in the order in which they were begun.
 #[derive(Debug)]
 pub struct Settler {
     client: Client,
@@ -66,6 +69,7 @@ pub struct Settler {
     presenter: Arc<Presenter>,
     pulse: Arc<Pulse>,
     permits: Arc<Semaphore>,
+    order: Arc<TurnOrder>,
 }
 
 impl Settler {
@@ -87,6 +91,7 @@ impl Settler {
             presenter: Arc::clone(presenter),
             pulse: Arc::clone(pulse),
             permits: Arc::new(Semaphore::new(IN_FLIGHT_MAX)),
+            order: Arc::default(),
         })
     }
 
@@ -105,6 +110,9 @@ impl Settler {
 
     /// Begins an instruction as soon as it gets a permit. `index` is its place in the request.
     ///
+    /// It waits for the instructions about the same reference or proposal that were begun before it. If one of these ends without
+    /// an outcome, only that very instruction is carried out again: another one might overtake it.
+    ///
     /// # Errors
     /// If too many instructions stay under way.
     pub async fn begin(
@@ -116,12 +124,60 @@ impl Settler {
         let deadline = Instant::now() + ANSWER_TIMEOUT;
         let permit = timeout_at(deadline, Arc::clone(&self.permits).acquire_owned()).await;
         let permit = permit.map_err(|_elapsed| Problem::overloaded(Duration::from_secs(1)))?;
-        let settler = Arc::clone(self);
+        let (settler, turn) = (Arc::clone(self), self.next_turn(&instruction));
         let task = seams::tasks::spawn(async move {
             let _permit = permit;
-            settler.record_and_carry_out(&*caller, index, &instruction).await
+            settler.record_and_carry_out(&*caller, index, &instruction, turn).await
         });
         Ok(PendingInstruction { task, deadline })
+    }
+
+    /// A party that cannot be read is left out: the instruction fails for it.
+    fn next_turn(&self, instruction: &Instruction) -> Turn {
+        let book = self.names.book();
+        let subject = |party: Option<&String>, reference: Option<&String>, used| {
+            let (reference, party) = (reference?, book.party(party?).ok()?);
+            Some((Subject::reference(&party, reference), used))
+        };
+        let Instruction { action, party, reference, counterparty, counterparty_reference, .. } = instruction;
+        let own = |used| subject(Some(party), reference.as_ref(), used);
+        let theirs =
+            |used| subject(counterparty.as_ref(), counterparty_reference.as_ref().or(reference.as_ref()), used);
+        let subjects = match action {
+            InstructionAction::Pay | InstructionAction::Issue | InstructionAction::Propose => {
+                [own(SubjectUse::Begins), None]
+            }
+            InstructionAction::Accept => [theirs(SubjectUse::Accepts), own(SubjectUse::Begins)],
+            InstructionAction::Reject => [theirs(SubjectUse::Cancels), None],
+            InstructionAction::Withdraw => [own(SubjectUse::Cancels), None],
+        };
+        self.order.enter(subjects.into_iter().flatten(), use_of_terms(*action).is_some())
+    }
+
+    /// Even an instruction that is going to fail waits for the earlier ones, because later ones wait only for it.
+    async fn await_turn(&self, turn: &mut Turn, instruction: &Instruction) -> Result<(), Problem> {
+        if let Some(used) = use_of_terms(instruction.action) {
+            turn.name_terms(Box::pin(self.terms_of(instruction)).await, used).await;
+        }
+        let Some(unknown) = turn.wait().await.into_iter().find(|unknown| **unknown != *instruction) else {
+            return Ok(());
+        };
+        turn.leave_unknown(unknown);
+        Err(outcome_unknown(
+            "an earlier instruction about the same settlement has no outcome yet: send that one first",
+        ))
+    }
+
+    async fn terms_of(&self, instruction: &Instruction) -> Option<TermsId> {
+        match &self.resolver.trial().resolve(instruction).await.ok()?.operation {
+            DeskOperation::Referenced(_, Commitment::Pay(_) | Commitment::Issue(_)) => None,
+            DeskOperation::Referenced(_, Commitment::Propose(terms, _)) => Some(terms.id()),
+            DeskOperation::Referenced(_, Commitment::Accept(terms))
+            | DeskOperation::Cancel(_, ProposalName::Terms(terms)) => Some(*terms),
+            DeskOperation::Cancel(_, ProposalName::Reference(party, reference)) => {
+                self.committer.journal.of_reference(*party, reference).await.ok()??.terms
+            }
+        }
     }
 
     async fn record_and_carry_out(
@@ -129,10 +185,19 @@ impl Settler {
         caller: &dyn Caller,
         index: usize,
         instruction: &Instruction,
+        mut turn: Turn,
     ) -> Result<SettlementView, EngineError> {
-        caller.record_start(index, instruction)?;
-        let began = Instant::now();
-        let result = self.carry_out(caller, instruction).await;
+        let (recorded, began) = (caller.record_start(index, instruction), Instant::now());
+        let due = self.await_turn(&mut turn, instruction).await;
+        recorded?;
+        let result = match due {
+            Ok(()) => self.carry_out(caller, instruction).await,
+            Err(problem) => Err(problem.into()),
+        };
+        if result.as_ref().is_err_and(EngineError::is_unknown) {
+            turn.leave_unknown(Arc::new(instruction.clone()));
+        }
+        drop(turn);
         if result.is_ok() {
             self.pulse.record_instruction(self.client.now(), began.elapsed());
         }
@@ -163,6 +228,16 @@ impl Settler {
             DeskOperation::Cancel(kind, name) => Box::pin(self.proposals.cancel(&signer, kind, &name)).await?,
         };
         Ok((party, record))
+    }
+}
+
+/// `None` for an action that has no terms.
+const fn use_of_terms(action: InstructionAction) -> Option<SubjectUse> {
+    match action {
+        InstructionAction::Pay | InstructionAction::Issue => None,
+        InstructionAction::Propose => Some(SubjectUse::Begins),
+        InstructionAction::Accept => Some(SubjectUse::Accepts),
+        InstructionAction::Reject | InstructionAction::Withdraw => Some(SubjectUse::Cancels),
     }
 }
 
@@ -227,15 +302,8 @@ impl Committer {
                 Err(error) => return Err(error),
             },
         };
-        if stands_for(&record, &party, &reference, commitment) {
-            return Ok(record);
-        }
-        let detail = format!(
-            "{reference:?} stands for another instruction: see transaction {}",
-            record.transaction,
-            reference = reference.as_str()
-        );
-        Err(EngineError::ReferenceTaken(detail))
+        expect_stands_for(&record, &party, &reference, commitment)?;
+        Ok(record)
     }
 
     /// Returns when the journal has the commitment.
@@ -292,6 +360,24 @@ impl Committer {
             Err(reason) => Err(Box::pin(self.presenter.unsettled_error(reason, &paid)).await),
         }
     }
+}
+
+/// Refuses a commitment whose reference was given to another.
+pub(crate) fn expect_stands_for(
+    record: &SettlementRecord,
+    party: &Party,
+    reference: &SettlementReference,
+    commitment: &Commitment,
+) -> Result<(), EngineError> {
+    if stands_for(record, party, reference, commitment) {
+        return Ok(());
+    }
+    let detail = format!(
+        "{reference:?} stands for another instruction: see transaction {}",
+        record.transaction,
+        reference = reference.as_str()
+    );
+    Err(EngineError::ReferenceTaken(detail))
 }
 
 /// Whether the reference was given to this very commitment.

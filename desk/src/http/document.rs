@@ -46,7 +46,9 @@ pub(super) fn document() -> utoipa::openapi::OpenApi {
         .name("Idempotency-Key")
         .parameter_in(ParameterIn::Header)
         .required(utoipa::openapi::Required::False)
-        .description(Some("A repeat gets the first answer, and another payload with the same key is refused."))
+        .description(Some(
+            "A repeat gets the first answer with `Idempotent-Replayed: true`. Another payload is refused.",
+        ))
         .schema(Some(String::schema()))
         .build();
     let keyed = document.paths.paths.iter_mut().filter(|(name, _)| *name != "/v1/files");

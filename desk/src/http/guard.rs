@@ -1,4 +1,4 @@
-//! What every request with a token passes: authentication, `Idempotency-Key` and the access log. Also reads bodies.
+//! What every request with a token passes: authentication and the access log. Also reads bodies.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -6,17 +6,17 @@ use std::time::Duration;
 use axum::body::{Body, to_bytes};
 use axum::extract::{FromRequest, FromRequestParts, Request, State};
 use axum::http::request::Parts;
-use axum::http::{HeaderMap, HeaderValue, Method, header};
+use axum::http::{HeaderMap, HeaderValue, header};
 use axum::middleware::Next;
 use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
 use proto::{Problem, ProblemKind};
-use rest::{ClientAddress, HttpFailure, IDEMPOTENCY_KEY, json_body};
+use rest::{ClientAddress, HttpFailure, json_body};
 use serde::de::DeserializeOwned;
 use tokio::time::timeout;
 
 use super::DeskState;
-use crate::access_log::{AccessEntry, Requester};
+use crate::access_log::Requester;
 use crate::desk::Desk;
 use crate::principal::Principal;
 use crate::tokens::{AccessToken, TokenRight};
@@ -25,16 +25,17 @@ use crate::tokens::{AccessToken, TokenRight};
 const BODY_BYTES_MAX: usize = 16 * 1024 * 1024;
 /// How long such a body may take.
 const BODY_TIMEOUT: Duration = Duration::from_secs(60);
-/// How much of a path is logged, in bytes. Anybody can send one.
-const PATH_BYTES_MAX: usize = 1_024;
 
-/// The token of a browser's session. Only the page's routes have it.
+/// A browser's session. Only the page's routes have it.
 #[derive(Debug, Clone)]
-pub(crate) struct SignedIn(pub(crate) Arc<AccessToken>);
+pub(crate) struct SignedIn {
+    pub(crate) token: Arc<AccessToken>,
+    pub(crate) pass: String,
+}
 
 pub(crate) async fn guard(State(desk): DeskState, request: Request, next: Next) -> Response {
     let token = match request.extensions().get() {
-        Some(SignedIn(token)) => Ok(Arc::clone(token)),
+        Some(SignedIn { token, .. }) => Ok(Arc::clone(token)),
         None => authenticated(&desk, request.headers()),
     };
     let requester = requester(&desk, &request, token.as_deref().ok());
@@ -46,10 +47,8 @@ pub(crate) async fn guard(State(desk): DeskState, request: Request, next: Next) 
     let mut response = served.await.into_response();
     // without a valid token, the query may be a secret in the wrong place
     let path = uri.path_and_query().filter(|_| requester.token.is_some()).map_or(uri.path(), |path| path.as_str());
-    let path = path.get(..PATH_BYTES_MAX).unwrap_or(path);
-    let entry = AccessEntry::Request { method: method.as_str(), path, status: response.status().as_u16() };
     // the answer stands, and the failure is logged
-    drop(desk.access_log.write(&requester, &entry));
+    drop(desk.access_log.write_request(&requester, method.as_str(), path, response.status().as_u16()));
     response.headers_mut().extend(
         HeaderValue::try_from(requester.request).map(|id| (header::HeaderName::from_static("x-request-id"), id)),
     );
@@ -80,24 +79,8 @@ async fn admit(desk: &Desk, by: Principal, mut request: Request, next: Next) -> 
         let why = desk.engine.why_not_ready().unwrap_or_default();
         return Err(Problem::new(ProblemKind::Starting, why).after(Duration::from_millis(500)).into());
     }
-    // with its rights, so that a later token of the same name never gets answers that it may not see
-    let client = format!("{:?}", by.token);
     request.extensions_mut().insert(Arc::new(by));
-    if request.method() == Method::GET || !request.headers().contains_key(IDEMPOTENCY_KEY) {
-        return Ok(next.run(request).await);
-    }
-    let (parts, body) = request.into_parts();
-    let body = read_body(body).await?;
-    let payload = [parts.method.as_str().as_bytes(), parts.uri.path().as_bytes(), &body];
-    let used = desk.idempotency_keys.bind(&client, &parts.headers, &payload)?;
-    if let Some(earlier) = used.as_ref().and_then(rest::KeyUse::earlier_response) {
-        return Ok(earlier);
-    }
-    let response = next.run(Request::from_parts(parts, body.into())).await;
-    Ok(match used {
-        Some(used) => desk.idempotency_keys.keep(used, response).await,
-        None => response,
-    })
+    Ok(next.run(request).await)
 }
 
 pub(super) async fn read_body(body: Body) -> Result<Bytes, Problem> {

@@ -9,20 +9,20 @@ use axum::extract::{Request, State};
 use axum::http::header;
 use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
-use desk_engine::{Instruction, SettlementView};
+use desk_engine::{DryRun, DryRunView, EngineError, Instruction, PendingCheck, PendingInstruction, SettlementView};
 use futures::future::ready;
 use futures::{Stream, StreamExt, TryStreamExt, stream};
 use proto::{Problem, ProblemKind};
-use rest::{HttpFailure, ProblemDetails, Transient, json_body};
-use serde::Serialize;
-use serde_json::value::RawValue;
+use rest::{HttpFailure, ProblemDetails, QueryParameters, Transient, json_body, json_items};
+use serde::{Deserialize, Serialize};
 use tokio::sync::{Semaphore, mpsc};
 use tokio_stream::wrappers::{ReceiverStream, UnboundedReceiverStream};
 use tokio_util::codec::{AnyDelimiterCodec, AnyDelimiterCodecError, FramedRead};
 use tokio_util::io::StreamReader;
-use utoipa::ToSchema;
+use utoipa::{IntoParams, ToSchema};
 
 use super::DeskState;
+use super::dry_run::{is_dry_run, misplaced_dry_run};
 use super::guard::{MaySettle, read_body};
 use crate::desk::Desk;
 use crate::principal::Principal;
@@ -40,6 +40,15 @@ const UNREAD_BYTES_MAX: usize = 128 * 1024 * 1024;
 /// Results that are written together at most.
 const LINES_PER_CHUNK: usize = 256;
 
+#[derive(Debug, Deserialize, IntoParams)]
+#[serde(deny_unknown_fields)]
+#[into_params(parameter_in = Query)]
+pub(super) struct SettleQuery {
+    /// Only check what would happen, and change nothing.
+    #[param(value_type = Option<bool>)]
+    dry_run: Option<String>,
+}
+
 /// One instruction, or several.
 #[derive(Debug, Serialize, ToSchema)]
 #[serde(untagged)]
@@ -50,22 +59,28 @@ pub(super) enum InstructionsBody {
     Many(Vec<Instruction>),
 }
 
-/// For one instruction its settlement; for an array, a result for each.
+/// For one instruction its settlement, or in a dry run what it would do; for an array, a result for each.
 #[derive(Debug, Serialize, ToSchema)]
 #[serde(untagged)]
 #[schema(as = Results)]
 pub(super) enum InstructionsAnswer {
     One(Box<SettlementView>),
+    DryRun(Box<DryRunView>),
     Many(Vec<InstructionResult>),
 }
 
-/// What became of one of several instructions. It has either a settlement or a problem.
+/// What became of one of several instructions. It has a settlement, a problem, or in a dry run `would`.
 #[derive(Debug, Serialize, ToSchema)]
 pub(super) struct InstructionResult {
     /// The instruction's place in the request, from 0. Empty lines count.
     index: usize,
     #[serde(skip_serializing_if = "Option::is_none")]
     reference: Option<String>,
+    /// True in a dry run, and absent otherwise.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    dry_run: Option<bool>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    would: Option<DryRunView>,
     #[serde(skip_serializing_if = "Option::is_none")]
     settlement: Option<SettlementView>,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -77,26 +92,58 @@ pub(super) struct InstructionResult {
 /// Answers when the instruction is final. Sending it again, to any desk, gives the same settlement.
 ///
 /// Several instructions go in an array, or one to a line with `Content-Type: application/x-ndjson`. They are carried out side by
-/// side, and answered in their order and in the same form, each with its own result.
-#[utoipa::path(post, path = "/v1/settlements", tag = "settlements", request_body = InstructionsBody,
+/// side, and answered in their order and in the same form, each with its own result. Those about one reference or one proposal
+/// keep their order.
+#[utoipa::path(post, path = "/v1/settlements", tag = "settlements", params(SettleQuery), request_body = InstructionsBody,
     responses((status = 200, description = "It is final", body = InstructionsAnswer)))]
 pub(super) async fn settle(
     State(desk): DeskState,
     MaySettle(by): MaySettle,
+    QueryParameters(query): QueryParameters<SettleQuery>,
     request: Request,
 ) -> Result<Response, HttpFailure> {
+    let mut handling = match is_dry_run(query.dry_run.as_deref())? {
+        true => Handling::Check(desk.engine.dry_runs().begin(by)),
+        false => Handling::Settle(desk, by),
+    };
     let media = request.headers().get(header::CONTENT_TYPE).and_then(|value| value.to_str().ok()?.split(';').next());
     let lines = [JSON_LINES, "application/ndjson", "application/jsonl", "application/x-jsonlines"];
     if media.is_some_and(|media| lines.iter().any(|name| media.trim().eq_ignore_ascii_case(name))) {
-        return Ok(settle_lines(desk, by, request.into_body()).await);
+        return Ok(settle_lines(handling, request.into_body()).await);
     }
     let body = read_body(request.into_body()).await?;
     if body.strip_prefix("\u{feff}".as_bytes()).unwrap_or(&body).trim_ascii_start().starts_with(b"[") {
-        return settle_array(desk, by, &body).await;
+        return settle_array(handling, &body).await;
     }
-    let instruction = json_body(&body).map_err(suggest_json_lines)?;
-    let settlement = desk.engine.settler().settle(by, 0, instruction).await.map_err(http_failure)?;
-    Ok(Json(InstructionsAnswer::One(Box::new(settlement))).into_response())
+    let instruction =
+        json_body(&body).map_err(|problem| misplaced_dry_run(&body).unwrap_or_else(|| suggest_json_lines(problem)))?;
+    let answer = match handling.begin(0, instruction).await.map_err(http_failure)? {
+        BegunInstruction::Settling(it) => it.answer().await.map(|view| InstructionsAnswer::One(Box::new(view))),
+        BegunInstruction::Checking(it) => it.answer().await.map(|view| InstructionsAnswer::DryRun(Box::new(view))),
+    };
+    Ok(Json(answer.map_err(http_failure)?).into_response())
+}
+
+/// What a request does with its instructions.
+enum Handling {
+    Settle(Arc<Desk>, Arc<Principal>),
+    Check(DryRun),
+}
+
+enum BegunInstruction {
+    Settling(PendingInstruction),
+    Checking(PendingCheck),
+}
+
+impl Handling {
+    async fn begin(&mut self, index: usize, instruction: Instruction) -> Result<BegunInstruction, EngineError> {
+        Ok(match self {
+            Self::Settle(desk, by) => {
+                BegunInstruction::Settling(desk.engine.settler().begin(by.clone(), index, instruction).await?)
+            }
+            Self::Check(dry_run) => BegunInstruction::Checking(dry_run.check(index, instruction).await),
+        })
+    }
 }
 
 fn suggest_json_lines(problem: Problem) -> Problem {
@@ -109,29 +156,40 @@ fn suggest_json_lines(problem: Problem) -> Problem {
     )
 }
 
-async fn settle_array(desk: Arc<Desk>, by: Arc<Principal>, body: &[u8]) -> Result<Response, HttpFailure> {
-    let items: Vec<Box<RawValue>> = json_body(body)?;
-    if items.len() > ARRAY_MAX {
+async fn settle_array(handling: Handling, body: &Bytes) -> Result<Response, HttpFailure> {
+    let Some(items) = json_items(body, ARRAY_MAX)? else {
         let message = format!("an array has at most {ARRAY_MAX} instructions: send JSON lines ({JSON_LINES})");
         return Err(Problem::new(ProblemKind::MessageTooLarge, message).into());
+    };
+    // it may be meant for the other items, too
+    if let Some(problem) = items.iter().find_map(|item| misplaced_dry_run(item)) {
+        return Err(problem.into());
     }
-    let instructions = items.into_iter().map(|item| json_body(item.get().as_bytes())).enumerate();
-    let results: Vec<InstructionResult> = results(desk, by, stream::iter(instructions)).collect().await;
+    let instructions = items.into_iter().map(|item| json_body(&item)).enumerate();
+    let results: Vec<InstructionResult> = results(handling, stream::iter(instructions)).collect().await;
     let is_transient =
         results.iter().filter_map(|result| result.problem.as_ref()).any(|problem| problem.is_transient());
     Ok((is_transient.then_some(axum::Extension(Transient)), Json(InstructionsAnswer::Many(results))).into_response())
 }
 
-async fn settle_lines(desk: Arc<Desk>, by: Arc<Principal>, body: Body) -> Response {
+async fn settle_lines(handling: Handling, body: Body) -> Response {
     let reader = StreamReader::new(body.into_data_stream().map_err(std::io::Error::other));
     let mut lines =
         FramedRead::new(reader, AnyDelimiterCodec::new_with_max_length(vec![b'\n'], Vec::new(), LINE_BYTES_MAX));
     // before the answer begins, because a client that has sent `Expect: 100-continue` waits for this read
     let first = lines.next().await;
-    let instructions = stream::iter(first).chain(lines).enumerate().filter_map(|(index, line)| {
+    let mut is_stopped = false;
+    let instructions = stream::iter(first).chain(lines).enumerate().filter_map(move |(index, line)| {
         ready(match line {
             Ok(line) if line.trim_ascii().is_empty() => None,
-            Ok(line) => Some((index, json_body(&line))),
+            Ok(_) if is_stopped => Some((
+                index,
+                Err(Problem::bad_request("dry_run", "is in an earlier line: no later one is carried out")),
+            )),
+            Ok(line) => {
+                let explained = |problem| misplaced_dry_run(&line).inspect(|_| is_stopped = true).unwrap_or(problem);
+                Some((index, json_body(&line).map_err(explained)))
+            }
             Err(AnyDelimiterCodecError::MaxChunkLengthExceeded) => Some((
                 index,
                 Err(Problem::new(ProblemKind::MessageTooLarge, "this line exceeds 64 KiB: no later one is read")),
@@ -145,7 +203,7 @@ async fn settle_lines(desk: Arc<Desk>, by: Arc<Principal>, body: Body) -> Respon
     let (sender, unread) = mpsc::unbounded_channel();
     let permits = Arc::new(Semaphore::new(UNREAD_BYTES_MAX));
     drop(seams::tasks::spawn(async move {
-        let mut results = std::pin::pin!(results(desk, by, instructions).ready_chunks(LINES_PER_CHUNK));
+        let mut results = std::pin::pin!(results(handling, instructions).ready_chunks(LINES_PER_CHUNK));
         while let Some(results) = results.next().await {
             let text = as_lines(&results);
             let bytes = u32::try_from(text.len().min(UNREAD_BYTES_MAX)).unwrap_or_default();
@@ -169,26 +227,27 @@ fn as_lines(results: &[InstructionResult]) -> Bytes {
 
 /// Begins instructions ahead, and waits only for the oldest.
 fn results(
-    desk: Arc<Desk>,
-    by: Arc<Principal>,
+    mut handling: Handling,
     instructions: impl Stream<Item = (usize, Result<Instruction, Problem>)> + Send + 'static,
 ) -> impl Stream<Item = InstructionResult> {
+    let dry_run = matches!(handling, Handling::Check(_)).then_some(true);
     let (begun, in_flight) = mpsc::channel(IN_FLIGHT_MAX);
     drop(seams::tasks::spawn(async move {
         let mut instructions = std::pin::pin!(instructions);
         // it ends with the request, or when the caller has left
         while let (Ok(slot), Some((index, instruction))) = (begun.reserve().await, instructions.next().await) {
             let reference = instruction.as_ref().ok().and_then(|instruction| instruction.reference.clone());
-            let pending = async { desk.engine.settler().begin(by.clone(), index, instruction?).await }.await;
+            let pending = async { handling.begin(index, instruction?).await }.await;
             slot.send((index, reference, pending));
         }
     }));
-    ReceiverStream::new(in_flight).then(|(index, reference, pending)| async move {
-        match async { pending?.answer().await }.await.map_err(http_failure) {
-            Ok(settlement) => InstructionResult { index, reference, settlement: Some(settlement), problem: None },
-            Err(HttpFailure(problem)) => {
-                InstructionResult { index, reference, settlement: None, problem: Some(problem) }
-            }
-        }
+    ReceiverStream::new(in_flight).then(move |(index, reference, pending)| async move {
+        let mut result = InstructionResult { index, reference, dry_run, would: None, settlement: None, problem: None };
+        let answered = match pending {
+            Ok(BegunInstruction::Settling(it)) => it.answer().await.map(|view| result.settlement = Some(view)),
+            Ok(BegunInstruction::Checking(it)) => it.answer().await.map(|view| result.would = Some(view)),
+            Err(error) => Err(error),
+        };
+        InstructionResult { problem: answered.err().map(|error| http_failure(error).0), ..result }
     })
 }

@@ -55,7 +55,7 @@ pub(crate) struct NewParty {
     /// The address or key of somebody else, for the address book. Without it, the desk makes a key.
     pub(crate) address: Option<String>,
     /// With `address`: whether lists, events and the page show its settlements from now on, because it is yours and signs elsewhere.
-    #[serde(default)]
+    #[serde(default, deserialize_with = "rest::null_as_default")]
     pub(crate) follow: bool,
 }
 

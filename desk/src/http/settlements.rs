@@ -1,15 +1,12 @@
 //! Reads of settlements: by reference, in pages, and their receipts.
 
-use std::time::UNIX_EPOCH;
-
 use axum::Json;
 use axum::extract::State;
 use client::Consistency;
 use desk_engine::{JournalPage, JournalSearch, SettlementFilter, SettlementStatus, SettlementView};
-use ledger::LogTime;
 use ledger::identifier::canonical_bytes;
 use proto::Problem;
-use rest::{PathParameter, QueryParameters, parsed};
+use rest::{PathParameter, QueryParameters, parsed, parsed_time};
 use serde::{Deserialize, Serialize};
 use utoipa::{IntoParams, ToSchema};
 
@@ -31,7 +28,8 @@ pub(super) struct SettlementsQuery {
     reference: Option<String>,
     #[param(inline)]
     status: Option<SettlementStatus>,
-    /// Only those whose last event was at this time or later, such as `2026-12-24` or `2026-12-24T17:00:00Z`.
+    /// Only those whose last event was at this time or later, such as `2026-12-24` or `2026-12-24T21:00:00+04:00`.
+    /// Without a zone, it is in UTC.
     since: Option<String>,
     /// Only those whose last event was before this time.
     until: Option<String>,
@@ -66,8 +64,8 @@ pub(super) async fn list_settlements(
 ) -> Answered<SettlementPage> {
     let filter = SettlementFilter {
         status: asked.status,
-        since: asked.since.map(|text| time("since", &text)).transpose()?,
-        until: asked.until.map(|text| time("until", &text)).transpose()?,
+        since: asked.since.map(|text| parsed_time("since", &text)).transpose()?,
+        until: asked.until.map(|text| parsed_time("until", &text)).transpose()?,
         ..desk.engine.lookup().filter(asked.party, asked.asset, asked.reference)?
     };
     let (party, limit) = (filter.party, asked.limit.unwrap_or(PAGE_DEFAULT));
@@ -132,15 +130,4 @@ pub(super) async fn get_receipt(
         canonical: hex::encode(canonical_bytes(&receipt)),
         transaction_canonical: hex::encode(bytes),
     }))
-}
-
-/// Reads a date, or a time in UTC.
-fn time(field: &str, text: &str) -> Result<LogTime, Problem> {
-    let text = text.trim();
-    let read =
-        humantime::parse_rfc3339_weak(text).or_else(|_| humantime::parse_rfc3339_weak(&format!("{text}T00:00:00")));
-    let millis = read.ok().and_then(|time| u64::try_from(time.duration_since(UNIX_EPOCH).ok()?.as_millis()).ok());
-    millis
-        .map(LogTime::from_unix_millis)
-        .ok_or_else(|| Problem::bad_request(field, "is a date or a time in UTC, such as 2026-12-24T17:00:00Z"))
 }

@@ -94,7 +94,7 @@ pub(super) async fn add_token(
 
 /// Revoke a token
 ///
-/// Its open streams carry out no further instruction.
+/// Its open streams carry out no further instruction, and its sessions end.
 #[utoipa::path(delete, path = "/v1/tokens/{name}", tag = "tokens", params(("name" = String, Path)),
     responses((status = 204, description = "It is revoked")))]
 pub(super) async fn revoke_token(
@@ -103,6 +103,12 @@ pub(super) async fn revoke_token(
     PathParameter(name): PathParameter,
 ) -> Result<StatusCode, HttpFailure> {
     by.0.log_change("revocation", &name)?;
-    desk.blocking(move |desk| desk.tokens.revoke(&name.to_ascii_lowercase())).await?;
+    let revoke = move |desk: &Desk| {
+        desk.tokens.revoke(&name.to_ascii_lowercase())?;
+        // the token is revoked, and the failure is logged
+        drop(desk.sessions.end(&[], desk.engine.client().now()));
+        Ok(())
+    };
+    desk.blocking(revoke).await?;
     Ok(StatusCode::NO_CONTENT)
 }

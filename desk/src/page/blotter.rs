@@ -36,8 +36,12 @@ pub(super) async fn show(
 async fn render(visit: Visit, asked: FormValues) -> Result<Screen, HttpFailure> {
     let desk = &visit.desk;
     let owned = |name| asked.get(name).map(str::to_owned);
+    let status = |name| {
+        let unknown = || Problem::bad_request("status", "is open, settled, rejected, withdrawn or expired");
+        STATUSES.into_iter().find(|status| status.name() == name).ok_or_else(unknown)
+    };
     let filter = SettlementFilter {
-        status: STATUSES.into_iter().find(|status| asked.get("status") == Some(status.name())),
+        status: asked.get("status").map(status).transpose()?,
         ..desk.engine.lookup().filter(owned("party"), None, owned("reference"))?
     };
     let after = asked.get("after").map(|after| parsed("after", after)).transpose()?;

@@ -24,7 +24,8 @@ pub(super) async fn show(
     visit.by.token.may(TokenRight::Settle)?;
     // made with the form, so that sending it twice settles once
     let reference = format!("T-{:010X}", visit.desk.engine.client().nonce() >> 24);
-    let values = values.with("reference", values.get("reference").unwrap_or(&reference)).with("expires_in", "1h");
+    let values = values.with("reference", values.get("reference").unwrap_or(&reference));
+    let values = values.with("expires_in", values.get("expires_in").unwrap_or("1h"));
     Ok(answer(&visit, &FilledForm { values, failure: None }))
 }
 

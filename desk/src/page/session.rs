@@ -1,4 +1,4 @@
-//! Signing in. The cookie is a pass for one token that ends by itself. It does not contain the token, and `/v1` does not take it.
+//! Signing in and out. The cookie is the pass of a session. It does not contain the token, and `/v1` does not take it.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -12,21 +12,22 @@ use rest::HttpFailure;
 
 use super::form::FormValues;
 use super::frame::{self, Screen};
-use crate::access_log::AccessEntry;
 use crate::desk::Desk;
-use crate::http::guard::requester;
-use crate::tokens::AccessToken;
+use crate::http::guard::{SignedIn, requester};
+use crate::sessions::SESSION_LENGTH;
 
-/// A long working day.
-const SESSION_LENGTH: Duration = Duration::from_secs(12 * 3_600);
+/// The session that the request's cookie stands for.
+pub(super) fn signed_in(desk: &Desk, headers: &HeaderMap) -> Option<SignedIn> {
+    let now = desk.engine.client().now();
+    passes(headers).into_iter().find_map(|pass| Some(SignedIn { token: desk.sessions.token(&pass, now)?, pass }))
+}
 
-/// The token that the request's cookie stands for.
-pub(super) fn token(desk: &Desk, headers: &HeaderMap) -> Option<Arc<AccessToken>> {
+fn passes(headers: &HeaderMap) -> Vec<String> {
     let cookies =
         headers.get_all(header::COOKIE).iter().filter_map(|line| line.to_str().ok()).flat_map(|line| line.split(';'));
     let name = cookie_name(headers);
-    let mut passes = cookies.filter_map(|cookie| cookie.trim().split_once('=')).filter(|(named, _)| *named == name);
-    passes.find_map(|(_, pass)| desk.tokens.of_pass(pass, desk.engine.client().now().unix_millis()))
+    let own = cookies.filter_map(|cookie| cookie.trim().split_once('=')).filter(|(named, _)| *named == name);
+    own.map(|(_, pass)| pass.to_owned()).collect()
 }
 
 /// Browsers share cookies between the ports of a host, so each desk names its own by its port.
@@ -82,10 +83,12 @@ pub(super) async fn sign_in(State(desk): State<Arc<Desk>>, request: Request) -> 
             && path.bytes().all(|byte| byte.is_ascii_graphic() && byte != b'\\')
     };
     let next = form.get("next").filter(is_own).unwrap_or("/");
-    let until = desk.engine.client().now().plus_millis(SESSION_LENGTH.as_secs() * 1_000).unix_millis();
-    let response = match desk.tokens.pass_for(form.get("token").unwrap_or_default(), until) {
-        Some((token, pass)) => {
+    let secret = form.get("token").unwrap_or_default().to_owned();
+    let response = match desk.tokens.of_secret(&secret) {
+        Some(token) => {
             from.token = Some(token.name.clone());
+            let (replaced, now) = (passes(&headers), desk.engine.client().now());
+            let pass = desk.blocking(move |desk| Ok(desk.sessions.begin(&secret, &replaced, now)?)).await?;
             (cookie(&headers, &pass, SESSION_LENGTH), Redirect::to(next)).into_response()
         }
         None => {
@@ -93,13 +96,19 @@ pub(super) async fn sign_in(State(desk): State<Arc<Desk>>, request: Request) -> 
             (StatusCode::FORBIDDEN, Html(page.into_string())).into_response()
         }
     };
-    let entry = AccessEntry::Request { method: "POST", path: "/sign-in", status: response.status().as_u16() };
-    desk.access_log.write(&from, &entry)?;
+    desk.access_log.write_request(&from, "POST", "/sign-in", response.status().as_u16())?;
     Ok(response)
 }
 
-pub(super) async fn sign_out(headers: HeaderMap) -> Response {
-    (cookie(&headers, "", Duration::ZERO), Redirect::to("/")).into_response()
+pub(super) async fn sign_out(State(desk): State<Arc<Desk>>, request: Request) -> Result<Response, HttpFailure> {
+    let headers = request.headers().clone();
+    let response = (cookie(&headers, "", Duration::ZERO), Redirect::to("/")).into_response();
+    let Some(SignedIn { token, .. }) = signed_in(&desk, &headers) else { return Ok(response) };
+    let (from, now) = (requester(&desk, &request, Some(&token)), desk.engine.client().now());
+    desk.blocking(move |desk| Ok(desk.sessions.end(&passes(&headers), now)?)).await?;
+    // the session has ended, and the failure is logged
+    drop(desk.access_log.write_request(&from, "POST", "/sign-out", response.status().as_u16()));
+    Ok(response)
 }
 
 fn cookie(headers: &HeaderMap, pass: &str, length: Duration) -> [(header::HeaderName, String); 1] {

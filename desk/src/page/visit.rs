@@ -17,7 +17,7 @@ use tokio::time::{Instant, sleep, timeout};
 
 use super::frame::{self, Screen};
 use crate::desk::Desk;
-use crate::http::guard::MaySee;
+use crate::http::guard::{MaySee, SignedIn};
 use crate::principal::Principal;
 use crate::tokens::TokenRight;
 
@@ -30,7 +30,7 @@ const UPDATE_PAUSE: Duration = Duration::from_millis(500);
 /// A pause is also this many times as long as the update took, so that an open page takes little from the instructions.
 const PAUSE_FACTOR: u32 = 4;
 const UPDATE_PAUSE_MAX: Duration = Duration::from_secs(3);
-/// Then the browser opens the stream again, and so has to show that its session still holds.
+/// Then the browser opens the stream again.
 const STREAM_LENGTH: Duration = Duration::from_secs(600);
 
 pub(super) type Rendering = BoxFuture<'static, Result<Screen, HttpFailure>>;
@@ -39,6 +39,8 @@ pub(super) type Rendering = BoxFuture<'static, Result<Screen, HttpFailure>>;
 pub(super) struct Visit {
     pub(super) desk: Arc<Desk>,
     pub(super) by: Arc<Principal>,
+    /// Of its session, unless it has sent the token itself.
+    pass: Option<String>,
     wants_updates: bool,
 }
 
@@ -48,7 +50,8 @@ impl FromRequestParts<Arc<Desk>> for Visit {
     async fn from_request_parts(parts: &mut Parts, desk: &Arc<Desk>) -> Result<Self, HttpFailure> {
         let MaySee(by) = MaySee::from_request_parts(parts, desk).await?;
         let wants_updates = parts.headers.get(header::ACCEPT).is_some_and(|media| media == "text/event-stream");
-        Ok(Self { desk: Arc::clone(desk), by, wants_updates })
+        let pass = parts.extensions.get().map(|SignedIn { pass, .. }| pass.clone());
+        Ok(Self { desk: Arc::clone(desk), by, pass, wants_updates })
     }
 }
 
@@ -82,6 +85,9 @@ impl Visit {
                 loop {
                     sleep(pause).await;
                     visit.desk.tokens.still_valid(&visit.by.token).ok()?;
+                    if let Some(pass) = &visit.pass {
+                        visit.desk.sessions.token(pass, visit.desk.engine.client().now())?;
+                    }
                     let began = Instant::now();
                     let screen = with_screen_timeout(render(visit.clone())).await;
                     let screen = screen.unwrap_or_else(|failure| frame::failure(&failure));

@@ -37,6 +37,7 @@ pub(crate) fn options(folder: &Path, name: &str) -> DeskOptions {
 #[derive(Clone)]
 pub(crate) struct TestDesk {
     router: Router,
+    pub(crate) desk: Arc<Desk>,
     pub(crate) token: String,
     pub(crate) node: Arc<LocalNode>,
 }
@@ -54,7 +55,12 @@ impl TestDesk {
             fault = tokio::spawn(Arc::clone(&desk).run()) => return Err(fault.unwrap()),
             () = desk.until_started() => {}
         }
-        Ok(Self { router: desk.router(), token: std::fs::read_to_string(token_file).unwrap().trim().to_owned(), node })
+        Ok(Self {
+            router: desk.router(),
+            token: std::fs::read_to_string(token_file).unwrap().trim().to_owned(),
+            node,
+            desk,
+        })
     }
 
     /// A desk at which Alice has 1000.00 USD, and Bob 50 BOND.

@@ -3,10 +3,13 @@
 
 mod fixture;
 
+mod dry_run;
 mod files;
 mod instructions;
 mod once;
+mod order;
 mod page;
 mod reads;
+mod requests;
 mod rights;
 mod signing;

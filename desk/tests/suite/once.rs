@@ -121,5 +121,19 @@ fn an_idempotency_key_repeats_its_first_answer_and_takes_no_other_payload() {
         assert_eq!(send(pay("P", "2000 USD")).await, first);
         assert_eq!(send(pay("Q", "1 USD")).await["code"], 327);
         assert_eq!(desk.free("alice").await, ["6000.00 USD"]);
+
+        let keyed = async |desk: &TestDesk, path: &str| {
+            let response = desk.send("POST", path, &[("idempotency-key", "l")], pay("R", "1 USD").to_string()).await;
+            (
+                response.status().as_u16(),
+                response.headers().get("idempotent-replayed").is_some_and(|it| it == "true"),
+            )
+        };
+        let other = desk.post_ok("tokens", json!({ "name": "other", "rights": ["settle"] })).await;
+        assert_eq!(keyed(&desk, "settlements?dryrun").await, (400, false));
+        assert_eq!(keyed(&desk, "settlements").await, (200, false));
+        assert_eq!(keyed(&desk, "settlements").await, (200, true));
+        assert_eq!(keyed(&desk, "settlements?dry_run=false").await, (422, false));
+        assert_eq!(keyed(&desk.as_token(&other["secret"]), "settlements").await, (200, false));
     });
 }

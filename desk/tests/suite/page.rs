@@ -3,10 +3,11 @@
 use axum::body::Body;
 use axum::http::Request;
 use axum::response::Response;
+use client::testkit::LocalLedger;
 use http_body_util::BodyExt;
 use serde_json::json;
 
-use crate::fixture::{TestDesk, pay, with_desk};
+use crate::fixture::{TestDesk, pay, run_process, with_desk};
 
 const PAYMENT: &str = "action=pay&party=alice&counterparty=bob&deliver=1&deliver_asset=USD&reference=P";
 
@@ -46,10 +47,68 @@ fn a_session_has_the_rights_of_its_token_and_ends_with_it() {
         ] {
             assert_eq!(visit(&desk, path, &signed_in, Some(form)).await.status(), 403, "{path}");
         }
-        let longer = cookie.replacen("=1", "=9", 1);
+        let longer = format!("{cookie}9");
         assert_eq!(visit(&desk, "/", &[("cookie", &longer)], None).await.status(), 401);
         desk.send("DELETE", "tokens/reader", &[], ()).await;
         assert_eq!(visit(&desk, "/", &signed_in, None).await.status(), 401);
+    });
+}
+
+#[test]
+fn a_session_that_has_ended_never_returns() {
+    let (ledger, folder) = (LocalLedger::new("desk"), tempfile::tempdir().unwrap());
+    let status = async |desk: &TestDesk, cookie: &str| visit(desk, "/", &[("cookie", cookie)], None).await.status();
+    let (kept, left, revoked) = run_process(async {
+        let desk = TestDesk::funded(&ledger, folder.path()).await;
+        let (kept, left) = (cookie(&desk, &desk.token).await, cookie(&desk, &desk.token).await);
+        let updates = visit(&desk, "/", &[("cookie", &left), ("accept", "text/event-stream")], None).await;
+        assert_eq!(visit(&desk, "/sign-out", &[("cookie", &left)], Some("")).await.status(), 303);
+        assert_eq!(text(updates).await, "");
+        let token = json!({ "name": "reader", "rights": ["see"], "secret": "s".repeat(32) });
+        desk.post_ok("tokens", token.clone()).await;
+        let revoked = cookie(&desk, &"s".repeat(32)).await;
+        desk.send("DELETE", "tokens/reader", &[], ()).await;
+        desk.post_ok("tokens", token).await;
+        assert_eq!(
+            [status(&desk, &kept).await, status(&desk, &left).await, status(&desk, &revoked).await],
+            [200, 401, 401]
+        );
+        (kept, left, revoked)
+    });
+    run_process(async {
+        let desk = TestDesk::open(&ledger, folder.path(), "first").await;
+        assert_eq!(
+            [status(&desk, &kept).await, status(&desk, &left).await, status(&desk, &revoked).await],
+            [200, 401, 401]
+        );
+        assert_eq!(status(&TestDesk::open(&ledger, folder.path(), "second").await, &left).await, 401);
+        let file = std::fs::read_to_string(folder.path().join("first/sessions.json")).unwrap();
+        assert!(!file.contains(kept.split_once('=').unwrap().1));
+        ledger.clock().advance(std::time::Duration::from_secs(12 * 3_600));
+        assert_eq!(status(&desk, &kept).await, 401);
+    });
+}
+
+#[test]
+fn a_screen_or_a_form_refuses_what_it_does_not_know() {
+    with_desk(async |desk, _, _| {
+        let cookie = cookie(&desk, &desk.token).await;
+        for (path, more, named) in [
+            ("/new?dry_run=true", Some(""), "dry_run"),
+            ("/new", Some("&dry_run=true"), "dry_run"),
+            ("/new", Some("&deliver=2"), "more than once"),
+            ("/new", Some("&terms=%FC"), "UTF-8"),
+            ("/?statuss=open", None, "`status`"),
+            ("/?status=opne", None, "status"),
+            ("/ledger?since=1", None, "since"),
+        ] {
+            let form = more.map(|more| format!("{PAYMENT}{more}"));
+            let answer = visit(&desk, path, &[("cookie", &cookie)], form.as_deref()).await;
+            assert_eq!(answer.status(), 400, "{path} {more:?}");
+            assert!(text(answer).await.to_lowercase().contains(&named.to_lowercase()), "{path} {more:?}");
+        }
+        assert_eq!(visit(&desk, "/?reference=&party=&status=", &[("cookie", &cookie)], None).await.status(), 200);
+        assert_eq!(desk.free("alice").await, ["1000.00 USD"]);
     });
 }
 

@@ -47,6 +47,9 @@ fn settlements_are_listed_once_each_and_filtered() {
             ("reference=T-1&status=open", vec![]),
             (&format!("since={time}"), vec!["a/b c", "T-1"]),
             (&format!("until={time}"), vec!["USD", "BOND", "T-2"]),
+            (&format!("since={}", time.replace('Z', "%2B00:00")), vec!["a/b c", "T-1"]),
+            (&format!("since={}", time.replace('Z', "+04:00")), vec!["USD", "BOND", "T-2", "a/b c", "T-1"]),
+            (&format!("since={}", time.replace('Z', "-04:00")), vec![]),
             ("since=9999-01-01", vec![]),
         ] {
             assert_eq!(listed(&desk, query).await, expected, "{query}");

@@ -89,6 +89,34 @@ fn the_access_log_says_who_asked_for_what_and_no_file_has_the_secret() {
 }
 
 #[test]
+fn requests_without_a_token_are_counted_and_do_not_fill_the_access_log() {
+    with_desk(async |desk, _, folder| {
+        let address = rest::ClientAddress([192, 0, 2, 1].into());
+        for (method, path) in
+            [("GET", format!("/v1/settlements/{}", "ü".repeat(5_000))), ("POST", "/sign-in".to_owned())]
+        {
+            for _ in 0..300 {
+                let request = axum::http::Request::builder().method(method).uri(&path).extension(address);
+                assert!(desk.call(request.body(().into()).unwrap()).await.status().is_client_error());
+            }
+        }
+        desk.settle(pay("P", "1 USD")).await;
+        desk.desk.stop();
+        let days = std::fs::read_dir(folder.join("first/access")).unwrap();
+        let log: String = days.map(|day| std::fs::read_to_string(day.unwrap().path()).unwrap()).collect();
+        let (mut written, mut counted) = (0, 0);
+        for line in log.lines() {
+            assert!(line.len() < 500, "{line}");
+            let line: Value = serde_json::from_str(line).unwrap();
+            written += u64::from(line["from"] == "192.0.2.1");
+            counted += line["addresses"]["192.0.2.1"].as_u64().unwrap_or(0);
+        }
+        assert!(written <= 120 && written + counted == 600, "{written} and {counted}");
+        assert!(log.contains(r#""reference":"P""#));
+    });
+}
+
+#[test]
 fn nothing_is_carried_out_that_cannot_be_logged() {
     let (ledger, folder) = (LocalLedger::new("desk"), tempfile::tempdir().unwrap());
     run_process(TestDesk::funded(&ledger, folder.path()));

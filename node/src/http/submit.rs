@@ -4,7 +4,7 @@
 //! effect. Several submissions in one request are answered item by item.
 //!
 //! An `Idempotency-Key` that came with another payload before is refused. No response is kept for a repeat: each transaction id has
-//! one outcome.
+//! one outcome, so the repeat finds it again, and is only marked.
 
 use axum::Extension;
 use axum::body::{Body, to_bytes};
@@ -17,8 +17,8 @@ use bytes::Bytes;
 use json::outcomes::{AnswerView, SubmitView};
 use ledger::{RecordedOutcome, Rejection};
 use proto::convert::{Answer, Decision, SubmissionResult};
-use proto::{Problem, wire};
-use rest::{HttpFailure, IDEMPOTENCY_KEY, ProblemDetails, json_body};
+use proto::{Problem, ProblemKind, wire};
+use rest::{HttpFailure, IDEMPOTENCY_KEY, ProblemDetails, Transient, json_body, null_as_default};
 use seams::traces::{Arrival, Call};
 use serde::Deserialize;
 use service::connections::Caller;
@@ -29,19 +29,22 @@ use super::{JsonResult, respond};
 use crate::api::{Api, Subject};
 use crate::intake::{self, REQUEST_BYTES_MAX};
 
+/// Most submissions in a request: more than fit into it, unless they hold no transaction. Each gets a result.
+const SUBMISSIONS_MAX: usize = 50_000;
+
 /// One submission, or several.
 #[derive(Debug, Deserialize, ToSchema)]
 #[schema(as = Submissions)]
 #[serde(deny_unknown_fields)]
 struct SubmitBody {
     /// One submission: the canonical bytes of its members, in hexadecimal or base64.
-    #[serde(default)]
+    #[serde(default, deserialize_with = "null_as_default")]
     transactions: Vec<String>,
     /// Several submissions, instead of `transactions`.
-    #[serde(default)]
+    #[serde(default, deserialize_with = "null_as_default")]
     submissions: Vec<SubmissionBody>,
     /// How long the node may take, in milliseconds; 0 means the default.
-    #[serde(default)]
+    #[serde(default, deserialize_with = "null_as_default")]
     timeout_ms: u32,
 }
 
@@ -50,7 +53,7 @@ struct SubmitBody {
 #[schema(as = Submission)]
 #[serde(deny_unknown_fields)]
 struct SubmissionBody {
-    #[serde(default)]
+    #[serde(default, deserialize_with = "null_as_default")]
     tag: u64,
     transactions: Vec<String>,
 }
@@ -79,18 +82,41 @@ pub(super) async fn submit(
     response
 }
 
-async fn answer(api: &Api, client: Option<&Subject>, headers: &HeaderMap, body: Body, arrival: &Arrival) -> JsonResult {
+async fn answer(
+    api: &Api,
+    client: Option<&Subject>,
+    headers: &HeaderMap,
+    body: Body,
+    arrival: &Arrival,
+) -> Result<Response, HttpFailure> {
     let metered = Body::new(api.intake().whole(body));
     let body = to_bytes(metered, REQUEST_BYTES_MAX).await.map_err(|fault| intake::problem(&fault))?;
     let request: SubmitBody = json_body(&body)?;
-    api.idempotency_keys().bind(&format!("{client:?}"), headers, &[&body])?;
+    if request.submissions.len() > SUBMISSIONS_MAX {
+        let message = format!("a request has at most {SUBMISSIONS_MAX} submissions: send several");
+        return Err(Problem::new(ProblemKind::MessageTooLarge, message).into());
+    }
+    let used = api.idempotency_keys().bind(&format!("{client:?}"), headers, &[&body])?;
+    let mut response = outcomes(api, client, request, arrival).await.into_response();
+    if let Some(used) = used {
+        api.idempotency_keys().mark_repeat(&used, &mut response);
+    }
+    Ok(response)
+}
+
+async fn outcomes(
+    api: &Api,
+    client: Option<&Subject>,
+    request: SubmitBody,
+    arrival: &Arrival,
+) -> Result<Response, HttpFailure> {
     let timeout_ms = request.timeout_ms;
     match (request.transactions.is_empty(), request.submissions.is_empty()) {
         (false, true) => {
             let submissions = vec![submission("transactions", 0, &request.transactions)?];
             let results = api.submit(client, wire::SubmitRequest { submissions, timeout_ms }, arrival).await?;
             let result = results.into_iter().next().expect("as many results as submissions");
-            single_response(result)
+            Ok(single_response(result)?.into_response())
         }
         (true, false) => {
             let read = |(position, item): (usize, &SubmissionBody)| {
@@ -98,11 +124,20 @@ async fn answer(api: &Api, client: Option<&Subject>, headers: &HeaderMap, body: 
             };
             let submissions = request.submissions.iter().enumerate().map(read).collect::<Result<_, _>>()?;
             let results = api.submit(client, wire::SubmitRequest { submissions, timeout_ms }, arrival).await?;
-            respond(SubmitView { outcomes: Vec::new(), results: results.iter().map(Into::into).collect() })
+            let view = respond(SubmitView { outcomes: Vec::new(), results: results.iter().map(Into::into).collect() })?;
+            Ok((results.iter().any(is_transient).then_some(Extension(Transient)), view).into_response())
         }
         (true, true) | (false, false) => {
             Err(Problem::bad_request("body", "has either \"transactions\" or \"submissions\"").into())
         }
+    }
+}
+
+/// Whether a repeat may end differently.
+fn is_transient(result: &SubmissionResult) -> bool {
+    match &result.answers {
+        Ok(answers) => answers.iter().any(|answer| matches!(answer.decision, Decision::Unknown(_))),
+        Err(problem) => ProblemDetails::from(problem).is_transient(),
     }
 }
 

@@ -192,6 +192,60 @@ async fn a_problem_names_the_invalid_field_as_the_request_did() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn every_operation_of_the_document_refuses_what_it_does_not_declare() {
+    let cluster = TestCluster::start(1).await;
+    let root = cluster.http(1);
+    let (_, document) = get(format!("{root}/openapi.json")).await;
+    let mut operations = vec![("put".to_owned(), "/log-level".to_owned(), json!({ "requestBody": "text" }))];
+    for (path, methods) in document["paths"].as_object().unwrap() {
+        let methods = methods.as_object().unwrap().iter();
+        operations.extend(methods.map(|(method, it)| (method.clone(), path.replace(['{', '}'], ""), it.clone())));
+    }
+    assert!(operations.len() > 20);
+    for (method, path, operation) in operations {
+        let refused = async |query: &str, body: &'static str| {
+            let request = Request::builder().method(&*method.to_uppercase()).uri(format!("{root}{path}?{query}"));
+            let response = send(request.body(Full::new(body.into())).unwrap()).await;
+            assert_eq!(response.status(), 400, "{method} {path}?{query}");
+            String::from_utf8(response.into_body().collect().await.unwrap().to_bytes().to_vec()).unwrap()
+        };
+        assert!(refused("dry_run=true", "").await.contains("dry_run: unknown parameter"));
+        for parameter in operation["parameters"].as_array().into_iter().flatten().filter(|it| it["in"] == "query") {
+            let name = parameter["name"].as_str().unwrap();
+            assert!(refused(&format!("{name}x=1"), "").await.contains(&format!("did you mean `{name}`")));
+            assert!(refused(&format!("{name}=1&{name}=1"), "").await.contains("more than once"));
+        }
+        if operation["requestBody"] != "text" {
+            let said = refused("", r#"{"dry_run": true}"#).await;
+            assert!(said.contains("dry_run: unknown field") || said.contains("body: this route takes none"), "{said}");
+        }
+    }
+    for path in ["health/live", "metrics"] {
+        assert_eq!(get_text(format!("{root}/{path}?module=probe")).await.0, 200);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_repeated_submission_is_marked_and_one_of_too_many_values_is_refused() {
+    let cluster = TestCluster::start(1).await;
+    let url = format!("{}/v1/submissions", cluster.http(1));
+    let signed = issue(&cluster.client(), &key(1), key(2).party(), 1).await;
+    let body = json!({ "transactions": [hex::encode(signed.bytes())], "submissions": null, "timeout_ms": null });
+    for (key, is_replayed) in [("k-1", false), ("k-1", true), ("k-2", false)] {
+        let request = Request::post(&url).header("idempotency-key", key).body(Full::new(body.to_string().into()));
+        let response = send(request.unwrap()).await;
+        assert_eq!(
+            (response.status().as_u16(), response.headers().contains_key("idempotent-replayed")),
+            (200, is_replayed)
+        );
+    }
+    let empty = json!({ "transactions": [] });
+    for body in [json!({ "transactions": vec![""; 200_001] }), json!({ "submissions": vec![empty; 50_001] })] {
+        assert_eq!(post(url.clone(), body.to_string()).await.0, 413);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_wrong_method_is_refused_with_the_allowed_ones() {
     let cluster = TestCluster::start(1).await;
     let response = send(Request::delete(format!("{}/v1/status", cluster.http(1))).body(Full::default()).unwrap()).await;

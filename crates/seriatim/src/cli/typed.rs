@@ -15,6 +15,15 @@ pub fn duration(text: &str) -> Result<Duration, String> {
     humantime::parse_duration(text).map_err(|fault| format!("{fault}: write 90s, 2min or 1h"))
 }
 
+/// How long a proposal stays open: as at a desk, or a number of seconds.
+///
+/// # Errors
+/// If the text is not a duration, or could be misread.
+pub fn expiry(text: &str) -> Result<Duration, String> {
+    let seconds = text.trim().parse().map(Duration::from_secs);
+    seconds.or_else(|_no_number| desk_engine::expiry_duration(text).map_err(|why| format!("it {why}")))
+}
+
 /// Parses a duration in whole seconds that is within `range`.
 pub fn seconds(range: RangeInclusive<u64>) -> impl Fn(&str) -> Result<u64, String> + Clone + Send + Sync + 'static {
     move |text| {

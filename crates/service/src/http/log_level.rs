@@ -6,7 +6,7 @@ use axum::http::Method;
 use axum::routing::get;
 use axum::{Json, Router};
 use proto::{Problem, ProblemKind};
-use rest::HttpFailure;
+use rest::{DeclaredBody, DeclaredRoutes, HttpFailure, declared_only};
 use serde_json::{Value, json};
 
 use crate::access::{peer_of, permit_admin};
@@ -17,7 +17,8 @@ const BODY_BYTES_MAX: usize = 4_096;
 
 /// The route with which operators read and change the log level.
 pub fn log_level_router<S: Clone + Send + Sync + 'static>() -> Router<S> {
-    Router::new().route("/log-level", get(log_level).put(log_level))
+    let declare = || DeclaredRoutes::default().with("PUT", "/log-level", &[], DeclaredBody::Other);
+    declared_only(Router::new().route("/log-level", get(log_level).put(log_level)), declare)
 }
 
 async fn log_level(request: Request) -> Result<Json<Value>, HttpFailure> {

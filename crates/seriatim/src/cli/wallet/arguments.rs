@@ -133,7 +133,7 @@ pub(super) enum WalletCommand {
         /// Asset that this party receives
         receive_asset: String,
         /// Time until the proposal expires and can no longer settle, such as 2min; a number without a unit means seconds
-        #[arg(long, value_name = "TIME", default_value = "1h", value_parser = typed::duration)]
+        #[arg(long, value_name = "TIME", default_value = "1h", value_parser = typed::expiry)]
         expires_in: Duration,
         #[command(flatten)]
         given: ReferenceOption,

@@ -1,0 +1,214 @@
+//! Refuses what a route does not declare, before its handler runs: a parameter, a field of a form, a body, an encoding.
+//!
+//! A route of an API declares them in its OpenAPI document. One that declares nothing takes nothing, so no route can forget to
+//! refuse. The fields of JSON are checked where it is read, by [`crate::json_body`].
+
+use std::sync::{Arc, LazyLock};
+use std::time::Duration;
+
+use axum::Router;
+use axum::body::{Body, HttpBody, to_bytes};
+use axum::extract::Request;
+use axum::http::{HeaderMap, Method, header};
+use axum::middleware::{Next, from_fn};
+use bytes::Bytes;
+use proto::Problem;
+use serde_json::Value;
+use tokio::time::timeout;
+
+use crate::names::{shortened, unknown_name};
+use crate::problem::HttpFailure;
+
+/// The largest form, in bytes. It has to hold a transaction in hexadecimal.
+const FORM_BYTES_MAX: usize = 1024 * 1024;
+/// The largest body that may turn out to say nothing, in bytes.
+const EMPTY_BYTES_MAX: usize = 64;
+/// How long one of these may take to arrive.
+const BODY_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// The body that a route takes.
+#[derive(Debug, Clone, Copy)]
+pub enum DeclaredBody {
+    /// None, or one that says nothing, such as `{}`.
+    None,
+    /// A form with these fields. A name that ends with `*` stands for all that begin so.
+    Form(&'static [&'static str]),
+    /// One that its handler reads.
+    Other,
+}
+
+/// What the routes of a router take.
+#[derive(Debug, Default)]
+pub struct DeclaredRoutes(Vec<DeclaredRoute>);
+
+#[derive(Debug)]
+struct DeclaredRoute {
+    method: String,
+    path: String,
+    parameters: Vec<String>,
+    /// The parameters that may come more than once.
+    lists: Vec<String>,
+    body: DeclaredBody,
+}
+
+/// Lets the routes that a router has so far take only what is declared. `declare` is called at the first request.
+pub fn declared_only<S: Clone + Send + Sync + 'static>(
+    router: Router<S>,
+    declare: impl FnOnce() -> DeclaredRoutes + Send + 'static,
+) -> Router<S> {
+    let routes = Arc::new(LazyLock::new(declare));
+    router.route_layer(from_fn(move |request: Request, next: Next| {
+        let routes = Arc::clone(&routes);
+        async move { Ok::<_, HttpFailure>(next.run(routes.admit(request).await?).await) }
+    }))
+}
+
+impl DeclaredRoutes {
+    /// The operations of a document.
+    #[must_use]
+    pub fn of(document: &utoipa::openapi::OpenApi) -> Self {
+        let paths = serde_json::to_value(&document.paths).unwrap_or_default();
+        let mut routes = Vec::new();
+        for (path, operations) in paths.as_object().into_iter().flatten() {
+            for (method, operation) in operations.as_object().into_iter().flatten() {
+                let in_query =
+                    operation["parameters"].as_array().into_iter().flatten().filter(|it| it["in"] == "query");
+                let name = |parameter: &Value| parameter["name"].as_str().map(str::to_owned);
+                let is_list = |parameter: &&Value| parameter["schema"].get("items").is_some();
+                routes.push(DeclaredRoute {
+                    method: method.to_ascii_uppercase(),
+                    path: path.clone(),
+                    parameters: in_query.clone().filter_map(name).collect(),
+                    lists: in_query.filter(is_list).filter_map(name).collect(),
+                    body: if operation["requestBody"].is_null() { DeclaredBody::None } else { DeclaredBody::Other },
+                });
+            }
+        }
+        Self(routes)
+    }
+
+    /// Declares a route that is in no document.
+    #[must_use]
+    pub fn with(mut self, method: &str, path: &str, parameters: &[&str], body: DeclaredBody) -> Self {
+        let parameters = parameters.iter().map(|name| (*name).to_owned()).collect();
+        self.0.push(DeclaredRoute {
+            method: method.to_owned(),
+            path: path.to_owned(),
+            parameters,
+            lists: vec![],
+            body,
+        });
+        self
+    }
+
+    async fn admit(&self, request: Request) -> Result<Request, Problem> {
+        let (parts, body) = request.into_parts();
+        let route = self.route(&parts.method, parts.uri.path());
+        let (parameters, lists) = route.map_or((&[][..], &[][..]), |route| (&route.parameters, &route.lists));
+        check_pairs("parameter", parts.uri.query().unwrap_or_default().as_bytes(), parameters, lists)?;
+        check_headers(&parts.headers)?;
+        let body = match route.map_or(DeclaredBody::None, |route| route.body) {
+            DeclaredBody::Other => body,
+            DeclaredBody::None if body.is_end_stream() => body,
+            DeclaredBody::None => match read(body, EMPTY_BYTES_MAX).await.as_deref().map(<[u8]>::trim_ascii) {
+                Some(b"" | b"{}" | b"null") => Body::empty(),
+                Some(_) | None => {
+                    return Err(Problem::bad_request("body", "this route takes none: parameters go into the query"));
+                }
+            },
+            DeclaredBody::Form(fields) => {
+                let form = read(body, FORM_BYTES_MAX).await;
+                let form =
+                    form.ok_or_else(|| Problem::bad_request("form", "exceeds 1 MiB, or did not arrive whole"))?;
+                check_pairs("field", &form, fields, &[])?;
+                form.into()
+            }
+        };
+        Ok(Request::from_parts(parts, body))
+    }
+
+    /// As the router chooses: a fixed segment before a variable one.
+    fn route(&self, method: &Method, path: &str) -> Option<&DeclaredRoute> {
+        let method = if method == Method::HEAD { "GET" } else { method.as_str() };
+        let fits = |route: &&DeclaredRoute| {
+            let mut given = path.split('/');
+            let is_next = |wanted: &str| given.next().is_some_and(|given| wanted.starts_with('{') || given == wanted);
+            route.method == method && route.path.split('/').all(is_next) && given.next().is_none()
+        };
+        self.0.iter().filter(fits).min_by_key(|route| route.path.matches('{').count())
+    }
+}
+
+async fn read(body: Body, bytes_max: usize) -> Option<Bytes> {
+    timeout(BODY_TIMEOUT, to_bytes(body, bytes_max)).await.ok()?.ok()
+}
+
+/// Checks a query or a form.
+fn check_pairs(kind: &str, encoded: &[u8], known: &[impl AsRef<str>], lists: &[String]) -> Result<(), Problem> {
+    let mut seen = std::collections::BTreeSet::new();
+    for pair in encoded.split(|byte| *byte == b'&') {
+        let Some((name, _)) = form_urlencoded::parse(pair).next() else { continue };
+        let is_named = |known: &str| known.strip_suffix('*').map_or(known == name, |start| name.starts_with(start));
+        if !known.iter().map(AsRef::as_ref).any(is_named) {
+            return Err(unknown_name(kind, &name, known));
+        }
+        // otherwise it would be read with replacement characters
+        if percent_encoding::percent_decode(pair).decode_utf8().is_err() {
+            return Err(Problem::bad_request(shortened(&name), "is not UTF-8: write ü as %C3%BC"));
+        }
+        if !lists.iter().any(|list| *list == name) && !seen.insert(name.clone()) {
+            return Err(Problem::bad_request(shortened(&name), "is given more than once: give it once"));
+        }
+    }
+    Ok(())
+}
+
+/// Other headers are ignored, because proxies add their own.
+fn check_headers(headers: &HeaderMap) -> Result<(), Problem> {
+    let is_plain = |value: &header::HeaderValue| {
+        // some clients name their charset here
+        [&b""[..], b"identity", b"utf-8", b"utf8"].iter().any(|plain| value.as_bytes().eq_ignore_ascii_case(plain))
+    };
+    if !headers.get_all(header::CONTENT_ENCODING).iter().all(is_plain) {
+        return Err(Problem::bad_request("Content-Encoding", "is not supported: send the body uncompressed"));
+    }
+    match ["dry-run", "dry_run", "dryrun", "x-dry-run"].into_iter().find(|name| headers.contains_key(*name)) {
+        Some(name) => Err(Problem::bad_request(name, "is no header: a route that has a dry run takes ?dry_run=true")),
+        None => Ok(()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #![expect(clippy::unwrap_used, reason = "tests")]
+
+    use super::*;
+
+    #[tokio::test]
+    async fn a_route_takes_what_it_declares_and_an_undeclared_one_nothing() {
+        let routes = DeclaredRoutes::default()
+            .with("GET", "/a/{id}", &["limit", "party"], DeclaredBody::None)
+            .with("GET", "/a/watch", &["from"], DeclaredBody::None)
+            .with("POST", "/a/{id}", &[], DeclaredBody::Form(&["name", "signature-*"]));
+        for (method, uri, body, refusal) in [
+            ("GET", "/a/1?limit=1&&party=M%C3%BCller&", "", ""),
+            ("HEAD", "/a/1?%6Cimit=1", " {}\n", ""),
+            ("GET", "/a/watch?from=1", "", ""),
+            ("POST", "/a/1", "name=a&signature-0=b&signature-1=c", ""),
+            ("GET", "/a/watch?limit=1", "", "limit: unknown parameter: this takes `from`"),
+            ("GET", "/a/1?limti=1", "", "limti: unknown parameter: did you mean `limit`?"),
+            ("GET", "/a/1?=1", "", ": unknown parameter"),
+            ("GET", "/a/1?limit=1&limit=1", "", "limit: is given more than once"),
+            ("GET", "/a/1?party=M%FCller", "", "party: is not UTF-8"),
+            ("GET", "/a/1", "{\"limit\":1}", "body: this route takes none"),
+            ("POST", "/a/1?name=a", "", "name: unknown parameter: this takes none"),
+            ("POST", "/a/1", "name=a&name=b", "name: is given more than once"),
+            ("POST", "/a/1", "Name=a", "Name: unknown field: did you mean `name`?"),
+            ("GET", "/a/1/new?limit=1", "", "limit: unknown parameter"),
+        ] {
+            let request = Request::builder().method(method).uri(uri).body(Body::from(body)).unwrap();
+            let said = routes.admit(request).await.err().map(|problem| problem.message).unwrap_or_default();
+            assert!(said.starts_with(refusal) && said.is_empty() == refusal.is_empty(), "{method} {uri}: {said}");
+        }
+    }
+}

@@ -1,0 +1,151 @@
+//! Reads bodies of JSON, with or without a byte order mark, in memory that does not grow with the number of their values.
+
+use std::fmt;
+
+use axum::Json;
+use bytes::Bytes;
+use proto::{Problem, ProblemKind};
+use serde::de::{DeserializeOwned, IgnoredAny, SeqAccess, Visitor};
+use serde::{Deserialize, Deserializer};
+use serde_json::value::RawValue;
+
+use crate::request::unreadable;
+
+/// Most values in one object, with all that it contains. A node's largest request has fewer than half as many.
+const VALUES_MAX: usize = 200_000;
+
+/// Reads an object.
+///
+/// # Errors
+/// If it is not UTF-8, not JSON, not what is expected, or has too many values.
+pub fn json_body<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, Problem> {
+    let bytes = without_mark(bytes)?;
+    // serde would take the items of an array for the fields, by their places
+    if bytes.trim_ascii_start().starts_with(b"[") {
+        return Err(Problem::bad_request("body", "is an array: send an object"));
+    }
+    if bytes.len() > VALUES_MAX && commas(bytes) >= VALUES_MAX {
+        let message = format!("the body has more than {VALUES_MAX} values: send several requests");
+        return Err(Problem::new(ProblemKind::MessageTooLarge, message));
+    }
+    // tracking the path is slower, and only an error needs it
+    serde_json::from_slice(bytes).or_else(|_without_path| {
+        expect_utf8(bytes)?;
+        Ok(Json::from_bytes(bytes).map_err(|rejection| unreadable::<serde_json::Error>("body", &rejection))?.0)
+    })
+}
+
+/// The items of an array, unread. `None` if it has more than `items_max`.
+///
+/// # Errors
+/// If it is not UTF-8, not JSON, or no array.
+pub fn json_items(body: &Bytes, items_max: usize) -> Result<Option<Vec<Bytes>>, Problem> {
+    let bytes = without_mark(body)?;
+    expect_utf8(bytes)?;
+    let mut reader = serde_json::Deserializer::from_slice(bytes);
+    let items = reader.deserialize_seq(FewItems(items_max)).and_then(|items| reader.end().map(|()| items));
+    let items = items.map_err(|fault| Problem::bad_request("body", fault.to_string()))?;
+    Ok(items.map(|items| items.iter().map(|item| body.slice_ref(item.get().as_bytes())).collect()))
+}
+
+/// For a field with `#[serde(default, deserialize_with = …)]`: generated clients write `null` for what they leave out.
+///
+/// # Errors
+/// If it is neither `null` nor a value of the field.
+pub fn null_as_default<'de, D: Deserializer<'de>, T: Deserialize<'de> + Default>(field: D) -> Result<T, D::Error> {
+    Ok(Option::deserialize(field)?.unwrap_or_default())
+}
+
+struct FewItems(usize);
+
+impl<'de> Visitor<'de> for FewItems {
+    type Value = Option<Vec<&'de RawValue>>;
+
+    fn expecting(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        formatter.write_str("an array")
+    }
+
+    fn visit_seq<A: SeqAccess<'de>>(self, mut array: A) -> Result<Self::Value, A::Error> {
+        let mut items = Vec::new();
+        while let Some(item) = array.next_element()? {
+            if items.len() == self.0 {
+                while array.next_element::<IgnoredAny>()?.is_some() {}
+                return Ok(None);
+            }
+            items.push(item);
+        }
+        Ok(Some(items))
+    }
+}
+
+fn without_mark(bytes: &[u8]) -> Result<&[u8], Problem> {
+    if bytes.starts_with(&[0xFF, 0xFE]) || bytes.starts_with(&[0xFE, 0xFF]) {
+        return Err(Problem::bad_request("body", "is UTF-16: send JSON as UTF-8"));
+    }
+    Ok(bytes.strip_prefix("\u{feff}".as_bytes()).unwrap_or(bytes))
+}
+
+fn expect_utf8(bytes: &[u8]) -> Result<(), Problem> {
+    std::str::from_utf8(bytes).map(drop).map_err(|fault| Problem::bad_request("body", format!("is not UTF-8: {fault}")))
+}
+
+/// The commas between values.
+fn commas(json: &[u8]) -> usize {
+    let all = json.iter().filter(|byte| **byte == b',').count();
+    if all < VALUES_MAX {
+        return all;
+    }
+    let (mut between, mut is_in_string, mut bytes) = (0, false, json.iter());
+    while let Some(byte) = bytes.next() {
+        match byte {
+            b'\\' => _ = bytes.next(),
+            b'"' => is_in_string = !is_in_string,
+            b',' if !is_in_string => between += 1,
+            _ => {}
+        }
+    }
+    between
+}
+
+#[cfg(test)]
+mod tests {
+    #![expect(clippy::unwrap_used, reason = "tests")]
+
+    use super::*;
+
+    #[derive(Debug, Deserialize)]
+    #[serde(deny_unknown_fields)]
+    struct Tree {
+        #[serde(default, deserialize_with = "null_as_default")]
+        names: Vec<String>,
+        inner: Option<Box<Tree>>,
+    }
+
+    #[test]
+    fn what_is_not_understood_is_named() {
+        for (body, refusal) in [
+            (r#"{"inner": {"Names": []}}"#, "inner.Names: unknown field: did you mean `names`?"),
+            (r#"{"colour": 1}"#, "colour: unknown field: this takes `names`, `inner`"),
+            (r#"{"names": null, "names": []}"#, "duplicate field `names`"),
+            (r#"{"names": []} x"#, "trailing characters"),
+            (r#"[["a"], null]"#, "is an array"),
+        ] {
+            let said = json_body::<Tree>(body.as_bytes()).unwrap_err().message;
+            assert!(said.contains(refusal), "{body}: {said}");
+        }
+        let tree: Tree = json_body(br#"{"names": null, "inner": null}"#).unwrap();
+        assert!(tree.names.is_empty() && tree.inner.is_none());
+    }
+
+    #[test]
+    fn values_are_counted_before_they_are_kept() {
+        let many = format!(r#"{{"names": [{}""]}}"#, r#""","#.repeat(VALUES_MAX));
+        assert_eq!(json_body::<Tree>(many.as_bytes()).unwrap_err().kind, ProblemKind::MessageTooLarge);
+        let one = format!(r#"{{"names": ["\"{}"]}}"#, ",".repeat(VALUES_MAX));
+        assert_eq!(json_body::<Tree>(one.as_bytes()).unwrap().names.len(), 1);
+        let array = Bytes::from("\u{feff} [{}, [1, 2], 3]\n");
+        assert_eq!(json_items(&array, 3).unwrap().unwrap(), ["{}", "[1, 2]", "3"]);
+        assert_eq!(json_items(&array, 2).unwrap(), None);
+        assert!(json_items(&Bytes::from("[{}] x"), 2).is_err());
+    }
+}

@@ -1,0 +1,136 @@
+//! Times in queries: ISO 8601, with any zone.
+
+use chrono::NaiveDate;
+use ledger::LogTime;
+use proto::Problem;
+
+const FORMS: &str = "is a date or a time, such as 2026-12-24, 2026-12-24T17:00:00Z or 2026-12-24T21:00:00.000+04:00";
+
+/// The first log time that is not before a date or a time. Without a zone, it is in UTC.
+///
+/// # Errors
+/// If any of the text is not understood.
+pub fn parsed_time(field: &str, text: &str) -> Result<LogTime, Problem> {
+    let text = text.trim().to_ascii_uppercase().replace('\u{2212}', "-");
+    let millis = unix_millis(&mut TimeText(&text)).ok_or_else(|| Problem::bad_request(field, FORMS))?;
+    Ok(LogTime::from_unix_millis(u64::try_from(millis).unwrap_or(0)))
+}
+
+fn unix_millis(text: &mut TimeText<'_>) -> Option<i64> {
+    let year = text.number(4)?.into();
+    let has_dashes = text.skip("-");
+    let month = text.number(2)?.into();
+    (text.skip("-") == has_dashes).then_some(())?;
+    let day = NaiveDate::from_ymd_opt(year, month, text.number(2)?.into())?;
+    let before_time = text.0;
+    let time = if text.skip("T") || text.skip(" ") { text.time_of_day()? } else { 0 };
+    // `2026-12-24+04:00` arrives as `2026-12-24 04:00` unless its plus is escaped
+    if before_time.starts_with(' ') && before_time.len() <= " 04:00".len() && text.0.is_empty() {
+        return None;
+    }
+    Some(day.and_hms_opt(0, 0, 0)?.and_utc().timestamp_millis() + time - text.offset()?)
+}
+
+/// What is not read yet.
+struct TimeText<'a>(&'a str);
+
+impl TimeText<'_> {
+    fn skip(&mut self, start: &str) -> bool {
+        self.0.strip_prefix(start).map(|rest| self.0 = rest).is_some()
+    }
+
+    fn number(&mut self, digits: usize) -> Option<u16> {
+        let (number, rest) = self.0.split_at_checked(digits)?;
+        number.bytes().all(|byte| byte.is_ascii_digit()).then(|| self.0 = rest)?;
+        number.parse().ok()
+    }
+
+    /// The minutes or seconds that follow, with or without a colon.
+    fn next_part(&mut self) -> Option<i64> {
+        let mut after = Self(self.0);
+        after.skip(":");
+        let part = after.number(2)?;
+        self.0 = after.0;
+        Some(part.into())
+    }
+
+    /// In milliseconds, rounded up.
+    fn time_of_day(&mut self) -> Option<i64> {
+        let hour = i64::from(self.number(2)?);
+        let minute = self.next_part();
+        let second = minute.and_then(|_| self.next_part());
+        let mut millis = 0;
+        if second.is_some() && (self.skip(".") || self.skip(",")) {
+            let (digits, rest) = self.0.split_at(self.0.bytes().take_while(u8::is_ascii_digit).count());
+            let is_more = digits.bytes().skip(3).any(|digit| digit != b'0');
+            (!digits.is_empty()).then(|| self.0 = rest)?;
+            millis = format!("{digits:0<3.3}").parse::<i64>().ok()? + i64::from(is_more);
+        }
+        let (minute, second) = (minute.unwrap_or(0), second.unwrap_or(0));
+        let time = ((hour * 60 + minute) * 60 + second) * 1_000 + millis;
+        // a leap second, and the end of a day
+        (minute < 60 && second <= 60 && (hour < 24 || time == 86_400_000)).then_some(time)
+    }
+
+    /// All the rest, as milliseconds ahead of UTC.
+    fn offset(&mut self) -> Option<i64> {
+        if ["", "Z", "UTC", "GMT"].contains(&self.0.trim_start()) {
+            return Some(0);
+        }
+        // a query turns a plus that is not escaped into a space
+        let has_space = self.0.starts_with(' ');
+        self.0 = self.0.trim_start_matches(' ');
+        let sign = if self.skip("-") { -1 } else { (self.skip("+") || has_space).then_some(1)? };
+        let (hours, minutes) = (i64::from(self.number(2)?), self.next_part().unwrap_or(0));
+        (self.0.is_empty() && hours < 24 && minutes < 60).then_some(sign * (hours * 60 + minutes) * 60_000)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// 2026-12-24T07:02:26Z
+    const MOMENT: u64 = 1_798_095_746_000;
+    const MIDNIGHT: u64 = MOMENT - (7 * 3_600 + 2 * 60 + 26) * 1_000;
+
+    #[test]
+    fn a_time_is_an_instant_in_whatever_zone_it_is_written() {
+        for (text, millis) in [
+            ("2026-12-24T07:02:26Z", MOMENT),
+            ("2026-12-24T11:02:26.000+04:00", MOMENT),
+            ("2026-12-24T11:02:26.000 04:00", MOMENT),
+            ("2026-12-24 11:02:26 +0400", MOMENT),
+            ("2026-12-24 11:02:26  0400", MOMENT),
+            ("2026-12-24T11:02:26+04", MOMENT),
+            ("20261224T123226+0530", MOMENT),
+            ("2026-12-23T23:32:26,0-07:30", MOMENT),
+            ("2026-12-24T02:02:26\u{2212}05:00", MOMENT),
+            (" 2026-12-24t07:02:26z ", MOMENT),
+            ("2026-12-24 07:02:26", MOMENT),
+            ("2026-12-24 07:02:26 UTC", MOMENT),
+            ("2026-12-24T07:02:26.5", MOMENT + 500),
+            ("2026-12-24T07:02:26.123000000Z", MOMENT + 123),
+            ("2026-12-24T07:02:26.1230001Z", MOMENT + 124),
+            ("2026-12-24T11:02 04:00", MOMENT - 26_000),
+            ("2026-12-24", MIDNIGHT),
+            ("2026-12-24+04:00", MIDNIGHT - 4 * 3_600_000),
+            ("2026-12-23T24:00:00Z", MIDNIGHT),
+            ("2026-12-23T23:59:60Z", MIDNIGHT),
+            ("0001-01-01T00:00:00", 0),
+        ] {
+            assert_eq!(parsed_time("since", text).map(LogTime::unix_millis), Ok(millis), "{text}");
+        }
+    }
+
+    #[test]
+    fn nothing_of_a_time_is_skipped() {
+        let ends = ["x", ".", ".000x", ".000 CET", "Z+04:00", "+4", "+04:0", "+24:00", "+04:60", "+04:00Z", " PM", ":"];
+        let others = ["", "yesterday", "1798095746", "2026-02-30", "2026-1224", "24.12.2026", "2026-12-24 04:00"];
+        let times = ["25:00:00", "24:00:01", "07:60:00", "07:02.5", "7:02:26", ""].map(|it| format!("2026-12-24T{it}"));
+        let ends = ends.map(|end| format!("2026-12-24T07:02:26{end}"));
+        for text in ends.iter().chain(&times).map(String::as_str).chain(others) {
+            assert!(parsed_time("since", text).is_err(), "{text}");
+        }
+    }
+}

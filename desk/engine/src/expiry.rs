@@ -1,0 +1,57 @@
+//! How long a proposal stays open, as people write it.
+
+use std::time::Duration;
+
+/// A thousand years: the end has to be a time that can be written.
+const EXPIRES_IN_MAX: Duration = Duration::from_secs(1_000 * 31_557_600);
+
+/// Reads a duration such as `90s`, `15min` or `1h 30min`.
+///
+/// # Errors
+/// If it is none, could be misread, or is shorter than a millisecond or longer than a thousand years.
+pub fn expiry_duration(text: &str) -> Result<Duration, &'static str> {
+    // the parser takes `M` for months, and `1 30m` for 130 minutes
+    if text.split(|letter: char| !letter.is_alphabetic()).any(|unit| unit == "M") {
+        return Err("has the unit M, which may mean minutes or months: write min or month");
+    }
+    let words: Vec<&str> = text.split_whitespace().collect();
+    let is_digit = |letter: char| letter.is_ascii_digit();
+    if words.iter().zip(words.iter().skip(1)).any(|(one, next)| one.ends_with(is_digit) && next.starts_with(is_digit)) {
+        return Err("has a number without a unit: write 1h 30min");
+    }
+    match humantime::parse_duration(text.trim()) {
+        Ok(time) if time > EXPIRES_IN_MAX => Err("is longer than a thousand years"),
+        Ok(time) if time >= Duration::from_millis(1) => Ok(time),
+        Ok(_) | Err(_) => Err("is a time above zero, such as 90s, 15min or 2h"),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_duration_has_one_meaning_or_is_refused() {
+        let times = [("1m", 60), (" 15 min ", 900), ("1h 30m", 5_400), ("1.5h", 5_400), ("1month", 2_630_016)];
+        for (text, seconds) in times {
+            assert_eq!(expiry_duration(text), Ok(Duration::from_secs(seconds)), "{text}");
+        }
+        for text in [
+            "1M",
+            "1h 30M",
+            "1 30m",
+            "0",
+            "0s",
+            "1ns",
+            "60",
+            "1h30",
+            "-1h",
+            "1,5h",
+            "",
+            "1001y",
+            "99999999999999999999s",
+        ] {
+            assert!(expiry_duration(text).is_err(), "{text}");
+        }
+    }
+}

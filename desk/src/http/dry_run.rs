@@ -1,0 +1,36 @@
+//! How a request asks for a dry run. Whatever may mean one is either taken for one or refused.
+
+use axum::http::Uri;
+use proto::Problem;
+use rest::folded;
+
+const PARAMETER: &str = "dry_run";
+
+/// Whether the query asks for a dry run.
+pub(super) fn asks_for_dry_run(uri: &Uri) -> Result<bool, Problem> {
+    let pairs: Vec<(String, String)> = serde_urlencoded::from_str(uri.query().unwrap_or_default())
+        .map_err(|fault| Problem::bad_request("query", fault.to_string()))?;
+    is_dry_run(pairs.iter().find(|(name, _)| name == PARAMETER).map(|(_, value)| value.as_str()))
+}
+
+/// Reads the value of the parameter.
+pub(super) fn is_dry_run(value: Option<&str>) -> Result<bool, Problem> {
+    match value.map(str::to_ascii_lowercase).as_deref() {
+        // whoever writes the word without a value does not want to settle
+        Some("" | "true" | "1" | "yes" | "on") => Ok(true),
+        Some("false" | "0") | None => Ok(false),
+        Some(_) => Err(Problem::bad_request(PARAMETER, "is `true` or `false`")),
+    }
+}
+
+/// The problem of a JSON object that asks for a dry run in a field.
+pub(super) fn misplaced_dry_run(json: &[u8]) -> Option<Problem> {
+    json.windows(3).find(|letters| letters.eq_ignore_ascii_case(b"dry"))?;
+    let fields: std::collections::BTreeMap<String, serde::de::IgnoredAny> = rest::json_body(json).ok()?;
+    let field =
+        fields.into_keys().find(|name| name.len() <= 2 * PARAMETER.len() && folded(name) == folded(PARAMETER))?;
+    Some(Problem::bad_request(
+        field,
+        "unknown field: it is a parameter, as in POST /v1/settlements?dry_run=true",
+    ))
+}

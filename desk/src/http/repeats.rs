@@ -1,0 +1,44 @@
+//! `Idempotency-Key`: a repeat of a request gets the first answer.
+
+use std::sync::Arc;
+
+use axum::Extension;
+use axum::extract::{Request, State};
+use axum::middleware::Next;
+use axum::response::Response;
+use rest::{HttpFailure, IDEMPOTENCY_KEY, KeyUse};
+
+use super::DeskState;
+use super::dry_run::asks_for_dry_run;
+use super::guard::read_body;
+use crate::principal::Principal;
+
+pub(super) async fn replay(
+    State(desk): DeskState,
+    Extension(by): Extension<Arc<Principal>>,
+    request: Request,
+    next: Next,
+) -> Result<Response, HttpFailure> {
+    // a dry run leaves its key free for the real request
+    if request.method().is_safe()
+        || !request.headers().contains_key(IDEMPOTENCY_KEY)
+        || asks_for_dry_run(request.uri())?
+    {
+        return Ok(next.run(request).await);
+    }
+    // with its rights, so that a later token of the same name never gets answers that it may not see
+    let client = format!("{:?}", by.token);
+    let (parts, body) = request.into_parts();
+    let body = read_body(body).await?;
+    let [method, path, query] = [parts.method.as_str(), parts.uri.path(), parts.uri.query().unwrap_or_default()];
+    let payload = [method.as_bytes(), path.as_bytes(), query.as_bytes(), &body];
+    let used = desk.idempotency_keys.bind(&client, &parts.headers, &payload)?;
+    if let Some(earlier) = used.as_ref().and_then(KeyUse::earlier_response) {
+        return Ok(earlier);
+    }
+    let response = next.run(Request::from_parts(parts, body.into())).await;
+    Ok(match used {
+        Some(used) => desk.idempotency_keys.keep(used, response).await,
+        None => response,
+    })
+}
