@@ -7,14 +7,18 @@
 //! 1. A turn waits only for earlier ones, so there is no deadlock.
 //! 2. A proposal does not wait for an acceptance of it, because that waits for the proposal.
 
-use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::collections::{BTreeMap, VecDeque};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, Weak};
 
 use client::plain_text;
 use ledger::{Party, TermsId};
 use tokio::sync::Semaphore;
 
+use crate::caller::Caller;
 use crate::instruction::Instruction;
+
+/// Ended turns without an outcome that are kept for their requests at most.
+const KEPT_MAX: usize = 32_768;
 
 /// What turns are taken on.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -42,7 +46,15 @@ pub(crate) enum SubjectUse {
     Cancels,
 }
 
-/// The turns that have not ended.
+/// An instruction that may still happen.
+#[derive(Debug, Clone)]
+struct UnknownInstruction {
+    instruction: Arc<Instruction>,
+    /// The request that has to learn of it, even if it comes to the subject much later.
+    request: Weak<dyn Caller>,
+}
+
+/// The turns that have not ended, or have ended without an outcome.
 #[derive(Debug, Default)]
 pub(crate) struct TurnOrder(Mutex<LastTurns>);
 
@@ -51,6 +63,8 @@ struct LastTurns {
     /// Of each subject, the last acceptance (`true`) and the last other turn.
     by_subject: BTreeMap<(Subject, bool), Arc<TurnState>>,
     with_terms: Option<Arc<TurnState>>,
+    /// The ended turns in `by_subject`, oldest first.
+    kept: VecDeque<(Arc<TurnState>, Vec<(Subject, bool)>)>,
 }
 
 /// What later turns see of a turn. The semaphores have no permits, and are closed when their event has happened.
@@ -59,7 +73,7 @@ struct TurnState {
     named: Semaphore,
     ended: Semaphore,
     terms: OnceLock<TermsId>,
-    unknown: OnceLock<Arc<Instruction>>,
+    unknown: OnceLock<UnknownInstruction>,
 }
 
 /// A place in the order. Later turns go on when it is dropped, which must not be before [`Self::wait`] has returned.
@@ -113,19 +127,22 @@ impl Turn {
         self.state.named.close();
     }
 
-    /// Waits until the earlier turns on its subjects have ended. Returns the instructions that they left without an outcome.
-    pub(crate) async fn wait(&mut self) -> Vec<Arc<Instruction>> {
+    /// Waits until the earlier turns on its subjects have ended. Returns the instructions that they left without an outcome, while
+    /// this one waited or in the same request.
+    pub(crate) async fn wait(&mut self, request: &Arc<dyn Caller>) -> Vec<Arc<Instruction>> {
+        let is_own = |unknown: &UnknownInstruction| std::ptr::addr_eq(unknown.request.as_ptr(), Arc::as_ptr(request));
+        self.earlier.retain(|turn| !turn.ended.is_closed() || turn.unknown.get().is_some_and(is_own));
         let mut unknown = Vec::new();
         for earlier in std::mem::take(&mut self.earlier) {
             drop(earlier.ended.acquire().await);
-            unknown.extend(earlier.unknown.get().cloned());
+            unknown.extend(earlier.unknown.get().map(|unknown| Arc::clone(&unknown.instruction)));
         }
         unknown
     }
 
-    /// Tells the turns that wait for this one that an instruction may still happen.
-    pub(crate) fn leave_unknown(&self, instruction: Arc<Instruction>) {
-        self.state.unknown.get_or_init(|| instruction);
+    /// Tells later turns that an instruction may still happen.
+    pub(crate) fn leave_unknown(&self, instruction: Arc<Instruction>, request: &Arc<dyn Caller>) {
+        self.state.unknown.get_or_init(|| UnknownInstruction { instruction, request: Arc::downgrade(request) });
     }
 
     fn join(&mut self, last: &mut LastTurns, subject: Subject, used: SubjectUse) {
@@ -137,14 +154,33 @@ impl Turn {
     }
 }
 
+impl LastTurns {
+    fn remove(&mut self, turn: &Arc<TurnState>, places: &[(Subject, bool)]) {
+        for place in places {
+            if self.by_subject.get(place).is_some_and(|last| Arc::ptr_eq(last, turn)) {
+                self.by_subject.remove(place);
+            }
+        }
+    }
+
+    fn forget_ended_requests(&mut self) {
+        let is_over = |turn: &TurnState| turn.unknown.get().is_none_or(|unknown| unknown.request.strong_count() == 0);
+        while (self.kept.len() > KEPT_MAX || self.kept.front().is_some_and(|(turn, _)| is_over(turn)))
+            && let Some((turn, places)) = self.kept.pop_front()
+        {
+            self.remove(&turn, &places);
+        }
+    }
+}
+
 impl Drop for Turn {
     fn drop(&mut self) {
         let mut last = self.order.lock();
-        for place in &self.places {
-            if last.by_subject.get(place).is_some_and(|turn| Arc::ptr_eq(turn, &self.state)) {
-                last.by_subject.remove(place);
-            }
+        if self.state.unknown.get().is_some() {
+            last.kept.push_back((Arc::clone(&self.state), std::mem::take(&mut self.places)));
         }
+        last.remove(&self.state, &self.places);
+        last.forget_ended_requests();
         drop(last);
         self.state.named.close();
         self.state.ended.close();

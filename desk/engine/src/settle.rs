@@ -111,7 +111,7 @@ impl Settler {
     /// Begins an instruction as soon as it gets a permit. `index` is its place in the request.
     ///
     /// It waits for the instructions about the same reference or proposal that were begun before it. If one of these ends without
-    /// an outcome, only that very instruction is carried out again: another one might overtake it.
+    /// an outcome meanwhile, or has for the same `caller`, only that very instruction is carried out again: another might overtake it.
     ///
     /// # Errors
     /// If too many instructions stay under way.
@@ -127,7 +127,7 @@ impl Settler {
         let (settler, turn) = (Arc::clone(self), self.next_turn(&instruction));
         let task = seams::tasks::spawn(async move {
             let _permit = permit;
-            settler.record_and_carry_out(&*caller, index, &instruction, turn).await
+            settler.record_and_carry_out(&caller, index, &instruction, turn).await
         });
         Ok(PendingInstruction { task, deadline })
     }
@@ -155,14 +155,19 @@ impl Settler {
     }
 
     /// Even an instruction that is going to fail waits for the earlier ones, because later ones wait only for it.
-    async fn await_turn(&self, turn: &mut Turn, instruction: &Instruction) -> Result<(), Problem> {
+    async fn await_turn(
+        &self,
+        turn: &mut Turn,
+        caller: &Arc<dyn Caller>,
+        instruction: &Instruction,
+    ) -> Result<(), Problem> {
         if let Some(used) = use_of_terms(instruction.action) {
             turn.name_terms(Box::pin(self.terms_of(instruction)).await, used).await;
         }
-        let Some(unknown) = turn.wait().await.into_iter().find(|unknown| **unknown != *instruction) else {
+        let Some(unknown) = turn.wait(caller).await.into_iter().find(|unknown| **unknown != *instruction) else {
             return Ok(());
         };
-        turn.leave_unknown(unknown);
+        turn.leave_unknown(unknown, caller);
         Err(outcome_unknown(
             "an earlier instruction about the same settlement has no outcome yet: send that one first",
         ))
@@ -182,20 +187,20 @@ impl Settler {
 
     async fn record_and_carry_out(
         &self,
-        caller: &dyn Caller,
+        caller: &Arc<dyn Caller>,
         index: usize,
         instruction: &Instruction,
         mut turn: Turn,
     ) -> Result<SettlementView, EngineError> {
         let (recorded, began) = (caller.record_start(index, instruction), Instant::now());
-        let due = self.await_turn(&mut turn, instruction).await;
+        let due = self.await_turn(&mut turn, caller, instruction).await;
         recorded?;
         let result = match due {
-            Ok(()) => self.carry_out(caller, instruction).await,
+            Ok(()) => self.carry_out(&**caller, instruction).await,
             Err(problem) => Err(problem.into()),
         };
         if result.as_ref().is_err_and(EngineError::is_unknown) {
-            turn.leave_unknown(Arc::new(instruction.clone()));
+            turn.leave_unknown(Arc::new(instruction.clone()), caller);
         }
         drop(turn);
         if result.is_ok() {

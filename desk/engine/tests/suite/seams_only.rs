@@ -6,11 +6,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use client::testkit::LocalLedger;
-use client::{Key, Signer};
+use client::testkit::{LocalLedger, Mishap};
+use client::{Client, Key, Signer};
 use desk_engine::{
-    DeskFault, Engine, EngineError, EngineOptions, FileOptions, Instruction, InstructionAction, KeyOwner, KeyService,
-    LineStatus, MemoryDisk, StrategyChoice,
+    Caller, DeskFault, Engine, EngineError, EngineOptions, FileOptions, Instruction, InstructionAction, KeyOwner,
+    KeyService, LineStatus, MemoryDisk, StrategyChoice,
 };
 use futures::{TryStreamExt, stream};
 use ledger::Party;
@@ -33,6 +33,10 @@ impl KeyService for AlicesKey {
 
 /// Runs an engine in a process of its own. The end of the work stops every task wherever it is, as a crash does.
 fn run_process<T>(ledger: &LocalLedger, disk: &MemoryDisk, work: impl AsyncFnOnce(&Engine) -> T) -> T {
+    run_with_client(|| ledger.client(), disk, work)
+}
+
+fn run_with_client<T>(client: impl FnOnce() -> Client, disk: &MemoryDisk, work: impl AsyncFnOnce(&Engine) -> T) -> T {
     let mut runtime = tokio::runtime::Builder::new_current_thread();
     // a job for the blocking pool would ask for the name of its thread
     runtime.enable_time().start_paused(true).thread_name_fn(|| panic!("the engine has started a thread"));
@@ -46,7 +50,7 @@ fn run_process<T>(ledger: &LocalLedger, disk: &MemoryDisk, work: impl AsyncFnOnc
             strategies: StrategyChoice { usual: "shards:4:50".parse().unwrap(), by_asset: Vec::new() },
             new_journal: false,
         };
-        let engine = Engine::open(ledger.client(), options).unwrap();
+        let engine = Engine::open(client(), options).unwrap();
         tokio::select! {
             fault = seams::tasks::spawn(Arc::clone(&engine).run()) => panic!("{fault:?}"),
             () = engine.until_started() => work(&engine).await,
@@ -107,5 +111,43 @@ fn an_engine_reopened_on_a_disk_in_memory_answers_a_repeated_reference_without_p
         assert_eq!((reports.len(), reports[0].status), (1, LineStatus::Settled), "{reports:?}");
         assert_eq!(reports[0].settlement.as_ref().unwrap().transaction, paid);
         assert_eq!(free(engine, &bob).await, ["11"]);
+    });
+}
+
+#[test]
+fn nothing_of_a_request_overtakes_an_instruction_without_an_outcome() {
+    let (ledger, disk) = (LocalLedger::new("desk"), MemoryDisk::default());
+    let node = ledger.node();
+    let client = || ledger.client_builder().node(node.clone()).connect().unwrap();
+    run_with_client(client, &disk, async |engine| {
+        settle(engine, InstructionAction::Issue, "first use", "1 USD@alice").await.unwrap();
+        let request: Arc<dyn Caller> = Arc::new(KeyOwner);
+        let issue = async |reference: &str, amount: &str| {
+            let instruction = Instruction {
+                action: InstructionAction::Issue,
+                party: "alice".to_owned(),
+                reference: Some(reference.to_owned()),
+                counterparty: None,
+                deliver: Some(format!("{amount} USD@alice")),
+                receive: None,
+                expires_in: None,
+                counterparty_reference: None,
+                terms: None,
+                earlier_references: Vec::new(),
+            };
+            engine.settler().begin(Arc::clone(&request), 0, instruction).await.unwrap()
+        };
+        node.plan(vec![Mishap::LoseRequest; 10_000]);
+        let (first, waiting) = (issue("R", "10").await, issue("R", "200").await);
+        assert!(first.answer().await.unwrap_err().is_unknown() && waiting.answer().await.unwrap_err().is_unknown());
+        // until the desk has given the first one up
+        tokio::time::sleep(Duration::from_secs(300)).await;
+        node.forget_plans();
+        let later = issue("R", "3000").await.answer().await.unwrap_err();
+        assert!(later.is_unknown() && later.detail().contains("an earlier instruction"), "{later}");
+        issue("other", "40000").await.answer().await.unwrap();
+        issue("R", "10").await.answer().await.unwrap();
+        assert!(matches!(issue("R", "200").await.answer().await, Err(EngineError::ReferenceTaken(_))));
+        assert_eq!(free(engine, &Key::from_seed([1; 32]).party()).await, ["40011"]);
     });
 }
