@@ -92,8 +92,8 @@ function beforeSending(selector, prepare) {
 beforeSending("#add-party", async (form) => {
   if (one("#key").value === "browser") {
     const name = one("#name").value.trim();
-    if (!/^[a-z][\w.-]{0,62}$/i.test(name)) throw new Error("A name has letters, digits, '.', '-' or '_', and begins with a letter.");
-    if (all("#parties option").some(({ value }) => value === name.toLowerCase()) && !one("#key-file").files.length) {
+    if (!/^[\p{L}\p{N}][^$%;<=>?@[\\\]^`{|}~]*$/u.test(name)) throw new Error("A name begins with a letter or a digit, and has no signs such as @ or =.");
+    if (all("#parties option").some(({ value }) => value.toLowerCase() === name.toLowerCase()) && !one("#key-file").files.length) {
       throw new Error("This name is taken. To use its key in this browser, choose its key file.");
     }
     one("#address").value = await keep(name, one("#key-file").files[0]);

@@ -19,6 +19,8 @@ use utoipa::ToSchema;
 
 /// The name of the token in the administrator's file.
 const ADMINISTRATOR: &str = "admin";
+/// Longest name of a token, in bytes.
+const NAME_BYTES_MAX: usize = 63;
 /// Shortest secret that a caller may choose, in characters.
 const SECRET_CHARACTERS_MIN: usize = 32;
 
@@ -166,6 +168,16 @@ impl Tokens {
     }
 }
 
+/// The name of a token, in lower case. It stands in paths and logs, so it is simpler than that of a party.
+pub(crate) fn valid_token_name(text: &str) -> Result<String, Problem> {
+    let name = text.trim().to_ascii_lowercase();
+    let is_valid = name.len() <= NAME_BYTES_MAX
+        && name.starts_with(|first: char| first.is_ascii_alphabetic())
+        && name.bytes().all(|byte| byte.is_ascii_alphanumeric() || matches!(byte, b'.' | b'-' | b'_'));
+    let rule = format!("has 1 to {NAME_BYTES_MAX} letters, digits, '.', '-' or '_', and begins with a letter");
+    is_valid.then_some(name).ok_or_else(|| Problem::bad_request("name", rule))
+}
+
 pub(crate) fn new_secret() -> String {
     let mut random = [0; 32];
     OsEntropy.fill(&mut random);
@@ -217,5 +229,9 @@ fn write(file: &Path, table: &TokenTable) -> io::Result<()> {
         parties: token.parties.as_ref().map(|parties| parties.iter().map(Party::to_string).collect()),
         limits: token.limits.as_ref().map(|limits| limits.iter().map(limit).collect()),
     });
-    seams::files::replace_with_mode(file, &serde_json::to_vec_pretty(&stored.collect::<Vec<_>>())?, 0o600)
+    let content = serde_json::to_vec_pretty(&stored.collect::<Vec<_>>())?;
+    match file.exists() {
+        true => seams::files::edit(file, 0o600, |_| Ok(content)),
+        false => seams::files::replace_with_mode(file, &content, 0o600),
+    }
 }

@@ -110,13 +110,7 @@ impl Assets {
     /// A trial does not record that the asset was counted in minor units.
     pub(crate) async fn read(&self, field: &str, text: &str, is_trial: bool) -> Result<(AssetType, Quantity), Problem> {
         let wrong = |why: &dyn Display| Problem::bad_request(field, why.to_string());
-        let text = text.trim();
-        let parts = match text.starts_with(|first: char| first.is_ascii_alphabetic()) {
-            true => text.split_once(char::is_whitespace).map(|(asset, number)| (number, asset)),
-            false => text.rsplit_once(char::is_whitespace),
-        };
-        let (number, asset) =
-            parts.ok_or_else(|| wrong(&"write a number, a space and an asset, such as 1000.50 USD"))?;
+        let (number, asset) = self.names.split_amount(field, text)?;
         let number: DecimalAmount = number.parse().map_err(|fault: AmountFault| wrong(&fault))?;
         let asset = self.names.asset(field, asset)?;
         let mut known = self.known_asset(&asset, UNDESCRIBED_FOR).await?;

@@ -1,6 +1,7 @@
 //! The seam to the engine's files, and to the threads that may block on them.
 
 pub(crate) mod local;
+pub(crate) mod key_folder;
 pub(crate) mod memory;
 
 use std::fmt::Debug;
@@ -45,13 +46,13 @@ pub trait DeskDisk: Send + Sync + Debug + 'static {
     /// The content of a text file.
     fn read_text(&self, path: &Path) -> io::Result<String>;
 
-    /// Replaces or creates a text file that only its owner can read, atomically and durably.
+    /// Replaces a text file, or creates one that only its owner can read, atomically and durably.
     fn write_text(&self, path: &Path, text: &str) -> io::Result<()>;
 
     /// Adds the entries of an address book's file to `base`, if the file exists.
     fn read_address_book(&self, path: &Path, base: AddressBook) -> io::Result<AddressBook>;
 
-    /// Replaces an address book's file, atomically and durably.
+    /// Saves an address book, as [`AddressBook::save`] does.
     fn write_address_book(&self, path: &Path, book: &AddressBook) -> io::Result<()>;
 
     /// Opens the outbox. Fails with [`io::ErrorKind::ResourceBusy`] while another engine has it.

@@ -1,5 +1,6 @@
 //! Puts the components together, and runs them from opening the files to following the ledger.
 
+use std::collections::BTreeSet;
 use std::io::ErrorKind;
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -17,7 +18,7 @@ use crate::files::{Files, LineRunner, Matcher, Planner, Spool};
 use crate::follower::Follower;
 use crate::holdings::Holdings;
 use crate::instruction::Resolver;
-use crate::journal::Journal;
+use crate::journal::{Journal, former_parties};
 use crate::keys::KeyService;
 use crate::lookup::Lookup;
 use crate::names::Names;
@@ -85,7 +86,13 @@ impl Engine {
                 false => DeskFault::file(&error.path, error.source),
             }
         })?;
-        let names = Names::open(&disk, address_book, folder.join("followed.txt"), keys)?;
+        let former = || {
+            let file = folder.join("journal.sqlite");
+            // opening it says why it cannot be read, unless it is to be set aside
+            let explained = |_| if new_journal { Ok(()) } else { Journal::open(&*disk, &file, None).map(drop) };
+            former_parties(&*disk, &file).or_else(|fault| explained(fault).map(|()| BTreeSet::new()))
+        };
+        let names = Names::open(&disk, address_book, &folder, keys, former)?;
         let strategies = Strategies::new(&client, &outbox, strategies, &names.book())?;
         let journal = Journal::open(&*disk, &folder.join("journal.sqlite"), new_journal.then(|| client.now()))?;
 

@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use std::str::FromStr;
 
 use client::strategy::Unsettled;
-use client::{BuildFault, Shortage, SignatureFault};
+use client::{BuildFault, Shortage, SignatureFault, visible_text};
 use ledger::Rejection;
 use proto::problem::{Effect, Family, codes, explain};
 use proto::{Problem, ProblemKind};
@@ -63,10 +63,10 @@ impl EngineError {
         explain(self.code()).map_or("", |entry| entry.name)
     }
 
-    /// What happened in this case.
+    /// What happened in this case. Characters that cannot be seen are spelled out.
     #[must_use]
     pub fn detail(&self) -> String {
-        match self {
+        let text = match self {
             Self::Problem(problem) => problem.message.clone(),
             Self::Rejected(rejection) => rejection.to_string(),
             Self::NotSent(reason) => reason.to_string(),
@@ -78,7 +78,8 @@ impl EngineError {
             | Self::ProposalEnded(detail)
             | Self::FileUnreadable(detail)
             | Self::TradeMismatch(detail) => detail.clone(),
-        }
+        };
+        text.lines().map(visible_text).collect::<Vec<_>>().join("\n")
     }
 
     /// Whether the instruction may have happened.

@@ -1,6 +1,7 @@
 //! The journal: every event of the desk's parties, in an SQLite database that one worker reads and writes.
 
 mod alike;
+mod former;
 mod search;
 mod tables;
 
@@ -17,6 +18,7 @@ use crate::disk::{DeskDisk, SharedDatabase, Worker};
 use crate::error::{DeskFault, disk_failed};
 use crate::record::{SettlementRecord, time_text};
 
+pub(crate) use former::former_parties;
 pub use search::{JournalPage, JournalSearch, SettlementFilter};
 pub(crate) use tables::FollowedLedger;
 use tables::{JournalTables, ReferenceState};

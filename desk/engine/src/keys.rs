@@ -19,6 +19,6 @@ pub trait KeyService: Send + Sync + Debug + 'static {
     /// Makes a key that nobody has seen before, and keeps it durably under this name.
     ///
     /// # Errors
-    /// If the name is taken, or the key cannot be kept.
+    /// [`DeskFault::InUse`] if somebody else has made a key of this name since the start; any other if the key cannot be kept.
     fn create(&self, name: &str) -> Result<Arc<dyn Signer>, DeskFault>;
 }

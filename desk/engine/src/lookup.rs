@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use client::{Client, Consistency, TermsStatus};
+use client::{Client, Consistency, TermsStatus, visible_text};
 use ledger::{EventKind, Party, SettlementReference};
 use proto::{Problem, ProblemKind};
 
@@ -77,7 +77,7 @@ impl Lookup {
         party: Option<String>,
     ) -> Result<(Party, SettlementRecord), Problem> {
         let reference = reference.clone();
-        let absent = || Problem::not_found("settlement with the reference", reference.as_str());
+        let absent = || Problem::not_found("settlement with the reference", visible_text(reference.as_str()));
         let named = party.map(|party| self.names.party("party", &party)).transpose()?;
         let mut found = self.given(&reference, named).await?;
         if found.iter().all(|(_, record)| record.status() != SettlementStatus::Settled) {

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use client::strategy::Unsettled;
-use client::{Client, Shortage};
+use client::{Client, Shortage, quoted_text};
 use ledger::{AssetType, Body, Contract, EventKind, Intent, Leg, Note, Party, Sequence, SettlementEvent};
 use proto::Problem;
 use serde::Serialize;
@@ -193,21 +193,25 @@ impl Presenter {
                 });
             }
             for (party, reference) in &event.references {
-                words.push(format!("The reference of {} is {:?}.", book.party_text(party), reference.as_str()));
+                words.push(format!(
+                    "The reference of {} is {}.",
+                    book.party_text(party),
+                    quoted_text(reference.as_str())
+                ));
             }
         }
         for note in &body.notes {
             if let Note::Description(described) = note {
-                let (asset, name) = (book.asset_text(&described.asset), described.name.as_str());
-                words.push(format!("{asset} is called {name:?} and has {} decimals, for ever.", described.decimals));
+                let (asset, name) = (book.asset_text(&described.asset), quoted_text(described.name.as_str()));
+                words.push(format!("{asset} is called {name} and has {} decimals, for ever.", described.decimals));
             }
         }
         let is_position = |input: &ledger::Input| matches!(input.contract, Contract::Position(_));
         if matches!(&body.intent, Intent::Movements(movements) if movements.inputs.iter().any(is_position)) {
             words.push("The rest of the positions that are spent returns as change.".to_owned());
         }
-        let ledger = &self.client.cluster().await?.name;
-        words.push(format!("Valid on the ledger {ledger:?} until {}.", time_text(body.valid_until)));
+        let ledger = quoted_text(&self.client.cluster().await?.name);
+        words.push(format!("Valid on the ledger {ledger} until {}.", time_text(body.valid_until)));
         Ok(words)
     }
 }

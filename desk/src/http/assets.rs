@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use axum::Json;
 use axum::extract::State;
+use desk_engine::WarningSubject;
 use ledger::note::DECIMALS_MAX;
 use ledger::{AssetDescription, AssetType};
 use proto::Problem;
@@ -28,6 +29,9 @@ pub(super) struct AssetView {
     /// Null, like `decimals`, if its issuer has not described it. Then amounts count minor units.
     name: Option<String>,
     decimals: Option<u8>,
+    /// The symbol has changed its issuer since the desk started.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    warning: Option<String>,
 }
 
 /// An asset, and what its issuer says about it.
@@ -64,14 +68,15 @@ impl NewAsset {
 async fn view(desk: &Desk, asset: &AssetType) -> Result<AssetView, Problem> {
     let (name, decimals) =
         desk.engine.assets().description(asset).await?.map(|known| (known.name.to_string(), known.decimals)).unzip();
-    Ok(
-        AssetView {
-            written_as: desk.engine.names().book().asset_text(asset),
-            asset: asset.to_string(),
-            name,
-            decimals,
-        },
-    )
+    let warning =
+        desk.engine.names().warnings().into_iter().find(|it| it.subject == WarningSubject::Symbol(asset.symbol));
+    Ok(AssetView {
+        written_as: desk.engine.names().book().asset_text(asset),
+        asset: asset.to_string(),
+        name,
+        decimals,
+        warning: warning.map(|warning| warning.text),
+    })
 }
 
 /// List the assets of the address book

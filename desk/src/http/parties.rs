@@ -27,6 +27,9 @@ pub(super) struct PartyView {
     key: String,
     /// Whether the desk signs for it.
     has_key: bool,
+    /// Its key is missing or replaced, or the name has changed its party since the desk started. Says what to do.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    warning: Option<String>,
 }
 
 impl PartyView {
@@ -36,6 +39,7 @@ impl PartyView {
             address: party.address(),
             key: party.to_string(),
             has_key: desk.engine.names().is_own(&party),
+            warning: desk.engine.names().warning_of(name),
         }
     }
 }
@@ -51,6 +55,7 @@ pub(super) async fn list_parties(State(desk): DeskState, _: MaySee) -> Json<Vec<
 #[serde(deny_unknown_fields)]
 #[schema(examples(json!({ "name": "alice" })))]
 pub(crate) struct NewParty {
+    /// Such as `alice`, `Société Générale`, `0161`, an LEI or a BIC. A party may have several.
     pub(crate) name: String,
     /// The address or key of somebody else, for the address book. Without it, the desk makes a key.
     pub(crate) address: Option<String>,

@@ -5,7 +5,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use axum::Json;
 use axum::extract::State;
 use axum::http::StatusCode;
-use client::AddressBook;
 use proto::Problem;
 use rest::{HttpFailure, PathParameter};
 use serde::{Deserialize, Serialize};
@@ -14,7 +13,7 @@ use utoipa::ToSchema;
 use super::guard::{JsonBody, MayAdminister};
 use super::{Answered, DeskState};
 use crate::desk::Desk;
-use crate::tokens::{AccessToken, TokenRight, new_secret};
+use crate::tokens::{AccessToken, TokenRight, new_secret, valid_token_name};
 
 /// A token and what it permits.
 #[derive(Debug, Serialize, Deserialize, ToSchema)]
@@ -73,7 +72,7 @@ pub(super) async fn add_token(
 ) -> Answered<TokenView> {
     let secret = new.secret.take().unwrap_or_else(new_secret);
     by.0.log_change("token", &new)?;
-    let name = AddressBook::valid_name(&new.name).map_err(|fault| Problem::bad_request("name", fault.to_string()))?;
+    let name = valid_token_name(&new.name)?;
     let parties = |parties: &Vec<String>| {
         parties.iter().map(|party| desk.engine.names().party("parties", party)).collect::<Result<BTreeSet<_>, _>>()
     };

@@ -9,7 +9,7 @@ use rest::{HttpFailure, QueryParameters, parsed};
 
 use super::form::FormValues;
 use super::frame::Screen;
-use super::parts::{legs_markup, path_of, status, time};
+use super::parts::{legs_markup, path_of, status, time, written};
 use super::positions::positions;
 use super::visit::Visit;
 use crate::desk::Desk;
@@ -128,7 +128,7 @@ async fn table(desk: &Desk, records: &[SettlementRecord]) -> Result<Markup, Prob
             tbody {
                 @for record in records {
                     tr {
-                        td { a href=(path_of(record)) { bdi { (desk.engine.presenter().nearest_reference(record, None).unwrap_or("No reference")) } } }
+                        td { a href=(path_of(record)) { (written(desk.engine.presenter().nearest_reference(record, None).unwrap_or("No reference"))) } }
                         td { (legs_markup(desk, &record.legs, 3).await?) }
                         td { (status(record.status())) }
                         td { (time(record.time, now)) }

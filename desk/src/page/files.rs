@@ -16,7 +16,7 @@ use trades::{FileQuestion, LineStatus};
 
 use super::form::FormValues;
 use super::frame::Screen;
-use super::parts::{counted, file_stem, number, problem, sentence};
+use super::parts::{counted, file_stem, number, problem, sentence, written};
 use super::visit::Visit;
 use crate::tokens::TokenRight;
 use crate::uploads::{PassEnd, SHOWN_LINES_MAX, ShownLine, UPLOADS_MAX, Upload, UploadPass};
@@ -49,7 +49,7 @@ fn drop_screen(visit: &Visit) -> Screen {
                 h2 { "Your last files" }
                 table { tbody {
                     @for upload in uploads {
-                        tr { td { a href=(path_of(&upload)) { bdi { (upload.name) } } } td .right { (state(&upload.pass())) } }
+                        tr { td { a href=(path_of(&upload)) { (written(&upload.name)) } } td .right { (state(&upload.pass())) } }
                     }
                 } }
             }
@@ -153,7 +153,7 @@ fn state(pass: &UploadPass) -> Markup {
 fn screen(upload: &Upload) -> Screen {
     let (pass, path) = (upload.pass(), path_of(upload));
     let body = html! {
-        #state .heading data-live { h1 { bdi { (upload.name) } " " (state(&pass)) } }
+        #state .heading data-live { h1 { (written(&upload.name)) " " (state(&pass)) } }
         section .card {
             #progress .stack data-live { @if let Some(lines) = pass.lines { (progress(&pass, lines)) } }
             form #next .stack data-live method="post" action=(path) { (next_step(&pass, &path)) }
@@ -244,14 +244,14 @@ fn lines(title: &str, shown: &[ShownLine], all: u64) -> Markup {
 }
 
 fn row(line: &ShownLine) -> Markup {
-    let reference = html! { bdi { (line.reference.as_deref().unwrap_or_default()) } };
+    let reference = written(line.reference.as_deref().unwrap_or_default());
     html! {
         tr {
             td .hint { (line.line) }
             td { @match &line.position { Some(position) => a href={ "/settlements/" (position) } { (reference) }, None => (reference) } }
             td {
                 bdi { (line.understood.as_deref().unwrap_or_default()) }
-                @if let Some(why) = &line.problem { p .wrong { bdi { (why.detail) } " (" (why.code) " " (why.name) ")" } }
+                @if let Some(why) = &line.problem { p .wrong { (written(&why.detail)) " (" (why.code) " " (why.name) ")" } }
             }
             td .right { span class={ "badge " (line.status.name()) } { (line.status.name()) } }
         }

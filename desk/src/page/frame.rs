@@ -52,7 +52,7 @@ pub(super) fn document(desk: &Desk, token: Option<&AccessToken>, screen: &Screen
             head {
                 meta charset="utf-8";
                 meta name="viewport" content="width=device-width, initial-scale=1";
-                title { (screen.title) " · Seriatim" }
+                title { (client::visible_text(&screen.title)) " · Seriatim" }
                 link rel="icon" href="/page/icon.svg";
                 link rel="stylesheet" href="/page/page.css";
                 script type="module" src="/page/page.js" {}
@@ -87,6 +87,9 @@ pub(super) fn main(desk: &Desk, screen: &Screen) -> Markup {
         main #main data-updates[screen.is_live] {
             #trouble data-live role="status" {
                 @if let Some(why) = desk.engine.why_not_ready() { p .banner { "What you see may be out of date: " (why) "." } }
+                @if !desk.engine.names().warnings().is_empty() {
+                    p .banner { "A key is missing, or a name has changed its meaning: see " a href="/parties" { "Parties" } "." }
+                }
             }
             (screen.body)
         }

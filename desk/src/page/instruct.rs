@@ -37,7 +37,8 @@ pub(super) async fn send(visit: Visit, values: FormValues) -> Response {
 pub(super) async fn carry_out(visit: &Visit, values: &FormValues) -> Result<Response, HttpFailure> {
     visit.by.token.may(TokenRight::Settle)?;
     let (desk, instruction) = (&visit.desk, instruction(values)?);
-    if !desk.engine.names().is_own(&desk.engine.names().party("party", values.required("party")?)?) {
+    let party = desk.engine.names().party("party", values.required("party")?)?;
+    if !desk.engine.names().is_own(&party) && !desk.engine.names().is_key_missing(&party) {
         let prepared = Box::pin(desk.engine.signing().prepare(&*visit.by, &instruction)).await.map_err(http_failure)?;
         return signing::ask(visit, &prepared).await;
     }
@@ -59,13 +60,9 @@ pub(super) fn instruction(values: &FormValues) -> Result<Instruction, Problem> {
 
 /// The names of the parties that the visitor may act for, each with its text.
 pub(super) fn actors(visit: &Visit) -> Vec<(String, String)> {
-    let permitted = visit
-        .desk
-        .engine
-        .names()
-        .followed_by_name()
-        .into_iter()
-        .filter(|(_, party)| visit.by.token.may_act_for(party).is_ok());
+    let permitted = visit.desk.engine.names().followed_by_name().into_iter().filter(|(_, party)| {
+        visit.by.token.may_act_for(party).is_ok() && !visit.desk.engine.names().is_key_missing(party)
+    });
     let named = permitted.map(|(name, party)| match visit.desk.engine.names().is_own(&party) {
         true => (name.clone(), name),
         false => (name.clone(), format!("{name} (signs in a browser)")),

@@ -8,7 +8,7 @@ use rest::HttpFailure;
 
 use super::form::{FilledForm, FormValues, suggestions};
 use super::frame::Screen;
-use super::parts::party_markup;
+use super::parts::{party_markup, written};
 use super::visit::{Visit, with_part_timeout};
 use super::{instruct, signing};
 use crate::desk::Desk;
@@ -102,6 +102,7 @@ async fn render(visit: Visit, party: FilledForm, asset: FilledForm) -> Result<Sc
     let (desk, may_add) = (&visit.desk, visit.may(TokenRight::Administer));
     let body = html! {
         .heading { h1 { "Parties and assets" } }
+        @for warning in desk.engine.names().warnings() { .problem role="alert" { p { (warning.text) "." } } }
         .columns.wide {
             section .card { h2 { "Parties" } (parties(desk)) }
             @if may_add { (party_form(&party)) }
@@ -124,8 +125,9 @@ fn parties(desk: &Desk) -> Markup {
                 tbody {
                     @for (name, party) in book.parties().take(ROWS_MAX) {
                         tr {
-                            td { a href={ "/?party=" (name) } { (name) } }
+                            td { a href={ "/?" (FormValues::default().with("party", name).query()) } { (name) } }
                             @if desk.engine.names().is_own(&party) { td { "at the desk" } }
+                            @else if desk.engine.names().is_key_missing(&party) { td .wrong { "missing" } }
                             @else if desk.engine.names().is_followed(&party) { td data-key=(party) { "in another browser" } }
                             @else { td { "its own" } }
                             td { code .address { (party.address()) } }
@@ -150,7 +152,7 @@ async fn assets(desk: &Desk) -> Result<Markup, Problem> {
                             td { (asset.symbol) }
                             td { (party_markup(desk, &asset.issuer)) }
                             @match desk.engine.assets().description(&asset).await? {
-                                Some(described) => { td { bdi { (described.name) } } td .right { (described.decimals) } },
+                                Some(described) => { td { (written(described.name.as_str())) } td .right { (described.decimals) } },
                                 None => td .hint colspan="2" { "not described: amounts count minor units" },
                             }
                         }

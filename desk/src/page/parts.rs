@@ -2,7 +2,7 @@
 
 use std::fmt::Display;
 
-use client::with_decimals;
+use client::{visible_text, with_decimals};
 use desk_engine::{SettlementRecord, SettlementStatus, time_text};
 use ledger::{AssetType, Leg, LogTime, Party};
 use maud::{Markup, html};
@@ -47,12 +47,18 @@ pub(super) fn time(time: LogTime, now: LogTime) -> Markup {
     html! { time datetime=(text) title=(text) { @if !now.starts_with(date) { (date) " " } (clock.get(..8).unwrap_or(clock)) } }
 }
 
+/// Text that others have written. It hides nothing, and cannot turn its neighbours round.
+pub(super) fn written(text: &str) -> Markup {
+    html! { bdi { (visible_text(text)) } }
+}
+
 pub(super) fn status(status: SettlementStatus) -> Markup {
     html! { span class={ "badge " (status.name()) } { (status.name()) } }
 }
 
 /// Begins with a capital and ends with a full stop.
 pub(super) fn sentence(text: &str) -> String {
+    let text = text.lines().map(visible_text).collect::<Vec<_>>().join(" ");
     let mut characters = text.trim_end_matches('.').chars();
     characters.next().into_iter().flat_map(char::to_uppercase).chain(characters).chain(['.']).collect()
 }

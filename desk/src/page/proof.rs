@@ -58,7 +58,10 @@ impl CheckedProofs {
 
     fn command(&self, record: &SettlementRecord) -> String {
         let quoted = |text: &str| format!("'{}'", text.replace('\'', r"'\''"));
-        let reference = reference_of(record).map(|it| format!(" --reference {}", quoted(it))).unwrap_or_default();
+        // the command takes the plain form too, and what is copied from the page should hide nothing
+        let plain =
+            reference_of(record).map(client::plain_text).filter(|it| !it.is_empty() && client::visible_text(it) == *it);
+        let reference = plain.map(|it| format!(" --reference {}", quoted(&it))).unwrap_or_default();
         let nodes = self.nodes.keys.iter().map(|key| format!(" \\\n  --node-key {key}"));
         let keys: String = nodes.chain(self.provers.iter().map(|key| format!(" \\\n  --prover-key {key}"))).collect();
         format!("seriatim verify proof {}{reference} --cluster {}{keys}", file_name(record), quoted(&self.ledger))

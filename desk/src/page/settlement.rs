@@ -11,7 +11,7 @@ use super::form::{FilledForm, FormValues};
 use super::frame::Screen;
 use super::instruct::carry_out;
 use super::life::life;
-use super::parts::{legs_markup, party_markup, path_of, short, status, time};
+use super::parts::{legs_markup, party_markup, path_of, short, status, time, written};
 use super::proof::{CheckedProofs, events_of};
 use super::visit::{Visit, with_part_timeout, with_screen_timeout};
 use crate::desk::Desk;
@@ -51,7 +51,7 @@ async fn render(visit: Visit, position: u64, form: FilledForm) -> Result<Screen,
     let title = desk.engine.presenter().nearest_reference(record, None).unwrap_or("No reference");
     let body = html! {
         #summary data-live {
-            .heading { h1 { bdi { (title) } " " (status(record.status())) } }
+            .heading { h1 { (written(title)) " " (status(record.status())) } }
             section .card.summary { (legs_markup(desk, &record.legs, LEGS_MAX).await?) (facts(desk, record)) }
         }
         (form.failure_besides(&[]))
@@ -69,7 +69,7 @@ fn facts(desk: &Desk, record: &SettlementRecord) -> Markup {
     html! {
         dl .facts {
             @for (party, reference, _) in &record.references {
-                div { dt { "Reference of " (party_markup(desk, party)) } dd { bdi { (reference) } } }
+                div { dt { "Reference of " (party_markup(desk, party)) } dd { (written(reference.as_str())) } }
             }
             @if let Some(expiry) = record.allocations.iter().map(|(_, locked)| locked.expires_at).min() {
                 div { dt { "Open until" } dd { (time(expiry, desk.engine.client().now())) " UTC" } }
@@ -86,7 +86,7 @@ fn answers(visit: &Visit, record: &SettlementRecord, sent: &FormValues) -> Marku
     let mut parties: Vec<_> = desk.engine.names().followed_by_name().into_iter().collect();
     parties.retain(|(_, party)| record.involves(party) && visit.by.token.may_act_for(party).is_ok());
     parties.sort_by_key(|(_, party)| has_locked(party));
-    let proposed_as = record.references.first().map(|(_, reference, _)| reference.as_str());
+    let proposed_as = record.references.first().map(|(_, reference, _)| client::plain_text(reference.as_str()));
     html! {
         @for (name, party) in parties {
             form .card.answer method="post" action=(path_of(record)) {
@@ -97,8 +97,8 @@ fn answers(visit: &Visit, record: &SettlementRecord, sent: &FormValues) -> Marku
                     .actions { button name="action" value="withdraw" { "Withdraw as " (name) } }
                 } @else {
                     .field {
-                        label for={ "reference-" (name) } { "Reference of " (name) }
-                        input id={ "reference-" (name) } name="reference" value=[sent.get("reference").or(proposed_as)] autocomplete="off";
+                        label for={ "reference-" (name.replace(' ', "+")) } { "Reference of " (name) }
+                        input id={ "reference-" (name.replace(' ', "+")) } name="reference" value=[sent.get("reference").or(proposed_as.as_deref())] autocomplete="off";
                     }
                     .actions {
                         button .primary name="action" value="accept" { "Accept as " (name) }

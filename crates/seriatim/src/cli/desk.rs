@@ -114,8 +114,7 @@ impl TryFrom<DeskSettings> for DeskConfig {
             let (asset, named) = text.split_once('=').ok_or_else(syntax)?;
             Ok((asset.trim().to_owned(), strategy(named)?))
         };
-        let by_asset =
-            settings.asset_strategies.iter().flat_map(|list| list.split(',')).filter(|text| !text.trim().is_empty());
+        let by_asset = list_items(settings.asset_strategies.as_deref().unwrap_or_default()).into_iter();
         let strategies = StrategyChoice {
             usual: strategy(settings.strategy.as_deref().unwrap_or(STRATEGY))?,
             by_asset: by_asset.map(of_asset).collect::<Result<_, ConfigFault>>()?,
@@ -136,6 +135,16 @@ impl TryFrom<DeskSettings> for DeskConfig {
             },
         })
     }
+}
+
+/// The items of `--asset-strategies`. A comma between `@` and `=` belongs to the issuer's name.
+fn list_items(list: &str) -> Vec<&str> {
+    let mut is_in_name = false;
+    let ends_item = move |sign: char| {
+        is_in_name = sign == '@' || (is_in_name && sign != '=');
+        sign == ',' && !is_in_name
+    };
+    list.split(ends_item).filter(|item| !item.trim().is_empty()).collect()
 }
 
 fn strategy(text: &str) -> Result<StrategyConfig, ConfigFault> {
@@ -179,5 +188,14 @@ impl DeskArgs {
         ended?;
         tracing::info!("stopped");
         Ok(ExitCode::SUCCESS)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn the_issuer_of_an_asset_with_a_strategy_may_have_a_comma() {
+        let items = super::list_items("USD@Brown, Smith & Co.=shards:16:50,BOND=serial,");
+        assert_eq!(items, ["USD@Brown, Smith & Co.=shards:16:50", "BOND=serial"]);
     }
 }

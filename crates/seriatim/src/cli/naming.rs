@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::fmt::Display;
 
-use client::{AddressBook, Client, Consistency, with_decimals};
+use client::{AddressBook, Client, Consistency, quoted_text, with_decimals};
 use ledger::{AssetDescription, AssetType, Party};
 use proto::{Problem, ProblemKind};
 
@@ -39,7 +39,7 @@ impl Naming {
 
     pub(super) fn party(&self, party: &Party) -> String {
         let unnamed = || if self.has_addresses { party.address() } else { party.to_string() };
-        self.book.name_of(party).map_or_else(unnamed, str::to_owned)
+        self.book.name_of(party).map_or_else(unnamed, isolated)
     }
 
     pub(super) fn asset(&self, asset: &AssetType) -> String {
@@ -66,7 +66,15 @@ impl Naming {
     }
 
     pub(super) fn reference(&self, party: &Party, reference: &ledger::SettlementReference) -> String {
-        format!("reference {:?} of {}", reference.as_str(), self.party(party))
+        format!("reference {} of {}", quoted_text(reference.as_str()), self.party(party))
+    }
+}
+
+/// A name in Hebrew or Arabic script would draw the number after it to its other side, so it is marked off.
+fn isolated(name: &str) -> String {
+    match name.contains(|letter| matches!(letter, '\u{590}'..='\u{8ff}')) {
+        true => format!("\u{2068}{name}\u{2069}"),
+        false => name.to_owned(),
     }
 }
 

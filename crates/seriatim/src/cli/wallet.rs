@@ -60,8 +60,7 @@ async fn dispatch(arguments: WalletArguments) -> anyhow::Result<ExitCode> {
     let endpoints = Endpoints::from(endpoints);
     let book = address_book.unwrap_or_else(|| key.with_file_name(AddressBook::FILE));
     if let WalletCommand::Keygen(format) = command {
-        let created = Key::generate(&OsEntropy);
-        created.save(&key)?;
+        let created = keygen(&key, &book)?;
         print_party(created.party(), format, json);
         return Ok(ExitCode::SUCCESS);
     }
@@ -102,6 +101,26 @@ async fn dispatch(arguments: WalletArguments) -> anyhow::Result<ExitCode> {
         json,
     };
     session.run(command).await
+}
+
+/// Never replaces a key, and warns if the file's name stands for a party already.
+fn keygen(file: &Path, book: &Path) -> anyhow::Result<Key> {
+    let created = Key::generate(&OsEntropy);
+    let existed = file.symlink_metadata().is_ok();
+    created.save(file).with_context(|| match existed {
+        true => "a key is never replaced, because its funds would be lost: name another file with --key",
+        false => "the key cannot be saved",
+    })?;
+    let name = file.file_stem().and_then(|stem| desk_engine::KeyFolder::name_of(&stem.to_string_lossy()).ok());
+    let known = AddressBook::load(book).unwrap_or_default();
+    if let Some((name, party)) = name.and_then(|name| known.entry(&name)) {
+        eprintln!(
+            "warning: in {}, {name} stands for {}. The new key is another party",
+            book.display(),
+            party.address()
+        );
+    }
+    Ok(created)
 }
 
 fn load(file: &Path) -> anyhow::Result<Key> {

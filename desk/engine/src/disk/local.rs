@@ -1,23 +1,19 @@
 //! The machine's own disk and threads, behind the engine's seams.
 #![expect(clippy::disallowed_methods, clippy::disallowed_types, reason = "the one real implementation")]
 
-use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::io::{self, Write};
 use std::os::unix::fs::{DirBuilderExt, FileExt, OpenOptionsExt};
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::sync::{Arc, Mutex, mpsc};
 use std::thread::JoinHandle;
 use std::time::SystemTime;
 
+use client::AddressBook;
 use client::strategy::{Outbox, OutboxFault};
-use client::{AddressBook, Key, Signer};
 use rusqlite::Connection;
-use seams::OsEntropy;
 
 use super::{BlockingJob, DeskDisk, ScratchFile, SharedDatabase, Worker};
-use crate::error::DeskFault;
-use crate::keys::KeyService;
 
 /// The machine's file system.
 #[derive(Debug, Clone, Copy)]
@@ -56,7 +52,10 @@ impl DeskDisk for LocalDisk {
     }
 
     fn write_text(&self, path: &Path, text: &str) -> io::Result<()> {
-        seams::files::replace_with_mode(path, text.as_bytes(), 0o600)
+        match path.exists() || path.is_symlink() {
+            true => seams::files::edit(path, 0o600, |_| Ok(text.into())),
+            false => seams::files::replace_with_mode(path, text.as_bytes(), 0o600),
+        }
     }
 
     fn read_address_book(&self, path: &Path, base: AddressBook) -> io::Result<AddressBook> {
@@ -122,43 +121,5 @@ impl Drop for WorkerThread {
             drop(jobs);
             drop(thread.join());
         }
-    }
-}
-
-/// A folder of files as `seriatim wallet keygen` writes them. `alice.key` holds the key of the party `alice`.
-#[derive(Debug)]
-pub struct KeyFolder(pub PathBuf);
-
-impl KeyService for KeyFolder {
-    fn signers(&self) -> Result<BTreeMap<String, Arc<dyn Signer>>, DeskFault> {
-        let mut signers = BTreeMap::<String, Arc<dyn Signer>>::new();
-        let entries = match fs::read_dir(&self.0) {
-            Err(absent) if absent.kind() == io::ErrorKind::NotFound => None,
-            entries => Some(entries.map_err(|fault| DeskFault::file(&self.0, fault))?),
-        };
-        for entry in entries.into_iter().flatten() {
-            let path = entry.map_err(|fault| DeskFault::file(&self.0, fault))?.path();
-            let file = path.file_name().unwrap_or_default().to_string_lossy();
-            let Some(stem) = file.strip_suffix(".key").filter(|stem| !stem.starts_with('.')) else { continue };
-            let name = AddressBook::valid_name(stem).map_err(|fault| DeskFault::file(&path, fault))?;
-            let key = Key::load(&path).map_err(|fault| DeskFault::Settings(fault.to_string()))?;
-            if signers.insert(name, Arc::new(key)).is_some() {
-                return Err(DeskFault::file(&path, "another key has this name in other letter case"));
-            }
-        }
-        if signers.is_empty() {
-            tracing::info!(folder = %self.0.display(), "no files NAME.key: the desk acts for nobody until it makes a key");
-        }
-        Ok(signers)
-    }
-
-    fn create(&self, name: &str) -> Result<Arc<dyn Signer>, DeskFault> {
-        let (path, key) = (self.0.join(format!("{name}.key")), Key::generate(&OsEntropy));
-        LocalDisk.create_folder(&self.0).map_err(|fault| DeskFault::file(&self.0, fault))?;
-        key.save(&path).map_err(|fault| DeskFault::Settings(fault.to_string()))?;
-        for made in [&path, &self.0] {
-            seams::files::sync_directory_of(made).map_err(|fault| DeskFault::file(made, fault))?;
-        }
-        Ok(Arc::new(key))
     }
 }

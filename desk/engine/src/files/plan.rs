@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use client::ReferenceForms;
+use client::{ReferenceForms, visible_text};
 use ledger::{EventKind, Leg, Party, SettlementReference};
 use proto::Problem;
 use serde::Deserialize;
@@ -168,7 +168,7 @@ impl Planner {
                 let sentence = match proposal {
                     ProposalName::Terms(terms) => format!("{name} {verb} the proposal with terms {terms}"),
                     ProposalName::Reference(of, it) => {
-                        format!("{name} {verb} proposal {it} of {}", book.party_text(&of))
+                        format!("{name} {verb} proposal {} of {}", visible_text(it.as_str()), book.party_text(&of))
                     }
                 };
                 return Ok(LinePlan {

@@ -56,3 +56,28 @@ pub(super) fn add_second_rows(connection: &Connection) -> Result<()> {
     }
     transaction.commit()
 }
+
+#[cfg(test)]
+mod tests {
+    #![expect(clippy::unwrap_used, reason = "tests")]
+
+    use super::super::tables::TABLES_1;
+    use crate::disk::DeskDisk;
+    use crate::journal::Journal;
+
+    #[tokio::test]
+    async fn a_journal_of_format_1_is_searched_by_plain_forms() {
+        let (disk, path) = (crate::MemoryDisk::default(), std::path::Path::new("journal.sqlite"));
+        let party = client::Key::from_seed([1; 32]).party();
+        let old = format!(
+            "{TABLES_1} PRAGMA user_version = 1;
+             INSERT INTO given VALUES ('INV-2\u{a0}', x'{party}', 1), ('A  B', x'{party}', 2), ('C', x'{party}', 3);
+             INSERT INTO forgotten VALUES ('Mu\u{308}ller', x'{party}', x'{party}');"
+        );
+        disk.open_database(path).unwrap().lock().unwrap().execute_batch(&old).unwrap();
+        let journal = Journal::open(&disk, path, None).unwrap();
+        for plain in ["INV-2", "A B", "C", "Müller"] {
+            assert_eq!(journal.users_of(plain.parse().unwrap()).await.unwrap(), [party], "{plain}");
+        }
+    }
+}

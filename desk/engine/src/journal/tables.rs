@@ -21,7 +21,7 @@ use crate::record::SettlementRecord;
 const FORMAT: i64 = 2;
 
 /// The tables of format 1.
-const TABLES_1: &str = "
+pub(super) const TABLES_1: &str = "
     -- each event with the settlement after it; `status` is null once a later event has followed
     CREATE TABLE events (position INTEGER PRIMARY KEY, terms BLOB, status TEXT, time INTEGER NOT NULL, record BLOB NOT NULL);
     CREATE INDEX events_by_terms ON events (terms) WHERE terms IS NOT NULL;

@@ -6,9 +6,12 @@ use std::process::ExitCode;
 
 use anyhow::{bail, ensure};
 use clap::Args;
-use client::{InvalidProof, ProvedTransaction, SettlementProof, TransactionProof, TrustedNodes};
+use client::{
+    InvalidProof, ProvedTransaction, ReferenceForms, SettlementProof, TransactionProof, TrustedNodes, look_alike,
+    quoted_text,
+};
 use ledger::receipt::ReceiptFault;
-use ledger::{ClusterId, Party, SettlementEvent, SettlementReference};
+use ledger::{ClusterId, Party, SettlementEvent};
 use serde_json::{Value, json};
 
 use super::{NodeTrustArguments, proved, read};
@@ -31,7 +34,7 @@ pub(crate) struct SettlementProofArguments {
     file: PathBuf,
     /// Show only the settlement with this reference; a transaction may carry hundreds
     #[arg(long, allow_hyphen_values = true)]
-    reference: Option<SettlementReference>,
+    reference: Option<ReferenceForms>,
     #[command(flatten)]
     trust: NodeTrustArguments,
     /// Key of a prover that you trust; repeat for several. Without one, only the receipts are checked
@@ -112,11 +115,12 @@ fn checked(arguments: &SettlementProofArguments) -> anyhow::Result<Vec<CheckedTr
 }
 
 /// Keeps the events that give this reference, and all others of the same terms.
-fn keep_only(reference: &SettlementReference, transactions: &mut [CheckedTransaction]) -> anyhow::Result<()> {
-    let gives = |event: &SettlementEvent| event.references.iter().any(|(_, given)| given == reference);
+fn keep_only(reference: &ReferenceForms, transactions: &mut [CheckedTransaction]) -> anyhow::Result<()> {
+    let written = reference.as_written().as_str();
+    let gives = |event: &SettlementEvent| event.references.iter().any(|(_, given)| look_alike(given.as_str(), written));
     let events = transactions.iter().flat_map(|transaction| &transaction.events);
     let terms: BTreeSet<_> = events.filter(|event| gives(event)).map(|event| event.terms).collect();
-    ensure!(!terms.is_empty(), "the proof has no settlement with the reference {:?}", reference.as_str());
+    ensure!(!terms.is_empty(), "the proof has no settlement with the reference {}", quoted_text(written));
     for transaction in transactions {
         transaction.events.retain(|event| gives(event) || event.terms.is_some() && terms.contains(&event.terms));
     }

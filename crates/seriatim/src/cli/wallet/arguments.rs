@@ -4,9 +4,9 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::{Args, Subcommand};
-use client::DecimalAmount;
+use client::{DecimalAmount, ReferenceForms};
 use ledger::note::{AssetName, DECIMALS_MAX};
-use ledger::{SettlementReference, Symbol, TermsId, TransactionId};
+use ledger::{Symbol, TermsId, TransactionId};
 
 use super::settle;
 use crate::cli::endpoints::NamedEndpoints;
@@ -53,9 +53,9 @@ pub(super) struct PartyFormat {
 
 #[derive(Debug, Clone, Args)]
 pub(super) struct ReferenceOption {
-    /// This party's own name for it, up to 140 bytes. It is public, and a second use is rejected
+    /// This party's own name for it, up to 140 bytes. It is public, and a second use is rejected, also of one that looks the same
     #[arg(long)]
-    pub(super) reference: Option<SettlementReference>,
+    pub(super) reference: Option<ReferenceForms>,
 }
 
 #[derive(Debug, Subcommand)]
@@ -170,7 +170,7 @@ pub(super) enum WalletCommand {
     /// Print the payment or the terms with a reference
     Find {
         /// The reference
-        reference: SettlementReference,
+        reference: ReferenceForms,
         /// The party whose reference it is [default: this party]
         #[arg(long, value_name = "PARTY")]
         of: Option<String>,

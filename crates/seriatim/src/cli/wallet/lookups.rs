@@ -4,9 +4,9 @@ use std::path::Path;
 use std::process::ExitCode;
 
 use anyhow::Context;
-use client::{AddressBook, Client, Consistency, TermsStatus};
+use client::{AddressBook, Client, Consistency, ReferenceForms, TermsStatus, visible_text};
 use ledger::identifier::canonical_bytes;
-use ledger::{Party, SettlementReference, TermsId, TransactionId};
+use ledger::{Party, TermsId, TransactionId};
 use proto::Problem;
 use serde_json::json;
 
@@ -30,11 +30,17 @@ pub(super) async fn find(
     client: &Client,
     book: &AddressBook,
     party: &Party,
-    reference: &SettlementReference,
+    reference: &ReferenceForms,
     as_json: bool,
 ) -> anyhow::Result<ExitCode> {
-    let found = client.find_reference(party, reference, Consistency::Linearizable).await?;
-    let (event, head) = found.ok_or_else(|| Problem::not_found("settlement with the reference", reference.as_str()))?;
+    let mut found = None;
+    for form in reference.all() {
+        if found.is_none() {
+            found = client.find_reference(party, form, Consistency::Linearizable).await?;
+        }
+    }
+    let written = visible_text(reference.as_written().as_str());
+    let (event, head) = found.ok_or_else(|| Problem::not_found("settlement with the reference", written))?;
     let status = match &event.terms {
         Some(terms) => client.terms_status(terms, Consistency::Linearizable).await?.parts().0,
         None => "settled",

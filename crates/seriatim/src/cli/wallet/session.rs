@@ -46,8 +46,8 @@ impl WalletSession {
                 let account = self.account().await?;
                 if let Some(known) = self.client.description(&account.asset(symbol), Consistency::Linearizable).await? {
                     bail!(
-                        "{symbol} is described for ever as {:?} with {} decimals",
-                        known.name.as_str(),
+                        "{symbol} is described for ever as {} with {} decimals",
+                        client::quoted_text(known.name.as_str()),
                         known.decimals
                     );
                 }
@@ -103,12 +103,15 @@ impl WalletSession {
     /// The account for an operation with a reference. A used one is named before the funds are looked at, which it may have spent.
     async fn account_with(&self, given: ReferenceOption) -> anyhow::Result<Account> {
         let Some(reference) = given.reference else { return self.account().await };
-        if let Some((event, _)) =
-            self.client.find_reference(&self.key.party(), &reference, Consistency::Linearizable).await?
-        {
-            return Err(ledger::Rejection::NoteRepeated { note: 0, winner: event.transaction }.into());
+        for form in reference.all() {
+            if let Some((event, _)) =
+                self.client.find_reference(&self.key.party(), form, Consistency::Linearizable).await?
+            {
+                return Err(ledger::Rejection::NoteRepeated { note: 0, winner: event.transaction }.into());
+            }
         }
-        Ok(self.account().await?.with_reference(reference))
+        let new = reference.for_new().map_err(|fault| anyhow::anyhow!("the reference {fault}"))?;
+        Ok(self.account().await?.with_reference(new.clone()))
     }
 
     /// Reads `SYMBOL@ISSUER`, a symbol of the address book, or else the symbol of an asset that this party issues.
@@ -203,7 +206,7 @@ impl WalletSession {
         let leg = |payer, receiver, (asset, quantity)| Leg { payer, receiver, asset, quantity };
         let legs = vec![leg(account.party(), with, paid), leg(with, account.party(), wanted)];
         let terms = match &given.reference {
-            Some(reference) => Terms::referenced(legs, &account.party(), reference),
+            Some(reference) => Terms::referenced(legs, &account.party(), reference.plain()),
             None => Terms { legs, nonce: self.client.nonce() },
         };
         let expires_in = u64::try_from(expires_in.as_millis()).unwrap_or(u64::MAX);

@@ -15,8 +15,8 @@ use bytes::{Bytes, BytesMut};
 use clap::Args;
 use client::{AddressBook, Client, Consistency, Key, Signer};
 use desk_engine::{
-    DateOrder, DecimalMark, DeskFault, Engine, EngineOptions, FileFault, FileOptions, FileQuestion, FileRun, KeyOwner,
-    KeyService, LineReport, LineStatus, LocalDisk, SpooledFile, StrategyChoice,
+    DateOrder, DecimalMark, DeskFault, Engine, EngineOptions, FileFault, FileOptions, FileQuestion, FileRun, KeyFolder,
+    KeyOwner, KeyService, LineReport, LineStatus, LocalDisk, SpooledFile, StrategyChoice,
 };
 use futures::{StreamExt, stream};
 use tokio::io::AsyncReadExt;
@@ -88,6 +88,7 @@ pub(super) async fn run(wallet: SettlingWallet, arguments: SettleArguments) -> a
         Err(DeskFault::InUse(_)) => bail!("another file is being settled with this key: wait for its end"),
         opened => opened?,
     };
+    engine.names().warnings().iter().for_each(|warning| eprintln!("warning: {}", warning.text));
     let settled = async {
         let file = engine
             .spool()
@@ -95,7 +96,7 @@ pub(super) async fn run(wallet: SettlingWallet, arguments: SettleArguments) -> a
             .await
             .with_context(|| format!("reading {}", arguments.file.display()))?;
         engine.until_started().await;
-        let run = begin(&engine, &file, &arguments, wallet.json).await?;
+        let run = begin(&engine, &file, &arguments, &wallet).await?;
         tokio::select! {
             () = asked_to_stop(false) => exit_interrupted(arguments.dry_run),
             ended = report(run, &arguments, wallet.json) => ended,
@@ -169,7 +170,7 @@ fn engine_options(wallet: &SettlingWallet, new_journal: bool) -> anyhow::Result<
     let data_dir = PathBuf::from(data_dir);
     // the party keeps its name in the address book; else it is named after its key's file, if that name is free
     let (book, party) = (AddressBook::load(&wallet.address_book)?, wallet.key.party());
-    let stem = wallet.key_file.file_stem().and_then(|stem| AddressBook::valid_name(&stem.to_string_lossy()).ok());
+    let stem = wallet.key_file.file_stem().and_then(|stem| KeyFolder::name_of(&stem.to_string_lossy()).ok());
     let name = book.name_of(&party).map(str::to_owned).or(stem.filter(|stem| book.party(stem).is_err()));
     let name = name.unwrap_or_else(|| format!("key-{party}").chars().take("key-".len() + 16).collect());
     Ok(EngineOptions {
@@ -204,10 +205,11 @@ async fn begin(
     engine: &Engine,
     file: &SpooledFile,
     arguments: &SettleArguments,
-    json: bool,
+    wallet: &SettlingWallet,
 ) -> anyhow::Result<FileRun> {
+    let json = wallet.json;
     let SettleArguments { dry_run, decimal_mark, date_order, .. } = *arguments;
-    let mut options = FileOptions { dry_run, party: None, decimal_mark, date_order };
+    let mut options = FileOptions { dry_run, party: Some(wallet.key.party().address()), decimal_mark, date_order };
     let may_ask = !is_standard_stream(&arguments.file) && io::stdin().is_terminal() && io::stderr().is_terminal();
     loop {
         let questions = match engine.files().run(Arc::new(KeyOwner), file.clone(), options.clone()).await {
@@ -300,7 +302,7 @@ fn line_text(report: LineReport, json: bool) -> anyhow::Result<String> {
     let number = report.error.as_ref().map(|error| format!(" [{} {}]", error.code(), error.name()));
     let text = format!("line {line:<6} {status:<10}  {reference}  {}{}", report.detail(), number.unwrap_or_default());
     // the file's own characters must not steer the terminal
-    Ok(text.replace(char::is_control, " ") + "\n")
+    Ok(client::visible_text(&text.replace(char::is_control, " ")).into_owned() + "\n")
 }
 
 fn summary(counts: &BTreeMap<LineStatus, u64>, dry_run: bool) -> String {

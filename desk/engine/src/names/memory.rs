@@ -1,0 +1,92 @@
+//! Which party each name has stood for, so that none changes it silently. It is a file of its own, and outlives the journal.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt;
+use std::str::FromStr;
+
+use client::AddressBook;
+use ledger::{Party, Symbol};
+
+const HEADING: &str = "# What each name has stood for at this desk. To let it forget one, stop it and delete the line.";
+
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub(super) struct NameMemory {
+    /// By [`AddressBook::name_key`].
+    names: BTreeMap<String, RememberedName>,
+    pub(super) issuers: BTreeMap<Symbol, Party>,
+    /// Parties whose keys were gone before the desk began to remember names. Any name may have been theirs.
+    pub(super) lost: BTreeSet<Party>,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) struct RememberedName {
+    pub(super) name: String,
+    pub(super) party: Party,
+    /// Whether it is the name of a key.
+    pub(super) is_own: bool,
+}
+
+impl NameMemory {
+    pub(super) fn of(&self, name: &str) -> Option<&RememberedName> {
+        let key = AddressBook::name_key(name).ok()?;
+        let other_bic = || {
+            let other = key.strip_suffix("xxx").map_or_else(|| format!("{key}xxx"), str::to_owned);
+            self.names.get(&other).filter(|known| AddressBook::is_same_name(&known.name, name))
+        };
+        self.names.get(&key).or_else(other_bic)
+    }
+
+    pub(super) fn own(&self) -> impl Iterator<Item = &RememberedName> {
+        self.names.values().filter(|known| known.is_own)
+    }
+
+    pub(super) fn remember(&mut self, known: RememberedName) {
+        if let Ok(key) = AddressBook::name_key(&known.name) {
+            self.names.insert(key, known);
+        }
+    }
+
+    fn read_line(&mut self, line: &str) -> Option<()> {
+        let mut words = line.splitn(3, ' ');
+        match (words.next()?, words.next()?.parse().ok()?, words.next()) {
+            (kind @ ("key" | "name"), party, Some(name)) => {
+                self.remember(RememberedName {
+                    name: AddressBook::valid_name(name).ok()?,
+                    party,
+                    is_own: kind == "key",
+                });
+            }
+            ("issuer", party, Some(symbol)) => _ = self.issuers.insert(symbol.parse().ok()?, party),
+            ("lost", party, None) => _ = self.lost.insert(party),
+            _ => return None,
+        }
+        Some(())
+    }
+}
+
+impl FromStr for NameMemory {
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<Self, String> {
+        let mut memory = Self::default();
+        for (number, line) in (1..).zip(text.trim_start_matches('\u{feff}').lines().map(str::trim)) {
+            if !line.is_empty() && !line.starts_with('#') && memory.read_line(line).is_none() {
+                return Err(format!(
+                    "line {number} is damaged: restore the file, or delete the line to forget its name"
+                ));
+            }
+        }
+        Ok(memory)
+    }
+}
+
+impl fmt::Display for NameMemory {
+    fn fmt(&self, file: &mut fmt::Formatter<'_>) -> fmt::Result {
+        writeln!(file, "{HEADING}")?;
+        for RememberedName { name, party, is_own } in self.names.values() {
+            writeln!(file, "{} {} {name}", if *is_own { "key" } else { "name" }, party.address())?;
+        }
+        self.issuers.iter().try_for_each(|(symbol, issuer)| writeln!(file, "issuer {} {symbol}", issuer.address()))?;
+        self.lost.iter().try_for_each(|party| writeln!(file, "lost {}", party.address()))
+    }
+}

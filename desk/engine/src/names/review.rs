@@ -1,0 +1,175 @@
+//! Compares keys and address book with what the desk remembers, and decides what each name stands for.
+//!
+//! | Since the last time | The name stands for |
+//! |---|---|
+//! | its key is missing, or is another one | the old party, for which the desk cannot act |
+//! | its key has another name | nobody, unless the address book has it |
+//! | the address book gives it another party | the new party: somebody has written that down |
+//!
+//! Each of these gives a warning.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::io;
+
+use client::{AddressBook, quoted_text};
+use ledger::{Party, Symbol};
+
+use super::memory::{NameMemory, RememberedName};
+
+/// What to do about a name that the desk holds to its old party.
+pub(super) const HOW_TO_CHANGE: &str =
+    "If the name is to stand for another party, write that party's address under the name in the address book";
+
+/// Something about names that a person should look at.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct NameWarning {
+    /// What it is about.
+    pub subject: WarningSubject,
+    /// What has happened, and what to do.
+    pub text: String,
+}
+
+/// What a warning is about.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum WarningSubject {
+    /// A name of a party.
+    Name(String),
+    /// The issuer that a symbol alone stands for.
+    Symbol(Symbol),
+    /// A party whose key is missing, and whose name the desk does not know.
+    Party(Party),
+}
+
+/// What is there now.
+pub(super) struct NameSources<'a> {
+    /// The parties of the keys, by name.
+    pub(super) keys: &'a BTreeMap<String, Party>,
+    /// The parties that are known to sign elsewhere.
+    pub(super) elsewhere: &'a BTreeSet<Party>,
+    /// Adds the file of the address book to a book.
+    pub(super) read: &'a dyn Fn(AddressBook) -> io::Result<AddressBook>,
+}
+
+#[derive(Debug)]
+pub(super) struct NameReview {
+    pub(super) book: AddressBook,
+    pub(super) memory: NameMemory,
+    /// What has changed since the memory before.
+    pub(super) changes: Vec<NameWarning>,
+    /// What is wrong until somebody acts.
+    pub(super) troubles: Vec<NameWarning>,
+}
+
+impl NameSources<'_> {
+    pub(super) fn review(&self, before: &NameMemory) -> Result<NameReview, String> {
+        let held: BTreeSet<Party> = self.keys.values().copied().collect();
+        let book = self.book(before, &held)?;
+        let (memory, changes) = self.remember(before, &book, &held);
+        if memory.lost.is_empty() && !before.lost.is_empty() {
+            // keys that were held back get their names now
+            return self.review(&memory).map(|again| NameReview { changes, ..again });
+        }
+        let troubles = self.troubles(&memory, &book, &held);
+        Ok(NameReview { book, memory, changes, troubles })
+    }
+
+    fn book(&self, memory: &NameMemory, held: &BTreeSet<Party>) -> Result<AddressBook, String> {
+        let mut trusted = AddressBook::default();
+        for (name, party) in self.keys {
+            if memory.of(name).map_or(memory.lost.is_empty(), |known| known.party == *party) {
+                trusted.name_party(name, *party).map_err(|fault| format!("a key's name: {fault}"))?;
+            }
+        }
+        let with_missing = |mut book: AddressBook| {
+            for known in memory.own().filter(|known| !held.contains(&known.party)) {
+                // an entry of the file goes first
+                drop(book.name_party(&known.name, known.party));
+            }
+            book
+        };
+        // an asset in the file may name an issuer whose key is missing
+        let read = (self.read)(trusted.clone()).or_else(|fault| (self.read)(with_missing(trusted)).or(Err(fault)));
+        read.map(with_missing).map_err(|fault| match (self.read)(AddressBook::default()) {
+            Ok(_) => format!(
+                "{fault}, the party of the key with that name. Put the right key there, or correct or delete the entry"
+            ),
+            Err(_) => fault.to_string(),
+        })
+    }
+
+    fn remember(
+        &self,
+        before: &NameMemory,
+        book: &AddressBook,
+        held: &BTreeSet<Party>,
+    ) -> (NameMemory, Vec<NameWarning>) {
+        let (mut memory, mut changes) = (before.clone(), Vec::new());
+        let with_key: BTreeSet<(&str, Party)> =
+            self.keys.iter().filter_map(|(name, party)| book.entry(name).filter(|entry| entry.1 == *party)).collect();
+        for known in before.own().filter(|known| held.contains(&known.party)) {
+            if book.entry(&known.name).is_none_or(|entry| !with_key.contains(&entry)) {
+                let now = self.keys.iter().find(|(_, party)| **party == known.party).map_or("", |(name, _)| name);
+                changes.push(about(&known.name, format!("its key is now called {}", quoted_text(now))));
+                memory.remember(RememberedName { is_own: false, ..known.clone() });
+            }
+        }
+        for (name, party) in book.parties() {
+            let known = before.of(name);
+            if let Some(old) = known.map(|known| known.party).filter(|old| *old != party) {
+                changes.push(about(name, moved("party", old, party)));
+            }
+            let was_own =
+                known.is_some_and(|known| known.is_own && known.party == party) || before.lost.contains(&party);
+            let is_missing = was_own && !held.contains(&party) && !self.elsewhere.contains(&party);
+            let is_own = is_missing || with_key.contains(&(name, party));
+            memory.remember(RememberedName { name: name.to_owned(), party, is_own });
+        }
+        for asset in book.assets() {
+            if let Some(old) = memory.issuers.insert(asset.symbol, asset.issuer).filter(|old| *old != asset.issuer) {
+                let text = format!("{}: {}", asset.symbol, moved("issuer", old, asset.issuer));
+                changes.push(NameWarning { subject: WarningSubject::Symbol(asset.symbol), text });
+            }
+        }
+        memory
+            .lost
+            .retain(|lost| !held.contains(lost) && !self.elsewhere.contains(lost) && book.name_of(lost).is_none());
+        (memory, changes)
+    }
+
+    fn troubles(&self, memory: &NameMemory, book: &AddressBook, held: &BTreeSet<Party>) -> Vec<NameWarning> {
+        let mut troubles = Vec::new();
+        for (name, party) in self.keys.iter().filter(|(name, party)| book.party(name) != Ok(**party)) {
+            let meant = memory.of(name).map_or_else(
+                || "may have stood for a party whose key is missing".to_owned(),
+                |known| format!("has stood for {}", known.party.address()),
+            );
+            let why = format!("its key is that of {}, but the name {meant}", party.address());
+            troubles.push(about(name, format!("{why}. Put the right key back and restart the desk. {HOW_TO_CHANGE}")));
+        }
+        let is_replaced = |name: &str| self.keys.keys().any(|key| AddressBook::is_same_name(key, name));
+        for known in memory.own().filter(|known| !held.contains(&known.party) && !is_replaced(&known.name)) {
+            let why = format!("its key is missing, so the desk cannot act for {}", known.party.address());
+            let advice = "Put the key back, or correct --keys, and restart the desk. If the party now signs elsewhere, follow it; if it is \
+                          retired, stop the desk and delete its line in names.txt";
+            troubles.push(about(&known.name, format!("{why}. {advice}. {HOW_TO_CHANGE}")));
+        }
+        troubles.extend(memory.lost.iter().map(|lost| NameWarning {
+            subject: WarningSubject::Party(*lost),
+            text: format!(
+                "the key of {} is missing, and the desk does not know its name. Put the key back, or correct --keys, and \
+                 restart the desk; or give this address its name in the address book",
+                lost.address()
+            ),
+        }));
+        troubles
+    }
+}
+
+fn about(name: &str, text: String) -> NameWarning {
+    NameWarning { subject: WarningSubject::Name(name.to_owned()), text: format!("{}: {text}", quoted_text(name)) }
+}
+
+fn moved(what: &str, old: Party, new: Party) -> String {
+    let (old, new) = (old.address(), new.address());
+    format!("the address book has changed its {what} from {old} to {new}. If that is not meant, change it back")
+}

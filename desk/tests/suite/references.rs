@@ -1,0 +1,117 @@
+//! What people cannot tell apart is one reference, and what is stored is shown as it is.
+
+use std::path::Path;
+
+use client::testkit::LocalLedger;
+use client::{Account, Key};
+use ledger::{AssetType, Leg, Quantity, Terms};
+use serde_json::{Value, json};
+
+use crate::fixture::{TestDesk, accept, answer, pay, propose, texts, with_desk};
+
+const TURNED: &str = "INV-\u{202e}1234-X";
+
+/// Alice with the SDK, which stores any reference that the ledger takes. So did earlier releases.
+async fn alice(ledger: &LocalLedger, folder: &Path, reference: &str) -> (Account, [Leg; 2]) {
+    let [alice, bob] = ["alice", "bob"].map(|name| Key::load(&folder.join(format!("keys/{name}.key"))).unwrap());
+    let leg = |payer: &Key, receiver: &Key, symbol: &str, units| Leg {
+        payer: payer.party(),
+        receiver: receiver.party(),
+        asset: AssetType { issuer: payer.party(), symbol: symbol.parse().unwrap() },
+        quantity: Quantity::new(units),
+    };
+    let legs = [leg(&alice, &bob, "USD", 10_050), leg(&bob, &alice, "BOND", 5)];
+    (
+        Account::open(&ledger.client(), alice).await.unwrap().with_reference(reference.parse().unwrap()),
+        legs,
+    )
+}
+
+async fn store_payment(ledger: &LocalLedger, folder: &Path, reference: &str) {
+    let (account, [leg, _]) = alice(ledger, folder, reference).await;
+    assert!(account.transfer(leg.receiver, leg.asset, leg.quantity).await.unwrap().is_committed());
+}
+
+async fn store_proposal(ledger: &LocalLedger, folder: &Path, reference: &str) {
+    let (account, legs) = alice(ledger, folder, reference).await;
+    let terms = Terms::referenced(legs.into(), &account.party(), &reference.parse().unwrap());
+    assert!(account.propose(&terms, ledger.client().now().plus_millis(600_000)).await.unwrap().0.is_committed());
+}
+
+fn escaped(text: &str) -> String {
+    text.bytes().map(|byte| format!("%{byte:02X}")).collect()
+}
+
+async fn found(desk: &TestDesk, reference: &str) -> Value {
+    desk.get(&format!("settlements/{}", escaped(reference))).await
+}
+
+#[test]
+fn all_spellings_of_a_reference_settle_once_at_any_desk() {
+    with_desk(async |desk, ledger, folder| {
+        let second = TestDesk::open(ledger, folder, "second").await;
+        let spellings = ["Mu\u{308}ller\u{2013}2\u{a0}", "Müller-2", "\u{feff}\u{41c}ül\u{ad}ler-２"];
+        let first = desk.settle(pay(spellings[0], "1.00 USD")).await;
+        assert_eq!(first["reference"], "Müller-2");
+        for spelling in spellings {
+            assert_eq!(second.settle(pay(spelling, "1.00 USD")).await["transaction"], first["transaction"]);
+            assert_eq!(desk.refusal(pay(spelling, "2.00 USD")).await, 419);
+            assert_eq!(desk.post("prepare", pay(spelling, "1.00 USD")).await["code"], 419);
+            assert_eq!(found(&desk, spelling).await["transaction"], first["transaction"]);
+            let page = desk.get(&format!("settlements?reference={}", escaped(spelling))).await;
+            assert_eq!(texts(&page["settlements"], "/reference"), ["Müller-2"]);
+        }
+        let rows =
+            [spellings[0], "N\u{200b}-1", "N\u{2011}1"].map(|it| format!("pay,{it},alice,bob,1.00 USD\n")).concat();
+        let file = format!("action,reference,party,counterparty,deliver\n{rows}");
+        answer(desk.send("POST", "files", &[], file).await).await;
+        assert_eq!(desk.free("alice").await, ["998.00 USD"]);
+
+        let refused = desk.post("settlements", pay(TURNED, "1.00 USD")).await;
+        assert!(refused["code"] == 307 && refused["detail"].as_str().unwrap().contains("U+202E"), "{refused}");
+        desk.settle(propose("T\u{2013}1")).await;
+        assert_eq!(desk.settle(accept("\u{422}-1\u{200b}")).await["status"], "settled");
+    });
+}
+
+#[test]
+fn what_is_stored_in_another_form_does_not_settle_again() {
+    with_desk(async |desk, ledger, folder| {
+        for stored in ["INV-2\u{a0}", TURNED] {
+            store_payment(ledger, folder, stored).await;
+            assert_eq!(desk.settle(pay(stored, "100.50 USD")).await["reference"], stored);
+            assert_eq!(found(&desk, stored).await["reference"], stored);
+        }
+        for alike in ["INV-2", "INV\u{2010}2"] {
+            assert_eq!(desk.settle(pay(alike, "100.50 USD")).await["reference"], "INV-2\u{a0}");
+            assert_eq!(desk.refusal(pay(alike, "1.00 USD")).await, 419);
+            assert_eq!(found(&desk, alike).await["reference"], "INV-2\u{a0}");
+        }
+        // both forms may be stored, and then each finds its own
+        store_payment(ledger, folder, "INV-2").await;
+        store_payment(ledger, folder, "last\u{a0}").await;
+        found(&desk, "last").await;
+        for stored in ["INV-2", "INV-2\u{a0}"] {
+            assert_eq!(desk.settle(pay(stored, "100.50 USD")).await["reference"], stored);
+        }
+        assert_eq!(desk.free("alice").await, ["598.00 USD"]);
+    });
+}
+
+#[test]
+fn a_proposal_that_is_stored_in_another_form_can_be_answered() {
+    with_desk(async |desk, ledger, folder| {
+        for (stored, written) in [(TURNED, TURNED), ("T-1\u{a0}", "T-1"), ("T\u{2013}2", "T\u{2013}2")] {
+            store_proposal(ledger, folder, stored).await;
+            assert_eq!(found(&desk, stored).await["status"], "open");
+            let settled = desk.settle(accept(written)).await;
+            assert_eq!(settled["status"], "settled");
+            assert_eq!(desk.settle(accept(written)).await["transaction"], settled["transaction"]);
+        }
+        store_proposal(ledger, folder, "W\u{202e}1").await;
+        let withdraw = json!({ "action": "withdraw", "party": "alice", "reference": "W\u{202e}1" });
+        assert_eq!(desk.settle(withdraw).await["status"], "withdrawn");
+        let again = desk.post("settlements", pay("W\u{202e}1", "1.00 USD")).await;
+        assert!(again["code"] == 419 && !again["detail"].as_str().unwrap().contains('\u{202e}'), "{again}");
+    });
+}
