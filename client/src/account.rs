@@ -21,7 +21,7 @@ use crate::builder::TransactionBuilder;
 use crate::client::Client;
 use crate::key::Key;
 use crate::legs::{needs_of, open_legs};
-use crate::outcome::{Outcome, lost_input};
+use crate::outcome::{Outcome, REBUILDS_MAX, lost_input};
 use crate::outputs::allocations_of;
 use crate::prepared::SignatureFault;
 use crate::wallet::{Claim, Shortage, Wallet, WalletOptions};
@@ -337,8 +337,9 @@ impl Account {
         self.run_observed(needs, &mut None, build).await
     }
 
-    /// Claims inputs, builds, signs and submits. Starts again with other inputs if another transaction spent one of them, and
-    /// once with a later expiry if this clock was behind. At the client's deadline, returns the last rejection.
+    /// Claims inputs, builds, signs and submits. Starts again with other inputs if another transaction spent one of them,
+    /// once with a later expiry if this clock was behind, and with an earlier one if the ledger's limit was shortened.
+    /// At the client's deadline, returns the last rejection.
     async fn run_observed(
         &self,
         needs: Needs<'_>,
@@ -346,6 +347,7 @@ impl Account {
         build: impl Fn(&mut TransactionBuilder, &[LiveOutput]),
     ) -> Result<Outcome, AccountFault> {
         let deadline = self.client.deadline();
+        let mut refusals = 0;
         for rebuilds in 0.. {
             let claims = match self.claim(&needs) {
                 Err(AccountFault::Shortage(Shortage::Fragmented { .. })) if Instant::now() < deadline => {
@@ -372,9 +374,11 @@ impl Account {
             }
             let lost_race = matches!(needs, Needs::Funds(_)) && lost_race(&outcome, &inputs);
             let was_late = rebuilds == 0 && matches!(outcome.rejection(), Some(Rejection::Expired { .. }));
+            refusals += u32::from(outcome.is_valid_for_too_long());
+            let was_too_long = outcome.is_valid_for_too_long() && refusals <= REBUILDS_MAX;
             // accounts that compete for one position succeed sooner if they do not all retry at the same time
             let pause = if lost_race { self.client.jittered_pause(rebuilds) } else { Duration::ZERO };
-            if !(lost_race || was_late) || Instant::now() + pause >= deadline {
+            if !(lost_race || was_late || was_too_long) || Instant::now() + pause >= deadline {
                 return Ok(outcome);
             }
             sleep(pause).await;

@@ -128,6 +128,14 @@ pub trait LedgerApi: Send + Sync + Debug + 'static {
         unsupported()
     }
 
+    /// The description of an asset, and whether the asset was used before.
+    fn get_asset_status(
+        &self,
+        _request: wire::GetAssetRequest,
+    ) -> BoxFuture<'static, Result<wire::AssetStatus, Problem>> {
+        unsupported()
+    }
+
     /// Batches with everything that nodes keep about them.
     fn watch_evidence(
         &self,

@@ -60,6 +60,12 @@ impl TransactionBuilder {
         &self.context
     }
 
+    /// Puts the same content into another envelope, which makes it another transaction.
+    pub const fn renew(&mut self, context: Context) -> &mut Self {
+        self.context = context;
+        self
+    }
+
     /// Requires the signature of a party that would not have to sign otherwise.
     pub fn signer(&mut self, party: Party) -> &mut Self {
         self.signers.insert(party);

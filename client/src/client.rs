@@ -1,6 +1,7 @@
 //! The client: one set of calls over several endpoints. Each call has a deadline, and is retried where that is safe.
 
 mod attempts;
+mod cluster;
 mod events;
 mod leader;
 mod probes;
@@ -15,11 +16,10 @@ use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::time::Duration;
 
 use ledger::{ClusterId, Rejection};
-use proto::convert::{Cluster, ConversionFault};
-use proto::{Problem, ProblemKind, wire};
-use seams::{Clock, Entropy, OsEntropy, SystemClock, compiled_once, next_u64};
+use proto::convert::ConversionFault;
+use proto::{Problem, ProblemKind};
+use seams::{Clock, Entropy, OsEntropy, SystemClock, next_u64};
 use tls::Identity;
-use tokio::sync::OnceCell;
 use tokio::time::Instant;
 
 use crate::api::LedgerApi;
@@ -31,6 +31,7 @@ use crate::outcome::Outcome;
 use crate::retry::{Budget, RetryPolicy};
 use crate::route::ConfigurationFault;
 
+use cluster::ClusterCache;
 pub use probes::NodeProbe;
 pub use proofs::Numbered;
 pub use reads::{ConsistencyProof, Watch};
@@ -69,7 +70,7 @@ struct ClientInner {
     budget: Budget,
     deadline: Duration,
     validity: Duration,
-    cluster: OnceCell<Arc<Cluster>>,
+    cluster: Arc<ClusterCache>,
     /// How long calls keep trying while no node has ever answered.
     contact: Duration,
     was_answered: AtomicBool,
@@ -239,7 +240,7 @@ impl ClientBuilder {
             validity: self.validity,
             contact: self.contact,
             was_answered: AtomicBool::new(false),
-            cluster: OnceCell::new(),
+            cluster: Arc::default(),
             clock: self.clock,
             log_time: AtomicU64::new(0),
             clock_skew_ms: AtomicU64::new(0),
@@ -284,7 +285,7 @@ impl Client {
             budget: Budget::new(&all.policy),
             deadline,
             validity: all.validity,
-            cluster: OnceCell::new(),
+            cluster: Arc::default(),
             contact: all.contact,
             was_answered: AtomicBool::new(false),
             clock: Arc::clone(&all.clock),
@@ -293,29 +294,6 @@ impl Client {
             entropy: Arc::clone(&all.entropy),
         };
         all.endpoints.clone().map(|endpoint| Self { shared: Arc::new(alone(endpoint)) }).collect()
-    }
-
-    /// The ledger's identity, limits and nodes, cached from the first answer.
-    ///
-    /// # Errors
-    /// If no node answers in time, or they serve another ledger than expected.
-    pub async fn cluster(&self) -> Result<Arc<Cluster>, Problem> {
-        self.shared.cluster.get_or_try_init(|| async { self.fetch_cluster().await.map(Arc::new) }).await.cloned()
-    }
-
-    /// As [`Self::cluster`], but always asks a node, because members and keys change.
-    ///
-    /// # Errors
-    /// If no node answers in time, or they serve another ledger than expected.
-    #[compiled_once]
-    pub async fn fetch_cluster(&self) -> Result<Cluster, Problem> {
-        let attempt = |node: Arc<dyn LedgerApi>| async move {
-            let answer = node.get_cluster(wire::GetClusterRequest {}).await?;
-            self.shared.endpoint_table.check(&answer).map(|()| answer)
-        };
-        let answer = self.call(attempt).await?;
-        self.shared.clock_skew_ms.store(self.clock_skew(answer.log_time_ms), Ordering::Relaxed);
-        Cluster::try_from(&answer).map_err(|fault| invalid_answer(&fault))
     }
 
     /// The envelope of a new transaction: this ledger, a fresh nonce, and the end of its validity.

@@ -186,6 +186,7 @@ impl LedgerApi for GrpcNode {
     unary!(find_reference, FindReferenceRequest, FindReferenceResponse);
     unary!(get_reference, FindReferenceRequest, ReferenceStatus);
     unary!(get_asset, GetAssetRequest, GetAssetResponse);
+    unary!(get_asset_status, GetAssetRequest, AssetStatus);
     streaming!(stub: watch_updates, WatchUpdatesRequest, UpdateStream);
     streaming!(stub: watch_events, WatchEventsRequest, EventStream);
     streaming!(proofs: watch_evidence, WatchEvidenceRequest, EvidenceStream);

@@ -65,6 +65,7 @@ pub use outputs::{allocations_of, outputs_of};
 pub use prepared::{Prepared, SignatureFault, SignedTransaction, expected_outputs, group};
 pub use proof::{InvalidProof, ProvedTransaction, SettlementProof, TransactionProof};
 pub use proto::addressee::{Addressee, LedgerMismatch};
+pub use proto::convert::{AssetStatus, UndescribedUse};
 pub use proto::convert::{
     BatchEvents, Cluster, Consistency, Consumed, Holdings, Member, Proposal, TermsStatus, TransactionStatus, Update,
 };

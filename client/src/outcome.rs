@@ -9,6 +9,11 @@ use proto::convert::Decision;
 
 use crate::prepared::SignedTransaction;
 
+/// The field that a problem names if a transaction is valid for too long.
+pub(crate) const VALID_UNTIL: &str = "valid_until";
+/// How often a transaction that is valid for too long is built again. Once is enough, unless a node that is behind tells the old limit.
+pub(crate) const REBUILDS_MAX: u32 = 3;
+
 /// The outcome of a transaction.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Outcome {
@@ -64,6 +69,14 @@ impl Outcome {
     #[must_use]
     pub const fn is_definite(&self) -> bool {
         !matches!(self, Self::Unknown { .. })
+    }
+
+    /// Whether it was refused because it is valid for longer than the ledger allows. It did not happen, and no copy of it is under
+    /// way. The client asks for the limit again, so a transaction from a new [`crate::Client::context`] can take its place. Never send
+    /// the old bytes after that: the ledger takes them once their expiry is near enough.
+    #[must_use]
+    pub fn is_valid_for_too_long(&self) -> bool {
+        matches!(self, Self::Refused { problem } if problem.violations.iter().any(|violation| violation.field == VALID_UNTIL))
     }
 
     /// The reason, if the transaction was rejected.

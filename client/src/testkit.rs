@@ -178,6 +178,11 @@ impl LocalLedger {
         self.core.state().forget(transaction, expired_by);
     }
 
+    /// Sets how long transactions may be valid, as a short period of history does.
+    pub fn limit_validity(&self, longest: std::time::Duration) {
+        self.core.state().validity_ms_max = u64::try_from(longest.as_millis()).unwrap_or(u64::MAX);
+    }
+
     /// Forgets the updates of batches before `batch`, as pruning does.
     pub fn prune_before(&self, batch: u64) {
         self.core.state().prune_before(batch);

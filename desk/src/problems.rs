@@ -12,6 +12,7 @@ pub(crate) fn http_failure(error: EngineError) -> HttpFailure {
         EngineError::Problem(problem) => (*problem).into(),
         EngineError::Rejected(rejection) => (*rejection).into(),
         EngineError::Insufficient(_)
+        | EngineError::ValidTooLong(_)
         | EngineError::NotSent(_)
         | EngineError::NoKey(_)
         | EngineError::ReferenceTaken(_)

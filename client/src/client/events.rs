@@ -6,7 +6,7 @@ use bytes::Bytes;
 use futures::StreamExt;
 use futures::stream::BoxStream;
 use ledger::{AssetDescription, AssetType, Head, Party, SettlementEvent, SettlementReference};
-use proto::convert::{self, BatchEvents, Consistency};
+use proto::convert::{self, AssetStatus, BatchEvents, Consistency};
 use proto::{Problem, ProblemKind, wire};
 use seams::compiled_once;
 
@@ -31,7 +31,10 @@ impl Client {
         let convert = |message: Result<wire::BatchEvents, Problem>| {
             message.and_then(|batch| BatchEvents::try_from(&batch).map_err(|fault| invalid_answer(&fault)))
         };
-        Ok(stream.map(convert).boxed())
+        let cache = Arc::clone(&self.shared.cluster);
+        let note_head =
+            move |batch: &Result<BatchEvents, Problem>| batch.iter().for_each(|it| cache.note_head(&it.head));
+        Ok(stream.map(convert).inspect(note_head).boxed())
     }
 
     /// The event to which a party has given this reference, and the head after its batch. `None` if the party has not used the
@@ -61,6 +64,21 @@ impl Client {
                 let other = || Problem::new(ProblemKind::DoubtfulAnswer, "the event has another reference");
                 Ok(Some((event.ok_or_else(other)?, head)))
             }
+        };
+        self.call(attempt).await
+    }
+
+    /// What the issuer says about its asset, and whether the asset was used before that.
+    ///
+    /// # Errors
+    /// If no node answers in time, or all are too old to know ([`ProblemKind::Unsupported`]).
+    #[compiled_once]
+    pub async fn asset_status(&self, asset: &AssetType, consistency: Consistency) -> Result<AssetStatus, Problem> {
+        let request =
+            wire::GetAssetRequest { asset: Some(convert::asset_to_wire(asset)), consistency: Some(consistency.into()) };
+        let attempt = |node: Arc<dyn LedgerApi>| {
+            let answer = node.get_asset_status(request.clone());
+            async move { AssetStatus::from_wire(*asset, &answer.await?).map_err(|fault| invalid_answer(&fault)) }
         };
         self.call(attempt).await
     }

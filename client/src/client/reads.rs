@@ -109,7 +109,7 @@ impl Client {
             let answer = node.get_head(request).await?;
             convert::canonical("signed_head", &answer.signed_head).map_err(|fault| invalid_answer(&fault))
         };
-        self.call(attempt).await
+        self.call(attempt).await.inspect(|signed: &SignedHead| self.shared.cluster.note_head(&signed.head))
     }
 
     /// A proof that the log of `new_size` transactions starts with the log of `old_size`.
@@ -281,7 +281,9 @@ impl Client {
         let convert = |message: Result<wire::Update, Problem>| {
             message.and_then(|update| Update::try_from(&update).map_err(|fault| invalid_answer(&fault)))
         };
-        Ok((position, stream.map(convert).boxed()))
+        let cache = Arc::clone(&self.shared.cluster);
+        let note_head = move |update: &Result<Update, Problem>| update.iter().for_each(|it| cache.note_head(&it.head));
+        Ok((position, stream.map(convert).inspect(note_head).boxed()))
     }
 
     /// The newest head without its signatures.

@@ -13,7 +13,7 @@ use tokio::time::Instant;
 
 use super::{Client, invalid_answer};
 use crate::api::LedgerApi;
-use crate::outcome::{Outcome, SignedSubmission, Unresolved};
+use crate::outcome::{Outcome, SignedSubmission, Unresolved, VALID_UNTIL};
 use crate::prepared::SignedTransaction;
 
 impl Client {
@@ -50,7 +50,7 @@ impl Client {
                 return Err(Problem::new(ProblemKind::DoubtfulAnswer, message));
             };
             let result = SubmissionResult::try_from(result).map_err(|fault| invalid_answer(&fault))?;
-            definite(result.answers?, &submission.ids)
+            definite(result.answers?, &submission.ids).inspect_err(|_| self.doubt_limits())
         };
         match self.call_until(deadline, attempt).await {
             Ok(decisions) => outcomes(submission, decisions),
@@ -109,7 +109,7 @@ pub(crate) fn definite(answers: Vec<Answer>, ids: &[TransactionId]) -> Result<Ve
     });
     if let Some(message) = too_early {
         // the same bytes may be ordered later, once the end of their validity is near enough
-        return Err(Problem::bad_request("valid_until", message));
+        return Err(Problem::bad_request(VALID_UNTIL, message));
     }
     match unknown {
         // whatever the node's problem is, the transaction may have happened

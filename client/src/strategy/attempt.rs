@@ -13,7 +13,7 @@ use super::outbox::{Outbox, OutboxFault, PendingDelivery};
 use super::request::{Item, Unsettled};
 use super::scope::StrategyOwner;
 use crate::client::Client;
-use crate::outcome::{Outcome, Unresolved, lost_input};
+use crate::outcome::{Outcome, REBUILDS_MAX, Unresolved, lost_input};
 use crate::outputs::filtered_outputs_of;
 use crate::prepared::{Prepared, SignedTransaction};
 use crate::submitter::Submitter;
@@ -135,16 +135,23 @@ impl TransactionSender {
         }
     }
 
-    /// Builds and sends the transaction, and waits for its outcome.
+    /// Builds and sends the transaction, and waits for its outcome. Builds it again if the ledger's limit of validity was shortened.
     pub(super) async fn execute(self: Arc<Self>, mut draft: Draft) -> (Draft, AttemptResult) {
-        let (signed, body) = match self.build_and_sign(&draft).await {
-            Ok(built) => built,
-            Err(fault) => return (draft, AttemptResult::Failed(fault)),
-        };
-        let (outcome, delivery) = self.send(signed, draft.items.len()).await;
-        draft.delivery = delivery;
-        let result = self.interpret(&draft, &body, outcome);
-        (draft, result)
+        let mut rebuilds = 0;
+        loop {
+            let (signed, body) = match self.build_and_sign(&draft).await {
+                Ok(built) => built,
+                Err(fault) => return (draft, AttemptResult::Failed(fault)),
+            };
+            let (outcome, delivery) = self.send(signed, draft.items.len()).await;
+            if outcome.is_valid_for_too_long() && rebuilds < REBUILDS_MAX {
+                rebuilds += 1;
+                continue;
+            }
+            draft.delivery = delivery;
+            let result = self.interpret(&draft, &body, outcome);
+            return (draft, result);
+        }
     }
 
     async fn build_and_sign(&self, draft: &Draft) -> Result<(SignedTransaction, Body), Unsettled> {

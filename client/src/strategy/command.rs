@@ -21,7 +21,7 @@ use super::request::{Kept, Request, Settled, Settlement, Unsettled};
 use super::{Strategy, StrategyOptions};
 use crate::Key;
 use crate::build_fault::BuildFault;
-use crate::outcome::Outcome;
+use crate::outcome::{Outcome, REBUILDS_MAX};
 use crate::prepared::{Prepared, SignatureFault};
 use crate::wallet::Shortage;
 
@@ -137,7 +137,7 @@ impl CommandWorker {
         if !allocations.is_empty() {
             return Err(Unsettled::Unsupported("settle with allocations: commands draw on positions"));
         }
-        let mut retries = 0;
+        let (mut retries, mut rebuilds) = (0, 0);
         loop {
             let command = match payment {
                 Some(Leg { payer, receiver, asset, quantity }) => {
@@ -146,6 +146,10 @@ impl CommandWorker {
                 None => Command::Settle { terms: terms.clone() },
             };
             let (outcome, delivery) = self.send(command, reference.clone()).await?;
+            if outcome.is_valid_for_too_long() && rebuilds < REBUILDS_MAX {
+                rebuilds += 1;
+                continue;
+            }
             let rejection = match outcome {
                 Outcome::Committed { record, batch } => {
                     let transaction = record.transaction;

@@ -252,8 +252,9 @@ impl Pipeline {
         let tag = result.tag;
         let result = SubmissionResult::try_from(result).map_err(|fault| invalid_answer(&fault));
         let Some(flight) = self.flights.get(tag) else { return };
-        let decided =
-            result.and_then(|result| result.answers).and_then(|answers| definite(answers, &flight.submission.ids));
+        let decided = result
+            .and_then(|result| result.answers)
+            .and_then(|answers| definite(answers, &flight.submission.ids).inspect_err(|_| self.client.doubt_limits()));
         match decided {
             Ok(decisions) => {
                 self.failures = 0;

@@ -373,7 +373,17 @@ impl LedgerApi for LocalNode {
     fn get_asset(&self, request: wire::GetAssetRequest) -> BoxFuture<'static, Result<wire::GetAssetResponse, Problem>> {
         self.answer(|core| {
             core.expect_fresh(request.consistency.as_ref())?;
-            Ok(core.state().descriptions.get(&convert::asset(request.asset.as_ref())?).cloned().into())
+            Ok(core.state().asset_status(&convert::asset(request.asset.as_ref())?).description.into())
+        })
+    }
+
+    fn get_asset_status(
+        &self,
+        request: wire::GetAssetRequest,
+    ) -> BoxFuture<'static, Result<wire::AssetStatus, Problem>> {
+        self.answer(|core| {
+            core.expect_fresh(request.consistency.as_ref())?;
+            Ok(core.state().asset_status(&convert::asset(request.asset.as_ref())?).into())
         })
     }
 
@@ -387,6 +397,7 @@ impl LedgerApi for LocalNode {
                 key: Some(key),
                 http_address: None,
             };
+            let limits = ledger::Limits { validity_ms_max: core.state().validity_ms_max, ..ledger::Limits::V1 };
             Ok(wire::ClusterInfo {
                 cluster: Bytes::copy_from_slice(core.identity.cluster.as_bytes()),
                 cluster_name: core.name.clone(),
@@ -395,7 +406,7 @@ impl LedgerApi for LocalNode {
                 node: 1,
                 leader: 1,
                 members: vec![(&member).into()],
-                limits: Some(convert::limits_to_wire(&ledger::Limits::V1)),
+                limits: Some(convert::limits_to_wire(&limits)),
                 log_time_ms: core.clock.unix_millis(),
                 ..wire::ClusterInfo::default()
             })

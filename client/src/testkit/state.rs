@@ -23,7 +23,7 @@ use ledger::{
     AssetDescription, AssetType, Contract, Hash, Head, Intent, Limits, LogTime, OutcomeRecord, OutputId, Party,
     RecordedOutcome, Rejection, Sequence, SettlementEvent, Terms, TermsAction, TermsId, TransactionId,
 };
-use proto::convert::{Answer, BatchEvents, Consumed, Decision, Proposal, Update};
+use proto::convert::{Answer, AssetStatus, BatchEvents, Consumed, Decision, Proposal, Update};
 
 use crate::outputs::allocations_of;
 
@@ -38,8 +38,11 @@ pub(super) struct LocalLedgerState {
     /// The transaction that settled each of the terms.
     pub(super) settled: BTreeMap<TermsId, TransactionId>,
     pub(super) refunds: BTreeMap<TermsId, Refund>,
-    /// The first description of each asset.
-    pub(super) descriptions: BTreeMap<AssetType, AssetDescription>,
+    /// The first description of each asset, with its place.
+    descriptions: BTreeMap<AssetType, (Sequence, AssetDescription)>,
+    /// The place of the first output of each asset.
+    first_uses: BTreeMap<AssetType, Sequence>,
+    pub(super) validity_ms_max: u64,
     /// Each transaction's place in the order, and the batch that contains it.
     places: BTreeMap<TransactionId, (Sequence, u64)>,
     bodies: BTreeMap<TransactionId, Bytes>,
@@ -86,6 +89,8 @@ impl LocalLedgerState {
             settled: BTreeMap::new(),
             refunds: BTreeMap::new(),
             descriptions: BTreeMap::new(),
+            first_uses: BTreeMap::new(),
+            validity_ms_max: Limits::V1.validity_ms_max,
             places: BTreeMap::new(),
             bodies: BTreeMap::new(),
             roots: BTreeMap::from([(Sequence::default(), commitments.head().log_root)]),
@@ -265,7 +270,7 @@ impl LocalLedgerState {
             next: head.size,
             log_time,
             limits: &Limits::V1,
-            validity_ms_max: Limits::V1.validity_ms_max,
+            validity_ms_max: self.validity_ms_max,
             history: &KeptHistory::default(),
             protocol: Protocol::NEWEST,
         };
@@ -281,6 +286,13 @@ impl LocalLedgerState {
             | MemberResult::Duplicate { .. }
             | MemberResult::Sequenced(_) => None,
         })
+    }
+
+    pub(super) fn asset_status(&self, asset: &AssetType) -> AssetStatus {
+        let description = self.descriptions.get(asset).cloned();
+        let is_before = |first: &Sequence| description.as_ref().is_none_or(|(place, _)| first <= place);
+        let used_undescribed = self.first_uses.get(asset).is_some_and(is_before);
+        AssetStatus::new(description, Some(used_undescribed))
     }
 
     fn validators(&self) -> ValidatorSet {
@@ -313,8 +325,12 @@ impl LocalLedgerState {
             self.settled.extend(settled_by.map(|record| (*terms, record.transaction)));
         }
         self.refunds.extend(effects.refunds.iter().copied());
-        for (description, _) in &effects.descriptions {
-            self.descriptions.entry(description.asset).or_insert_with(|| description.clone());
+        for (description, place) in &effects.descriptions {
+            self.descriptions.entry(description.asset).or_insert_with(|| (*place, description.clone()));
+        }
+        for output in effects.consumed.iter().map(|consumed| &consumed.output).chain(&effects.created) {
+            let first = self.first_uses.entry(output.contract.asset()).or_insert(output.place.sequence);
+            *first = output.place.sequence.min(*first);
         }
         let stored = self.store_update(head, effects);
         self.updates.insert(head.batch, stored);

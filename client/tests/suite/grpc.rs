@@ -53,6 +53,7 @@ impl Ledger for Served {
         find_reference(FindReferenceRequest) -> FindReferenceResponse;
         get_reference(FindReferenceRequest) -> ReferenceStatus;
         get_asset(GetAssetRequest) -> GetAssetResponse;
+        get_asset_status(GetAssetRequest) -> AssetStatus;
     }
 
     type WatchEventsStream = Messages<wire::BatchEvents>;

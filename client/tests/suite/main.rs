@@ -7,6 +7,7 @@ mod audit;
 mod everyday;
 mod evidence;
 mod grpc;
+mod limits;
 mod outcomes;
 mod proof;
 mod refusals;

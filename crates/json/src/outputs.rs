@@ -1,8 +1,8 @@
 //! Views of outputs, terms, events and updates.
 
 use ledger::view::LiveOutput;
-use ledger::{AssetDescription, Contract, Leg, LogTime, Party, SettlementEvent, SettlementReference, Terms, TermsId};
-use proto::convert::{Consumed, Holdings, Proposal, Proposals, Update};
+use ledger::{Contract, Leg, LogTime, Party, SettlementEvent, SettlementReference, Terms, TermsId};
+use proto::convert::{AssetStatus, Consumed, Holdings, Proposal, Proposals, UndescribedUse, Update};
 use serde::Serialize;
 use utoipa::ToSchema;
 
@@ -265,16 +265,22 @@ pub struct DescriptionView {
     name: String,
     /// One whole unit is ten to this power minor units.
     decimals: u8,
+    /// Whether the asset was used before it was described, and so was counted in minor units. Null if the ledger cannot tell.
+    used_before_description: Option<bool>,
 }
 
-impl From<&AssetDescription> for DescriptionView {
-    fn from(description: &AssetDescription) -> Self {
-        Self {
+impl DescriptionView {
+    /// The view of an asset that has a description.
+    #[must_use]
+    pub fn of(status: &AssetStatus) -> Option<Self> {
+        let is_known = status.undescribed_use != UndescribedUse::Unknown;
+        status.description.as_ref().map(|description| Self {
             symbol: description.asset.symbol.to_string(),
             issuer: description.asset.issuer.to_string(),
             name: description.name.to_string(),
             decimals: description.decimals,
-        }
+            used_before_description: is_known.then_some(status.undescribed_use == UndescribedUse::Used),
+        })
     }
 }
 

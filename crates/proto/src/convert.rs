@@ -7,9 +7,11 @@ mod outcomes;
 mod reads;
 mod events;
 mod references;
+mod assets;
 mod cluster;
 mod proofs;
 
+pub use assets::{AssetStatus, UndescribedUse};
 pub use cluster::{Cluster, Member, limits, limits_to_wire};
 pub use events::{BatchEvents, asset, asset_to_wire, description, event_to_wire};
 pub use fields::{Identifier, canonical, identifier, parsed};

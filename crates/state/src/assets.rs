@@ -11,7 +11,18 @@ use ledger::note::AssetDescription;
 use ledger::{AssetType, Sequence};
 use storage::Table;
 
-use super::{LedgerState, StateFault};
+use super::tables::View;
+use super::{LedgerState, StateFault, first_use};
+
+/// What the ledger knows about an asset at one moment.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct AssetRecord {
+    /// Its first description, with the place of that transaction.
+    pub description: Option<(Sequence, AssetDescription)>,
+    /// Whether an output of it was created before it had a description, or in the same transaction. `None` if the description is so old
+    /// that an older program had pruned it.
+    pub used_undescribed: Option<bool>,
+}
 
 fn prefix(asset: &AssetType) -> Vec<u8> {
     [b"asset".as_slice(), asset.issuer.as_bytes(), asset.symbol.padded()].concat()
@@ -27,14 +38,37 @@ impl LedgerState {
     /// # Errors
     /// The store fails.
     pub fn description(&self, asset: &AssetType) -> Result<Option<AssetDescription>, StateFault> {
+        Ok(self.view(|view| view.description(asset))?.map(|(_, description)| description))
+    }
+
+    /// The first description of an asset, and whether the asset was used before.
+    ///
+    /// # Errors
+    /// The store fails.
+    pub fn asset(&self, asset: &AssetType) -> Result<AssetRecord, StateFault> {
         self.view(|view| {
-            if let Some((_, row)) = view.kv.scan(Table::Meta, &prefix(asset), &[], 1)?.first() {
-                let stored = AssetDescription::try_from_slice(row).map_err(|_reason| StateFault::Row("meta/asset"))?;
-                return Ok(Some(stored));
-            }
-            // the oldest overlay comes last
-            let recent = view.overlays().filter_map(|overlay| overlay.descriptions.get(asset)).last();
-            Ok(recent.map(|(_, description)| description.clone()))
+            let (description, first_use) = (view.description(asset)?, view.first_use(asset)?);
+            let used_undescribed = match &description {
+                None => Some(first_use.is_some()),
+                Some((described, _)) if first_use.is_some_and(|first| first <= *described) => Some(true),
+                Some((described, _)) if first_use::gap(view.kv)?.is_some_and(|gap| gap.contains(described)) => None,
+                Some(_) => Some(false),
+            };
+            Ok(AssetRecord { description, used_undescribed })
         })
+    }
+}
+
+impl View<'_> {
+    fn description(&self, asset: &AssetType) -> Result<Option<(Sequence, AssetDescription)>, StateFault> {
+        if let Some((key, row)) = self.kv.scan(Table::Meta, &prefix(asset), &[], 1)?.first() {
+            let place = key.last_chunk().map(|place| Sequence::new(u64::from_be_bytes(*place)));
+            return place
+                .zip(AssetDescription::try_from_slice(row).ok())
+                .map(Some)
+                .ok_or(StateFault::Row("meta/asset"));
+        }
+        // the oldest overlay comes last
+        Ok(self.overlays().filter_map(|overlay| overlay.descriptions.get(asset)).last().cloned())
     }
 }

@@ -111,6 +111,7 @@ impl LedgerState {
         // dropped outside the lock, because it is large
         drop(before);
         let proposals = proposals::ProposalChanges::of(&*self.kv, &overlay, &self.limits)?;
+        let first_uses = overlay.first_uses.new_rows(&*self.kv)?;
         if is_planted(Flaw::FlushInTwoSteps) {
             self.kv.write(WriteOptions::default(), &|changes| tables::emit(&Overlay::default(), &core, changes))?;
         }
@@ -118,6 +119,7 @@ impl LedgerState {
         let emit = |changes: &mut dyn KvChanges| {
             deletions.emit(core.history.beginning(), changes);
             proposals.emit(core.commitments.head().batch, changes);
+            first_uses.emit(core.commitments.head(), changes);
             tables::emit(&overlay, &core, changes);
             remnants.emit(remembered, changes);
         };

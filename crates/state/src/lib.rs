@@ -15,6 +15,7 @@ mod archive;
 mod assets;
 mod attestations;
 mod codec;
+mod first_use;
 mod flush;
 mod history;
 mod live;
@@ -55,6 +56,7 @@ use seams::meters::{Distribution, Durations};
 use storage::{KvStore, Manifest, SnapshotSink, SnapshotSource, StorageFault, Table};
 
 pub use archive::open_archive;
+pub use assets::AssetRecord;
 use attestations::Proofs;
 pub use attestations::{
     ATTESTATION_BYTES_MAX, Alarm, AttestationRefusal, PAGE_MAX as ATTESTATIONS_MAX, ProofProgress, ProverProgress,
@@ -386,6 +388,7 @@ impl LedgerState {
         core.check_protocol(Protocol::NEWEST)?;
         tables::check_live(&*kv, &core)?;
         proposals::catch_up(&*kv, core.commitments.head().batch, &limits)?;
+        first_use::catch_up(&*kv, &core, &limits)?;
         let durable = DurableState::of(&core);
         Ok(Self {
             kv,
@@ -637,6 +640,7 @@ impl LedgerState {
         memory.current.add_effects(memory.flushed.as_ref().map(|flushed| &*flushed.changes), &effects);
         memory.current.add_settled(head.batch, &effects.settled);
         memory.current.refunds.extend(effects.refunds.iter().copied());
+        memory.current.first_uses.add_effects(&effects);
         for (description, sequence) in &effects.descriptions {
             memory.current.descriptions.entry(description.asset).or_insert_with(|| (*sequence, description.clone()));
         }
@@ -691,6 +695,7 @@ impl LedgerState {
         // files that match their manifest may still hold the state of a faulty replica
         tables::check_live(&*self.kv, &core)?;
         proposals::catch_up(&*self.kv, core.commitments.head().batch, &self.limits)?;
+        first_use::catch_up(&*self.kv, &core, &self.limits)?;
         let position = core.position.clone().map(Bytes::from);
         *lock(&self.durable) = DurableState::of(&core);
         *memory = Memory { current: Overlay::after(&core.history), core, flushed: None };

@@ -16,6 +16,7 @@ use ledger::view::LiveOutput;
 use ledger::{AssetDescription, AssetType, Limits, LogTime, OutputId, Party, Sequence, TermsId, TransactionId};
 
 use super::codec::{self, OwnerKey, OwnerPrefix, SpentKey, SpentRow};
+use super::first_use::FirstUses;
 use super::live::LiveChange;
 use super::owners::{OwnerChanges, Owners};
 use super::proposed::Proposed;
@@ -39,6 +40,7 @@ pub(super) struct Overlay {
     pub(super) refunds: BTreeMap<TermsId, Refund>,
     /// The first description of each asset here, and its place in the order.
     pub(super) descriptions: BTreeMap<AssetType, (Sequence, AssetDescription)>,
+    pub(super) first_uses: FirstUses,
     pub(super) batches: BTreeMap<u64, Arc<BatchRecord>>,
     /// Log roots by log size after the batch and batch number.
     pub(super) heads: BTreeMap<(Sequence, u64), [u8; 32]>,

@@ -189,10 +189,10 @@ pub(super) fn stored_batch_at(kv: &dyn KvStore, place: Sequence) -> Result<Optio
 }
 
 /// Receives the key and the value of a row.
-type TakeRow<'a> = dyn FnMut(&[u8], &[u8]) -> Result<(), StateFault> + 'a;
+pub(super) type TakeRow<'a> = dyn FnMut(&[u8], &[u8]) -> Result<(), StateFault> + 'a;
 
 /// Passes on every row whose key starts with a prefix.
-fn scan(kv: &dyn KvStore, table: Table, prefix: &[u8], take: &mut TakeRow<'_>) -> Result<(), StateFault> {
+pub(super) fn scan(kv: &dyn KvStore, table: Table, prefix: &[u8], take: &mut TakeRow<'_>) -> Result<(), StateFault> {
     let mut from = prefix.to_vec();
     loop {
         let rows = kv.scan(table, prefix, &from, ROWS_PER_SCAN)?;

@@ -12,6 +12,9 @@ use crate::follower::Follower;
 use crate::names::Names;
 use crate::record::EventTime;
 
+/// How often a transaction that is valid for too long is built again. Once is enough, unless a node that is behind tells the old limit.
+pub(crate) const REBUILDS_MAX: u32 = 3;
+
 /// Signs and sends single transactions, by way of the outbox.
 #[derive(Debug)]
 pub struct DirectSender {
@@ -43,8 +46,25 @@ impl DirectSender {
     pub(crate) async fn send(
         &self,
         signer: &Arc<dyn Signer>,
-        transaction: TransactionBuilder,
+        mut transaction: TransactionBuilder,
     ) -> Result<Vec<(SettlementEvent, EventTime)>, EngineError> {
+        let mut rebuilds = 0;
+        loop {
+            let (outcome, body) = self.send_once(signer, &transaction).await?;
+            if rebuilds == REBUILDS_MAX || !outcome.is_valid_for_too_long() {
+                let (record, batch) = committed(outcome)?;
+                return Ok(events(&record, batch, &body));
+            }
+            rebuilds += 1;
+            transaction.renew(self.client.context().await?);
+        }
+    }
+
+    async fn send_once(
+        &self,
+        signer: &Arc<dyn Signer>,
+        transaction: &TransactionBuilder,
+    ) -> Result<(Outcome, Body), EngineError> {
         let prepared = signer.add_signature(transaction.prepare()?).await?;
         let body = prepared.body().clone();
         let signed = prepared.finish()?;
@@ -62,8 +82,7 @@ impl DirectSender {
             }
             Outcome::Unknown { .. } => {}
         }
-        let (record, batch) = committed(outcome)?;
-        Ok(events(&record, batch, &body))
+        Ok((outcome, body))
     }
 
     pub(crate) async fn issue(
@@ -92,7 +111,7 @@ impl DirectSender {
                 sent => drop(sent?),
             }
         }
-        self.assets.forget(&asset);
+        self.assets.expire();
         match self.assets.description(&asset).await.map_err(outcome_unknown)? {
             Some(known) if known != *wanted => Err(described_otherwise(&known)),
             Some(_) | None => Ok(()),

@@ -20,6 +20,7 @@ use tokio::time::timeout;
 use utoipa::ToSchema;
 
 use crate::caller::Caller;
+use crate::decimals::DecimalsGuard;
 use crate::error::EngineError;
 use crate::follower::Follower;
 use crate::holdings::Holdings;
@@ -66,6 +67,7 @@ pub struct DryRuns {
     pub(crate) client: Client,
     pub(crate) names: Arc<Names>,
     pub(crate) resolver: Arc<Resolver>,
+    pub(crate) decimals: Arc<DecimalsGuard>,
     pub(crate) follower: Arc<Follower>,
     pub(crate) lookup: Arc<Lookup>,
     pub(crate) proposals: Arc<Proposals>,
@@ -146,10 +148,10 @@ impl PendingCheck {
 
 impl DryRequest {
     async fn find(&self, instruction: &Instruction) -> Result<LedgerFindings, EngineError> {
-        let DryRuns { names, resolver, follower, lookup, proposals, .. } = &*self.desk;
+        let DryRuns { names, resolver, decimals, follower, lookup, proposals, .. } = &*self.desk;
         self.caller.still_valid()?;
         self.is_current.get_or_try_init(async || follower.until_current().await.map(drop)).await?;
-        let Resolution { party, operation } = resolver.trial().resolve(instruction).await?;
+        let Resolution { party, operation } = decimals.try_out(&*self.caller, instruction).await?;
         self.caller.may_act_for(&party)?;
         names.signer(&party)?;
         let (used, answered) = match &operation {

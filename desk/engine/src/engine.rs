@@ -10,6 +10,7 @@ use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
 use crate::assets::Assets;
+use crate::decimals::DecimalsGuard;
 use crate::direct::DirectSender;
 use crate::disk::DeskDisk;
 use crate::dry_run::DryRuns;
@@ -106,7 +107,8 @@ impl Engine {
         let direct = DirectSender::new(&client, &outbox, &names, &assets, &follower);
         let proposals = Proposals::new(&client, &journal, &names, &follower, &lookup, &direct, &presenter);
         let committer = Committer::new(&journal, &follower, &lookup, &proposals, &strategies, &direct, &presenter);
-        let settler = Settler::new(&client, &names, &resolver, committer, &proposals, &presenter, &pulse);
+        let decimals = DecimalsGuard::new(&client, &names, &assets, &resolver, &lookup, &presenter);
+        let settler = Settler::new(&client, &names, &decimals, committer, &proposals, &presenter, &pulse);
         let spool = Spool::new(&client, &disk, folder);
         let planner = Planner::new(&names, &assets, &resolver, &presenter);
         let matcher = Matcher::new(&client, &journal, &names, &presenter, &settler);
@@ -116,6 +118,7 @@ impl Engine {
             client: client.clone(),
             names: Arc::clone(&names),
             resolver: Arc::clone(&resolver),
+            decimals: Arc::clone(&decimals),
             follower: Arc::clone(&follower),
             lookup: Arc::clone(&lookup),
             proposals: Arc::clone(&proposals),
@@ -123,7 +126,7 @@ impl Engine {
             presenter: Arc::clone(&presenter),
         });
         Ok(Arc::new(Self {
-            signing: ExternalSigning::new(&client, &assets, &resolver, &follower, &lookup, &proposals, &presenter),
+            signing: ExternalSigning::new(&client, &assets, &decimals, &follower, &lookup, &proposals, &presenter),
             files: Files::new(&client, &disk, &names, &follower, lines),
             recovery: Recovery::new(&client, &outbox, &journal, &names, &follower, &strategies),
             started: watch::Sender::new(false),

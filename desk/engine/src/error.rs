@@ -6,7 +6,7 @@ use std::str::FromStr;
 
 use client::strategy::Unsettled;
 use client::{BuildFault, Shortage, SignatureFault, visible_text};
-use ledger::Rejection;
+use ledger::{LogTime, Rejection};
 use proto::problem::{Effect, Family, codes, explain};
 use proto::{Problem, ProblemKind};
 
@@ -18,6 +18,8 @@ pub enum EngineError {
     Problem(Box<Problem>),
     /// The ledger has rejected the transaction, or would.
     Rejected(Box<Rejection>),
+    /// A transaction that was signed elsewhere is valid for longer than the ledger allows by now.
+    ValidTooLong(String),
     /// The party holds too little.
     Insufficient(String),
     /// The SDK has not sent the transaction: it cannot be funded, built or signed, or the strategy does not take it.
@@ -45,6 +47,7 @@ impl EngineError {
         match self {
             Self::Problem(problem) => problem.kind.code(),
             Self::Rejected(rejection) => rejection.code(),
+            Self::ValidTooLong(_) => Rejection::ValidityTooLong { latest: LogTime::ZERO }.code(),
             Self::Insufficient(_) => codes::INSUFFICIENT,
             Self::NotSent(reason) => reason.code(),
             Self::NoKey(_) => codes::NO_KEY,
@@ -71,6 +74,7 @@ impl EngineError {
             Self::Rejected(rejection) => rejection.to_string(),
             Self::NotSent(reason) => reason.to_string(),
             Self::Insufficient(detail)
+            | Self::ValidTooLong(detail)
             | Self::NoKey(detail)
             | Self::ReferenceTaken(detail)
             | Self::NotProposed(detail)
@@ -102,7 +106,7 @@ impl EngineError {
             | Self::NameTaken(_)
             | Self::ProposalEnded(_)
             | Self::TradeMismatch(_) => true,
-            Self::Problem(_) | Self::NoKey(_) | Self::FileUnreadable(_) => false,
+            Self::Problem(_) | Self::ValidTooLong(_) | Self::NoKey(_) | Self::FileUnreadable(_) => false,
         }
     }
 }

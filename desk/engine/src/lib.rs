@@ -38,6 +38,7 @@ mod strategies;
 mod direct;
 mod proposals;
 mod order;
+mod decimals;
 mod settle;
 mod signing;
 mod holdings;

@@ -18,6 +18,7 @@ use tokio::task::JoinHandle;
 use tokio::time::{Instant, timeout_at};
 
 use crate::caller::Caller;
+use crate::decimals::{DecimalsGuard, Reading};
 use crate::direct::DirectSender;
 use crate::error::{EngineError, outcome_unknown};
 use crate::follower::Follower;
@@ -64,6 +65,7 @@ pub struct Settler {
     client: Client,
     names: Arc<Names>,
     resolver: Arc<Resolver>,
+    decimals: Arc<DecimalsGuard>,
     committer: Committer,
     proposals: Arc<Proposals>,
     presenter: Arc<Presenter>,
@@ -76,7 +78,7 @@ impl Settler {
     pub(crate) fn new(
         client: &Client,
         names: &Arc<Names>,
-        resolver: &Arc<Resolver>,
+        decimals: &Arc<DecimalsGuard>,
         committer: Committer,
         proposals: &Arc<Proposals>,
         presenter: &Arc<Presenter>,
@@ -85,7 +87,8 @@ impl Settler {
         Arc::new(Self {
             client: client.clone(),
             names: Arc::clone(names),
-            resolver: Arc::clone(resolver),
+            resolver: Arc::clone(decimals.resolver()),
+            decimals: Arc::clone(decimals),
             committer,
             proposals: Arc::clone(proposals),
             presenter: Arc::clone(presenter),
@@ -217,7 +220,10 @@ impl Settler {
         instruction: &Instruction,
     ) -> Result<(Party, SettlementRecord), EngineError> {
         caller.still_valid()?;
-        let Resolution { party, operation } = self.resolver.resolve(instruction).await?;
+        let Resolution { party, operation } = match self.decimals.read(caller, instruction).await? {
+            Reading::Resolved(resolution) => resolution,
+            Reading::Repeated(resolution, record) => return Ok((resolution.party, *record)),
+        };
         caller.may_act_for(&party)?;
         let signer = self.names.signer(&party)?;
         let record = match operation {
@@ -386,7 +392,7 @@ pub(crate) fn expect_stands_for(
 }
 
 /// Whether the reference was given to this very commitment.
-fn stands_for(
+pub(crate) fn stands_for(
     record: &SettlementRecord,
     party: &Party,
     reference: &SettlementReference,

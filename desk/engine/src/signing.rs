@@ -3,22 +3,27 @@
 //! Nothing is kept in between, so any desk can send what another has prepared.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use client::strategy::Unsettled;
 use client::{Client, Consistency, Context, Prepared, Shortage, TransactionBuilder};
+use ledger::identifier::canonical_bytes;
 use ledger::view::LiveOutput;
-use ledger::{AssetDescription, AssetType, Command, Contract, Leg, Party, Quantity, SettlementReference, Signature};
+use ledger::{
+    AssetDescription, AssetType, Body, Command, Contract, Leg, Party, Quantity, SettlementReference, Signature,
+};
 use proto::Problem;
 
 use crate::assets::Assets;
 use crate::caller::Caller;
+use crate::decimals::DecimalsGuard;
 use crate::direct::{committed, described_otherwise, events};
 use crate::error::EngineError;
 use crate::follower::Follower;
-use crate::instruction::{Commitment, DeskOperation, Instruction, Resolution, Resolver};
+use crate::instruction::{Commitment, DeskOperation, Instruction, Resolution};
 use crate::lookup::Lookup;
 use crate::proposals::{Proposals, cancellation};
-use crate::record::SettlementRecord;
+use crate::record::{SettlementRecord, time_text};
 use crate::view::Presenter;
 
 /// How long a prepared transaction stays valid, in milliseconds: time for a person to read and sign it.
@@ -29,7 +34,7 @@ const VALID_MS: u64 = 15 * 60 * 1_000;
 pub struct ExternalSigning {
     client: Client,
     assets: Arc<Assets>,
-    resolver: Arc<Resolver>,
+    decimals: Arc<DecimalsGuard>,
     follower: Arc<Follower>,
     lookup: Arc<Lookup>,
     proposals: Arc<Proposals>,
@@ -40,7 +45,7 @@ impl ExternalSigning {
     pub(crate) fn new(
         client: &Client,
         assets: &Arc<Assets>,
-        resolver: &Arc<Resolver>,
+        decimals: &Arc<DecimalsGuard>,
         follower: &Arc<Follower>,
         lookup: &Arc<Lookup>,
         proposals: &Arc<Proposals>,
@@ -49,7 +54,7 @@ impl ExternalSigning {
         Self {
             client: client.clone(),
             assets: Arc::clone(assets),
-            resolver: Arc::clone(resolver),
+            decimals: Arc::clone(decimals),
             follower: Arc::clone(follower),
             lookup: Arc::clone(lookup),
             proposals: Arc::clone(proposals),
@@ -62,7 +67,17 @@ impl ExternalSigning {
     /// # Errors
     /// If the instruction is invalid or not permitted, its reference is used, or the party cannot fund it.
     pub async fn prepare(&self, caller: &dyn Caller, instruction: &Instruction) -> Result<Prepared, EngineError> {
-        let Resolution { party, operation } = self.resolver.resolve(instruction).await?;
+        let seen_head = self.decimals.head_if_blank(instruction).await?;
+        let prepared = self.build(caller, instruction).await?;
+        if seen_head.is_none() {
+            return Ok(prepared);
+        }
+        let body = Body { seen_head, ..prepared.body().clone() };
+        Ok(Prepared::decode(&canonical_bytes(&body), &self.client.context().await?)?)
+    }
+
+    async fn build(&self, caller: &dyn Caller, instruction: &Instruction) -> Result<Prepared, EngineError> {
+        let Resolution { party, operation } = self.decimals.resolver().resolve(instruction).await?;
         caller.may_act_for(&party)?;
         let (reference, commitment) = match operation {
             DeskOperation::Referenced(reference, commitment) => (reference, commitment),
@@ -135,11 +150,20 @@ impl ExternalSigning {
     /// If it is rejected, or its outcome is unknown.
     pub async fn submit(&self, prepared: Prepared) -> Result<(u64, Vec<SettlementRecord>), EngineError> {
         let body = prepared.body().clone();
-        let (record, batch) = committed(self.client.submit(&prepared.finish()?).await)?;
-        for note in &body.notes {
-            if let ledger::Note::Description(description) = note {
-                self.assets.forget(&description.asset);
-            }
+        self.decimals.expect_same_meaning(&prepared).await?;
+        let outcome = self.client.submit(&prepared.finish()?).await;
+        if outcome.is_valid_for_too_long() {
+            let longest = Duration::from_millis(self.client.context().await?.limits.validity_ms_max);
+            return Err(EngineError::ValidTooLong(format!(
+                "the transaction is valid until {}, and the ledger now takes only those that expire within {}: prepare it again, \
+                 and sign the new body",
+                time_text(body.valid_until),
+                humantime::format_duration(longest)
+            )));
+        }
+        let (record, batch) = committed(outcome)?;
+        if body.notes.iter().any(|note| matches!(note, ledger::Note::Description(_))) {
+            self.assets.expire();
         }
         self.follower.until_reached(batch).await;
         let settlements = events(&record, batch, &body).into_iter();
@@ -147,6 +171,8 @@ impl ExternalSigning {
     }
 
     async fn begin(&self) -> Result<TransactionBuilder, Problem> {
+        // what is signed elsewhere cannot be built again, so the limit has to be the newest
+        self.client.fetch_cluster().await?;
         let context = self.client.context().await?;
         let valid_until = self.client.now().plus_millis(VALID_MS.min(context.limits.validity_ms_max / 2));
         Ok(TransactionBuilder::new(Context { valid_until, ..context }))

@@ -32,6 +32,8 @@ pub(super) struct AssetView {
     /// The symbol has changed its issuer since the desk started.
     #[serde(skip_serializing_if = "Option::is_none")]
     warning: Option<String>,
+    /// Whether amounts of it need a decimal point, because it may have been counted in minor units before it got decimals.
+    needs_decimal_point: bool,
 }
 
 /// An asset, and what its issuer says about it.
@@ -76,6 +78,7 @@ async fn view(desk: &Desk, asset: &AssetType) -> Result<AssetView, Problem> {
         name,
         decimals,
         warning: warning.map(|warning| warning.text),
+        needs_decimal_point: desk.engine.assets().needs_decimal_point(asset).await?,
     })
 }
 

@@ -79,6 +79,10 @@ async fn admit(desk: &Desk, by: Principal, mut request: Request, next: Next) -> 
         let why = desk.engine.why_not_ready().unwrap_or_default();
         return Err(Problem::new(ProblemKind::Starting, why).after(Duration::from_millis(500)).into());
     }
+    // instructions ask for themselves, and their answers should not have to ask again
+    if request.method().is_safe() || request.uri().path() != "/v1/settlements" {
+        desk.engine.assets().expire();
+    }
     request.extensions_mut().insert(Arc::new(by));
     Ok(next.run(request).await)
 }

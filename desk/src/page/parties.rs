@@ -152,7 +152,12 @@ async fn assets(desk: &Desk) -> Result<Markup, Problem> {
                             td { (asset.symbol) }
                             td { (party_markup(desk, &asset.issuer)) }
                             @match desk.engine.assets().description(&asset).await? {
-                                Some(described) => { td { (written(described.name.as_str())) } td .right { (described.decimals) } },
+                                Some(described) => { td { (written(described.name.as_str())) } td .right {
+                                    (described.decimals)
+                                    @if desk.engine.assets().needs_decimal_point(&asset).await? {
+                                        span .hint { " (amounts need a decimal point)" }
+                                    }
+                                } },
                                 None => td .hint colspan="2" { "not described: amounts count minor units" },
                             }
                         }

@@ -22,7 +22,7 @@ async fn text(desk: &TestDesk, query: &str, headers: &[(&str, &str)], file: &str
     text
 }
 
-async fn reports(desk: &TestDesk, query: &str, file: &str) -> Value {
+pub(crate) async fn reports(desk: &TestDesk, query: &str, file: &str) -> Value {
     let lines = text(desk, query, &[("accept", "application/x-ndjson")], file).await;
     lines.lines().map(|line| serde_json::from_str::<Value>(line).unwrap()).collect()
 }

@@ -4,6 +4,7 @@
 mod fixture;
 
 mod dry_run;
+mod amounts;
 mod files;
 mod instructions;
 mod names;

@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 use crate::fixture::{TestDesk, accept, changed, pay, propose, texts, with_desk};
 
 /// Signs as a careful signer does: the message that it has computed from the body.
-fn signed(prepared: &Value, key: &Key) -> Value {
+pub(crate) fn signed(prepared: &Value, key: &Key) -> Value {
     let body: Body = borsh::from_slice(&hex::decode(prepared["body"].as_str().unwrap()).unwrap()).unwrap();
     assert_eq!(prepared["message"], hex::encode(body.signed_message()));
     assert_eq!(prepared["transaction"], body.id().to_string());

@@ -7,7 +7,7 @@ use ledger::{
     AssetDescription, AssetType, Head, Party, Receipt, Sequence, SettlementEvent, SettlementReference, SignedHead,
     Terms, TermsId, TransactionId,
 };
-use proto::convert::{Consistency, Holdings, Proposal, Proposals, TransactionStatus};
+use proto::convert::{AssetStatus, Consistency, Holdings, Proposal, Proposals, TransactionStatus};
 use proto::{Problem, ProblemKind};
 use seams::offload;
 use sequencer::ReadFault;
@@ -229,6 +229,16 @@ impl Api {
     ) -> Result<Option<AssetDescription>, Problem> {
         self.await_freshness(consistency).await?;
         self.read(move |state| state.description(&asset)).await
+    }
+
+    /// The description of an asset, and whether it was used before.
+    ///
+    /// # Errors
+    /// If the requested freshness is not reached.
+    pub async fn asset_status(&self, asset: AssetType, consistency: Consistency) -> Result<AssetStatus, Problem> {
+        self.await_freshness(consistency).await?;
+        let record = self.read(move |state| state.asset(&asset)).await?;
+        Ok(AssetStatus::new(record.description, record.used_undescribed))
     }
 
     /// The terms with this id, if this node knows them from a settlement.

@@ -241,6 +241,17 @@ impl Ledger for LedgerService {
         Ok(Response::new(self.api.description(asset, consistency(request.consistency.as_ref())?).await?.into()))
     }
 
+    async fn get_asset_status(
+        &self,
+        request: Request<wire::GetAssetRequest>,
+    ) -> Result<Response<wire::AssetStatus>, Status> {
+        let request = request.into_inner();
+        let asset = convert::asset(request.asset.as_ref()).map_err(invalid_field)?;
+        Ok(Response::new(
+            self.api.asset_status(asset, consistency(request.consistency.as_ref())?).await?.into(),
+        ))
+    }
+
     async fn get_cluster(
         &self,
         _request: Request<wire::GetClusterRequest>,

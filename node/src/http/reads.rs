@@ -171,8 +171,8 @@ pub(super) async fn asset(
 ) -> JsonResult {
     let (symbol, issuer) = text.split_once('@').ok_or_else(|| Problem::bad_request("asset", "is SYMBOL@ISSUER"))?;
     let asset = AssetType { symbol: parsed("asset", symbol)?, issuer: parsed("asset", issuer)? };
-    let found = api.description(asset, consistency(query.consistency)?).await?;
-    respond(DescriptionView::from(&found.ok_or_else(|| Problem::not_found("description of", text))?))
+    let found = api.asset_status(asset, consistency(query.consistency)?).await?;
+    respond(DescriptionView::of(&found).ok_or_else(|| Problem::not_found("description of", text))?)
 }
 
 /// The newest head with its signatures

@@ -1,6 +1,7 @@
 //! The ledger's state on a real store. Flushing, reopening and restoring never change its answers.
 #![expect(clippy::unwrap_used, reason = "tests")]
 
+mod assets;
 mod attestations;
 mod flushes;
 mod notes;

@@ -1,0 +1,78 @@
+//! The limit of validity changes under a running client.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use client::strategy::{CoSigner, Request, SignsAll, StrategyOptions, open};
+use client::testkit::{LocalLedger, Mishap};
+use client::{Client, Outcome, Submitter, SubmitterOptions};
+
+use crate::support::{ClientFixture, key, quantity};
+
+const SHORT: Duration = Duration::from_secs(10);
+
+async fn validity_ms(client: &Client) -> u64 {
+    client.context().await.unwrap().valid_until.unix_millis() - client.now().unix_millis()
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_payment_of_an_account_that_meets_a_shorter_limit_happens_once() {
+    let fixture = ClientFixture::funded().await;
+    fixture.ledger.limit_validity(SHORT);
+    let size = fixture.ledger.size();
+    let paid = fixture.alice.transfer(fixture.bob.party(), fixture.asset("USD"), quantity(7)).await.unwrap();
+    assert!(paid.is_committed(), "{paid:?}");
+    assert_eq!((fixture.ledger.size(), fixture.free(&fixture.alice, "USD")), (size + 1, 993));
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_payment_of_a_strategy_that_meets_a_shorter_limit_happens_once() {
+    for config in ["naive", "serial", "shards:4:50", "split", "command"] {
+        let fixture = ClientFixture::funded().await;
+        let co_signer: Option<Arc<dyn CoSigner>> = Some(Arc::new(SignsAll(key(2))));
+        let options = StrategyOptions { retries_max: 0, co_signer, ..StrategyOptions::default() };
+        let strategy = open(&fixture.client, key(2), &config.parse().unwrap(), &options).await.unwrap();
+        fixture.ledger.limit_validity(SHORT);
+        let payment = Request::pay(fixture.alice.party(), fixture.bob.party(), fixture.asset("USD"), quantity(7), 0);
+        let settled = strategy.settle(payment).await.unwrap();
+        fixture.bob.wallet().wait_until_batch(&fixture.client, settled.batch).await.unwrap();
+        assert_eq!(fixture.free(&fixture.bob, "USD"), 7, "{config}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_refusal_teaches_the_shorter_limit_and_time_the_longer_one() {
+    let fixture = ClientFixture::new().await;
+    let submitter = Submitter::start(&fixture.client, SubmitterOptions::default());
+    let mut issue = fixture.client.begin().await.unwrap();
+    issue.issue(fixture.asset("USD"), fixture.bob.party(), quantity(1));
+    fixture.ledger.limit_validity(SHORT);
+    let signed = |issue: &client::TransactionBuilder| issue.prepare().unwrap().sign(&key(1)).unwrap().finish().unwrap();
+    assert!(submitter.submit(signed(&issue)).await.is_valid_for_too_long());
+    assert_eq!(validity_ms(&fixture.client).await, 5_000);
+    issue.renew(fixture.client.context().await.unwrap());
+    assert!(submitter.submit(signed(&issue)).await.is_committed());
+
+    fixture.ledger.limit_validity(Duration::from_secs(3_600));
+    tokio::time::advance(Duration::from_secs(11)).await;
+    assert_eq!(validity_ms(&fixture.client).await, 120_000);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_transaction_that_may_be_under_way_is_not_built_again() {
+    let ledger = LocalLedger::new("world");
+    let node = ledger.node();
+    let client = ledger.client_builder().node(node.clone()).connect().unwrap();
+    let fixture = ClientFixture::with(ledger, client).await;
+    fixture.ledger.limit_validity(SHORT);
+    node.plan([Mishap::LoseRequest]);
+    let outcome = fixture.bank.issue("USD".parse().unwrap(), fixture.bob.party(), quantity(1)).await.unwrap();
+    assert!(matches!(outcome, Outcome::Unknown { .. }), "{outcome:?}");
+    assert_eq!(fixture.ledger.size(), 0);
+
+    node.stop();
+    assert_eq!(validity_ms(&fixture.client).await, 120_000, "without a node, the old limit stands");
+    node.start();
+    tokio::time::advance(Duration::from_secs(2)).await;
+    assert_eq!(validity_ms(&fixture.client).await, 5_000);
+}

@@ -1,0 +1,126 @@
+//! The first use of each asset: the place of the first transaction that created an output of it. It outlasts history and the outputs.
+//!
+//! | Key in `Meta` | Value |
+//! |---|---|
+//! | `used`, issuer, padded symbol | the earliest place that is known |
+//! | `uses-reflected` | the batch that these rows reflect, and the size of the log after it |
+//! | `uses-gap` | the places that were pruned before they were read, if there are any |
+//!
+//! These rows are derived, and decide no outcome, so they are written under every protocol version. If they lag behind the state, an
+//! older program wrote it, and they are completed from the kept history. Of a gap, only the outputs that outlived it are known.
+
+use std::collections::BTreeMap;
+use std::ops::Range;
+
+use borsh::BorshDeserialize;
+use foldhash::HashMap;
+use ledger::apply::BatchEffects;
+use ledger::identifier::canonical_bytes;
+use ledger::view::LiveOutput;
+use ledger::{AssetType, Head, Limits, OutputId, Sequence};
+use storage::{KvChanges, KvStore, Table, WriteOptions};
+
+use super::tables::{self, View};
+use super::{CoreRow, StateFault, codec, proposals};
+
+const USED: &[u8] = b"used";
+const REFLECTED: &[u8] = b"uses-reflected";
+const GAP: &[u8] = b"uses-gap";
+
+/// The earliest place of each asset among some outputs.
+#[derive(Debug, Default)]
+pub(super) struct FirstUses(HashMap<AssetType, Sequence>);
+
+impl FirstUses {
+    pub(super) fn add_effects(&mut self, effects: &BatchEffects) {
+        let short_lived = effects.consumed.iter().filter(|consumed| consumed.born_in_batch);
+        short_lived.map(|consumed| &consumed.output).chain(&effects.created).for_each(|output| self.add(output));
+    }
+
+    fn add(&mut self, output: &LiveOutput) {
+        let first = self.0.entry(output.contract.asset()).or_insert(output.place.sequence);
+        *first = output.place.sequence.min(*first);
+    }
+
+    /// The rows of the assets for which the store has no earlier place.
+    pub(super) fn new_rows(&self, kv: &dyn KvStore) -> Result<FirstUseRows, StateFault> {
+        let mut rows = BTreeMap::from_iter(self.0.iter().map(|(asset, first)| (key(asset), *first)));
+        let keys: Vec<Vec<u8>> = rows.keys().cloned().collect();
+        let stored = kv.get_many(Table::Meta, &keys.iter().map(Vec::as_slice).collect::<Vec<_>>())?;
+        for (key, row) in keys.iter().zip(stored) {
+            let stored: Option<Sequence> = row.as_deref().map(decode).transpose()?;
+            if stored.is_some_and(|stored| stored <= rows[key]) {
+                rows.remove(key);
+            }
+        }
+        Ok(FirstUseRows(rows))
+    }
+}
+
+/// Rows to be written, by their keys.
+#[derive(Debug)]
+pub(super) struct FirstUseRows(BTreeMap<Vec<u8>, Sequence>);
+
+impl FirstUseRows {
+    /// Passes on the rows, with which the store reflects this head.
+    pub(super) fn emit(&self, head: &Head, changes: &mut dyn KvChanges) {
+        for (key, first) in &self.0 {
+            changes.put(Table::Meta, key, &canonical_bytes(first));
+        }
+        changes.put(Table::Meta, REFLECTED, &canonical_bytes(&(head.batch, head.size)));
+    }
+}
+
+fn key(asset: &AssetType) -> Vec<u8> {
+    [USED, asset.issuer.as_bytes(), asset.symbol.padded()].concat()
+}
+
+fn decode<T: BorshDeserialize>(row: &[u8]) -> Result<T, StateFault> {
+    T::try_from_slice(row).map_err(|_reason| StateFault::Row("meta/used"))
+}
+
+fn read<T: BorshDeserialize>(kv: &dyn KvStore, key: &[u8]) -> Result<Option<T>, StateFault> {
+    kv.get(Table::Meta, key)?.as_deref().map(decode).transpose()
+}
+
+/// The places at which assets may have been used without a row.
+pub(super) fn gap(kv: &dyn KvStore) -> Result<Option<Range<Sequence>>, StateFault> {
+    Ok(read::<(Sequence, Sequence)>(kv, GAP)?.map(|(start, end)| start..end))
+}
+
+/// Completes the rows from the batches that they do not reflect. `core` must be the store's.
+pub(super) fn catch_up(kv: &dyn KvStore, core: &CoreRow, limits: &Limits) -> Result<(), StateFault> {
+    let (head, beginning) = (core.commitments.head(), core.history.beginning());
+    let (reflected, size): (u64, Sequence) = read(kv, REFLECTED)?.unwrap_or_default();
+    if reflected == head.batch {
+        return Ok(());
+    }
+    let mut uses = FirstUses::default();
+    for number in beginning.batch.max(reflected + 1)..=head.batch {
+        let row = kv.get(Table::Batches, &number.to_be_bytes())?.ok_or(StateFault::Row("batches (void)"))?;
+        let update = tables::read_batch(&row)?.update(limits)?;
+        update.consumed.iter().map(|(output, _)| output).chain(&update.created).for_each(|output| uses.add(output));
+    }
+    let mut widened = None;
+    if size < beginning.sequence {
+        widened = Some((gap(kv)?.map_or(size, |earlier| earlier.start), beginning.sequence));
+        proposals::scan(kv, Table::Live, &[], &mut |key, row| {
+            let id: [u8; 32] = key.try_into().map_err(|_reason| StateFault::Row("live (key)"))?;
+            uses.add(&codec::read_live(OutputId::from_bytes(id), row).ok_or(StateFault::Row("live"))?);
+            Ok(())
+        })?;
+    }
+    let rows = uses.new_rows(kv)?;
+    kv.write(WriteOptions::default(), &|changes| {
+        rows.emit(head, changes);
+        widened.iter().for_each(|gap| changes.put(Table::Meta, GAP, &canonical_bytes(gap)));
+    })?;
+    Ok(kv.sync()?)
+}
+
+impl View<'_> {
+    pub(super) fn first_use(&self, asset: &AssetType) -> Result<Option<Sequence>, StateFault> {
+        let recent = self.overlays().filter_map(|overlay| overlay.first_uses.0.get(asset).copied());
+        Ok(recent.chain(read::<Sequence>(self.kv, &key(asset))?).min())
+    }
+}

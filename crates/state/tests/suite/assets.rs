@@ -1,0 +1,120 @@
+//! Whether an asset was used before it was described.
+
+use ledger::entry::{ConfigurationChange, LogPayload};
+use ledger::transaction::SupplyChange;
+use ledger::{AssetDescription, Body, Input, Intent, Movements, Note, Quantity, Transaction, Unlock};
+use storage::{KvStore, Table, WriteOptions};
+
+use crate::support::{TestReplica, all_holdings, asset, issue, key, open, transaction, until};
+
+/// Applies steps that are separated by spaces. Transactions that are joined by `+` share a batch.
+fn run(steps: &str) -> TestReplica {
+    let mut replica = TestReplica::new();
+    replica.raise_protocol();
+    for step in steps.split(' ') {
+        match step {
+            "prune" => prune(&mut replica),
+            "upgrade" => upgrade(&mut replica),
+            _ => {
+                let batch: Vec<_> = step.split('+').map(|name| named(&replica, name)).collect();
+                let outcomes = replica.submit(&batch);
+                assert!(outcomes.iter().all(|outcome| outcome.is_committed() != (step == "late")), "{steps}");
+            }
+        }
+    }
+    replica
+}
+
+fn named(replica: &TestReplica, name: &str) -> Transaction {
+    let nonce = replica.now().unix_millis();
+    let moving = |movements| transaction(nonce, Intent::Movements(movements), &[key(0)]);
+    let plain = match name {
+        "issue" | "both" => issue(nonce, 0, 5),
+        "late" => return until(replica.now(), &issue(nonce, 0, 5), 0),
+        "describe" | "other" => moving(Movements::default()),
+        "redeem" => {
+            let held = all_holdings(replica.state(), 0, 10)[0];
+            moving(Movements {
+                inputs: vec![Input { origin: held.origin, contract: held.contract, unlock: Unlock::Owner }],
+                supply: vec![SupplyChange { asset: asset(), quantity: Quantity::new(-5) }],
+                ..Movements::default()
+            })
+        }
+        _ => panic!("{name}"),
+    };
+    let of = |asset| vec![Note::Description(AssetDescription { asset, name: "dollar".parse().unwrap(), decimals: 2 })];
+    let notes = match name {
+        "describe" | "both" => of(asset()),
+        "other" => of(ledger::AssetType { symbol: format!("O{nonce}").parse().unwrap(), ..asset() }),
+        _ => Vec::new(),
+    };
+    let body = Body { notes, valid_until: replica.now().plus_millis(5_000), ..plain.body };
+    Transaction { signatures: vec![key(0).sign_transaction(&body)], body }
+}
+
+/// Lets the ledger forget everything so far.
+fn prune(replica: &mut TestReplica) {
+    let last = replica.state().head().batch;
+    replica.apply(LogPayload::Configure(ConfigurationChange::KeepHistory(Some(20_000))));
+    for _ in 0..40 {
+        replica.submit(&[named(replica, "other")]);
+    }
+    assert!(!matches!(replica.state().batch(last), Ok(Some(_))));
+    replica.state().flush().unwrap();
+    replica.compact();
+}
+
+/// Opens the state as a program has left it that records no uses.
+fn upgrade(replica: &mut TestReplica) {
+    replica.state().flush().unwrap();
+    let rows = replica.rows(Table::Meta);
+    let (_, kv) = replica.state.take().unwrap();
+    kv.write(WriteOptions::default(), &|changes| {
+        rows.iter().filter(|(key, _)| key.starts_with(b"use")).for_each(|(key, _)| changes.delete(Table::Meta, key));
+    })
+    .unwrap();
+    kv.sync().unwrap();
+    drop(kv);
+    replica.crash_and_recover();
+}
+
+#[test]
+fn the_ledger_knows_for_ever_whether_an_asset_was_used_before_its_description() {
+    for (steps, expected) in [
+        ("other", Some(false)),
+        ("issue", Some(true)),
+        ("describe issue", Some(false)),
+        ("describe+issue", Some(false)),
+        ("late describe issue", Some(false)),
+        ("issue describe", Some(true)),
+        ("issue+describe", Some(true)),
+        ("both", Some(true)),
+        ("issue redeem prune describe issue", Some(true)),
+        ("describe issue prune describe issue", Some(false)),
+        ("describe issue upgrade prune", Some(false)),
+        ("issue redeem describe issue upgrade prune", Some(true)),
+        ("issue redeem upgrade prune describe", Some(true)),
+        ("issue prune upgrade describe", Some(true)),
+        ("issue prune redeem describe issue upgrade", Some(true)),
+        ("issue describe prune upgrade", Some(true)),
+        ("describe issue prune upgrade", None),
+        ("prune describe issue upgrade", Some(false)),
+        ("prune upgrade describe issue", Some(false)),
+    ] {
+        let mut replica = run(steps);
+        let record = replica.state().asset(&asset()).unwrap();
+        assert_eq!(record.used_undescribed, expected, "{steps}");
+        replica.crash_and_recover();
+        assert_eq!(replica.state().asset(&asset()).unwrap(), record, "{steps}, after a crash");
+
+        let (snapshot, elsewhere) = (replica.state().snapshot().unwrap(), tempfile::tempdir().unwrap());
+        let restored = open(elsewhere.path());
+        let mut sink = restored.begin_restore(snapshot.manifest().clone()).unwrap();
+        for file in snapshot.manifest().files() {
+            let length = usize::try_from(file.length()).unwrap();
+            sink.write(file.name(), 0, &snapshot.read(file.name(), 0, length).unwrap()).unwrap();
+        }
+        restored.finish_restore(sink).unwrap();
+        assert_eq!(restored.asset(&asset()).unwrap(), record, "{steps}, from a snapshot");
+    }
+}
