@@ -87,7 +87,7 @@ impl Authority {
     /// If there is none, or its key cannot be read.
     pub fn open(directory: &Path) -> Result<Self, AuthorityFault> {
         let path = directory.join(KEY);
-        let text = fs::read_to_string(&path).map_err(file(&path))?;
+        let text = seams::files::read_text(&path).map_err(file(&path))?;
         let key = KeyPair::from_pem(&text).map_err(certificate("reading the authority's key"))?;
         Ok(Self { directory: directory.to_owned(), issuer: Issuer::new(authority_params(&key), key) })
     }
@@ -112,7 +112,7 @@ impl Authority {
     /// If it cannot be read or written.
     pub fn copy_to(&self, directory: &Path) -> Result<PathBuf, AuthorityFault> {
         let (own, copy) = (self.certificate(), directory.join(CERTIFICATE));
-        let text = fs::read_to_string(&own).map_err(file(&own))?;
+        let text = seams::files::read_text(&own).map_err(file(&own))?;
         replace(&copy, &text, 0o644)?;
         Ok(copy)
     }

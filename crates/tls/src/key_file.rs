@@ -45,9 +45,9 @@ pub fn read_seed(path: &Path) -> Result<[u8; 32], KeyFault> {
     if let Some(mode) = exposed(path).map_err(fault)? {
         return Err(KeyFault::Exposed { path: path.to_owned(), mode });
     }
-    let text = fs::read_to_string(path).map_err(fault)?;
+    let text = seams::files::read_text(path).map_err(fault)?;
     let mut seed = [0; 32];
-    match hex::decode_to_slice(text.trim_ascii_end(), &mut seed) {
+    match hex::decode_to_slice(text.trim(), &mut seed) {
         Ok(()) => Ok(seed),
         // drop the decoder's error: it quotes a part of the secret
         Err(_secret) => Err(KeyFault::Malformed { path: path.to_owned() }),
@@ -119,6 +119,19 @@ mod tests {
         assert_eq!(fs::metadata(&path).unwrap().permissions().mode() & 0o777, 0o600);
         fs::set_permissions(&path, fs::Permissions::from_mode(0o604)).unwrap();
         assert!(matches!(read_seed(&path), Err(KeyFault::Exposed { mode: 0o604, .. })));
+    }
+
+    #[test]
+    fn a_key_file_is_read_as_editors_save_it() {
+        let folder = tempfile::tempdir().unwrap();
+        let path = folder.path().join("alice.key");
+        write_seed(&path, &[0xAB; 32]).unwrap();
+        let text = format!("\u{feff} {}\r\n\r\n", "AB".repeat(32));
+        let utf16 = |bytes: fn(u16) -> [u8; 2]| text.encode_utf16().flat_map(bytes).collect::<Vec<u8>>();
+        for saved in [text.clone().into_bytes(), utf16(u16::to_le_bytes), utf16(u16::to_be_bytes)] {
+            fs::write(&path, saved).unwrap();
+            assert_eq!(read_seed(&path).unwrap(), [0xAB; 32]);
+        }
     }
 
     #[test]

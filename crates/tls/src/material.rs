@@ -67,8 +67,10 @@ impl FileContents {
     }
 }
 
+/// Text around the PEM sections may be in any encoding.
 fn read(path: &Path) -> Result<Vec<u8>, TlsFault> {
-    fs::read(path).map_err(|source| TlsFault::File { path: path.to_owned(), source })
+    let bytes = seams::files::read_text(path).map(String::into_bytes).or_else(|_no_text| fs::read(path));
+    bytes.map_err(|source| TlsFault::File { path: path.to_owned(), source })
 }
 
 /// Requires that the key is secret, as [`crate::read_seed`] does.
