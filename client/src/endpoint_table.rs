@@ -124,6 +124,11 @@ impl EndpointTable {
         self.wanted().map_or(Ok(()), |wanted| Addressee::served_by(about)?.admit(&about.cluster_name, &wanted))
     }
 
+    /// The ledger in use, once a node has been admitted.
+    pub(crate) fn ledger(&self) -> Option<Addressee> {
+        self.state().ledger
+    }
+
     /// The ledger in use, or else the one that the client was told to use.
     fn wanted(&self) -> Option<Addressee> {
         self.state().ledger.or(self.expected.map(|ledger| Addressee::new(ledger, None)))

@@ -25,8 +25,31 @@ impl Client {
         from_batch: u64,
         parties: &[Party],
     ) -> Result<BoxStream<'static, Result<BatchEvents, Problem>>, Problem> {
+        self.watch_events(from_batch, parties, false).await
+    }
+
+    /// As [`Self::events`], with every withdrawal and expiry whose proposal is pruned. A node no longer knows the counterparties
+    /// of such a proposal, so [`Self::events`] reports its end only to its payer. Ignore those whose terms you do not know.
+    ///
+    /// # Errors
+    /// If no node answers in time, or the first batch was pruned.
+    #[compiled_once]
+    pub async fn events_with_unattributed(
+        &self,
+        from_batch: u64,
+        parties: &[Party],
+    ) -> Result<BoxStream<'static, Result<BatchEvents, Problem>>, Problem> {
+        self.watch_events(from_batch, parties, true).await
+    }
+
+    async fn watch_events(
+        &self,
+        from_batch: u64,
+        parties: &[Party],
+        with_unattributed: bool,
+    ) -> Result<BoxStream<'static, Result<BatchEvents, Problem>>, Problem> {
         let parties = parties.iter().map(|party| Bytes::copy_from_slice(party.as_bytes())).collect();
-        let request = wire::WatchEventsRequest { from_batch, parties };
+        let request = wire::WatchEventsRequest { from_batch, parties, with_unattributed };
         let (_, stream) = self.open(|node| node.watch_events(request.clone())).await?;
         let convert = |message: Result<wire::BatchEvents, Problem>| {
             message.and_then(|batch| BatchEvents::try_from(&batch).map_err(|fault| invalid_answer(&fault)))

@@ -34,6 +34,13 @@ pub struct NodeProbe {
 }
 
 impl Client {
+    /// The ledger and the incarnation that this client uses; `None` before its first call has been answered. Store it with what
+    /// you have read: another incarnation may have another history.
+    #[must_use]
+    pub fn ledger_in_use(&self) -> Option<Addressee> {
+        self.shared.endpoint_table.ledger()
+    }
+
     /// What each endpoint says about itself, in the order of the endpoints. Takes a second at most.
     #[compiled_once]
     pub async fn probe_nodes(&self) -> Vec<Result<NodeProbe, Problem>> {

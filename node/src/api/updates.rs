@@ -42,6 +42,8 @@ pub enum UpdateContent {
     Outputs,
     /// All events, and nothing else.
     Events,
+    /// The same, with the refunds whose proposals are pruned, whoever may be their counterparties.
+    EventsWithUnattributed,
 }
 
 /// A batch as one watcher sees it.
@@ -171,7 +173,7 @@ impl Api {
             let mut batches = pin!(self.batches(next, newest.batch));
             while let Some(decoded) = batches.next().await {
                 let decoded = decoded?;
-                let is_due = watch.content == UpdateContent::Events && sent_at.elapsed() >= PROGRESS_INTERVAL;
+                let is_due = watch.content != UpdateContent::Outputs && sent_at.elapsed() >= PROGRESS_INTERVAL;
                 let update = select(watch, &decoded).or_else(|| is_due.then(|| progress(&decoded)));
                 left_out = update.is_none();
                 if let Some(update) = update {
@@ -239,14 +241,18 @@ fn select(watch: &UpdateFilter, decoded: &DecodedBatch) -> Option<FilteredUpdate
     let everything = watch.parties.is_empty();
     let watched = |party: &Party| everything || watch.parties.contains(party);
     let revealed = |id: &OutputId| update.revealed.get(id).is_some_and(|parties| parties.iter().any(watched));
+    let is_unattributed =
+        |id: &OutputId| watch.content == UpdateContent::EventsWithUnattributed && !update.revealed.contains_key(id);
+    let may_name_watched = |id: OutputId| revealed(&id) || is_unattributed(&id);
     let names_watched = |event: &&SettlementEvent| {
         let mut allocations = event.allocations.iter();
         event.parties().any(|party| watched(&party))
             || (event.legs.is_empty()
-                && allocations.any(|(origin, locked)| revealed(&origin.output_id(&Contract::Allocation(*locked)))))
+                && allocations
+                    .any(|(origin, locked)| may_name_watched(origin.output_id(&Contract::Allocation(*locked)))))
     };
     let events = update.events.iter().filter(names_watched);
-    if watch.content == UpdateContent::Events {
+    if watch.content != UpdateContent::Outputs {
         let events: Vec<SettlementEvent> = events.cloned().collect();
         return (!events.is_empty()).then(|| FilteredUpdate { events, ..progress(decoded) });
     }

@@ -199,7 +199,10 @@ impl Ledger for LedgerService {
         let watch = UpdateFilter {
             from_batch: request.from_batch,
             parties: convert::parties("parties", &request.parties).map_err(invalid_field)?.into_iter().collect(),
-            content: UpdateContent::Events,
+            content: match request.with_unattributed {
+                true => UpdateContent::EventsWithUnattributed,
+                false => UpdateContent::Events,
+            },
             with_records: false,
             with_progress: true,
         };
