@@ -128,7 +128,7 @@ impl Engine {
         Ok(Arc::new(Self {
             signing: ExternalSigning::new(&client, &assets, &decimals, &follower, &lookup, &proposals, &presenter),
             files: Files::new(&client, &disk, &names, &follower, lines),
-            recovery: Recovery::new(&client, &outbox, &journal, &names, &follower, &strategies),
+            recovery: Recovery::new(&client, &disk, &outbox, &journal, &names, &follower, &strategies),
             started: watch::Sender::new(false),
             client,
             journal,
@@ -157,12 +157,15 @@ impl Engine {
             self.started.send_replace(true);
             self.names.reload_for_ever().await
         };
-        tokio::select! {
+        let fault = tokio::select! {
             // in a fixed order, so that a simulation replays
             biased;
             fault = start => fault,
             fault = self.follower.run() => fault,
-        }
+        };
+        // what the journal has may have been undone
+        self.journal.set_verified(false);
+        fault
     }
 
     /// Waits until it has caught up with the ledger for the first time.

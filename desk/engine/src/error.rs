@@ -194,6 +194,17 @@ pub enum DeskFault {
         /// The last batch in the journal.
         batch: u64,
     },
+    /// The ledger may not contain what the journal has recorded, and has pruned what would tell.
+    #[error(
+        "the ledger has pruned batch {batch}, which this desk has recorded last, and is not known to be the same one: it may have \
+         been restored from a backup or formed anew. Settlements that this desk has reported may be undone. To set the journal \
+         aside and read the ledger anew, start once with --new-journal. If the ledger's operator confirms that nothing up to that \
+         batch was undone, start once with --same-ledger instead"
+    )]
+    UncheckedLedger {
+        /// The last batch in the journal.
+        batch: u64,
+    },
     /// The ledger was restored or formed anew while the desk ran.
     #[error(
         "{}. A desk does that when it starts: if the ledger lacks what it has reported, it asks for --new-journal",

@@ -1,12 +1,17 @@
 //! Follows the ledger's events into the journal, from whichever node answers.
 
+mod continuity;
+mod open_proposals;
+mod resume;
+
+use std::collections::BTreeSet;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use client::{BatchEvents, Client, Consistency, Key, LedgerMismatch};
 use futures::StreamExt;
-use futures::stream::BoxStream;
-use ledger::{EventKind, Head, Party, Sequence, TermsId};
+use ledger::{EventKind, Party, TermsId};
 use proto::{Problem, ProblemKind};
 use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, sleep, timeout};
@@ -16,6 +21,8 @@ use crate::journal::{FollowedLedger, Journal};
 use crate::keyed::{Keyed, KeyedRef};
 use crate::names::Names;
 use crate::pulse::Pulse;
+
+use resume::Resumption;
 
 /// After this much silence, the follower asks whether its node has fallen behind.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(1);
@@ -45,7 +52,11 @@ impl From<Problem> for Interruption {
 }
 
 fn journal_failed(problem: Problem) -> Interruption {
-    Interruption::Fault(DeskFault::Journal(problem))
+    match problem.kind == ProblemKind::Overloaded {
+        // another program has locked it
+        true => Interruption::Problem(problem),
+        false => Interruption::Fault(DeskFault::Journal(problem)),
+    }
 }
 
 /// Writes the ledger's events into the journal, and tells how far it has come.
@@ -59,6 +70,10 @@ pub struct Follower {
     reached: watch::Sender<u64>,
     /// Whether the ledger has been found to continue the journal.
     is_own_ledger: watch::Sender<bool>,
+    /// Whether the operator says so, for a ledger that has pruned what would tell.
+    is_vouched_for: AtomicBool,
+    /// The parties whose gaps the journal has noted.
+    recorded: watch::Sender<BTreeSet<Party>>,
     outage: Mutex<Option<String>>,
     /// Wakes those who wait for terms to be proposed.
     awaited: Keyed<Notify>,
@@ -73,6 +88,8 @@ impl Follower {
             pulse: Arc::clone(pulse),
             reached: watch::Sender::new(0),
             is_own_ledger: watch::Sender::new(false),
+            is_vouched_for: AtomicBool::new(false),
+            recorded: watch::Sender::default(),
             outage: Mutex::default(),
             awaited: Keyed::default(),
         })
@@ -86,6 +103,24 @@ impl Follower {
     /// Follows [`Self::reached`].
     pub fn watch_reached(&self) -> watch::Receiver<u64> {
         self.reached.subscribe()
+    }
+
+    /// Whether the journal has every payment, proposal and acceptance of a party in the batches before `before_batch`, as far as it
+    /// has [reached](Self::reached) them.
+    pub fn has_all_of(&self, party: &Party, before_batch: u64) -> bool {
+        // a key that the desk has just made has no past
+        let is_recorded = self.recorded.borrow().contains(party) || (self.is_verified() && self.names.is_own(party));
+        let gaps = self.journal.gaps();
+        is_recorded && !gaps.iter().any(|gap| gap.from.batch < before_batch && gap.may_hide_reference_of(party))
+    }
+
+    /// Takes the operator's word that the ledger has all events of the journal, if it has pruned what would tell.
+    pub fn vouch_for_ledger(&self) {
+        self.is_vouched_for.store(true, Ordering::Relaxed);
+    }
+
+    fn is_verified(&self) -> bool {
+        *self.is_own_ledger.borrow()
     }
 
     /// Waits until the journal has a batch.
@@ -121,11 +156,8 @@ impl Follower {
             Ok(followed) => followed,
             Err(problem) => return DeskFault::Journal(problem),
         };
-        // a key that was added to the folder may have a past, unlike one that the desk makes while it runs
-        let mut starts_over =
-            self.names.watch_followed().borrow().iter().any(|party| !followed.parties.contains(party));
         loop {
-            match self.follow_one_node(&mut followed, &mut starts_over).await {
+            match self.follow_one_node(&mut followed).await {
                 Ok(()) => {}
                 Err(Interruption::Fault(fault)) => return fault,
                 Err(Interruption::Problem(problem)) => {
@@ -137,35 +169,24 @@ impl Follower {
     }
 
     /// Returns without an error if it should connect again at once.
-    async fn follow_one_node(&self, followed: &mut FollowedLedger, starts_over: &mut bool) -> Result<(), Interruption> {
-        // fails if the nodes have another ledger than the client expects
-        self.client.cluster().await?;
-        let newest = self.client.position(Consistency::Linearizable).await?;
-        if let Some(known) = followed.head
-            && !self.continues(&known, &newest).await?
-        {
-            if self.journal.last_position().await.map_err(journal_failed)?.is_some() {
-                return Err(Interruption::Fault(DeskFault::OtherLedger { batch: known.batch }));
-            }
-            *starts_over = true;
-        }
+    async fn follow_one_node(&self, followed: &mut FollowedLedger) -> Result<(), Interruption> {
         let mut parties = self.names.watch_followed();
-        followed.parties = parties.borrow_and_update().clone();
-        if std::mem::take(starts_over) {
-            followed.head = None;
-        }
-        if followed.parties.is_empty() {
-            followed.head = Some(newest);
-        }
-        self.journal.set_followed(followed.clone()).await.map_err(journal_failed)?;
-        let mut events = self.events_after(followed).await?.ready_chunks(BATCHES_MAX);
+        let wanted = parties.borrow_and_update().clone();
+        let Resumption { events, next_batch, life } = Box::pin(self.resume(followed, wanted)).await?;
+        let mut events = events.ready_chunks(BATCHES_MAX);
         let endpoint = self.client.endpoint_in_use();
         followed.head.iter().for_each(|head| self.pulse.record_head(head));
-        self.reached.send_replace(followed.head.map_or(0, |head| head.batch));
+        self.recorded.send_replace(followed.parties.clone());
+        self.journal.set_verified(true);
+        self.reached.send_replace(next_batch - 1);
         self.is_own_ledger.send_replace(true);
         self.set_outage(None);
         let (mut written_at, mut is_behind) = (Instant::now(), false);
         loop {
+            // the ledger has got its first incarnation, which the journal has to note
+            if self.client.ledger_in_use().and_then(|ledger| ledger.incarnation()) != life.incarnation {
+                return Ok(());
+            }
             let received = tokio::select! {
                 // what the node has filtered for fewer parties is dropped, and asked for again
                 biased;
@@ -176,12 +197,13 @@ impl Follower {
                 if is_behind {
                     return Ok(());
                 }
+                self.journal.checkpoint().await.map_err(journal_failed)?;
                 is_behind = self.client.position(Consistency::Linearizable).await?.batch > self.reached();
                 continue;
             };
             is_behind = false;
-            let ended = || Problem::new(ProblemKind::ShuttingDown, "the node has ended the stream");
-            let batches: Vec<BatchEvents> = received.ok_or_else(ended)?.into_iter().collect::<Result<_, _>>()?;
+            let received = received.ok_or_else(continuity::stream_ended)?;
+            let batches: Vec<BatchEvents> = received.into_iter().collect::<Result<_, _>>()?;
             let Some(head) = batches.last().map(|last| last.head) else { continue };
             if parties.has_changed().unwrap_or_default() {
                 return Ok(());
@@ -200,45 +222,11 @@ impl Follower {
         }
     }
 
-    /// Whether the ledger contains the head that the journal has reached, as far as its kept history shows.
-    async fn continues(&self, known: &Head, newest: &Head) -> Result<bool, Problem> {
-        if known.cluster != newest.cluster || known.batch > newest.batch || known.size > newest.size {
-            return Ok(false);
-        }
-        if known.size == Sequence::default() {
-            return Ok(true);
-        }
-        match self.client.consistency(known.size, newest.size).await {
-            Ok(proof) => Ok(proof.old_root == known.log_root),
-            Err(pruned) if pruned.kind == ProblemKind::PositionUnavailable => Ok(true),
-            Err(problem) => Err(problem),
-        }
-    }
-
-    /// The events that the journal lacks, as far as the ledger keeps them.
-    async fn events_after(
-        &self,
-        followed: &FollowedLedger,
-    ) -> Result<BoxStream<'static, Result<BatchEvents, Problem>>, Problem> {
-        let mut parties: Vec<Party> = followed.parties.iter().copied().collect();
-        if parties.is_empty() {
-            // no party would mean all of them; this one is known to nobody, so only progress is reported
-            let mut seed = [0; 32];
-            seed.chunks_mut(size_of::<u64>()).for_each(|part| part.copy_from_slice(&self.client.nonce().to_le_bytes()));
-            parties.push(Key::from_seed(seed).party());
-        }
-        let next = followed.head.map_or(0, |head| head.batch) + 1;
-        match self.client.events(next, &parties).await {
-            Err(Problem { earliest_batch: Some(earliest), .. }) if earliest > next => {
-                tracing::warn!(
-                    from = next,
-                    until = earliest,
-                    "the ledger has forgotten batches that the journal lacks"
-                );
-                self.client.events(earliest, &parties).await
-            }
-            events => events,
-        }
+    /// A party that is known to nobody. A stream of its events reports only progress.
+    fn nobody(&self) -> Party {
+        let mut seed = [0; 32];
+        seed.chunks_mut(size_of::<u64>()).for_each(|part| part.copy_from_slice(&self.client.nonce().to_le_bytes()));
+        Key::from_seed(seed).party()
     }
 
     async fn record(&self, batches: Vec<BatchEvents>) -> Result<(), Problem> {

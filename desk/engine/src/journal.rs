@@ -1,24 +1,30 @@
 //! The journal: every event of the desk's parties, in an SQLite database that one worker reads and writes.
 
+mod adopted;
 mod alike;
 mod former;
+pub(crate) mod file;
+mod gaps;
+mod origin;
 mod search;
 mod tables;
 
 use std::path::Path;
-use std::sync::atomic::AtomicBool;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, PoisonError};
 
 use client::BatchEvents;
-use ledger::{AssetType, LogTime, Party, SettlementReference, TermsId, TransactionId};
+use ledger::{AssetType, Head, LogTime, Party, SettlementReference, TermsId, TransactionId};
 use proto::{Problem, ProblemKind};
-use tokio::sync::oneshot;
+use tokio::sync::{oneshot, watch};
 
 use crate::disk::{DeskDisk, SharedDatabase, Worker};
 use crate::error::{DeskFault, disk_failed};
-use crate::record::{SettlementRecord, time_text};
+use crate::record::SettlementRecord;
 
 pub(crate) use former::former_parties;
+pub use gaps::{GapCause, HistoryPoint, JournalGap};
+pub(crate) use origin::ClusterLife;
 pub use search::{JournalPage, JournalSearch, SettlementFilter};
 pub(crate) use tables::FollowedLedger;
 use tables::{JournalTables, ReferenceState};
@@ -31,6 +37,12 @@ pub struct Journal {
     worker: Box<dyn Worker>,
     database: SharedDatabase,
     has_forgotten: Arc<AtomicBool>,
+    has_unnamed: Arc<AtomicBool>,
+    gaps: watch::Sender<Arc<Vec<JournalGap>>>,
+    /// Whether the ledger is known to continue it. Until then, it answers nothing.
+    is_verified: AtomicBool,
+    /// Whether events have been added since the last checkpoint.
+    has_grown: AtomicBool,
 }
 
 impl Journal {
@@ -40,12 +52,25 @@ impl Journal {
         path: &Path,
         set_aside_at: Option<LogTime>,
     ) -> Result<Arc<Self>, DeskFault> {
-        if let Some(now) = set_aside_at.filter(|_| disk.exists(path)) {
-            set_aside(disk, path, now).map_err(|fault| DeskFault::file(path, fault))?;
-        }
-        let (database, has_forgotten) = tables::open(disk, path)?;
-        let worker = disk.start_worker("journal").map_err(|fault| DeskFault::file(path, fault))?;
-        Ok(Arc::new(Self { worker, database, has_forgotten: Arc::new(has_forgotten.into()) }))
+        let database = file::open(disk, path, set_aside_at)?;
+        let (has_forgotten, has_unnamed) = (Arc::<AtomicBool>::default(), Arc::<AtomicBool>::default());
+        let read = || {
+            let connection = &database.lock().unwrap_or_else(PoisonError::into_inner);
+            for (table, has_row) in [("forgotten", &has_forgotten), ("unnamed", &has_unnamed)] {
+                has_row.store(connection.prepare(&format!("SELECT 1 FROM {table}"))?.exists([])?, Ordering::Relaxed);
+            }
+            JournalTables { connection, has_forgotten: &has_forgotten, has_unnamed: &has_unnamed }.gaps()
+        };
+        let gaps = read().map_err(|fault| DeskFault::file(path, file::explain(&fault)))?;
+        Ok(Arc::new(Self {
+            worker: disk.start_worker("journal").map_err(|fault| DeskFault::file(path, fault))?,
+            database,
+            has_forgotten,
+            has_unnamed,
+            gaps: watch::Sender::new(Arc::new(gaps)),
+            is_verified: AtomicBool::new(false),
+            has_grown: AtomicBool::new(false),
+        }))
     }
 
     /// A page of settlements or of events.
@@ -69,7 +94,15 @@ impl Journal {
     /// # Errors
     /// If the journal cannot be read.
     pub async fn last_position(&self) -> Result<Option<u64>, Problem> {
-        self.run(|tables| tables.last_position()).await
+        Ok(self.last_event().await?.map(|record| record.position))
+    }
+
+    pub(crate) async fn last_event(&self) -> Result<Option<SettlementRecord>, Problem> {
+        self.run_unverified(|tables| tables.one("SELECT record FROM events ORDER BY position DESC LIMIT 1", [])).await
+    }
+
+    pub(crate) async fn at(&self, position: u64) -> Result<Option<SettlementRecord>, Problem> {
+        self.run(move |tables| tables.at(position)).await
     }
 
     /// The settlement of a party's reference, as it is now. Fails if the reference was sent, and its outcome is lost.
@@ -101,15 +134,42 @@ impl Journal {
     }
 
     pub(crate) async fn followed(&self) -> Result<FollowedLedger, Problem> {
-        self.run(|tables| tables.followed()).await
+        self.run_unverified(|tables| tables.followed()).await
     }
 
-    pub(crate) async fn set_followed(&self, followed: FollowedLedger) -> Result<(), Problem> {
-        self.run(move |tables| tables.set_followed(&followed)).await
+    pub(crate) fn set_verified(&self, is_verified: bool) {
+        self.is_verified.store(is_verified, Ordering::Relaxed);
     }
 
+    /// Adds the events of the next batches.
     pub(crate) async fn add(&self, batches: Vec<BatchEvents>) -> Result<(), Problem> {
-        self.run(move |tables| tables.add(&batches)).await
+        let head = batches.last().map(|last| last.head);
+        self.add_until(batches, head).await
+    }
+
+    /// Adds events of batches that the journal has passed.
+    pub(crate) async fn add_past(&self, batches: Vec<BatchEvents>) -> Result<(), Problem> {
+        self.add_until(batches, None).await
+    }
+
+    async fn add_until(&self, batches: Vec<BatchEvents>, head: Option<Head>) -> Result<(), Problem> {
+        self.has_grown.store(true, Ordering::Relaxed);
+        let published = self.gaps.clone();
+        let add = move |tables: &JournalTables<'_>| {
+            if tables.add(&batches, head.as_ref())? {
+                published.send_replace(Arc::new(tables.gaps()?));
+            }
+            Ok(())
+        };
+        self.run_unverified(add).await
+    }
+
+    /// Moves the last changes into the journal's own file, so that a plain copy of it has them.
+    pub(crate) async fn checkpoint(&self) -> Result<(), Problem> {
+        match self.has_grown.swap(false, Ordering::Relaxed) {
+            true => self.run_unverified(|tables| file::checkpoint(tables.connection)).await,
+            false => Ok(()),
+        }
     }
 
     pub(crate) async fn set_forgotten(
@@ -133,23 +193,28 @@ impl Journal {
         &self,
         job: impl FnOnce(&JournalTables<'_>) -> rusqlite::Result<T> + Send + 'static,
     ) -> Result<T, Problem> {
+        if !self.is_verified.load(Ordering::Relaxed) {
+            return Err(Problem::new(ProblemKind::Starting, "the ledger is not known to continue the desk's journal"));
+        }
+        self.run_unverified(job).await
+    }
+
+    /// The same, for those who find out whether the ledger continues the journal.
+    async fn run_unverified<T: Send + 'static>(
+        &self,
+        job: impl FnOnce(&JournalTables<'_>) -> rusqlite::Result<T> + Send + 'static,
+    ) -> Result<T, Problem> {
         let (reply, result) = oneshot::channel();
         let (database, has_forgotten) = (Arc::clone(&self.database), Arc::clone(&self.has_forgotten));
+        let has_unnamed = Arc::clone(&self.has_unnamed);
         self.worker.execute(Box::new(move || {
-            let connection = database.lock().unwrap_or_else(PoisonError::into_inner);
-            drop(reply.send(job(&JournalTables { connection: &connection, has_forgotten: &has_forgotten })));
+            let connection = &database.lock().unwrap_or_else(PoisonError::into_inner);
+            let tables = JournalTables { connection, has_forgotten: &has_forgotten, has_unnamed: &has_unnamed };
+            drop(reply.send(job(&tables)));
         }));
-        result.await.map_err(|gone| disk_failed("journal", gone))?.map_err(|fault| disk_failed("journal", fault))
+        result.await.map_err(|gone| disk_failed("journal", gone))?.map_err(|fault| match file::is_locked(&fault) {
+            true => Problem::new(ProblemKind::Overloaded, format!("the desk's journal: {}", file::explain(&fault))),
+            false => disk_failed("journal", file::explain(&fault)),
+        })
     }
-}
-
-/// Renames the journal, with the log of its last changes if it has one.
-fn set_aside(disk: &dyn DeskDisk, path: &Path, now: LogTime) -> std::io::Result<()> {
-    let aside = path.with_extension(format!("until-{}.sqlite", time_text(now).replace(':', "-")));
-    let log = path.with_extension("sqlite-wal");
-    if disk.exists(&log) {
-        disk.rename(&log, &aside.with_extension("sqlite-wal"))?;
-    }
-    tracing::warn!(file = %aside.display(), "the journal is set aside");
-    disk.rename(path, &aside)
 }

@@ -240,9 +240,9 @@ impl Names {
             false => disk_failed("store of keys", fault).into(),
         })?;
         let party = signer.party();
-        // before anybody learns of the party, so that the follower misses nothing of it
-        self.followed.send_if_modified(|followed| followed.insert(party));
+        // the key first, so that the follower knows that the party has no past; both before anybody learns of the party
         self.signers.send_modify(|signers| drop(signers.insert(party, signer)));
+        self.followed.send_if_modified(|followed| followed.insert(party));
         state.keys.insert(name, party);
         self.refresh(&mut state).map_err(book_failed)?;
         Ok(party)

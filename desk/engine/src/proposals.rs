@@ -192,7 +192,7 @@ pub(crate) fn expect_open(record: &SettlementRecord, party: &Party) -> Result<()
     let terms = || terms_of(record).id();
     match record.status() {
         _ if !record.involves(party) => Err(Problem::bad_request("party", "is no party to these terms").into()),
-        SettlementStatus::Open => Ok(()),
+        SettlementStatus::Open | SettlementStatus::Unknown => Ok(record.expect_known()?),
         SettlementStatus::Settled => Err(Rejection::TermsSettled { terms: terms(), winner: record.transaction }.into()),
         ended @ (SettlementStatus::Rejected | SettlementStatus::Withdrawn | SettlementStatus::Expired) => {
             Err(EngineError::ProposalEnded(format!("the proposal with terms {} is {}", terms(), ended.name())))

@@ -1,20 +1,25 @@
 //! A settlement as of one of its events.
 
+use std::collections::BTreeSet;
 use std::time::{Duration, UNIX_EPOCH};
 
 use borsh::{BorshDeserialize, BorshSerialize};
 use client::look_alike;
 use ledger::{
-    Allocation, EventKind, Head, Leg, LogTime, Origin, Party, SettlementEvent, SettlementReference, TermsId,
+    Allocation, EventKind, Head, Leg, LogTime, Origin, Party, Sequence, SettlementEvent, SettlementReference, TermsId,
     TransactionId,
 };
+use proto::{Problem, ProblemKind};
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
 /// The last millisecond that RFC 3339 can write.
 const TIME_MS_MAX: u64 = 253_402_300_799_999;
+/// The bits of a position that number the events of one transaction.
+const NUMBER_BITS: u32 = 16;
 
-/// The state of a settlement. Only `settled` is final: anybody may lock funds to terms again that ended otherwise.
+/// The state of a settlement. Only `settled` is final: anybody may lock funds to terms again that ended otherwise. `unknown` is a
+/// proposal that has ended in a gap of the desk's journal, and may have settled.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "lowercase")]
 #[schema(as = Status)]
@@ -25,6 +30,7 @@ pub enum SettlementStatus {
     Rejected,
     Withdrawn,
     Expired,
+    Unknown,
 }
 
 impl SettlementStatus {
@@ -36,6 +42,7 @@ impl SettlementStatus {
             Self::Rejected => "rejected",
             Self::Withdrawn => "withdrawn",
             Self::Expired => "expired",
+            Self::Unknown => "unknown",
         }
     }
 }
@@ -62,9 +69,9 @@ pub struct SettlementRecord {
     pub event: EventKind,
     /// The transaction of the event.
     pub transaction: TransactionId,
-    /// The batch of that transaction.
+    /// The batch of that transaction; 0 if it is pruned, and the record is from the ledger's state.
     pub batch: u64,
-    /// The log time of that batch.
+    /// The log time of that batch; without one, a time by which it had happened.
     pub time: LogTime,
     /// The terms of a swap.
     pub terms: Option<TermsId>,
@@ -80,7 +87,35 @@ pub struct SettlementRecord {
 
 impl SettlementRecord {
     pub(crate) fn position_of(event: &SettlementEvent) -> u64 {
-        (event.sequence.get() << 16) | u64::from(event.number)
+        first_position_of(event.sequence) | u64::from(event.number)
+    }
+
+    /// The place of its transaction in the order.
+    pub const fn sequence(&self) -> Sequence {
+        Sequence::new(self.position >> NUMBER_BITS)
+    }
+
+    /// Whether it is from the ledger's state, so that its batch and time are not known.
+    pub const fn is_from_state(&self) -> bool {
+        self.batch == 0
+    }
+
+    /// Refuses a proposal of which nobody knows how it has ended.
+    ///
+    /// # Errors
+    /// If its status is `unknown`.
+    pub fn expect_known(&self) -> Result<(), Problem> {
+        let why = "the proposal has ended in batches that the ledger pruned before this desk had read them, and it may have \
+                   settled. Ask another desk, or reconcile it with the counterparty";
+        match self.status() == SettlementStatus::Unknown {
+            true => Err(Problem::new(ProblemKind::OutcomeUnknown, why)),
+            false => Ok(()),
+        }
+    }
+
+    /// All who pay or receive in it.
+    pub(crate) fn parties(&self) -> BTreeSet<Party> {
+        self.legs.iter().flat_map(|leg| [leg.payer, leg.receiver]).collect()
     }
 
     /// The settlement after an event. `None` if its legs are not known, or if the event changes nothing.
@@ -118,8 +153,8 @@ impl SettlementRecord {
     pub const fn status(&self) -> SettlementStatus {
         match self.event {
             EventKind::Paid | EventKind::Issued | EventKind::Settled => SettlementStatus::Settled,
-            EventKind::Proposed => SettlementStatus::Open,
             _ if !self.allocations.is_empty() => SettlementStatus::Open,
+            EventKind::Proposed => SettlementStatus::Unknown,
             EventKind::Rejected => SettlementStatus::Rejected,
             EventKind::Withdrawn => SettlementStatus::Withdrawn,
             EventKind::Expired => SettlementStatus::Expired,
@@ -148,6 +183,11 @@ impl SettlementRecord {
             .filter(|(by, given, _)| by == party && look_alike(given.as_str(), reference.as_str()));
         alike.min_by_key(|(_, given, _)| given != reference).map(|(_, given, kind)| (given, *kind))
     }
+}
+
+/// The position of a transaction's first event.
+pub(crate) const fn first_position_of(sequence: Sequence) -> u64 {
+    sequence.get() << NUMBER_BITS
 }
 
 /// A time in RFC 3339, with milliseconds.

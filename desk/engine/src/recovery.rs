@@ -11,11 +11,11 @@ use ledger::{Note, Party, SettlementReference};
 use proto::ProblemKind;
 use tokio::time::{sleep, timeout};
 
+use crate::disk::DeskDisk;
 use crate::error::DeskFault;
 use crate::follower::Follower;
-use crate::journal::{Journal, JournalSearch, SettlementFilter};
+use crate::journal::Journal;
 use crate::names::Names;
-use crate::record::SettlementStatus;
 use crate::strategies::Strategies;
 
 /// The pause before the ledger is asked again.
@@ -29,6 +29,7 @@ const PROGRESS_INTERVAL: Duration = Duration::from_secs(2);
 #[derive(Debug)]
 pub(crate) struct Recovery {
     client: Client,
+    disk: Arc<dyn DeskDisk>,
     outbox: Outbox,
     journal: Arc<Journal>,
     names: Arc<Names>,
@@ -39,6 +40,7 @@ pub(crate) struct Recovery {
 impl Recovery {
     pub(crate) fn new(
         client: &Client,
+        disk: &Arc<dyn DeskDisk>,
         outbox: &Outbox,
         journal: &Arc<Journal>,
         names: &Arc<Names>,
@@ -47,6 +49,7 @@ impl Recovery {
     ) -> Self {
         Self {
             client: client.clone(),
+            disk: Arc::clone(disk),
             outbox: outbox.clone(),
             journal: Arc::clone(journal),
             names: Arc::clone(names),
@@ -59,16 +62,10 @@ impl Recovery {
         // first, so that nothing is sent to another ledger than the journal's. An empty ledger needs no catching up
         self.catch_up().await;
         self.follower.until_ledger_is_verified().await;
-        let finished = loop {
-            let found =
-                self.outbox.recover(&self.client).await.map_err(|fault| DeskFault::file(&fault.path, fault.source))?;
-            if found.iter().all(|(_, outcome)| outcome.is_definite() || is_forgotten(outcome)) {
-                break found;
-            }
-            sleep(RETRY_PAUSE).await;
-        };
+        let is_own = self.journal.is_outbox_own().await.map_err(DeskFault::Journal)?;
+        let finished = if is_own { self.finish().await? } else { self.look_up().await? };
         self.catch_up().await;
-        for (transaction, _) in finished.iter().filter(|(_, outcome)| is_forgotten(outcome)) {
+        for (transaction, _) in finished.iter().filter(|(_, is_forgotten)| *is_forgotten) {
             let (id, references) = (transaction.id(), references_of(transaction));
             tracing::warn!(transaction = %id, "the ledger has forgotten whether this transaction happened");
             self.journal.set_forgotten(id, references).await.map_err(DeskFault::Journal)?;
@@ -76,10 +73,48 @@ impl Recovery {
         let ids: Vec<_> = finished.iter().map(|(transaction, _)| transaction.id()).collect();
         let withdrawn = try_join_all(ids.iter().map(|id| self.outbox.withdraw(id))).await;
         withdrawn.map_err(|fault| DeskFault::file(&fault.path, fault.source))?;
-        if !ids.is_empty() {
+        if !is_own {
+            self.journal.set_outbox_own().await.map_err(DeskFault::Journal)?;
+        } else if !ids.is_empty() {
             tracing::info!(transactions = ids.len(), "finished what an earlier process had sent");
         }
         self.watch_open_proposals().await
+    }
+
+    /// Brings the transactions of the outbox to an outcome. Returns them, each with whether the ledger has forgotten it.
+    async fn finish(&self) -> Result<Vec<(SignedTransaction, bool)>, DeskFault> {
+        loop {
+            let found =
+                self.outbox.recover(&self.client).await.map_err(|fault| DeskFault::file(&fault.path, fault.source))?;
+            if found.iter().all(|(_, outcome)| outcome.is_definite() || is_forgotten(outcome)) {
+                return Ok(found.into_iter().map(|(sent, outcome)| (sent, is_forgotten(&outcome))).collect());
+            }
+            sleep(RETRY_PAUSE).await;
+        }
+    }
+
+    /// The same without sending anything, for an outbox that may be of another history, or from a backup. Whoever gave these
+    /// instructions has had no answer, or one that must stay true.
+    async fn look_up(&self) -> Result<Vec<(SignedTransaction, bool)>, DeskFault> {
+        let outbox = self.outbox.clone();
+        let kept = self.disk.run(move || outbox.kept()).await.map_err(DeskFault::Journal)?;
+        let mut found = Vec::new();
+        for sent in kept.map_err(|fault| DeskFault::file(&fault.path, fault.source))? {
+            let status = loop {
+                match self.client.transaction(&sent.id(), Consistency::Linearizable, false).await {
+                    Ok(status) => break status,
+                    // the follower reports it
+                    Err(_problem) => sleep(RETRY_PAUSE).await,
+                }
+            };
+            let is_forgotten = status.sequenced.is_none() && sent.valid_until() <= status.forgotten_until;
+            if status.sequenced.is_none() && !is_forgotten {
+                let references: Vec<_> = references_of(&sent).iter().map(|(_, given)| given.to_string()).collect();
+                tracing::warn!(transaction = %sent.id(), ?references, "not in this ledger, and not sent to it: instruct it again");
+            }
+            found.push((sent, is_forgotten));
+        }
+        Ok(found)
     }
 
     /// Waits until the journal has everything that the ledger has acknowledged so far.
@@ -101,21 +136,14 @@ impl Recovery {
 
     /// Opens the strategies that have locked funds, because they return them after their expiry.
     async fn watch_open_proposals(&self) -> Result<(), DeskFault> {
-        let filter = SettlementFilter { status: Some(SettlementStatus::Open), ..SettlementFilter::default() };
-        let mut search = JournalSearch { filter, limit: usize::MAX, ..JournalSearch::default() };
-        loop {
-            let page = self.journal.search(search.clone()).await.map_err(DeskFault::Journal)?;
-            for (_, locked) in page.records.iter().flat_map(|record| &record.allocations) {
-                let Ok(signer) = self.names.signer(&locked.return_to) else { continue };
-                while self.strategies.of(&signer, &[locked.asset]).await.is_err() {
-                    sleep(RETRY_PAUSE).await;
-                }
+        let open = self.journal.open_proposals().await.map_err(DeskFault::Journal)?;
+        for (_, locked) in open.iter().flat_map(|record| &record.allocations) {
+            let Ok(signer) = self.names.signer(&locked.return_to) else { continue };
+            while self.strategies.of(&signer, &[locked.asset]).await.is_err() {
+                sleep(RETRY_PAUSE).await;
             }
-            if !page.has_more {
-                return Ok(());
-            }
-            search.after = page.end;
         }
+        Ok(())
     }
 }
 

@@ -3,7 +3,7 @@
 
 use std::fs::{self, File};
 use std::io::{self, Write};
-use std::os::unix::fs::{DirBuilderExt, FileExt, OpenOptionsExt};
+use std::os::unix::fs::{DirBuilderExt, FileExt, MetadataExt, OpenOptionsExt};
 use std::path::Path;
 use std::sync::{Arc, Mutex, mpsc};
 use std::thread::JoinHandle;
@@ -11,9 +11,11 @@ use std::time::SystemTime;
 
 use client::AddressBook;
 use client::strategy::{Outbox, OutboxFault};
-use rusqlite::Connection;
+use rusqlite::config::DbConfig;
+use rusqlite::{Connection, ErrorCode, ffi};
 
 use super::{BlockingJob, DeskDisk, ScratchFile, SharedDatabase, Worker};
+use crate::journal::file::LOCK_TIMEOUT;
 
 /// The machine's file system.
 #[derive(Debug, Clone, Copy)]
@@ -44,7 +46,8 @@ impl DeskDisk for LocalDisk {
     }
 
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
-        fs::rename(from, to)
+        fs::rename(from, to)?;
+        seams::files::sync_directory_of(to)
     }
 
     fn read_text(&self, path: &Path) -> io::Result<String> {
@@ -71,10 +74,15 @@ impl DeskDisk for LocalDisk {
     }
 
     fn open_database(&self, path: &Path) -> rusqlite::Result<SharedDatabase> {
+        let may_have_other_log = is_newer_than_its_log(path);
         let connection = Connection::open(path)?;
-        // 64 MiB of cache; one sync for each commit; the log is merged at 64 MiB
+        connection.busy_timeout(LOCK_TIMEOUT)?;
+        if may_have_other_log {
+            check_against_log(&connection)?;
+        }
+        // others may read meanwhile; 64 MiB of cache; one sync for each commit; the log is merged at 64 MiB
         connection.execute_batch(
-            "PRAGMA locking_mode = EXCLUSIVE; PRAGMA journal_mode = WAL; PRAGMA synchronous = FULL;
+            "PRAGMA journal_mode = WAL; PRAGMA synchronous = FULL;
              PRAGMA cache_size = -65536; PRAGMA wal_autocheckpoint = 16384; PRAGMA temp_store = MEMORY;",
         )?;
         Ok(Arc::new(Mutex::new(connection)))
@@ -91,6 +99,29 @@ impl DeskDisk for LocalDisk {
         fs::remove_file(path)?;
         Ok(Arc::new(file))
     }
+}
+
+/// Whether a database was changed after a write-ahead log that a crash has left, as by putting a copy of it back.
+fn is_newer_than_its_log(path: &Path) -> bool {
+    let (Ok(database), Ok(log)) = (fs::metadata(path), fs::metadata(path.with_extension("sqlite-wal"))) else {
+        return false;
+    };
+    log.len() > 0 && (database.ctime(), database.ctime_nsec()) > (log.mtime(), log.mtime_nsec())
+}
+
+/// SQLite applies a log to whichever database is beside it. Fails, and changes nothing, unless the two make a whole.
+fn check_against_log(connection: &Connection) -> rusqlite::Result<()> {
+    connection.set_db_config(DbConfig::SQLITE_DBCONFIG_NO_CKPT_ON_CLOSE, true)?;
+    let found = match connection.query_row("PRAGMA integrity_check(1)", [], |row| row.get::<_, String>(0)) {
+        Err(fault) if fault.sqlite_error_code() == Some(ErrorCode::DatabaseCorrupt) => fault.to_string(),
+        found => found?,
+    };
+    if found != "ok" {
+        let why = "it does not fit the file beside it whose name ends in -wal. If you have put it back from a backup, remove the \
+                   files that end in -wal and -shm";
+        return Err(rusqlite::Error::SqliteFailure(ffi::Error::new(ffi::SQLITE_ERROR), Some(why.to_owned())));
+    }
+    connection.set_db_config(DbConfig::SQLITE_DBCONFIG_NO_CKPT_ON_CLOSE, false).map(drop)
 }
 
 impl ScratchFile for File {

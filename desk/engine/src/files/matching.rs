@@ -119,6 +119,7 @@ impl Matcher {
             record.involves(&party)
                 && record.given_to(&other, &side.counterparty_reference) == Some(EventKind::Proposed)
         });
+        own.iter().chain(&theirs).try_for_each(SettlementRecord::expect_known)?;
         let now = self.client.now();
         let is_open = |record: &SettlementRecord| record.status() == SettlementStatus::Open;
         let is_settled = |record: &SettlementRecord| record.status() == SettlementStatus::Settled;

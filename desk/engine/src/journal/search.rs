@@ -71,6 +71,7 @@ impl SettlementFilter {
 impl JournalTables<'_> {
     pub(super) fn search(&self, search: &JournalSearch) -> Result<JournalPage> {
         let JournalSearch { filter, after, newest_first, all_events, .. } = search;
+        filter.reference.iter().try_for_each(|reference| self.name_all_adopted(reference))?;
         // both ends are excluded
         let mut low = filter.since.map(|since| self.first_from(since)).transpose()?.map_or(-1, |first| first - 1);
         let mut high = filter.until.map(|until| self.first_from(until)).transpose()?.unwrap_or(i64::MAX);

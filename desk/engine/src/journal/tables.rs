@@ -1,8 +1,6 @@
 //! The journal's tables, and how events enter them.
 
 use std::collections::BTreeSet;
-use std::path::Path;
-use std::sync::PoisonError;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use borsh::BorshDeserialize;
@@ -13,12 +11,11 @@ use rusqlite::types::Type;
 use rusqlite::{Connection, OptionalExtension, Params, Result, Row, params};
 
 use super::alike;
-use crate::disk::{DeskDisk, SharedDatabase};
-use crate::error::DeskFault;
+use super::gaps::{GapCause, HistoryPoint, JournalGap};
 use crate::record::SettlementRecord;
 
 /// The version of the tables and of the encodings in them.
-const FORMAT: i64 = 2;
+pub(crate) const FORMAT: i64 = 2;
 
 /// The tables of format 1.
 pub(super) const TABLES_1: &str = "
@@ -38,7 +35,22 @@ pub(super) const TABLES_1: &str = "
 ";
 
 /// What format 2 adds to them.
-const TABLES_2: &str = "
+pub(super) const TABLES_2: &str = "
+    -- what the journal lacks
+    CREATE TABLE gaps (name BLOB PRIMARY KEY, gap BLOB NOT NULL) WITHOUT ROWID;
+    -- the cluster that it follows, whether the outbox was filled for it, up to where positions without a tag are of it, and
+    -- the batch by which it had last read the open proposals from the ledger's state
+    CREATE TABLE origin (
+        one INTEGER PRIMARY KEY, life BLOB, is_outbox_own INTEGER NOT NULL, plain_until INTEGER, adopted_at INTEGER);
+    INSERT INTO origin VALUES (1, NULL, 0, NULL, NULL);
+    -- the tags of the clusters that it has followed, each with the position up to which their history is the ledger's
+    CREATE TABLE lives (tag BLOB PRIMARY KEY, until INTEGER NOT NULL) WITHOUT ROWID;
+    -- proposals from the ledger's state whose references are not known
+    CREATE TABLE unnamed (party BLOB, nonce BLOB, position INTEGER NOT NULL, PRIMARY KEY (party, nonce)) WITHOUT ROWID;
+    -- the proof of each transaction; up to which position receipts and attestations have been fetched
+    CREATE TABLE proofs (sequence INTEGER PRIMARY KEY, provers INTEGER NOT NULL, proof BLOB NOT NULL);
+    CREATE TABLE proved (one INTEGER PRIMARY KEY, receipts INTEGER NOT NULL, attestations INTEGER NOT NULL);
+    INSERT INTO proved VALUES (1, 0, 0);
 ";
 
 /// How far the journal has followed the ledger, and for whom.
@@ -63,32 +75,8 @@ pub(super) struct JournalTables<'a> {
     pub(super) connection: &'a Connection,
     /// Whether the table `forgotten` has a row. It hardly ever has, so most instructions save a query.
     pub(super) has_forgotten: &'a AtomicBool,
-}
-
-/// Opens the database, and creates its tables if it is new. Also returns whether the table `forgotten` has a row.
-pub(super) fn open(disk: &dyn DeskDisk, path: &Path) -> Result<(SharedDatabase, bool), DeskFault> {
-    let open = || {
-        let database = disk.open_database(path)?;
-        let connection = database.lock().unwrap_or_else(PoisonError::into_inner);
-        connection.set_prepared_statement_cache_capacity(64);
-        match connection.query_row("PRAGMA user_version", [], |row| row.get(0))? {
-            0 => connection
-                .execute_batch(&format!("BEGIN; {TABLES_1} {TABLES_2} PRAGMA user_version = {FORMAT}; COMMIT;"))?,
-            1 => {
-                alike::add_second_rows(&connection)?;
-                connection.execute_batch(&format!("BEGIN; {TABLES_2} PRAGMA user_version = {FORMAT}; COMMIT;"))?;
-            }
-            FORMAT => {}
-            other => return Ok(Err(other)),
-        }
-        let has_forgotten = connection.prepare("SELECT 1 FROM forgotten")?.exists([])?;
-        drop(connection);
-        Ok(Ok((database, has_forgotten)))
-    };
-    let damaged = |fault: rusqlite::Error| format!("{fault}. If it is damaged, --new-journal reads the ledger anew");
-    let newer =
-        |format: i64| format!("it has format {format}, and this program reads {FORMAT}: use the one that wrote it");
-    open().map_err(damaged).and_then(|opened| opened.map_err(newer)).map_err(|why| DeskFault::file(path, why))
+    /// The same for the table `unnamed`.
+    pub(super) has_unnamed: &'a AtomicBool,
 }
 
 impl JournalTables<'_> {
@@ -104,16 +92,45 @@ impl JournalTables<'_> {
         self.connection.execute("UPDATE followed SET head = ?, parties = ?", row).map(drop)
     }
 
-    /// Adds the events of batches, durably and all at once. Those that it has already are left as they are.
-    pub(super) fn add(&self, batches: &[BatchEvents]) -> Result<()> {
-        let transaction = self.connection.unchecked_transaction()?;
+    /// Adds the events of batches, durably and all at once, with the head that the journal has then reached. Those that it has
+    /// already are left as they are. Returns whether it has noted a gap.
+    pub(super) fn add(&self, batches: &[BatchEvents], reached: Option<&Head>) -> Result<bool> {
+        let (transaction, mut has_new_gap) = (self.connection.unchecked_transaction()?, false);
         for BatchEvents { head, events } in batches {
-            events.iter().try_for_each(|event| self.add_event(event, head))?;
+            for event in events {
+                has_new_gap |= event.legs.is_empty() && self.note_unknown_proposal(event, head)?;
+                self.add_event(event, head)?;
+            }
         }
-        if let Some(last) = batches.last() {
-            self.execute("UPDATE followed SET head = ?", [canonical_bytes(&last.head)])?;
+        match reached {
+            Some(head) => self.execute("UPDATE followed SET head = ?", [canonical_bytes(head)])?,
+            None => self.fetch_proofs_again(batches)?,
         }
-        transaction.commit()
+        transaction.commit().map(|()| has_new_gap)
+    }
+
+    /// Lets the proofs be fetched of events that are added behind others.
+    fn fetch_proofs_again(&self, batches: &[BatchEvents]) -> Result<()> {
+        let Some(first) = batches.iter().flat_map(|batch| &batch.events).next() else { return Ok(()) };
+        let query = "UPDATE proved SET receipts = min(receipts, ?1), attestations = min(attestations, ?1)";
+        self.execute(query, [integer(SettlementRecord::position_of(first))])
+    }
+
+    /// A refund does not reveal its terms. If they are not in the journal and may have been proposed in a gap, its event is missing
+    /// too. Returns whether that is so.
+    fn note_unknown_proposal(&self, refund: &SettlementEvent, head: &Head) -> Result<bool> {
+        // those of the desk's parties that were still open when the ledger's state was read are in the journal
+        let query = "SELECT 1 FROM origin WHERE adopted_at >= ?";
+        if !self.connection.prepare_cached(query)?.exists([integer(head.batch)])?
+            || refund.terms.map(|terms| self.of_terms(&terms)).transpose()?.flatten().is_some()
+        {
+            return Ok(false);
+        }
+        // its counterparty is not known
+        let parties = self.gaps()?.into_iter().flat_map(|gap| gap.parties).collect();
+        let from = HistoryPoint { batch: head.batch, sequence: refund.sequence, time: head.log_time };
+        let until = HistoryPoint { batch: head.batch + 1, sequence: refund.sequence.plus(1), ..from };
+        self.add_gap(&JournalGap { from, until, cause: GapCause::UnknownProposal, parties }).map(|()| true)
     }
 
     fn add_event(&self, event: &SettlementEvent, head: &Head) -> Result<()> {
@@ -147,6 +164,9 @@ impl JournalTables<'_> {
         {
             return Ok(ReferenceState::Given(Box::new(self.newest(record)?)));
         }
+        if self.name_adopted(party, reference)? {
+            return self.of_reference(party, reference);
+        }
         let forgotten = self
             .has_forgotten
             .load(Ordering::Relaxed)
@@ -156,6 +176,7 @@ impl JournalTables<'_> {
 
     /// The parties that have used a reference.
     pub(super) fn users_of(&self, reference: &SettlementReference) -> Result<Vec<Party>> {
+        self.name_all_adopted(reference)?;
         let query =
             "SELECT party FROM given WHERE reference = ?1 UNION SELECT party FROM forgotten WHERE reference = ?1";
         self.connection.prepare_cached(query)?.query_map([reference.as_str()], decoded)?.collect()
@@ -190,14 +211,11 @@ impl JournalTables<'_> {
         self.execute("INSERT OR IGNORE INTO counted VALUES (?)", [canonical_bytes(asset)])
     }
 
-    /// The position of the newest event, if there is any.
-    pub(super) fn last_position(&self) -> Result<Option<u64>> {
-        let last: Option<SettlementRecord> =
-            self.one("SELECT record FROM events ORDER BY position DESC LIMIT 1", [])?;
-        Ok(last.map(|record| record.position))
+    pub(super) fn at(&self, position: u64) -> Result<Option<SettlementRecord>> {
+        self.one("SELECT record FROM events WHERE position = ?", [integer(position)])
     }
 
-    fn execute(&self, statement: &str, values: impl Params) -> Result<()> {
+    pub(super) fn execute(&self, statement: &str, values: impl Params) -> Result<()> {
         self.connection.prepare_cached(statement)?.execute(values).map(drop)
     }
 

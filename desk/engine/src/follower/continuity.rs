@@ -1,0 +1,142 @@
+//! Whether the ledger continues the history that the journal has. What cannot be checked is never taken for that.
+
+use client::{Client, Consistency, Update, Watch};
+use futures::StreamExt;
+use ledger::{Head, Sequence};
+use proto::{Problem, ProblemKind};
+
+use crate::journal::{ClusterLife, HistoryPoint};
+use crate::record::SettlementRecord;
+
+/// Outputs in a page of holdings, and the pages of each party that are searched for an output of the last event.
+const PAGE_OUTPUTS: u32 = 1_000;
+const PAGES_MAX: usize = 100;
+
+/// How the ledger relates to the journal.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Continuity {
+    /// It has the journal's head.
+    Head,
+    /// It has all transactions of that head, but its batches after the last event may have other numbers.
+    Transactions,
+    /// It has the journal's last event. What came after that may have been undone.
+    Events,
+    /// It has pruned what would tell.
+    Unchecked,
+    /// It has another history.
+    Other,
+}
+
+/// What the journal has of the ledger.
+#[derive(Debug)]
+pub(super) struct JournalEnd {
+    pub(super) head: Option<Head>,
+    pub(super) last: Option<SettlementRecord>,
+    /// Whether it has followed this very life of the cluster, if that is known.
+    pub(super) is_same_life: Option<bool>,
+}
+
+pub(super) async fn life_of(client: &Client) -> Result<ClusterLife, Problem> {
+    // fails if the nodes have another ledger than the client expects
+    let cluster = client.fetch_cluster().await?;
+    Ok(ClusterLife {
+        cluster: cluster.identity.cluster,
+        incarnation: client.ledger_in_use().and_then(|ledger| ledger.incarnation()),
+        members: cluster.members.iter().filter_map(|member| Some((member.node, member.key?))).collect(),
+    })
+}
+
+pub(super) async fn check(client: &Client, journal: &JournalEnd, newest: &Head) -> Result<Continuity, Problem> {
+    let is_same_life = journal.is_same_life == Some(true);
+    if let Some(known) = &journal.head {
+        if known.cluster != newest.cluster || known.size > newest.size {
+            return Ok(Continuity::Other);
+        }
+        // also within one life, because all disks of a cluster may have been put back
+        match has_log_of(client, known, newest).await? {
+            Some(false) => return Ok(Continuity::Other),
+            Some(true) | None if is_same_life && known.batch <= newest.batch => return Ok(Continuity::Head),
+            Some(true) if has_batch_of(client, known, newest).await? => return Ok(Continuity::Head),
+            Some(true) => return Ok(Continuity::Transactions),
+            None => {}
+        }
+    }
+    Ok(match &journal.last {
+        None if journal.head.is_none() && journal.is_same_life != Some(false) => Continuity::Head,
+        Some(_) if journal.head.is_none() && is_same_life => Continuity::Events,
+        Some(last) if journal.is_same_life.is_none() && has_output_of(client, last).await? => Continuity::Events,
+        Some(_) | None => Continuity::Unchecked,
+    })
+}
+
+/// Whether the ledger's log begins with that of a head; `None` if the proof is pruned.
+async fn has_log_of(client: &Client, known: &Head, newest: &Head) -> Result<Option<bool>, Problem> {
+    if known.size == Sequence::default() {
+        return Ok(Some(true));
+    }
+    match client.consistency(known.size, newest.size).await {
+        Ok(proof) => Ok(Some(proof.old_root == known.log_root)),
+        Err(pruned) if pruned.kind == ProblemKind::PositionUnavailable => Ok(None),
+        Err(problem) => Err(problem),
+    }
+}
+
+async fn has_batch_of(client: &Client, known: &Head, newest: &Head) -> Result<bool, Problem> {
+    if known.batch == 0 || known.batch >= newest.batch {
+        return Ok(known.batch == 0 || known == newest);
+    }
+    match update_of(client, known.batch).await {
+        Ok(update) => Ok(update.head == *known),
+        Err(pruned) if pruned.kind == ProblemKind::PositionUnavailable => Ok(false),
+        Err(problem) => Err(problem),
+    }
+}
+
+/// Whether an output of the event's transaction is live, at the same place in the order. The state is never pruned.
+async fn has_output_of(client: &Client, record: &SettlementRecord) -> Result<bool, Problem> {
+    for party in record.parties() {
+        let mut after = None;
+        for _ in 0..PAGES_MAX {
+            let page = client.holdings(&party, after.as_ref(), PAGE_OUTPUTS, Consistency::Linearizable).await?;
+            let mut made_by = page.outputs.iter().map(|output| (output.origin.transaction, output.place.sequence));
+            if made_by.any(|made_by| made_by == (record.transaction, record.sequence())) {
+                return Ok(true);
+            }
+            after = page.next;
+            if after.is_none() {
+                break;
+            }
+        }
+    }
+    Ok(false)
+}
+
+/// Where the history begins that the ledger keeps.
+pub(super) async fn kept_beginning(client: &Client) -> Result<HistoryPoint, Problem> {
+    let mut batch = 1;
+    loop {
+        let watch = Watch { from_batch: batch, parties: Vec::new(), with_records: true };
+        let first = match client.updates(&watch).await {
+            Ok(_all) if batch == 1 => return Ok(HistoryPoint::BEGINNING),
+            Ok(mut updates) => updates.next().await.unwrap_or_else(|| Err(stream_ended())),
+            Err(problem) => Err(problem),
+        };
+        match first {
+            Ok(Update { head, records, .. }) => {
+                let sequence = records.first().map_or(head.size, |first| first.sequence);
+                return Ok(HistoryPoint { batch: head.batch, sequence, time: head.log_time });
+            }
+            Err(Problem { earliest_batch: Some(earliest), .. }) if earliest > batch => batch = earliest,
+            Err(problem) => return Err(problem),
+        }
+    }
+}
+
+async fn update_of(client: &Client, batch: u64) -> Result<Update, Problem> {
+    let mut updates = client.updates(&Watch { from_batch: batch, ..Watch::default() }).await?;
+    updates.next().await.unwrap_or_else(|| Err(stream_ended()))
+}
+
+pub(super) fn stream_ended() -> Problem {
+    Problem::new(ProblemKind::ShuttingDown, "the node has ended the stream")
+}

@@ -1,0 +1,126 @@
+//! The journal's file: how it is made, opened, brought to the newest format and set aside, and what to do if that fails.
+
+use std::path::Path;
+use std::sync::PoisonError;
+use std::time::Duration;
+
+use ledger::LogTime;
+use rusqlite::{Connection, ErrorCode};
+
+use super::alike;
+use super::tables::{FORMAT, TABLES_1, TABLES_2};
+use crate::disk::{DeskDisk, SharedDatabase};
+use crate::error::DeskFault;
+use crate::record::time_text;
+
+/// How long a write waits for another program that writes to the journal.
+pub(crate) const LOCK_TIMEOUT: Duration = Duration::from_secs(5);
+
+const AFTER_DAMAGE: &str = "Put it back from a backup, or start once with --new-journal, which reads the ledger anew as far \
+                            as its history is kept";
+
+/// Opens the journal, and makes it if there is none. With `set_aside_at`, an existing one is renamed after that time.
+pub(super) fn open(
+    disk: &dyn DeskDisk,
+    path: &Path,
+    set_aside_at: Option<LogTime>,
+) -> Result<SharedDatabase, DeskFault> {
+    if let Some(now) = set_aside_at.filter(|_| disk.exists(path)) {
+        let aside = path.with_extension(format!("until-{}.sqlite", time_text(now).replace(':', "-")));
+        rename(disk, path, &aside)?;
+        tracing::warn!(file = %aside.display(), "the journal is set aside");
+    }
+    if !disk.exists(path) {
+        create(disk, path)?;
+    }
+    let unusable = |fault| DeskFault::file(path, explain(&fault));
+    let database = disk.open_database(path).map_err(unusable)?;
+    let connection = database.lock().unwrap_or_else(PoisonError::into_inner);
+    connection.set_prepared_statement_cache_capacity(64);
+    match format_of(&connection).map_err(unusable)? {
+        0 => {
+            let why = "it is empty or has no tables, as a copy may be that was made while the desk ran";
+            return Err(DeskFault::file(path, format!("{why}. {AFTER_DAMAGE}")));
+        }
+        1 => {
+            alike::add_second_rows(&connection).map_err(unusable)?;
+            // its outbox and the positions that it has given out are of its own history
+            let origin = format!("UPDATE origin SET is_outbox_own = 1, plain_until = {}", i64::MAX);
+            let migration = format!("BEGIN; {TABLES_2} {origin}; PRAGMA user_version = {FORMAT}; COMMIT;");
+            connection.execute_batch(&migration).map_err(unusable)?;
+        }
+        FORMAT => {}
+        other => {
+            let why = format!("it has format {other}, and this program reads {FORMAT}: use the one that wrote it");
+            return Err(DeskFault::file(path, why));
+        }
+    }
+    checkpoint(&connection).map_err(unusable)?;
+    drop(connection);
+    Ok(database)
+}
+
+/// Makes the tables under another name, so that a crash never leaves a journal without them.
+fn create(disk: &dyn DeskDisk, path: &Path) -> Result<(), DeskFault> {
+    let new = path.with_extension("new.sqlite");
+    let fill = || {
+        let database = disk.open_database(&new)?;
+        let connection = database.lock().unwrap_or_else(PoisonError::into_inner);
+        if format_of(&connection)? == 0 {
+            connection
+                .execute_batch(&format!("BEGIN; {TABLES_1} {TABLES_2} PRAGMA user_version = {FORMAT}; COMMIT;"))?;
+        }
+        checkpoint(&connection)
+    };
+    fill().map_err(|fault| DeskFault::file(&new, fault))?;
+    // SQLite would apply the log of a deleted journal to the new one
+    rename(disk, path, &path.with_extension("deleted.sqlite"))?;
+    rename(disk, &new, path)
+}
+
+/// Renames those files of a database that exist.
+fn rename(disk: &dyn DeskDisk, from: &Path, to: &Path) -> Result<(), DeskFault> {
+    for extension in ["sqlite", "sqlite-wal", "sqlite-shm"] {
+        let (from, to) = (from.with_extension(extension), to.with_extension(extension));
+        if disk.exists(&from) {
+            disk.rename(&from, &to).map_err(|fault| DeskFault::file(&from, fault))?;
+        }
+    }
+    Ok(())
+}
+
+pub(crate) fn format_of(connection: &Connection) -> rusqlite::Result<i64> {
+    connection.query_row("PRAGMA user_version", [], |row| row.get(0))
+}
+
+/// Moves the last changes from the write-ahead log into the file itself, as far as no other program still reads the old pages.
+pub(super) fn checkpoint(connection: &Connection) -> rusqlite::Result<()> {
+    connection.busy_timeout(Duration::ZERO)?;
+    let done = connection.query_row("PRAGMA wal_checkpoint(TRUNCATE)", [], |_counts| Ok(()));
+    connection.busy_timeout(LOCK_TIMEOUT).and(done)
+}
+
+pub(super) fn is_locked(fault: &rusqlite::Error) -> bool {
+    matches!(fault.sqlite_error_code(), Some(ErrorCode::DatabaseBusy | ErrorCode::DatabaseLocked))
+}
+
+/// A fault with what to do about it. Only damage is worth a new journal.
+pub(super) fn explain(fault: &rusqlite::Error) -> String {
+    let is_one_of = |codes: &[ErrorCode]| fault.sqlite_error_code().is_some_and(|code| codes.contains(&code));
+    let advice = if is_locked(fault) {
+        "Another program has locked it, such as `sqlite3` in a transaction: end that. The journal is not damaged"
+            .to_owned()
+    } else if is_one_of(&[ErrorCode::CannotOpen, ErrorCode::ReadOnly, ErrorCode::PermissionDenied]) {
+        "The desk's user has to be able to write to it, to the files beside it and to their folder".to_owned()
+    } else if is_one_of(&[ErrorCode::DiskFull, ErrorCode::SystemIoFailure]) {
+        "Check that its disk works and has free space".to_owned()
+    } else if is_one_of(&[ErrorCode::DatabaseCorrupt, ErrorCode::NotADatabase])
+        || matches!(fault, rusqlite::Error::FromSqlConversionFailure(..))
+        || fault.to_string().starts_with("no such ")
+    {
+        format!("It is damaged. {AFTER_DAMAGE}")
+    } else {
+        return fault.to_string();
+    };
+    format!("{fault}. {advice}")
+}
