@@ -2,6 +2,7 @@
 
 use std::path::PathBuf;
 use std::sync::Arc;
+use std::time::Duration;
 
 use client::Client;
 use desk_engine::{DeskFault, Engine, EngineOptions, KeyService, LocalDisk, StrategyChoice};
@@ -13,6 +14,8 @@ use crate::races::Races;
 use crate::sessions::Sessions;
 use crate::tokens::Tokens;
 use crate::uploads::Uploads;
+
+const LAST_PROOFS_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// What a desk needs besides a client.
 #[derive(Debug)]
@@ -74,6 +77,19 @@ impl Desk {
         tokio::select! {
             fault = Arc::clone(&self.engine).run() => fault,
             never = self.access_log.summarise_for_ever() => never,
+        }
+    }
+
+    /// Takes the operator's word that the ledger has all events of the journal, if it has pruned what would tell. Call it before
+    /// [`Self::run`].
+    pub fn vouch_for_ledger(&self) {
+        self.engine.follower().vouch_for_ledger();
+    }
+
+    /// Fetches the last proofs, for a few seconds at most: the ledger may have pruned them by the next start.
+    pub async fn keep_last_proofs(&self) {
+        if self.engine.why_not_ready().is_none() {
+            drop(tokio::time::timeout(LAST_PROOFS_TIMEOUT, self.engine.proofs().keep_all()).await);
         }
     }
 

@@ -129,12 +129,12 @@ impl Cli {
             CliCommand::Node(_)
                 | CliCommand::Validator(_)
                 | CliCommand::Prover(_)
-                | CliCommand::Desk(_)
                 | CliCommand::Dev(_)
                 | CliCommand::Demo(_)
                 | CliCommand::Bench(_)
                 | CliCommand::Backups(_)
         ) || matches!(&self.command, CliCommand::Admin(arguments) if arguments.handles_signals())
+            || matches!(&self.command, CliCommand::Desk(arguments) if arguments.handles_signals())
     }
 
     /// Runs the command.

@@ -1,5 +1,6 @@
 //! The seam to the engine's files, and to the threads that may block on them.
 
+pub(crate) mod backup;
 pub(crate) mod local;
 pub(crate) mod key_folder;
 pub(crate) mod memory;

@@ -19,12 +19,14 @@ use crate::files::{Files, LineRunner, Matcher, Planner, Spool};
 use crate::follower::Follower;
 use crate::holdings::Holdings;
 use crate::instruction::Resolver;
-use crate::journal::{Journal, former_parties};
+use crate::journal::{self, Journal, former_parties};
 use crate::keys::KeyService;
 use crate::lookup::Lookup;
 use crate::names::Names;
+use crate::proofs::Proofs;
 use crate::proposals::Proposals;
 use crate::pulse::Pulse;
+use crate::reader::Reader;
 use crate::recovery::Recovery;
 use crate::references::References;
 use crate::settle::{Committer, Settler};
@@ -67,6 +69,8 @@ pub struct Engine {
     holdings: Arc<Holdings>,
     spool: Arc<Spool>,
     files: Files,
+    reader: Reader,
+    proofs: Proofs,
     recovery: Recovery,
     /// Whether it has caught up since its start.
     started: watch::Sender<bool>,
@@ -88,17 +92,17 @@ impl Engine {
             }
         })?;
         let former = || {
-            let file = folder.join("journal.sqlite");
+            let file = folder.join(journal::file::FILE);
             // opening it says why it cannot be read, unless it is to be set aside
             let explained = |_| if new_journal { Ok(()) } else { Journal::open(&*disk, &file, None).map(drop) };
             former_parties(&*disk, &file).or_else(|fault| explained(fault).map(|()| BTreeSet::new()))
         };
         let names = Names::open(&disk, address_book, &folder, keys, former)?;
         let strategies = Strategies::new(&client, &outbox, strategies, &names.book())?;
-        let journal = Journal::open(&*disk, &folder.join("journal.sqlite"), new_journal.then(|| client.now()))?;
+        let journal = Journal::open(&*disk, &folder.join(journal::file::FILE), new_journal.then(|| client.now()))?;
 
         let pulse = Arc::new(Pulse::default());
-        let stopping = CancellationToken::new();
+        let (started, stopping) = (watch::Sender::new(false), CancellationToken::new());
         let assets = Assets::new(&client, &journal, &names);
         let presenter = Presenter::new(&client, &names, &assets);
         let follower = Follower::new(&client, &journal, &names, &pulse);
@@ -129,7 +133,9 @@ impl Engine {
             signing: ExternalSigning::new(&client, &assets, &decimals, &follower, &lookup, &proposals, &presenter),
             files: Files::new(&client, &disk, &names, &follower, lines),
             recovery: Recovery::new(&client, &disk, &outbox, &journal, &names, &follower, &strategies),
-            started: watch::Sender::new(false),
+            reader: Reader::new(&journal, &names, &follower, started.subscribe()),
+            proofs: Proofs::new(&client, &journal, &follower),
+            started,
             client,
             journal,
             names,
@@ -155,7 +161,7 @@ impl Engine {
                 return fault;
             }
             self.started.send_replace(true);
-            self.names.reload_for_ever().await
+            futures::future::join(self.names.reload_for_ever(), self.proofs.keep_for_ever()).await.0
         };
         let fault = tokio::select! {
             // in a fixed order, so that a simulation replays
@@ -202,6 +208,16 @@ impl Engine {
     /// The events of the followed parties.
     pub fn journal(&self) -> &Journal {
         &self.journal
+    }
+
+    /// Events and pages after a position.
+    pub fn reader(&self) -> &Reader {
+        &self.reader
+    }
+
+    /// Proofs of settlements, also of those that the ledger has pruned.
+    pub fn proofs(&self) -> &Proofs {
+        &self.proofs
     }
 
     /// Parties, their keys, and the address book.

@@ -21,7 +21,9 @@ use crate::journal::{FollowedLedger, Journal};
 use crate::keyed::{Keyed, KeyedRef};
 use crate::names::Names;
 use crate::pulse::Pulse;
+use crate::record::first_position_of;
 
+pub(crate) use continuity::kept_beginning;
 use resume::Resumption;
 
 /// After this much silence, the follower asks whether its node has fallen behind.
@@ -98,6 +100,12 @@ impl Follower {
     /// The last batch whose events the journal has.
     pub fn reached(&self) -> u64 {
         *self.reached.borrow()
+    }
+
+    /// No event that the journal has yet to read has a smaller position.
+    pub(crate) fn reached_position(&self) -> u64 {
+        let gap_ends = self.journal.gaps().iter().map(|gap| gap.until.sequence).max();
+        first_position_of(self.pulse.size().max(gap_ends.unwrap_or_default()))
     }
 
     /// Follows [`Self::reached`].

@@ -6,6 +6,7 @@ mod former;
 pub(crate) mod file;
 mod gaps;
 mod origin;
+mod proofs;
 mod search;
 mod tables;
 
@@ -25,6 +26,7 @@ use crate::record::SettlementRecord;
 pub(crate) use former::former_parties;
 pub use gaps::{GapCause, HistoryPoint, JournalGap};
 pub(crate) use origin::ClusterLife;
+pub(crate) use proofs::{PendingProof, ProofPass};
 pub use search::{JournalPage, JournalSearch, SettlementFilter};
 pub(crate) use tables::FollowedLedger;
 use tables::{JournalTables, ReferenceState};

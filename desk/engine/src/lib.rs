@@ -11,6 +11,7 @@
 //! 2. The journal holds only what the ledger has reported. So desks with the same keys show the same, with the same positions.
 //! 3. A transaction leaves the outbox only when the journal has it on disk, or when it can no longer happen.
 //! 4. No instruction is carried out before its [`Caller`] has recorded it.
+//! 5. The journal answers only while the ledger is known to continue it, and knows what it lacks.
 //!
 //! The outside world enters through seams, so that the same code runs in a simulator: the network, calendar time and randomness
 //! through the [`client::Client`], keys through a [`KeyService`], files and blocking work through a [`DeskDisk`], tasks through
@@ -33,6 +34,8 @@ mod caller;
 mod view;
 mod pulse;
 mod follower;
+mod reader;
+mod proofs;
 mod lookup;
 mod references;
 mod strategies;
@@ -51,6 +54,7 @@ mod engine;
 pub use assets::Assets;
 pub use caller::{Caller, KeyOwner};
 pub use direct::DirectSender;
+pub use disk::backup::{DeskBackup, DeskLocations, back_up};
 pub use disk::key_folder::KeyFolder;
 pub use disk::local::LocalDisk;
 pub use disk::memory::MemoryDisk;
@@ -68,7 +72,9 @@ pub use keys::KeyService;
 pub use lookup::Lookup;
 pub use names::{NameWarning, Names, WarningSubject};
 pub use position::ReaderPosition;
+pub use proofs::{Proofs, SettlementProofs};
 pub use pulse::{PULSE_SECONDS, Pulse, PulseSecond};
+pub use reader::{EventCursor, GapView, ReadEvents, ReadPage, ReadRequest, Reader};
 pub use record::{SettlementRecord, SettlementStatus, time_text};
 pub use settle::{PendingInstruction, Settler};
 pub use signing::ExternalSigning;

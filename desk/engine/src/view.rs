@@ -12,6 +12,7 @@ use utoipa::ToSchema;
 use crate::assets::Assets;
 use crate::error::EngineError;
 use crate::names::Names;
+use crate::position::ReaderPosition;
 use crate::record::{SettlementRecord, SettlementStatus, time_text};
 
 /// A payment, an issue or a swap, after its last event.
@@ -39,8 +40,12 @@ pub struct SettlementView {
     batch: u64,
     /// The ledger's time of that event, in RFC 3339.
     pub time: String,
-    /// The place of that event in the ledger. It is the same on every desk.
+    /// The place of that event in the ledger, and the history to which it belongs. It is the same on every desk. Keep it as text.
     pub position: String,
+    /// True if its event was pruned before the desk had read it. Then `batch` is 0, it happened by `time`, and references may be missing.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    #[schema(required = false)]
+    from_state: bool,
 }
 
 /// One payment.
@@ -113,7 +118,8 @@ impl Presenter {
             transaction: record.transaction.to_string(),
             batch: record.batch,
             time: time_text(record.time),
-            position: record.position.to_string(),
+            position: ReaderPosition::of(record).to_string(),
+            from_state: record.is_from_state(),
         })
     }
 

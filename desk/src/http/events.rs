@@ -2,15 +2,18 @@
 
 use std::convert::Infallible;
 use std::sync::Arc;
+use std::time::Duration;
 
 use axum::extract::State;
 use axum::http::HeaderMap;
 use axum::response::sse::{Event, KeepAlive, Sse};
-use desk_engine::{JournalSearch, SettlementView};
+use desk_engine::{EventCursor, ReadEvents, ReadRequest, ReaderPosition, SettlementView};
 use futures::{Stream, StreamExt, stream};
+use ledger::Party;
 use proto::Problem;
 use rest::{HttpFailure, ProblemDetails, QueryParameters, parsed};
 use serde::Deserialize;
+use tokio::time::timeout;
 use utoipa::IntoParams;
 
 use super::DeskState;
@@ -18,10 +21,8 @@ use super::guard::MaySee;
 use crate::desk::Desk;
 use crate::principal::Principal;
 
-/// Events that are read from the journal together.
-const EVENTS_PER_READ: usize = 256;
-/// Stands for the position before the first event.
-const START: &str = "start";
+/// How soon a stream without events ends when its token is revoked.
+const TOKEN_CHECK_INTERVAL: Duration = Duration::from_secs(2);
 
 #[derive(Debug, Deserialize, IntoParams)]
 #[into_params(parameter_in = Query)]
@@ -35,12 +36,16 @@ pub(super) struct EventsQuery {
     asset: Option<String>,
     /// Only those to which any party has given this reference.
     reference: Option<String>,
+    /// Whether to go on where the desk lacks events, and get an event `gap` instead of error 308.
+    #[serde(default)]
+    skip_gaps: bool,
 }
 
 /// Follow settlements as server-sent events
 ///
 /// Each event has the settlement as it was then, and its `position` as id. With `Last-Event-ID`, any desk with the same keys
-/// continues after that event.
+/// continues after that event. A position that is not of this history, as after a restore, is refused with 308. So is one before
+/// events that the desk lacks: at once, or by an event `problem` that ends the stream.
 #[utoipa::path(get, path = "/v1/events", tag = "streams", params(EventsQuery, ("Last-Event-ID" = Option<String>, Header, nullable = false)),
     responses((status = 200, description = "Events `settlement`", content_type = "text/event-stream", body = SettlementView)))]
 pub(super) async fn watch_events(
@@ -51,22 +56,20 @@ pub(super) async fn watch_events(
 ) -> Result<Sse<impl Stream<Item = Result<Event, Infallible>>>, HttpFailure> {
     let resumed =
         headers.get("last-event-id").map(|id| ("Last-Event-ID", String::from_utf8_lossy(id.as_bytes()).into_owned()));
-    let after = match resumed.filter(|(_, id)| !id.is_empty()).or(asked.after.map(|after| ("after", after))) {
-        Some((_, start)) if start == START => None,
-        Some((field, position)) => Some(parsed(field, &position)?),
-        None => desk.engine.journal().last_position().await?,
-    };
+    let after = resumed.filter(|(_, id)| !id.is_empty()).or(asked.after.map(|after| ("after", after)));
+    let after = after.map(|(field, position)| parsed(field, &position)).transpose()?;
     let filter = desk.engine.lookup().filter(asked.party, asked.asset, asked.reference)?;
-    let search = JournalSearch { filter, after, newest_first: false, all_events: true, limit: EVENTS_PER_READ };
+    let viewer = filter.party;
+    let cursor = desk.engine.reader().events(ReadRequest { filter, after, skip_gaps: asked.skip_gaps }).await?;
     // an id without data, so that a reader that is cut off before its first event misses nothing
-    let beginning = Event::default().id(after.map_or_else(|| START.to_owned(), |after| after.to_string()));
+    let beginning = Event::default().id(cursor.beginning().to_string());
     let stopping = desk.engine.until_stopped();
-    let pages = stream::unfold(Some(search), move |search| {
+    let pages = stream::unfold(Some(cursor), move |cursor| {
         let (desk, by) = (Arc::clone(&desk), Arc::clone(&by));
         async move {
-            let mut search = search?;
-            Some(match next_events(&desk, &by, &mut search).await {
-                Ok(events) => (events, Some(search)),
+            let mut cursor = cursor?;
+            Some(match next_events(&desk, &by, &mut cursor, viewer).await {
+                Ok(events) => (events, Some(cursor)),
                 Err(problem) => (vec![event("problem", &ProblemDetails::from(&problem))], None),
             })
         }
@@ -75,24 +78,26 @@ pub(super) async fn watch_events(
     Ok(Sse::new(events.map(Ok)).keep_alive(KeepAlive::default()))
 }
 
-/// Waits for events, and moves the search past them.
-async fn next_events(desk: &Desk, by: &Principal, search: &mut JournalSearch) -> Result<Vec<Event>, Problem> {
-    let mut reached = desk.engine.follower().watch_reached();
-    loop {
+async fn next_events(
+    desk: &Desk,
+    by: &Principal,
+    cursor: &mut EventCursor,
+    viewer: Option<Party>,
+) -> Result<Vec<Event>, Problem> {
+    let next = loop {
+        let next = timeout(TOKEN_CHECK_INTERVAL, cursor.next()).await;
         desk.tokens.still_valid(&by.token)?;
-        let page = desk.engine.journal().search(search.clone()).await?;
-        search.after = page.end.or(search.after);
-        if !page.records.is_empty() {
-            let views = desk.engine.presenter().views(&page.records, search.filter.party).await?;
-            let events = page.records.iter().zip(views);
-            return Ok(events
-                .map(|(record, view)| event("settlement", &view).id(record.position.to_string()))
-                .collect());
+        if let Ok(next) = next {
+            break next?;
         }
-        if !page.has_more {
-            drop(reached.changed().await);
+    };
+    Ok(match next {
+        ReadEvents::Gap(gap) => vec![event("gap", &gap)],
+        ReadEvents::Events(records) => {
+            let events = records.iter().zip(desk.engine.presenter().views(&records, viewer).await?);
+            events.map(|(record, view)| event("settlement", &view).id(ReaderPosition::of(record).to_string())).collect()
         }
-    }
+    })
 }
 
 fn event(name: &str, data: &impl serde::Serialize) -> Event {

@@ -2,8 +2,7 @@
 
 use axum::Json;
 use axum::extract::State;
-use client::Consistency;
-use desk_engine::{JournalPage, JournalSearch, SettlementFilter, SettlementStatus, SettlementView};
+use desk_engine::{GapView, ReadPage, ReadRequest, SettlementFilter, SettlementStatus, SettlementView};
 use ledger::identifier::canonical_bytes;
 use proto::Problem;
 use rest::{PathParameter, QueryParameters, parsed, parsed_time};
@@ -36,8 +35,11 @@ pub(super) struct SettlementsQuery {
     /// Whether the newest come first. Then a settlement that changes while you turn the pages may be missed.
     #[serde(default)]
     newest_first: bool,
-    /// `next` of the page before.
+    /// `next` of the page before, or a `position`.
     after: Option<String>,
+    /// Whether to go on after a `position` although the desk lacks later events, instead of getting error 308.
+    #[serde(default)]
+    skip_gaps: bool,
     /// The size of the page. The default is 100.
     #[param(minimum = 1, maximum = 1000)]
     limit: Option<usize>,
@@ -50,6 +52,9 @@ pub(super) struct SettlementPage {
     settlements: Vec<SettlementView>,
     /// `after` of the next page, or null after the last. With filters, a page may be short or empty and still have a next one.
     next: Option<String>,
+    /// Where this page and the following ones may lack settlements. Absent if they lack none.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    gaps: Vec<GapView>,
 }
 
 /// List the settlements of the desk's parties
@@ -73,10 +78,14 @@ pub(super) async fn list_settlements(
         return Err(Problem::bad_request("limit", format!("is a number from 1 to {PAGE_MAX}")).into());
     }
     let after = asked.after.filter(|after| !after.is_empty()).map(|after| parsed("after", &after)).transpose()?;
-    let search = JournalSearch { filter, after, newest_first: asked.newest_first, all_events: false, limit };
-    let JournalPage { records, end, has_more } = desk.engine.journal().search(search).await?;
-    let next = end.filter(|_| has_more).map(|end| end.to_string());
-    Ok(Json(SettlementPage { settlements: desk.engine.presenter().views(&records, party).await?, next }))
+    let request = ReadRequest { filter, after, skip_gaps: asked.skip_gaps };
+    let ReadPage { records, next, gaps } = desk.engine.reader().page(request, asked.newest_first, limit).await?;
+    let next = next.map(|next| next.to_string());
+    Ok(Json(SettlementPage {
+        settlements: desk.engine.presenter().views(&records, party).await?,
+        next,
+        gaps,
+    }))
 }
 
 #[derive(Debug, Deserialize, IntoParams)]
@@ -122,12 +131,10 @@ pub(super) async fn get_receipt(
     QueryParameters(asked): QueryParameters<OwnerQuery>,
 ) -> Answered<SettlementReceipt> {
     let (party, record) = desk.engine.lookup().by_reference(&reference, asked.party).await?;
-    let receipt = desk.engine.client().receipt(&record.transaction).await?;
-    let status = desk.engine.client().transaction(&record.transaction, Consistency::Linearizable, true).await?;
-    let bytes = status.body.ok_or_else(|| Problem::not_found("transaction", record.transaction.to_string()))?;
+    let proof = desk.engine.proofs().of_event(&record).await?;
     Ok(Json(SettlementReceipt {
         settlement: desk.engine.presenter().view(&record, Some(party)).await?,
-        canonical: hex::encode(canonical_bytes(&receipt)),
-        transaction_canonical: hex::encode(bytes),
+        canonical: hex::encode(canonical_bytes(&proof.receipt)),
+        transaction_canonical: hex::encode(proof.transaction),
     }))
 }

@@ -1,7 +1,7 @@
 //! The blotter: settlements as they come, newest first, and the positions beside them.
 
 use axum::response::Response;
-use desk_engine::{JournalPage, JournalSearch, SettlementFilter, SettlementRecord, SettlementStatus};
+use desk_engine::{ReadPage, ReadRequest, ReaderPosition, SettlementFilter, SettlementRecord, SettlementStatus};
 use futures::FutureExt;
 use maud::{Markup, html};
 use proto::Problem;
@@ -18,12 +18,15 @@ use crate::tokens::TokenRight;
 const ROWS: usize = 30;
 /// Open proposals that stand above all else.
 const OPEN_ROWS: usize = 5;
-const STATUSES: [SettlementStatus; 5] = [
+/// Gaps of the journal that are named below the list: the newest ones.
+const GAPS_MAX: usize = 3;
+const STATUSES: [SettlementStatus; 6] = [
     SettlementStatus::Open,
     SettlementStatus::Settled,
     SettlementStatus::Rejected,
     SettlementStatus::Withdrawn,
     SettlementStatus::Expired,
+    SettlementStatus::Unknown,
 ];
 
 pub(super) async fn show(
@@ -47,9 +50,9 @@ async fn render(visit: Visit, asked: FormValues) -> Result<Screen, HttpFailure> 
     let after = asked.get("after").map(|after| parsed("after", after)).transpose()?;
     let is_whole = filter.status.is_none() && filter.reference.is_none() && after.is_none();
     let open = SettlementFilter { status: Some(SettlementStatus::Open), ..filter.clone() };
-    let open = if is_whole { newest(desk, open, None, OPEN_ROWS).await? } else { JournalPage::default() };
+    let open = if is_whole { newest(desk, open, None, OPEN_ROWS).await? } else { ReadPage::default() };
     let (party, page) = (filter.party, newest(desk, filter, after, ROWS).await?);
-    let is_new = is_whole && party.is_none() && page.records.is_empty();
+    let is_new = is_whole && party.is_none() && page.records.is_empty() && page.gaps.is_empty();
     let body = html! {
         .heading {
             h1 { "Blotter" }
@@ -60,7 +63,7 @@ async fn render(visit: Visit, asked: FormValues) -> Result<Screen, HttpFailure> 
                 #open data-live {
                     @if !open.records.is_empty() {
                         section .card {
-                            .heading { h2 { "Waiting for an answer" } @if open.has_more { a href="/?status=open" { "All open proposals" } } }
+                            .heading { h2 { "Waiting for an answer" } @if open.next.is_some() { a href="/?status=open" { "All open proposals" } } }
                             (table(desk, &open.records).await?)
                         }
                     }
@@ -81,11 +84,10 @@ async fn render(visit: Visit, asked: FormValues) -> Result<Screen, HttpFailure> 
 async fn newest(
     desk: &Desk,
     filter: SettlementFilter,
-    after: Option<u64>,
+    after: Option<ReaderPosition>,
     limit: usize,
-) -> Result<JournalPage, Problem> {
-    let search = JournalSearch { filter, after, newest_first: true, all_events: false, limit };
-    desk.engine.journal().search(search).await
+) -> Result<ReadPage, Problem> {
+    desk.engine.reader().page(ReadRequest { filter, after, skip_gaps: true }, true, limit).await
 }
 
 fn filters(desk: &Desk, asked: &FormValues) -> Markup {
@@ -105,13 +107,19 @@ fn filters(desk: &Desk, asked: &FormValues) -> Markup {
     }
 }
 
-async fn rows(desk: &Desk, page: &JournalPage, asked: &FormValues) -> Result<Markup, Problem> {
-    let older = page.end.filter(|_| page.has_more).map(|end| asked.with("after", &end.to_string()).query());
+async fn rows(desk: &Desk, page: &ReadPage, asked: &FormValues) -> Result<Markup, Problem> {
+    let older = page.next.map(|end| asked.with("after", &end.to_string()).query());
     Ok(html! {
         @match (page.records.is_empty(), &older) {
             (false, _) => (table(desk, &page.records).await?),
             (true, Some(_)) => p .empty { "None in this part of the journal. There may be older ones." },
             (true, None) => p .empty { "No settlement matches. A reference has to be whole, and letter case matters." },
+        }
+        @for gap in page.gaps.iter().rev().take(GAPS_MAX) {
+            p .hint.gap {
+                "Settlements from batch " (gap.from_batch) " until batch " (gap.until_batch) " (" (gap.until) ") may be missing: "
+                (gap.cause.words()) "."
+            }
         }
         .pages {
             @if asked.get("after").is_some() { a #newest href={ "/?" (asked.with("after", "").query()) } { "← Newest" } }
@@ -131,7 +139,7 @@ async fn table(desk: &Desk, records: &[SettlementRecord]) -> Result<Markup, Prob
                         td { a href=(path_of(record)) { (written(desk.engine.presenter().nearest_reference(record, None).unwrap_or("No reference"))) } }
                         td { (legs_markup(desk, &record.legs, 3).await?) }
                         td { (status(record.status())) }
-                        td { (time(record.time, now)) }
+                        td { @if record.is_from_state() { "before " } (time(record.time, now)) }
                     }
                 }
             }

@@ -31,7 +31,9 @@ pub(super) async fn life(
                 (fan(inputs.len(), true))
                 div class={ "event " (record.status().name()) } {
                     strong { (event_name(record.event)) }
-                    span { (time(record.time, now)) " · " a href={ "/batches/" (record.batch) } { "batch " (record.batch) } }
+                    @if record.is_from_state() { span { "before " (time(record.time, now)) } } @else {
+                        span { (time(record.time, now)) " · " a href={ "/batches/" (record.batch) } { "batch " (record.batch) } }
+                    }
                     (short(record.transaction))
                     @if let Some(others @ 1..) = body.map(|body| settlements_in(body).saturating_sub(1)) {
                         span .hint { "shared with " (counted(others, "other settlement", "other settlements")) }

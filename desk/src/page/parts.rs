@@ -87,7 +87,7 @@ pub(super) fn file_stem(text: &str) -> String {
 }
 
 pub(super) fn path_of(record: &SettlementRecord) -> String {
-    format!("/settlements/{}", record.position)
+    format!("/settlements/{}", desk_engine::ReaderPosition::of(record))
 }
 
 pub(super) fn party_markup(desk: &Desk, party: &Party) -> Markup {

@@ -4,9 +4,8 @@ use axum::http::header;
 use axum::response::{IntoResponse, Response};
 use client::{Consistency, InvalidProof, ProvedTransaction, SettlementProof, TransactionProof, TrustedNodes};
 use desk_engine::SettlementRecord;
-use futures::future::try_join_all;
 use ledger::identifier::canonical_bytes;
-use ledger::{Body, Party, TransactionId};
+use ledger::{Body, EventKind, Party, TransactionId};
 use maud::{Markup, html};
 use proto::{Problem, ProblemKind};
 use rest::{HttpFailure, PathParameter, parsed};
@@ -24,6 +23,8 @@ pub(super) struct CheckedProofs {
     provers: Vec<Party>,
     provers_required: usize,
     transactions: Vec<(TransactionProof, Result<ProvedTransaction, InvalidProof>)>,
+    /// The events whose proofs were pruned before the desk had them.
+    missed: Vec<SettlementRecord>,
 }
 
 impl CheckedProofs {
@@ -31,18 +32,25 @@ impl CheckedProofs {
         let (cluster, status, proofs) = tokio::try_join!(
             desk.engine.client().fetch_cluster(),
             desk.engine.client().proof_status(Consistency::Local),
-            fetch_proofs(desk, events)
+            desk.engine.proofs().of_settlement(events)
         )?;
         let keys: Vec<Party> =
             cluster.members.iter().filter(|member| member.voter).filter_map(|member| member.key).collect();
         let nodes = TrustedNodes { cluster: cluster.identity.cluster, required: keys.len() / 2 + 1, keys };
         let provers: Vec<Party> = status.provers.iter().map(|prover| prover.key).collect();
-        let checked = proofs.into_iter().map(|proof| {
+        let checked = proofs.transactions.into_iter().map(|proof| {
             let verdict = proof.verify(&nodes, &provers);
             (proof, verdict)
         });
         let provers_required = usize::from(status.required).max(1).min(provers.len());
-        Ok(Self { transactions: checked.collect(), ledger: cluster.name, nodes, provers, provers_required })
+        Ok(Self {
+            transactions: checked.collect(),
+            missed: proofs.missed,
+            ledger: cluster.name,
+            nodes,
+            provers,
+            provers_required,
+        })
     }
 
     pub(super) fn body_of(&self, id: &TransactionId) -> Option<&Body> {
@@ -58,30 +66,15 @@ impl CheckedProofs {
 
     fn command(&self, record: &SettlementRecord) -> String {
         let quoted = |text: &str| format!("'{}'", text.replace('\'', r"'\''"));
+        let is_in_proof = |kind: &EventKind| self.missed.iter().all(|missed| missed.event != *kind);
+        let reference = record.references.iter().find(|(.., kind)| is_in_proof(kind)).map(|(_, it, _)| it.as_str());
         // the command takes the plain form too, and what is copied from the page should hide nothing
-        let plain =
-            reference_of(record).map(client::plain_text).filter(|it| !it.is_empty() && client::visible_text(it) == *it);
+        let plain = reference.map(client::plain_text).filter(|it| !it.is_empty() && client::visible_text(it) == *it);
         let reference = plain.map(|it| format!(" --reference {}", quoted(&it))).unwrap_or_default();
         let nodes = self.nodes.keys.iter().map(|key| format!(" \\\n  --node-key {key}"));
         let keys: String = nodes.chain(self.provers.iter().map(|key| format!(" \\\n  --prover-key {key}"))).collect();
         format!("seriatim verify proof {}{reference} --cluster {}{keys}", file_name(record), quoted(&self.ledger))
     }
-}
-
-/// The settlement after each of its events, oldest first. Never empty.
-pub(super) async fn events_of(desk: &Desk, position: u64) -> Result<Vec<SettlementRecord>, Problem> {
-    let events = desk.engine.journal().history_of(position).await?;
-    if events.is_empty() {
-        Err(Problem::not_found("settlement at the position", position.to_string()))
-    } else {
-        Ok(events)
-    }
-}
-
-async fn fetch_proofs(desk: &Desk, events: &[SettlementRecord]) -> Result<Vec<TransactionProof>, Problem> {
-    let mut ids: Vec<TransactionId> = events.iter().map(|record| record.transaction).collect();
-    ids.dedup();
-    try_join_all(ids.iter().map(|id| desk.engine.client().transaction_proof(id))).await
 }
 
 /// Whether the proofs may be at hand later.
@@ -95,6 +88,10 @@ pub(super) fn section(record: &SettlementRecord, proofs: &Result<CheckedProofs, 
         Err(why) => return missing(why),
     };
     html! {
+        @for missed in &proofs.missed {
+            h3 { "Transaction " (short(missed.transaction)) }
+            p .empty { "Its proof was missed: the ledger pruned it before this desk had fetched it. The proof below holds without it." }
+        }
         @for (proof, proved) in &proofs.transactions {
             h3 { "Transaction " (short(proof.receipt.record.transaction)) }
             ul .checks {
@@ -153,8 +150,8 @@ fn file_name(record: &SettlementRecord) -> String {
 }
 
 pub(super) async fn download(visit: Visit, PathParameter(position): PathParameter) -> Result<Response, HttpFailure> {
-    let events = events_of(&visit.desk, parsed("position", &position)?).await?;
-    let proof = SettlementProof::V1(fetch_proofs(&visit.desk, &events).await?);
+    let events = visit.desk.engine.reader().life_of(parsed("position", &position)?).await?;
+    let proof = SettlementProof::V1(visit.desk.engine.proofs().of_settlement(&events).await?.transactions);
     // nothing readable beside the bytes, because nothing would vouch for it
     let file = json!({ "check_with": "seriatim verify proof", "canonical": hex::encode(canonical_bytes(&proof)) });
     let name = file_name(events.last().expect("there is an event"));

@@ -1,7 +1,7 @@
 //! One settlement: its terms, what can be done about it, its life and its proof.
 
 use axum::response::Response;
-use desk_engine::{SettlementRecord, SettlementStatus};
+use desk_engine::{ReaderPosition, SettlementRecord, SettlementStatus};
 use futures::FutureExt;
 use ledger::Party;
 use maud::{Markup, html};
@@ -11,8 +11,8 @@ use super::form::{FilledForm, FormValues};
 use super::frame::Screen;
 use super::instruct::carry_out;
 use super::life::life;
-use super::parts::{legs_markup, party_markup, path_of, short, status, time, written};
-use super::proof::{CheckedProofs, events_of};
+use super::parts::{legs_markup, missing, party_markup, path_of, short, status, time, written};
+use super::proof::CheckedProofs;
 use super::visit::{Visit, with_part_timeout, with_screen_timeout};
 use crate::desk::Desk;
 use crate::tokens::TokenRight;
@@ -44,8 +44,8 @@ pub(super) async fn answer(
     Ok(visit.answer(form.status(), &screen.live(false)))
 }
 
-async fn render(visit: Visit, position: u64, form: FilledForm) -> Result<Screen, HttpFailure> {
-    let (desk, events) = (&visit.desk, events_of(&visit.desk, position).await?);
+async fn render(visit: Visit, position: ReaderPosition, form: FilledForm) -> Result<Screen, HttpFailure> {
+    let (desk, events) = (&visit.desk, visit.desk.engine.reader().life_of(position).await?);
     let record = events.last().expect("there is an event");
     let proofs = with_part_timeout(CheckedProofs::of(desk, &events)).await;
     let title = desk.engine.presenter().nearest_reference(record, None).unwrap_or("No reference");
@@ -54,6 +54,7 @@ async fn render(visit: Visit, position: u64, form: FilledForm) -> Result<Screen,
             .heading { h1 { (written(title)) " " (status(record.status())) } }
             section .card.summary { (legs_markup(desk, &record.legs, LEGS_MAX).await?) (facts(desk, record)) }
         }
+        @if let Err(unknown) = record.expect_known() { (missing(&unknown)) }
         (form.failure_besides(&[]))
         #answers data-live {
             @if record.status() == SettlementStatus::Open && visit.may(TokenRight::Settle) { (answers(&visit, record, &form.values)) }

@@ -1,5 +1,7 @@
 //! `seriatim desk`.
 
+mod backup;
+
 use std::io::Write;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
@@ -8,9 +10,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use ::desk::{Desk, DeskOptions, KeyFolder, StrategyChoice};
-use clap::Args;
+use clap::{Args, Subcommand};
 use client::strategy::StrategyConfig;
 use client::{Access, AddressBook};
+use desk_engine::DeskLocations;
 use ledger::ClusterId;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
@@ -23,26 +26,40 @@ use super::endpoints::LOCAL_NODES;
 use super::role::{self, RoleArgs};
 
 const PORT: u16 = 7800;
+const DATA_DIR: &str = "data/desk";
 const STRATEGY: &str = "shards:4:200";
 /// How long the desk tries to reach a first node before it says that there is none. It goes on trying.
 const CONTACT_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Run a desk, which settles for a firm in plain JSON.
 #[derive(Debug, Args)]
-#[command(after_help = "\
+#[command(
+    args_conflicts_with_subcommands = true,
+    after_help = "\
 Every option can also be set by the environment variable named above, or in a TOML file under the option's name.
 
 With `seriatim dev` running:
     seriatim desk
     curl -H \"Authorization: Bearer $(cat data/desk/admin.token)\" http://127.0.0.1:7800/v1/parties -d '{\"name\": \"alice\"}'
 
-Try every call at http://127.0.0.1:7800/docs/. The manual is docs/desk.md.")]
+Try every call at http://127.0.0.1:7800/docs/. The manual is docs/desk.md."
+)]
 pub(super) struct DeskArgs {
     #[command(flatten)]
     role: RoleArgs<DeskSettings>,
     /// Set the journal aside and read the ledger anew: after a restore, or with a new `seriatim dev`
     #[arg(long)]
     new_journal: bool,
+    /// Keep the journal although the ledger has pruned what would show that it was not restored. Ask the ledger's operator first
+    #[arg(long, conflicts_with = "new_journal")]
+    same_ledger: bool,
+    #[command(subcommand)]
+    command: Option<DeskCommand>,
+}
+
+#[derive(Debug, Subcommand)]
+enum DeskCommand {
+    Backup(backup::DeskBackupArgs),
 }
 
 service::settings! {
@@ -98,6 +115,7 @@ struct DeskConfig {
     http_listen: SocketAddr,
     tls: Option<Files>,
     log_format: LogFormat,
+    locations: DeskLocations,
     options: DeskOptions,
 }
 
@@ -105,7 +123,7 @@ impl TryFrom<DeskSettings> for DeskConfig {
     type Error = ConfigFault;
 
     fn try_from(settings: DeskSettings) -> Result<Self, ConfigFault> {
-        let data_dir = settings.data_dir.unwrap_or_else(|| PathBuf::from("data/desk"));
+        let data_dir = settings.data_dir.unwrap_or_else(|| DATA_DIR.into());
         let given = settings.endpoints.iter().flat_map(AddressList::as_slice).map(|node| node.as_str().to_owned());
         let given: Vec<String> = given.collect();
         let of_asset = |text: &str| {
@@ -125,6 +143,11 @@ impl TryFrom<DeskSettings> for DeskConfig {
             http_listen: settings.http_listen.unwrap_or((Ipv4Addr::LOCALHOST, PORT).into()),
             tls: tls_files(settings.tls_ca, settings.tls_certificate, settings.tls_key)?,
             log_format: settings.log_format.unwrap_or_default(),
+            locations: DeskLocations {
+                keys: settings.keys.clone(),
+                address_book: settings.address_book.clone(),
+                token_file: settings.token_file.clone(),
+            },
             options: DeskOptions {
                 keys: Arc::new(KeyFolder(settings.keys.unwrap_or_else(|| data_dir.join("keys")))),
                 address_book: settings.address_book.unwrap_or_else(|| data_dir.join(AddressBook::FILE)),
@@ -152,7 +175,14 @@ fn strategy(text: &str) -> Result<StrategyConfig, ConfigFault> {
 }
 
 impl DeskArgs {
+    pub(super) const fn handles_signals(&self) -> bool {
+        self.command.is_none()
+    }
+
     pub(super) async fn run(self) -> anyhow::Result<ExitCode> {
+        if let Some(DeskCommand::Backup(backup)) = self.command {
+            return backup.run().await;
+        }
         let Some(config) = self.role.config::<DeskConfig>()? else { return Ok(ExitCode::SUCCESS) };
         role::observe("desk", config.log_format);
         let stopping = super::signals::asked_to_stop(self.role.attached);
@@ -161,8 +191,12 @@ impl DeskArgs {
         if let Some(name) = &config.cluster {
             client = client.ledger(ClusterId::of_name(name.trim()));
         }
-        let token_file = config.options.token_file.clone();
+        let (token_file, data_dir) = (config.options.token_file.clone(), config.options.data_dir.clone());
         let desk = Desk::open(client.connect()?, DeskOptions { new_journal: self.new_journal, ..config.options })?;
+        config.locations.note_in(&data_dir)?;
+        if self.same_ledger {
+            desk.vouch_for_ledger();
+        }
         let server = HttpServer::serve(config.http_listen, desk.router(), tls.as_ref()).await?;
         let (http, scheme) = (server.address(), if tls.is_some() { "https" } else { "http" });
         let announced = async {
@@ -186,6 +220,7 @@ impl DeskArgs {
         desk.stop();
         server.stop().await;
         ended?;
+        desk.keep_last_proofs().await;
         tracing::info!("stopped");
         Ok(ExitCode::SUCCESS)
     }

@@ -112,7 +112,7 @@ async fn has_output_of(client: &Client, record: &SettlementRecord) -> Result<boo
 }
 
 /// Where the history begins that the ledger keeps.
-pub(super) async fn kept_beginning(client: &Client) -> Result<HistoryPoint, Problem> {
+pub(crate) async fn kept_beginning(client: &Client) -> Result<HistoryPoint, Problem> {
     let mut batch = 1;
     loop {
         let watch = Watch { from_batch: batch, parties: Vec::new(), with_records: true };

@@ -13,6 +13,8 @@ use crate::disk::{DeskDisk, SharedDatabase};
 use crate::error::DeskFault;
 use crate::record::time_text;
 
+/// Its name in the data directory.
+pub(crate) const FILE: &str = "journal.sqlite";
 /// How long a write waits for another program that writes to the journal.
 pub(crate) const LOCK_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -100,7 +102,7 @@ pub(super) fn checkpoint(connection: &Connection) -> rusqlite::Result<()> {
     connection.busy_timeout(LOCK_TIMEOUT).and(done)
 }
 
-pub(super) fn is_locked(fault: &rusqlite::Error) -> bool {
+pub(crate) fn is_locked(fault: &rusqlite::Error) -> bool {
     matches!(fault.sqlite_error_code(), Some(ErrorCode::DatabaseBusy | ErrorCode::DatabaseLocked))
 }
 

@@ -60,6 +60,19 @@ pub enum GapCause {
     UnknownProposal,
 }
 
+impl GapCause {
+    /// The cause as a part of a sentence.
+    pub const fn words(self) -> &'static str {
+        match self {
+            Self::NewJournal => "the ledger had pruned them when this journal was begun",
+            Self::Pause => "the ledger pruned them before this desk had read them",
+            Self::AddedParty => "parties were added to this desk later",
+            Self::NotRecorded => "an earlier version kept the journal, and did not note what it lacks",
+            Self::UnknownProposal => "a proposal that this desk does not know was withdrawn or has expired",
+        }
+    }
+}
+
 /// A part of the ledger's history whose events the journal may lack. The encoding is part of the journal's format.
 #[derive(Debug, Clone, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 pub struct JournalGap {
