@@ -183,6 +183,16 @@ impl LocalLedger {
         self.core.state().validity_ms_max = u64::try_from(longest.as_millis()).unwrap_or(u64::MAX);
     }
 
+    /// Forgets all batches but the newest, with their outcomes, proofs and references, as pruning does before protocol 7.
+    pub fn prune_history(&self) {
+        self.core.state().prune_history();
+    }
+
+    /// Gives the ledger an incarnation, as forming or restoring a cluster does. It has none at first.
+    pub fn set_incarnation(&self, incarnation: [u8; 16]) {
+        self.core.state().incarnation = Some(incarnation);
+    }
+
     /// Forgets the updates of batches before `batch`, as pruning does.
     pub fn prune_before(&self, batch: u64) {
         self.core.state().prune_before(batch);

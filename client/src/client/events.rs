@@ -76,6 +76,7 @@ impl Client {
             party: Bytes::copy_from_slice(party.as_bytes()),
             reference: reference.to_string(),
             consistency: Some(consistency.into()),
+            terms: Bytes::new(),
         };
         let attempt = |node: Arc<dyn LedgerApi>| {
             let answer = node.find_reference(request.clone());

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use ledger::memory::{ForgottenReferences, ReferenceStatus};
-use ledger::{Head, LogTime, Party, SettlementReference};
+use ledger::{Head, LogTime, Party, SettlementEvent, SettlementReference, TermsId};
 use proto::convert::{self, Consistency};
 use proto::{Problem, ProblemKind, wire};
 use seams::compiled_once;
@@ -29,6 +29,7 @@ impl Client {
             party: Bytes::copy_from_slice(party.as_bytes()),
             reference: reference.to_string(),
             consistency: Some(consistency.into()),
+            terms: Bytes::new(),
         };
         let request = &request;
         let attempt = |node| async move {
@@ -41,6 +42,23 @@ impl Client {
             }
         };
         self.call(attempt).await
+    }
+
+    /// The event that has last locked funds of an open proposal, and the head after its batch, if it has a reference that the
+    /// ledger remembers. Nodes that do not know protocol 7 find none.
+    ///
+    /// # Errors
+    /// If no node answers in time.
+    #[compiled_once]
+    pub async fn referenced_proposal(
+        &self,
+        terms: &TermsId,
+        consistency: Consistency,
+    ) -> Result<Option<(SettlementEvent, Head)>, Problem> {
+        let (named, consistency) = (Bytes::copy_from_slice(terms.as_bytes()), Some(consistency.into()));
+        let request = wire::FindReferenceRequest { terms: named, consistency, ..Default::default() };
+        let found = self.call(|node| status_at(node, &request)).await?.found;
+        Ok(found.filter(|(event, _)| event.terms == Some(*terms)))
     }
 
     /// The status of no reference: the head, and which references the ledger has forgotten at it.

@@ -278,6 +278,9 @@ impl LedgerApi for LocalNode {
         self.answer(|core| {
             let state = core.state();
             let (old_size, new_size) = (request.old_size, request.new_size);
+            if (1..state.proved_from.get()).contains(&old_size) {
+                return Err(Problem::position_unavailable(state.earliest_batch()));
+            }
             let unknown = || Problem::bad_request("new_size", "beyond the log, or before old_size");
             let proof = state.consistency(old_size, new_size).ok_or_else(unknown)?;
             let root = |size| state.root_at(size).map(|root| Bytes::copy_from_slice(root.as_bytes()));
@@ -408,6 +411,7 @@ impl LedgerApi for LocalNode {
                 members: vec![(&member).into()],
                 limits: Some(convert::limits_to_wire(&limits)),
                 log_time_ms: core.clock.unix_millis(),
+                incarnation: core.state().incarnation.iter().flatten().copied().collect(),
                 ..wire::ClusterInfo::default()
             })
         })

@@ -53,6 +53,9 @@ pub(super) struct LocalLedgerState {
     tiles: Tiles,
     updates: BTreeMap<u64, StoredUpdate>,
     pruned_before: u64,
+    /// No proof begins with a shorter log.
+    pub(super) proved_from: Sequence,
+    pub(super) incarnation: Option<[u8; 16]>,
     forgotten_until: LogTime,
 }
 
@@ -99,6 +102,8 @@ impl LocalLedgerState {
             tiles: Tiles::default(),
             updates: BTreeMap::new(),
             pruned_before: 1,
+            proved_from: Sequence::default(),
+            incarnation: None,
             forgotten_until: LogTime::ZERO,
         }
     }
@@ -177,6 +182,15 @@ impl LocalLedgerState {
     pub(super) fn prune_before(&mut self, batch: u64) {
         self.pruned_before = self.pruned_before.max(batch);
         self.updates = self.updates.split_off(&batch);
+    }
+
+    pub(super) fn prune_history(&mut self) {
+        let newest = self.head().batch;
+        self.prune_before(newest);
+        self.places.retain(|_, (_, batch)| *batch >= newest);
+        self.proved_from = self.places.values().map(|(place, _)| *place).min().unwrap_or(self.head().size);
+        self.settled.retain(|_, by| self.places.contains_key(by));
+        self.refunds.retain(|_, refund| self.places.contains_key(&refund.transaction));
     }
 
     pub(super) fn earliest_batch(&self) -> u64 {

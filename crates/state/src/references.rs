@@ -79,6 +79,27 @@ impl LedgerState {
         })
     }
 
+    /// The status of the reference under which funds were last locked to an open proposal.
+    ///
+    /// # Errors
+    /// The store fails.
+    pub fn proposal_reference(&self, terms: &TermsId) -> Result<ReferenceStatus, StateFault> {
+        self.view(|view| {
+            let (head, forgotten) = view.forgotten_references();
+            let mut status = ReferenceStatus::absent(head, forgotten);
+            let allocations = view.open_proposal(terms, &self.limits)?.into_iter().flat_map(|open| open.allocations);
+            let last = allocations.map(|output| (output.place.sequence, output.origin.transaction)).max();
+            if let Some((sequence, transaction)) = last.filter(|(it, _)| *it >= view.remembered_from().sequence)
+                && let Some((events, head)) = view.events_at(transaction, sequence, &self.limits)?
+            {
+                let mut proposed =
+                    events.into_iter().filter(|it| it.kind == EventKind::Proposed && it.terms == Some(*terms));
+                status.found = proposed.find(|event| !event.references.is_empty()).map(|event| (event, head));
+            }
+            Ok(status)
+        })
+    }
+
     /// The transaction that settled these terms.
     ///
     /// # Errors
@@ -196,17 +217,31 @@ impl View<'_> {
             return Ok(None);
         }
         let Some(Refund { transaction, sequence, .. }) = self.refund(terms)? else { return Ok(None) };
+        let (events, head) =
+            self.events_at(transaction, sequence, limits)?.ok_or(StateFault::Row("transactions (refund)"))?;
+        let event = events.into_iter().rfind(|event| remnants::is_refund(event) && event.terms == Some(*terms));
+        Ok(Some((event.ok_or(StateFault::Row("transactions (refund)"))?, head)))
+    }
+
+    /// The events of a transaction that have references or return funds, and perhaps others; and the head after its batch.
+    fn events_at(
+        &self,
+        transaction: TransactionId,
+        sequence: Sequence,
+        limits: &Limits,
+    ) -> Result<Option<(Vec<SettlementEvent>, Head)>, StateFault> {
         let mut recent = self.overlays().filter_map(|overlay| overlay.batch_at(sequence));
         let batch = match recent.find(|batch| batch.record(sequence).is_some()) {
             Some(recent) => Some(recent),
             None => proposals::stored_batch_at(self.kv, sequence)?,
         };
-        let (events, head) = match batch {
-            Some(batch) => (events_in(&batch, sequence, limits)?, batch.head),
-            None => remnants::events(self.kv, transaction, sequence)?,
-        };
-        let event = events.into_iter().rfind(|event| remnants::is_refund(event) && event.terms == Some(*terms));
-        Ok(Some((event.ok_or(StateFault::Row("transactions (refund)"))?, head)))
+        match batch {
+            Some(batch) => Ok(Some((events_in(&batch, sequence, limits)?, batch.head))),
+            None if remnants::has_events(self.kv, sequence)? => {
+                remnants::events(self.kv, transaction, sequence).map(Some)
+            }
+            None => Ok(None),
+        }
     }
 
     /// The events of a claim's transaction that have references, and perhaps others; and the head after its batch.

@@ -180,6 +180,11 @@ pub(super) const fn is_refund(event: &SettlementEvent) -> bool {
     matches!(event.kind, EventKind::Rejected | EventKind::Withdrawn | EventKind::Expired)
 }
 
+/// Whether any event is left of the transaction at a place.
+pub(super) fn has_events(kv: &dyn KvStore, sequence: Sequence) -> Result<bool, StateFault> {
+    Ok(!kv.scan(Table::Transactions, &key(EVENT, sequence), &[], 1)?.is_empty())
+}
+
 /// The events that are left of a transaction, and the head after its batch.
 pub(super) fn events(
     kv: &dyn KvStore,

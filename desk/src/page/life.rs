@@ -30,7 +30,7 @@ pub(super) async fn life(
                 ul aria-label="Positions in" { @for input in &inputs { (input) } }
                 (fan(inputs.len(), true))
                 div class={ "event " (record.status().name()) } {
-                    strong { (event_name(record.event)) }
+                    strong { @if record.expect_known().is_ok() { (event_name(record.event)) } @else { "Ended, and may have settled" } }
                     @if record.is_from_state() { span { "before " (time(record.time, now)) } } @else {
                         span { (time(record.time, now)) " · " a href={ "/batches/" (record.batch) } { "batch " (record.batch) } }
                     }

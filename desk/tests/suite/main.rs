@@ -6,6 +6,7 @@ mod fixture;
 mod dry_run;
 mod amounts;
 mod files;
+mod history;
 mod instructions;
 mod names;
 mod once;

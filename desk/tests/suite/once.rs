@@ -38,7 +38,7 @@ fn desks_that_get_the_same_instructions_at_once_settle_each_once() {
 }
 
 /// Lets a desk crash while a payment is in its outbox, and has not reached the ledger. Returns the transaction.
-fn crash_while_paying(ledger: &LocalLedger, folder: &Path) -> client::SignedTransaction {
+pub(crate) fn crash_while_paying(ledger: &LocalLedger, folder: &Path) -> client::SignedTransaction {
     run_process(async {
         let desk = TestDesk::funded(ledger, folder).await;
         desk.node.plan([Mishap::Hang]);

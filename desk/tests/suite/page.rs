@@ -11,14 +11,14 @@ use crate::fixture::{TestDesk, pay, run_process, with_desk};
 
 const PAYMENT: &str = "action=pay&party=alice&counterparty=bob&deliver=1&deliver_asset=USD&reference=P";
 
-async fn visit(desk: &TestDesk, path: &str, headers: &[(&str, &str)], form: Option<&str>) -> Response {
+pub(crate) async fn visit(desk: &TestDesk, path: &str, headers: &[(&str, &str)], form: Option<&str>) -> Response {
     let request =
         Request::builder().method(if form.is_some() { "POST" } else { "GET" }).uri(path).header("host", "desk:7800");
     let request = headers.iter().fold(request, |request, (name, value)| request.header(*name, *value));
     desk.call(request.body(Body::from(form.unwrap_or_default().to_owned())).unwrap()).await
 }
 
-async fn cookie(desk: &TestDesk, token: &str) -> String {
+pub(crate) async fn cookie(desk: &TestDesk, token: &str) -> String {
     let answer = visit(desk, "/sign-in", &[], Some(&format!("token={token}"))).await;
     answer.headers()["set-cookie"].to_str().unwrap().split(';').next().unwrap().to_owned()
 }

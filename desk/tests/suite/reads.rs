@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 use crate::fixture::{TestDesk, accept, changed, pay, propose, run_process, texts, with_desk};
 
 /// The references on all pages.
-async fn listed(desk: &TestDesk, query: &str) -> Vec<String> {
+pub(crate) async fn listed(desk: &TestDesk, query: &str) -> Vec<String> {
     let (mut references, mut after) = (Vec::new(), String::new());
     loop {
         let page = desk.get(&format!("settlements?limit=2&after={after}&{query}")).await;
@@ -19,7 +19,7 @@ async fn listed(desk: &TestDesk, query: &str) -> Vec<String> {
 }
 
 /// The ids and the data of this many events. The one that begins a stream has no data.
-async fn events(stream: &mut Response, count: usize) -> Vec<(String, Value)> {
+pub(crate) async fn events(stream: &mut Response, count: usize) -> Vec<(String, Value)> {
     let mut events = Vec::new();
     while events.len() < count {
         let frame = stream.body_mut().frame().await.unwrap().unwrap().into_data().unwrap();

@@ -5,7 +5,7 @@ use std::time::{Duration, UNIX_EPOCH};
 use ledger::memory::ReferenceStatus;
 use ledger::protocol::Protocol;
 use ledger::setting::Setting;
-use ledger::{Party, SettlementReference};
+use ledger::{Party, SettlementReference, TermsId};
 use proto::Problem;
 use proto::convert::Consistency;
 use tokio::time::Instant;
@@ -30,6 +30,19 @@ impl Api {
             return Ok(ReferenceStatus::absent(head, forgotten));
         };
         self.read(move |state| state.reference_status(&party, &reference)).await
+    }
+
+    /// What the ledger knows about the reference of an open proposal.
+    ///
+    /// # Errors
+    /// If the requested freshness is not reached.
+    pub async fn proposal_reference(
+        &self,
+        terms: TermsId,
+        consistency: Consistency,
+    ) -> Result<ReferenceStatus, Problem> {
+        self.await_freshness(consistency).await?;
+        self.read(move |state| state.proposal_reference(&terms)).await
     }
 
     /// The problem for a reference that is not found.

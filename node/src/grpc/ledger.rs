@@ -229,7 +229,13 @@ impl Ledger for LedgerService {
         &self,
         request: Request<wire::FindReferenceRequest>,
     ) -> Result<Response<wire::ReferenceStatus>, Status> {
-        let wire::FindReferenceRequest { party, reference, consistency: freshness } = request.into_inner();
+        let wire::FindReferenceRequest { party, reference, consistency: freshness, terms } = request.into_inner();
+        if !terms.is_empty() {
+            let terms = convert::identifier("terms", &terms).map_err(invalid_field)?;
+            return Ok(Response::new(
+                (&self.api.proposal_reference(terms, consistency(freshness.as_ref())?).await?).into(),
+            ));
+        }
         let named = || Ok((convert::identifier("party", &party)?, convert::parsed("reference", &reference)?));
         let named = (!party.is_empty() || !reference.is_empty()).then(named).transpose().map_err(invalid_field)?;
         Ok(Response::new((&self.api.reference_status(named, consistency(freshness.as_ref())?).await?).into()))

@@ -220,6 +220,7 @@ fn a_proposal_is_open_until_it_ends_and_its_end_outlasts_history() {
         wait(&mut replica, 30);
         clear_disk(&mut replica);
         assert_eq!((status(&replica, 1, 1).found, status(&replica, 1, 1).ended), (open.found.clone(), None));
+        assert_eq!(replica.state().proposal_reference(&terms.id()).unwrap().found, open.found);
 
         let locked = replica.state().proposal(&terms.id()).unwrap().unwrap().allocations;
         let ending = conclude(replica.state(), 4, &terms, &locked[0], unlock);

@@ -4,9 +4,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use client::{Client, Consistency, Proposal};
+use client::{BatchEvents, Client, Consistency, Proposal, TermsStatus};
 use ledger::view::LiveOutput;
-use ledger::{Allocation, Contract, EventKind, Origin, Party, TermsId};
+use ledger::{Allocation, Contract, EventKind, Head, Origin, Party, SettlementEvent, TermsId};
 use proto::Problem;
 
 use super::{Interruption, journal_failed};
@@ -24,14 +24,21 @@ pub(super) async fn reconcile(
 ) -> Result<(), Interruption> {
     let open = all_open(client, parties).await?;
     let read_by = client.position(Consistency::Linearizable).await?.batch;
-    let mut corrected = Vec::new();
+    let (mut corrected, mut ends) = (Vec::new(), BTreeMap::new());
     for record in journal.open_proposals().await.map_err(journal_failed)? {
         let live = record.terms.and_then(|terms| open.get(&terms));
-        if !record.allocations.iter().all(|known| live.is_some_and(|live| is_locked(live, known))) {
-            corrected.extend(without_ended(client, record, next_batch).await?);
+        if record.allocations.iter().all(|known| live.is_some_and(|live| is_locked(live, known))) {
+            continue;
+        }
+        match remembered_end(client, &record).await?.filter(|(_, head)| head.batch < next_batch) {
+            Some((event, head)) if ends_whole(&event, &record) => {
+                ends.insert(SettlementRecord::position_of(&event), BatchEvents { head, events: vec![event] });
+            }
+            Some(_) | None => corrected.extend(without_ended(client, record, gap_end, next_batch).await?),
         }
     }
-    journal.correct(corrected).await.map_err(journal_failed)?;
+    journal.add_past(ends.into_values().collect()).await.map_err(journal_failed)?;
+    journal.correct(corrected, gap_end.position()).await.map_err(journal_failed)?;
 
     let (mut corrected, mut adopted) = (Vec::new(), Vec::new());
     for (terms, mut proposal) in open {
@@ -43,7 +50,7 @@ pub(super) async fn reconcile(
         }
     }
     adopted.sort_by_key(|record| (record.position, record.allocations.last().map(|(origin, _)| origin.index)));
-    journal.correct(corrected).await.map_err(journal_failed)?;
+    journal.correct(corrected, gap_end.position()).await.map_err(journal_failed)?;
     journal.adopt(adopted, read_by).await.map_err(journal_failed)
 }
 
@@ -63,16 +70,40 @@ async fn all_open(client: &Client, parties: &BTreeSet<Party>) -> Result<BTreeMap
     Ok(open)
 }
 
+/// The event that has ended a proposal, if the ledger remembers its reference.
+async fn remembered_end(
+    client: &Client,
+    record: &SettlementRecord,
+) -> Result<Option<(SettlementEvent, Head)>, Problem> {
+    let proposed_as = record.references.iter().rfind(|(.., kind)| *kind == EventKind::Proposed);
+    let Some((party, reference, _)) = proposed_as else { return Ok(None) };
+    let ended = client.reference_status(party, reference, Consistency::Linearizable).await?.ended;
+    Ok(ended.filter(|(event, _)| event.terms == record.terms))
+}
+
+/// Whether nothing of the record stays locked after the event.
+fn ends_whole(event: &SettlementEvent, record: &SettlementRecord) -> bool {
+    event.kind == EventKind::Settled || record.allocations.iter().all(|known| event.allocations.contains(known))
+}
+
 /// The record without the allocations whose end no coming event reports; `None` if that changes nothing.
 async fn without_ended(
     client: &Client,
     mut record: SettlementRecord,
+    gap_end: &HistoryPoint,
     next_batch: u64,
 ) -> Result<Option<SettlementRecord>, Problem> {
     let Some(terms) = record.terms else { return Ok(None) };
     // in this order, so that what ends in between is found in one of them
     let live = client.proposal(&terms, Consistency::Linearizable).await?;
-    let (_, ended_by) = client.terms_status(&terms, Consistency::Linearizable).await?.parts();
+    let (end, ended_by) = match client.terms_status(&terms, Consistency::Linearizable).await? {
+        TermsStatus::Settled(by) => (EventKind::Settled, Some(by)),
+        TermsStatus::Rejected(by) => (EventKind::Rejected, Some(by)),
+        TermsStatus::Withdrawn(by) => (EventKind::Withdrawn, Some(by)),
+        TermsStatus::Expired(Some(by)) => (EventKind::Expired, Some(by)),
+        // a proposal to which nothing is locked has the status `unknown`
+        TermsStatus::Open | TermsStatus::Expired(None) | TermsStatus::Unknown => (EventKind::Proposed, None),
+    };
     let mut coming = Vec::new();
     if let Some(transaction) = ended_by {
         let status = client.transaction(&transaction, Consistency::Linearizable, true).await?;
@@ -86,8 +117,10 @@ async fn without_ended(
             || coming.iter().any(|event| event.kind == EventKind::Settled || event.allocations.contains(known))
     });
     if record.allocations.is_empty() {
-        // a proposal to which nothing is locked has the status `unknown`
-        record.event = EventKind::Proposed;
+        // a coming event is about funds that were locked later, and tells nothing of these
+        let (event, transaction) =
+            ended_by.filter(|_| coming.is_empty()).map_or((EventKind::Proposed, record.transaction), |by| (end, by));
+        record = SettlementRecord { event, transaction, batch: 0, time: gap_end.time, ..record };
     }
     Ok((record.allocations.len() < before).then_some(record))
 }
@@ -109,17 +142,23 @@ async fn record_of(
 ) -> Result<Option<SettlementRecord>, Problem> {
     let (terms, Some(last)) = (proposal.terms.id(), proposal.allocations.last()) else { return Ok(None) };
     let allocations = proposal.allocations.iter().filter_map(allocation_of).collect();
-    let status = client.transaction(&last.origin.transaction, Consistency::AtLeast(gap_end.sequence), true).await?;
-    let event =
-        status.events().into_iter().find(|event| event.terms == Some(terms) && event.kind == EventKind::Proposed);
-    let when = status.sequenced.map(|(line, batch)| EventTime { batch, log_time: line.log_time });
+    let (transaction, fresh) = (last.origin.transaction, Consistency::AtLeast(gap_end.sequence));
+    let (event, when) = match client.referenced_proposal(&terms, fresh).await? {
+        Some((event, head)) if event.transaction == transaction => (Some(event), Some((&head).into())),
+        Some(_) | None => {
+            let status = client.transaction(&transaction, fresh, true).await?;
+            let event =
+                status.events().into_iter().find(|it| it.terms == Some(terms) && it.kind == EventKind::Proposed);
+            (event, status.sequenced.map(|(line, batch)| EventTime { batch, log_time: line.log_time }))
+        }
+    };
     if let Some(record) = event.zip(when).and_then(|(event, when)| SettlementRecord::after(None, &event, when)) {
         return Ok(Some(SettlementRecord { allocations, ..record }));
     }
     Ok(Some(SettlementRecord {
         position: first_position_of(last.place.sequence),
         event: EventKind::Proposed,
-        transaction: last.origin.transaction,
+        transaction,
         batch: 0,
         time: gap_end.time,
         terms: Some(terms),

@@ -26,13 +26,22 @@ impl Journal {
         self.run_unverified(write).await
     }
 
-    /// Replaces the last records of settlements, with what the ledger's state says of them.
-    pub(crate) async fn correct(&self, records: Vec<SettlementRecord>) -> Result<(), Problem> {
+    /// Notes what the ledger's state says of settlements. One that has ended gets an event of its own, at a free position before
+    /// `gap_end`. Of the others, the last record is replaced.
+    pub(crate) async fn correct(&self, records: Vec<SettlementRecord>, gap_end: u64) -> Result<(), Problem> {
         let write = move |tables: &JournalTables<'_>| {
-            let transaction = tables.connection.unchecked_transaction()?;
+            let (transaction, mut free) = (tables.connection.unchecked_transaction()?, gap_end.saturating_sub(1));
             for record in records {
-                let row = params![record.status().name(), canonical_bytes(&record), integer(record.position)];
-                tables.execute("UPDATE events SET status = ?, record = ? WHERE position = ?", row)?;
+                while free > record.position && tables.at(free)?.is_some() {
+                    free -= 1;
+                }
+                if record.allocations.is_empty() && free > record.position {
+                    tables.execute("UPDATE events SET status = NULL WHERE position = ?", [integer(record.position)])?;
+                    tables.adopt(SettlementRecord { position: free, ..record })?;
+                } else {
+                    let row = params![record.status().name(), canonical_bytes(&record), integer(record.position)];
+                    tables.execute("UPDATE events SET status = ?, record = ? WHERE position = ?", row)?;
+                }
             }
             transaction.commit()
         };

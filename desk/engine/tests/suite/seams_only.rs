@@ -61,7 +61,7 @@ fn run_with_client<T>(client: impl FnOnce() -> Client, disk: &MemoryDisk, work: 
 }
 
 /// Returns the transaction.
-async fn settle(
+pub(crate) async fn settle(
     engine: &Engine,
     action: InstructionAction,
     reference: &str,

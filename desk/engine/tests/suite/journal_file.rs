@@ -1,0 +1,216 @@
+//! The journal as a file: backups, copies, other programs that open it, and the format of the releases before.
+#![expect(clippy::disallowed_methods, reason = "these tests are about the real disk")]
+
+use std::fs;
+use std::os::unix::fs::PermissionsExt;
+use std::path::Path;
+use std::sync::Arc;
+use std::time::Duration;
+
+use client::testkit::LocalLedger;
+use desk_engine::{
+    DeskFault, DeskLocations, Engine, EngineOptions, GapCause, InstructionAction, KeyFolder, LocalDisk, ReadEvents,
+    ReadRequest, ReaderPosition, StrategyChoice, back_up,
+};
+use rusqlite::Connection;
+
+use crate::seams_only::settle;
+
+const TABLES_OF_FORMAT_1: [&str; 5] = ["events", "given", "forgotten", "counted", "followed"];
+
+/// Runs an engine on a folder, until the work is done.
+fn run<T>(ledger: &LocalLedger, folder: &Path, work: impl AsyncFnOnce(&Engine) -> T) -> Result<T, DeskFault> {
+    run_with_keys(ledger, folder, &folder.join("keys"), work)
+}
+
+fn run_with_keys<T>(
+    ledger: &LocalLedger,
+    folder: &Path,
+    keys: &Path,
+    work: impl AsyncFnOnce(&Engine) -> T,
+) -> Result<T, DeskFault> {
+    let process = async {
+        let options = EngineOptions {
+            disk: Arc::new(LocalDisk),
+            data_dir: folder.to_owned(),
+            keys: Arc::new(KeyFolder(keys.to_owned())),
+            address_book: folder.join("address-book.toml"),
+            strategies: StrategyChoice { usual: "serial".parse().unwrap(), by_asset: Vec::new() },
+            new_journal: false,
+        };
+        let engine = Engine::open(ledger.client(), options)?;
+        let early = engine.reader().page(ReadRequest::default(), false, 1).await;
+        assert_eq!(early.unwrap_err().kind, client::ProblemKind::Starting);
+        tokio::select! {
+            fault = seams::tasks::spawn(Arc::clone(&engine).run()) => Err(fault.unwrap()),
+            () = engine.until_started() => Ok(work(&engine).await),
+        }
+    };
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
+    runtime.block_on(async { tokio::time::timeout(Duration::from_secs(120), Box::pin(process)).await.unwrap() })
+}
+
+async fn issue(engine: &Engine, reference: &str) -> String {
+    engine.names().create("alice").unwrap();
+    settle(engine, InstructionAction::Issue, reference, "1 USD@alice").await.unwrap()
+}
+
+async fn references(engine: &Engine) -> Vec<String> {
+    let page = engine.reader().page(ReadRequest::default(), false, 1_000).await.unwrap();
+    page.records.iter().map(|record| record.references[0].1.to_string()).collect()
+}
+
+fn modes_below(path: &Path, modes: &mut Vec<u32>) {
+    modes.push(fs::metadata(path).unwrap().permissions().mode() & 0o777);
+    fs::read_dir(path).into_iter().flatten().for_each(|entry| modes_below(&entry.unwrap().path(), modes));
+}
+
+#[test]
+fn a_backup_of_a_running_desk_is_whole_and_private_and_catches_up_when_it_is_put_back() {
+    let (ledger, root) = (LocalLedger::new("desk"), tempfile::tempdir().unwrap());
+    let [folder, keys, copy] = ["desk", "secret", "backups/monday"].map(|name| root.path().join(name));
+    let back_up_to = |target: &Path| back_up(&folder, DeskLocations::default(), target, &|_, _| ());
+    let later = run_with_keys(&ledger, &folder, &keys, async |engine| {
+        issue(engine, "A").await;
+        DeskLocations { keys: Some(keys.clone()), ..DeskLocations::default() }.note_in(&folder).unwrap();
+        fs::write(folder.join("remarks.txt"), "ours").unwrap();
+        assert_eq!(back_up_to(&copy).unwrap().keys, 1);
+        issue(engine, "B").await
+    });
+    let mut modes = Vec::new();
+    modes_below(&copy, &mut modes);
+    assert!(modes.iter().all(|mode| [0o600, 0o700].contains(mode)), "{modes:?}");
+    assert_eq!(fs::read_to_string(copy.join("remarks.txt")).unwrap(), "ours");
+    for (target, why) in
+        [(&copy, "is not empty"), (&folder.join("more/copy"), "is inside"), (&keys.join("copy"), "is inside")]
+    {
+        assert!(back_up_to(target).unwrap_err().to_string().contains(why), "{target:?}");
+    }
+    assert!(back_up_to(&root.path().join("stopped")).unwrap().batch > 0);
+    let put_back = run(&ledger, &copy, async |engine| (references(engine).await, issue(engine, "B").await));
+    assert_eq!(put_back.unwrap(), (vec!["A".to_owned(), "B".to_owned()], later.unwrap()));
+}
+
+#[test]
+fn a_plain_copy_has_its_tables_and_another_reader_does_no_harm() {
+    let (ledger, root) = (LocalLedger::new("desk"), tempfile::tempdir().unwrap());
+    let (journal, copy) = (root.path().join("journal.sqlite"), root.path().join("copy.sqlite"));
+    let count = |connection: &Connection| connection.query_row("SELECT count(*) FROM events", [], |row| row.get(0));
+    let reader = run(&ledger, root.path(), async |engine| {
+        issue(engine, "A").await;
+        let reader = Connection::open(&journal).unwrap();
+        reader.execute_batch("BEGIN").unwrap();
+        assert_eq!(count(&reader), Ok(1));
+        issue(engine, "B").await;
+        reader
+    });
+    assert_eq!(run(&ledger, root.path(), references).unwrap(), ["A", "B"]);
+    fs::copy(&journal, &copy).unwrap();
+    drop(reader);
+    assert!(count(&Connection::open(&copy).unwrap()).is_ok());
+}
+
+#[test]
+fn only_damage_gets_the_advice_of_a_new_journal() {
+    let (ledger, root) = (LocalLedger::new("desk"), tempfile::tempdir().unwrap());
+    let journal = root.path().join("journal.sqlite");
+    let refusal = || run(&ledger, root.path(), async |_| ()).unwrap_err().to_string();
+    run(&ledger, root.path(), async |engine| issue(engine, "A").await).unwrap();
+    let other = Connection::open(&journal).unwrap();
+    other.execute_batch("PRAGMA locking_mode = EXCLUSIVE; BEGIN EXCLUSIVE; DELETE FROM counted").unwrap();
+    let locked = refusal();
+    assert!(locked.contains("Another program") && !locked.contains("--new-journal"), "{locked}");
+    drop(other);
+    for content in ["", "no database at all"] {
+        fs::write(&journal, content).unwrap();
+        assert!(refusal().contains("--new-journal"), "{content:?}");
+    }
+    fs::remove_file(&journal).unwrap();
+    fs::create_dir(&journal).unwrap();
+    assert!(!refusal().contains("--new-journal"));
+}
+
+#[test]
+fn an_old_journal_is_not_mixed_with_the_log_of_a_newer_one() {
+    let (ledger, root) = (LocalLedger::new("desk"), tempfile::tempdir().unwrap());
+    let [folder, old, log] = ["desk", "old", "log"].map(|name| root.path().join(name));
+    let first = run(&ledger, &folder, async |engine| {
+        issue(engine, "first").await;
+        back_up(&folder, DeskLocations::default(), &old, &|_, _| ()).unwrap();
+        for number in 0..100 {
+            issue(engine, &format!("{number:0100}")).await;
+        }
+    });
+    let second = run(&ledger, &folder, async |engine| {
+        issue(engine, "last").await;
+        fs::copy(folder.join("journal.sqlite-wal"), &log).unwrap();
+    });
+    first.and(second).unwrap();
+    // as a crash has left it, some time before the backup is put back
+    fs::rename(&log, folder.join("journal.sqlite-wal")).unwrap();
+    #[expect(clippy::disallowed_types, reason = "the real disk")]
+    fs::File::open(folder.join("journal.sqlite-wal")).unwrap().set_modified(std::time::UNIX_EPOCH).unwrap();
+    fs::copy(old.join("journal.sqlite"), folder.join("journal.sqlite")).unwrap();
+    let refused = run(&ledger, &folder, references).unwrap_err().to_string();
+    assert!(refused.contains("-wal") && !refused.contains("--new-journal"), "{refused}");
+    fs::remove_file(folder.join("journal.sqlite-wal")).unwrap();
+    assert_eq!(run(&ledger, &folder, references).unwrap().len(), 102);
+}
+
+/// Takes from a journal what format 2 has added.
+fn make_format_1(folder: &Path) {
+    let journal = Connection::open(folder.join("journal.sqlite")).unwrap();
+    let mut query = journal.prepare("SELECT name FROM sqlite_schema WHERE type = 'table'").unwrap();
+    let tables: Vec<String> = query.query_map([], |row| row.get(0)).unwrap().map(Result::unwrap).collect();
+    for table in tables.iter().filter(|table| !TABLES_OF_FORMAT_1.contains(&table.as_str())) {
+        journal.execute_batch(&format!("DROP TABLE {table}")).unwrap();
+    }
+    journal.execute_batch("PRAGMA user_version = 1").unwrap();
+}
+
+#[test]
+fn a_journal_of_format_1_takes_its_old_positions_and_is_whole_only_if_nothing_was_pruned() {
+    for is_pruned in [false, true] {
+        let (ledger, root) = (LocalLedger::new("desk"), tempfile::tempdir().unwrap());
+        let [folder, elsewhere] = ["desk", "other"].map(|name| root.path().join(name));
+        let first = run(&ledger, &folder, async |engine| {
+            issue(engine, "A").await;
+            let first = engine.journal().last_position().await.unwrap().unwrap();
+            issue(engine, "B").await;
+            first
+        });
+        make_format_1(&folder);
+        if is_pruned {
+            ledger.prune_history();
+        }
+        let read = run(&ledger, &folder, async |engine| {
+            let request = ReadRequest { after: Some(ReaderPosition::Plain(first.unwrap())), ..ReadRequest::default() };
+            let mut cursor = engine.reader().events(request).await.unwrap();
+            let records = loop {
+                match cursor.next().await.unwrap() {
+                    ReadEvents::Events(records) => break records,
+                    ReadEvents::Gap(gap) => assert_eq!((gap.cause, is_pruned), (GapCause::NotRecorded, true)),
+                }
+            };
+            let alice = engine.names().create("alice").unwrap();
+            (records[0].references[0].1.to_string(), engine.follower().has_all_of(&alice, u64::MAX))
+        });
+        assert_eq!(read.unwrap(), ("B".to_owned(), !is_pruned));
+
+        // its head is pruned, and it has no incarnation: only a live output of its last event shows that this is its ledger
+        let other = LocalLedger::new("desk");
+        for (ledger, folder_of_stranger, is_same) in [(&other, "one", false), (&ledger, "two", true)] {
+            make_format_1(&folder);
+            let stranger = run(ledger, &elsewhere.join(folder_of_stranger), async |engine| {
+                for number in 0..12 {
+                    issue(engine, &number.to_string()).await;
+                }
+            });
+            stranger.unwrap();
+            ledger.prune_history();
+            let started = run(ledger, &folder, references);
+            assert!(is_same || matches!(started, Err(DeskFault::UncheckedLedger { .. })), "{started:?}");
+            assert_eq!(started.is_ok(), is_same);
+        }
+    }
+}
