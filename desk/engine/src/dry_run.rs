@@ -59,6 +59,10 @@ pub struct DryRunView {
     /// Why it may fail all the same.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub warning: Option<&'static str>,
+    /// Why its reference may have settled before, as in a settlement.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    #[schema(required = false)]
+    pub warnings: Vec<String>,
 }
 
 /// Begins dry runs.
@@ -128,7 +132,7 @@ impl DryRun {
                 Some(earlier) => earlier.await.map_err(stopped)?,
                 None => Forecast::default(),
             };
-            let view = in_time(Box::pin(async { forecast.add(&request, index, findings?).await })).await;
+            let view = in_time(Box::pin(async { request.add(&mut forecast, index, findings?).await })).await;
             // there may be no next instruction
             drop(to_next.send(forecast));
             view
@@ -147,6 +151,21 @@ impl PendingCheck {
 }
 
 impl DryRequest {
+    async fn add(
+        &self,
+        forecast: &mut Forecast,
+        index: usize,
+        findings: LedgerFindings,
+    ) -> Result<DryRunView, EngineError> {
+        let warnings = self.desk.presenter.warnings();
+        let warnings = match (&findings.used, &findings.operation) {
+            (Some(record), _) => warnings.of_settlement(record, Some(findings.party)).await,
+            (None, DeskOperation::Referenced(..)) => warnings.of_unused([findings.party]).await,
+            (None, DeskOperation::Cancel(..)) => Vec::new(),
+        };
+        Ok(DryRunView { warnings, ..forecast.add(self, index, findings).await? })
+    }
+
     async fn find(&self, instruction: &Instruction) -> Result<LedgerFindings, EngineError> {
         let DryRuns { names, resolver, decimals, follower, lookup, proposals, .. } = &*self.desk;
         self.caller.still_valid()?;

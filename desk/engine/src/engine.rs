@@ -33,6 +33,7 @@ use crate::settle::{Committer, Settler};
 use crate::signing::ExternalSigning;
 use crate::strategies::{Strategies, StrategyChoice};
 use crate::view::Presenter;
+use crate::warnings::Warnings;
 
 /// What an engine needs besides a client.
 #[derive(Debug)]
@@ -104,9 +105,10 @@ impl Engine {
         let pulse = Arc::new(Pulse::default());
         let (started, stopping) = (watch::Sender::new(false), CancellationToken::new());
         let assets = Assets::new(&client, &journal, &names);
-        let presenter = Presenter::new(&client, &names, &assets);
         let follower = Follower::new(&client, &journal, &names, &pulse);
-        let lookup = Lookup::new(&client, &journal, &names, &follower);
+        let warnings = Warnings::new(&client, &names, &follower);
+        let presenter = Presenter::new(&client, &names, &assets, &warnings);
+        let lookup = Lookup::new(&client, &journal, &names, &follower, &warnings);
         let resolver = Resolver::new(&names, &assets, References::new(&journal, &lookup));
         let direct = DirectSender::new(&client, &outbox, &names, &assets, &follower);
         let proposals = Proposals::new(&client, &journal, &names, &follower, &lookup, &direct, &presenter);

@@ -7,7 +7,8 @@
 //!   └───────────────── answers, lists, events ◄─ journal ◄─ follower ◄─ the ledger's events ◄──┘
 //! ```
 //! Invariants:
-//! 1. A party's reference settles once. The ledger sees to that while it keeps its history, and the journal afterwards.
+//! 1. A party's reference settles once. The ledger sees to that while it remembers it, and the journal afterwards. Where
+//!    neither can, every answer that depends on it has a warning.
 //! 2. The journal holds only what the ledger has reported. So desks with the same keys show the same, with the same positions.
 //! 3. A transaction leaves the outbox only when the journal has it on disk, or when it can no longer happen.
 //! 4. No instruction is carried out before its [`Caller`] has recorded it.
@@ -36,6 +37,7 @@ mod pulse;
 mod follower;
 mod reader;
 mod proofs;
+mod warnings;
 mod lookup;
 mod references;
 mod strategies;
@@ -81,3 +83,4 @@ pub use signing::ExternalSigning;
 pub use strategies::StrategyChoice;
 pub use trades::{DateOrder, DecimalMark, FileQuestion, LineStatus, QuestionReading};
 pub use view::{Presenter, SettlementView};
+pub use warnings::Warnings;

@@ -2,7 +2,8 @@
 
 use std::sync::Arc;
 
-use client::{Client, Consistency, TermsStatus, visible_text};
+use client::{Client, Consistency, ReferenceStatus, TermsStatus, visible_text};
+use futures::{StreamExt, TryStreamExt, stream};
 use ledger::{EventKind, Party, SettlementReference};
 use proto::{Problem, ProblemKind};
 
@@ -11,6 +12,10 @@ use crate::journal::{Journal, SettlementFilter};
 use crate::names::Names;
 use crate::record::{EventTime, SettlementRecord, SettlementStatus};
 use crate::references::forms;
+use crate::warnings::Warnings;
+
+/// Parties for which the ledger is asked together.
+const LOOKUPS_MAX: usize = 16;
 
 /// Finds settlements.
 #[derive(Debug)]
@@ -19,6 +24,7 @@ pub struct Lookup {
     journal: Arc<Journal>,
     names: Arc<Names>,
     follower: Arc<Follower>,
+    warnings: Arc<Warnings>,
 }
 
 impl Lookup {
@@ -27,12 +33,14 @@ impl Lookup {
         journal: &Arc<Journal>,
         names: &Arc<Names>,
         follower: &Arc<Follower>,
+        warnings: &Arc<Warnings>,
     ) -> Arc<Self> {
         Arc::new(Self {
             client: client.clone(),
             journal: Arc::clone(journal),
             names: Arc::clone(names),
             follower: Arc::clone(follower),
+            warnings: Arc::clone(warnings),
         })
     }
 
@@ -77,20 +85,29 @@ impl Lookup {
         party: Option<String>,
     ) -> Result<(Party, SettlementRecord), Problem> {
         let reference = reference.clone();
-        let absent = || Problem::not_found("settlement with the reference", visible_text(reference.as_str()));
         let named = party.map(|party| self.names.party("party", &party)).transpose()?;
         let mut found = self.given(&reference, named).await?;
         if found.iter().all(|(_, record)| record.status() != SettlementStatus::Settled) {
             self.follower.until_current().await?;
             found = self.given(&reference, named).await?;
         }
-        match (found.as_slice(), named) {
-            ([], Some(party)) => Ok((party, self.on_ledger(party, &reference).await?.ok_or_else(absent)?)),
-            ([], None) => Err(absent()),
-            ([first, others @ ..], _) if others.iter().all(|(_, other)| other.position == first.1.position) => {
+        let mut unchecked = Vec::new();
+        if found.is_empty() {
+            unchecked = named.map_or_else(|| self.parties_with_gaps(), |party| vec![party]);
+            found = self.all_on_ledger(unchecked.clone(), &reference).await?;
+        }
+        match found.as_slice() {
+            [] => {
+                let mut absent = Problem::not_found("settlement with the reference", visible_text(reference.as_str()));
+                for warning in self.warnings.of_unused(unchecked).await {
+                    absent.message = format!("{} is known, but {warning}", absent.message);
+                }
+                Err(absent)
+            }
+            [first, others @ ..] if others.iter().all(|(_, other)| other.position == first.1.position) => {
                 Ok(first.clone())
             }
-            (several, _) => {
+            several => {
                 let names: Vec<String> = several.iter().map(|(party, _)| self.names.book().party_text(party)).collect();
                 Err(Problem::bad_request("party", format!("is needed: {} use this reference", names.join(" and "))))
             }
@@ -109,9 +126,30 @@ impl Lookup {
         };
         let mut found = Vec::new();
         for party in users.into_iter().filter(|party| named.is_some() || self.names.is_followed(party)) {
-            found.extend(self.journal.of_reference(party, reference).await?.map(|record| (party, record)));
+            found.extend(self.in_journal(party, reference).await?.map(|record| (party, record)));
         }
         Ok(found)
+    }
+
+    fn parties_with_gaps(&self) -> Vec<Party> {
+        let mut parties: Vec<Party> = self.names.followed_by_name().into_values().collect();
+        parties.retain(|party| self.has_gaps(party));
+        parties
+    }
+
+    fn has_gaps(&self, party: &Party) -> bool {
+        !self.follower.has_all_of(party, u64::MAX)
+    }
+
+    async fn all_on_ledger(
+        &self,
+        parties: Vec<Party>,
+        reference: &SettlementReference,
+    ) -> Result<Vec<(Party, SettlementRecord)>, Problem> {
+        let ask =
+            |party| async move { self.on_ledger(party, reference).await.map(|found| found.map(|it| (party, it))) };
+        let found: Vec<_> = stream::iter(parties).map(ask).buffered(LOOKUPS_MAX).try_collect().await?;
+        Ok(found.into_iter().flatten().collect())
     }
 
     /// The settlement of a party's reference, from the journal or else from the ledger.
@@ -120,9 +158,58 @@ impl Lookup {
         party: Party,
         reference: &SettlementReference,
     ) -> Result<Option<SettlementRecord>, Problem> {
-        match self.journal.of_reference(party, reference).await? {
+        match self.in_journal(party, reference).await? {
             Some(record) => Ok(Some(record)),
             None => self.on_ledger(party, reference).await,
+        }
+    }
+
+    /// As [`Self::find`], for a settlement in which `own`, a party of the desk, takes part. It finds what the journal has or would
+    /// have without its gaps, and asks no node if there are none.
+    pub(crate) async fn recall(
+        &self,
+        own: Party,
+        party: Party,
+        reference: &SettlementReference,
+    ) -> Result<Option<SettlementRecord>, Problem> {
+        let recorded = self.in_journal(party, reference).await?;
+        if recorded.is_some() || !self.has_gaps(&own) {
+            return Ok(recorded);
+        }
+        // boxed, so that the rare calls do not enlarge the task of every instruction
+        Box::pin(async {
+            // a node that has the batches of the journal has its gaps, so the leader is not asked about a new reference
+            let fresh = Consistency::AtLeast(
+                self.journal.gaps().iter().map(|gap| gap.until.sequence).max().unwrap_or_default(),
+            );
+            match self.client.find_reference(&party, reference, fresh).await? {
+                Some(_) => self.on_ledger(party, reference).await,
+                None => Ok(None),
+            }
+        })
+        .await
+    }
+
+    /// What the journal has. If it has lost an outcome or the end of a proposal, the ledger may remember them.
+    async fn in_journal(
+        &self,
+        party: Party,
+        reference: &SettlementReference,
+    ) -> Result<Option<SettlementRecord>, Problem> {
+        match self.journal.of_reference(party, reference).await {
+            Ok(Some(record)) if record.status() == SettlementStatus::Unknown => {
+                let stored = record.given_as(&party, reference).map_or(reference, |(stored, _)| stored);
+                let status = Box::pin(self.status(party, stored)).await?;
+                Ok(Some(ended(&record, &status).unwrap_or(record)))
+            }
+            Err(lost) if lost.kind == ProblemKind::OutcomeUnknown => {
+                let status = Box::pin(self.status(party, reference)).await?;
+                if status.found.is_none() && status.forgotten.is_some() {
+                    return Err(lost);
+                }
+                Box::pin(self.record_of(&status)).await
+            }
+            recorded => recorded,
         }
     }
 
@@ -132,19 +219,32 @@ impl Lookup {
         party: Party,
         reference: &SettlementReference,
     ) -> Result<Option<SettlementRecord>, Problem> {
-        let found = self.client.find_reference(&party, reference, Consistency::Linearizable).await?;
-        let Some((event, head)) = found else { return Ok(None) };
+        let status = self.status(party, reference).await?;
+        let Some((event, head)) = &status.found else { return Ok(None) };
         if event.parties().any(|named| self.names.is_followed(&named)) {
-            self.follower.until_reached(head.batch).await;
-            if let Some(record) = self.journal.of_reference(party, reference).await? {
+            self.follower.until_reached(status.ended.as_ref().map_or(head, |(_, head)| head).batch).await;
+            if let Some(record) = self.in_journal(party, reference).await? {
                 return Ok(Some(record));
             }
         }
-        let Some(record) = SettlementRecord::after(None, &event, (&head).into()) else { return Ok(None) };
-        self.refresh_proposal(record).await.map(Some)
+        self.record_of(&status).await
     }
 
-    /// A proposal that the journal does not follow, as the ledger shows it now.
+    async fn status(&self, party: Party, reference: &SettlementReference) -> Result<ReferenceStatus, Problem> {
+        self.client.reference_status(&party, reference, Consistency::Linearizable).await
+    }
+
+    /// The settlement as the ledger remembers it.
+    async fn record_of(&self, status: &ReferenceStatus) -> Result<Option<SettlementRecord>, Problem> {
+        let found = status.found.as_ref().and_then(|(event, head)| SettlementRecord::after(None, event, head.into()));
+        let Some(record) = found else { return Ok(None) };
+        match ended(&record, status) {
+            Some(ended) => Ok(Some(ended)),
+            None => self.refresh_proposal(record).await.map(Some),
+        }
+    }
+
+    /// A proposal that the journal does not follow, as the ledger shows it now. Nodes before protocol 7 have to be asked for its end.
     async fn refresh_proposal(&self, record: SettlementRecord) -> Result<SettlementRecord, Problem> {
         let Some(terms) = record.terms.filter(|_| record.status() == SettlementStatus::Open) else { return Ok(record) };
         let (event, transaction) = match self.client.terms_status(&terms, Consistency::Linearizable).await? {
@@ -152,8 +252,10 @@ impl Lookup {
             TermsStatus::Rejected(by) => (EventKind::Rejected, by),
             TermsStatus::Withdrawn(by) => (EventKind::Withdrawn, by),
             TermsStatus::Expired(Some(by)) => (EventKind::Expired, by),
-            TermsStatus::Open | TermsStatus::Expired(None) | TermsStatus::Unknown => return Ok(record),
+            TermsStatus::Open | TermsStatus::Expired(None) => return Ok(record),
+            TermsStatus::Unknown => return Ok(unlocked(record)),
         };
+        let record = unlocked(record);
         let status = self.client.transaction(&transaction, Consistency::Linearizable, true).await?;
         let when = status.sequenced.as_ref().map(|(line, batch)| EventTime { batch: *batch, log_time: line.log_time });
         let ended =
@@ -161,4 +263,15 @@ impl Lookup {
         let ended = ended.and_then(|(event, when)| SettlementRecord::after(Some(record.clone()), &event, when));
         Ok(ended.unwrap_or(record))
     }
+}
+
+/// A proposal after the event that has ended it, if the ledger names one.
+fn ended(proposal: &SettlementRecord, status: &ReferenceStatus) -> Option<SettlementRecord> {
+    let (event, head) = status.ended.as_ref().filter(|(event, _)| event.terms == proposal.terms)?;
+    SettlementRecord::after(Some(unlocked(proposal.clone())), event, head.into())
+}
+
+/// A proposal to which nothing is locked any more. Without a further event, its status is `unknown`.
+fn unlocked(proposal: SettlementRecord) -> SettlementRecord {
+    SettlementRecord { allocations: Vec::new(), ..proposal }
 }

@@ -298,7 +298,7 @@ impl Committer {
         let party = signer.party();
         let lock = self.locks.of(*NoteId::of_reference(&party, &reference).as_bytes());
         let _guard = lock.lock().await;
-        let record = match self.journal.of_reference(party, &reference).await? {
+        let record = match self.lookup.recall(party, party, &reference).await? {
             Some(record) => record,
             None => match self.commit(caller, signer, &reference, commitment).await {
                 Ok(()) => self

@@ -14,6 +14,7 @@ use crate::error::EngineError;
 use crate::names::Names;
 use crate::position::ReaderPosition;
 use crate::record::{SettlementRecord, SettlementStatus, time_text};
+use crate::warnings::Warnings;
 
 /// A payment, an issue or a swap, after its last event.
 #[derive(Debug, Serialize, ToSchema)]
@@ -42,6 +43,10 @@ pub struct SettlementView {
     pub time: String,
     /// The place of that event in the ledger, and the history to which it belongs. It is the same on every desk. Keep it as text.
     pub position: String,
+    /// Why its reference may have settled before: the ledger has forgotten references that the desk's journal lacks.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    #[schema(required = false)]
+    pub warnings: Vec<String>,
     /// True if its event was pruned before the desk had read it. Then `batch` is 0, it happened by `time`, and references may be missing.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     #[schema(required = false)]
@@ -77,11 +82,23 @@ pub struct Presenter {
     client: Client,
     names: Arc<Names>,
     assets: Arc<Assets>,
+    warnings: Arc<Warnings>,
 }
 
 impl Presenter {
-    pub(crate) fn new(client: &Client, names: &Arc<Names>, assets: &Arc<Assets>) -> Arc<Self> {
-        Arc::new(Self { client: client.clone(), names: Arc::clone(names), assets: Arc::clone(assets) })
+    pub(crate) fn new(
+        client: &Client,
+        names: &Arc<Names>,
+        assets: &Arc<Assets>,
+        warnings: &Arc<Warnings>,
+    ) -> Arc<Self> {
+        let (names, assets, warnings) = (Arc::clone(names), Arc::clone(assets), Arc::clone(warnings));
+        Arc::new(Self { client: client.clone(), names, assets, warnings })
+    }
+
+    /// The warnings about forgotten references.
+    pub fn warnings(&self) -> &Warnings {
+        &self.warnings
     }
 
     /// A settlement, under the reference of the party that asks if it has given one.
@@ -99,6 +116,7 @@ impl Presenter {
                 minor_units: leg.quantity.to_string(),
             });
         }
+        let warnings = self.warnings.of_settlement(record, viewer).await;
         let references = record.references.iter().map(|(party, reference, _)| GivenReferenceView {
             party: book.party_text(party),
             reference: reference.to_string(),
@@ -119,6 +137,7 @@ impl Presenter {
             batch: record.batch,
             time: time_text(record.time),
             position: ReaderPosition::of(record).to_string(),
+            warnings,
             from_state: record.is_from_state(),
         })
     }
@@ -171,6 +190,12 @@ impl Presenter {
             texts.push(format!("{payer} {verb} {} to {receiver}", self.assets.amount_text(asset, quantity).await?));
         }
         Ok(texts.join(", and "))
+    }
+
+    /// The warnings about the references of a transaction that is yet to be signed.
+    pub async fn warnings_of(&self, body: &Body) -> Vec<String> {
+        let references = body.notes.iter().filter(|note| matches!(note, Note::Reference { .. }));
+        self.warnings.of_unused(references.map(Note::author).collect::<Vec<_>>()).await
     }
 
     /// What a transaction does, in sentences for the person who signs it. They are made from the transaction, not from the request.

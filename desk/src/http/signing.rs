@@ -34,6 +34,10 @@ pub(super) struct PreparedView {
     signers: Vec<String>,
     /// From then on, it can no longer happen.
     valid_until: String,
+    /// Why its reference may have settled before, as in a settlement.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    #[schema(required = false)]
+    warnings: Vec<String>,
 }
 
 async fn prepared_view(desk: &Desk, prepared: &Prepared) -> Answered<PreparedView> {
@@ -45,6 +49,7 @@ async fn prepared_view(desk: &Desk, prepared: &Prepared) -> Answered<PreparedVie
         message: hex::encode(body.signed_message()),
         signers: body.signers.iter().map(ToString::to_string).collect(),
         valid_until: time_text(body.valid_until),
+        warnings: desk.engine.presenter().warnings_of(body).await,
     }))
 }
 

@@ -112,6 +112,9 @@ async fn rows(desk: &Desk, page: &ReadPage, asked: &FormValues) -> Result<Markup
     Ok(html! {
         @match (page.records.is_empty(), &older) {
             (false, _) => (table(desk, &page.records).await?),
+            (true, None) if !page.gaps.is_empty() && asked.get("reference").is_some() && asked.get("status").is_none() => {
+                (remembered(desk, asked).await?)
+            },
             (true, Some(_)) => p .empty { "None in this part of the journal. There may be older ones." },
             (true, None) => p .empty { "No settlement matches. A reference has to be whole, and letter case matters." },
         }
@@ -124,6 +127,23 @@ async fn rows(desk: &Desk, page: &ReadPage, asked: &FormValues) -> Result<Markup
         .pages {
             @if asked.get("after").is_some() { a #newest href={ "/?" (asked.with("after", "").query()) } { "← Newest" } }
             @if let Some(older) = older { a #older href={ "/?" (older) } { "Older →" } }
+        }
+    })
+}
+
+/// What the ledger remembers of a reference that the journal lacks.
+async fn remembered(desk: &Desk, asked: &FormValues) -> Result<Markup, Problem> {
+    let party = asked.get("party").map(str::to_owned);
+    let record = match desk.engine.lookup().by_reference(asked.required("reference")?, party).await {
+        Ok((_, record)) => record,
+        Err(absent) => return Ok(html! { p .empty { bdi { (absent.message) } } }),
+    };
+    Ok(html! {
+        section #remembered .summary {
+            p { (status(record.status())) " " (time(record.time, desk.engine.client().now())) " UTC, in transaction " (super::parts::short(record.transaction)) }
+            (legs_markup(desk, &record.legs, 3).await?)
+            p .hint { "The ledger remembers this reference, and does not settle it again. This desk's journal does not have it." }
+            (super::parts::warnings(&desk.engine.presenter().warnings().of_settlement(&record, None).await))
         }
     })
 }

@@ -43,7 +43,16 @@ pub(super) async fn carry_out(visit: &Visit, values: &FormValues) -> Result<Resp
         return signing::ask(visit, &prepared).await;
     }
     let settlement = desk.engine.settler().settle(visit.by.clone(), 0, instruction).await.map_err(http_failure)?;
-    Ok(Redirect::to(&format!("/settlements/{}", settlement.position)).into_response())
+    let is_in_journal = match settlement.position.parse().ok().and_then(desk_engine::ReaderPosition::place) {
+        Some(place) => !desk.engine.journal().history_of(place).await.is_ok_and(|events| events.is_empty()),
+        None => true,
+    };
+    // a repeat of what only the ledger remembers has no screen of its own
+    let search = FormValues::default().with("party", values.required("party")?);
+    let search = search.with("reference", values.get("reference").unwrap_or_default());
+    let path =
+        if is_in_journal { format!("/settlements/{}", settlement.position) } else { format!("/?{}", search.query()) };
+    Ok(Redirect::to(&path).into_response())
 }
 
 pub(super) fn instruction(values: &FormValues) -> Result<Instruction, Problem> {

@@ -55,6 +55,7 @@ async fn render(visit: Visit, position: ReaderPosition, form: FilledForm) -> Res
             section .card.summary { (legs_markup(desk, &record.legs, LEGS_MAX).await?) (facts(desk, record)) }
         }
         @if let Err(unknown) = record.expect_known() { (missing(&unknown)) }
+        (super::parts::warnings(&desk.engine.presenter().warnings().of_settlement(record, None).await))
         (form.failure_besides(&[]))
         #answers data-live {
             @if record.status() == SettlementStatus::Open && visit.may(TokenRight::Settle) { (answers(&visit, record, &form.values)) }

@@ -19,6 +19,7 @@ pub(super) async fn ask(visit: &Visit, prepared: &Prepared) -> Result<Response, 
     let markup = html! {
         form #signing .card.narrow method="post" action="/submit" {
             h1 { "Sign this transaction" }
+            (super::parts::warnings(&desk.engine.presenter().warnings_of(body).await))
             ul .words { @for words in desk.engine.presenter().words(body).await? { li { bdi { (words) } } } }
             input type="hidden" name="body" value=(hex::encode(prepared.canonical_bytes()));
             details #by-hand {

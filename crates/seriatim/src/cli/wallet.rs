@@ -99,6 +99,7 @@ async fn dispatch(arguments: WalletArguments) -> anyhow::Result<ExitCode> {
         client: endpoints.client()?.connect()?,
         book: AddressBook::load(&book)?,
         json,
+        warning: std::sync::OnceLock::new(),
     };
     session.run(command).await
 }

@@ -190,6 +190,36 @@ fn a_period_frees_the_disk_and_the_references() {
     assert!(status(&replica, 0, 1).forgotten.is_some() && pay(&mut replica, 1).is_committed());
 }
 
+/// The figures of docs/capacity.md. References have 16 bytes.
+#[test]
+fn remnants_take_the_bytes_that_the_manual_states() {
+    const COUNT: u64 = 1_000;
+    let table = [("payment", 50, 298), ("payment", 1, 449), ("terms", 50, 87), ("terms and reference", 50, 528)];
+    for (kind, batch, expected) in table {
+        let mut replica = pruning(Protocol::NEWEST);
+        for first in (0..COUNT).step_by(batch) {
+            let transaction = |number: u64| {
+                let (terms, name) = (ledger::Terms { nonce: number, ..issuer_terms(0) }, 100_000_000_000 + number);
+                let (transaction, target) = match kind {
+                    "payment" => (issue(number, 1, 100), Some(ReferenceTarget::Payment(0))),
+                    _ => (settle_by_issue(number, &terms), (kind != "terms").then_some(ReferenceTarget::Terms(0))),
+                };
+                noted(&replica, &transaction, 0, target.map(|it| reference(0, name, it)).into_iter().collect())
+            };
+            replica.submit(&(first..).take(batch).map(transaction).collect::<Vec<_>>());
+        }
+        wait(&mut replica, 15);
+        clear_disk(&mut replica);
+        let rows = replica.rows(Table::Transactions);
+        let bytes: usize = rows.iter().filter(is_remnant).map(|(key, value)| key.len() + value.len()).sum();
+        let tables = replica.state().table_bytes().unwrap();
+        let on_disk = tables.iter().find(|(table, _)| *table == Table::Transactions).unwrap().1 / COUNT;
+        let bytes = u64::try_from(bytes).unwrap() / COUNT;
+        println!("{kind} in batches of {batch}: {bytes} bytes in rows, {on_disk} on disk");
+        assert_eq!(bytes, expected);
+    }
+}
+
 /// Whether a row of `Transactions` is what is left of a pruned batch.
 pub(crate) fn is_remnant((key, value): &&(bytes::Bytes, bytes::Bytes)) -> bool {
     key.starts_with(b"seriatim ") || (key.len() == 32 && value[16] == 7)

@@ -304,5 +304,14 @@ fn view(
     repeats: bool,
 ) -> DryRunView {
     let (reference, terms) = (reference.map(ToString::to_string), terms.map(|terms| terms.to_string()));
-    DryRunView { dry_run: true, status: "understood", reference, understood, repeats, terms, warning: None }
+    DryRunView {
+        dry_run: true,
+        status: "understood",
+        reference,
+        understood,
+        repeats,
+        terms,
+        warning: None,
+        warnings: Vec::new(),
+    }
 }

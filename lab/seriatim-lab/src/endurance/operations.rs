@@ -117,7 +117,11 @@ impl Maintenance {
                 tokio::fs::remove_dir_all(repository).await?;
                 return Ok(bytes);
             }
-            Self::Pruning => command(&["admin", "keep-history", &format!("{}s", plan.keep().as_secs())], &all).await?,
+            Self::Pruning => {
+                let keep = format!("{}s", plan.keep().as_secs());
+                command(&["admin", "keep-history", &keep], &all).await?;
+                command(&["admin", "keep-references", &keep, "--allow-repeats"], &all).await?;
+            }
             Self::ProverRestart => {
                 cluster.restart_provers().await?;
                 processes.send_replace(cluster.watched());

@@ -40,7 +40,13 @@ pub(super) async fn find(
         }
     }
     let written = visible_text(reference.as_written().as_str());
-    let (event, head) = found.ok_or_else(|| Problem::not_found("settlement with the reference", written))?;
+    let Some((event, head)) = found else {
+        let mut absent = Problem::not_found("settlement with the reference", written);
+        if let Some(warning) = forgotten_warning(client).await? {
+            absent.message = format!("{} is known, but {warning}", absent.message);
+        }
+        return Err(absent.into());
+    };
     let status = match &event.terms {
         Some(terms) => client.terms_status(terms, Consistency::Linearizable).await?.parts().0,
         None => "settled",
@@ -61,6 +67,16 @@ pub(super) async fn find(
         );
     }
     Ok(ExitCode::SUCCESS)
+}
+
+/// Why a reference that the ledger does not find may have been used all the same.
+pub(super) async fn forgotten_warning(client: &Client) -> Result<Option<String>, Problem> {
+    Ok(client.forgotten_references(Consistency::Linearizable).await?.forgotten.map(|forgotten| {
+        format!(
+            "the ledger has forgotten the references from before {}: the reference may have settled then too. Check your own books",
+            history::time(forgotten.until)
+        )
+    }))
 }
 
 pub(super) async fn receipt(
@@ -98,7 +114,7 @@ pub(super) async fn terms(client: &Client, id: &TermsId, as_json: bool) -> anyho
         }
         (_, Some(transaction)) => println!("{word}: ended by transaction {transaction}"),
         (TermsStatus::Expired(_), None) => println!("{word}: `seriatim wallet expire {id}` returns the funds"),
-        (TermsStatus::Unknown, None) => println!("{word}: never proposed, or ended before the history that is kept"),
+        (TermsStatus::Unknown, None) => println!("{word}: never proposed, or ended before what the ledger remembers"),
         (_, None) => println!("{word}"),
     }
     Ok(if status == TermsStatus::Unknown { ExitCode::FAILURE } else { ExitCode::SUCCESS })

@@ -1,6 +1,7 @@
 //! The commands that act with a party's key.
 
 use std::process::ExitCode;
+use std::sync::OnceLock;
 use std::time::Duration;
 
 use anyhow::{Context, bail};
@@ -13,7 +14,7 @@ use ledger::{AssetType, Contract, Leg, Party, Quantity, Terms, TermsId};
 use serde_json::{Value, json};
 
 use super::arguments::{ReferenceOption, WalletCommand};
-use super::{history, proposals};
+use super::{history, lookups, proposals};
 use crate::cli::naming::{Naming, description};
 
 /// Runs the commands that need a party's key.
@@ -22,6 +23,8 @@ pub(super) struct WalletSession {
     pub(super) key: Key,
     pub(super) book: AddressBook,
     pub(super) json: bool,
+    /// Set if the command's reference is taken as new, although the ledger may have forgotten it.
+    pub(super) warning: OnceLock<String>,
 }
 
 impl WalletSession {
@@ -111,6 +114,9 @@ impl WalletSession {
             }
         }
         let new = reference.for_new().map_err(|fault| anyhow::anyhow!("the reference {fault}"))?;
+        if let Some(warning) = lookups::forgotten_warning(&self.client).await? {
+            eprintln!("warning: {}", self.warning.get_or_init(|| warning));
+        }
         Ok(self.account().await?.with_reference(new.clone()))
     }
 
@@ -260,6 +266,9 @@ impl WalletSession {
             }
             if let Some(terms) = terms {
                 reported["terms"] = json::terms(terms);
+            }
+            if let Some(warning) = self.warning.get() {
+                reported["warnings"] = json!([warning]);
             }
             println!("{reported}");
         }

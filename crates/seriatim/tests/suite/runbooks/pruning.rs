@@ -200,6 +200,13 @@ async fn history_is_pruned_under_load_while_nodes_are_killed() {
     );
     wait_until_pruned(&stage, 'a', passed).await;
 
+    let refused = run(&["admin", "keep-references", "10years", "--endpoint", stage.grpc('a')]).await;
+    assert!(errors(&refused).contains("is PAID AGAIN") && !refused.status.success(), "{}", errors(&refused));
+    let printed = stage.run_ok("seriatim admin keep-references 10years --allow-repeats --endpoint a:7400").await;
+    assert!(printed.starts_with("references are remembered for 10years: "), "{printed}");
+    let printed = stage.run_ok("seriatim admin keep-references everything --endpoint a:7400").await;
+    assert_eq!(printed, "references are remembered for ever\n");
+
     // keeping everything stops the pruning, but does not restore what was pruned
     let printed = stage.run_ok("seriatim admin keep-history everything --endpoint a:7400,b:7400,c:7400").await;
     assert_eq!(printed, "history is kept for ever; transactions may be valid for 1day\n");
