@@ -89,8 +89,8 @@ pub trait Strategy: Send + Sync + Debug + 'static {
         settlement
     }
 
-    /// As [`Self::settle_as`], with two references, of which neither may have been used. A payment has room for only one, so
-    /// it is made by settling its terms, and their nonce has to be new.
+    /// As [`Self::settle_as`], with two references, of which neither may have been used. Only terms can have two: a payment
+    /// with them is rejected.
     fn settle_as_pair(&self, _request: Request, _references: ReferencePair) -> Settlement {
         let (reply, settlement) = Settlement::pending();
         reply.respond(Err(Unsettled::Unsupported("give two references")), None);

@@ -162,11 +162,7 @@ impl TransactionSender {
             transaction.under_grant(grant);
         }
         for item in &draft.items {
-            if item.second_reference.is_some() && item.request.payment().is_some() {
-                transaction.settle(item.request.terms(), &[]);
-            } else {
-                item.request.add_to(&item.legs, &mut transaction);
-            }
+            item.request.add_to(&item.legs, &mut transaction);
             for reference in item.references() {
                 transaction.reference(party, reference.clone());
             }

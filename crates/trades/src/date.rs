@@ -95,11 +95,22 @@ pub(crate) fn readings(text: &str, today: CalendarDay) -> Result<[Option<Calenda
     if found == [None; 2] { Err("is no date: write it as 2027-04-03") } else { Ok(found) }
 }
 
-/// The date at the start of an XML date or time, which may have a zone.
-pub(crate) fn of_xml(text: &str) -> Option<CalendarDay> {
-    let parts: Vec<&str> = text.get(.."2027-04-03".len())?.split('-').collect();
-    let [year, month, day] = parts.as_slice() else { return None };
-    CalendarDay::of(year, month, day).filter(|_| year.len() == 4)
+/// The day of an XML date or time. A time with a zone is an instant, in milliseconds since 1970, and has its day in UTC.
+pub(crate) fn of_xml(text: &str) -> Option<(CalendarDay, Option<u64>)> {
+    let (date, rest) = text.split_at_checked("2027-04-03".len())?;
+    let day = date.parse().ok().filter(|day: &NaiveDate| day.year() >= 1970).map(CalendarDay)?;
+    let instant = |text: &str| u64::try_from(DateTime::parse_from_rfc3339(text).ok()?.timestamp_millis()).ok();
+    // XML may write the end of a day so
+    let end_of_day = rest.strip_prefix("T24:00:00").zip(day.0.succ_opt());
+    if let Some((zone, next)) = end_of_day {
+        return of_xml(&format!("{next}T00:00:00{zone}"));
+    }
+    if let Some(instant) = instant(text) {
+        return Some((CalendarDay::at(instant), Some(instant)));
+    }
+    let is_day = rest.is_empty()
+        || instant(&format!("{text}Z")).or_else(|| instant(&format!("{date}T23:59:59{rest}"))).is_some();
+    is_day.then_some((day, None))
 }
 
 fn with_month_name(year: &str, name: &str, day: &str) -> Option<CalendarDay> {

@@ -1,9 +1,16 @@
-//! ISO 20022: reads settlement instructions (sese.023), and answers with status advices (sese.024) and confirmations (sese.025).
+//! ISO 20022: reads settlement instructions (sese.023) and their cancellations (sese.020), and answers with status advices
+//! (sese.024) and confirmations (sese.025).
 //!
-//! Elements are found by their local names, so version, prefix and envelope do not matter. A message is not validated against its
-//! schema: only the elements that decide what moves are checked.
+//! ```text
+//! XML ─► messages ─► shape and treatments: is every element understood? ─► instruction ─► (the caller settles) ─► advice
+//! ```
+//! Invariant: each element of an instruction is read, is known to be harmless, or refuses the message.
+//!
+//! Deliberately absent: checks of the order of elements, of missing ones that are not needed, and of values that are not read.
 
 mod messages;
+mod treatments;
+mod shape;
 mod instruction;
 mod advice;
 

@@ -27,7 +27,8 @@ pub use conventions::{DateOrder, DecimalMark, FileQuestion, QuestionReading, Rea
 pub use date::CalendarDay;
 pub use fault::{LineFault, UnreadableFile};
 pub use line::{
-    FileLine, LineDue, LineOrder, MessageKeys, TradeScope, WrittenAmount, WrittenInstruction, WrittenTrade,
+    FileLine, FurtherName, LineDue, LineOrder, MessageKeys, NamedThing, TradeScope, WrittenAmount, WrittenInstruction,
+    WrittenTrade,
 };
 pub use outcome::{LineOutcome, LineReason, LineStatus, TradeDifference};
 pub use review::{FileLines, FileReview, ReviewFault, review};

@@ -23,7 +23,7 @@ pub struct FileLine {
 }
 
 /// What tells a message from the others of its trade.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct MessageKeys {
     /// Its sender's name for the instruction that it is, or is about. The line's reference names the trade.
     pub instruction: String,
@@ -31,6 +31,34 @@ pub struct MessageKeys {
     pub has_common_id: bool,
     /// The settlement date, on which both sides have to agree.
     pub date: Option<CalendarDay>,
+    /// Whether the quantity is a face amount, on which they have to agree, too.
+    pub is_face_amount: bool,
+    /// All that has to name the same parties and security as its order.
+    pub further_names: Vec<FurtherName>,
+}
+
+/// Another name for something in an order, such as a party's account. Only an address book knows whether they agree.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct FurtherName {
+    /// The element.
+    pub field: String,
+    /// Its text.
+    pub name: String,
+    /// What it has to stand for.
+    pub thing: NamedThing,
+    /// Whether a name that nobody knows may send something elsewhere.
+    pub must_be_known: bool,
+}
+
+/// What a name in an order stands for.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum NamedThing {
+    /// The party whose order it is.
+    Party,
+    /// The other party.
+    Counterparty,
+    /// One of the assets that move.
+    Security,
 }
 
 /// Whether a line is to be settled now. If not, no line with its reference is, and a proposal of it is withdrawn.
@@ -116,7 +144,7 @@ pub struct WrittenTrade {
 pub enum TradeScope {
     /// For both parties, as far as the reader may act for them.
     BothSides,
-    /// Only for its party. The other side sends a line of its own, which could not be recognised as the same trade.
+    /// Only for its party. The other side sends a line of its own.
     OwnSide,
 }
 

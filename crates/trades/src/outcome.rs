@@ -63,10 +63,14 @@ pub enum TradeDifference {
     GivenAsset,
     /// The asset that the party gets.
     ReceivedAsset,
+    /// How much the party gives, and how much it gets.
+    BothQuantities,
     /// How much the party gives.
     GivenQuantity,
     /// How much the party gets.
     ReceivedQuantity,
+    /// Whether the quantity is a face amount.
+    QuantityKind,
     /// The settlement date.
     Date,
 }

@@ -15,7 +15,7 @@ use crate::direct::DirectSender;
 use crate::disk::DeskDisk;
 use crate::dry_run::DryRuns;
 use crate::error::DeskFault;
-use crate::files::{Files, LineRunner, Matcher, Planner, Spool};
+use crate::files::{Files, LineRunner, Matcher, Planner, Spool, Standings};
 use crate::follower::Follower;
 use crate::holdings::Holdings;
 use crate::instruction::Resolver;
@@ -117,7 +117,7 @@ impl Engine {
         let settler = Settler::new(&client, &names, &decimals, committer, &proposals, &presenter, &pulse);
         let spool = Spool::new(&client, &disk, folder);
         let planner = Planner::new(&names, &assets, &resolver, &presenter);
-        let matcher = Matcher::new(&client, &journal, &names, &presenter, &settler);
+        let matcher = Matcher::new(&client, Standings::new(&journal, &lookup), &follower, &names, &presenter, &settler);
         let lines = LineRunner::new(&spool, planner, matcher, &journal, &presenter, &settler, &stopping);
         let holdings = Holdings::new(&client, &pulse);
         let dry_runs = Arc::new(DryRuns {

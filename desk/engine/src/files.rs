@@ -12,8 +12,14 @@
 
 mod spool;
 mod plan;
+mod planned;
 mod repeats;
+mod counterparts;
 mod lines;
+mod execution;
+mod receipts;
+mod stops;
+mod standing;
 mod matching;
 mod report;
 
@@ -32,10 +38,12 @@ use crate::error::EngineError;
 use crate::follower::Follower;
 use crate::names::Names;
 
+use lines::FileSender;
 pub(crate) use lines::LineRunner;
 pub(crate) use matching::Matcher;
 pub(crate) use plan::Planner;
 use spool::spool_failed;
+pub(crate) use standing::Standings;
 
 pub use report::{FileAnswer, LineReport};
 pub use spool::{Spool, SpooledFile};
@@ -124,15 +132,15 @@ impl Files {
             date_order: options.date_order,
             owners: self.owners(&*caller, options.party.as_deref())?,
         };
+        let owners = reading.owners.iter().filter_map(|name| self.names.party("party", name).ok()).collect();
         let source = file.reader();
         let review: FileReview = self.disk.run(move || trades::review(source, reading)).await??;
         // another desk, or the counterparty, may just have done its part
         self.follower.until_current().await?;
         let answer = FileAnswer::new(&self.disk, &review, &file)?;
-        let reports = self
-            .lines
-            .begin(caller, [review.read(file.reader())?, review.read(file.reader())?], options.dry_run)
-            .await?;
+        let sender = FileSender { caller, owners, dry_run: options.dry_run, began: self.client.now() };
+        let passes = [review.read(file.reader())?, review.read(file.reader())?, review.read(file.reader())?];
+        let reports = self.lines.begin(sender, passes).await?;
         Ok(FileRun { lines: review.lines(), reports, answer })
     }
 

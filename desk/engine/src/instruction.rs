@@ -74,6 +74,18 @@ pub struct Instruction {
     /// What an earlier release made the `reference` of the same line of a file. If the party has used one, that counts.
     #[serde(skip)]
     pub earlier_references: Vec<String>,
+    /// What only a line of a file can say.
+    #[serde(skip)]
+    pub further: FurtherReferences,
+}
+
+/// What an instruction is known by, besides its reference. The default is nothing.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct FurtherReferences {
+    /// It uses up this one, too.
+    pub(crate) second: Option<SettlementReference>,
+    /// The nonce of earlier terms that it proposes again.
+    pub(crate) terms: Option<u64>,
 }
 
 /// An instruction whose names and amounts are resolved.
@@ -189,6 +201,7 @@ impl Resolver {
                 let (reference, [given, got]) =
                     (self.reference(instruction, party).await?, self.swap(instruction, party).await?);
                 let terms = Terms::referenced(vec![given, got], &party, &reference);
+                let terms = Terms { nonce: instruction.further.terms.unwrap_or(terms.nonce), ..terms };
                 DeskOperation::Referenced(reference, Commitment::Propose(terms, instruction.expires_in()?))
             }
             InstructionAction::Accept => DeskOperation::Referenced(

@@ -7,6 +7,7 @@ pub(crate) mod file;
 mod gaps;
 mod origin;
 mod proofs;
+mod lines;
 mod search;
 mod tables;
 

@@ -68,7 +68,7 @@ pub use expiry::expiry_duration;
 pub use files::{FileAnswer, FileFault, FileOptions, FileRun, Files, LineReport, Spool, SpooledFile};
 pub use follower::Follower;
 pub use holdings::{HeldAsset, HeldAssets, Holdings, KnownSums};
-pub use instruction::{Instruction, InstructionAction};
+pub use instruction::{FurtherReferences, Instruction, InstructionAction};
 pub use journal::{GapCause, HistoryPoint, Journal, JournalGap, JournalPage, JournalSearch, SettlementFilter};
 pub use keys::KeyService;
 pub use lookup::Lookup;

@@ -9,7 +9,7 @@ use std::mem::ManuallyDrop;
 use std::sync::Arc;
 use std::time::Duration;
 
-use client::strategy::Request;
+use client::strategy::{ReferencePair, Request};
 use client::{Client, Signer};
 use ledger::{AssetType, EventKind, NoteId, Party, SettlementReference, Terms, TermsId};
 use proto::Problem;
@@ -228,7 +228,8 @@ impl Settler {
         let signer = self.names.signer(&party)?;
         let record = match operation {
             DeskOperation::Referenced(reference, commitment) => {
-                match self.committer.once(caller, &signer, reference, &commitment).await {
+                let second = instruction.further.second.as_ref();
+                match self.committer.once(caller, &signer, reference, second, &commitment).await {
                     Ok(record) => record,
                     Err(error) => {
                         let intended = Box::pin(self.resolver.intended_proposal(instruction, party)).await;
@@ -293,6 +294,7 @@ impl Committer {
         caller: &dyn Caller,
         signer: &Arc<dyn Signer>,
         reference: SettlementReference,
+        second: Option<&SettlementReference>,
         commitment: &Commitment,
     ) -> Result<SettlementRecord, EngineError> {
         let party = signer.party();
@@ -300,7 +302,7 @@ impl Committer {
         let _guard = lock.lock().await;
         let record = match self.lookup.recall(party, party, &reference).await? {
             Some(record) => record,
-            None => match self.commit(caller, signer, &reference, commitment).await {
+            None => match self.commit(caller, signer, &reference, second, commitment).await {
                 Ok(()) => self
                     .journal
                     .of_reference(party, &reference)
@@ -323,6 +325,7 @@ impl Committer {
         caller: &dyn Caller,
         signer: &Arc<dyn Signer>,
         reference: &SettlementReference,
+        second: Option<&SettlementReference>,
         commitment: &Commitment,
     ) -> Result<(), EngineError> {
         let party = signer.party();
@@ -333,18 +336,18 @@ impl Committer {
             }
             Commitment::Pay(leg) => {
                 let payment = Request::pay(party, leg.receiver, leg.asset, leg.quantity, 0);
-                self.by_strategy(caller, signer, payment, reference).await
+                self.by_strategy(caller, signer, payment, reference, second).await
             }
             Commitment::Propose(terms, expires_in) => {
                 let lock = self.proposals.lock_of(&terms.id());
                 let _guard = lock.lock().await;
                 let proposal =
                     Request::Propose { terms: terms.clone(), expires_at: self.proposals.expiry(*expires_in) };
-                self.by_strategy(caller, signer, proposal, reference).await
+                self.by_strategy(caller, signer, proposal, reference, second).await
             }
             Commitment::Accept(terms) => {
                 let proposal = self.proposals.to_accept(&party, terms).await?;
-                self.by_strategy(caller, signer, Request::Settle(proposal), reference).await
+                self.by_strategy(caller, signer, Request::Settle(proposal), reference, second).await
             }
         }
     }
@@ -355,11 +358,19 @@ impl Committer {
         signer: &Arc<dyn Signer>,
         request: Request,
         reference: &SettlementReference,
+        second: Option<&SettlementReference>,
     ) -> Result<(), EngineError> {
         let (party, Terms { legs, .. }) = (signer.party(), request.terms());
         caller.may_deliver(&party, legs)?;
         let paid: Vec<AssetType> = legs.iter().filter(|leg| leg.payer == party).map(|leg| leg.asset).collect();
-        let settled = async { self.strategies.of(signer, &paid).await?.settle_as(request, reference.clone()).await };
+        let settled = async {
+            let strategy = self.strategies.of(signer, &paid).await?;
+            match second {
+                Some(second) => strategy.settle_as_pair(request, ReferencePair::new(reference.clone(), second.clone())),
+                None => strategy.settle_as(request, reference.clone()),
+            }
+            .await
+        };
         match settled.await {
             Ok(settled) => {
                 // not dropped if this task is aborted, so that the next process finds the transaction

@@ -14,7 +14,7 @@ use crate::fixture::{TestDesk, answer, options, run_process, texts, with_desk};
 const TRADES: &str = include_str!("../../../crates/trades/samples/trades.csv");
 const HEADER: &str = "reference,buyer,seller,quantity,security,amount,currency\n";
 
-async fn text(desk: &TestDesk, query: &str, headers: &[(&str, &str)], file: &str) -> String {
+pub(crate) async fn text(desk: &TestDesk, query: &str, headers: &[(&str, &str)], file: &str) -> String {
     let response = desk.send("POST", &format!("files?{query}"), headers, file.to_owned()).await;
     let (status, body) = (response.status(), response.into_body().collect().await.unwrap().to_bytes());
     let text = String::from_utf8(body.to_vec()).unwrap();
@@ -28,7 +28,7 @@ pub(crate) async fn reports(desk: &TestDesk, query: &str, file: &str) -> Value {
 }
 
 /// The status of each line, or the number of its problem.
-async fn results(desk: &TestDesk, query: &str, file: &str) -> Vec<String> {
+pub(crate) async fn results(desk: &TestDesk, query: &str, file: &str) -> Vec<String> {
     let result = |report: &Value| match report.pointer("/problem/code") {
         Some(code) => code.to_string(),
         None => report["status"].as_str().unwrap().to_owned(),
@@ -41,7 +41,7 @@ async fn refusal(desk: &TestDesk, query: &str, file: &str) -> Value {
 }
 
 /// A desk with the key of only this party.
-async fn firm(ledger: &LocalLedger, folder: &Path, party: &str) -> TestDesk {
+pub(crate) async fn firm(ledger: &LocalLedger, folder: &Path, party: &str) -> TestDesk {
     let (keys, file) = (folder.join(format!("{party}-keys")), format!("{party}.key"));
     std::fs::create_dir_all(&keys).unwrap();
     std::fs::copy(folder.join("keys").join(&file), keys.join(file)).unwrap();
@@ -49,7 +49,7 @@ async fn firm(ledger: &LocalLedger, folder: &Path, party: &str) -> TestDesk {
 }
 
 /// The file of a firm that buys or sells one bond in each trade.
-fn blotter(side: &str, counterparty: &str, references: impl IntoIterator<Item = usize>) -> String {
+pub(crate) fn blotter(side: &str, counterparty: &str, references: impl IntoIterator<Item = usize>) -> String {
     let rows = references.into_iter().map(|number| format!("T-{number},{side},{counterparty},1,BOND,10.00,USD\n"));
     "ref,side,counterparty,qty,symbol,price,ccy\n".to_owned() + &rows.collect::<String>()
 }
@@ -119,7 +119,12 @@ fn each_line_fails_by_itself() {
                     T-2,alice,nobody,1,BOND,1.00,USD\nT-3,alice,bob,1,BOND,0.001,USD\nT-4,alice,bob,1,BOND,5000.00,USD\n";
         let file = format!("{HEADER}{rows}");
         let shown = results(&desk, "dry_run", &file).await;
-        assert_eq!(shown, ["understood", "understood", "419", "307", "307", "understood"]);
+        assert_eq!(shown, ["419", "419", "419", "307", "307", "understood"]);
+        assert_eq!(results(&desk, "", &file).await, ["419", "419", "419", "307", "307", "400"]);
+        assert_eq!(desk.free("alice").await, ["1000.00 USD"]);
+        let corrected = file.replace(",2,BOND", ",1,BOND");
+        assert_eq!(results(&desk, "", &corrected).await, ["settled", "settled", "settled", "307", "307", "400"]);
+        // what has settled is not denied
         assert_eq!(results(&desk, "", &file).await, ["settled", "settled", "419", "307", "307", "400"]);
         assert_eq!(desk.free("alice").await, ["1 BOND", "990.00 USD"]);
         let edited = format!("{HEADER}T-1,alice,bob,3,BOND,10.00,USD\n");
@@ -156,7 +161,7 @@ fn a_token_acts_for_its_parties_within_its_limits() {
 }
 
 /// Runs a test with a desk for Alice and one for Bob.
-fn with_two_desks(test: impl AsyncFnOnce(TestDesk, TestDesk, &LocalLedger)) {
+pub(crate) fn with_two_desks(test: impl AsyncFnOnce(TestDesk, TestDesk, &LocalLedger)) {
     let (ledger, folder) = (LocalLedger::new("desk"), tempfile::tempdir().unwrap());
     run_process(async {
         let desk = TestDesk::funded(&ledger, folder.path()).await;

@@ -7,6 +7,8 @@ mod dry_run;
 mod amounts;
 mod files;
 mod history;
+mod holds;
+mod messages;
 mod instructions;
 mod names;
 mod once;

@@ -2,14 +2,18 @@
 
 use quick_xml::escape::escape;
 
-use super::instruction::{COMMON_ID, MOVEMENT, PAYMENT, QUANTITIES};
+use super::instruction::{COMMON_ID, CURRENCY, FACE_AMOUNT, MOVEMENT, PAYMENT, TOKEN_UNITS};
 use super::messages::IsoMessage;
 use crate::date::CalendarDay;
-use crate::outcome::{LineOutcome, LineStatus};
+use crate::outcome::{LineOutcome, LineReason, LineStatus, TradeDifference};
 
 /// The lengths of the schema's `Max35Text` and `Max210Text`.
 const ID_CHARACTERS_MAX: usize = 35;
 const REASON_CHARACTERS_MAX: usize = 210;
+const CODE_CHARACTERS_MAX: usize = 4;
+/// The digits of the schema's amounts and units, and how many of an amount's may be decimals.
+const DIGITS_MAX: usize = 18;
+const AMOUNT_DECIMALS_MAX: usize = 5;
 
 /// One answer is a document by itself. Several need a root element, for which the standard has none.
 pub(crate) const fn answer_start(messages: u64) -> &'static str {
@@ -35,20 +39,43 @@ impl IsoMessage {
 
     fn status_advice(&self, outcome: &LineOutcome) -> String {
         let detail = outcome.code.map_or_else(|| outcome.detail.clone(), |code| format!("{code} {}", outcome.detail));
-        let detail = leaf("AddtlRsnInf", &detail, REASON_CHARACTERS_MAX);
+        let detail = leaf("AddtlRsnInf", &shortened(&detail), REASON_CHARACTERS_MAX);
         let reason = |path, code| nested(path, &(nested("Cd/Cd", code) + &detail));
         let accepted = nested("PrcgSts/AckdAccptd/NoSpcfdRsn", "NORE");
-        let is_held = matches!(self.first("SttlmParams/HldInd/Ind"), Some("true" | "1"));
-        let status = match outcome.status {
+        let (unmatched, pending) =
+            (|code| reason("MtchgSts/Umtchd/Rsn", code), |code| reason("SttlmSts/Pdg/Rsn", code));
+        let by_direction =
+            |delivering, receiving| if self.first(MOVEMENT) == Some("DELI") { delivering } else { receiving };
+        let status = match (outcome.status, outcome.reason) {
             // no code of the standard says that nothing was done
-            LineStatus::Understood | LineStatus::Settled => nested(
+            (LineStatus::Understood | LineStatus::Settled, _) => nested(
                 "PrcgSts/Prtry",
                 &(nested("PrtrySts", "<Id>DRYR</Id><Issr>Seriatim</Issr>") + &nested("PrtryRsn", &detail)),
             ),
-            LineStatus::Open => accepted + &reason("MtchgSts/Umtchd/Rsn", "CMIS"),
-            LineStatus::NotDue => reason("SttlmSts/Pdg/Rsn", if is_held { "PREA" } else { "FUTU" }),
-            LineStatus::Failed if outcome.is_unknown => reason("PrcgSts/PdgPrcg/Rsn", "OTHR"),
-            LineStatus::Failed => reason("PrcgSts/Rjctd/Rsn", "OTHR"),
+            (LineStatus::Failed, _) if outcome.is_unknown => reason("PrcgSts/PdgPrcg/Rsn", "OTHR"),
+            (_, Some(LineReason::Lacks)) => pending(by_direction("LACK", "MONY")),
+            (_, Some(LineReason::CounterpartyLacks)) => accepted + &pending(by_direction("CMON", "CLAC")),
+            (_, Some(LineReason::Differs(difference))) => unmatched(match difference {
+                TradeDifference::Counterparty => "ICAG",
+                TradeDifference::Payment => "FRAP",
+                TradeDifference::Direction => "DELN",
+                TradeDifference::GivenAsset => by_direction("DSEC", "NCRR"),
+                TradeDifference::ReceivedAsset => by_direction("NCRR", "DSEC"),
+                TradeDifference::GivenQuantity => by_direction("DQUA", "DMON"),
+                TradeDifference::ReceivedQuantity => by_direction("DMON", "DQUA"),
+                TradeDifference::BothQuantities | TradeDifference::QuantityKind => "DQUA",
+                TradeDifference::Date => "DDAT",
+            }),
+            (LineStatus::Open, Some(LineReason::OtherReference)) => {
+                let reasons = reason("Rsn", "IIND") + &nested("Rsn/Cd/Cd", "CMIS");
+                accepted + &nested("MtchgSts/Umtchd", &reasons)
+            }
+            (LineStatus::Open, _) => accepted + &unmatched("CMIS"),
+            (_, Some(LineReason::Cancelled)) => reason("PrcgSts/Canc/Rsn", "CANI"),
+            (LineStatus::NotDue, Some(LineReason::Held)) => pending("PREA"),
+            (LineStatus::NotDue, _) => pending("FUTU"),
+            (LineStatus::Failed, Some(LineReason::Reference)) => reason("PrcgSts/Rjctd/Rsn", "REFE"),
+            (LineStatus::Failed, _) => reason("PrcgSts/Rjctd/Rsn", "OTHR"),
         };
         nested("TxId", &(self.owner_id() + &self.copied(COMMON_ID, "CmonId"))) + &status
     }
@@ -69,15 +96,21 @@ impl IsoMessage {
             None => nested("FctvSttlmDt/Dt/Dt", &today.to_string()),
         };
         let security = match self.first("FinInstrmId/ISIN") {
-            Some(isin) => leaf("ISIN", isin, ID_CHARACTERS_MAX),
+            Some(isin) if is_isin(isin) => nested("ISIN", isin),
+            Some(symbol) => {
+                nested("OthrId", &(leaf("Id", symbol, ID_CHARACTERS_MAX) + "<Tp><Prtry>Seriatim</Prtry></Tp>"))
+            }
             None => {
-                let source = self.code_or_proprietary("FinInstrmId/OthrId/Tp", "Tp", "<Prtry>Seriatim</Prtry>");
+                let code = self.first("FinInstrmId/OthrId/Tp/Cd").map(|code| leaf("Tp/Cd", code, CODE_CHARACTERS_MAX));
+                let source = self.first("FinInstrmId/OthrId/Tp/Prtry").unwrap_or("Seriatim");
+                let source = code.unwrap_or_else(|| leaf("Tp/Prtry", source, ID_CHARACTERS_MAX));
                 nested("OthrId", &(self.copied("FinInstrmId/OthrId/Id", "Id") + &source))
             }
         };
-        let quantity = self.first_path(&QUANTITIES);
-        let settled = format!("SttldQty/Qty/{}", quantity.rsplit('/').next().unwrap_or_default());
-        let holding = nested(&settled, &self.decimal(quantity).unwrap_or_default())
+        let (given, quantity) = (self.quantity_path(), self.decimal(self.quantity_path()).unwrap_or_default());
+        let fits = has_digits(&quantity, if given == FACE_AMOUNT { AMOUNT_DECIMALS_MAX } else { DIGITS_MAX - 1 });
+        let element = if fits { given } else { TOKEN_UNITS }.rsplit('/').next().unwrap_or_default();
+        let holding = nested(&format!("SttldQty/Qty/{element}"), &quantity)
             + &self.copied("QtyAndAcctDtls/SfkpgAcct/Id", "SfkpgAcct/Id");
         let kind = self.first("SttlmParams/SctiesTxTp/Cd").unwrap_or("TRAD");
         [
@@ -91,22 +124,21 @@ impl IsoMessage {
         .concat()
     }
 
+    /// It is left out if the standard cannot write it.
     fn settled_amount(&self) -> Option<String> {
         self.first(PAYMENT).filter(|payment| *payment == "APMT")?;
-        let (currency, number) = (escape(self.first("SttlmAmt/Amt/Ccy")?), self.decimal("SttlmAmt/Amt").ok()?);
+        let (currency, number) = (self.first(CURRENCY)?.to_ascii_uppercase(), self.decimal("SttlmAmt/Amt").ok()?);
+        let is_currency = currency.len() == 3 && currency.bytes().all(|byte| byte.is_ascii_uppercase());
+        if !is_currency || !has_digits(&number, AMOUNT_DECIMALS_MAX) {
+            return None;
+        }
         let direction = self.copied("SttlmAmt/CdtDbtInd", "CdtDbtInd");
         Some(nested("SttldAmt", &format!("<Amt Ccy=\"{currency}\">{number}</Amt>{direction}")))
     }
 
     /// `NONREF` is the standard's word for a missing reference.
     fn owner_id(&self) -> String {
-        leaf("AcctOwnrTxId", self.first("TxId").unwrap_or("NONREF"), ID_CHARACTERS_MAX)
-    }
-
-    /// A choice between a code and a proprietary text.
-    fn code_or_proprietary(&self, from: &str, to: &str, default: &str) -> String {
-        let given = ["Cd", "Prtry"].map(|kind| self.copied(&format!("{from}/{kind}"), kind));
-        nested(to, given.iter().find(|text| !text.is_empty()).map_or(default, String::as_str))
+        leaf("AcctOwnrTxId", self.instruction_id().unwrap_or("NONREF"), ID_CHARACTERS_MAX)
     }
 
     fn copied(&self, from: &str, to: &str) -> String {
@@ -114,9 +146,30 @@ impl IsoMessage {
     }
 }
 
+/// The start of a long text names the problem, and its end says what to do.
+fn shortened(text: &str) -> String {
+    let (length, half) = (text.chars().count(), REASON_CHARACTERS_MAX / 2);
+    if length <= REASON_CHARACTERS_MAX {
+        return text.to_owned();
+    }
+    text.chars().take(half - 1).chain(['…']).chain(text.chars().skip(length - half)).collect()
+}
+
+fn is_isin(text: &str) -> bool {
+    matches!(text.as_bytes(), [b'A'..=b'Z', b'A'..=b'Z', middle @ .., b'0'..=b'9']
+        if middle.len() == 9 && middle.iter().all(|byte| byte.is_ascii_uppercase() || byte.is_ascii_digit()))
+}
+
+fn has_digits(number: &str, decimals_max: usize) -> bool {
+    let (whole, fraction) = number.split_once('.').unwrap_or((number, ""));
+    let decimals = fraction.trim_end_matches('0').len();
+    decimals <= decimals_max && whole.trim_start_matches('0').len() + decimals <= DIGITS_MAX
+}
+
 fn leaf(path: &str, text: &str, characters_max: usize) -> String {
     let is_allowed = |character: &char| !character.is_control() && !matches!(character, '\u{fffe}' | '\u{ffff}');
-    nested(path, &escape(text.chars().filter(is_allowed).take(characters_max).collect::<String>()))
+    let text: String = text.chars().filter(is_allowed).take(characters_max).collect();
+    nested(path, &escape(if text.is_empty() { "-" } else { &text }))
 }
 
 /// Markup inside the elements of a path.

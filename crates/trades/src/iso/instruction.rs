@@ -1,49 +1,132 @@
-//! What a sese.023 asks for.
+//! What a message asks for.
 
-use super::messages::{INSTRUCTION, IsoMessage};
+use super::messages::{CANCELLATION, INSTRUCTION, IsoMessage};
 use crate::conventions::Conventions;
-use crate::date;
+use crate::date::{self, CalendarDay};
 use crate::fault::{LineFault, quoted};
-use crate::line::{FileLine, LineDue, LineOrder, TradeScope, WrittenAmount, WrittenInstruction, WrittenTrade};
+use crate::line::{
+    FileLine, FurtherName, LineDue, LineOrder, MessageKeys, NamedThing, TradeScope, WrittenAmount, WrittenInstruction,
+    WrittenTrade,
+};
 use crate::number;
 
 pub(super) const COMMON_ID: &str = "SttlmTpAndAddtlParams/CmonId";
 pub(super) const MOVEMENT: &str = "SttlmTpAndAddtlParams/SctiesMvmntTp";
 pub(super) const PAYMENT: &str = "SttlmTpAndAddtlParams/Pmt";
-pub(super) const QUANTITIES: [&str; 3] = [
-    "QtyAndAcctDtls/SttlmQty/Qty/Unit",
-    "QtyAndAcctDtls/SttlmQty/Qty/FaceAmt",
-    "QtyAndAcctDtls/SttlmQty/Qty/DgtlTknUnit",
-];
-/// Where a party's identification is, below `Id`. Versions before 2019 say `BICOrBEI`.
-const PARTY_NAMES: [&str; 4] = ["AnyBIC", "BICOrBEI", "PrtryId/Id", "NmAndAdr/Nm"];
+pub(super) const CURRENCY: &str = "SttlmAmt/Amt/@Ccy";
+pub(super) const QUANTITIES: [&str; 3] = ["QtyAndAcctDtls/SttlmQty/Qty/Unit", FACE_AMOUNT, TOKEN_UNITS];
+pub(super) const FACE_AMOUNT: &str = "QtyAndAcctDtls/SttlmQty/Qty/FaceAmt";
+pub(super) const TOKEN_UNITS: &str = "QtyAndAcctDtls/SttlmQty/Qty/DgtlTknUnit";
+const HOLD: &str = "SttlmParams/HldInd/Ind";
+/// Where a party's identification is, below its element.
+const PARTY_NAMES: [&str; 3] = ["/Id/AnyBIC", "/Id/PrtryId/Id", "/Id/NmAndAdr/Nm"];
+/// What else may name a party there.
+const ACCOUNTS: [&str; 4] = ["/LEI", "/SfkpgAcct/Id", "/CshAcct/IBAN", "/CshAcct/Prtry"];
+const WALLET: &str = "/BlckChainAdrOrWllt/Id";
 
 impl IsoMessage {
     pub(crate) fn line(&self, conventions: &mut Conventions) -> FileLine {
-        let reference = self.first(COMMON_ID).or_else(|| self.first("TxId")).map(str::to_owned);
-        let (due, order) = match self.order(conventions).and_then(|order| Ok((self.due(conventions)?, order))) {
-            Ok((due, order)) => (due, Ok(order)),
-            Err(fault) => (LineDue::Now, Err(fault)),
+        let mut line = match self.name.as_str() {
+            INSTRUCTION if self.is_in_namespace("sese.023") => self.instruction(conventions),
+            CANCELLATION if self.is_in_namespace("sese.020") => self.cancellation(),
+            _ => self.other_message(),
         };
-        FileLine { number: self.line, reference, earlier_references: Vec::new(), due, order, message: None }
+        if let Some(code) = &self.copy {
+            let why = format!("{} says that this is a copy for information: send the message itself", quoted(code));
+            // without a reference it has no say about the message itself
+            (line.reference, line.message, line.due) = (None, None, LineDue::Now);
+            line.order = Err(LineFault::new("AppHdr/CpyDplct", why));
+        }
+        line
+    }
+
+    /// The reference of the instruction that it is, or is about.
+    pub(super) fn instruction_id(&self) -> Option<&str> {
+        let is_named = |path: &str| {
+            path.ends_with("AcctOwnrTxId")
+                || (path.contains("TxId/") && path.ends_with("/TxId"))
+                || path.ends_with("OthrTxId/Id")
+        };
+        let named = || self.elements.iter().find(|it| !it.text.is_empty() && is_named(&it.path)).map(|it| &*it.text);
+        self.first("TxId").or_else(named)
+    }
+
+    fn instruction(&self, conventions: &mut Conventions) -> FileLine {
+        let (due, order) = (self.due(conventions.today), self.order(conventions));
+        let order = match (self.fault.clone().map_or(Ok(()), Err), order) {
+            (Err(unknown), Err(other)) if other.field != unknown.field => {
+                Err(LineFault { reason: format!("{}. Also, {other}", unknown.reason), ..unknown })
+            }
+            (understood, order) => understood.and(order).and_then(|order| due.clone().map(|_| order)),
+        };
+        let keys = self.first("TxId").map(|instruction| MessageKeys {
+            instruction: instruction.to_owned(),
+            has_common_id: self.first(COMMON_ID).is_some(),
+            date: self.date("TradDtls/SttlmDt/Dt").ok().map(|(day, _)| day),
+            is_face_amount: self.first(FACE_AMOUNT).is_some(),
+            further_names: self.further_names(),
+        });
+        let reference = self.first(COMMON_ID).or_else(|| self.first("TxId")).map(str::to_owned);
+        FileLine {
+            number: self.line,
+            reference,
+            earlier_references: Vec::new(),
+            due: due.unwrap_or(LineDue::Now),
+            order,
+            message: keys,
+        }
+    }
+
+    /// Only the instruction and its party are read. Whatever else it says, it is safer not to settle.
+    fn cancellation(&self) -> FileLine {
+        let party = self
+            .party("AcctOwnr")
+            .or_else(|| self.first("AcctOwnr/AnyBIC"))
+            .or_else(|| self.first("AcctOwnr/PrtryId/Id"));
+        match self.required("AcctOwnrTxId/SctiesSttlmTxId/TxId") {
+            Ok(_) => self.about(LineDue::Cancelled, Ok(LineOrder::Cancellation { party: party.map(str::to_owned) })),
+            Err(fault) => self.about(LineDue::Held, Err(fault)),
+        }
+    }
+
+    /// It may change the instruction that it names, so that one waits.
+    fn other_message(&self) -> FileLine {
+        let place = if self.namespace.is_empty() { String::new() } else { format!(" in {}", quoted(&self.namespace)) };
+        let why = format!(
+            "is not carried out{place}: only sese.023 and sese.020 are read. To hold or release, send the sese.023 again"
+        );
+        self.about(LineDue::Held, Err(LineFault::new(&self.name, why)))
+    }
+
+    fn about(&self, due: LineDue, order: Result<LineOrder, LineFault>) -> FileLine {
+        let reference = self.instruction_id().map(str::to_owned);
+        let message = reference.clone().map(|instruction| MessageKeys { instruction, ..MessageKeys::default() });
+        FileLine { number: self.line, reference, earlier_references: Vec::new(), due, order, message }
+    }
+
+    fn is_in_namespace(&self, kind: &str) -> bool {
+        self.namespace.is_empty() || self.namespace.contains(kind)
     }
 
     fn order(&self, conventions: &mut Conventions) -> Result<LineOrder, LineFault> {
-        if self.name != INSTRUCTION {
-            return Err(LineFault::new(&self.name, "is no settlement instruction: only sese.023 is read"));
-        }
         self.required("TxId")?;
-        if self.all("Lnkgs/PrcgPos/Cd").any(|position| position != "INFO") {
-            return Err(LineFault::new("Lnkgs/PrcgPos", "linked settlement is not supported"));
+        let linked = "NbCounts/TtlNb/TtlOfLkdInstrs";
+        if self.first(linked).is_some_and(|total| total.trim_start_matches('0') != "1")
+            && self.first("Lnkgs/PrcgPos/Cd").is_none()
+        {
+            return Err(LineFault::new(
+                linked,
+                "counts linked instructions, and each settles by itself: link them as INFO",
+            ));
         }
         let delivers = self.code(MOVEMENT, ["DELI", "RECE"])? == "DELI";
-        let [own, other] = if delivers { ["Dlvrg", "Rcvg"] } else { ["Rcvg", "Dlvrg"] };
-        let owner = self.party("QtyAndAcctDtls/AcctOwnr").or_else(|| self.party(&format!("{own}SttlmPties/Pty1")));
-        let party = owner.map_or_else(|| conventions.owner(self.line), Ok)?;
-        let other = format!("{other}SttlmPties/Pty1");
-        let counterparty = self.party(&other).ok_or_else(|| LineFault::new(&other, "is missing"))?;
+        let [own, other] = sides(delivers);
+        let owner = self.party("QtyAndAcctDtls/AcctOwnr").or_else(|| self.party(own));
+        let party = owner.map_or_else(|| conventions.owner(self.line), |owner| Ok(owner.to_owned()))?;
+        let counterparty = self.party(other).ok_or_else(|| LineFault::new(other, "is missing"))?.to_owned();
         let securities = self.securities()?;
         if self.code(PAYMENT, ["APMT", "FREE"])? == "FREE" {
+            self.expect_no_cash()?;
             return Ok(match delivers {
                 true => LineOrder::Instruction(WrittenInstruction {
                     action: "pay",
@@ -55,10 +138,7 @@ impl IsoMessage {
                 false => LineOrder::Receipt { party, counterparty, receive: securities },
             });
         }
-        let cash = WrittenAmount {
-            number: self.decimal("SttlmAmt/Amt")?,
-            asset: self.required("SttlmAmt/Amt/Ccy")?.to_owned(),
-        };
+        let cash = WrittenAmount { number: self.decimal("SttlmAmt/Amt")?, asset: self.required(CURRENCY)?.to_owned() };
         if delivers != (self.code("SttlmAmt/CdtDbtInd", ["CRDT", "DBIT"])? == "CRDT") {
             let why =
                 "has cash and securities go the same way, which is not supported: DELI needs CRDT, and RECE needs DBIT";
@@ -72,29 +152,88 @@ impl IsoMessage {
             receive,
             expires_in: None,
             counterparty_reference: None,
-            scope: if self.first(COMMON_ID).is_some() { TradeScope::BothSides } else { TradeScope::OwnSide },
+            scope: TradeScope::OwnSide,
         }))
     }
 
-    fn due(&self, conventions: &Conventions) -> Result<LineDue, LineFault> {
-        let path = self.first_path(&["TradDtls/SttlmDt/Dt/Dt", "TradDtls/SttlmDt/Dt/DtTm"]);
-        let text = self.required(path)?;
-        let day = date::of_xml(text).ok_or_else(|| LineFault::new(path, format!("{} is no date", quoted(text))))?;
-        Ok(match self.first("SttlmParams/HldInd/Ind").or_else(|| self.first("SttlmParams/HldInd")) {
-            Some("false" | "0") | None if day > conventions.today => LineDue::On(day),
-            Some("false" | "0") | None => LineDue::Now,
-            Some(_) => LineDue::Held,
+    fn expect_no_cash(&self) -> Result<(), LineFault> {
+        let is_amount =
+            |path: &str| path == "SttlmAmt/Amt" || (path.starts_with("OthrAmts/") && path.ends_with("/Amt"));
+        match self.elements.iter().find(|it| is_amount(&it.path) && !number::is_zero(&it.text)) {
+            Some(amount) => {
+                Err(LineFault::new(&amount.path, "would not be paid, because Pmt is FREE: write APMT, or leave it out"))
+            }
+            None => Ok(()),
+        }
+    }
+
+    fn due(&self, today: CalendarDay) -> Result<LineDue, LineFault> {
+        let (day, instant) = self.date("TradDtls/SttlmDt/Dt")?;
+        if self.has("SttlmAmt/ValDt") && self.date("SttlmAmt/ValDt")?.0 != day {
+            return Err(LineFault::new(
+                "SttlmAmt/ValDt",
+                "is not the settlement date, and cash moves with the securities",
+            ));
+        }
+        if self.has("SttlmParams/HldInd") {
+            match self.required(HOLD)? {
+                "true" | "1" => return Ok(LineDue::Held),
+                "false" | "0" => {}
+                other => return Err(LineFault::new(HOLD, format!("{} is neither true nor false", quoted(other)))),
+            }
+        }
+        Ok(match instant {
+            Some(instant) if day >= today => LineDue::At(instant),
+            None if day > today => LineDue::On(day),
+            Some(_) | None => LineDue::Now,
         })
     }
 
-    fn securities(&self) -> Result<WrittenAmount, LineFault> {
-        let asset = self.single("FinInstrmId/ISIN")?.or_else(|| self.first("FinInstrmId/OthrId/Id"));
-        let asset = asset.ok_or_else(|| LineFault::new("FinInstrmId", "has neither ISIN nor OthrId"))?;
-        Ok(WrittenAmount { number: self.decimal(self.first_path(&QUANTITIES))?, asset: asset.to_owned() })
+    /// The day below an element, and the instant if it is a time with a zone.
+    fn date(&self, around: &str) -> Result<(CalendarDay, Option<u64>), LineFault> {
+        let time = format!("{around}/DtTm");
+        let path = if self.has(&time) { time } else { format!("{around}/Dt") };
+        let text = self.required(&path)?;
+        date::of_xml(text).ok_or_else(|| LineFault::new(&path, format!("{} is no date", quoted(text))))
     }
 
-    fn party(&self, path: &str) -> Option<String> {
-        PARTY_NAMES.iter().find_map(|name| self.first(&format!("{path}/Id/{name}"))).map(str::to_owned)
+    fn securities(&self) -> Result<WrittenAmount, LineFault> {
+        let asset = self.first("FinInstrmId/ISIN").or_else(|| self.first("FinInstrmId/OthrId/Id"));
+        let asset = asset.ok_or_else(|| LineFault::new("FinInstrmId", "has neither ISIN nor OthrId"))?;
+        Ok(WrittenAmount { number: self.decimal(self.quantity_path())?, asset: asset.to_owned() })
+    }
+
+    fn party(&self, path: &str) -> Option<&str> {
+        let names_it = |below: &str| PARTY_NAMES.contains(&below);
+        let found = self.elements.iter().find(|it| it.path.strip_prefix(path).is_some_and(names_it));
+        found.map(|it| it.text.as_str()).filter(|name| !name.is_empty())
+    }
+
+    /// Everything that names a party, one of its accounts, or the security.
+    fn further_names(&self) -> Vec<FurtherName> {
+        let delivers = self.first(MOVEMENT) == Some("DELI");
+        let ([own, other], parties) = (sides(delivers), [NamedThing::Party, NamedThing::Counterparty]);
+        let [paid, pays] = if delivers { parties } else { [parties[1], parties[0]] };
+        let places = [
+            ("QtyAndAcctDtls/AcctOwnr", NamedThing::Party),
+            ("QtyAndAcctDtls", NamedThing::Party),
+            (own, NamedThing::Party),
+            (other, NamedThing::Counterparty),
+            ("CshPties/Cdtr", paid),
+            ("CshPties/Dbtr", pays),
+        ];
+        let meaning = |path: &str| {
+            let (below, thing) = places.iter().find_map(|(place, thing)| Some((path.strip_prefix(place)?, *thing)))?;
+            let is_name = PARTY_NAMES.contains(&below);
+            let must_be_known = below == WALLET || (is_name && path.starts_with("CshPties"));
+            (is_name || must_be_known || ACCOUNTS.contains(&below)).then_some((thing, must_be_known))
+        };
+        let named = self.elements.iter().filter(|it| !it.text.is_empty()).filter_map(|it| {
+            let security = (it.path == "FinInstrmId/OthrId/Id").then_some((NamedThing::Security, false));
+            let (thing, must_be_known) = security.or_else(|| meaning(&it.path))?;
+            Some(FurtherName { field: it.path.clone(), name: it.text.clone(), thing, must_be_known })
+        });
+        named.collect()
     }
 
     pub(super) fn decimal(&self, path: &str) -> Result<String, LineFault> {
@@ -112,24 +251,26 @@ impl IsoMessage {
         codes.contains(&code).then_some(code).ok_or_else(unknown_code)
     }
 
-    /// The first of these paths that the message has, or else the first one.
-    pub(super) fn first_path(&self, paths: &[&'static str]) -> &'static str {
-        paths.iter().find(|path| self.first(path).is_some()).or(paths.first()).copied().unwrap_or_default()
+    pub(super) fn quantity_path(&self) -> &'static str {
+        QUANTITIES.into_iter().find(|path| self.has(path)).unwrap_or(QUANTITIES[0])
     }
 
     fn required(&self, path: &str) -> Result<&str, LineFault> {
-        self.single(path)?.ok_or_else(|| LineFault::new(path, "is missing"))
+        self.first(path).ok_or_else(|| LineFault::new(path, "is missing"))
     }
 
-    fn single(&self, path: &str) -> Result<Option<&str>, LineFault> {
-        if self.all(path).count() > 1 { Err(LineFault::new(path, "is given twice")) } else { Ok(self.first(path)) }
+    fn has(&self, path: &str) -> bool {
+        self.elements.iter().any(|element| element.path == path)
     }
 
+    /// The text at a path, unless it is empty.
     pub(super) fn first(&self, path: &str) -> Option<&str> {
-        self.all(path).next()
+        self.elements.iter().find(|it| it.path == path && !it.text.is_empty()).map(|it| it.text.as_str())
     }
+}
 
-    fn all(&self, path: &str) -> impl Iterator<Item = &str> {
-        self.values.iter().filter(move |(at, _)| at == path).map(|(_, text)| text.as_str())
-    }
+/// The first party of the message's own side, and of the other.
+const fn sides(delivers: bool) -> [&'static str; 2] {
+    let [delivering, receiving] = ["DlvrgSttlmPties/Pty1", "RcvgSttlmPties/Pty1"];
+    if delivers { [delivering, receiving] } else { [receiving, delivering] }
 }

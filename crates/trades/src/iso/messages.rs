@@ -1,15 +1,21 @@
-//! Finds the messages in XML, and flattens each into paths and texts.
+//! Finds the messages in XML, with their business headers, and flattens each into paths and texts.
 
 use std::io::{ErrorKind, Read};
+use std::sync::Arc;
 
-use quick_xml::Reader;
+use quick_xml::NsReader;
 use quick_xml::escape::resolve_xml_entity;
 use quick_xml::events::{BytesRef, BytesStart, Event};
+use quick_xml::name::ResolveResult;
 
-use crate::fault::UnreadableFile;
+use super::shape::MetElements;
+use crate::fault::{LineFault, UnreadableFile};
 use crate::text::TextReader;
 
 pub(super) const INSTRUCTION: &str = "SctiesSttlmTxInstr";
+pub(super) const CANCELLATION: &str = "SctiesTxCxlReq";
+/// Messages that are recognised outside a `Document`, too: these two, sese.030 and sese.038.
+const KNOWN_MESSAGES: [&str; 4] = [INSTRUCTION, CANCELLATION, "SctiesSttlmCondsModReq", "SctiesSttlmTxModReq"];
 /// The largest message, and the largest text or tag between messages, in bytes. An instruction has a few thousand.
 const MESSAGE_BYTES_MAX: usize = 256 * 1024;
 /// Deepest nesting. An instruction in an envelope reaches about 12.
@@ -23,77 +29,178 @@ pub(crate) struct IsoMessage {
     pub(super) line: u64,
     /// The name of its element.
     pub(super) name: String,
-    /// Texts by their paths below that element, such as `SttlmAmt/Amt`. A currency is at `SttlmAmt/Amt/Ccy`.
-    pub(super) values: Vec<(String, String)>,
+    /// Empty if it has none.
+    pub(super) namespace: Arc<str>,
+    /// What is below that element, in the order of the file.
+    pub(super) elements: Vec<IsoElement>,
+    /// The `CpyDplct` of its header, if that makes it a copy.
+    pub(super) copy: Option<String>,
+    /// The first element of an instruction that is not understood.
+    pub(super) fault: Option<LineFault>,
+}
+
+/// An element or an attribute.
+#[derive(Debug)]
+pub(super) struct IsoElement {
+    /// Such as `SttlmAmt/Amt` or `SttlmAmt/Amt/@Ccy`.
+    pub(super) path: String,
+    /// How many elements of the path are around it.
+    pub(super) depth: usize,
+    pub(super) text: String,
+    /// Whether it has another namespace than the message.
+    pub(super) is_foreign: bool,
 }
 
 #[derive(Debug)]
 pub(crate) struct IsoMessages<R> {
-    reader: Reader<TextReader<R>>,
+    reader: NsReader<TextReader<R>>,
     buffer: Vec<u8>,
-    /// The local names of the open elements.
-    open: Vec<String>,
-    /// Whether the last `Document` has the namespace of a message. An envelope may have that name, too.
-    is_message_document: bool,
+    open: Vec<OpenElement>,
+    met: MetElements,
+    header: Option<BusinessHeader>,
+    /// The line of the first header that made a copy, and of the first that no message has followed.
+    first_copy: Option<u64>,
+    first_unused_header: Option<u64>,
+}
+
+#[derive(Debug)]
+struct OpenElement {
+    name: String,
+    namespace: Arc<str>,
+    line: u64,
+    has_message: bool,
+}
+
+/// It is about the next message, and about all that follow it in the same element.
+#[derive(Debug)]
+struct BusinessHeader {
+    line: u64,
+    /// How many elements are around it; `None` once the innermost has ended.
+    depth: Option<usize>,
+    copy: Option<String>,
+    is_used: bool,
 }
 
 /// An event of XML, reduced to what is needed.
 enum XmlStep {
-    Opened { currency: Option<String> },
+    Opened { attributes: Vec<(String, String)> },
     Text(String),
-    Closed,
+    Closed(Option<OpenElement>),
     End,
 }
 
 impl<R: Read> IsoMessages<R> {
     pub(crate) fn new(text: TextReader<R>) -> Self {
-        let mut reader = Reader::from_reader(text);
+        let mut reader = NsReader::from_reader(text);
         reader.config_mut().expand_empty_elements = true;
-        Self { reader, buffer: Vec::new(), open: Vec::new(), is_message_document: false }
+        Self {
+            reader,
+            buffer: Vec::new(),
+            open: Vec::new(),
+            met: MetElements::default(),
+            header: None,
+            first_copy: None,
+            first_unused_header: None,
+        }
     }
 
-    /// The next instruction, or another message of ISO 20022, which must not be passed over in silence.
+    /// The next instruction, or another message, which must not be passed over in silence.
     pub(crate) fn next_message(&mut self) -> Result<Option<IsoMessage>, UnreadableFile> {
-        loop {
+        let message = loop {
             self.reader.get_mut().budget_bytes = MESSAGE_BYTES_MAX;
             match (self.step()?, self.open.as_slice()) {
-                (XmlStep::End, _) => return Ok(None),
-                (XmlStep::Opened { .. }, [.., name]) if name == INSTRUCTION => return self.message().map(Some),
-                (XmlStep::Opened { .. }, [.., parent, name])
-                    if parent == "Document" && (self.is_message_document || name.starts_with("Scties")) =>
-                {
-                    return self.message().map(Some);
+                (XmlStep::End, _) => return self.replace_header(None).map(|()| None),
+                (XmlStep::Opened { .. }, [.., element]) if element.name == "AppHdr" => self.read_header()?,
+                (XmlStep::Opened { .. }, open) if begins_message(open) => break self.message()?,
+                (XmlStep::Closed(Some(closed)), open) => {
+                    if let Some(header) = self.header.as_mut().filter(|it| it.depth > Some(open.len())) {
+                        header.depth = None;
+                    }
+                    let is_new_namespace = open.last().is_none_or(|parent| parent.namespace != closed.namespace);
+                    let is_message =
+                        closed.name == "Document" || (is_new_namespace && is_of_message(&closed.namespace));
+                    if is_message && !closed.has_message {
+                        let OpenElement { name, namespace, line, .. } = closed;
+                        break IsoMessage { line, name, namespace, elements: Vec::new(), copy: None, fault: None };
+                    }
                 }
                 _ => {}
             }
+        };
+        self.open.iter_mut().for_each(|around| around.has_message = true);
+        let header = self.header.as_mut().filter(|header| !header.is_used || header.depth.is_some());
+        let copy = header.and_then(|header| {
+            header.is_used = true;
+            header.copy.clone()
+        });
+        let fault = (message.name == INSTRUCTION).then(|| self.met.judge(&message.elements).err()).flatten();
+        Ok(Some(IsoMessage { copy, fault, ..message }))
+    }
+
+    /// A duplicate is taken as the message itself, whatever `PssblDplct` says: an instruction settles once in any case.
+    fn read_header(&mut self) -> Result<(), UnreadableFile> {
+        let IsoMessage { line, elements, .. } = self.message()?;
+        if elements.iter().any(|it| KNOWN_MESSAGES.iter().any(|name| it.path.ends_with(name))) {
+            return Err(UnreadableFile::at(line, "a message stands inside its business header: put it behind it"));
+        }
+        let copy = elements.into_iter().find(|it| it.path == "CpyDplct" && it.text != "DUPL").map(|it| it.text);
+        self.first_copy = self.first_copy.or(copy.as_ref().map(|_| line));
+        self.replace_header(Some(BusinessHeader { line, depth: Some(self.open.len()), copy, is_used: false }))
+    }
+
+    fn replace_header(&mut self, next: Option<BusinessHeader>) -> Result<(), UnreadableFile> {
+        let unused = std::mem::replace(&mut self.header, next).filter(|last| !last.is_used);
+        self.first_unused_header = self.first_unused_header.or(unused.map(|header| header.line));
+        match self.first_unused_header.zip(self.first_copy) {
+            Some((unused, copy)) => Err(UnreadableFile::at(
+                unused,
+                format!(
+                    "no message follows this header, so it is not known which is the copy of line {copy}: put each header before its message"
+                ),
+            )),
+            None => Ok(()),
         }
     }
 
+    /// Reads the rest of the element that has just been opened.
     fn message(&mut self) -> Result<IsoMessage, UnreadableFile> {
-        let (line, depth) = (self.reader.get_ref().line(), self.open.len());
-        let mut message = IsoMessage { line, name: self.open.last().cloned().unwrap_or_default(), values: Vec::new() };
-        let (mut text, mut path) = (String::new(), String::new());
-        while self.open.len() >= depth {
-            match self.step()? {
-                XmlStep::Opened { currency } => {
-                    text.clear();
-                    path = self.open[depth..].join("/");
+        let (line, outside) = (self.reader.get_ref().line(), self.open.len());
+        let (name, namespace) = self.open.last().map(|it| (it.name.clone(), it.namespace.clone())).unwrap_or_default();
+        let (mut elements, mut around) = (Vec::<IsoElement>::new(), Vec::<usize>::new());
+        while self.open.len() >= outside {
+            match (self.step()?, self.open.last()) {
+                (XmlStep::Opened { attributes }, Some(opened)) => {
+                    // its name before 2019
+                    let name = if opened.name == "BICOrBEI" { "AnyBIC" } else { &opened.name };
+                    let path =
+                        around.last().map_or_else(|| name.to_owned(), |at| format!("{}/{name}", elements[*at].path));
                     if path.len() > PATH_BYTES_MAX {
                         return Err(UnreadableFile::at(line, "the names of this message's elements are too long"));
                     }
-                    message.values.extend(currency.map(|currency| (format!("{path}/Ccy"), currency)));
+                    let (depth, is_foreign) =
+                        (around.len(), !opened.namespace.is_empty() && opened.namespace != namespace);
+                    around.push(elements.len());
+                    let attribute = |(name, text)| IsoElement {
+                        path: format!("{path}/@{name}"),
+                        depth: depth + 1,
+                        text,
+                        is_foreign,
+                    };
+                    let attributes: Vec<IsoElement> = attributes.into_iter().map(attribute).collect();
+                    elements.push(IsoElement { path, depth, text: String::new(), is_foreign });
+                    elements.extend(attributes);
                 }
-                XmlStep::Text(more) => text.push_str(&more),
-                XmlStep::Closed | XmlStep::End => {
-                    // only an element without children still has its path
-                    let (path, text) = (std::mem::take(&mut path), std::mem::take(&mut text));
-                    if !path.is_empty() && !text.trim().is_empty() {
-                        message.values.push((path, text.trim().to_owned()));
-                    }
-                }
+                (XmlStep::Text(more), _) => around.last().into_iter().for_each(|at| elements[*at].text.push_str(&more)),
+                _ => drop(around.pop()),
             }
         }
-        Ok(message)
+        elements.iter_mut().for_each(|element| element.text = element.text.trim().to_owned());
+        // in the first versions, the indicator is the element itself
+        if let Some(at) = elements.iter().position(|it| it.path == "SttlmParams/HldInd" && !it.text.is_empty()) {
+            let (path, text) = ("SttlmParams/HldInd/Ind".to_owned(), std::mem::take(&mut elements[at].text));
+            elements.insert(at + 1, IsoElement { path, depth: 2, text, is_foreign: false });
+        }
+        Ok(IsoMessage { line, name, namespace, elements, copy: None, fault: None })
     }
 
     fn step(&mut self) -> Result<XmlStep, UnreadableFile> {
@@ -106,17 +213,19 @@ impl<R: Read> IsoMessages<R> {
                 return Err(error("elements are nested more than 64 deep"));
             }
             Event::Start(tag) | Event::Empty(tag) => {
-                if tag.local_name().as_ref() == b"Document" {
-                    let attributes = String::from_utf8_lossy(tag.attributes_raw());
-                    self.is_message_document = attributes.contains(":20022:") && !attributes.contains(":head.");
-                }
-                self.open.push(String::from_utf8_lossy(tag.local_name().as_ref()).into_owned());
-                XmlStep::Opened { currency: currency_of(&tag) }
+                let (namespace, name) = self.reader.resolver().resolve_element(tag.name());
+                let namespace = match &namespace {
+                    ResolveResult::Bound(namespace) => String::from_utf8_lossy(namespace.as_ref()),
+                    ResolveResult::Unknown(prefix) => String::from_utf8_lossy(prefix),
+                    ResolveResult::Unbound => "".into(),
+                };
+                let inherited = self.open.last().map(|parent| &parent.namespace).filter(|it| ***it == *namespace);
+                let namespace = inherited.map_or_else(|| Arc::from(&*namespace), Arc::clone);
+                let name = String::from_utf8_lossy(name.as_ref()).into_owned();
+                self.open.push(OpenElement { name, namespace, line, has_message: false });
+                XmlStep::Opened { attributes: attributes_of(&tag).map_err(|fault| unreadable(line, fault))? }
             }
-            Event::End(_) => {
-                self.open.pop();
-                XmlStep::Closed
-            }
+            Event::End(_) => XmlStep::Closed(self.open.pop()),
             Event::Text(text) => XmlStep::Text(String::from_utf8_lossy(&text).into_owned()),
             Event::CData(text) => XmlStep::Text(String::from_utf8_lossy(&text).into_owned()),
             Event::GeneralRef(name) => XmlStep::Text(
@@ -134,9 +243,32 @@ impl<R: Read> IsoMessages<R> {
     }
 }
 
-fn currency_of(tag: &BytesStart<'_>) -> Option<String> {
-    let currency = tag.try_get_attribute("Ccy").ok()??;
-    Some(String::from_utf8_lossy(&currency.value).trim().to_owned())
+/// Whether the innermost element is a message. An envelope may be called `Document`, too.
+fn begins_message(open: &[OpenElement]) -> bool {
+    match open {
+        [.., element] if KNOWN_MESSAGES.contains(&element.name.as_str()) => true,
+        [.., parent, element] if parent.name == "Document" => {
+            is_of_message(&parent.namespace) || element.name.starts_with("Scties")
+        }
+        _ => false,
+    }
+}
+
+fn is_of_message(namespace: &str) -> bool {
+    namespace.contains(":20022:") && !namespace.contains("head.")
+}
+
+/// Without those that only say which namespace or schema it has.
+fn attributes_of(tag: &BytesStart<'_>) -> Result<Vec<(String, String)>, quick_xml::Error> {
+    let mut found = Vec::new();
+    for attribute in tag.attributes() {
+        let attribute = attribute?;
+        if attribute.key.as_namespace_binding().is_none() && !attribute.key.as_ref().ends_with(b"chemaLocation") {
+            let [name, value] = [attribute.key.as_ref(), &attribute.value].map(String::from_utf8_lossy);
+            found.push((name.into_owned(), value.into_owned()));
+        }
+    }
+    Ok(found)
 }
 
 fn resolve_entity(name: &BytesRef<'_>) -> Option<String> {

@@ -7,43 +7,62 @@
 //! proposed        open, earlier ─► withdraw the own one, then accept theirs
 //! proposed        none or later ─► wait
 //! ended           open          ─► accept it
+//! held            none          ─► propose the same terms again
 //! ```
 //! If both propose at once, the ledger orders them. The later proposer's journal has both when its own is final, so it always
 //! notices, and the earlier one never yields. Both cannot settle: a party accepts only while it has nothing locked itself.
 
 use std::sync::Arc;
 
-use client::Client;
-use ledger::{EventKind, SettlementReference};
+use client::{Client, look_alike};
+use ledger::{Leg, Party, SettlementReference};
+use trades::{LineReason, TradeDifference};
 
 use super::plan::{SideOfTrade, has_legs, reference_taken};
+use super::report::LineReport;
+use super::standing::{LineName, Standing, Standings, instruction_of, is_proposal_of, matched, references_of};
 use crate::caller::Caller;
 use crate::error::{EngineError, outcome_unknown};
-use crate::instruction::{Instruction, InstructionAction};
-use crate::journal::Journal;
+use crate::follower::Follower;
+use crate::instruction::{FurtherReferences, Instruction, InstructionAction};
 use crate::names::Names;
 use crate::record::{SettlementRecord, SettlementStatus};
 use crate::settle::Settler;
-use crate::view::{Presenter, SettlementView};
+use crate::view::Presenter;
 
-/// Proposing, withdrawing and accepting, and one more look at the result.
-const STEPS_MAX: usize = 4;
+/// Proposing, withdrawing, accepting and a look at the result, and two steps that others have overtaken.
+const STEPS_MAX: usize = 6;
+
+/// One party's part in a trade or a delivery.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct LineSide<'a> {
+    pub(super) name: &'a LineName,
+    pub(super) work: SideWork<'a>,
+}
+
+#[derive(Debug, Clone, Copy)]
+pub(super) enum SideWork<'a> {
+    /// If its file has the counterparty's equal side, other proposals of the counterparty are no mismatch.
+    Trade { side: &'a SideOfTrade, has_counterpart: bool },
+    /// A message's delivery free of payment.
+    Delivery(&'a Instruction, &'a [Leg]),
+}
 
 /// What a side does next.
 enum MatchingStep {
-    Propose,
-    Withdraw,
-    /// The counterparty's proposal, under this reference of the party.
-    Accept(Box<SettlementRecord>, String),
+    Instruct(Box<Instruction>),
     /// It is settled, or waits for the counterparty.
     Report(Box<SettlementRecord>),
+    /// The counterparty has proposed this instead.
+    Mismatch(Box<Standing>, TradeDifference),
 }
 
 /// Matches the two sides of trades.
 #[derive(Debug)]
 pub(crate) struct Matcher {
     client: Client,
-    journal: Arc<Journal>,
+    standings: Arc<Standings>,
+    follower: Arc<Follower>,
     names: Arc<Names>,
     presenter: Arc<Presenter>,
     settler: Arc<Settler>,
@@ -52,140 +71,286 @@ pub(crate) struct Matcher {
 impl Matcher {
     pub(crate) fn new(
         client: &Client,
-        journal: &Arc<Journal>,
+        standings: Arc<Standings>,
+        follower: &Arc<Follower>,
         names: &Arc<Names>,
         presenter: &Arc<Presenter>,
         settler: &Arc<Settler>,
     ) -> Self {
         Self {
             client: client.clone(),
-            journal: Arc::clone(journal),
+            standings,
+            follower: Arc::clone(follower),
             names: Arc::clone(names),
             presenter: Arc::clone(presenter),
             settler: Arc::clone(settler),
         }
     }
 
+    pub(super) fn standings(&self) -> &Standings {
+        &self.standings
+    }
+
+    pub(super) fn follower(&self) -> &Follower {
+        &self.follower
+    }
+
+    pub(super) fn names(&self) -> &Names {
+        &self.names
+    }
+
     pub(super) async fn settle_side(
         &self,
         caller: &Arc<dyn Caller>,
         index: usize,
+        side: LineSide<'_>,
+        report: &mut LineReport,
+    ) -> Result<(), EngineError> {
+        let mut last = outcome_unknown("others change this trade at the same time").into();
+        for _ in 0..STEPS_MAX {
+            let instruction = match self.next_step(side, true).await? {
+                MatchingStep::Instruct(instruction) => *instruction,
+                MatchingStep::Report(record) => {
+                    report.reached(self.presenter.view(&record, Some(side.name.party)).await.map_err(outcome_unknown)?);
+                    return Ok(());
+                }
+                MatchingStep::Mismatch(theirs, how) => return Err(self.mismatch(side, &theirs, how, report).await?),
+            };
+            // a message looks again: another one may have taken the same reference at another desk
+            let is_last = instruction.action == InstructionAction::Accept && side.name.instruction.is_none();
+            match self.settler.settle(Arc::clone(caller), index, instruction).await {
+                Ok(settlement) if is_last => {
+                    report.reached(settlement);
+                    return Ok(());
+                }
+                Ok(_) => last = outcome_unknown("others change this trade at the same time").into(),
+                Err(error) if was_overtaken(&error) => {
+                    self.follower.until_current().await?;
+                    last = error;
+                }
+                Err(error) => return Err(error),
+            }
+        }
+        Err(last)
+    }
+
+    pub(super) async fn check_side(&self, side: LineSide<'_>, report: &mut LineReport) -> Result<(), EngineError> {
+        match self.next_step(side, false).await? {
+            MatchingStep::Mismatch(theirs, how) => Err(self.mismatch(side, &theirs, how, report).await?),
+            MatchingStep::Instruct(_) | MatchingStep::Report(_) => Ok(()),
+        }
+    }
+
+    async fn next_step(
+        &self,
+        LineSide { name, work }: LineSide<'_>,
+        claims: bool,
+    ) -> Result<MatchingStep, EngineError> {
+        let own = self.standings.own(name, claims).await?;
+        let legs = match work {
+            SideWork::Trade { side, .. } => &[side.given, side.got],
+            SideWork::Delivery(_, legs) => legs,
+        };
+        if let Some(own) = &own {
+            if !has_legs(&own.record, legs) {
+                return Err(reference_taken(name.own(), &own.record));
+            }
+            if own.status() == SettlementStatus::Settled {
+                self.standings
+                    .by_trade(name.party, own)
+                    .await?
+                    .iter()
+                    .try_for_each(|own| expect_same_trade(name, own))?;
+                return Ok(MatchingStep::Report(own.record.clone().into()));
+            }
+        }
+        match work {
+            SideWork::Trade { side, has_counterpart } => self.next_of_trade(name, own, side, has_counterpart).await,
+            SideWork::Delivery(payment, _) => {
+                let reference = self.standings.unused_for_delivery(name, claims).await?;
+                Ok(instruct(payment, (reference, FurtherReferences::default())))
+            }
+        }
+    }
+
+    async fn next_of_trade(
+        &self,
+        name: &LineName,
+        own: Option<Standing>,
         side: &SideOfTrade,
-    ) -> Result<SettlementView, EngineError> {
-        let bare = |action, reference| Instruction {
+        has_counterpart: bool,
+    ) -> Result<MatchingStep, EngineError> {
+        let (party, other, legs) = (side.given.payer, side.got.payer, [side.given, side.got]);
+        let mut proposals = self.standings.parts(other, &side.counterparty_reference, &party).await?;
+        proposals.retain(|theirs| is_proposal_of(&other, theirs) && !is_of_other_part(name, side, theirs));
+        let (equal, different): (Vec<_>, Vec<_>) = proposals.into_iter().partition(|it| has_legs(&it.record, &legs));
+        let now = self.client.now();
+        let is_open = |it: &Standing| it.status() == SettlementStatus::Open;
+        let is_settled = |it: &Standing| it.status() == SettlementStatus::Settled;
+        let is_live = |it: &Standing| it.record.allocations.iter().any(|(_, locked)| locked.expires_at > now);
+        let theirs = equal.into_iter().find(|it| is_settled(it) || is_live(it));
+        if let Some(different) = different.into_iter().find(is_live).filter(|_| theirs.is_none() && !has_counterpart) {
+            let how = difference(&party, &legs, &different.record.legs);
+            return Ok(MatchingStep::Mismatch(different.into(), how));
+        }
+        let bare = |action| Instruction {
             action,
-            party: side.proposal.party.clone(),
-            reference: Some(reference),
             counterparty: None,
             deliver: None,
             receive: None,
             expires_in: None,
-            counterparty_reference: None,
-            terms: None,
-            earlier_references: Vec::new(),
+            ..side.proposal.clone()
         };
-        for _ in 0..STEPS_MAX {
-            let instruction = match self.next_step(side).await? {
-                MatchingStep::Propose => side.proposal.clone(),
-                MatchingStep::Withdraw => bare(InstructionAction::Withdraw, side.reference.to_string()),
-                MatchingStep::Accept(theirs, reference) => {
-                    let terms = theirs.terms.map(|terms| terms.to_string());
-                    return self
-                        .settler
-                        .settle(
-                            Arc::clone(caller),
-                            index,
-                            Instruction { terms, ..bare(InstructionAction::Accept, reference) },
-                        )
-                        .await;
-                }
-                MatchingStep::Report(record) => {
-                    return Ok(self.presenter.view(&record, Some(side.given.payer)).await.map_err(outcome_unknown)?);
-                }
-            };
-            self.settler.settle(Arc::clone(caller), index, instruction).await?;
-        }
-        Err(outcome_unknown("others change this trade at the same time").into())
-    }
-
-    pub(super) async fn check_side(&self, side: &SideOfTrade) -> Result<(), EngineError> {
-        self.next_step(side).await.map(drop)
-    }
-
-    async fn next_step(&self, side: &SideOfTrade) -> Result<MatchingStep, EngineError> {
-        let (party, other, legs) = (side.given.payer, side.got.payer, [side.given, side.got]);
-        let own = self.journal.of_reference(party, &side.reference).await?;
-        let theirs = self.journal.of_reference(other, &side.counterparty_reference).await?.filter(|record| {
-            record.involves(&party)
-                && record.given_to(&other, &side.counterparty_reference) == Some(EventKind::Proposed)
-        });
-        own.iter().chain(&theirs).try_for_each(SettlementRecord::expect_known)?;
-        let now = self.client.now();
-        let is_open = |record: &SettlementRecord| record.status() == SettlementStatus::Open;
-        let is_settled = |record: &SettlementRecord| record.status() == SettlementStatus::Settled;
-        let is_live = |record: &SettlementRecord| record.allocations.iter().any(|(_, locked)| locked.expires_at > now);
-        let theirs = match theirs {
-            Some(theirs) if has_legs(&theirs, &legs) => Some(theirs).filter(|it| is_settled(it) || is_live(it)),
-            Some(theirs) if is_live(&theirs) && !own.as_ref().is_some_and(is_settled) => {
-                return Err(self.mismatch(side, &theirs).await?);
-            }
-            Some(_) | None => None,
+        let accept = |theirs: Standing| Instruction {
+            terms: theirs.record.terms.map(|terms| terms.to_string()),
+            ..bare(InstructionAction::Accept)
         };
+        let alone = |reference| (reference, FurtherReferences::default());
         Ok(match (own, theirs) {
-            (Some(own), _) if !has_legs(&own, &legs) => return Err(reference_taken(&side.reference, &own)),
-            (Some(own), _) if is_settled(&own) => MatchingStep::Report(own.into()),
             (Some(own), Some(theirs)) if is_open(&own) => {
-                let yields = is_settled(&theirs) || theirs.position < own.position || !is_live(&own);
-                if yields { MatchingStep::Withdraw } else { MatchingStep::Report(own.into()) }
+                // the counterparty does not see a proposal under another name
+                let is_unseen = !name.is_of_trade(&own.reference);
+                match is_settled(&theirs) || theirs.record.position < own.record.position || !is_live(&own) || is_unseen
+                {
+                    true => instruct(&bare(InstructionAction::Withdraw), alone(own.reference)),
+                    false => MatchingStep::Report(own.record.into()),
+                }
             }
             (_, Some(theirs)) if is_settled(&theirs) => {
-                expect_own_acceptance(side, &theirs)?;
-                MatchingStep::Report(theirs.into())
+                expect_own_acceptance(side, &theirs.record)?;
+                MatchingStep::Report(theirs.record.into())
             }
-            (None, Some(theirs)) => MatchingStep::Accept(theirs.into(), side.reference.to_string()),
-            (Some(_), Some(theirs)) => MatchingStep::Accept(theirs.into(), second_reference(&side.reference)),
-            (None, None) => MatchingStep::Propose,
-            (Some(own), None) if is_live(&own) => MatchingStep::Report(own.into()),
+            (None, Some(theirs)) => instruct(&accept(theirs), self.standings.unused(name).await?),
+            (Some(own), Some(theirs)) => instruct(&accept(theirs), alone(matched(&own.reference))),
+            (None, None) => instruct(&side.proposal, self.standings.unused(name).await?),
             (Some(own), None) => {
-                let status = if is_open(&own) { SettlementStatus::Expired } else { own.status() };
-                let detail = format!("the proposal {:?} is {}", side.reference.as_str(), status.name());
-                return Err(EngineError::ProposalEnded(detail));
+                expect_same_trade(name, &own)?;
+                match is_live(&own) {
+                    true => MatchingStep::Report(own.record.into()),
+                    false => MatchingStep::Instruct(self.released(party, &own, &side.proposal).await?.into()),
+                }
             }
         })
     }
 
-    async fn mismatch(&self, side: &SideOfTrade, theirs: &SettlementRecord) -> Result<EngineError, EngineError> {
-        let mut legs = Vec::new();
-        for leg in &theirs.legs {
-            let [payer, amount, receiver] = self.presenter.leg_words(leg).await?;
-            legs.push(format!("{payer} delivers {amount} to {receiver}"));
+    /// The instruction that makes an ended proposal again. Fails unless this desk has held it.
+    pub(super) async fn released(
+        &self,
+        party: Party,
+        own: &Standing,
+        proposal: &Instruction,
+    ) -> Result<Instruction, EngineError> {
+        if let Some(references) = self.standings.release(party, own).await? {
+            return Ok(under(proposal, references));
         }
-        let (other, reference) = (self.names.book().party_text(&side.got.payer), &side.counterparty_reference);
-        let detail = format!("{other} has proposed as {:?} that {}", reference.as_str(), legs.join(" and "));
-        Ok(EngineError::TradeMismatch(detail))
+        let status = if own.status() == SettlementStatus::Open { SettlementStatus::Expired } else { own.status() };
+        let advice = match status == SettlementStatus::Withdrawn {
+            true => ". If it was only held, release it at the desk that took the hold, or hold it here first",
+            false => "",
+        };
+        Err(EngineError::ProposalEnded(format!(
+            "the proposal {:?} is {}{advice}",
+            own.reference.as_str(),
+            status.name()
+        )))
     }
+
+    async fn mismatch(
+        &self,
+        side: LineSide<'_>,
+        theirs: &Standing,
+        how: TradeDifference,
+        report: &mut LineReport,
+    ) -> Result<EngineError, EngineError> {
+        report.reason = Some(LineReason::Differs(how));
+        let other = theirs.record.legs.iter().map(|leg| leg.payer).find(|payer| *payer != side.name.party);
+        let other = other.map(|other| self.names.book().party_text(&other)).unwrap_or_default();
+        let (reference, legs) = (theirs.reference.as_str(), self.deliveries(&theirs.record.legs).await?);
+        Ok(EngineError::TradeMismatch(format!("{other} has proposed as {reference:?} that {legs}")))
+    }
+
+    /// Such as `bob delivers 5 BOND to alice and alice delivers 502.50 USD to bob`.
+    pub(super) async fn deliveries(&self, legs: &[Leg]) -> Result<String, EngineError> {
+        let mut words = Vec::new();
+        for leg in legs {
+            let [payer, amount, receiver] = self.presenter.leg_words(leg).await?;
+            words.push(format!("{payer} delivers {amount} to {receiver}"));
+        }
+        Ok(words.join(" and "))
+    }
+}
+
+/// The first thing in which other legs differ from a party's own. If they are equal, that can only be the date.
+pub(super) fn difference(party: &Party, own: &[Leg], other: &[Leg]) -> TradeDifference {
+    let split = |legs: &[Leg]| {
+        [legs.iter().find(|leg| leg.payer == *party).copied(), legs.iter().find(|leg| leg.receiver == *party).copied()]
+    };
+    let partner = |[given, got]: [Option<Leg>; 2]| given.map(|leg| leg.receiver).or(got.map(|leg| leg.payer));
+    let (mine, theirs) = (split(own), split(other));
+    let [assets, their_assets] = [mine, theirs].map(|legs| legs.map(|leg| leg.map(|leg| leg.asset)));
+    let checks = [
+        (partner(mine) != partner(theirs), TradeDifference::Counterparty),
+        (own.len() != other.len(), TradeDifference::Payment),
+        (assets[0] != assets[1] && assets == [their_assets[1], their_assets[0]], TradeDifference::Direction),
+        (assets[0] != their_assets[0], TradeDifference::GivenAsset),
+        (assets[1] != their_assets[1], TradeDifference::ReceivedAsset),
+        (mine[0] != theirs[0] && mine[1] != theirs[1], TradeDifference::BothQuantities),
+        (mine[0] != theirs[0], TradeDifference::GivenQuantity),
+        (mine[1] != theirs[1], TradeDifference::ReceivedQuantity),
+    ];
+    checks.into_iter().find(|(differs, _)| *differs).map_or(TradeDifference::Date, |(_, difference)| difference)
+}
+
+/// Whether another desk or the counterparty has changed the trade since the journal was read.
+fn was_overtaken(error: &EngineError) -> bool {
+    error.is_conflict() && !matches!(error, EngineError::Insufficient(_) | EngineError::NotSent(_))
+}
+
+fn instruct(instruction: &Instruction, references: (SettlementReference, FurtherReferences)) -> MatchingStep {
+    MatchingStep::Instruct(under(instruction, references).into())
+}
+
+fn under(instruction: &Instruction, (reference, further): (SettlementReference, FurtherReferences)) -> Instruction {
+    Instruction {
+        reference: Some(reference.to_string()),
+        further,
+        earlier_references: Vec::new(),
+        ..instruction.clone()
+    }
+}
+
+/// Whether the counterparty's proposal has settled against another instruction for the same trade.
+fn is_of_other_part(name: &LineName, side: &SideOfTrade, theirs: &Standing) -> bool {
+    let is_of_trade = references_of(&theirs.record, &name.party).next().is_some_and(|it| name.is_of_trade(it));
+    theirs.status() == SettlementStatus::Settled
+        && (theirs.reference != side.counterparty_reference
+            || (name.instruction.is_some() && (is_of_trade || instruction_of(&theirs.record, &name.party).is_some())))
+}
+
+/// An instruction that comes again with another `CmonId`, or none, must not be confirmed as another trade.
+fn expect_same_trade(name: &LineName, own: &Standing) -> Result<(), EngineError> {
+    let mut references = own.record.references.iter().map(|(_, reference, _)| reference).chain([&own.reference]);
+    let is_own =
+        |reference: &SettlementReference| name.instruction.as_ref() == Some(reference) && *reference != own.reference;
+    if references.any(|reference| name.is_of_trade(reference) && !is_own(reference)) {
+        return Ok(());
+    }
+    let (instruction, trade, status) = (name.own().as_str(), own.reference.as_str(), own.status().name());
+    Err(EngineError::ReferenceTaken(format!(
+        "the instruction {instruction:?} is {status} already, for the trade {trade:?}: another one needs a new TxId"
+    )))
 }
 
 /// Two trades that name one reference of the counterparty must not both be reported as settled.
 fn expect_own_acceptance(side: &SideOfTrade, settled: &SettlementRecord) -> Result<(), EngineError> {
-    let is_own =
-        |given: &SettlementReference| *given == side.reference || given.as_str() == second_reference(&side.reference);
-    let Some((_, other, _)) =
-        settled.references.iter().find(|(by, given, _)| *by == side.given.payer && !is_own(given))
-    else {
+    let is_own = |given: &SettlementReference| {
+        [&side.reference, &matched(&side.reference)].iter().any(|own| look_alike(given.as_str(), own.as_str()))
+    };
+    let Some(other) = references_of(settled, &side.given.payer).next().filter(|given| !is_own(given)) else {
         return Ok(());
     };
     let (theirs, other) = (side.counterparty_reference.as_str(), other.as_str());
     Err(EngineError::TradeMismatch(format!(
         "the counterparty's {theirs:?} has settled already, against your {other:?}"
     )))
-}
-
-/// The reference of an acceptance, if the party's own proposal has used up the first one.
-fn second_reference(first: &SettlementReference) -> String {
-    let readable = format!("{first} (matched)");
-    match readable.parse::<SettlementReference>() {
-        Ok(_) => readable,
-        Err(_too_long) => format!("{} (matched)", blake3::hash(first.as_str().as_bytes())),
-    }
 }

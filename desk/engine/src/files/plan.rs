@@ -13,11 +13,11 @@ use crate::assets::Assets;
 use crate::caller::Caller;
 use crate::error::EngineError;
 use crate::instruction::{
-    Commitment, DeskOperation, Instruction, InstructionAction, ProposalName, Resolution, Resolver,
+    Commitment, DeskOperation, FurtherReferences, Instruction, InstructionAction, ProposalName, Resolution, Resolver,
 };
 use crate::names::Names;
 use crate::record::SettlementRecord;
-use crate::references::forms;
+use crate::references::{References, forms};
 use crate::view::Presenter;
 
 /// How long a trade waits for the counterparty's file, unless its line says so. Firms send their files once a day.
@@ -40,6 +40,8 @@ pub(super) enum LineWork {
     Trade(Vec<SideOfTrade>),
     /// Only looks whether the payer has delivered under this reference.
     Await(Leg, SettlementReference),
+    /// Only names what it cancels, and perhaps whose that is.
+    Cancel(Option<Party>),
 }
 
 /// A trade as one party sees it.
@@ -61,14 +63,38 @@ pub(super) enum LineStage {
     FollowUp,
 }
 
+impl SideOfTrade {
+    /// The same trade as the counterparty sees it.
+    pub(super) fn reversed(&self) -> Self {
+        let own = self.proposal.clone();
+        Self {
+            given: self.got,
+            got: self.given,
+            reference: self.counterparty_reference.clone(),
+            counterparty_reference: self.reference.clone(),
+            proposal: Instruction {
+                party: own.counterparty.unwrap_or_default(),
+                counterparty: Some(own.party),
+                deliver: own.receive,
+                receive: own.deliver,
+                ..own
+            },
+        }
+    }
+}
+
 impl LinePlan {
+    pub(super) const fn only_accepts(&self) -> bool {
+        matches!(&self.work, LineWork::Instruct(Instruction { action: InstructionAction::Accept, .. }))
+    }
+
     pub(super) const fn only_proposes(&self) -> bool {
         matches!(&self.work, LineWork::Instruct(Instruction { action: InstructionAction::Propose, .. }))
     }
 
     pub(super) const fn stage(&self) -> LineStage {
         match &self.work {
-            LineWork::Trade(_) => LineStage::Move,
+            LineWork::Trade(_) | LineWork::Cancel(_) => LineStage::Move,
             LineWork::Await(..) => LineStage::FollowUp,
             LineWork::Instruct(instruction) => match instruction.action {
                 InstructionAction::Issue => LineStage::Issue,
@@ -124,7 +150,12 @@ impl Planner {
         match order {
             LineOrder::Instruction(written) => Ok(self.plan_instruction(reference, earlier, written).await?),
             LineOrder::Trade(written) => self.plan_trade(caller, required()?, written).await,
-            LineOrder::Cancellation { .. } => Err(Problem::bad_request("reference", "is cancelled").into()),
+            LineOrder::Cancellation { party } => {
+                let party = party.map(|party| self.names.party("party", &party)).transpose()?;
+                party.iter().try_for_each(|party| self.check_acts_for(caller, party))?;
+                let sentence = format!("cancels the instruction {}", required()?.plain());
+                Ok(LinePlan { sentence, work: LineWork::Cancel(party), legs: vec![], references: vec![] })
+            }
             LineOrder::Receipt { party, counterparty, receive } => {
                 let (receiver, payer) = self.two_parties(&party, &counterparty)?;
                 self.check_acts_for(caller, &receiver)?;
@@ -157,6 +188,7 @@ impl Planner {
             counterparty_reference: written.counterparty_reference,
             terms: written.terms,
             earlier_references: earlier.to_vec(),
+            further: FurtherReferences::default(),
         };
         let Resolution { party, operation } = self.resolver.resolve(&instruction).await?;
         let book = self.names.book();
@@ -226,6 +258,7 @@ impl Planner {
                     counterparty_reference: None,
                     terms: None,
                     earlier_references: Vec::new(),
+                    further: FurtherReferences::default(),
                 };
                 SideOfTrade { given, got, reference: own.clone(), counterparty_reference: theirs.clone(), proposal }
             };
@@ -246,6 +279,10 @@ impl Planner {
             work: LineWork::Trade(sides),
             legs: vec![given, got],
         })
+    }
+
+    pub(super) fn references(&self) -> &References {
+        self.resolver.references()
     }
 
     pub(super) fn check_acts_for(&self, caller: &dyn Caller, party: &Party) -> Result<(), EngineError> {

@@ -1,94 +1,209 @@
-//! Finds references that a file uses twice. They are kept on disk, because a file may have millions.
+//! What the lines of a file say about each other's references. It is kept on disk, because a file may have millions.
+//!
+//! Only lines that share a reference, and messages, are looked at more closely. Every query reads a bounded number of rows.
 
 use std::path::Path;
 
-use ledger::NoteId;
+use client::plain_text;
 use ledger::identifier::canonical_bytes;
+use ledger::{Leg, Party};
 use proto::Problem;
-use rusqlite::{Connection, OptionalExtension, params};
-use trades::{FileLines, LineDue, LineOrder};
+use rusqlite::{Connection, OptionalExtension, Params, params};
+use trades::{FileLine, FileLines, LineDue, LineOrder};
 
-use super::plan::LinePlan;
+use super::counterparts;
+use super::planned::PlannedLine;
 use super::spool::{SpoolReader, spool_failed};
 use crate::disk::DeskDisk;
 
-/// Another line with the same reference: an earlier one of the same party, or any that is not to be settled now.
+/// One transaction that never ends, without a journal: pages go to the file only when 2 MiB of cache are full.
+const TABLES: &str = "
+    PRAGMA locking_mode = EXCLUSIVE; PRAGMA journal_mode = OFF; PRAGMA synchronous = OFF; PRAGMA cache_size = -2048; BEGIN;
+    CREATE TABLE names (name TEXT PRIMARY KEY, lines INTEGER NOT NULL) WITHOUT ROWID;
+    -- the first line that says each thing; `party` is empty if it is not known
+    CREATE TABLE uses (
+        name TEXT, party BLOB, kind INTEGER, content BLOB, line INTEGER NOT NULL, PRIMARY KEY (name, party, kind, content)
+    ) WITHOUT ROWID;
+    CREATE TABLE answered (name TEXT PRIMARY KEY, line INTEGER NOT NULL) WITHOUT ROWID;";
+
+/// What a line says about its reference.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum OtherLine {
-    Same(u64),
-    Different(u64),
-    Stopped(u64),
+pub(super) enum ReferenceUse {
+    Settles,
+    IsUnreadable,
+    Delays,
+    Holds,
+    Cancels,
 }
 
-#[derive(Debug)]
-pub(super) struct SeenReferences(Connection);
+/// What other lines with the same reference say.
+#[derive(Debug, Clone, Copy, Default)]
+pub(super) struct OtherLines {
+    /// The one that stops it for longest.
+    pub(super) stop: Option<(u64, ReferenceUse)>,
+    /// One that says something else, or cannot be read.
+    pub(super) different: Option<u64>,
+    /// The first one that says the same.
+    pub(super) same: Option<u64>,
+}
 
-impl SeenReferences {
-    /// Blocks on the disk.
+/// What a first look at a file has shown.
+#[derive(Debug, Clone, Copy, Default)]
+pub(super) struct FileTraits {
+    pub(super) has_repeats: bool,
+    pub(super) has_messages: bool,
+    pub(super) has_receipts: bool,
+    /// Whether some line is not due at once.
+    pub(super) has_stops: bool,
+}
+
+/// All methods block on the disk.
+#[derive(Debug)]
+pub(super) struct FileIndex(pub(super) Connection);
+
+impl FileIndex {
     pub(super) fn open(disk: &dyn DeskDisk, path: &Path) -> Result<Self, Problem> {
-        // one transaction that never ends, without a journal: pages go to the file only when 2 MiB of cache are full
-        let tables = "PRAGMA locking_mode = EXCLUSIVE; PRAGMA journal_mode = OFF; PRAGMA synchronous = OFF;
-            PRAGMA cache_size = -2048; BEGIN;
-            CREATE TABLE seen (reference BLOB PRIMARY KEY, content BLOB NOT NULL, line INTEGER NOT NULL) WITHOUT ROWID;
-            CREATE TABLE stopped (reference TEXT PRIMARY KEY, line INTEGER NOT NULL) WITHOUT ROWID;
-            CREATE TABLE answered (reference TEXT PRIMARY KEY, line INTEGER NOT NULL) WITHOUT ROWID;";
-        disk.scratch_database(path, tables).map(Self).map_err(spool_failed)
+        let connection = disk.scratch_database(path, &[TABLES, counterparts::TABLES].concat()).map_err(spool_failed)?;
+        connection.set_prepared_statement_cache_capacity(32);
+        Ok(Self(connection))
     }
 
-    /// Before any line is carried out, notes the references of those that are cancelled, on hold or not due, and of the proposals
-    /// that lines answer. Blocks on the disk.
-    pub(super) fn look_ahead(&self, lines: FileLines<SpoolReader>) -> Result<(), Problem> {
-        let mut stopped = self.0.prepare("INSERT OR IGNORE INTO stopped VALUES (?, ?)").map_err(spool_failed)?;
-        let mut answered = self.0.prepare("INSERT OR IGNORE INTO answered VALUES (?, ?)").map_err(spool_failed)?;
+    /// Counts the lines of each reference, and notes the proposals that lines answer.
+    pub(super) fn count(&self, lines: FileLines<SpoolReader>) -> Result<FileTraits, Problem> {
+        let mut traits = FileTraits::default();
         for line in lines {
             let line = line.map_err(spool_failed)?;
-            let (insert, reference) = match line.order {
-                _ if line.due != LineDue::Now => (&mut stopped, line.reference),
-                Ok(LineOrder::Instruction(it)) if matches!(it.action, "accept" | "reject" | "withdraw") => {
-                    (&mut answered, it.counterparty_reference.or(line.reference))
+            traits.has_messages |= line.message.is_some();
+            traits.has_receipts |= matches!(line.order, Ok(LineOrder::Receipt { .. }));
+            traits.has_stops |= line.due != LineDue::Now;
+            for name in names_of(&line) {
+                if self.execute("INSERT OR IGNORE INTO names VALUES (?, 1)", [&name]).map_err(spool_failed)? == 0 {
+                    traits.has_repeats = true;
+                    self.execute("UPDATE names SET lines = lines + 1 WHERE name = ?", [&name]).map_err(spool_failed)?;
                 }
-                Ok(_) | Err(_) => continue,
-            };
-            if let Some(reference) = reference {
-                let number = i64::try_from(line.number).unwrap_or(i64::MAX);
-                insert.execute(params![reference, number]).map_err(spool_failed)?;
             }
+            if let (LineDue::Now, Ok(LineOrder::Instruction(it))) = (line.due, line.order)
+                && matches!(it.action, "accept" | "reject" | "withdraw")
+                && let Some(reference) = it.counterparty_reference.or(line.reference)
+            {
+                let row = params![plain_text(&reference), integer(line.number)];
+                self.execute("INSERT OR IGNORE INTO answered VALUES (?, ?)", row).map_err(spool_failed)?;
+            }
+        }
+        Ok(traits)
+    }
+
+    /// Whether another line has one of its references.
+    pub(super) fn is_repeated(&self, line: &FileLine) -> rusqlite::Result<bool> {
+        let mut query = self.0.prepare_cached("SELECT 1 FROM names WHERE name = ? AND lines > 1")?;
+        names_of(line).into_iter().try_fold(false, |found, name| Ok(found || query.exists([name])?))
+    }
+
+    /// Notes what a line says.
+    pub(super) fn note(&self, line: &PlannedLine) -> rusqlite::Result<()> {
+        let Some(kind) = line.reference_use() else { return Ok(()) };
+        let content = if kind == ReferenceUse::Settles { content_of(line) } else { [0; 32] };
+        for (name, party) in line.keys() {
+            let row = params![name, bytes_of(party.as_ref()), kind.number(), content, integer(line.number)];
+            self.execute("INSERT OR IGNORE INTO uses VALUES (?, ?, ?, ?, ?)", row)?;
         }
         Ok(())
     }
 
-    /// The first line that accepts, rejects or withdraws a proposal with this reference.
-    pub(super) fn answered(&self, reference: Option<&str>) -> rusqlite::Result<Option<u64>> {
-        let mut query = self.0.prepare_cached("SELECT line FROM answered WHERE reference = ?")?;
-        query.query_row([reference], |row| Ok(row.get::<_, i64>(0)?.unsigned_abs())).optional()
+    pub(super) fn other_lines(&self, line: &PlannedLine) -> rusqlite::Result<OtherLines> {
+        let (mut found, content) = (OtherLines::default(), content_of(line));
+        for (name, party) in line.keys() {
+            let Some(party) = party else { continue };
+            let other = self.about(&name, &party, &content)?;
+            found.stop = found.stop.into_iter().chain(other.stop).max_by_key(|(_, kind)| kind.number());
+            found.different = found.different.or(other.different);
+            found.same = found.same.or(other.same.filter(|first| *first != line.number));
+        }
+        Ok(found)
     }
 
-    pub(super) fn stopped(&self, reference: Option<&str>) -> rusqlite::Result<Option<OtherLine>> {
-        let mut query = self.0.prepare_cached("SELECT line FROM stopped WHERE reference = ?")?;
-        query.query_row([reference], |row| Ok(OtherLine::Stopped(row.get::<_, i64>(0)?.unsigned_abs()))).optional()
-    }
-
-    /// Notes a line's references, unless one of them stands for something else. Blocks on the disk.
-    pub(super) fn note(&self, line: u64, plan: &LinePlan) -> rusqlite::Result<Option<OtherLine>> {
-        let mut legs: Vec<Vec<u8>> = plan.legs.iter().map(canonical_bytes).collect();
-        legs.sort();
-        let content = blake3::hash(&if legs.is_empty() { plan.sentence.clone().into_bytes() } else { legs.concat() });
-        let keys: Vec<NoteId> = plan.references.iter().map(|(party, it)| NoteId::of_reference(party, it)).collect();
-        let mut earlier = None;
-        for key in &keys {
-            let mut query = self.0.prepare_cached("SELECT content = ?, line FROM seen WHERE reference = ?")?;
-            if let Some(row) = query.query([content.as_bytes(), key.as_bytes()])?.next()? {
-                let line = row.get::<_, i64>(1)?.unsigned_abs();
-                if !row.get::<_, bool>(0)? {
-                    return Ok(Some(OtherLine::Different(line)));
+    /// What all lines say about a party's reference, compared with this content.
+    pub(super) fn about(&self, name: &str, party: &Party, content: &[u8; 32]) -> rusqlite::Result<OtherLines> {
+        let mut found = OtherLines::default();
+        let query =
+            "SELECT kind, content = ?3, line FROM uses WHERE name = ?1 AND party = ?2 ORDER BY kind DESC LIMIT 6";
+        for party in [Some(party), None] {
+            let mut statement = self.0.prepare_cached(query)?;
+            let mut rows = statement.query(params![name, bytes_of(party), content])?;
+            while let Some(row) = rows.next()? {
+                let (kind, line) = (ReferenceUse::of(row.get(0)?), row.get::<_, i64>(2)?.unsigned_abs());
+                match kind {
+                    ReferenceUse::Settles if row.get(1)? => found.same = Some(line),
+                    ReferenceUse::Settles | ReferenceUse::IsUnreadable => found.different = Some(line),
+                    _ if found.stop.is_some_and(|(_, other)| other.number() >= kind.number()) => {}
+                    ReferenceUse::Delays | ReferenceUse::Holds | ReferenceUse::Cancels => {
+                        found.stop = Some((line, kind))
+                    }
                 }
-                earlier = Some(OtherLine::Same(line));
             }
         }
-        for key in &keys {
-            let row = params![key.as_bytes(), content.as_bytes(), i64::try_from(line).unwrap_or(i64::MAX)];
-            self.0.prepare_cached("INSERT OR IGNORE INTO seen VALUES (?, ?, ?)")?.execute(row)?;
-        }
-        Ok(earlier)
+        Ok(found)
     }
+
+    /// The first line that accepts, rejects or withdraws a proposal with this reference.
+    pub(super) fn answered(&self, reference: &str) -> rusqlite::Result<Option<u64>> {
+        let mut query = self.0.prepare_cached("SELECT line FROM answered WHERE name = ?")?;
+        query.query_row([plain_text(reference)], |row| Ok(row.get::<_, i64>(0)?.unsigned_abs())).optional()
+    }
+
+    pub(super) fn execute(&self, statement: &str, values: impl Params) -> rusqlite::Result<usize> {
+        self.0.prepare_cached(statement)?.execute(values)
+    }
+}
+
+impl ReferenceUse {
+    const ALL: [Self; 5] = [Self::Settles, Self::IsUnreadable, Self::Delays, Self::Holds, Self::Cancels];
+
+    fn number(self) -> u8 {
+        (0..).zip(Self::ALL).find(|(_, kind)| *kind == self).map_or(0, |(number, _)| number)
+    }
+
+    fn of(number: u8) -> Self {
+        Self::ALL.get(usize::from(number)).copied().unwrap_or(Self::Cancels)
+    }
+}
+
+/// The references that a line may use up, as text.
+pub(super) fn names_of(line: &FileLine) -> Vec<String> {
+    let other = match (&line.message, &line.order) {
+        (Some(message), _) => Some(&message.instruction),
+        (None, Ok(LineOrder::Trade(trade))) => trade.counterparty_reference.as_ref(),
+        (None, _) => None,
+    };
+    let mut names: Vec<String> = line.reference.iter().chain(other).map(|it| plain_text(it).into_owned()).collect();
+    names.dedup();
+    names
+}
+
+/// The same for legs in any order.
+pub(super) fn hash_of(legs: &[Leg], besides: &str) -> [u8; 32] {
+    let mut parts: Vec<Vec<u8>> = legs.iter().map(canonical_bytes).collect();
+    parts.sort();
+    parts.push(besides.into());
+    blake3::hash(&parts.concat()).into()
+}
+
+/// What two lines with one reference have to agree in.
+pub(super) fn content_of(line: &PlannedLine) -> [u8; 32] {
+    match &line.plan {
+        Ok(plan) if plan.legs.is_empty() => hash_of(&[], &plan.sentence),
+        Ok(plan) if line.message.is_some() => {
+            hash_of(&plan.legs, &plain_text(line.reference.as_deref().unwrap_or_default()))
+        }
+        Ok(plan) => hash_of(&plan.legs, ""),
+        Err(_) => [0; 32],
+    }
+}
+
+fn bytes_of(party: Option<&Party>) -> &[u8] {
+    party.map_or(&[], |party| party.as_bytes())
+}
+
+pub(super) fn integer(line: u64) -> i64 {
+    i64::try_from(line).unwrap_or(i64::MAX)
 }

@@ -3,9 +3,10 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use client::strategy::Unsettled;
 use futures::{Stream, StreamExt, stream};
 use proto::Problem;
-use trades::{AnswerWriter, FileReview, LineOutcome, LineStatus, UnreadableFile};
+use trades::{AnswerWriter, FileReview, LineOutcome, LineReason, LineStatus, UnreadableFile};
 
 use super::spool::{SpoolReader, SpooledFile, spool_failed};
 use crate::disk::DeskDisk;
@@ -33,6 +34,8 @@ pub struct LineReport {
     pub has_settled_before: bool,
     /// Why it has failed.
     pub error: Option<EngineError>,
+    /// Why it has not settled, for the codes of ISO 20022.
+    pub reason: Option<LineReason>,
 }
 
 impl LineReport {
@@ -48,7 +51,7 @@ impl LineReport {
             status: self.status,
             detail: self.detail(),
             code: self.error.as_ref().map(EngineError::code),
-            reason: None,
+            reason: self.reason,
             is_unknown: self.error.as_ref().is_some_and(EngineError::is_unknown),
             transaction: self.settlement.as_ref().map(|it| (it.transaction.clone(), it.time.clone())),
         }
@@ -63,6 +66,7 @@ impl LineReport {
             settlement: None,
             has_settled_before: false,
             error: None,
+            reason: None,
         }
     }
 
@@ -75,9 +79,9 @@ impl LineReport {
         self.settlement = Some(settlement);
     }
 
-    pub(super) fn not_due(mut self, remark: &str) -> Self {
+    pub(super) fn stopped(&mut self, reason: LineReason, remark: &str) {
         self.remark(remark);
-        Self { status: LineStatus::NotDue, ..self }
+        (self.status, self.reason) = (LineStatus::NotDue, Some(reason));
     }
 
     /// It keeps a settlement that it has reached, such as the proposal of a trade whose acceptance fails.
@@ -85,7 +89,11 @@ impl LineReport {
         if self.status == LineStatus::Open {
             self.remark("its proposal stays open");
         }
-        Self { status: LineStatus::Failed, error: Some(error), ..self }
+        let lacks = matches!(&error, EngineError::Insufficient(_))
+            || matches!(&error, EngineError::NotSent(why) if matches!(**why, Unsettled::Shortage(_)));
+        let is_taken = matches!(&error, EngineError::ReferenceTaken(_));
+        let reason = lacks.then_some(LineReason::Lacks).or(is_taken.then_some(LineReason::Reference)).or(self.reason);
+        Self { status: LineStatus::Failed, error: Some(error), reason, ..self }
     }
 }
 

@@ -51,6 +51,17 @@ pub(super) const TABLES_2: &str = "
     CREATE TABLE proofs (sequence INTEGER PRIMARY KEY, provers INTEGER NOT NULL, proof BLOB NOT NULL);
     CREATE TABLE proved (one INTEGER PRIMARY KEY, receipts INTEGER NOT NULL, attestations INTEGER NOT NULL);
     INSERT INTO proved VALUES (1, 0, 0);
+    -- proposals that were withdrawn for a hold or a later date, after `count` releases; references are `NoteId`s
+    CREATE TABLE held (reference BLOB, count INTEGER, PRIMARY KEY (reference, count)) WITHOUT ROWID;
+    CREATE TABLE cancelled (reference BLOB PRIMARY KEY) WITHOUT ROWID;
+    -- the message that a settlement was confirmed to, where the ledger does not say it
+    CREATE TABLE claims (
+        party BLOB, giver BLOB, reference TEXT, instruction TEXT NOT NULL, PRIMARY KEY (party, giver, reference)
+    ) WITHOUT ROWID;
+    CREATE INDEX claims_by_instruction ON claims (party, instruction);
+    -- the trade that a delivery free of payment has named: the ledger has only its own reference
+    CREATE TABLE deliveries (party BLOB, reference TEXT, trade TEXT NOT NULL, PRIMARY KEY (party, reference)) WITHOUT ROWID;
+    CREATE INDEX deliveries_by_trade ON deliveries (party, trade);
 ";
 
 /// How far the journal has followed the ledger, and for whom.

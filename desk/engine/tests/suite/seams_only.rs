@@ -78,6 +78,7 @@ pub(crate) async fn settle(
         counterparty_reference: None,
         terms: None,
         earlier_references: Vec::new(),
+        further: desk_engine::FurtherReferences::default(),
     };
     Ok(engine.settler().settle(Arc::new(KeyOwner), 0, instruction).await?.transaction)
 }
@@ -134,6 +135,7 @@ fn nothing_of_a_request_overtakes_an_instruction_without_an_outcome() {
                 counterparty_reference: None,
                 terms: None,
                 earlier_references: Vec::new(),
+                further: desk_engine::FurtherReferences::default(),
             };
             engine.settler().begin(Arc::clone(&request), 0, instruction).await.unwrap()
         };

@@ -1,0 +1,89 @@
+//! Checks an instruction against the elements that the standard has, and their treatments.
+
+use std::collections::BTreeMap;
+
+use super::messages::IsoElement;
+use super::treatments::{self, ElementTreatment};
+use crate::fault::{LineFault, quoted};
+
+const GROUPS: &str = include_str!("shape.txt");
+
+/// The elements of the standard that a file has had so far, by their paths.
+#[derive(Debug, Default)]
+pub(super) struct MetElements(BTreeMap<String, KnownElement>);
+
+/// An element or attribute of the standard, at one place.
+#[derive(Debug, Clone, Copy)]
+struct KnownElement {
+    treatment: ElementTreatment,
+    may_repeat: bool,
+    /// What may stand in it, as its group says.
+    members: &'static str,
+}
+
+impl MetElements {
+    /// Fails at the first element of an instruction that is not understood.
+    pub(super) fn judge(&mut self, elements: &[IsoElement]) -> Result<(), LineFault> {
+        // the groups around the current element, each with the children that it has had
+        let mut open: Vec<(&str, Vec<&str>)> = vec![(members_of("instruction"), Vec::new())];
+        for element in elements {
+            let fault = |why: &str| LineFault::new(&element.path, why);
+            open.truncate(element.depth + 1);
+            let Some((siblings, before)) = open.last_mut() else { continue };
+            let name = element.path.rsplit('/').next().unwrap_or_default();
+            let known = self.meet(&element.path, name, siblings);
+            let known =
+                known.ok_or_else(|| fault("is not in sese.023.001.11, so its meaning is not known: leave it out"))?;
+            match before.iter().find(|other| **other == name || siblings.contains('|')) {
+                Some(other) if *other != name => return Err(fault(&format!("stands beside {other}: give only one"))),
+                Some(_) if !known.may_repeat => return Err(fault("is given twice")),
+                Some(_) => {}
+                None => before.push(name),
+            }
+            known.check(element).map_err(|why| fault(&why))?;
+            open.push((known.members, Vec::new()));
+        }
+        Ok(())
+    }
+
+    fn meet(&mut self, path: &str, name: &str, siblings: &'static str) -> Option<KnownElement> {
+        if let Some(known) = self.0.get(path) {
+            return Some(*known);
+        }
+        let mut members = siblings.split_whitespace().map(|member| member.split_once(':').unwrap_or((member, "")));
+        let (written, group) = members.find(|(written, _)| written.trim_end_matches('*') == name && name != "|")?;
+        let known = KnownElement {
+            treatment: treatments::of(path),
+            may_repeat: written.ends_with('*'),
+            members: members_of(group),
+        };
+        self.0.insert(path.to_owned(), known);
+        Some(known)
+    }
+}
+
+impl KnownElement {
+    fn has_text(&self) -> bool {
+        self.members.is_empty() || self.members.starts_with('@')
+    }
+
+    fn check(&self, element: &IsoElement) -> Result<(), String> {
+        if element.is_foreign {
+            return Err("is in another namespace than its message".to_owned());
+        }
+        match self.treatment {
+            _ if !self.has_text() && element.text.is_empty() => Ok(()),
+            _ if !self.has_text() => Err(format!("has the text {}, where elements belong", quoted(&element.text))),
+            ElementTreatment::Refused(why) => Err(why.to_owned()),
+            ElementTreatment::HarmlessIf(values, why) if !values.split_whitespace().any(|it| it == element.text) => {
+                Err(format!("{} {why}", quoted(&element.text)))
+            }
+            ElementTreatment::Read(_) | ElementTreatment::Harmless(_) | ElementTreatment::HarmlessIf(..) => Ok(()),
+        }
+    }
+}
+
+fn members_of(group: &str) -> &'static str {
+    let mut groups = GROUPS.lines().filter_map(|line| line.split_once(" = "));
+    groups.find(|(name, _)| *name == group).map_or("", |(_, members)| members)
+}

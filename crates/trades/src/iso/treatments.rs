@@ -1,0 +1,165 @@
+//! What is done with each element of a settlement instruction, and why.
+
+use ElementTreatment::{Harmless, HarmlessIf, Read, Refused};
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum ElementTreatment {
+    /// It is read as this.
+    Read(&'static str),
+    /// It cannot change what moves, between whom, or when, for this reason.
+    Harmless(&'static str),
+    /// These values ask for nothing else than is done anyway. Any other refuses the message, for this reason.
+    HarmlessIf(&'static str, &'static str),
+    /// It refuses the message, for this reason.
+    Refused(&'static str),
+}
+
+const NO: &str = "false 0";
+const LINKED: &str = "links the instruction to another, and each settles by itself: remove the link, or make it INFO";
+const EXCHANGE: &str =
+    "asks for an exchange of currencies, which is not made: state only the amount that is to be paid";
+const PHYSICAL: &str = "is about physical certificates, which this ledger does not move";
+const FINANCING: &str = "belongs to a repo or a loan, whose closing leg would not be settled: send each leg as a trade";
+const SUB_BALANCE: &str = "names a part of a balance, and this ledger has only what is free";
+const PROPRIETARY: &str = "is a proprietary code, whose meaning is not known: use one of the standard, or leave it out";
+
+/// Paths, in which `*` stands for the start of a name, or all of it. The first that is an element's path, or that of an element around it, decides.
+const TREATMENTS: &[(&str, ElementTreatment)] = &[
+    ("TxId", Read("reference of the instruction")),
+    ("SttlmTpAndAddtlParams/CmonId", Read("reference of the trade")),
+    ("SttlmTpAndAddtlParams/SctiesMvmntTp", Read("direction")),
+    ("SttlmTpAndAddtlParams/Pmt", Read("against payment or free")),
+    (
+        "SttlmTpAndAddtlParams/RcncltnInd",
+        HarmlessIf(NO, "says that the instruction is only for reconciliation, so it is not carried out"),
+    ),
+    (
+        "SttlmTpAndAddtlParams TradDtls/TradId TradDtls/CollTxId *SttlmPties/*/PrcgId",
+        Harmless("a reference in another system"),
+    ),
+    // links
+    ("NbCounts/TtlNb/TtlOfLkdInstrs", Read("number of linked instructions")),
+    (
+        "Lnkgs/PrcgPos/Cd",
+        HarmlessIf("INFO", "asks for linked settlement, and each instruction settles by itself"),
+    ),
+    ("Lnkgs/PrcgPos Lnkgs/LkdQty", Refused(LINKED)),
+    ("NbCounts Lnkgs", Harmless("a link for information")),
+    // the trade
+    ("TradDtls/SttlmDt/Dt", Read("settlement date")),
+    ("TradDtls/SttlmDt/DtCd", Refused("is no date, and it is not known when it has come: give the date")),
+    ("TradDtls/LateDlvryDt", Refused("is a second date of delivery: give only the settlement date")),
+    ("TradDtls/CcyToBuyOrSell TradDtls/FxAddtlDtls SttlmAmt/FXDtls", Refused(EXCHANGE)),
+    (
+        "TradDtls/DealPric TradDtls/NbOfDaysAcrd TradDtls/TpOfPric",
+        Harmless("the settlement amount is what is paid"),
+    ),
+    ("TradDtls/MtchgSts TradDtls/AffirmSts", Harmless("each side has to instruct in any case")),
+    ("TradDtls/SttlmInstrPrcgAddtlDtls", Harmless("a remark")),
+    ("TradDtls", Harmless("says how the trade came about")),
+    // the security
+    ("FinInstrmId/ISIN FinInstrmId/OthrId/Id", Read("security")),
+    ("FinInstrmId/OthrId/Sfx", Refused("may make it another security: write the whole symbol in Id")),
+    ("FinInstrmId FinInstrmAttrbts", Harmless("describes the security")),
+    ("QtyAndAcctDtls/SttlmQty/Qty/AmtsdVal QtyAndAcctDtls/SttlmQty/OrgnlAndCurFace", {
+        Refused("is an amortised value, and it is not known what the asset counts: give Unit or FaceAmt")
+    }),
+    ("QtyAndAcctDtls/SttlmQty", Read("quantity")),
+    ("QtyAndAcctDtls/DnmtnChc QtyAndAcctDtls/QtyBrkdwn", Harmless("all units of an asset are alike")),
+    // parties and accounts
+    (
+        "QtyAndAcctDtls/AcctOwnr/Id/AnyBIC QtyAndAcctDtls/AcctOwnr/Id/PrtryId/Id QtyAndAcctDtls/AcctOwnr/LEI \
+         *SttlmPties/Pty1/Id/AnyBIC *SttlmPties/Pty1/Id/PrtryId/Id *SttlmPties/Pty1/Id/NmAndAdr/Nm *SttlmPties/Pty1/LEI",
+        Read("party"),
+    ),
+    (
+        "QtyAndAcctDtls/SfkpgAcct/Id QtyAndAcctDtls/BlckChainAdrOrWllt/Id QtyAndAcctDtls/CshAcct \
+         *SttlmPties/Pty1/SfkpgAcct/Id *SttlmPties/Pty1/BlckChainAdrOrWllt/Id CshPties/Dbtr/CshAcct CshPties/Cdtr/CshAcct",
+        Read("account of a party"),
+    ),
+    (
+        "CshPties/Dbtr/Id/AnyBIC CshPties/Dbtr/Id/PrtryId/Id CshPties/Dbtr/Id/NmAndAdr/Nm CshPties/Dbtr/LEI \
+         CshPties/Cdtr/Id/AnyBIC CshPties/Cdtr/Id/PrtryId/Id CshPties/Cdtr/Id/NmAndAdr/Nm CshPties/Cdtr/LEI",
+        Read("party that pays or is paid"),
+    ),
+    ("QtyAndAcctDtls/SfkpgPlc *SttlmPties/Dpstry", Harmless("the ledger keeps the securities")),
+    (
+        "QtyAndAcctDtls *SttlmPties/Pty1 CshPties/Dbtr CshPties/Cdtr",
+        Harmless("describes a party or its account"),
+    ),
+    ("*SttlmPties", Harmless("a client of the first party, which books it on")),
+    ("CshPties", Harmless("cash moves on the ledger, without agents")),
+    ("OthrBizPties", Harmless("neither delivers nor receives")),
+    (
+        "StgSttlmInstrDtls",
+        Refused("takes the parties from standing instructions, which are not kept: name the parties"),
+    ),
+    // how it settles
+    ("SttlmParams/HldInd/Ind", Read("hold")),
+    ("SttlmParams/HldInd/Rsn", Harmless("every reason holds alike")),
+    ("SttlmParams/Prty", Harmless("whatever can settle does so at once")),
+    ("SttlmParams/RpTp", Refused(FINANCING)),
+    ("SttlmParams/RtrLeg", HarmlessIf(NO, FINANCING)),
+    ("SttlmParams/*/Prtry", Refused(PROPRIETARY)),
+    (
+        "SttlmParams/SctiesTxTp",
+        HarmlessIf(
+            "TRAD BYIY CLAI CNCB COLI COLO CONV CORP ETFT FCTA INSP ISSU NETT NSYN OWNE OWNI PLAC PORT REAL REDI REDM RELE \
+             RODE SUBS SWIF SWIT SYND",
+            "is more or less than one delivery, such as a repo, a loan or a pair-off: send each delivery as TRAD",
+        ),
+    ),
+    (
+        "SttlmParams/SttlmTxCond",
+        HarmlessIf(
+            "ADEA ASGN BUTC CLEN DIRT DLWM DRAW EXER EXPI FRCL KNOC NOMC PENS RESI RHYP SHOR TRAN UNEX",
+            "is a condition that this ledger cannot keep",
+        ),
+    ),
+    ("SttlmParams/PrtlSttlmInd", HarmlessIf("NPAR PART PARC PARQ", "is no code of partial settlement")),
+    (
+        "SttlmParams/BlckTrad",
+        HarmlessIf("BLCH", "is a block whose parts settle in its place: send the parts"),
+    ),
+    ("SttlmParams/FxStgInstr", HarmlessIf(NO, EXCHANGE)),
+    (
+        "SttlmParams/LglRstrctns",
+        HarmlessIf("NRST", "restricts who may hold the security, which is not checked"),
+    ),
+    ("SttlmParams/SttlmSysMtd", HarmlessIf("NSET", "asks for another settlement system")),
+    ("SttlmParams/LttrOfGrnt", HarmlessIf(NO, PHYSICAL)),
+    (
+        "SttlmParams/DlvrgSctiesSubBalTp/Id SttlmParams/RcvgSctiesSubBalTp/Id SttlmParams/CshSubBalTp/Id",
+        HarmlessIf("AWAS", SUB_BALANCE),
+    ),
+    (
+        "SttlmParams/DlvrgSctiesSubBalTp SttlmParams/RcvgSctiesSubBalTp SttlmParams/CshSubBalTp",
+        Harmless("says whose code it is"),
+    ),
+    (
+        "SttlmParams/CCPElgblty SttlmParams/NetgElgblty SttlmParams/ElgblForColl SttlmParams/AutomtcBrrwg \
+         SttlmParams/ModCxlAllwd",
+        Harmless("permits something, and demands nothing"),
+    ),
+    ("SttlmParams/CshClrSys SttlmParams/SctiesRTGS", Harmless("both legs settle gross, and together")),
+    ("SttlmParams", Harmless("is for registers, taxes or reports")),
+    // cash
+    ("SttlmAmt/Amt", Read("amount")),
+    ("SttlmAmt/CdtDbtInd", Read("direction of the cash")),
+    ("SttlmAmt/ValDt", Read("settlement date")),
+    ("SttlmAmt OthrAmts", Harmless("says how the settlement amount came about")),
+    ("AddtlPhysOrRegnDtls", Refused(PHYSICAL)),
+    ("SplmtryData", Refused("is an extension, whose meaning is not known: leave it out")),
+];
+
+/// The treatment of the element at a path.
+pub(super) fn of(path: &str) -> ElementTreatment {
+    let is_around = |pattern: &str| {
+        let mut names = path.split('/');
+        let fits =
+            |wanted: &str, name: &str| wanted.strip_prefix('*').map_or(wanted == name, |end| name.ends_with(end));
+        pattern.split('/').all(|wanted| names.next().is_some_and(|name| fits(wanted, name)))
+    };
+    let found = TREATMENTS.iter().find(|(patterns, _)| patterns.split_whitespace().any(is_around));
+    found.map_or(Refused("is not understood"), |(_, treatment)| *treatment)
+}

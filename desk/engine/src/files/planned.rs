@@ -1,0 +1,152 @@
+//! A line with its plan, the names under which it acts, and what the rest of its file says about it.
+
+use client::plain_text;
+use ledger::{LogTime, Party};
+use proto::{Problem, ProblemKind};
+use trades::{FileLine, FurtherName, LineDue, LineOrder, MessageKeys, NamedThing};
+
+use super::counterparts::Counterpart;
+use super::lines::FileSession;
+use super::plan::{LinePlan, LineWork};
+use super::repeats::{OtherLines, ReferenceUse};
+use super::standing::LineName;
+use crate::error::EngineError;
+use crate::references::forms;
+
+#[derive(Debug)]
+pub(super) struct PlannedLine {
+    pub(super) number: u64,
+    pub(super) reference: Option<String>,
+    /// An instant that has come is `Now`.
+    pub(super) due: LineDue,
+    pub(super) plan: Result<LinePlan, EngineError>,
+    pub(super) message: Option<MessageKeys>,
+    /// One for each party that it acts for.
+    pub(super) names: Vec<LineName>,
+    pub(super) others: OtherLines,
+    pub(super) counterpart: Option<Counterpart>,
+    /// The line that accepts, rejects or withdraws what this one proposes.
+    pub(super) answered_by: Option<u64>,
+    /// Whether an earlier file has cancelled any reference at this desk.
+    pub(super) may_be_cancelled: bool,
+}
+
+impl PlannedLine {
+    /// `None` for a line of somebody else, which is no contradiction.
+    pub(super) fn reference_use(&self) -> Option<ReferenceUse> {
+        Some(match self.due {
+            LineDue::Cancelled => ReferenceUse::Cancels,
+            LineDue::Held => ReferenceUse::Holds,
+            LineDue::On(_) | LineDue::At(_) => ReferenceUse::Delays,
+            LineDue::Now if self.is_of_somebody_else() => return None,
+            LineDue::Now if self.plan.is_err() => ReferenceUse::IsUnreadable,
+            LineDue::Now => ReferenceUse::Settles,
+        })
+    }
+
+    pub(super) fn is_of_somebody_else(&self) -> bool {
+        self.plan
+            .as_ref()
+            .is_err_and(|error| matches!(error, EngineError::NoKey(_)) || error.code() == ProblemKind::Forbidden.code())
+    }
+
+    /// The reference that a cancellation would name.
+    pub(super) fn own_reference(&self) -> Option<&str> {
+        self.message.as_ref().map(|message| message.instruction.as_str()).or(self.reference.as_deref())
+    }
+
+    /// The references that it says something about, each with its party if that is known.
+    pub(super) fn keys(&self) -> Vec<(String, Option<Party>)> {
+        let plain = |text: &str| plain_text(text).into_owned();
+        match &self.plan {
+            Err(_) | Ok(LinePlan { work: LineWork::Cancel(None), .. }) => {
+                self.own_reference().map(|text| (plain(text), None)).into_iter().collect()
+            }
+            Ok(_) => self.names.iter().map(|name| (plain(name.own().as_str()), Some(name.party))).collect(),
+        }
+    }
+}
+
+impl FileSession {
+    pub(super) async fn planned(&self, line: FileLine) -> PlannedLine {
+        let FileLine { number, reference, earlier_references, due, order, mut message } = line;
+        let has_come = matches!(due, LineDue::At(instant) if LogTime::from_unix_millis(instant) <= self.began);
+        let planned = async {
+            let order: LineOrder = order.map_err(|fault| Problem::bad_request(fault.field, fault.reason))?;
+            let plan =
+                self.runner.planner.plan(&*self.caller, reference.as_deref(), &earlier_references, order).await?;
+            let names = match &message {
+                Some(message) => Box::pin(self.names_of_message(&plan, message)).await?,
+                None => plan.references.iter().map(|(party, it)| LineName::of_row(*party, it.clone())).collect(),
+            };
+            Ok((plan, names))
+        };
+        let (plan, names) =
+            planned.await.map_or_else(|error| (Err(error), Vec::new()), |(plan, names)| (Ok(plan), names));
+        message.iter_mut().for_each(|message| message.further_names = Vec::new());
+        PlannedLine {
+            number,
+            reference,
+            due: if has_come { LineDue::Now } else { due },
+            plan,
+            message,
+            names,
+            others: OtherLines::default(),
+            counterpart: None,
+            answered_by: None,
+            may_be_cancelled: false,
+        }
+    }
+
+    /// A message speaks for one party.
+    async fn names_of_message(&self, plan: &LinePlan, message: &MessageKeys) -> Result<Vec<LineName>, EngineError> {
+        let (party, trade) = match (&plan.work, plan.references.first()) {
+            (LineWork::Cancel(Some(party)), _) => {
+                return Ok(vec![self.named(*party, &message.instruction, true).await?]);
+            }
+            (LineWork::Await(leg, reference), _) => (leg.receiver, reference.clone()),
+            (_, Some((party, reference))) => (*party, reference.clone()),
+            (_, None) => return Ok(Vec::new()),
+        };
+        self.runner.planner.check_acts_for(&*self.caller, &party)?;
+        message.further_names.iter().try_for_each(|name| self.expect_agreement(plan, party, name))?;
+        let instruction = self.runner.planner.references().own(party, &forms("TxId", &message.instruction)?).await?;
+        Ok(vec![LineName {
+            party,
+            trade,
+            instruction: Some(instruction),
+            has_common_id: message.has_common_id,
+        }])
+    }
+
+    /// What a party has sent under a reference, of which nothing else is known.
+    pub(super) async fn named(&self, party: Party, text: &str, is_message: bool) -> Result<LineName, EngineError> {
+        let reference = self.runner.planner.references().known(party, &forms("reference", text)?).await?;
+        Ok(LineName { instruction: is_message.then(|| reference.clone()), ..LineName::of_row(party, reference) })
+    }
+
+    fn expect_agreement(&self, plan: &LinePlan, party: Party, further: &FurtherName) -> Result<(), Problem> {
+        let book = self.runner.matcher.names().book();
+        let refusal = |why: String| Err(Problem::bad_request(&further.field, format!("{:?} {why}", further.name)));
+        if further.thing == NamedThing::Security {
+            let is_other = book.asset(&further.name).is_ok_and(|named| plan.legs.iter().all(|leg| leg.asset != named));
+            return if is_other {
+                refusal("is another security than the message's: name only one".into())
+            } else {
+                Ok(())
+            };
+        }
+        let mut parties = plan.legs.iter().flat_map(|leg| [leg.payer, leg.receiver]);
+        let Some(wanted) = parties.find(|it| (*it == party) == (further.thing == NamedThing::Party)) else {
+            return Ok(());
+        };
+        let wanted_name = book.party_text(&wanted);
+        match book.party(&further.name) {
+            Ok(named) if named != wanted => refusal(format!("is another party than {wanted_name}: name only one")),
+            Err(_unknown) if further.must_be_known => {
+                refusal(format!("is not known as {wanted_name}: add this name to the address book, or leave it out"))
+            }
+            Ok(_) | Err(_) => Ok(()),
+        }
+    }
+}

@@ -1,0 +1,134 @@
+//! What lines of files have said, and the ledger has no place for: holds, cancellations, and whose a settlement is.
+
+use ledger::{NoteId, Party, SettlementReference};
+use proto::Problem;
+use rusqlite::types::Value;
+use rusqlite::{params, params_from_iter};
+
+use super::Journal;
+
+/// Results of one query at most.
+const REFERENCES_MAX: usize = 100;
+
+impl Journal {
+    /// Notes that a proposal may be made again, as long as the party has given it no more references than these.
+    pub(crate) async fn set_held(&self, proposal: NoteId, references: u32) -> Result<(), Problem> {
+        self.run(move |tables| {
+            let mut insert = tables.connection.prepare_cached("INSERT OR IGNORE INTO held VALUES (?, ?)")?;
+            insert.execute(params![proposal.as_bytes(), references]).map(drop)
+        })
+        .await
+    }
+
+    pub(crate) async fn is_held(&self, proposal: NoteId, references: u32) -> Result<bool, Problem> {
+        self.run(move |tables| {
+            let query = "SELECT 1 FROM held WHERE reference = ? AND count = ?";
+            tables.connection.prepare_cached(query)?.exists(params![proposal.as_bytes(), references])
+        })
+        .await
+    }
+
+    pub(crate) async fn set_cancelled(&self, reference: NoteId) -> Result<(), Problem> {
+        self.run(move |tables| {
+            let mut insert = tables.connection.prepare_cached("INSERT OR IGNORE INTO cancelled VALUES (?)")?;
+            insert.execute([reference.as_bytes()]).map(drop)
+        })
+        .await
+    }
+
+    pub(crate) async fn is_cancelled(&self, reference: NoteId) -> Result<bool, Problem> {
+        self.run(move |tables| {
+            let query = "SELECT 1 FROM cancelled WHERE reference = ?";
+            tables.connection.prepare_cached(query)?.exists([reference.as_bytes()])
+        })
+        .await
+    }
+
+    pub(crate) async fn has_cancelled(&self) -> Result<bool, Problem> {
+        self.run(|tables| tables.connection.prepare_cached("SELECT 1 FROM cancelled")?.exists([])).await
+    }
+
+    /// The party's instruction that the settlement of a giver's reference was confirmed to. If there is none, it becomes `new`.
+    pub(crate) async fn claim(
+        &self,
+        [party, giver]: [Party; 2],
+        reference: &SettlementReference,
+        new: Option<&SettlementReference>,
+    ) -> Result<Option<SettlementReference>, Problem> {
+        if let Some(new) = new.cloned() {
+            let reference = reference.clone();
+            self.run(move |tables| {
+                let mut insert =
+                    tables.connection.prepare_cached("INSERT OR IGNORE INTO claims VALUES (?, ?, ?, ?)")?;
+                insert.execute(params![party.as_bytes(), giver.as_bytes(), reference.as_str(), new.as_str()])
+            })
+            .await?;
+        }
+        let query = "SELECT instruction FROM claims WHERE party = ?1 AND reference = ?2 AND giver = ?3";
+        Ok(self.references(query, vec![party, giver], reference).await?.pop())
+    }
+
+    /// The giver's references that were confirmed to an instruction of the party.
+    pub(crate) async fn claimed_by(
+        &self,
+        [party, giver]: [Party; 2],
+        instruction: &SettlementReference,
+    ) -> Result<Vec<SettlementReference>, Problem> {
+        let query = "SELECT reference FROM claims INDEXED BY claims_by_instruction WHERE party = ?1 AND instruction = ?2 AND giver = ?3";
+        self.references(query, vec![party, giver], instruction).await
+    }
+
+    pub(crate) async fn set_trade(
+        &self,
+        party: Party,
+        delivery: SettlementReference,
+        trade: SettlementReference,
+    ) -> Result<(), Problem> {
+        self.run(move |tables| {
+            let mut insert = tables.connection.prepare_cached("INSERT OR REPLACE INTO deliveries VALUES (?, ?, ?)")?;
+            insert.execute(params![party.as_bytes(), delivery.as_str(), trade.as_str()]).map(drop)
+        })
+        .await
+    }
+
+    /// The trade that a delivery has named, if it was sent to this desk.
+    pub(crate) async fn trade_of(
+        &self,
+        party: Party,
+        delivery: &SettlementReference,
+    ) -> Result<Option<SettlementReference>, Problem> {
+        let query = "SELECT trade FROM deliveries WHERE party = ?1 AND reference = ?2";
+        Ok(self.references(query, vec![party], delivery).await?.pop())
+    }
+
+    pub(crate) async fn deliveries_of(
+        &self,
+        party: Party,
+        trade: &SettlementReference,
+    ) -> Result<Vec<SettlementReference>, Problem> {
+        self.references(
+            "SELECT reference FROM deliveries INDEXED BY deliveries_by_trade WHERE party = ?1 AND trade = ?2",
+            vec![party],
+            trade,
+        )
+        .await
+    }
+
+    /// The first results of a query that takes a party, a reference, and perhaps another party.
+    async fn references(
+        &self,
+        query: &'static str,
+        parties: Vec<Party>,
+        reference: &SettlementReference,
+    ) -> Result<Vec<SettlementReference>, Problem> {
+        let mut values: Vec<Value> = parties.iter().map(|party| party.as_bytes().to_vec().into()).collect();
+        values.insert(1, reference.to_string().into());
+        let found: Vec<String> = self
+            .run(move |tables| {
+                let mut statement = tables.connection.prepare_cached(query)?;
+                statement.query_map(params_from_iter(values), |row| row.get(0))?.take(REFERENCES_MAX).collect()
+            })
+            .await?;
+        Ok(found.iter().filter_map(|text| text.parse().ok()).collect())
+    }
+}

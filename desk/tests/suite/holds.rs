@@ -1,0 +1,141 @@
+//! Holds, later dates and cancellations of rows, and files that contradict themselves.
+
+use serde_json::json;
+
+use crate::files::{blotter, firm, reports, results, with_two_desks};
+use crate::fixture::{TestDesk, with_desk};
+
+/// Alice buys a bond in each trade, with this status and date.
+fn bought(references: impl IntoIterator<Item = usize>, status: &str, date: &str) -> String {
+    let row = |number| format!("T-{number},buy,bob,1,BOND,10.00,USD,{status},{date}\n");
+    let rows: String = references.into_iter().map(row).collect();
+    format!("ref,side,counterparty,qty,symbol,price,ccy,status,settlement date\n{rows}")
+}
+
+fn confirmed(number: usize) -> String {
+    bought([number], "confirmed", "2025-11-17")
+}
+
+#[test]
+fn a_hold_or_a_later_date_withdraws_the_proposal_until_the_line_comes_again() {
+    with_two_desks(async |alice, bob, _| {
+        for (number, stop) in [(1, bought([1], "on hold", "2025-11-17")), (2, bought([2], "confirmed", "2999-01-01"))] {
+            let (path, before) = (format!("settlements/T-{number}"), alice.free("alice").await);
+            for _ in 0..2 {
+                assert_eq!(results(&alice, "", &confirmed(number)).await, ["open"]);
+                assert!(reports(&alice, "dry_run", &stop).await[0].to_string().contains("would be withdrawn"));
+                assert_eq!(alice.get(&path).await["status"], "open");
+                assert_eq!(results(&alice, "", &stop).await, ["not due"]);
+                assert_eq!(results(&alice, "", &stop).await, ["not due"]);
+                assert_eq!(
+                    (&alice.get(&path).await["status"], &alice.free("alice").await),
+                    (&json!("withdrawn"), &before)
+                );
+            }
+            assert_eq!(results(&alice, "", &confirmed(number)).await, ["open"]);
+            // the terms are the first ones, which the counterparty computes from its own books
+            let accept = json!({
+                "action": "accept", "reference": format!("T-{number}"), "party": "bob", "counterparty": "alice",
+                "deliver": "1 BOND", "receive": "10.00 USD",
+            });
+            bob.settle(accept).await;
+            assert_eq!(results(&alice, "", &confirmed(number)).await, ["settled"]);
+            assert_eq!(results(&alice, "", &stop).await, ["settled"]);
+        }
+        assert_eq!(alice.free("alice").await, ["2 BOND", "980.00 USD"]);
+    });
+}
+
+#[test]
+fn a_released_trade_accepts_what_the_counterparty_has_proposed_meanwhile() {
+    with_two_desks(async |alice, bob, _| {
+        assert_eq!(results(&alice, "", &confirmed(1)).await, ["open"]);
+        assert_eq!(results(&alice, "", &bought([1], "on hold", "")).await, ["not due"]);
+        assert_eq!(results(&bob, "", &blotter("sell", "alice", [1])).await, ["open"]);
+        for file in [confirmed(1), confirmed(1), bought([1], "on hold", "")] {
+            assert_eq!(results(&alice, "", &file).await, ["settled"]);
+        }
+        assert_eq!(alice.free("alice").await, ["1 BOND", "990.00 USD"]);
+    });
+}
+
+#[test]
+fn a_hold_at_the_moment_of_the_acceptance_says_which_was_first() {
+    with_two_desks(async |alice, bob, _| {
+        assert_eq!(results(&alice, "", &bought(0..40, "", "")).await, ["open"; 40]);
+        let (held, sold) = (bought(0..40, "on hold", ""), blotter("sell", "alice", (0..40).rev()));
+        let (of_alice, of_bob) = tokio::join!(results(&alice, "", &held), results(&bob, "", &sold));
+        for pair in of_alice.iter().zip(of_bob.iter().rev()) {
+            assert!(matches!((&**pair.0, &**pair.1), ("settled", "settled") | ("not due", "open")), "{pair:?}");
+        }
+        assert_eq!(results(&alice, "", &bought(0..40, "", "")).await, ["settled"; 40]);
+        assert_eq!(alice.free("alice").await, ["40 BOND", "600.00 USD"]);
+    });
+}
+
+#[test]
+fn any_desk_of_the_firm_holds_and_only_that_one_releases() {
+    with_desk(async |both, ledger, folder| {
+        let alice = firm(ledger, folder, "alice").await;
+        assert_eq!(results(&alice, "", &confirmed(1)).await, ["open"]);
+        assert_eq!(results(&both, "party=alice", &bought([1], "on hold", "")).await, ["not due"]);
+        assert_eq!(alice.free("alice").await, ["1000.00 USD"]);
+        let refused = &reports(&alice, "", &confirmed(1)).await[0]["problem"];
+        assert!(refused["code"] == 422 && refused["detail"].to_string().contains("hold it here first"), "{refused}");
+        assert_eq!(results(&alice, "", &bought([1], "on hold", "")).await, ["not due"]);
+        assert_eq!(results(&alice, "", &confirmed(1)).await, ["open"]);
+        // a withdrawal by hand is no hold
+        alice.settle(json!({ "action": "withdraw", "party": "alice", "reference": "T-1" })).await;
+        assert_eq!(results(&alice, "", &confirmed(1)).await, ["422"]);
+    });
+}
+
+#[test]
+fn a_cancelled_trade_does_not_come_back() {
+    with_two_desks(async |alice, bob, _| {
+        assert_eq!(results(&alice, "", &confirmed(1)).await, ["open"]);
+        let cancelled = bought([1, 2], "cancelled", "");
+        assert_eq!(results(&alice, "", &cancelled).await, ["not due", "307"]);
+        assert_eq!(results(&bob, "", &blotter("sell", "alice", [1, 2])).await, ["open"; 2]);
+        assert_eq!(results(&alice, "", &bought([1, 2], "", "")).await, ["422"; 2]);
+        assert_eq!(results(&alice, "", &cancelled).await, ["not due", "307"]);
+        assert_eq!(results(&alice, "", &confirmed(3)).await, ["open"]);
+        assert_eq!(results(&alice, "", &bought([3], "cancelled", "").replace("10.00", "")).await, ["not due"]);
+        assert_eq!(alice.free("alice").await, ["1000.00 USD"]);
+    });
+}
+
+async fn payments(desk: &TestDesk, rows: &str) -> Vec<String> {
+    results(desk, "party=alice", &format!("reference,payee,amount,status,settlement date\n{rows}")).await
+}
+
+#[test]
+fn a_payment_that_has_settled_is_never_called_not_due() {
+    with_desk(async |desk, _, _| {
+        assert_eq!(payments(&desk, "P-1,bob,1.00 USD,,").await, ["settled"]);
+        assert_eq!(payments(&desk, "P-1,bob,1.00 USD,,2999-01-01").await, ["settled"]);
+        assert_eq!(payments(&desk, "P-1,bob,2.00 USD,on hold,").await, ["419"]);
+        assert_eq!(payments(&desk, "P-1,bob,1.00 USD,,\nP-1,bob,1.00 USD,cancelled,").await, ["settled", "419"]);
+        assert_eq!(desk.free("alice").await, ["999.00 USD"]);
+    });
+}
+
+#[test]
+fn a_contradiction_counts_wherever_it_stands() {
+    with_desk(async |desk, _, _| {
+        let between: String = (0..5_000).map(|number| format!("L-{number},bob,1.00 USD,,2999-01-01\n")).collect();
+        let first = "P-1,bob,1.00 USD,,\nP-2,bob,1.00 USD,,\nP-3,bob,1.00 USD,,\nP-4,bob,1.00 USD,,\n";
+        let last = "P-1\u{200b},bob,2.00 USD,,\nP-2,nobody,1.00 USD,,\nP-3,bob,1.00 USD,,2999-01-01\n";
+        let found = payments(&desk, &format!("{first}{between}{last}")).await;
+        assert_eq!(found[..4], ["419", "419", "not due", "settled"]);
+        assert_eq!(desk.free("alice").await, ["999.00 USD"]);
+    });
+}
+
+#[test]
+fn a_hold_leaves_the_same_reference_of_another_party_alone() {
+    with_desk(async |desk, _, _| {
+        let file = "reference,payer,payee,amount,status\nP-1,alice,bob,1.00 USD,on hold\nP-1,bob,alice,1 BOND,\n";
+        assert_eq!(results(&desk, "", file).await, ["not due", "settled"]);
+    });
+}

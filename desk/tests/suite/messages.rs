@@ -1,0 +1,309 @@
+//! Messages of ISO 20022: as many deliveries as confirmations, each instruction once, and a code for what stands in the way.
+
+use std::path::Path;
+
+use client::testkit::LocalLedger;
+use serde_json::json;
+
+use crate::files::{firm, reports, results, text};
+use crate::fixture::{TestDesk, with_desk};
+
+const SELLER: &str = include_str!("../cases/hold-1-seller.xml");
+const BUYER: &str = include_str!("../cases/hold-3-buyer.xml");
+const CANCELLED: &str = include_str!("../cases/cancel-ignored.xml");
+const ISIN: &str = "DE0001102580";
+
+/// Runs a test in which Bob and firma have 100 of the security each, and Alice and firmb 5000.00 EUR.
+fn with_market(test: impl AsyncFnOnce(TestDesk, &LocalLedger, &Path)) {
+    with_desk(async |desk, ledger, folder| {
+        let mut addresses = String::new();
+        for name in ["firma", "firmb"] {
+            desk.post_ok("parties", json!({ "name": name })).await;
+        }
+        for (symbol, decimals, amount, holders) in
+            [(ISIN, 0, "100", ["bob", "firma"]), ("EUR", 2, "5000.00", ["alice", "firmb"])]
+        {
+            desk.post_ok("assets", json!({ "issuer": "bob", "symbol": symbol, "name": symbol, "decimals": decimals }))
+                .await;
+            for to in holders {
+                let (reference, deliver) = (format!("for {to}"), format!("{amount} {symbol}"));
+                desk.settle(json!({ "action": "issue", "reference": reference, "party": "bob", "counterparty": to, "deliver": deliver })).await;
+            }
+        }
+        for party in desk.get("parties").await.as_array().unwrap() {
+            addresses += &format!("{} = {}\n", party["name"], party["address"]);
+        }
+        let book = format!(
+            "[parties]\n{addresses}[assets]\nUSD = \"alice\"\nBOND = \"bob\"\nEUR = \"bob\"\n{ISIN} = \"bob\"\n"
+        );
+        std::fs::write(folder.join("address-book.toml"), book).unwrap();
+        test(desk, ledger, folder).await;
+    });
+}
+
+/// The files' day is before that of every test ledger.
+fn dated(file: &str) -> String {
+    file.replace("2026-12-23", "2025-11-17")
+}
+
+/// For each message `settled`, or the codes of its status.
+async fn codes(desk: &TestDesk, file: &str) -> Vec<String> {
+    let answer = text(desk, "party=alice", &[], &dated(file)).await;
+    let codes = |message: &str| match message.contains("<SctiesSttlmTxConf>") {
+        true => "settled".to_owned(),
+        false => message.split("<Cd><Cd>").skip(1).map(|rest| &rest[..4]).collect::<Vec<_>>().join(" "),
+    };
+    answer.split("<Document ").skip(1).map(codes).collect()
+}
+
+async fn securities(desk: &TestDesk, party: &str) -> u32 {
+    let free = desk.free(party).await;
+    free.iter().find_map(|amount| amount.strip_suffix(ISIN)).map_or(0, |number| number.trim().parse().unwrap())
+}
+
+fn free_of_payment(message: &str) -> String {
+    let lines = message.lines().filter(|line| !line.starts_with("<SttlmAmt>"));
+    lines.collect::<String>().replace("APMT", "FREE")
+}
+
+fn cancellation(instruction: &str, party: &str) -> String {
+    let owner =
+        format!("</AcctOwnrTxId><AcctOwnr><Id><PrtryId><Id>{party}</Id><Issr>TEST</Issr></PrtryId></Id></AcctOwnr>");
+    let message = CANCELLED.lines().find(|line| line.contains("sese.020")).unwrap();
+    message.replace("CN-1", instruction).replace("</AcctOwnrTxId>", &owner)
+}
+
+#[test]
+fn a_held_instruction_cannot_be_settled_until_it_is_released() {
+    with_market(async |_, ledger, folder| {
+        let (firma, firmb) = (firm(ledger, folder, "firma").await, firm(ledger, folder, "firmb").await);
+        let held = include_str!("../cases/hold-2-seller-holds.xml");
+        assert_eq!(codes(&firma, SELLER).await, ["CMIS"]);
+        assert_eq!(codes(&firma, held).await, ["PREA"]);
+        assert_eq!(codes(&firmb, BUYER).await, ["CMIS"]);
+        assert_eq!(codes(&firma, held).await, ["PREA"]);
+        assert_eq!(securities(&firma, "firma").await, 100);
+        for (desk, file) in [(&firma, SELLER), (&firmb, BUYER), (&firma, SELLER), (&firma, held)] {
+            assert_eq!(codes(desk, file).await, ["settled"]);
+        }
+        assert_eq!(securities(&firma, "firma").await, 90);
+    });
+}
+
+#[test]
+fn each_instruction_of_a_trade_is_a_delivery_of_its_own() {
+    with_market(async |desk, _, _| {
+        let split = include_str!("../cases/split-delivery-common-id.xml");
+        assert_eq!(codes(&desk, split).await, ["CMIS"; 2]);
+        assert_eq!(securities(&desk, "alice").await, 0);
+        let bought = BUYER.replace("firmb", "alice").replace("firma", "bob").replace("HOLD-1", "BLOCK-9");
+        assert_eq!(codes(&desk, &bought).await, ["settled"]);
+        assert_eq!(codes(&desk, split).await, ["settled", "CMIS"]);
+        let three = ["HB-1", "HB-2", "HB-3"].map(|id| bought.replace("HB-1", id)).concat();
+        assert_eq!(codes(&desk, &three).await, ["settled", "settled", "CMIS"]);
+        assert_eq!(codes(&desk, split).await, ["settled"; 2]);
+        assert_eq!(securities(&desk, "alice").await, 20);
+    });
+}
+
+#[test]
+fn one_free_delivery_is_confirmed_to_one_receipt() {
+    with_market(async |desk, _, _| {
+        let [delivery, receipt] = [SELLER, BUYER].map(free_of_payment);
+        let receipts = [receipt.clone(), receipt.replace("HB-1", "HB-2")].concat();
+        assert_eq!(codes(&desk, &format!("{delivery}{receipts}")).await, ["settled", "settled", "CMIS"]);
+        assert_eq!(codes(&desk, &receipt.replace("HB-1", "HB-3").replace("HOLD-1", "OTHER")).await, ["CMIS"]);
+        assert_eq!(codes(&desk, &delivery.replace("HS-1", "HS-2")).await, ["settled"]);
+        assert_eq!(codes(&desk, &format!("{delivery}{receipts}")).await, ["settled"; 3]);
+        assert_eq!(securities(&desk, "firmb").await, 20);
+    });
+}
+
+#[test]
+fn a_receipt_finds_the_delivery_of_another_desk() {
+    with_market(async |_, ledger, folder| {
+        let (firma, firmb) = (firm(ledger, folder, "firma").await, firm(ledger, folder, "firmb").await);
+        let [delivery, receipt] = [SELLER, BUYER].map(free_of_payment);
+        assert_eq!(codes(&firmb, &receipt).await, ["CMIS"]);
+        assert_eq!(codes(&firma, &delivery).await, ["settled"]);
+        assert_eq!(codes(&firmb, &receipt.replace(">10<", ">11<")).await, ["CMIS"]);
+        for _ in 0..2 {
+            assert_eq!(
+                codes(&firmb, &format!("{receipt}{}", receipt.replace("HB-1", "HB-2"))).await,
+                ["settled", "CMIS"]
+            );
+        }
+    });
+}
+
+#[test]
+fn an_instruction_settles_once_whichever_trade_it_names() {
+    with_market(async |desk, ledger, folder| {
+        let free = free_of_payment(SELLER).replace("HS-1", "F-1").replace("HOLD-1", "FREE-1");
+        assert_eq!(codes(&desk, &format!("{SELLER}{BUYER}{free}")).await, ["settled"; 3]);
+        let second = TestDesk::open(ledger, folder, "second").await;
+        // only the desk that has made a free delivery knows its trade
+        for (at, message, trade, code) in [
+            (&second, SELLER, "HOLD-1", "REFE"),
+            (&desk, &free, "FREE-1", "REFE"),
+            (&second, &free, "FREE-1", "settled"),
+        ] {
+            assert_eq!(codes(at, message).await, ["settled"]);
+            assert_eq!(codes(at, &message.replace(trade, "OTHER")).await, [code]);
+            assert_eq!(codes(at, &message.replace(&format!("<CmonId>{trade}</CmonId>"), "")).await, [code]);
+        }
+        // the name of a trade is still free for an instruction, and the other way round
+        let crossed = free.replace("F-1", "HOLD-1").replace("FREE-1", "HS-1");
+        for _ in 0..2 {
+            assert_eq!(codes(&second, &crossed).await, ["settled"]);
+        }
+        assert_eq!(securities(&desk, "firma").await, 70);
+    });
+}
+
+#[test]
+fn two_desks_that_get_an_instruction_at_once_propose_it_once() {
+    with_market(async |desk, ledger, folder| {
+        let second = TestDesk::open(ledger, folder, "second").await;
+        let other_trade = SELLER.replace("HOLD-1", "OTHER");
+        let mut found = <[_; 2]>::from(tokio::join!(codes(&desk, SELLER), codes(&second, &other_trade))).concat();
+        found.sort();
+        assert_eq!(found, ["CMIS", "REFE"]);
+        let [one, two] = ["A", "B"].map(|id| SELLER.replace("HS-1", id).replace("HOLD-1", "SPLIT"));
+        assert_eq!(<[_; 2]>::from(tokio::join!(codes(&desk, &one), codes(&second, &two))).concat(), ["CMIS"; 2]);
+        assert_eq!(securities(&desk, "firma").await, 70);
+    });
+}
+
+#[test]
+fn what_stands_under_the_common_id_alone_is_not_done_again() {
+    with_market(async |desk, _, _| {
+        // as the earlier release carried these messages out
+        let ten = format!("10 {ISIN}");
+        let paid = json!({ "action": "pay", "reference": "FREE-1", "party": "firma", "counterparty": "firmb", "deliver": ten });
+        desk.settle(paid).await;
+        let row = format!(
+            "action,reference,party,counterparty,deliver,receive\npropose,HOLD-1,firma,firmb,{ten},1000.00 EUR"
+        );
+        assert_eq!(results(&desk, "", &row).await, ["open"]);
+        let free = free_of_payment(SELLER).replace("HS-1", "F-1").replace("HOLD-1", "FREE-1");
+        assert_eq!(codes(&desk, &format!("{free}{SELLER}")).await, ["settled", "CMIS"]);
+        assert_eq!(codes(&desk, &free.replace("F-1", "F-2")).await, ["REFE"]);
+        assert_eq!(codes(&desk, &format!("{BUYER}{SELLER}")).await, ["settled"; 2]);
+        assert_eq!(securities(&desk, "firma").await, 80);
+    });
+}
+
+#[test]
+fn a_counterparty_answers_a_message_in_json_or_csv() {
+    with_market(async |_, ledger, folder| {
+        let (firma, firmb) = (firm(ledger, folder, "firma").await, firm(ledger, folder, "firmb").await);
+        let both = format!("{SELLER}{}", SELLER.replace("HS-1", "HS-2").replace("HOLD-1", "T-2"));
+        assert_eq!(codes(&firma, &both).await, ["CMIS"; 2]);
+        let accept = json!({
+            "action": "accept", "reference": "HOLD-1", "party": "firmb", "counterparty": "firma",
+            "deliver": "1000.00 EUR", "receive": format!("10 {ISIN}"),
+        });
+        firmb.settle(accept).await;
+        let row = format!("reference,counterparty,deliver,receive\nT-2,firma,1000.00 EUR,10 {ISIN}");
+        assert_eq!(results(&firmb, "", &row).await, ["settled"]);
+        assert_eq!(codes(&firma, &both).await, ["settled"; 2]);
+    });
+}
+
+#[test]
+fn two_sides_that_disagree_are_both_told_what_differs() {
+    with_market(async |desk, _, _| {
+        assert_eq!(codes(&desk, include_str!("../cases/both-sides-disagree.xml")).await, ["DMON"; 2]);
+        for (from, to, code) in [
+            ("<Unit>10", "<Unit>11", "DQUA"),
+            ("Unit>", "FaceAmt>", "DQUA"),
+            (ISIN, "BOND", "DSEC"),
+            ("EUR", "USD", "NCRR"),
+            ("2026-12-23", "2025-11-14", "DDAT"),
+            ("firma", "bob", "ICAG"),
+        ] {
+            assert_eq!(codes(&desk, &format!("{SELLER}{}", BUYER.replace(from, to))).await, [code; 2]);
+        }
+        assert_eq!(codes(&desk, &format!("{}{BUYER}", free_of_payment(SELLER))).await, ["FRAP"; 2]);
+        assert_eq!((securities(&desk, "bob").await, securities(&desk, "firma").await), (100, 100));
+        assert_eq!(codes(&desk, SELLER).await, ["CMIS"]);
+        assert_eq!(codes(&desk, &BUYER.replace("1000.00", "999.00")).await, ["DMON"]);
+    });
+}
+
+#[test]
+fn a_lack_of_securities_or_cash_has_its_code() {
+    with_market(async |desk, _, _| {
+        assert_eq!(codes(&desk, &SELLER.replace(">10<", ">101<")).await, ["LACK"]);
+        assert_eq!(codes(&desk, &format!("{SELLER}{BUYER}").replace("1000.00", "6000.00")).await, ["CMON", "MONY"]);
+    });
+}
+
+#[test]
+fn a_cancellation_stops_its_instruction_before_and_after_it() {
+    with_market(async |desk, _, _| {
+        for _ in 0..2 {
+            assert_eq!(codes(&desk, CANCELLED).await, ["CANI"; 2]);
+        }
+        assert_eq!(codes(&desk, SELLER).await, ["CMIS"]);
+        let file = format!("{BUYER}{}", cancellation("HS-1", "firma"));
+        assert_eq!(codes(&desk, &file).await, ["CMIS", "CANI"]);
+        assert_eq!(codes(&desk, SELLER).await, ["CANI"]);
+        assert_eq!(codes(&desk, &cancellation("HS-2", "firma")).await, ["REFE"]);
+        assert_eq!(codes(&desk, &SELLER.replace("HS-1", "HS-2")).await, ["CANI"]);
+        assert_eq!((securities(&desk, "bob").await, securities(&desk, "firma").await), (100, 100));
+        // another instruction replaces it, and is then beyond cancelling
+        assert_eq!(codes(&desk, &SELLER.replace("HS-1", "HS-3")).await, ["settled"]);
+        assert_eq!(codes(&desk, &cancellation("HS-3", "firma")).await, ["REFE"]);
+    });
+}
+
+#[test]
+fn a_copy_does_not_settle_and_a_duplicate_settles_once() {
+    with_market(async |desk, _, _| {
+        let copy = include_str!("../cases/copy-header.xml");
+        assert_eq!(codes(&desk, copy).await, ["OTHR"]);
+        assert_eq!(securities(&desk, "alice").await, 0);
+        let file = format!("{copy}{0}{0}", copy.replace("COPY", "DUPL"));
+        assert_eq!(codes(&desk, &file).await, ["OTHR", "settled", "settled"]);
+        assert_eq!(securities(&desk, "alice").await, 10);
+    });
+}
+
+#[test]
+fn sides_without_a_common_id_are_told_of_each_other() {
+    with_market(async |desk, _, _| {
+        let file = dated(include_str!("../cases/own-txids-never-match.xml"));
+        assert_eq!(codes(&desk, &file).await, ["IIND CMIS"; 2]);
+        let messages: Vec<&str> = file.trim_start_matches("<Messages>").split_inclusive("</Document>").collect();
+        for (message, other) in messages.iter().zip(["BUY-12", "SELL-77"]) {
+            let told = reports(&desk, "", message).await[0]["understood"].to_string();
+            assert!(told.contains("another reference") && told.contains(other), "{told}");
+        }
+        let named = messages[0].replace("</Pmt>", "</Pmt><CmonId>BUY-12</CmonId>");
+        for message in [&named, &named, messages[1]] {
+            assert_eq!(codes(&desk, message).await, ["settled"]);
+        }
+        assert_eq!((securities(&desk, "alice").await, securities(&desk, "bob").await), (10, 90));
+    });
+}
+
+#[test]
+fn a_message_that_names_two_parties_or_securities_for_one_is_refused() {
+    with_market(async |desk, _, _| {
+        let party = |name: &str| format!("<Id><PrtryId><Id>{name}</Id><Issr>TEST</Issr></PrtryId></Id>");
+        let creditor = |name| format!("<CshPties><Cdtr>{}</Cdtr></CshPties><SttlmAmt>", party(name));
+        let own_side = format!("<DlvrgSttlmPties><Pty1>{}</Pty1></DlvrgSttlmPties><RcvgSttlmPties>", party("bob"));
+        for (from, to, field) in [
+            ("ACC-1", "bob", "SfkpgAcct/Id"),
+            ("<RcvgSttlmPties>", &own_side, "DlvrgSttlmPties/Pty1"),
+            ("<SttlmAmt>", &creditor("somebody"), "CshPties/Cdtr"),
+            ("</ISIN>", "</ISIN><OthrId><Id>BOND</Id><Tp><Cd>TIKR</Cd></Tp></OthrId>", "OthrId/Id"),
+        ] {
+            let problem = &reports(&desk, "", &dated(&SELLER.replace(from, to))).await[0]["problem"];
+            assert!(problem["code"] == 307 && problem.to_string().contains(field), "{problem}");
+        }
+        assert_eq!(codes(&desk, &SELLER.replace("<SttlmAmt>", &creditor("firma"))).await, ["CMIS"]);
+    });
+}
