@@ -51,7 +51,8 @@ pub enum NameFault {
     Syntax(String),
     /// The book has no such name.
     #[error(
-        "nobody is called {0:?}: write an address (party1…) or 64 hexadecimal digits, or add the name to the address book"
+        "nobody is called {}: write an address (party1…) or 64 hexadecimal digits, or add the name to the address book",
+        quoted_text(.0)
     )]
     Unknown(String),
     /// The book does not say whose symbol it is.

@@ -25,20 +25,28 @@ const SHAPES: [[char; 3]; 39] = [
     [NONE, '\u{413}', '\u{393}'], [NONE, '\u{41f}', '\u{3a0}'], [NONE, '\u{424}', '\u{3a6}'],
 ];
 
-/// Writes each word in the first of the three scripts that has the shapes of all its letters. So a Russian word stays Russian, unless
-/// it could just as well be Latin.
+/// Writes each word in the first of the three scripts that has the shapes of all its letters. In a text that is plainly Cyrillic or
+/// Greek, that script goes first, so that a Russian sentence stays as it is.
 pub(super) fn unified(text: &str) -> String {
     let mut letters: Vec<char> = text.nfd().collect();
+    let is_only_in = |script, letter| (0..3).all(|other| written_in(other, letter).is_some() == (other == script));
+    let context = (1..3).find(|script| letters.iter().any(|letter| is_only_in(*script, *letter)));
     for word in letters.split_mut(|character| script_of(*character).is_none() && !is_combining_mark(*character)) {
-        let has_all = |script: &usize| {
-            word.iter().all(|letter| is_combining_mark(*letter) || written_in(*script, *letter).is_some())
+        let has_all = |script: usize, fits: fn(char) -> bool| {
+            word.iter().all(|letter| is_combining_mark(*letter) || written_in(script, *letter).is_some_and(fits))
         };
-        let common = (0..3).find(has_all);
+        let common = context.filter(|script| has_all(*script, is_everyday));
+        let common = common.or_else(|| (0..3).find(|script| has_all(*script, |_| true)));
         for letter in word {
             *letter = common.into_iter().chain(0..3).find_map(|script| written_in(script, *letter)).unwrap_or(*letter);
         }
     }
     letters.into_iter().nfc().collect()
+}
+
+/// The alphabets of Russian and Greek, and what Ukrainian, Kazakh and Chechen add to them in Latin shapes.
+const fn is_everyday(letter: char) -> bool {
+    matches!(letter, '\u{410}'..='\u{44f}' | '\u{456}' | '\u{4ae}' | '\u{4c0}' | '\u{391}'..='\u{3c9}')
 }
 
 /// A letter of any other script, or a rare one, in a word that reads as Latin.

@@ -58,8 +58,22 @@ pub(crate) fn damage(text: &str) -> Option<&'static str> {
     is_error.then_some("is a spreadsheet's error, not a value")
 }
 
+/// The number and the asset of `5 USD@Bank 24` or `USD@Société Générale 5`: the name of an issuer may have spaces.
+fn split_at_issuer(text: &str) -> Option<(&str, &str)> {
+    let (head, _) = text.split_once('@')?;
+    if let Some((number, _)) = head.trim_end().rsplit_once(char::is_whitespace) {
+        return Some(text.split_at(number.len()));
+    }
+    let last_letter = text.rfind(char::is_alphabetic)?;
+    let (asset, number) = text.split_at(last_letter + text[last_letter..].find(char::is_whitespace)?);
+    Some((number, asset))
+}
+
 /// Separates a number from the asset, currency sign or percent sign before or after it.
 pub(crate) fn split_unit(text: &str) -> (&str, Option<&str>) {
+    if let Some((number, asset)) = split_at_issuer(text) {
+        return (number.trim(), Some(asset.trim()));
+    }
     let is_sign = |sign: char| CURRENCY_SIGNS.contains(&sign) || sign == '%';
     let is_word = |word: &str| word.chars().any(|character| character.is_alphabetic() || is_sign(character));
     let is_unit = |word: &str| is_word(word) && damage(word).is_none();

@@ -48,6 +48,11 @@ fn parties_have_the_names_that_firms_use() {
         let issue =
             json!({ "action": "issue", "reference": "I", "party": names[0], "deliver": "5 EUR@Société Générale" });
         assert_eq!(desk.settle(issue).await["legs"][0]["amount"], "5 EUR@Société Générale");
+        let rows =
+            "pay,F1,Société Générale,0161,2 EUR@Société Générale\npay,F2,0161,DEUTDEFFXXX,EUR@SOCIÉTÉ GÉNÉRALE 2\n";
+        answer(desk.send("POST", "files", &[], format!("action,reference,party,counterparty,deliver\n{rows}")).await)
+            .await;
+        assert_eq!(desk.free("DEUTDEFF").await, ["1.00 USD", "2 EUR@Société Générale"]);
         let short = desk.post("settlements", changed(&pay("Z", "1.00 USD"), json!({ "counterparty": "161" }))).await;
         assert!(says(&short, "detail", "spreadsheet"), "{short}");
         desk.get("parties").await

@@ -198,3 +198,24 @@ fn the_blotter_sums_all_positions_however_many_there_are() {
         }
     });
 }
+
+#[test]
+fn the_page_spells_out_what_a_stored_text_hides() {
+    with_desk(async |desk, ledger, folder| {
+        let cookie = cookie(&desk, &desk.token).await;
+        let asset = json!({ "issuer": "bob", "symbol": "X", "name": "US\u{202e}rallod", "decimals": 0 });
+        desk.post_ok("assets", asset).await;
+        desk.post_ok("parties", json!({ "name": "A & B" })).await;
+        crate::references::store_proposal(ledger, folder, "INV-\u{202e}1234-X").await;
+        let position = desk.get("settlements/INV-1234-X").await["position"].as_str().unwrap().to_owned();
+        for (path, shown) in [
+            ("/", "INV-&lt;U+202E&gt;1234-X"),
+            (&format!("/settlements/{position}"), "INV-&lt;U+202E&gt;1234-X"),
+            ("/parties", "US&lt;U+202E&gt;rallod"),
+            ("/parties", "/?party=A+%26+B"),
+        ] {
+            let page = text(visit(&desk, path, &[("cookie", &cookie)], None).await).await;
+            assert!(page.contains(shown) && !page.contains('\u{202e}'), "{path}: {page}");
+        }
+    });
+}

@@ -32,7 +32,7 @@ async fn store_payment(ledger: &LocalLedger, folder: &Path, reference: &str) {
     assert!(account.transfer(leg.receiver, leg.asset, leg.quantity).await.unwrap().is_committed());
 }
 
-async fn store_proposal(ledger: &LocalLedger, folder: &Path, reference: &str) {
+pub(crate) async fn store_proposal(ledger: &LocalLedger, folder: &Path, reference: &str) {
     let (account, legs) = alice(ledger, folder, reference).await;
     let terms = Terms::referenced(legs.into(), &account.party(), &reference.parse().unwrap());
     assert!(account.propose(&terms, ledger.client().now().plus_millis(600_000)).await.unwrap().0.is_committed());

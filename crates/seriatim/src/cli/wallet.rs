@@ -101,6 +101,7 @@ async fn dispatch(arguments: WalletArguments) -> anyhow::Result<ExitCode> {
         json,
         warning: std::sync::OnceLock::new(),
     };
+    warn_of_namesake(&key, session.key.party(), &session.book);
     session.run(command).await
 }
 
@@ -112,16 +113,19 @@ fn keygen(file: &Path, book: &Path) -> anyhow::Result<Key> {
         true => "a key is never replaced, because its funds would be lost: name another file with --key",
         false => "the key cannot be saved",
     })?;
+    warn_of_namesake(file, created.party(), &AddressBook::load(book).unwrap_or_default());
+    Ok(created)
+}
+
+/// Warns if the key's file has the name of another party.
+fn warn_of_namesake(file: &Path, party: Party, book: &AddressBook) {
     let name = file.file_stem().and_then(|stem| desk_engine::KeyFolder::name_of(&stem.to_string_lossy()).ok());
-    let known = AddressBook::load(book).unwrap_or_default();
-    if let Some((name, party)) = name.and_then(|name| known.entry(&name)) {
+    if let Some((name, other)) = name.and_then(|name| book.entry(&name)).filter(|(_, other)| *other != party) {
+        let (file, other) = (file.display(), other.address());
         eprintln!(
-            "warning: in {}, {name} stands for {}. The new key is another party",
-            book.display(),
-            party.address()
+            "warning: in the address book, {name} stands for {other}. The key in {file} is that of another party"
         );
     }
-    Ok(created)
 }
 
 fn load(file: &Path) -> anyhow::Result<Key> {

@@ -24,7 +24,8 @@ Alice swaps 100 of her CASH for 5 of Bob's BOND:
   seriatim wallet --key bob.key accept TERMS
   seriatim wallet --key bob.key balance
 
-Write a party as its key in hexadecimal, or as its address (`party1…`), which detects typing errors, or by its `name`.
+Write a party as its key in hexadecimal, or as its address (`party1…`), which detects typing errors, or by its `name`,
+such as \"Société Générale\", an LEI or a BIC. References and names that look the same are the same (docs/desk.md).
 Write an asset as SYMBOL@ISSUER, or as SYMBOL alone if the address book has it or this party issues it.
 A number with a decimal point, such as 1000.50, counts whole units of an asset that its issuer has described (`describe`).
 A number without one counts minor units.")]

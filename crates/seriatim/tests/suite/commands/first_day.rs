@@ -355,3 +355,33 @@ async fn a_wallet_takes_and_shows_names_decimals_and_references() {
     std::fs::write(&file, forged).unwrap();
     assert!(errors(&verify().await).contains("not the one that it proves"));
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_wallet_takes_what_looks_the_same_for_the_same() {
+    let cluster = TestCluster::start(1).await;
+    let wallets = Wallets::at(cluster.address(1));
+    let bank = wallets.run_ok("Société Générale.key", &["keygen", "--address"]).await;
+    wallets.run_ok("alice", &["keygen"]).await;
+    assert!(wallets.run_failing("alice", &["keygen"]).await.contains("never replaced"));
+    wallets.run_ok("alice", &["name", "Société Générale", &bank]).await;
+    let issue = |reference| ["issue", "USD", "1", "--to", "SOCIÉTÉ GÉNÉRALE", "--reference", reference];
+    wallets.run_ok("alice", &issue("INV\u{2013}2\u{a0}")).await;
+    assert!(wallets.run_failing("alice", &issue("INV-2")).await.contains("214"));
+    assert!(wallets.run_failing("alice", &issue("INV-\u{202e}3")).await.contains("U+202E"));
+
+    // as the SDK and earlier releases store it
+    let key = client::Key::load(Path::new(&wallets.key("alice"))).unwrap();
+    let account = client::Account::open(&cluster.client(), key).await.unwrap();
+    for (stored, shown) in [("INV-\u{202e}4", "INV-<U+202E>4"), ("INV-5\u{3164}", "INV-5<U+3164>")] {
+        let account = account.with_reference(stored.parse().unwrap());
+        let issued = account.issue("USD".parse().unwrap(), account.party(), ledger::Quantity::new(1)).await;
+        assert!(issued.unwrap().is_committed());
+        assert!(wallets.run_failing("alice", &issue(stored)).await.contains("214"));
+        assert!(wallets.run_ok("alice", &["find", stored]).await.contains(shown));
+    }
+
+    std::fs::remove_file(wallets.key("Société Générale.key")).unwrap();
+    for command in ["keygen", "balance"] {
+        assert!(errors(&wallets.any("Société Générale.key", &[command]).await).contains(&bank));
+    }
+}
