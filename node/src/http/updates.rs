@@ -6,10 +6,11 @@ use std::convert::Infallible;
 use axum::extract::State;
 use axum::http::HeaderMap;
 use axum::response::sse::{Event, KeepAlive, Sse};
-use futures::{Stream, StreamExt};
+use axum::response::{AppendHeaders, IntoResponse, Response};
+use futures::StreamExt;
 use json::outputs::UpdateView;
 use ledger::Party;
-use proto::Problem;
+use proto::{Problem, ProblemKind};
 use rest::{HttpFailure, QueryParameters, parsed};
 use serde::Deserialize;
 use tokio_stream::wrappers::ReceiverStream;
@@ -20,6 +21,8 @@ use crate::api::updates::{FilteredUpdate, UpdateContent, UpdateFilter};
 
 /// The header with which browsers resume a stream.
 const LAST_EVENT_ID: &str = "last-event-id";
+/// The header that names the history to which the ids belong.
+const INCARNATION: &str = "seriatim-incarnation";
 
 #[derive(Debug, Deserialize, IntoParams)]
 #[into_params(parameter_in = Query)]
@@ -37,6 +40,8 @@ pub(super) struct UpdatesQuery {
     /// Whether to report the newest head when batches are left out.
     #[serde(default)]
     progress: bool,
+    /// The header `Seriatim-Incarnation` of the stream that is resumed. A ledger that was restored since refuses it.
+    incarnation: Option<String>,
 }
 
 /// Batches as server-sent events
@@ -48,7 +53,7 @@ pub(super) async fn updates(
     State(api): State<Api>,
     headers: HeaderMap,
     QueryParameters(query): QueryParameters<UpdatesQuery>,
-) -> Result<Sse<impl Stream<Item = Result<Event, Infallible>>>, HttpFailure> {
+) -> Result<Response, HttpFailure> {
     let parties = query.party.split(',').filter(|party| !party.is_empty());
     let parties = parties.map(|party| parsed("party", party)).collect::<Result<BTreeSet<Party>, _>>()?;
     let resumed = match headers.get(LAST_EVENT_ID).map(|id| id.to_str().ok().and_then(|id| id.parse::<u64>().ok())) {
@@ -56,6 +61,8 @@ pub(super) async fn updates(
         Some(Some(last)) => Some(last.saturating_add(1)),
         Some(None) => return Err(Problem::bad_request(LAST_EVENT_ID, "is not a batch's number").into()),
     };
+    let incarnation = api.incarnation().map(|own| hex::encode(own.as_bytes()));
+    query.incarnation.iter().try_for_each(|wanted| expect_incarnation(incarnation.as_deref(), wanted))?;
     let watch = UpdateFilter {
         from_batch: resumed.unwrap_or(query.from),
         parties,
@@ -64,7 +71,24 @@ pub(super) async fn updates(
         with_progress: query.progress,
     };
     let updates = ReceiverStream::new(api.watch(watch).await?);
-    Ok(Sse::new(updates.map(|update| Ok(event(update)))).keep_alive(KeepAlive::default()))
+    let events = Sse::new(updates.map(|update| Ok::<_, Infallible>(event(update)))).keep_alive(KeepAlive::default());
+    Ok((AppendHeaders(incarnation.map(|own| (INCARNATION, own))), events).into_response())
+}
+
+fn expect_incarnation(own: Option<&str>, wanted: &str) -> Result<(), Problem> {
+    match own {
+        _ if <[u8; 16] as hex::FromHex>::from_hex(wanted).is_err() => Err(Problem::bad_request("incarnation", "is 32 hexadecimal digits")),
+        Some(own) if own.eq_ignore_ascii_case(wanted) => Ok(()),
+        Some(own) => Err(Problem::new(
+            ProblemKind::PositionUnavailable,
+            format!(
+                "the ledger has incarnation {own}: it was restored from a backup, or is another one. Read the holdings again, and \
+                 follow from their head"
+            ),
+        )),
+        // nobody can tell a member that lags from a node of another cluster
+        None => Err(Problem::new(ProblemKind::Starting, "this node knows no incarnation yet")),
+    }
 }
 
 fn event(update: Result<FilteredUpdate, Problem>) -> Event {

@@ -386,5 +386,12 @@ async fn resuming_events_beyond_the_ledger_is_refused_at_once() {
     let problem = refused.into_body().collect().await.unwrap().to_bytes();
     let problem: Value = serde_json::from_slice(&problem).unwrap();
     assert_eq!((&problem["code"], &problem["earliest_batch"]), (&json!(308), &json!(1)), "{problem}");
-    assert_eq!(send(resumed(newest).body(Full::default()).unwrap()).await.status(), StatusCode::OK);
+    let accepted = send(resumed(newest).body(Full::default()).unwrap()).await;
+    assert_eq!(accepted.status(), StatusCode::OK);
+    let own = accepted.headers()["seriatim-incarnation"].to_str().unwrap();
+    for (incarnation, status) in [(own, 200), (&"0".repeat(32), 410), ("x", 400)] {
+        let request = Request::get(format!("{}/v1/updates?incarnation={incarnation}", cluster.http(1)));
+        let request = request.header("last-event-id", newest).body(Full::default()).unwrap();
+        assert_eq!(send(request).await.status(), status, "{incarnation}");
+    }
 }
