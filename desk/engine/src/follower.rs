@@ -217,8 +217,12 @@ impl Follower {
                 return Ok(());
             }
             batches.iter().for_each(|batch| self.pulse.record_head(&batch.head));
-            if batches.iter().any(|batch| !batch.events.is_empty()) || written_at.elapsed() >= PROGRESS_INTERVAL {
+            let has_events = batches.iter().any(|batch| !batch.events.is_empty());
+            if has_events || written_at.elapsed() >= PROGRESS_INTERVAL {
                 self.record(batches).await.map_err(journal_failed)?;
+                if !has_events {
+                    self.journal.checkpoint().await.map_err(journal_failed)?;
+                }
                 written_at = Instant::now();
             }
             followed.head = Some(head);

@@ -156,7 +156,7 @@ impl Journal {
     }
 
     async fn add_until(&self, batches: Vec<BatchEvents>, head: Option<Head>) -> Result<(), Problem> {
-        self.has_grown.store(true, Ordering::Relaxed);
+        self.has_grown.fetch_or(batches.iter().any(|batch| !batch.events.is_empty()), Ordering::Relaxed);
         let published = self.gaps.clone();
         let add = move |tables: &JournalTables<'_>| {
             if tables.add(&batches, head.as_ref())? {

@@ -91,7 +91,7 @@ pub struct EventCursor {
     beginning: ReaderPosition,
     search: JournalSearch,
     skip_gaps: bool,
-    /// The gaps that it has been told of.
+    /// The gaps that it has been told of, or that do not concern it.
     reported: Vec<JournalGap>,
 }
 
@@ -123,7 +123,8 @@ impl Reader {
                 return Err(self.refusal(gap).await?);
             }
         }
-        Ok(EventCursor { reader: self.clone(), beginning, search, skip_gaps, reported: Vec::new() })
+        let reported = self.journal.gaps().iter().filter(|gap| is_harmless(gap, Some(beginning))).cloned().collect();
+        Ok(EventCursor { reader: self.clone(), beginning, search, skip_gaps, reported })
     }
 
     /// A page of at most `limit` settlements, in the order of their last events.
@@ -142,7 +143,8 @@ impl Reader {
             false => is_ahead(gap, after),
         };
         let mut gaps = Vec::new();
-        for gap in self.journal.gaps().iter().filter(|gap| is_on_the_way(gap) && may_hide(gap, &filter)) {
+        let (all, first) = (self.journal.gaps(), position.filter(|_| !newest_first));
+        for gap in all.iter().filter(|gap| is_on_the_way(gap) && may_hide(gap, &filter) && !is_harmless(gap, first)) {
             let is_told = skip_gaps || matches!(position, None | Some(ReaderPosition::Page(..)));
             if is_loss(gap) && !is_told && !newest_first {
                 return Err(self.refusal(gap).await?);
@@ -153,9 +155,9 @@ impl Reader {
             Some(end) => self.journal.at(end).await?,
             None => None,
         };
-        let next = end.map(|end| match gaps.is_empty() {
-            true => ReaderPosition::of(&end),
-            false => ReaderPosition::Page(end.position, event_tag(&end)),
+        let next = end.map(|end| match all.iter().any(is_on_the_way) {
+            true => ReaderPosition::Page(end.position, event_tag(&end)),
+            false => ReaderPosition::of(&end),
         });
         Ok(ReadPage { records: page.records, next, gaps })
     }
@@ -205,7 +207,8 @@ impl Reader {
             return Ok(());
         }
         let gaps = self.journal.gaps();
-        if let Some(gap) = gaps.iter().find(|gap| (gap.from.position()..gap.until.position()).contains(&place)) {
+        let mut lacking = gaps.iter().filter(|gap| gap.cause != GapCause::AddedPast);
+        if let Some(gap) = lacking.find(|gap| (gap.from.position()..gap.until.position()).contains(&place)) {
             let why = format!(
                 "this position cannot be checked, because this desk may lack events until batch {}: {}. Ask a desk that has them. \
                  Or reconcile up to {}, also for a restore, and go on after {} with skip_gaps=true",
@@ -329,6 +332,13 @@ fn is_ahead(gap: &JournalGap, after: Option<u64>) -> bool {
 /// on, and most journals of earlier programs are whole.
 const fn is_loss(gap: &JournalGap) -> bool {
     matches!(gap.cause, GapCause::NewJournal | GapCause::Pause)
+}
+
+/// Whether a reader misses nothing of a gap: the journal has its events, and the reader begins, or has begun, with the first.
+fn is_harmless(gap: &JournalGap, position: Option<ReaderPosition>) -> bool {
+    let from_first =
+        matches!(position, None | Some(ReaderPosition::Start | ReaderPosition::Plain(0) | ReaderPosition::Page(..)));
+    gap.cause == GapCause::AddedPast && from_first
 }
 
 /// Whether a list may lack something because of a gap. What is open comes from the ledger's state, but without its references.

@@ -5,6 +5,7 @@ use axum::response::{IntoResponse, Response};
 use client::{Consistency, InvalidProof, ProvedTransaction, SettlementProof, TransactionProof, TrustedNodes};
 use desk_engine::SettlementRecord;
 use ledger::identifier::canonical_bytes;
+use ledger::receipt::ReceiptFault;
 use ledger::{Body, EventKind, Party, TransactionId};
 use maud::{Markup, html};
 use proto::{Problem, ProblemKind};
@@ -97,11 +98,14 @@ pub(super) fn section(record: &SettlementRecord, proofs: &Result<CheckedProofs, 
             ul .checks {
                 @match proved {
                     Ok(proved) => (checks(proofs, proof, proved)),
+                    Err(invalid) if has_other_signers(invalid) => li .waiting {
+                        (sentence(&invalid.to_string())) " If nodes or their keys have changed since, check it offline with the keys of its time."
+                    },
                     Err(invalid) => li .failed { (sentence(&invalid.to_string())) },
                 }
             }
         }
-        @if proofs.transactions.iter().all(|(_, proved)| proved.is_ok()) {
+        @if proofs.transactions.iter().all(|(_, proved)| proved.as_ref().err().is_none_or(has_other_signers)) {
             .actions {
                 a #download .button.primary[proofs.are_complete()] href={ (path_of(record)) "/proof" } download { "Download the proof" }
                 span .hint { @if proofs.are_complete() { "Anybody can check this file offline." } @else { "So far it has only the receipts." } }
@@ -113,6 +117,11 @@ pub(super) fn section(record: &SettlementRecord, proofs: &Result<CheckedProofs, 
             }
         }
     }
+}
+
+/// A proof that the desk has kept may be older than the keys that the ledger names.
+const fn has_other_signers(invalid: &InvalidProof) -> bool {
+    matches!(invalid, InvalidProof::Receipt(ReceiptFault::TooFewSignatures { .. }))
 }
 
 fn checks(proofs: &CheckedProofs, proof: &TransactionProof, proved: &ProvedTransaction) -> Markup {

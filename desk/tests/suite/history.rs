@@ -40,11 +40,20 @@ async fn restored(from: &LocalLedger, batches: u64, incarnation: Option<u8>) -> 
 
 /// Lets a stranger order transactions, and prunes all but the last.
 async fn prune(ledger: &LocalLedger, transactions: usize) {
+    prune_behind(ledger, transactions, &[]).await;
+}
+
+/// The same, once these desks have read them.
+async fn prune_behind(ledger: &LocalLedger, transactions: usize, desks: &[&TestDesk]) {
     let (client, key) = (ledger.client(), Key::from_seed([9; 32]));
     for _ in 0..transactions {
         let mut issue = client.begin().await.unwrap();
         issue.issue(AssetType { issuer: key.party(), symbol: "X".parse().unwrap() }, key.party(), Quantity::new(1));
         assert!(client.submit(&issue.prepare().unwrap().sign(&key).unwrap().finish().unwrap()).await.is_committed());
+    }
+    for desk in desks {
+        // a look-up that finds nothing waits for the journal
+        assert_eq!(desk.get("settlements/none").await["code"], 306);
     }
     ledger.prune_history();
 }
@@ -160,7 +169,7 @@ fn a_gap_that_opens_under_a_reader_ends_its_stream_and_says_how_to_go_on() {
         let mut stream = after(&desk, &before).await;
         desk.node.stop();
         let lost = position(&other.settle(pay("lost", "1 USD")).await);
-        prune(ledger, 2).await;
+        prune_behind(ledger, 2, &[&other]).await;
         let later = position(&other.settle(pay("later", "1 USD")).await);
         desk.node.start();
         let told = events(&mut stream, 2).await.remove(1).1;
@@ -190,7 +199,7 @@ fn a_gap_that_opens_under_a_reader_ends_its_stream_and_says_how_to_go_on() {
 fn a_new_journal_on_a_pruned_ledger_has_no_start_and_the_same_positions() {
     with_desk(async |first, ledger, folder| {
         let old = position(&first.settle(pay("old", "1 USD")).await);
-        prune(ledger, 2).await;
+        prune_behind(ledger, 2, &[&first]).await;
         let desk = TestDesk::open(ledger, folder, "second").await;
         for position in ["start", "0", &old] {
             assert_eq!(refusal(&desk, position).await, "gap");
@@ -263,7 +272,7 @@ fn after_a_gap_nothing_wrongly_stays_open() {
         other.settle(accept("in the gap")).await;
         other.settle(propose("new")).await;
         other.settle(propose("never seen")).await;
-        prune(&ledger, 2).await;
+        prune_behind(&ledger, 2, &[&other]).await;
         other.settle(accept("after it")).await;
         other.settle(json!({ "action": "withdraw", "reference": "never seen", "party": "alice" })).await;
     });
@@ -294,6 +303,30 @@ fn a_party_that_is_followed_later_brings_its_open_proposals_and_a_gap() {
         theirs.settle(pay("P", "1 USD")).await;
         assert_eq!(desk.get("settlements/P?party=bob").await["code"], 306, "it is alice's reference");
         assert_eq!(listed(&desk, "").await, ["T", "P"]);
+    });
+}
+
+#[test]
+fn a_reader_is_told_that_an_added_key_has_brought_events_before_its_position() {
+    let (ledger, theirs, ours) = (ledger(Some(1)), tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+    let take = |name: &str| {
+        std::fs::create_dir_all(ours.path().join("keys")).unwrap();
+        std::fs::copy(theirs.path().join("keys").join(name), ours.path().join("keys").join(name)).unwrap();
+    };
+    let last =
+        run_process(async { position(&TestDesk::funded(&ledger, theirs.path()).await.get("settlements/BOND").await) });
+    take("bob.key");
+    run_process(async { drop(TestDesk::open(&ledger, ours.path(), "first").await) });
+    take("alice.key");
+    run_process(async {
+        let desk = TestDesk::open(&ledger, ours.path(), "first").await;
+        let gap = events(&mut after(&desk, &last).await, 2).await.remove(1).1;
+        assert_eq!((&gap["cause"], &gap["parties"]), (&json!("added-past"), &json!(["alice"])), "{gap}");
+        assert_eq!(desk.get(&format!("settlements?after={last}")).await["gaps"], json!([gap]));
+        // who begins at the start gets everything
+        assert_eq!(references(after(&desk, "start").await, 2).await, ["USD", "BOND"]);
+        let next = desk.get("settlements?limit=1").await["next"].as_str().unwrap().to_owned();
+        assert_eq!(desk.get(&format!("settlements?after={next}")).await.get("gaps"), None);
     });
 }
 

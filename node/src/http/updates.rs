@@ -77,7 +77,9 @@ pub(super) async fn updates(
 
 fn expect_incarnation(own: Option<&str>, wanted: &str) -> Result<(), Problem> {
     match own {
-        _ if <[u8; 16] as hex::FromHex>::from_hex(wanted).is_err() => Err(Problem::bad_request("incarnation", "is 32 hexadecimal digits")),
+        _ if <[u8; 16] as hex::FromHex>::from_hex(wanted).is_err() => {
+            Err(Problem::bad_request("incarnation", "is 32 hexadecimal digits"))
+        }
         Some(own) if own.eq_ignore_ascii_case(wanted) => Ok(()),
         Some(own) => Err(Problem::new(
             ProblemKind::PositionUnavailable,

@@ -5,6 +5,7 @@ use test_cluster::clients;
 mod killed_clients;
 mod killed_desks;
 mod process;
+mod pruned_desks;
 
 mod backups;
 mod disks;

@@ -61,7 +61,8 @@ impl Follower {
             reconcile(&self.client, &self.journal, &parties, &end, next_batch).await?;
         }
         if let Some(past) = past {
-            self.read_past(past, next_batch).await?;
+            let from = HistoryPoint::BEGINNING;
+            self.read_past(past, JournalGap { from, until: next, cause: GapCause::AddedPast, parties: added }).await?;
         }
         followed.parties = parties;
         self.journal.set_followed(followed.clone(), life.clone()).await.map_err(journal_failed)?;
@@ -101,7 +102,9 @@ impl Follower {
         let point = point.or(end.last.as_ref().map(HistoryPoint::after_event)).unwrap_or(HistoryPoint::BEGINNING);
         // an earlier program has not noted the cluster
         let is_first_start = before.is_none() && matches!(continuity, Continuity::Head | Continuity::Transactions);
-        if is_same_life != Some(true) && !is_first_start {
+        // a cluster that has just been formed may have had neither incarnation nor keys
+        let is_uninterrupted = self.is_verified() && continuity == Continuity::Head;
+        if is_same_life != Some(true) && !is_first_start && !is_uninterrupted {
             self.journal.end_life(point.position()).await.map_err(journal_failed)?;
         }
         Ok(point)
@@ -157,8 +160,9 @@ impl Follower {
         Ok(gaps)
     }
 
-    /// Adds the events of the batches before `until`.
-    async fn read_past(&self, events: EventStream, until: u64) -> Result<(), Interruption> {
+    /// Adds the events up to the end of `passed`. If there are any, notes that readers may have passed them.
+    async fn read_past(&self, events: EventStream, passed: JournalGap) -> Result<(), Interruption> {
+        let (until, mut passed) = (passed.until.batch, Some(passed));
         tracing::info!(until, "reading the past of added parties");
         let mut events = events.ready_chunks(BATCHES_MAX);
         loop {
@@ -166,6 +170,9 @@ impl Follower {
             let mut batches = received.into_iter().collect::<Result<Vec<_>, _>>()?;
             let is_last = batches.last().is_some_and(|last| last.head.batch + 1 >= until);
             batches.retain(|batch| batch.head.batch < until && !batch.events.is_empty());
+            if let Some(passed) = passed.take_if(|_| !batches.is_empty()) {
+                self.journal.add_gap(passed).await.map_err(journal_failed)?;
+            }
             self.journal.add_past(batches).await.map_err(journal_failed)?;
             if is_last {
                 return Ok(());

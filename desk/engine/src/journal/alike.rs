@@ -76,6 +76,7 @@ mod tests {
         );
         disk.open_database(path).unwrap().lock().unwrap().execute_batch(&old).unwrap();
         let journal = Journal::open(&disk, path, None).unwrap();
+        journal.set_verified(true);
         for plain in ["INV-2", "A B", "C", "Müller"] {
             assert_eq!(journal.users_of(plain.parse().unwrap()).await.unwrap(), [party], "{plain}");
         }

@@ -58,6 +58,8 @@ pub enum GapCause {
     NotRecorded,
     /// A proposal from an earlier gap was withdrawn or has expired here, and its legs are not known.
     UnknownProposal,
+    /// The journal has these events, but got them with parties that were added later: a reader may have passed them before.
+    AddedPast,
 }
 
 impl GapCause {
@@ -69,6 +71,7 @@ impl GapCause {
             Self::AddedParty => "parties were added to this desk later",
             Self::NotRecorded => "an earlier version kept the journal, and did not note what it lacks",
             Self::UnknownProposal => "a proposal that this desk does not know was withdrawn or has expired",
+            Self::AddedPast => "added parties have brought earlier events, which only a reader from `start` gets",
         }
     }
 }
@@ -89,7 +92,7 @@ pub struct JournalGap {
 impl JournalGap {
     /// Whether a payment, proposal or acceptance of this party may be missing.
     pub fn may_hide_reference_of(&self, party: &Party) -> bool {
-        self.cause != GapCause::UnknownProposal && self.parties.contains(party)
+        !matches!(self.cause, GapCause::UnknownProposal | GapCause::AddedPast) && self.parties.contains(party)
     }
 }
 

@@ -63,6 +63,9 @@ pub(super) struct SettleArguments {
     /// Set the journal beside the key aside and read the ledger anew: after a restore, or with a new `seriatim dev`
     #[arg(long)]
     new_journal: bool,
+    /// Keep that journal although the ledger has pruned what would show that it was not restored. Ask the ledger's operator first
+    #[arg(long, conflicts_with = "new_journal")]
+    same_ledger: bool,
 }
 
 /// What the wallet's own options say.
@@ -88,6 +91,9 @@ pub(super) async fn run(wallet: SettlingWallet, arguments: SettleArguments) -> a
         Err(DeskFault::InUse(_)) => bail!("another file is being settled with this key: wait for its end"),
         opened => opened?,
     };
+    if arguments.same_ledger {
+        engine.follower().vouch_for_ledger();
+    }
     engine.names().warnings().iter().for_each(|warning| eprintln!("warning: {}", warning.text));
     let settled = async {
         let file = engine

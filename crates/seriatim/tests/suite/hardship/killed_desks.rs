@@ -22,14 +22,14 @@ const PAYMENTS: usize = 30_000;
 const KILLED_AT: [usize; 3] = [3_000, 11_000, 19_000];
 
 /// A running desk. Dropping it kills it with SIGKILL.
-struct DeskProcess {
+pub(super) struct DeskProcess {
     _child: ChildProcess,
-    http: String,
-    token: String,
+    pub(super) http: String,
+    pub(super) token: String,
 }
 
 impl DeskProcess {
-    fn start(node: &NodeProcess, directory: &Path) -> Self {
+    pub(super) fn start(node: &NodeProcess, directory: &Path) -> Self {
         let mut command = Command::new(env!("CARGO_BIN_EXE_seriatim"));
         command.args(["desk", "--attached", "--ready-json", "--http-listen", "127.0.0.1:0", "--endpoints", &node.grpc]);
         let (child, line) = ChildProcess::announced(command.arg("--data-dir").arg(directory)).unwrap();

@@ -1,0 +1,93 @@
+//! The desks of two firms on a node that keeps ten seconds of history.
+
+use std::path::Path;
+use std::process::Command;
+use std::time::Duration;
+
+use bytes::Bytes;
+use client::{Client, ProblemKind};
+use http_body_util::{BodyExt, Full};
+use hyper_util::rt::TokioExecutor;
+use serde_json::{Value, json};
+
+use super::clients::in_time;
+use super::killed_desks::DeskProcess;
+use super::process::NodeProcess;
+
+async fn call(desk: &DeskProcess, path: &str, body: Option<Value>) -> Value {
+    let request = hyper::Request::builder()
+        .method(if body.is_some() { "POST" } else { "GET" })
+        .uri(format!("http://{}/v1/{path}", desk.http))
+        .header("authorization", format!("Bearer {}", desk.token.trim()))
+        .body(Full::new(Bytes::from(body.map(|body| body.to_string()).unwrap_or_default())));
+    let client = hyper_util::client::legacy::Client::builder(TokioExecutor::new()).build_http();
+    let response = in_time(client.request(request.unwrap())).await.unwrap();
+    serde_json::from_slice(&response.into_body().collect().await.unwrap().to_bytes()).unwrap()
+}
+
+async fn post(desk: &DeskProcess, path: &str, body: Value) -> Value {
+    let answer = call(desk, path, Some(body)).await;
+    assert!(answer.get("code").is_none(), "{answer}");
+    answer
+}
+
+fn seriatim(arguments: &[&str], paths: &[&Path]) -> Value {
+    let output = Command::new(env!("CARGO_BIN_EXE_seriatim")).args(arguments).args(paths).output().unwrap();
+    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+    serde_json::from_slice(&output.stdout).unwrap_or_default()
+}
+
+/// Orders transactions until the batch of a settlement is pruned.
+async fn prune(client: &Client, settlement: &Value) {
+    let (batch, key) = (settlement["batch"].as_u64().unwrap(), client::Key::from_seed([9; 32]));
+    let stranger = client::Account::open(client, key).await.unwrap();
+    while !client.events(batch, &[]).await.is_err_and(|problem| problem.kind == ProblemKind::PositionUnavailable) {
+        stranger.issue("X".parse().unwrap(), stranger.party(), ledger::Quantity::new(1)).await.unwrap();
+        tokio::time::sleep(Duration::from_millis(200)).await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn proposals_proofs_and_backups_of_desks_outlast_history() {
+    let directory = tempfile::tempdir().unwrap();
+    let [ours, theirs, backup] = ["ours", "theirs", "backup"].map(|name| directory.path().join(name));
+    let node = NodeProcess::start(&directory.path().join("node"), 1).unwrap();
+    seriatim(&["admin", "keep-history", "10s", "--endpoint", &node.grpc], &[]);
+    let (alice, bob) = (DeskProcess::start(&node, &ours), DeskProcess::start(&node, &theirs));
+    for (own, other, name) in [(&alice, &bob, "alice"), (&bob, &alice, "bob")] {
+        let party = post(own, "parties", json!({ "name": name })).await;
+        post(other, "parties", json!({ "name": name, "address": party["address"] })).await;
+        let issue = json!({ "action": "issue", "reference": "funds", "party": name, "deliver": format!("9 X@{name}") });
+        post(own, "settlements", issue).await;
+    }
+    let swap = |action: &str, reference: &str, [party, other]: [&str; 2]| {
+        let (deliver, receive) = (format!("1 X@{party}"), format!("1 X@{other}"));
+        json!({ "action": action, "reference": reference, "party": party, "counterparty": other, "deliver": deliver, "receive": receive })
+    };
+    for reference in ["early", "withdrawn", "late"] {
+        post(&alice, "settlements", swap("propose", reference, ["alice", "bob"])).await;
+    }
+    let made = seriatim(&["desk", "backup", "--json", "--data-dir"], &[&ours, &backup]);
+    assert_eq!(made["keys"], 1, "{made}");
+    let early = post(&bob, "settlements", swap("accept", "early", ["bob", "alice"])).await;
+    prune(&node.client(), &early).await;
+
+    let receipt = call(&bob, "settlements/early/receipt", None).await;
+    assert!(receipt["canonical"].is_string(), "{receipt}");
+    // the node no longer knows whom these terms name
+    post(&alice, "settlements", json!({ "action": "withdraw", "reference": "withdrawn", "party": "alice" })).await;
+    assert_eq!(call(&bob, "settlements/withdrawn?party=alice", None).await["status"], "withdrawn");
+
+    drop((alice, bob));
+    let alice = DeskProcess::start(&node, &backup);
+    let found = call(&alice, "settlements/early", None).await;
+    assert_eq!([&found["status"], &found["position"]], [&early["status"], &early["position"]], "{found}");
+    for file in ["journal.sqlite", "journal.sqlite-wal", "journal.sqlite-shm"] {
+        std::fs::remove_file(theirs.join(file)).unwrap();
+    }
+    let bob = DeskProcess::start(&node, &theirs);
+    let open = call(&bob, "settlements?status=open", None).await;
+    assert_eq!(open["settlements"][0]["reference"], "late", "{open}");
+    assert_eq!(open["settlements"], call(&alice, "settlements?status=open", None).await["settlements"]);
+    assert_eq!(post(&bob, "settlements", swap("accept", "late", ["bob", "alice"])).await["status"], "settled");
+}
