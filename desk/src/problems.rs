@@ -62,6 +62,10 @@ pub struct LineReportView {
     status: LineStatus,
     #[serde(skip_serializing_if = "Option::is_none")]
     settlement: Option<SettlementView>,
+    /// Why its reference may have settled before, as in a settlement.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    #[schema(required = false)]
+    warnings: Vec<String>,
     /// Why it has failed.
     #[serde(skip_serializing_if = "Option::is_none")]
     problem: Option<Box<ProblemDetails>>,
@@ -73,7 +77,15 @@ fn status_name<S: Serializer>(status: &LineStatus, serializer: S) -> Result<S::O
 
 impl From<LineReport> for LineReportView {
     fn from(report: LineReport) -> Self {
-        let LineReport { line, reference, understood, status, settlement, error, .. } = report;
-        Self { line, reference, understood, status, settlement, problem: error.map(|error| http_failure(error).0) }
+        let LineReport { line, reference, understood, status, settlement, warnings, error, .. } = report;
+        Self {
+            line,
+            reference,
+            understood,
+            status,
+            settlement,
+            warnings,
+            problem: error.map(|error| http_failure(error).0),
+        }
     }
 }

@@ -69,6 +69,7 @@ pub(crate) struct ShownLine {
     pub(crate) understood: Option<String>,
     pub(crate) status: LineStatus,
     pub(crate) problem: Option<Box<ProblemDetails>>,
+    pub(crate) warnings: Vec<String>,
     /// That of its settlement.
     pub(crate) position: Option<String>,
 }
@@ -167,6 +168,7 @@ impl UploadPass {
                 reference: report.reference.clone(),
                 understood: report.understood.clone(),
                 status: report.status,
+                warnings: report.warnings.clone(),
                 problem: report.error.clone().map(|error| http_failure(error).0),
                 position: report.settlement.as_ref().map(|settlement| settlement.position.clone()),
             });

@@ -88,6 +88,8 @@ pub struct LineOutcome {
     pub reason: Option<LineReason>,
     /// Whether it may have happened although it failed.
     pub is_unknown: bool,
+    /// Whether its reference may have settled before, and be forgotten. Then the detail ends with a warning.
+    pub may_repeat: bool,
     /// The transaction of its last event, and that event's time in RFC 3339.
     pub transaction: Option<(String, String)>,
 }

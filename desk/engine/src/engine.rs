@@ -133,7 +133,7 @@ impl Engine {
         });
         Ok(Arc::new(Self {
             signing: ExternalSigning::new(&client, &assets, &decimals, &follower, &lookup, &proposals, &presenter),
-            files: Files::new(&client, &disk, &names, &follower, lines),
+            files: Files::new(&client, &disk, &names, &follower, &warnings, lines),
             recovery: Recovery::new(&client, &disk, &outbox, &journal, &names, &follower, &strategies),
             reader: Reader::new(&journal, &names, &follower, started.subscribe()),
             proofs: Proofs::new(&client, &journal, &follower),

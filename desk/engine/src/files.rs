@@ -37,6 +37,7 @@ use crate::disk::DeskDisk;
 use crate::error::EngineError;
 use crate::follower::Follower;
 use crate::names::Names;
+use crate::warnings::Warnings;
 
 use lines::FileSender;
 pub(crate) use lines::LineRunner;
@@ -96,6 +97,7 @@ pub struct Files {
     disk: Arc<dyn DeskDisk>,
     names: Arc<Names>,
     follower: Arc<Follower>,
+    warnings: Arc<Warnings>,
     lines: Arc<LineRunner>,
 }
 
@@ -105,6 +107,7 @@ impl Files {
         disk: &Arc<dyn DeskDisk>,
         names: &Arc<Names>,
         follower: &Arc<Follower>,
+        warnings: &Arc<Warnings>,
         lines: Arc<LineRunner>,
     ) -> Self {
         Self {
@@ -112,6 +115,7 @@ impl Files {
             disk: Arc::clone(disk),
             names: Arc::clone(names),
             follower: Arc::clone(follower),
+            warnings: Arc::clone(warnings),
             lines,
         }
     }
@@ -137,10 +141,16 @@ impl Files {
         let review: FileReview = self.disk.run(move || trades::review(source, reading)).await??;
         // another desk, or the counterparty, may just have done its part
         self.follower.until_current().await?;
+        // a line may name any party of the caller
+        let parties: Vec<_> =
+            self.names.own_parties().into_iter().filter(|it| caller.may_act_for(it).is_ok()).collect();
+        let of_unused = self.warnings.of_unused(parties).await;
         let answer = FileAnswer::new(&self.disk, &review, &file)?;
         let sender = FileSender { caller, owners, dry_run: options.dry_run, began: self.client.now() };
         let passes = [review.read(file.reader())?, review.read(file.reader())?, review.read(file.reader())?];
         let reports = self.lines.begin(sender, passes).await?;
+        let reports = futures::TryStreamExt::map_ok(reports, move |report| report.warned(&of_unused));
+        let reports = Box::pin(reports);
         Ok(FileRun { lines: review.lines(), reports, answer })
     }
 

@@ -251,6 +251,7 @@ fn row(line: &ShownLine) -> Markup {
             td { @match &line.position { Some(position) => a href={ "/settlements/" (position) } { (reference) }, None => (reference) } }
             td {
                 bdi { (line.understood.as_deref().unwrap_or_default()) }
+                @for warning in &line.warnings { p .wrong { "Warning: " (written(warning)) } }
                 @if let Some(why) = &line.problem { p .wrong { (written(&why.detail)) " (" (why.code) " " (why.name) ")" } }
             }
             td .right { span class={ "badge " (line.status.name()) } { (line.status.name()) } }

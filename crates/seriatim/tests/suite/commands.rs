@@ -9,6 +9,7 @@ mod released;
 mod service;
 mod settling_files;
 mod readme;
+mod references;
 mod proofs;
 mod secured;
 mod support_bundle;

@@ -10,6 +10,9 @@ use crate::outcome::{LineOutcome, LineReason, LineStatus, TradeDifference};
 /// The lengths of the schema's `Max35Text` and `Max210Text`.
 const ID_CHARACTERS_MAX: usize = 35;
 const REASON_CHARACTERS_MAX: usize = 210;
+/// Short enough to stand beside the id of a transaction.
+const MAY_REPEAT: &str =
+    ". WARNING: the ledger has forgotten references, and this one may have settled before. Check your own books";
 const CODE_CHARACTERS_MAX: usize = 4;
 /// The digits of the schema's amounts and units, and how many of an amount's may be decimals.
 const DIGITS_MAX: usize = 18;
@@ -87,11 +90,12 @@ impl IsoMessage {
             self.copied(PAYMENT, "Pmt"),
             self.copied(COMMON_ID, "CmonId"),
         ];
+        let warning = if outcome.may_repeat { MAY_REPEAT } else { "" };
         // a transaction's id is too long for any element that is meant for one
         let details = match &outcome.transaction {
             Some((id, time)) => {
                 leaf("FctvSttlmDt/Dt/DtTm", time, ID_CHARACTERS_MAX)
-                    + &leaf("SttlmInstrPrcgAddtlDtls", &format!("transaction {id}"), REASON_CHARACTERS_MAX)
+                    + &leaf("SttlmInstrPrcgAddtlDtls", &format!("transaction {id}{warning}"), REASON_CHARACTERS_MAX)
             }
             None => nested("FctvSttlmDt/Dt/Dt", &today.to_string()),
         };

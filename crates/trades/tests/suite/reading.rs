@@ -59,6 +59,7 @@ pub(crate) fn outcome(status: LineStatus, detail: &str) -> LineOutcome {
         detail: detail.to_owned(),
         code: (status == LineStatus::Failed).then_some(307),
         reason: None,
+        may_repeat: false,
         is_unknown: false,
         transaction: (status == LineStatus::Settled).then_some(transaction),
     }

@@ -32,6 +32,8 @@ pub struct LineReport {
     pub settlement: Option<SettlementView>,
     /// Known only in a dry run.
     pub has_settled_before: bool,
+    /// Why its reference may have settled before, although nobody remembers it.
+    pub warnings: Vec<String>,
     /// Why it has failed.
     pub error: Option<EngineError>,
     /// Why it has not settled, for the codes of ISO 20022.
@@ -43,7 +45,18 @@ impl LineReport {
     #[must_use]
     pub fn detail(&self) -> String {
         let parts = [self.understood.clone(), self.error.as_ref().map(EngineError::detail)];
-        parts.into_iter().flatten().collect::<Vec<_>>().join(": ")
+        let detail = parts.into_iter().flatten().collect::<Vec<_>>().join(": ");
+        self.warnings.iter().fold(detail, |detail, warning| format!("{detail}. WARNING: {warning}"))
+    }
+
+    /// Adds the warnings of its settlement; or, if it is understood and has none, those for a reference that is taken as unused.
+    pub(super) fn warned(self, of_unused: &[String]) -> Self {
+        let warnings = match &self.settlement {
+            Some(settlement) => settlement.warnings.clone(),
+            None if self.understood.is_some() && !self.has_settled_before => of_unused.to_vec(),
+            None => Vec::new(),
+        };
+        Self { warnings, ..self }
     }
 
     fn outcome(&self) -> LineOutcome {
@@ -52,6 +65,7 @@ impl LineReport {
             detail: self.detail(),
             code: self.error.as_ref().map(EngineError::code),
             reason: self.reason,
+            may_repeat: !self.warnings.is_empty(),
             is_unknown: self.error.as_ref().is_some_and(EngineError::is_unknown),
             transaction: self.settlement.as_ref().map(|it| (it.transaction.clone(), it.time.clone())),
         }
@@ -65,6 +79,7 @@ impl LineReport {
             status: LineStatus::Understood,
             settlement: None,
             has_settled_before: false,
+            warnings: Vec::new(),
             error: None,
             reason: None,
         }
