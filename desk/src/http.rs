@@ -5,6 +5,7 @@ mod dry_run;
 mod repeats;
 mod instructions;
 mod files;
+pub(crate) mod mappings;
 mod settlements;
 mod events;
 pub(crate) mod parties;
@@ -33,6 +34,8 @@ pub(crate) fn router(desk: &Arc<Desk>) -> Router<Arc<Desk>> {
         .route("/v1/settlements/{reference}", get(settlements::get_settlement))
         .route("/v1/settlements/{reference}/receipt", get(settlements::get_receipt))
         .route("/v1/files", post(files::settle_file))
+        .route("/v1/mappings", get(mappings::list_mappings).post(mappings::save_mapping))
+        .route("/v1/mappings/{name}", get(mappings::get_mapping).delete(mappings::remove_mapping))
         .route("/v1/events", get(events::watch_events))
         .route("/v1/parties", get(parties::list_parties).post(parties::add_party))
         .route("/v1/parties/{party}/balances", get(parties::get_balances))

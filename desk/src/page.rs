@@ -20,6 +20,7 @@ mod signing;
 mod settlement;
 mod life;
 mod proof;
+mod columns;
 mod files;
 mod parties;
 mod ledger;
@@ -85,6 +86,21 @@ fn declared() -> DeclaredRoutes {
         "expires_in",
         "terms",
     ];
+    const ANSWERS: &[&str] = &[
+        "action",
+        "party",
+        "decimal_mark",
+        "date_order",
+        "columns",
+        "columns-*",
+        "sheet",
+        "hidden_rows",
+        "number_cells",
+        "titles",
+        "mapping",
+        "mapping-saved",
+        "save_mapping",
+    ];
     DeclaredRoutes::default()
         .with("GET", "/", &["reference", "party", "status", "after"], None)
         .with("GET", "/new", INSTRUCTION, None)
@@ -92,7 +108,7 @@ fn declared() -> DeclaredRoutes {
         .with("POST", "/submit", &[], Form(&["body", "signature-*"]))
         .with("POST", "/settlements/{position}", &[], Form(&["action", "party", "terms", "reference"]))
         .with("POST", "/files", &["name"], Other)
-        .with("POST", "/files/{id}", &[], Form(&["action", "party", "decimal_mark", "date_order"]))
+        .with("POST", "/files/{id}", &[], Form(ANSWERS))
         .with("POST", "/parties", &[], Form(&["name", "key", "address"]))
         .with("POST", "/assets", &[], Form(&["issuer", "symbol", "name", "decimals"]))
         .with("GET", "/batches", &["number"], None)

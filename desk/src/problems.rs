@@ -1,6 +1,6 @@
 //! The one place where the engine's errors become problems with an HTTP status, also in the report on a line of a file.
 
-use desk_engine::{EngineError, FileFault, LineReport, LineStatus, SettlementView};
+use desk_engine::{EngineError, FileFault, LineReport, LineStatus, SettlementView, TableReading};
 use proto::Problem;
 use proto::problem::codes;
 use rest::{HttpFailure, ProblemDetails};
@@ -30,8 +30,9 @@ pub fn file_failure(fault: FileFault) -> HttpFailure {
     let detail = fault.to_string();
     match fault {
         FileFault::Failed(error) => http_failure(error),
-        FileFault::Questions(questions) => {
-            let violations = questions.iter().flat_map(|question| {
+        FileFault::Questions(asked) => {
+            let detail = asked.reading.iter().fold(detail, |detail, reading| format!("{detail}. {reading}"));
+            let violations = asked.questions.iter().flat_map(|question| {
                 ProblemDetails::from(&Problem::bad_request(question.option, question.to_string())).violations
             });
             ProblemDetails {
@@ -69,6 +70,42 @@ pub struct LineReportView {
     /// Why it has failed.
     #[serde(skip_serializing_if = "Option::is_none")]
     problem: Option<Box<ProblemDetails>>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    columns: Option<ColumnsView>,
+}
+
+/// How a table was read. Only its first report has this.
+#[derive(Debug, Serialize, ToSchema)]
+#[schema(as = Columns)]
+struct ColumnsView {
+    read: Vec<ReadColumn>,
+    /// The other headings.
+    not_read: Vec<String>,
+    /// The saved mapping that was used.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    mapping: Option<String>,
+    /// The sheet of a workbook.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    sheet: Option<String>,
+    /// Its other sheets.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    sheets_not_read: Vec<String>,
+}
+
+/// A column that was read.
+#[derive(Debug, Serialize, ToSchema)]
+struct ReadColumn {
+    heading: String,
+    /// What it was read as, such as `settlement_date`.
+    meaning: &'static str,
+}
+
+impl From<TableReading> for ColumnsView {
+    fn from(reading: TableReading) -> Self {
+        let TableReading { read, not_read, mapping, sheet, sheets_not_read, .. } = reading;
+        let read = read.into_iter().map(|(heading, meaning)| ReadColumn { heading, meaning }).collect();
+        Self { read, not_read, mapping, sheet, sheets_not_read }
+    }
 }
 
 fn status_name<S: Serializer>(status: &LineStatus, serializer: S) -> Result<S::Ok, S::Error> {
@@ -77,7 +114,8 @@ fn status_name<S: Serializer>(status: &LineStatus, serializer: S) -> Result<S::O
 
 impl From<LineReport> for LineReportView {
     fn from(report: LineReport) -> Self {
-        let LineReport { line, reference, understood, status, settlement, warnings, error, .. } = report;
+        let LineReport { line, reference, understood, status, settlement, warnings, error, reading, .. } = report;
+        let columns = reading.map(|reading| (*reading).into());
         Self {
             line,
             reference,
@@ -86,6 +124,7 @@ impl From<LineReport> for LineReportView {
             settlement,
             warnings,
             problem: error.map(|error| http_failure(error).0),
+            columns,
         }
     }
 }

@@ -7,15 +7,17 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use client::AddressBook;
-use desk_engine::{Engine, FileFault, FileOptions, FileRun, LineReport, SpooledFile};
+use desk_engine::{FileFault, FileOptions, FileRun, LineReport, SpooledFile};
 use futures::{StreamExt, TryStreamExt};
 use proto::Problem;
-use rest::ProblemDetails;
+use rest::{HttpFailure, ProblemDetails};
 use tokio_util::sync::CancellationToken;
-use trades::{CalendarDay, FileQuestion, LineStatus};
+use trades::{CalendarDay, FileQuestion, LineStatus, TableReading};
 
+use crate::desk::Desk;
+use crate::http::mappings;
 use crate::principal::Principal;
-use crate::problems::http_failure;
+use crate::problems::{file_failure, http_failure};
 
 /// Files that are kept, each with its answer, on the disk. A further one displaces the oldest that is idle.
 pub(crate) const UPLOADS_MAX: usize = 8;
@@ -39,6 +41,10 @@ pub(crate) struct Upload {
 #[derive(Debug, Clone, Default)]
 pub(crate) struct UploadPass {
     pub(crate) options: FileOptions,
+    /// The name under which its answers are saved, once they leave no question.
+    pub(crate) save_as: Option<String>,
+    /// `None` for ISO 20022, and until the header is found.
+    pub(crate) reading: Option<TableReading>,
     /// `None` until the file has been read once.
     pub(crate) lines: Option<u64>,
     /// Lines by the name of their status.
@@ -105,9 +111,15 @@ impl Upload {
     }
 
     /// Begins a pass, unless one is under way. It settles only what a whole check has shown: with the options of that check, on the
-    /// same day, and with the same names. Otherwise it checks again.
-    pub(crate) fn begin(self: &Arc<Self>, engine: &Arc<Engine>, by: &Arc<Principal>, asked: FileOptions) {
-        let mut pass = self.lock();
+    /// same day, and with the same names and mapping. Otherwise it checks again.
+    pub(crate) fn begin(
+        self: &Arc<Self>,
+        desk: &Arc<Desk>,
+        by: &Arc<Principal>,
+        asked: FileOptions,
+        save_as: Option<String>,
+    ) {
+        let (engine, mut pass) = (&desk.engine, self.lock());
         let read_with = Some((CalendarDay::at(engine.client().now().unix_millis()), engine.names().book()));
         let (options, is_repeated) = match &pass.end {
             Some(_) if asked.dry_run => (asked, false),
@@ -117,13 +129,14 @@ impl Upload {
             }
             Some(_) | None => return,
         };
-        *pass = UploadPass { options: options.clone(), read_with, is_repeated, ..UploadPass::default() };
-        let (upload, engine, by, stop) = (Arc::clone(self), Arc::clone(engine), Arc::clone(by), pass.stop.clone());
+        let (reading, save_as) =
+            (pass.reading.take().filter(|_| !options.dry_run), save_as.filter(|_| options.dry_run));
+        *pass =
+            UploadPass { options: options.clone(), save_as, reading, read_with, is_repeated, ..UploadPass::default() };
+        let (upload, desk, by, stop) = (Arc::clone(self), Arc::clone(desk), Arc::clone(by), pass.stop.clone());
         drop(seams::tasks::spawn(async move {
-            let end = match stop.run_until_cancelled(upload.run(&engine, by, options)).await {
-                Some(Ok(answered)) => answered,
-                Some(Err(FileFault::Questions(questions))) => PassEnd::Questions(questions),
-                Some(Err(FileFault::Failed(error))) => PassEnd::Failed(http_failure(error).0),
+            let end = match stop.run_until_cancelled(upload.run(&desk, by, options)).await {
+                Some(end) => end.unwrap_or_else(|failure| PassEnd::Failed(failure.0)),
                 None => PassEnd::Stopped,
             };
             upload.lock().end = Some(end);
@@ -132,11 +145,31 @@ impl Upload {
 
     async fn run(
         self: &Arc<Self>,
-        engine: &Arc<Engine>,
+        desk: &Arc<Desk>,
         by: Arc<Principal>,
         options: FileOptions,
-    ) -> Result<PassEnd, FileFault> {
-        let FileRun { lines, reports, answer } = engine.files().run(by, self.file.clone(), options).await?;
+    ) -> Result<PassEnd, HttpFailure> {
+        let (engine, files) = (&desk.engine, desk.engine.files());
+        let reviewed = match files.review(&*by, self.file.clone(), options.clone(), files.mappings()).await {
+            Err(FileFault::Questions(asked)) => {
+                let mut pass = self.lock();
+                (pass.reading, pass.options.dry_run) = (asked.reading, true);
+                return Ok(PassEnd::Questions(asked.questions));
+            }
+            reviewed => reviewed.map_err(file_failure)?,
+        };
+        let checked = std::mem::replace(&mut self.lock().reading, reviewed.reading().cloned());
+        if !options.dry_run && checked.as_ref() != reviewed.reading() {
+            self.lock().options.dry_run = true;
+            return Err(Problem::bad_request("mapping", "has changed since the check. Nothing has settled").into());
+        }
+        let save_as = self.lock().save_as.take();
+        if let Some(name) = save_as {
+            let name = mappings::save(desk, &by, reviewed.mapping(&name)?).await?.name;
+            self.lock().reading.iter_mut().for_each(|reading| reading.mapping = Some(name.clone()));
+            self.lock().options.mapping = Some(name);
+        }
+        let FileRun { lines, reports, answer } = files.begin(by, reviewed).await.map_err(file_failure)?;
         self.lock().lines = Some(lines);
         let (media_type, extension, upload) = (answer.media_type.clone(), answer.extension, Arc::clone(self));
         let bytes = answer.into_stream(reports.inspect_ok(move |report| upload.lock().record(report)).boxed());

@@ -80,9 +80,13 @@ impl<R: Read> AnswerWriter<R> {
                 self.text.extend(outcome.map(|outcome| message.answer(outcome, today)));
                 CopiedItem::Line
             })),
-            FileItems::Table(rows, layout) => Ok(rows.next_row()?.map(|row| {
+            FileItems::Table(rows, layout) => Ok(layout.next_row(rows)?.map(|row| {
                 let is_line = layout.is_line(&row);
-                self.text.push_str(&layout.answer(row, outcome.filter(|_| is_line)));
+                self.text.push_str(&layout.answer(
+                    row,
+                    outcome.filter(|_| is_line),
+                    self.review.conventions.decimal_mark(),
+                ));
                 self.text.push_str(self.review.form.line_end);
                 if is_line { CopiedItem::Line } else { CopiedItem::Other }
             })),

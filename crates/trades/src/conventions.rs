@@ -5,9 +5,11 @@
 
 use std::fmt;
 use std::str::FromStr;
+use std::sync::Arc;
 
 use crate::date::{self, CalendarDay};
 use crate::fault::{LineFault, quoted};
+use crate::mapping::{FileMapping, KnownNames, NamedMapping};
 use crate::number;
 
 /// How many parties a question offers.
@@ -24,6 +26,23 @@ pub struct ReadingOptions {
     pub date_order: Option<DateOrder>,
     /// The parties whose file it may be. A line that names no party of its own needs exactly one.
     pub owners: Vec<String>,
+    /// Answers for this file. They come before those of a saved mapping.
+    pub answers: FileMapping,
+    /// The saved mapping that was asked for.
+    pub mapping: Option<NamedMapping>,
+    /// Without that one, the one of these counts that was saved for the file's header.
+    pub saved: Vec<NamedMapping>,
+    /// By which parties and assets are recognised in columns that are not read.
+    pub names: Option<Arc<dyn KnownNames>>,
+}
+
+impl ReadingOptions {
+    /// Leaves everything to the file.
+    #[must_use]
+    pub fn new(today: CalendarDay, owners: Vec<String>) -> Self {
+        let (answers, saved) = (FileMapping::default(), Vec::new());
+        Self { today, decimal_mark: None, date_order: None, owners, answers, mapping: None, saved, names: None }
+    }
 }
 
 /// What stands before the decimals.
@@ -68,7 +87,7 @@ impl FromStr for DateOrder {
     }
 }
 
-/// The first value of a file that an option has to decide.
+/// What an option has to decide, with the first place in the file where it matters.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct FileQuestion {
     /// Its line, from 1.
@@ -77,7 +96,9 @@ pub struct FileQuestion {
     pub column: String,
     /// As it is written. Empty if the question is whose file it is.
     pub value: String,
-    /// `decimal_mark`, `date_order` or `party`.
+    /// What is in doubt, unless it is a value with two readings or whose file it is.
+    pub doubt: Option<String>,
+    /// `party`, `mapping`, or one of [`FileMapping::OPTIONS`].
     pub option: &'static str,
     /// What it can mean.
     pub readings: Vec<QuestionReading>,
@@ -93,9 +114,23 @@ pub struct QuestionReading {
 }
 
 impl FileQuestion {
+    /// Each reading is an answer and what it means.
+    pub(crate) fn about(
+        line: u64,
+        option: &'static str,
+        doubt: String,
+        readings: impl IntoIterator<Item = (String, String)>,
+    ) -> Self {
+        let readings = readings.into_iter().map(|(answer, meaning)| QuestionReading { answer, meaning }).collect();
+        Self { line, column: String::new(), value: String::new(), doubt: Some(doubt), option, readings }
+    }
+
     /// The question without its readings.
     #[must_use]
     pub fn subject(&self) -> String {
+        if let Some(doubt) = &self.doubt {
+            return doubt.clone();
+        }
         match self.value.as_str() {
             "" => format!("line {} does not say which party it is for", self.line),
             value => {
@@ -128,6 +163,23 @@ pub(crate) struct LocatedValue<'a> {
 impl LocatedValue<'_> {
     pub(crate) fn fault(&self, why: &str) -> LineFault {
         LineFault::new(self.column, format!("{} {why}", quoted(self.text)))
+    }
+
+    /// A number above zero that a sheet has stored as one.
+    pub(crate) fn exact_number(&self) -> Result<String, LineFault> {
+        self.check_sign()?;
+        self.above_zero(number::with_mark(self.text, '.').ok_or_else(|| self.fault("is no number"))?)
+    }
+
+    fn check_sign(&self) -> Result<(), LineFault> {
+        match self.text.starts_with(['-', '\u{2212}', '(']) || self.text.ends_with('-') {
+            true => Err(self.fault("is negative: write it without a sign, the other columns give the direction")),
+            false => Ok(()),
+        }
+    }
+
+    fn above_zero(&self, number: String) -> Result<String, LineFault> {
+        if number::is_zero(&number) { Err(self.fault("is not above zero")) } else { Ok(number) }
     }
 }
 
@@ -181,6 +233,7 @@ impl Convention {
                 line: value.line,
                 column: value.column.to_owned(),
                 value: value.text.to_owned(),
+                doubt: None,
                 option: self.option,
                 readings: self.answers.into_iter().zip([one, other]).map(reading).collect(),
             });
@@ -188,6 +241,12 @@ impl Convention {
         let chosen = self.decided().unwrap_or(usize::from(readings[0].is_none()));
         let contradiction = || value.fault(&format!("does not fit {}={}", self.option, self.answers[chosen]));
         readings[chosen].clone().ok_or_else(contradiction)
+    }
+
+    /// The reading that is decided. If there is none such, all.
+    fn possible<T: Clone>(&self, readings: &[Option<T>; 2]) -> Vec<T> {
+        let decided = self.decided().and_then(|decided| readings[decided].clone());
+        decided.map_or_else(|| readings.iter().flatten().cloned().collect(), |only| vec![only])
     }
 
     fn question(&self) -> Option<FileQuestion> {
@@ -233,17 +292,34 @@ impl Conventions {
         if let Some(damage) = number::damage(value.text) {
             return Err(value.fault(damage));
         }
-        if value.text.starts_with(['-', '\u{2212}', '(']) || value.text.ends_with('-') {
-            return Err(value.fault("is negative: write it without a sign, the other columns give the direction"));
-        }
+        value.check_sign()?;
         let readings = ['.', ','].map(|mark| number::with_mark(value.text.trim_start_matches('+'), mark));
         if readings == [None, None] {
             return Err(value.fault("is no number"));
         }
         // 1.500 would be as doubtful in the question as in the file
         let meaning = |number: &String| number::product(number, "1", 0).unwrap_or_else(|| number.clone());
-        let number = self.decimal_mark.choose(value, &readings, meaning)?;
-        if number::is_zero(&number) { Err(value.fault("is not above zero")) } else { Ok(number) }
+        value.above_zero(self.decimal_mark.choose(value, &readings, meaning)?)
+    }
+
+    /// What a text may be as a number. Nothing is learnt or asked.
+    pub(crate) fn possible_numbers(&self, text: &str) -> Vec<String> {
+        self.decimal_mark.possible(&['.', ','].map(|mark| number::with_mark(text, mark)))
+    }
+
+    /// What a text may be as a date. Nothing is learnt or asked.
+    pub(crate) fn possible_days(&self, text: &str) -> Vec<CalendarDay> {
+        let has_digit = text.contains(|character: char| character.is_ascii_digit());
+        let readings = if has_digit { date::readings(text, self.today).ok() } else { None };
+        self.date_order.possible(&readings.unwrap_or_default())
+    }
+
+    pub(crate) fn decimal_mark(&self) -> char {
+        if self.decimal_mark.decided() == Some(1) { ',' } else { '.' }
+    }
+
+    pub(crate) fn only_owner(&self) -> Option<&str> {
+        self.owners.first().filter(|_| self.owners.len() == 1).map(String::as_str)
     }
 
     pub(crate) fn date(&mut self, value: LocatedValue<'_>) -> Result<CalendarDay, LineFault> {
@@ -263,6 +339,7 @@ impl Conventions {
             line,
             column: "party".to_owned(),
             value: String::new(),
+            doubt: None,
             option: "party",
             readings: self.owners.iter().take(OWNERS_OFFERED_MAX).map(reading).collect(),
         });

@@ -52,7 +52,12 @@ impl CalendarDay {
         NaiveDate::from_ymd_opt(year, month.parse().ok()?, day.parse().ok()?).map(Self)
     }
 
-    fn days_from(self, other: Self) -> i64 {
+    /// In milliseconds since 1970.
+    pub(crate) fn start_millis(self) -> i64 {
+        self.0.and_time(chrono::NaiveTime::MIN).and_utc().timestamp_millis()
+    }
+
+    pub(crate) fn days_from(self, other: Self) -> i64 {
         (self.0 - other.0).num_days().abs()
     }
 }

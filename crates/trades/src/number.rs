@@ -1,8 +1,9 @@
 //! Numbers as spreadsheets write them. They stay digits, so they are exact.
 
+use crate::currency;
+
 /// What separates groups of digits in every country that uses it.
 const GROUP_SEPARATORS: [char; 7] = [' ', '\u{a0}', '\u{202f}', '\u{2009}', '\'', '\u{2019}', '_'];
-const CURRENCY_SIGNS: [char; 4] = ['$', '€', '£', '¥'];
 
 /// The number with a decimal point and without groups, if it is well-formed with this decimal mark.
 pub(crate) fn with_mark(text: &str, mark: char) -> Option<String> {
@@ -74,14 +75,21 @@ pub(crate) fn split_unit(text: &str) -> (&str, Option<&str>) {
     if let Some((number, asset)) = split_at_issuer(text) {
         return (number.trim(), Some(asset.trim()));
     }
-    let is_sign = |sign: char| CURRENCY_SIGNS.contains(&sign) || sign == '%';
+    let is_sign = |sign: char| currency::is_sign(sign) || sign == '%';
     let is_word = |word: &str| word.chars().any(|character| character.is_alphabetic() || is_sign(character));
     let is_unit = |word: &str| is_word(word) && damage(word).is_none();
     if let Some((number, unit)) = text.rsplit_once(char::is_whitespace)
         && is_unit(unit)
-        && !unit.ends_with(is_sign)
+        && !(unit.contains(is_sign) && unit.contains(|digit: char| digit.is_ascii_digit()))
     {
         return (number.trim(), Some(unit));
+    }
+    // such as US$
+    if let Some((country, number)) = text.split_once('$')
+        && (1..=2).contains(&country.len())
+        && country.bytes().all(|letter| letter.is_ascii_uppercase())
+    {
+        return (number.trim(), text.strip_suffix(number));
     }
     let (before, after) = (text.trim_start_matches(is_sign), text.trim_end_matches(is_sign));
     if before.len() < text.len() {

@@ -1,10 +1,26 @@
-//! CSV as spreadsheets save it.
+//! CSV as spreadsheets save it, and the sheets of workbooks.
 
 mod rows;
+mod words;
 mod columns;
+mod unread;
 mod layout;
+mod kinds;
+mod cells;
+mod status;
+mod instant;
+mod amounts;
 mod meaning;
+mod survey;
+mod figures;
+mod facts;
+mod doubts;
+mod audit;
+mod examine;
 mod results;
 
+pub use columns::ColumnMeaning;
+pub(crate) use examine::{examine, examine_workbook, header_keys};
 pub(crate) use layout::TableLayout;
 pub(crate) use rows::TableRows;
+pub(crate) use words::key_of;

@@ -1,10 +1,12 @@
 //! From bytes to text and back: what is no text at all, encodings, and line ends.
 
-use std::io::{self, BufRead, Read, Seek};
+use std::io::{self, BufRead, Read, Seek, SeekFrom, Take};
+use std::ops::Range;
 
-use encoding_rs::{DecoderResult, Encoding, UTF_8, UTF_16BE, UTF_16LE, WINDOWS_1252};
+use encoding_rs::{Encoding, UTF_8, UTF_16BE, UTF_16LE, WINDOWS_1252};
 use encoding_rs_io::{DecodeReaderBytes, DecodeReaderBytesBuilder};
 
+use crate::encoding;
 use crate::fault::UnreadableFile;
 
 /// How much is read at once, and how much of the start decides the kind of file.
@@ -17,6 +19,8 @@ pub(crate) struct TextForm {
     pub(crate) has_byte_order_mark: bool,
     pub(crate) line_end: &'static str,
     pub(crate) is_markup: bool,
+    /// Where a sheet begins and ends in an unpacked workbook.
+    sheet: Option<(u64, u64)>,
 }
 
 impl TextForm {
@@ -30,27 +34,37 @@ impl TextForm {
         }
         let marked = Encoding::for_bom(&start).map(|(encoding, _)| encoding);
         let stated = marked.or_else(|| unmarked_utf16(&start));
-        let encoding = match (stated, is_valid(source, stated.unwrap_or(UTF_8))?) {
-            (_, true) => stated.unwrap_or(UTF_8),
-            (None, false) => declared_encoding(&start).unwrap_or(WINDOWS_1252),
-            (Some(stated), false) => {
-                let name = stated.name();
-                return Err(UnreadableFile::Content(format!(
-                    "the file begins as {name}, and has bytes that are not: it is cut off or joined from several files"
-                )));
-            }
-        };
-        let (text, _) = encoding.decode_with_bom_removal(&start);
-        if text.contains('\0') {
+        if stated.is_none() && start.iter().take_while(|byte| !b"\r\n".contains(byte)).any(|byte| *byte == 0) {
             return Err(UnreadableFile::Content("the file is not text: save it as CSV".to_owned()));
         }
+        source.rewind()?;
+        let encoding = match encoding::check(source, stated)? {
+            true => stated.unwrap_or(UTF_8),
+            false => declared_encoding(&start).unwrap_or(WINDOWS_1252),
+        };
+        let (text, _) = encoding.decode_with_bom_removal(&start);
         let line_end = match text.find(['\r', '\n']).and_then(|end| text.get(end..)) {
             Some(rest) if rest.starts_with("\r\n") => "\r\n",
             Some(rest) if rest.starts_with('\r') => "\r",
             Some(_) | None => "\n",
         };
         let is_markup = text.trim_start().starts_with('<');
-        Ok(Self { encoding, has_byte_order_mark: marked.is_some(), line_end, is_markup })
+        Ok(Self { encoding, has_byte_order_mark: marked.is_some(), line_end, is_markup, sheet: None })
+    }
+
+    /// Its answer is CSV as a spreadsheet opens it.
+    pub(crate) fn of_sheet(bytes: &Range<u64>) -> Self {
+        let sheet = Some((bytes.start, bytes.end));
+        Self { encoding: UTF_8, has_byte_order_mark: true, line_end: "\r\n", is_markup: false, sheet }
+    }
+
+    pub(crate) const fn is_sheet(&self) -> bool {
+        self.sheet.is_some()
+    }
+
+    /// Whether it is in a code page, of which its bytes do not say which.
+    pub(crate) fn is_legacy(&self) -> bool {
+        self.encoding.is_single_byte()
     }
 
     pub(crate) fn charset(&self) -> &'static str {
@@ -70,17 +84,9 @@ impl TextForm {
 }
 
 fn foreign_format(start: &[u8]) -> Option<&'static str> {
-    let has = |part: &[u8]| start.windows(part.len()).any(|window| window == part);
     Some(match start {
         [] => "the file is empty",
-        [b'P', b'K', 3, 4, ..] if has(b"opendocument") => {
-            "the file is an OpenDocument spreadsheet (ods): save the sheet as CSV"
-        }
-        [b'P', b'K', 3, 4, ..] if has(b"xl/") || has(b"[Content_Types].xml") => {
-            "the file is an Excel workbook (xlsx) or another Office document: save the sheet as CSV"
-        }
         [b'P', b'K', 3 | 5, 4 | 6, ..] => "the file is a zip archive: unpack it, and send each file by itself",
-        [0xD0, 0xCF, 0x11, 0xE0, ..] => "the file is an Excel workbook (xls, or encrypted): save the sheet as CSV",
         [b'%', b'P', b'D', b'F', ..] => "the file is a PDF: export the trades as CSV from where it was made",
         [0x1F, 0x8B, ..] => "the file is compressed with gzip: unpack it",
         [0xFF, 0xFE, 0, 0, ..] | [0, 0, 0xFE, 0xFF, ..] => "the file is UTF-32: save it as UTF-8",
@@ -107,24 +113,10 @@ fn declared_encoding(start: &[u8]) -> Option<&'static Encoding> {
     Encoding::for_label(label.as_bytes()).filter(|encoding| encoding.is_single_byte())
 }
 
-fn is_valid(source: &mut (impl Read + Seek), encoding: &'static Encoding) -> io::Result<bool> {
-    source.rewind()?;
-    let mut decoder = encoding.new_decoder_without_bom_handling();
-    // a byte becomes at most three
-    let (mut bytes, mut text) = (vec![0; CHUNK_BYTES], vec![0; 4 * CHUNK_BYTES]);
-    loop {
-        let length = source.read(&mut bytes)?;
-        let (result, ..) = decoder.decode_to_utf8_without_replacement(&bytes[..length], &mut text, length == 0);
-        if result != DecoderResult::InputEmpty || length == 0 {
-            return Ok(result == DecoderResult::InputEmpty);
-        }
-    }
-}
-
 /// A file as UTF-8 in which every line ends with `\n`, also the last one.
 #[derive(Debug)]
 pub(crate) struct TextReader<R> {
-    decoded: DecodeReaderBytes<R, Vec<u8>>,
+    decoded: DecodeReaderBytes<Take<R>, Vec<u8>>,
     buffer: Vec<u8>,
     consumed: usize,
     /// The last byte that was decoded.
@@ -136,7 +128,9 @@ pub(crate) struct TextReader<R> {
 
 impl<R: Read + Seek> TextReader<R> {
     pub(crate) fn new(mut source: R, form: &TextForm) -> io::Result<Self> {
-        source.rewind()?;
+        let (start, end) = form.sheet.unwrap_or((0, u64::MAX));
+        source.seek(SeekFrom::Start(start))?;
+        let source = source.take(end - start);
         let decoded = DecodeReaderBytesBuilder::new().encoding(Some(form.encoding)).strip_bom(true).build(source);
         Ok(Self { decoded, buffer: Vec::new(), consumed: 0, previous: b'\n', line: 1, budget_bytes: usize::MAX })
     }

@@ -115,7 +115,7 @@ impl Engine {
         let committer = Committer::new(&journal, &follower, &lookup, &proposals, &strategies, &direct, &presenter);
         let decimals = DecimalsGuard::new(&client, &names, &assets, &resolver, &lookup, &presenter);
         let settler = Settler::new(&client, &names, &decimals, committer, &proposals, &presenter, &pulse);
-        let spool = Spool::new(&client, &disk, folder);
+        let spool = Spool::new(&client, &disk, folder.clone());
         let planner = Planner::new(&names, &assets, &resolver, &presenter);
         let matcher = Matcher::new(&client, Standings::new(&journal, &lookup), &follower, &names, &presenter, &settler);
         let lines = LineRunner::new(&spool, planner, matcher, &journal, &presenter, &settler, &stopping);
@@ -133,7 +133,7 @@ impl Engine {
         });
         Ok(Arc::new(Self {
             signing: ExternalSigning::new(&client, &assets, &decimals, &follower, &lookup, &proposals, &presenter),
-            files: Files::new(&client, &disk, &names, &follower, &warnings, lines),
+            files: Files::new(&client, &spool, &folder, &names, &follower, &warnings, lines),
             recovery: Recovery::new(&client, &disk, &outbox, &journal, &names, &follower, &strategies),
             reader: Reader::new(&journal, &names, &follower, started.subscribe()),
             proofs: Proofs::new(&client, &journal, &follower),

@@ -11,6 +11,7 @@
 //! Deliberately absent: a memory of files. A file that comes again settles nothing again, because its references are used.
 
 mod spool;
+mod mappings;
 mod plan;
 mod planned;
 mod repeats;
@@ -23,13 +24,17 @@ mod standing;
 mod matching;
 mod report;
 
+use std::path::Path;
 use std::sync::Arc;
 
-use client::Client;
+use client::{AddressBook, Client};
+use futures::StreamExt;
 use futures::stream::BoxStream;
+use ledger::Party;
 use proto::Problem;
 use trades::{
-    CalendarDay, DateOrder, DecimalMark, FileQuestion, FileReview, ReadingOptions, ReviewFault, UnreadableFile,
+    CalendarDay, DateOrder, DecimalMark, FileMapping, FileQuestions, FileReview, KnownNames, NamedMapping,
+    ReadingOptions, ReviewFault, TableReading, UnreadableFile,
 };
 
 use crate::caller::Caller;
@@ -46,6 +51,7 @@ pub(crate) use plan::Planner;
 use spool::spool_failed;
 pub(crate) use standing::Standings;
 
+pub use mappings::{Mappings, SavedMapping};
 pub use report::{FileAnswer, LineReport};
 pub use spool::{Spool, SpooledFile};
 
@@ -60,6 +66,53 @@ pub struct FileOptions {
     pub decimal_mark: Option<DecimalMark>,
     /// `None` leaves it to the file.
     pub date_order: Option<DateOrder>,
+    /// The answers to other questions. They come before those of a saved mapping.
+    pub answers: FileMapping,
+    /// The name of a saved mapping, or `none`. Without it, the one counts that was saved for the file's header.
+    pub mapping: Option<String>,
+}
+
+impl FileOptions {
+    /// Takes the answer to a question, by the name of its option.
+    ///
+    /// # Errors
+    /// If the option does not take this value.
+    pub fn answer(&mut self, option: &str, value: &str) -> Result<(), Problem> {
+        match option {
+            "party" => self.party = Some(value.to_owned()),
+            "mapping" => self.mapping = Some(value.trim().to_ascii_lowercase()),
+            _ => self.answers.answer(option, value).map_err(|why| Problem::bad_request(option, why))?,
+        }
+        Ok(())
+    }
+}
+
+/// A file that leaves no question. Nothing of it has begun.
+#[derive(Debug)]
+pub struct ReviewedFile {
+    review: FileReview,
+    /// For a workbook, its unpacked sheets.
+    file: SpooledFile,
+    owners: Vec<Party>,
+    dry_run: bool,
+}
+
+impl ReviewedFile {
+    /// How its columns are read. `None` for ISO 20022.
+    #[must_use]
+    pub const fn reading(&self) -> Option<&TableReading> {
+        self.review.reading()
+    }
+
+    /// The mapping that reads further files with its header in the same way.
+    ///
+    /// # Errors
+    /// If it has no columns.
+    pub fn mapping(&self, name: &str) -> Result<SavedMapping, Problem> {
+        let reading =
+            self.reading().ok_or_else(|| Problem::bad_request("save_mapping", "is only for CSV and workbooks"))?;
+        Ok(SavedMapping::of(name, &reading.to_save))
+    }
 }
 
 /// Why none of a file's lines was carried out.
@@ -69,8 +122,8 @@ pub enum FileFault {
     #[error("{0}")]
     Failed(EngineError),
     /// Options have to say how it is read.
-    #[error("{}", ReviewFault::Questions(.0.clone()))]
-    Questions(Vec<FileQuestion>),
+    #[error("{0}")]
+    Questions(Box<FileQuestions>),
 }
 
 /// A file that is being carried out.
@@ -98,13 +151,16 @@ pub struct Files {
     names: Arc<Names>,
     follower: Arc<Follower>,
     warnings: Arc<Warnings>,
+    spool: Arc<Spool>,
+    mappings: Arc<Mappings>,
     lines: Arc<LineRunner>,
 }
 
 impl Files {
     pub(crate) fn new(
         client: &Client,
-        disk: &Arc<dyn DeskDisk>,
+        spool: &Arc<Spool>,
+        folder: &Path,
         names: &Arc<Names>,
         follower: &Arc<Follower>,
         warnings: &Arc<Warnings>,
@@ -112,12 +168,20 @@ impl Files {
     ) -> Self {
         Self {
             client: client.clone(),
-            disk: Arc::clone(disk),
+            disk: Arc::clone(spool.disk()),
+            spool: Arc::clone(spool),
+            mappings: Mappings::new(spool.disk(), folder.join("mappings.toml")),
             names: Arc::clone(names),
             follower: Arc::clone(follower),
             warnings: Arc::clone(warnings),
             lines,
         }
+    }
+
+    /// Those in the data directory.
+    #[must_use]
+    pub const fn mappings(&self) -> &Arc<Mappings> {
+        &self.mappings
     }
 
     /// Reviews a whole file, and then begins with its lines.
@@ -130,15 +194,54 @@ impl Files {
         file: SpooledFile,
         options: FileOptions,
     ) -> Result<FileRun, FileFault> {
-        let reading = ReadingOptions {
-            today: CalendarDay::at(self.client.now().unix_millis()),
-            decimal_mark: options.decimal_mark,
-            date_order: options.date_order,
-            owners: self.owners(&*caller, options.party.as_deref())?,
+        let reviewed = self.review(&*caller, file, options, &self.mappings).await?;
+        self.begin(caller, reviewed).await
+    }
+
+    /// Reads a whole file, with these saved mappings.
+    ///
+    /// # Errors
+    /// If the file cannot be read, or raises questions.
+    pub async fn review(
+        &self,
+        caller: &dyn Caller,
+        file: SpooledFile,
+        options: FileOptions,
+        mappings: &Arc<Mappings>,
+    ) -> Result<ReviewedFile, FileFault> {
+        let FileOptions { dry_run, party, decimal_mark, date_order, answers, mapping } = options;
+        let (today, owners) =
+            (CalendarDay::at(self.client.now().unix_millis()), self.owners(caller, party.as_deref())?);
+        let names: Arc<dyn KnownNames> = Arc::new(BookNames(self.names.book()));
+        let mut reading = ReadingOptions {
+            decimal_mark,
+            date_order,
+            answers,
+            names: Some(names),
+            ..ReadingOptions::new(today, owners)
         };
         let owners = reading.owners.iter().filter_map(|name| self.names.party("party", name).ok()).collect();
-        let source = file.reader();
-        let review: FileReview = self.disk.run(move || trades::review(source, reading)).await??;
+        let (spool, mappings, scratch) = (Arc::clone(&self.spool), Arc::clone(mappings), self.spool.scratch_path());
+        let review = move || {
+            if mapping.as_deref() != Some(mappings::NO_MAPPING) {
+                reading.saved = mappings.named()?;
+                reading.mapping = mapping.map(|name| saved_as(&reading, &name)).transpose()?;
+            }
+            if !trades::is_workbook(&mut file.reader())? {
+                return Ok(ReviewedFile { review: trades::review(file.reader(), reading)?, file, owners, dry_run });
+            }
+            let (workbook, file) = spool.write(&scratch, |text| trades::unpack(file.reader(), text))?;
+            Ok(ReviewedFile { review: workbook.review(file.reader(), reading)?, file, owners, dry_run })
+        };
+        self.disk.run(review).await?
+    }
+
+    /// Begins with the lines of a file.
+    ///
+    /// # Errors
+    /// If a node or the disk fails.
+    pub async fn begin(&self, caller: Arc<dyn Caller>, reviewed: ReviewedFile) -> Result<FileRun, FileFault> {
+        let ReviewedFile { review, file, owners, dry_run } = reviewed;
         // another desk, or the counterparty, may just have done its part
         self.follower.until_current().await?;
         // a line may name any party of the caller
@@ -146,11 +249,12 @@ impl Files {
             self.names.own_parties().into_iter().filter(|it| caller.may_act_for(it).is_ok()).collect();
         let of_unused = self.warnings.of_unused(parties).await;
         let answer = FileAnswer::new(&self.disk, &review, &file)?;
-        let sender = FileSender { caller, owners, dry_run: options.dry_run, began: self.client.now() };
+        let sender = FileSender { caller, owners, dry_run, began: self.client.now() };
         let passes = [review.read(file.reader())?, review.read(file.reader())?, review.read(file.reader())?];
         let reports = self.lines.begin(sender, passes).await?;
-        let reports = futures::TryStreamExt::map_ok(reports, move |report| report.warned(&of_unused));
-        let reports = Box::pin(reports);
+        let mut reading = review.reading().cloned().map(Box::new);
+        let reports =
+            reports.map(move |report| Ok(LineReport { reading: reading.take(), ..report?.warned(&of_unused) })).boxed();
         Ok(FileRun { lines: review.lines(), reports, answer })
     }
 
@@ -165,6 +269,29 @@ impl Files {
         let mut names: Vec<String> = parties.iter().map(|party| book.party_text(party)).collect();
         names.sort();
         Ok(names)
+    }
+}
+
+fn saved_as(options: &ReadingOptions, name: &str) -> Result<NamedMapping, Problem> {
+    options.saved.iter().find(|saved| saved.name.eq_ignore_ascii_case(name)).cloned().ok_or_else(|| {
+        let names: Vec<&str> = options.saved.iter().map(|saved| &*saved.name).chain([mappings::NO_MAPPING]).collect();
+        Problem::bad_request("mapping", format!("is not saved here: give one of {}", names.join(", ")))
+    })
+}
+
+#[derive(Debug)]
+struct BookNames(Arc<AddressBook>);
+
+impl KnownNames for BookNames {
+    fn party(&self, name: &str) -> Option<String> {
+        // any hash would be a party
+        let party =
+            self.0.party(name).ok().filter(|party| self.0.name_of(party).is_some() || name.starts_with("party1"))?;
+        Some(party.to_string())
+    }
+
+    fn asset(&self, name: &str) -> Option<String> {
+        plan::written_asset(&self.0, name).ok().map(|asset| asset.to_string())
     }
 }
 

@@ -10,6 +10,7 @@ mod proofs;
 mod lines;
 mod search;
 mod tables;
+mod zeros;
 
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};

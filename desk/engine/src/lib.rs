@@ -65,7 +65,10 @@ pub use dry_run::{DryRun, DryRunView, DryRuns, PendingCheck};
 pub use engine::{Engine, EngineOptions};
 pub use error::{DeskFault, EngineError, disk_failed, outcome_unknown};
 pub use expiry::expiry_duration;
-pub use files::{FileAnswer, FileFault, FileOptions, FileRun, Files, LineReport, Spool, SpooledFile};
+pub use files::{
+    FileAnswer, FileFault, FileOptions, FileRun, Files, LineReport, Mappings, ReviewedFile, SavedMapping, Spool,
+    SpooledFile,
+};
 pub use follower::Follower;
 pub use holdings::{HeldAsset, HeldAssets, Holdings, KnownSums};
 pub use instruction::{FurtherReferences, Instruction, InstructionAction};
@@ -81,6 +84,8 @@ pub use record::{SettlementRecord, SettlementStatus, time_text};
 pub use settle::{PendingInstruction, Settler};
 pub use signing::ExternalSigning;
 pub use strategies::StrategyChoice;
-pub use trades::{DateOrder, DecimalMark, FileQuestion, LineStatus, QuestionReading};
+pub use trades::{
+    DateOrder, DecimalMark, FileQuestion, FileQuestions, LineStatus, QuestionReading, TableReading, workbook_limits,
+};
 pub use view::{Presenter, SettlementView};
 pub use warnings::Warnings;

@@ -4,7 +4,7 @@ use utoipa::openapi::path::{ParameterBuilder, ParameterIn};
 use utoipa::openapi::security::{Http, HttpAuthScheme, SecurityScheme};
 use utoipa::{OpenApi, PartialSchema};
 
-use super::{assets, events, files, instructions, parties, settlements, signing, tokens};
+use super::{assets, events, files, instructions, mappings, parties, settlements, signing, tokens};
 
 #[derive(OpenApi)]
 #[openapi(
@@ -17,6 +17,10 @@ use super::{assets, events, files, instructions, parties, settlements, signing, 
     paths(
         instructions::settle,
         files::settle_file,
+        mappings::list_mappings,
+        mappings::get_mapping,
+        mappings::save_mapping,
+        mappings::remove_mapping,
         settlements::list_settlements,
         settlements::get_settlement,
         settlements::get_receipt,
@@ -34,7 +38,7 @@ use super::{assets, events, files, instructions, parties, settlements, signing, 
         tokens::add_token,
         tokens::revoke_token,
     ),
-    tags((name = "settlements"), (name = "streams"), (name = "names"), (name = "signing"), (name = "tokens"))
+    tags((name = "settlements"), (name = "mappings"), (name = "streams"), (name = "names"), (name = "signing"), (name = "tokens"))
 )]
 struct DeskDocument;
 

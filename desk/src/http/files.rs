@@ -4,16 +4,18 @@ use axum::body::Body;
 use axum::extract::{Request, State};
 use axum::http::{HeaderMap, header};
 use axum::response::{IntoResponse, Response};
-use desk_engine::{FileOptions, FileRun};
+use desk_engine::{FileOptions, FileRun, SavedMapping};
 use futures::StreamExt;
 use proto::Problem;
-use rest::{HttpFailure, IDEMPOTENCY_KEY, QueryParameters, parsed};
+use rest::{HttpFailure, IDEMPOTENCY_KEY, QueryParameters};
 use serde::Deserialize;
 use utoipa::{IntoParams, ToSchema};
 
 use super::DeskState;
+use super::dry_run::is_dry_run;
 use super::guard::MaySettle;
 use crate::problems::{LineReportView, file_failure};
+use crate::tokens::TokenRight;
 
 const JSON_LINES: &str = "application/x-ndjson";
 
@@ -30,6 +32,20 @@ pub(super) struct FileQuery {
     decimal_mark: Option<String>,
     /// `dmy` or `mdy`, if the file does not show which.
     date_order: Option<String>,
+    /// What columns mean, such as `Account:party,Fee:ignore`.
+    columns: Option<String>,
+    /// The sheet of a workbook, if several may have trades.
+    sheet: Option<String>,
+    /// `read` or `skip`, if a sheet has hidden rows.
+    hidden_rows: Option<String>,
+    /// `stored` or `shown`, if a sheet shows rounded numbers.
+    number_cells: Option<String>,
+    /// `ignore`, if a title speaks against the rows below it.
+    titles: Option<String>,
+    /// The name of a saved mapping, or `none`. Without it, the one counts that was saved for the file's header.
+    mapping: Option<String>,
+    /// Saves these answers and the file's header under this name, also in a dry run. Needs the right `administer`.
+    save_mapping: Option<String>,
 }
 
 /// The bytes of a file.
@@ -40,11 +56,11 @@ pub(super) struct FileBytes(Vec<u8>);
 
 /// Settle a file of trades
 ///
-/// The body is the file itself, up to 1 GiB: CSV as spreadsheets save it, or ISO 20022 settlement instructions (sese.023). It is
+/// The body is the file itself, up to 1 GiB: CSV as spreadsheets save it, a workbook (xlsx, xls, ods), or ISO 20022 settlement instructions (sese.023). It is
 /// read to its end before anything happens. Sending it again settles nothing twice.
 ///
-/// The answer is a file of the same kind with a result for each line, or with `Accept: application/x-ndjson` one report a line.
-/// The status is 200 even if lines fail.
+/// The answer is CSV or ISO 20022 with a result for each line, or with `Accept: application/x-ndjson` one report a line.
+/// The first one also lists the columns that were read, and those that were not. The status is 200 even if lines fail.
 #[utoipa::path(post, path = "/v1/files", tag = "settlements", params(FileQuery),
     request_body(content = FileBytes, content_type = "application/octet-stream"),
     responses((status = 200, description = "What became of each line",
@@ -56,10 +72,20 @@ pub(super) async fn settle_file(
     request: Request,
 ) -> Result<Response, HttpFailure> {
     let (parts, body) = request.into_parts();
+    let save_as =
+        query.save_mapping.as_deref().map(|name| SavedMapping::valid_name("save_mapping", name)).transpose()?;
+    if save_as.is_some() {
+        by.token.may(TokenRight::Administer)?;
+    }
     let options = query.options()?;
     check_headers(&parts.headers)?;
     let file = desk.engine.spool().receive(body.into_data_stream()).await?;
-    let FileRun { lines, reports, answer } = desk.engine.files().run(by, file, options).await.map_err(file_failure)?;
+    let files = desk.engine.files();
+    let reviewed = files.review(&*by, file, options, files.mappings()).await.map_err(file_failure)?;
+    if let Some(name) = save_as {
+        super::mappings::save(&desk, &by, reviewed.mapping(&name)?).await?;
+    }
+    let FileRun { lines, reports, answer } = files.begin(by, reviewed).await.map_err(file_failure)?;
     let count = [("x-lines", lines.to_string())];
     if lowercase(&parts.headers, header::ACCEPT).contains("ndjson") {
         let lines = reports.map(|report| {
@@ -79,18 +105,24 @@ pub(super) async fn settle_file(
 
 impl FileQuery {
     fn options(self) -> Result<FileOptions, Problem> {
-        let given = |text: Option<String>| text.filter(|text| !text.trim().is_empty());
-        Ok(FileOptions {
-            // whoever writes the word without a value does not want to settle
-            dry_run: match self.dry_run.map(|text| text.to_ascii_lowercase()).as_deref() {
-                Some("" | "true" | "1") => true,
-                Some("false" | "0") | None => false,
-                Some(_) => return Err(Problem::bad_request("dry_run", "is `true` or `false`")),
-            },
-            party: given(self.party),
-            decimal_mark: given(self.decimal_mark).map(|text| parsed("decimal_mark", &text)).transpose()?,
-            date_order: given(self.date_order).map(|text| parsed("date_order", &text)).transpose()?,
-        })
+        let mut options = FileOptions { dry_run: is_dry_run(self.dry_run.as_deref())?, ..FileOptions::default() };
+        for (option, value) in [
+            ("party", self.party),
+            ("decimal_mark", self.decimal_mark),
+            ("date_order", self.date_order),
+            ("columns", self.columns),
+            ("sheet", self.sheet),
+            ("hidden_rows", self.hidden_rows),
+            ("number_cells", self.number_cells),
+            ("titles", self.titles),
+            ("mapping", self.mapping),
+        ] {
+            value
+                .iter()
+                .filter(|value| !value.trim().is_empty())
+                .try_for_each(|value| options.answer(option, value))?;
+        }
+        Ok(options)
     }
 }
 

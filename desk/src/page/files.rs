@@ -6,14 +6,15 @@ use axum::body::Body;
 use axum::extract::Request;
 use axum::http::header;
 use axum::response::{IntoResponse, Redirect, Response};
-use desk_engine::FileOptions;
+use desk_engine::{FileOptions, SavedMapping};
 use futures::FutureExt;
 use futures::future::ready;
 use maud::{Markup, html};
 use proto::{Problem, ProblemKind};
-use rest::{HttpFailure, PathParameter, QueryParameters, parsed};
-use trades::{FileQuestion, LineStatus};
+use rest::{HttpFailure, PathParameter, QueryParameters};
+use trades::{FileMapping, LineStatus};
 
+use super::columns::{MappingChoices, columns, own_answers, question};
 use super::form::FormValues;
 use super::frame::Screen;
 use super::parts::{counted, file_stem, number, problem, sentence, written};
@@ -36,7 +37,7 @@ fn drop_screen(visit: &Visit) -> Screen {
         form #upload .card {
             label .drop {
                 h2 { "Drop a file of trades here" }
-                span .hint { "CSV from a spreadsheet, or ISO 20022 (sese.023). You see what was understood before anything settles." }
+                span .hint { "CSV, a workbook (xlsx, xls, ods), or ISO 20022 (sese.023). You see what was understood before anything settles." }
                 input #file type="file";
             }
             progress hidden aria-label="Upload" {}
@@ -68,13 +69,17 @@ pub(super) async fn receive(
     let name = asked.get("name").unwrap_or("trades").chars().take(NAME_CHARACTERS_MAX).collect();
     let file = desk.engine.spool().receive(request.into_body().into_data_stream()).await?;
     let upload = desk.uploads.add(by, desk.engine.client().nonce(), name, file)?;
-    upload.begin(&desk.engine, by, FileOptions { dry_run: true, ..FileOptions::default() });
+    upload.begin(desk, by, FileOptions { dry_run: true, ..FileOptions::default() }, None);
     Ok(Redirect::to(&path_of(&upload)))
 }
 
 pub(super) async fn show(visit: Visit, PathParameter(id): PathParameter) -> Result<Response, HttpFailure> {
     let upload = found(&visit, &id)?;
-    visit.show(move |_visit| ready(Ok(screen(&upload))).boxed()).await
+    let may_save = visit.by.token.may(TokenRight::Administer).is_ok();
+    // a file of mappings that cannot be read fails the check, and is named there
+    let saved = visit.desk.blocking(|desk| Ok(desk.engine.files().mappings().all().unwrap_or_default())).await?;
+    let choices = MappingChoices { saved: saved.into_iter().map(|mapping| mapping.name).collect(), may_save };
+    visit.show(move |_visit| ready(Ok(screen(&upload, &choices))).boxed()).await
 }
 
 /// Answers questions, checks again, settles or stops.
@@ -85,20 +90,23 @@ pub(super) async fn decide(
 ) -> Result<Redirect, HttpFailure> {
     visit.by.token.may(TokenRight::Settle)?;
     let upload = found(&visit, &id)?;
-    let before = upload.pass().options;
-    let options = FileOptions {
-        dry_run: values.get("action") != Some("settle"),
-        party: values.get("party").map(str::to_owned).or(before.party),
-        decimal_mark: values
-            .get("decimal_mark")
-            .map(|text| parsed("decimal_mark", text))
-            .transpose()?
-            .or(before.decimal_mark),
-        date_order: values.get("date_order").map(|text| parsed("date_order", text)).transpose()?.or(before.date_order),
-    };
+    let before = if values.get("action") == Some("forget") { FileOptions::default() } else { upload.pass().options };
+    let mut options = FileOptions { dry_run: values.get("action") != Some("settle"), ..before };
+    for (field, value) in values.given().filter(|_| values.get("action") != Some("forget")) {
+        // several questions may be about columns, and each has a field of its own
+        let option = field.split('-').next().unwrap_or_default();
+        if !matches!(option, "action" | "save_mapping") {
+            options.answer(option, value)?;
+        }
+    }
+    let save_as = values.get("save_mapping").filter(|_| values.get("action") == Some("check"));
+    let save_as = save_as.map(|name| SavedMapping::valid_name("save_mapping", name)).transpose()?;
+    if save_as.is_some() {
+        visit.by.token.may(TokenRight::Administer)?;
+    }
     match values.get("action") {
         Some("stop") => upload.stop(),
-        _ => upload.begin(&visit.desk.engine, &visit.by, options),
+        _ => upload.begin(&visit.desk, &visit.by, options, save_as),
     }
     Ok(Redirect::to(&path_of(&upload)))
 }
@@ -150,14 +158,15 @@ fn state(pass: &UploadPass) -> Markup {
     html! { span class={ "badge " (class) } { (text) } }
 }
 
-fn screen(upload: &Upload) -> Screen {
+fn screen(upload: &Upload, choices: &MappingChoices) -> Screen {
     let (pass, path) = (upload.pass(), path_of(upload));
     let body = html! {
         #state .heading data-live { h1 { (written(&upload.name)) " " (state(&pass)) } }
         section .card {
             #progress .stack data-live { @if let Some(lines) = pass.lines { (progress(&pass, lines)) } }
-            form #next .stack data-live method="post" action=(path) { (next_step(&pass, &path)) }
+            form #next .stack data-live method="post" action=(path) { (next_step(&pass, &path, choices)) }
         }
+        #columns data-live { @if let Some(reading) = &pass.reading { (columns(reading)) } }
         #failed data-live { (lines("Lines that fail", &pass.failed, pass.count(LineStatus::Failed))) }
         #lines data-live {
             @let title = if pass.options.dry_run { "What was understood" } else { "What became of each line" };
@@ -180,8 +189,11 @@ fn progress(pass: &UploadPass, lines: u64) -> Markup {
     }
 }
 
-fn next_step(pass: &UploadPass, path: &str) -> Markup {
+fn next_step(pass: &UploadPass, path: &str, choices: &MappingChoices) -> Markup {
     let again = html! { button name="action" value="check" { "Check it again" } };
+    let has_answers = pass.options.answers != FileMapping::default() || pass.options.mapping.is_some();
+    let forget =
+        html! { @if has_answers { button name="action" value="forget" formnovalidate { "Forget my answers" } } };
     html! {
         @if pass.is_repeated { p .wrong role="alert" { "The day or the address book has changed, so the file was checked again. Nothing has settled." } }
         @match &pass.end {
@@ -192,8 +204,9 @@ fn next_step(pass: &UploadPass, path: &str) -> Markup {
             },
             Some(PassEnd::Questions(questions)) => {
                 p { "This file can be read in more than one way. Nothing has settled." }
-                @for asked in questions { (question(asked)) }
-                .actions { button .primary name="action" value="check" { "Read it so" } }
+                @for (number, asked) in questions.iter().enumerate() { (question(number, asked)) }
+                (own_answers(choices, pass.save_as.as_deref()))
+                .actions { button .primary name="action" value="check" { "Read it so" } (forget) }
             },
             Some(PassEnd::Answered { .. }) => .actions {
                 @let new = pass.new_lines();
@@ -204,24 +217,14 @@ fn next_step(pass: &UploadPass, path: &str) -> Markup {
                 }
                 a #answer .button.primary[!pass.options.dry_run] href={ (path) "/answer" } download { "Download all results" }
                 (again)
+                @if pass.options.dry_run { (forget) }
                 @if pass.options.dry_run && new > 0 { span .hint { "The check has settled nothing, and has not looked at funds." } }
             },
-            Some(PassEnd::Failed(why)) => { (problem(why)) .actions { (again) a href="/files" { "Drop another file" } } },
+            Some(PassEnd::Failed(why)) => { (problem(why)) (own_answers(choices, pass.save_as.as_deref())) .actions { (again) (forget) a href="/files" { "Drop another file" } } },
             Some(PassEnd::Stopped) => .actions {
                 (again)
                 @if !pass.options.dry_run { span .hint { "Lines that were under way may still have settled. A check shows which." } }
             },
-        }
-    }
-}
-
-fn question(question: &FileQuestion) -> Markup {
-    html! {
-        fieldset {
-            legend { bdi { (sentence(&question.subject())) } }
-            @for reading in &question.readings {
-                label { input type="radio" name=(question.option) value=(reading.answer) required; " " bdi { (reading.meaning) } }
-            }
         }
     }
 }

@@ -9,6 +9,7 @@ mod files;
 mod history;
 mod holds;
 mod messages;
+mod mappings;
 mod instructions;
 mod names;
 mod once;

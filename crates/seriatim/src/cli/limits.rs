@@ -7,7 +7,15 @@ const KIB: usize = 1_024;
 const MIB: usize = KIB * KIB;
 
 fn all() -> impl Iterator<Item = Limit> {
-    of_transactions().into_iter().chain(of_requests())
+    of_transactions().into_iter().chain(of_requests()).chain(of_workbooks())
+}
+
+fn of_workbooks() -> Vec<Limit> {
+    let limits = desk_engine::workbook_limits().into_iter().map(|it| {
+        let value = if it.name.contains("_bytes") { LimitValue::Bytes(it.value) } else { LimitValue::Count(it.value) };
+        Limit { name: it.name, meaning: it.meaning, value }
+    });
+    limits.collect()
 }
 
 fn with_unit(value: LimitValue) -> String {
@@ -44,8 +52,11 @@ pub(super) fn markdown() -> String {
          ## Transactions\n\n\
          Quantities are signed 128-bit integers, in the asset's smallest unit. Symbols consist of letters, digits, `.`, `-` and `_`.\n\
          A transaction of the largest size holds some 250 settlements.\n\n{}\n\
-         ## Requests to a node\n\n{}",
+         ## Requests to a node\n\n{}\n\
+         ## Workbooks\n\n\
+         [Files of trades](files.md#limits) has the limits of all files.\n\n{}",
         table(of_transactions()),
-        table(of_requests())
+        table(of_requests()),
+        table(of_workbooks())
     )
 }

@@ -6,6 +6,7 @@ mod lookups;
 mod history;
 mod proposals;
 mod address_book;
+mod questions;
 mod settle;
 
 use std::io::IsTerminal;

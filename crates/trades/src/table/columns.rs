@@ -1,4 +1,9 @@
-//! The known columns, and their usual names.
+//! The known columns, their usual names, and the meanings that a mapping can give to any other.
+
+use std::str::FromStr;
+
+use super::words::{WordList, key_of};
+use crate::currency;
 
 /// What a column holds.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -20,72 +25,213 @@ pub(crate) enum TableColumn {
     Price,
     Currency,
     SettlementDate,
-    /// Only shows the order of day and month.
+    /// Shows the order of day and month.
     TradeDate,
     ExpiresIn,
     CounterpartyReference,
     Terms,
-    /// Only keeps a row from settling.
+    /// This one and the next three only keep a row from settling.
     Status,
+    Hold,
+    Cancelled,
+    DebitCredit,
+    /// This one and the next two change the cash. Only a mapping names them.
+    Added,
+    Deducted,
+    Factor,
 }
 
-/// Names as [`key_of`] writes them. If a header has several names of one column, the earliest here counts.
-const NAMES: [(TableColumn, &str); 22] = [
+/// How the values of a column are to be taken.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum ValueForm {
+    Usual,
+    /// An amount with all charges.
+    Net,
+    Thousands,
+    Percent,
+    /// Such as pence.
+    Hundredths,
+    PerUnit,
+    /// A reference that only looks as if a spreadsheet had changed it.
+    AsWritten,
+}
+
+/// What a mapping says that a column is. Its names are [`Self::names`].
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct ColumnMeaning {
+    name: &'static str,
+    /// `None` ignores the column.
+    pub(super) read_as: Option<(TableColumn, ValueForm)>,
+}
+
+/// Each column with the name of its meaning, and its headings as [`key_of`] writes them. If a header has several of one column, the
+/// earliest here counts. So a heading of references is only ever added at the end.
+const COLUMNS: [(TableColumn, &str, &str); 28] = [
     (
         TableColumn::Reference,
+        "reference",
         "commonreference commonid reference ref tradereference traderef tradeid tradeno tradenumber paymentreference \
          paymentid ourreference ourref referenceno referencenumber refno transactionreference transactionid txid dealid \
-         dealno dealnumber ticket referenz id",
+         dealno dealnumber ticket referenz id referencia referenznummer geschaftsnummer geschaeftsnummer",
     ),
-    (TableColumn::Action, "action aktion"),
-    (TableColumn::Side, "side buysell bs direction kaufverkauf sens"),
-    (TableColumn::Party, "party ourparty accountowner partei"),
+    (TableColumn::Action, "action", "action aktion accion"),
+    (
+        TableColumn::Side,
+        "side",
+        "side buysell bs direction kaufverkauf sens achatvente compraventa sentido",
+    ),
+    (TableColumn::Party, "party", "party ourparty accountowner partei"),
     (
         TableColumn::Counterparty,
-        "counterparty counterpartyname cpty ctpy cp contraparty kontrahent gegenpartei contrepartie",
+        "counterparty",
+        "counterparty counterpartyname cpty ctpy cp contraparty kontrahent gegenpartei contrepartie contraparte \
+         contrapartida",
     ),
-    (TableColumn::Buyer, "buyer buyername buyingparty purchaser kaufer kaeufer acheteur"),
-    (TableColumn::Seller, "seller sellername sellingparty verkaufer verkaeufer vendeur"),
-    (TableColumn::Payer, "payer debtor sender from zahler auftraggeber von"),
+    (
+        TableColumn::Buyer,
+        "buyer",
+        "buyer buyername buyingparty purchaser kaufer kaeufer acheteur comprador",
+    ),
+    (
+        TableColumn::Seller,
+        "seller",
+        "seller sellername sellingparty verkaufer verkaeufer vendeur vendedor",
+    ),
+    (
+        TableColumn::Payer,
+        "payer",
+        "payer debtor sender from zahler auftraggeber von payeur pagador ordenante",
+    ),
     (
         TableColumn::Payee,
-        "payee creditor beneficiary recipient receiver to empfanger empfaenger beneficiaire an",
+        "payee",
+        "payee creditor beneficiary recipient receiver to empfanger empfaenger beneficiaire an beneficiario",
     ),
-    (TableColumn::Deliver, "deliver delivers"),
-    (TableColumn::Receive, "receive receives"),
+    (TableColumn::Deliver, "deliver", "deliver delivers"),
+    (TableColumn::Receive, "receive", "receive receives"),
     (
         TableColumn::Quantity,
-        "quantity qty units shares stuck stueck stuckzahl menge anzahl quantite nominal nominalamount faceamount \
-         facevalue face nennwert",
+        "quantity",
+        "quantity qty units shares stuck stueck stuckzahl menge anzahl quantite cantidad nominal nominalamount \
+         faceamount facevalue face nennwert nominale",
     ),
     (
         TableColumn::Security,
-        "symbol ticker security securityid instrument asset isin cusip wertpapier titre",
+        "security",
+        "isin isincode codeisin symbol ticker security securityid instrument asset cusip sedol wkn wertpapier titre",
     ),
     (
         TableColumn::Amount,
-        "settlementamount netamount netconsideration netmoney amount cashamount consideration amt cash betrag montant \
-         totalamount total",
+        "amount",
+        "settlementamount netsettlementamount netamount netconsideration netmoney netcash netproceeds nettobetrag \
+         ausmachenderbetrag abrechnungsbetrag montantnet importeneto amount cashamount consideration amt cash betrag \
+         montant importe totalamount total",
     ),
-    (TableColumn::Price, "price unitprice tradeprice px preis kurs prix"),
-    (TableColumn::Currency, "settlementcurrency currency ccy curr cur wahrung waehrung devise"),
+    (TableColumn::Price, "price", "price unitprice tradeprice px preis kurs prix cours precio"),
+    (
+        TableColumn::Currency,
+        "currency",
+        "settlementcurrency currency ccy curr cur wahrung waehrung devise divisa moneda",
+    ),
     (
         TableColumn::SettlementDate,
-        "settlementdate settledate settldate intendedsettlementdate valuedate paymentdate duedate executiondate \
-         valuta valutadatum datedevaleur settleson settlement date datum",
+        "settlement_date",
+        "settlementdate settledate settldate intendedsettlementdate contractualsettlementdate valuedate paymentdate \
+         duedate executiondate valuta valutadatum valutatag wertstellung erfullungstag datedevaleur datedereglement \
+         fechavalor fechadevalor fechadeliquidacion settleson settlement date datum fecha",
     ),
-    (TableColumn::TradeDate, "tradedate dealdate handelstag"),
-    (TableColumn::ExpiresIn, "expiresin"),
-    (TableColumn::CounterpartyReference, "counterpartyreference counterpartyref theirreference theirref"),
-    (TableColumn::Terms, "terms"),
-    (TableColumn::Status, "tradestatus status state"),
+    (
+        TableColumn::TradeDate,
+        "trade_date",
+        "tradedate dealdate handelstag handelsdatum schlusstag datedenegociation",
+    ),
+    (TableColumn::ExpiresIn, "expires_in", "expiresin"),
+    (
+        TableColumn::CounterpartyReference,
+        "counterparty_reference",
+        "counterpartyreference counterpartyref theirreference theirref",
+    ),
+    (TableColumn::Terms, "terms", "terms"),
+    (
+        TableColumn::Status,
+        "status",
+        "tradestatus status state settlementstatus paymentstatus statut estado",
+    ),
+    (TableColumn::Hold, "hold", "hold onhold held holdflag holdindicator"),
+    (
+        TableColumn::Cancelled,
+        "cancelled",
+        "cancelled canceled cancelflag cancelledflag iscancelled storniert",
+    ),
+    (TableColumn::DebitCredit, "debit_credit", ""),
+    (TableColumn::Added, "added_amount", ""),
+    (TableColumn::Deducted, "deducted_amount", ""),
+    (TableColumn::Factor, "price_factor", ""),
 ];
+const FORMS: [(&str, TableColumn, ValueForm); 7] = [
+    ("reference_as_written", TableColumn::Reference, ValueForm::AsWritten),
+    ("net_amount", TableColumn::Amount, ValueForm::Net),
+    ("amount_in_thousands", TableColumn::Amount, ValueForm::Thousands),
+    ("quantity_in_thousands", TableColumn::Quantity, ValueForm::Thousands),
+    ("price_per_unit", TableColumn::Price, ValueForm::PerUnit),
+    ("price_in_percent", TableColumn::Price, ValueForm::Percent),
+    ("price_in_hundredths", TableColumn::Price, ValueForm::Hundredths),
+];
+const NET_AMOUNTS: WordList = WordList("settlement* net* ausmachend* abrechnung* montantnet* importeneto*");
+
+impl TableColumn {
+    pub(super) fn name(self) -> &'static str {
+        COLUMNS.iter().find(|(column, ..)| *column == self).map_or("", |(_, name, _)| name)
+    }
+
+    /// Whether all columns of this kind are read. Of others, one is, and the rest have to agree with it.
+    pub(super) const fn may_repeat(self) -> bool {
+        use TableColumn::{Added, Cancelled, Currency, Deducted, Factor, Hold, Security, Status};
+        matches!(self, Security | Currency | Status | Hold | Cancelled | Added | Deducted | Factor)
+    }
+
+    pub(super) const fn has_numbers(self) -> bool {
+        use TableColumn::{Added, Amount, Deducted, Deliver, Factor, Price, Quantity, Receive};
+        matches!(self, Deliver | Receive | Quantity | Amount | Price | Added | Deducted | Factor)
+    }
+}
+
+impl ColumnMeaning {
+    fn all() -> impl Iterator<Item = Self> {
+        let usual = COLUMNS.into_iter().map(|(column, name, _)| (name, column, ValueForm::Usual));
+        let read = usual.chain(FORMS).map(|(name, column, form)| Self { name, read_as: Some((column, form)) });
+        read.chain([Self { name: "ignore", read_as: None }])
+    }
+
+    /// The names of all meanings.
+    pub fn names() -> impl Iterator<Item = &'static str> {
+        Self::all().map(Self::name)
+    }
+
+    /// As a mapping writes it.
+    #[must_use]
+    pub const fn name(self) -> &'static str {
+        self.name
+    }
+}
+
+impl FromStr for ColumnMeaning {
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<Self, String> {
+        let key = key_of(text);
+        Self::all().find(|meaning| key_of(meaning.name) == key).ok_or_else(|| {
+            format!("{} is none of {}", crate::fault::quoted(text), Self::names().collect::<Vec<_>>().join(", "))
+        })
+    }
+}
 
 /// A header's cell that is understood.
 #[derive(Debug, Clone)]
 pub(crate) struct ColumnHeading {
     pub(crate) column: TableColumn,
-    /// The lower, the more exactly the name says what the column holds.
+    pub(crate) form: ValueForm,
+    /// The lower, the more exactly the name says what the column holds. 0 if a mapping says it.
     pub(crate) rank: usize,
     pub(crate) index: usize,
     /// As it is written.
@@ -97,35 +243,52 @@ pub(crate) struct ColumnHeading {
 impl ColumnHeading {
     pub(crate) fn of(index: usize, name: &str) -> Option<Self> {
         let named = |text: &str, unit: Option<&str>| {
-            let key = key_of(text);
-            let (column, rank) = NAMES.iter().find_map(|(column, names)| {
-                names.split_whitespace().position(|name| name == key).map(|rank| (*column, rank))
+            let key = Some(key_of(text)).filter(|key| !key.is_empty())?;
+            let (column, rank) = COLUMNS.iter().find_map(|(column, _, names)| {
+                names.split(' ').position(|name| name == key).map(|rank| (*column, rank + 1))
             })?;
-            Some(Self { column, rank, index, name: name.to_owned(), unit: unit.map(str::to_owned) })
+            let is_net = column == TableColumn::Amount && NET_AMOUNTS.has(&key);
+            let form = if is_net { ValueForm::Net } else { ValueForm::Usual };
+            Some(Self { column, form, rank, index, name: name.to_owned(), unit: unit.map(str::to_owned) })
         };
-        let sign = name.matches(['%', '€', '£', '$', '¥']).next();
-        named(name, sign).or_else(|| {
-            let (before, code) = name.trim_end_matches([')', ']']).rsplit_once([' ', '(', '[', '_'])?;
-            let is_currency = code.len() == 3 && code.bytes().all(|letter| letter.is_ascii_uppercase());
-            let heading = named(before.trim().trim_end_matches(" in"), Some(code)).filter(|_| is_currency)?;
+        named(name, sign_in(name)).or_else(|| {
+            let (before, code) = code_in(name)?;
+            let heading = named(before.trim().trim_end_matches(" in"), Some(code))?;
             matches!(heading.column, TableColumn::Amount | TableColumn::Price).then_some(heading)
         })
     }
 
+    pub(super) fn mapped(index: usize, name: &str, (column, form): (TableColumn, ValueForm)) -> Self {
+        let usual = Self::of(index, name).filter(|usual| usual.column == column);
+        let form = usual.filter(|_| form == ValueForm::Usual).map_or(form, |usual| usual.form);
+        let unit = sign_in(name).or(code_in(name).map(|(_, code)| code).filter(|code| currency::is_well_known(code)));
+        let unit = unit.filter(|_| column.has_numbers()).map(str::to_owned);
+        Self { column, form, rank: 0, index, name: name.to_owned(), unit }
+    }
+
+    pub(super) fn meaning(&self) -> &'static str {
+        let form = FORMS.iter().find(|(_, column, form)| (*column, *form) == (self.column, self.form));
+        form.map_or_else(|| self.column.name(), |(name, ..)| name)
+    }
+
     /// Whether it counts the face value of a bond, whose price is usually a percentage.
     pub(crate) fn is_face_value(&self) -> bool {
-        ["nominal", "face", "nennwert"].iter().any(|start| key_of(&self.name).starts_with(start))
+        WordList("nominal* face* nennwert* par").is_in(&self.name)
+    }
+
+    /// Whether its values name one security in the whole world, as a ticker does not.
+    pub(super) fn is_identifier(&self) -> bool {
+        WordList("*isin cusip sedol wkn").has(&key_of(&self.name))
     }
 }
 
-/// Lower-case letters and digits only, without the commonest accents.
-pub(crate) fn key_of(text: &str) -> String {
-    let plain = |letter| match letter {
-        'ä' | 'à' | 'â' => 'a',
-        'é' | 'è' | 'ê' => 'e',
-        'ö' => 'o',
-        'ü' => 'u',
-        other => other,
-    };
-    text.chars().flat_map(char::to_lowercase).filter(|character| character.is_alphanumeric()).map(plain).collect()
+fn sign_in(name: &str) -> Option<&str> {
+    name.matches(|sign| matches!(sign, '%' | '‰') || currency::is_sign(sign)).next()
+}
+
+/// The currency at the end of a heading, and what stands before it.
+fn code_in(name: &str) -> Option<(&str, &str)> {
+    let (before, code) = name.trim_end_matches([')', ']']).rsplit_once([' ', '(', '[', '_'])?;
+    let is_code = code.len() == 3 && code.bytes().all(|letter| letter.is_ascii_uppercase());
+    (is_code || currency::is_well_known(code)).then_some((before, code))
 }

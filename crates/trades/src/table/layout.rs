@@ -1,22 +1,27 @@
-//! Finds a table's delimiter and header, and tells lines from titles and totals.
+//! Finds a table's delimiter and header, and what each of its columns is.
 
 use std::collections::BTreeMap;
 use std::io::{Read, Seek};
+use std::sync::Arc;
 
 use super::columns::TableColumn::{
-    self, Action, Amount, Buyer, Counterparty, Currency, Deliver, Party, Payee, Payer, Price, Quantity, Reference,
-    Security, Seller, Side, Terms,
+    self, Action, Added, Amount, Buyer, Cancelled, Counterparty, CounterpartyReference, Currency, DebitCredit,
+    Deducted, Deliver, ExpiresIn, Factor, Hold, Party, Payee, Payer, Price, Quantity, Receive, Reference, Security,
+    Seller, SettlementDate, Side, Status, Terms, TradeDate,
 };
-use super::columns::{ColumnHeading, key_of};
+use super::columns::{ColumnHeading, ColumnMeaning};
 use super::rows::{TableRow, TableRows, value_of};
-use crate::fault::{UnreadableFile, quoted};
+use super::unread::UnreadColumn;
+use super::words::{key_of, words_of};
+use crate::fault::UnreadableFile;
+use crate::mapping::{FileMapping, KnownNames};
 use crate::text::{TextForm, TextReader};
 
-const DELIMITERS: [u8; 4] = [b',', b';', b'\t', b'|'];
+pub(super) const DELIMITERS: [u8; 4] = [b',', b';', b'\t', b'|'];
 /// The header is looked for in this many rows.
 const TITLE_ROWS_MAX: usize = 100;
-/// The first words of a row of sums.
-const TOTALS: [&str; 9] = ["total", "totals", "subtotal", "grand", "sum", "summe", "gesamt", "gesamtsumme", "somme"];
+/// How much of a heading is listed, in characters.
+const HEADING_CHARACTERS_MAX: usize = 60;
 
 /// What the rows of a table are.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -31,74 +36,140 @@ pub(crate) struct TableLayout {
     pub(crate) delimiter: u8,
     pub(super) header_line: u64,
     pub(super) header: Vec<String>,
+    /// By which a mapping names each column.
+    pub(super) keys: Vec<String>,
+    /// For each kind of column, the one that counts.
     pub(super) headings: BTreeMap<TableColumn, ColumnHeading>,
-    /// The indexes of all columns of currencies, also of those that another one outranks.
-    pub(super) currencies: Vec<usize>,
+    /// All that are read, those that count first.
+    pub(super) read: Vec<ColumnHeading>,
+    pub(super) unread: Vec<UnreadColumn>,
+    /// The column of references without the mapping, if that is another one.
+    pub(super) usual_reference: Option<usize>,
+    pub(super) is_legacy: bool,
+    pub(super) mapping: FileMapping,
+    pub(super) names: Option<Arc<dyn KnownNames>>,
+}
+
+/// Gives each of the rows that may be the header to `visit`, with each delimiter, until it returns something.
+pub(super) fn find_in_first_rows<T>(
+    source: &mut (impl Read + Seek),
+    form: &TextForm,
+    mut visit: impl FnMut(u8, TableRow) -> Option<T>,
+) -> Result<Option<T>, UnreadableFile> {
+    let stated = if form.is_sheet() { Some(b',') } else { stated_delimiter(source, form)? };
+    for delimiter in stated.map_or(DELIMITERS.to_vec(), |stated| vec![stated]) {
+        let mut rows = TableRows::new(TextReader::new(&mut *source, form)?, delimiter, form);
+        for _ in 0..TITLE_ROWS_MAX {
+            match rows.next_row().map(|row| row.map(|row| visit(delimiter, row))) {
+                Ok(Some(Some(found))) => return Ok(Some(found)),
+                Ok(Some(None)) => {}
+                // quotation marks may pair up with another delimiter
+                Ok(None) | Err(UnreadableFile::Content(_)) => break,
+                Err(fault @ UnreadableFile::Io(_)) => return Err(fault),
+            }
+        }
+    }
+    Ok(None)
 }
 
 impl TableLayout {
-    /// The header is the first row with all the columns of a shape. The row with the most known names explains a failure.
-    pub(crate) fn find(source: &mut (impl Read + Seek), form: &TextForm) -> Result<Self, UnreadableFile> {
-        let mut nearest: Option<(Self, String)> = None;
-        for delimiter in stated_delimiter(source, form)?.map_or(DELIMITERS.to_vec(), |stated| vec![stated]) {
-            let mut rows = TableRows::new(TextReader::new(&mut *source, form)?, delimiter);
-            for _ in 0..TITLE_ROWS_MAX {
-                let row = match rows.next_row() {
-                    Ok(Some(row)) => row,
-                    // quotation marks may pair up with another delimiter
-                    Ok(None) | Err(UnreadableFile::Content(_)) => break,
-                    Err(fault @ UnreadableFile::Io(_)) => return Err(fault),
-                };
-                let layout = Self::with_header(delimiter, row);
-                let Some(missing) = layout.missing_column() else { return layout.refuse_duplicate_columns() };
-                if layout.headings.len() > nearest.as_ref().map_or(1, |(known, _)| known.headings.len()) {
-                    nearest = Some((layout, missing.to_owned()));
-                }
+    /// The header is the first row with all the columns of a shape. Without one, it is the row with the most known names, if it has two.
+    pub(super) fn find(
+        source: &mut (impl Read + Seek),
+        form: &TextForm,
+        mapping: &FileMapping,
+    ) -> Result<Option<Self>, UnreadableFile> {
+        let meanings = mapping.columns.iter().map(|(heading, meaning)| (key_of(heading), *meaning)).collect();
+        let mut nearest: Option<Self> = None;
+        let whole = find_in_first_rows(source, form, |delimiter, row| {
+            let layout = Self::with_header(delimiter, row, &meanings);
+            if layout.missing_column().is_none() {
+                return Some(layout);
             }
-        }
-        Err(match nearest {
-            Some((layout, missing)) => {
-                UnreadableFile::at(layout.header_line, format!("the header has no column {missing}"))
+            if layout.headings.len() > nearest.as_ref().map_or(1, |known| known.headings.len()) {
+                nearest = Some(layout);
             }
-            None => UnreadableFile::Content(
-                "the file has no header: one of its first 100 rows has to name the columns, such as reference, buyer, \
-                 seller, quantity, security, amount, currency, separated by commas, semicolons or tabs"
-                    .to_owned(),
-            ),
-        })
+            None
+        })?;
+        let complete = |layout: Self| Self { is_legacy: form.is_legacy(), mapping: mapping.clone(), ..layout };
+        Ok(whole.or(nearest).map(|layout| complete(layout).with_unread(&meanings)))
     }
 
-    fn with_header(delimiter: u8, row: TableRow) -> Self {
-        let mut headings: BTreeMap<TableColumn, ColumnHeading> = BTreeMap::new();
-        let mut currencies = Vec::new();
-        for heading in row.cells.iter().enumerate().filter_map(|(index, cell)| ColumnHeading::of(index, value_of(cell)))
-        {
-            currencies.extend((heading.column == Currency).then_some(heading.index));
-            if headings.get(&heading.column).is_none_or(|known| heading.rank < known.rank) {
-                headings.insert(heading.column, heading);
-            }
+    fn with_header(delimiter: u8, row: TableRow, meanings: &BTreeMap<String, ColumnMeaning>) -> Self {
+        let keys = keys_of(&row.cells);
+        let heading = |(index, cell): (usize, &String)| match meaning_of(meanings, &keys[index], cell) {
+            Some(meaning) => Some(ColumnHeading::mapped(index, value_of(cell), meaning.read_as?)),
+            None => ColumnHeading::of(index, value_of(cell)),
+        };
+        let mut read: Vec<ColumnHeading> = row.cells.iter().enumerate().filter_map(heading).collect();
+        read.sort_by_key(|heading| heading.rank);
+        Self {
+            delimiter,
+            header_line: row.line,
+            header: row.cells,
+            keys,
+            headings: read.iter().rev().map(|heading| (heading.column, heading.clone())).collect(),
+            read,
+            unread: Vec::new(),
+            usual_reference: None,
+            is_legacy: false,
+            mapping: FileMapping::default(),
+            names: None,
         }
-        Self { delimiter, header_line: row.line, header: row.cells, headings, currencies }
     }
 
-    /// Refuses two columns with the same name, because either could be meant.
-    fn refuse_duplicate_columns(self) -> Result<Self, UnreadableFile> {
-        let all = self.header.iter().enumerate().filter_map(|(index, cell)| ColumnHeading::of(index, value_of(cell)));
-        for heading in all {
-            if let Some(used) = self.headings.get(&heading.column)
-                && used.rank == heading.rank
-                && used.index != heading.index
-            {
-                let (one, other) = (quoted(&used.name), quoted(&heading.name));
-                let why = format!("the columns {one} and {other} mean the same: rename or remove one");
-                return Err(UnreadableFile::at(self.header_line, why));
-            }
-        }
-        Ok(self)
+    /// Sorts out the columns that are not read. A header that lacks a column has no shape yet, and keeps all that it knows.
+    fn with_unread(mut self, meanings: &BTreeMap<String, ColumnMeaning>) -> Self {
+        let counts = |it: &ColumnHeading| self.headings.get(&it.column).is_some_and(|first| first.index == it.index);
+        let is_whole = self.missing_column().is_none();
+        let is_read =
+            |it: &ColumnHeading| !is_whole || (self.uses(it.column) && (it.column.may_repeat() || counts(it)));
+        let known: BTreeMap<usize, &ColumnHeading> = self.read.iter().map(|it| (it.index, it)).collect();
+        let results = self.earlier_results();
+        let unread = self.header.iter().enumerate().filter(|(index, cell)| {
+            let is_ignored = meaning_of(meanings, &self.keys[*index], cell).is_some_and(|it| it.read_as.is_none());
+            !is_ignored && !results.contains(index) && !known.get(index).is_some_and(|it| is_read(it))
+        });
+        let unread = unread.map(|(index, cell)| UnreadColumn::new(index, value_of(cell), known.get(&index).copied()));
+        let usual = self.header.iter().enumerate().filter_map(|(index, cell)| ColumnHeading::of(index, value_of(cell)));
+        let usual = usual.filter(|it| it.column == Reference).min_by_key(|it| it.rank);
+        (self.usual_reference, self.unread, self.read) = (
+            usual.filter(|it| !counts(it)).map(|it| it.index),
+            unread.collect(),
+            self.read.iter().filter(|it| is_read(it)).cloned().collect(),
+        );
+        self
     }
 
     pub(super) fn has(&self, column: TableColumn) -> bool {
         self.headings.contains_key(&column)
+    }
+
+    pub(super) fn all(&self, column: TableColumn) -> impl Iterator<Item = &ColumnHeading> {
+        self.read.iter().filter(move |heading| heading.column == column)
+    }
+
+    /// A heading for people, also if it is empty or repeated.
+    pub(super) fn title(&self, index: usize) -> String {
+        let written = value_of(&self.header[index]).chars().take(HEADING_CHARACTERS_MAX);
+        let written: String = written.map(|it| if it.is_control() { ' ' } else { it }).collect();
+        match (self.is_numbered(index), written.is_empty()) {
+            (true, true) => format!("column {}", index + 1),
+            (true, false) => format!("{written} (column {})", index + 1),
+            (false, _) => written,
+        }
+    }
+
+    /// The answer to `columns` that gives a column this meaning. It needs no quoting in an address or a shell.
+    pub(super) fn naming(&self, index: usize, meaning: &str) -> String {
+        match self.is_numbered(index) {
+            true => format!("column_{}:{meaning}", index + 1),
+            false => format!("{}:{meaning}", words_of(value_of(&self.header[index])).join("_")),
+        }
+    }
+
+    fn is_numbered(&self, index: usize) -> bool {
+        self.keys[index] != key_of(&self.header[index])
     }
 
     /// Any sign of a trade makes it one, so that a misspelled column never turns a sale into a gift.
@@ -122,57 +193,93 @@ impl TableLayout {
         }
     }
 
-    /// The first column that the shape needs, and the header does not have.
-    fn missing_column(&self) -> Option<&'static str> {
+    pub(super) fn names_both_sides(&self) -> bool {
+        self.shape() == RowShape::Trades && self.has(Buyer) && self.has(Seller)
+    }
+
+    /// The column that says buy or sell.
+    pub(super) fn side_column(&self) -> TableColumn {
+        if self.has(Side) { Side } else { Action }
+    }
+
+    /// Whether rows of this shape read such a column.
+    pub(super) fn uses(&self, column: TableColumn) -> bool {
+        match (self.shape(), column) {
+            (_, Reference | Action | SettlementDate | TradeDate | Status | Hold | Cancelled) => true,
+            (RowShape::Instructions, _) => {
+                matches!(column, Party | Counterparty | Deliver | Receive | ExpiresIn | CounterpartyReference | Terms)
+            }
+            (_, Amount | Security | Currency | Added | Deducted) => true,
+            (RowShape::Trades, Quantity | Price | Factor | ExpiresIn | CounterpartyReference) => true,
+            (RowShape::Trades, Buyer | Seller) => self.names_both_sides(),
+            (RowShape::Trades, Side | Party | Counterparty | DebitCredit) => !self.names_both_sides(),
+            (RowShape::Payments, Payer | Payee | Quantity | DebitCredit) => true,
+            (RowShape::Payments, Party) => !self.has(Payer),
+            (RowShape::Payments, Counterparty) => !self.has(Payee),
+            (RowShape::Trades | RowShape::Payments, _) => false,
+        }
+    }
+
+    /// The first column that the shape needs and the header does not have: in words, and the meanings that would do.
+    pub(super) fn missing_column(&self) -> Option<(&'static str, &'static [&'static str])> {
         let has = |column| self.has(column);
         let has_sides = (has(Buyer) && has(Seller)) || (has(Counterparty) && (has(Side) || has(Action)));
-        let needs = match self.shape() {
+        let sides: &[&str] = match [Buyer, Seller, Counterparty, Side].map(has) {
+            [true, ..] => &["seller"],
+            [_, true, ..] => &["buyer"],
+            [_, _, true, _] => &["side"],
+            [.., true] => &["counterparty"],
+            _ => &["counterparty", "buyer"],
+        };
+        let needs: Vec<(bool, &str, &[&str])> = match self.shape() {
             RowShape::Instructions => vec![
-                (has(Reference) || has(Terms), "\"reference\""),
-                (has(Action) || has(Counterparty), "\"action\" or \"counterparty\""),
-                (has(Action) || has(TableColumn::Receive), "\"receive\" for a swap, or \"action\" for a payment"),
+                (has(Reference) || has(Terms), "\"reference\"", &["reference"]),
+                (has(Action) || has(Counterparty), "\"action\" or \"counterparty\"", &["action", "counterparty"]),
+                (
+                    has(Action) || has(Receive),
+                    "\"receive\" for a swap, or \"action\" for a payment",
+                    &["receive", "action"],
+                ),
             ],
             RowShape::Trades => vec![
-                (has(Reference), "\"reference\", by which a trade settles only once"),
-                (has_sides, "for the parties: \"buyer\" and \"seller\", or \"side\" and \"counterparty\""),
-                (has(Quantity), "\"quantity\""),
-                (has(Security), "\"security\""),
-                (has(Amount) || has(Price), "\"amount\" or \"price\""),
+                (has(Reference), "\"reference\", by which a trade settles only once", &["reference"]),
+                (has_sides, "for the parties: \"buyer\" and \"seller\", or \"side\" and \"counterparty\"", sides),
+                (has(Quantity), "\"quantity\"", &["quantity", "quantity_in_thousands"]),
+                (has(Security), "\"security\"", &["security"]),
+                (
+                    has(Amount) || has(Price),
+                    "\"amount\" or \"price\"",
+                    &["amount", "amount_in_thousands", "price_per_unit", "price_in_percent", "price_in_hundredths"],
+                ),
             ],
             RowShape::Payments => vec![
-                (has(Reference), "\"reference\", by which a payment settles only once"),
-                (has(Payee) || has(Counterparty), "\"payee\""),
-                (has(Amount) || has(Quantity), "\"amount\""),
+                (has(Reference), "\"reference\", by which a payment settles only once", &["reference"]),
+                (has(Payee) || has(Counterparty), "\"payee\"", &["payee"]),
+                (has(Amount) || has(Quantity), "\"amount\"", &["amount", "amount_in_thousands"]),
             ],
         };
-        needs.into_iter().find(|(is_met, _)| !is_met).map(|(_, missing)| missing)
+        needs.into_iter().find(|(is_met, ..)| !is_met).map(|(_, missing, meanings)| (missing, meanings))
     }
 
     pub(super) fn value<'a>(&self, row: &'a TableRow, column: TableColumn) -> Option<&'a str> {
-        let cell = row.cells.get(self.headings.get(&column)?.index)?;
-        Some(value_of(cell)).filter(|value| !value.is_empty())
+        row.value(self.headings.get(&column)?.index)
     }
+}
 
-    /// Whether a row asks for something. In doubt it does, and then fails with a reason.
-    pub(crate) fn is_line(&self, row: &TableRow) -> bool {
-        let mut filled = row.cells.iter().map(|cell| value_of(cell)).filter(|value| !value.is_empty());
-        let Some(first) = filled.next().filter(|_| row.line > self.header_line) else { return false };
-        let is_total =
-            |value: &str| value.split_whitespace().next().is_some_and(|word| TOTALS.contains(&&*key_of(word)));
-        let repeats_header = self.headings.values().all(|it| self.value(row, it.column) == Some(&it.name));
-        // a row with another delimiter is one cell, too
-        let is_remark = filled.next().is_none()
-            && (first.starts_with('#') || first.contains(' '))
-            && first.bytes().filter(|byte| DELIMITERS.contains(byte)).count() < 2;
-        let subjects = [Reference, Action, Side, Party, Counterparty, Buyer, Seller, Payer, Payee, Terms];
-        let mut subjects = subjects.into_iter().filter_map(|column| self.value(row, column));
-        let is_sum = match (subjects.next(), subjects.next()) {
-            (None, _) => is_total(first) || self.value(row, Security).is_none_or(is_total),
-            (Some(only), None) => is_total(only),
-            (Some(_), Some(_)) => false,
-        };
-        !(repeats_header || is_remark || is_sum)
-    }
+/// A heading that is empty or repeated has its number as its key. No other has, so that a mapping never hits another column by chance.
+fn keys_of(header: &[String]) -> Vec<String> {
+    let keys: Vec<String> = header.iter().map(|cell| key_of(cell)).collect();
+    let mut counts = BTreeMap::<&str, usize>::new();
+    keys.iter().for_each(|key| *counts.entry(key).or_default() += 1);
+    let unique = |(number, key): (usize, &String)| match key.is_empty() || counts[key.as_str()] > 1 {
+        true => format!("column{number}"),
+        false => key.clone(),
+    };
+    (1..).zip(&keys).map(unique).collect()
+}
+
+fn meaning_of(meanings: &BTreeMap<String, ColumnMeaning>, key: &str, cell: &str) -> Option<ColumnMeaning> {
+    meanings.get(key).or_else(|| meanings.get(&key_of(cell))).copied()
 }
 
 /// The delimiter in Excel's first line `sep=;`.

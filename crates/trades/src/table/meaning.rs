@@ -1,41 +1,53 @@
 //! What a row asks for.
 
+use super::columns::ColumnHeading;
 use super::columns::TableColumn::{
-    self, Action, Amount, Buyer, Counterparty, CounterpartyReference, Currency, Deliver, ExpiresIn, Party, Payee,
-    Payer, Price, Quantity, Receive, Reference, Security, Seller, SettlementDate, Side, Status, Terms, TradeDate,
+    self, Action, Amount, Buyer, Cancelled, Counterparty, CounterpartyReference, Currency, DebitCredit, Deliver,
+    ExpiresIn, Hold, Party, Payee, Payer, Price, Quantity, Receive, Reference, Security, Seller, SettlementDate, Side,
+    Status, Terms, TradeDate,
 };
-use super::columns::key_of;
+use super::instant;
+use super::kinds::names_a_sum;
 use super::layout::{RowShape, TableLayout};
 use super::rows::{TableRow, value_of};
+use super::status::{RowStatus, flag, is_buy, is_debit, is_objection};
 use crate::conventions::{Conventions, LocatedValue};
 use crate::fault::LineFault;
-use crate::line::{FileLine, LineDue, LineOrder, TradeScope, WrittenAmount, WrittenInstruction, WrittenTrade};
-use crate::number;
+use crate::line::{FileLine, LineDue, LineOrder, TradeScope, WrittenInstruction, WrittenTrade};
+use crate::{encoding, number};
 
-const ACTIONS: [&str; 6] = ["pay", "issue", "propose", "accept", "reject", "withdraw"];
-const BUYS: [&str; 8] = ["buy", "b", "bought", "buys", "purchase", "rvp", "kauf", "achat"];
-const SELLS: [&str; 8] = ["sell", "s", "sold", "sells", "sale", "dvp", "verkauf", "vente"];
-/// How the words for a cancelled trade begin.
-const CANCELLED: [&str; 6] = ["cancel", "cxl", "void", "delete", "storn", "annul"];
-const HELD: [&str; 3] = ["hold", "onhold", "held"];
-/// The statuses of a row that is to be settled. Any other one may mean the opposite.
-const AGREED: &str = "new open pending unsettled tosettle due ready released instructed booked executed filled done confirmed affirmed \
-                      matched agreed approved active live valid ok neu offen";
-/// Hundredths of the currency that has the same letters in capitals.
-const HUNDREDTHS: [&str; 4] = ["GBp", "ZAc", "USd", "ILa"];
+const ACTIONS: [&str; 7] = ["pay", "issue", "propose", "accept", "reject", "withdraw", "trade"];
 
 impl TableLayout {
     pub(crate) fn line(&self, row: &TableRow, conventions: &mut Conventions) -> FileLine {
         let mut reader = RowReader { layout: self, row, conventions };
         let (due, order) = match reader.interpret() {
             Ok((due, order)) => (due, Ok(order)),
-            Err(fault) if reader.check_status().is_err() => (LineDue::Held, Err(fault)),
             Err(fault) => (LineDue::Now, Err(fault)),
         };
+        let (due, order) = match reader.status() {
+            // its cells may be shifted, so that it would withdraw another trade
+            Some(_) if reader.check_cells().is_err() => (LineDue::Held, order),
+            Some((RowStatus::Cancelled, value)) => (
+                LineDue::Cancelled,
+                order.map_err(|_other| value.fault("says that it is not to be settled: remove the row")),
+            ),
+            Some((RowStatus::Other, value)) => {
+                let why = "may mean that it is not to be settled: write confirmed, empty the cell, or remove the row";
+                (LineDue::Held, Err(value.fault(why)))
+            }
+            Some((RowStatus::Held, _)) => (LineDue::Held, order),
+            Some((RowStatus::Agreed, _)) | None => (due, order),
+        };
+        let reference = self.value(row, Reference);
+        // a file of mixed encodings used to be read as Windows-1252, and without a mapping
+        let misread = reference.filter(|reference| !reference.is_ascii()).map(encoding::misread);
+        let usual = self.usual_reference.and_then(|index| row.value(index)).filter(|usual| Some(*usual) != reference);
+        let earlier_references = usual.map(str::to_owned).into_iter().chain(misread).collect();
         FileLine {
             number: row.line,
-            reference: self.value(row, Reference).map(str::to_owned),
-            earlier_references: Vec::new(),
+            reference: reference.map(str::to_owned),
+            earlier_references,
             due,
             order,
             message: None,
@@ -43,31 +55,39 @@ impl TableLayout {
     }
 }
 
-struct RowReader<'a> {
-    layout: &'a TableLayout,
-    row: &'a TableRow,
-    conventions: &'a mut Conventions,
+pub(super) struct RowReader<'a> {
+    pub(super) layout: &'a TableLayout,
+    pub(super) row: &'a TableRow,
+    pub(super) conventions: &'a mut Conventions,
 }
 
 impl<'a> RowReader<'a> {
     fn interpret(&mut self) -> Result<(LineDue, LineOrder), LineFault> {
         self.check_cells()?;
-        let is_held = self.check_status()?;
         self.learn();
-        for reference in [Reference, CounterpartyReference].map(|column| self.cell(column)).into_iter().flatten() {
-            let lost = reference.text.contains('\u{fffd}').then_some("has lost a character in another encoding");
-            if let Some(damage) = number::damage(reference.text).or(lost) {
-                return Err(reference.fault(damage));
-            }
-        }
+        self.check_references()?;
         let order = match self.layout.shape() {
             RowShape::Instructions => self.instruction()?,
             RowShape::Trades => self.required(Reference).and_then(|_| self.trade())?,
             RowShape::Payments => self.required(Reference).and_then(|_| self.payment())?,
         };
-        let date = self.cell(SettlementDate).map(|value| self.conventions.date(value)).transpose()?;
-        let due = date.filter(|date| *date > self.conventions.today).map_or(LineDue::Now, LineDue::On);
-        Ok((if is_held { LineDue::Held } else { due }, order))
+        let Some(value) = self.cell(SettlementDate) else { return Ok((LineDue::Now, order)) };
+        let day = self.conventions.date(value)?;
+        Ok((instant::due(value.text, day, self.conventions.today).map_err(|why| value.fault(why))?, order))
+    }
+
+    fn check_references(&self) -> Result<(), LineFault> {
+        for reference in [Reference, CounterpartyReference].map(|column| self.cell(column)).into_iter().flatten() {
+            let text = reference.text;
+            let sum =
+                || names_a_sum(text).then_some("may be a row of sums: remove it, or give it a reference with a digit");
+            if let Some(damage) =
+                number::damage(text).or_else(|| encoding::damage(text, self.layout.is_legacy)).or_else(sum)
+            {
+                return Err(reference.fault(damage));
+            }
+        }
+        Ok(())
     }
 
     /// Refuses a row whose cells are shifted against the header.
@@ -92,35 +112,51 @@ impl<'a> RowReader<'a> {
         Ok(())
     }
 
-    /// Refuses a row that is not meant to settle. Returns whether it is on hold.
-    fn check_status(&self) -> Result<bool, LineFault> {
-        let is_cancelled =
-            |value: &LocatedValue<'_>| CANCELLED.iter().any(|start| key_of(value.text).starts_with(start));
-        if let Some(value) = [Status, Action].into_iter().filter_map(|column| self.cell(column)).find(is_cancelled) {
-            return Err(value.fault("says that it is not to be settled: remove the row"));
-        }
-        let Some(status) = self.cell(Status) else { return Ok(false) };
-        match key_of(status.text).as_str() {
-            word if HELD.contains(&word) => Ok(true),
-            word if word.is_empty() || AGREED.split_whitespace().any(|agreed| agreed == word) => Ok(false),
-            _ => Err(status
-                .fault("may mean that it is not to be settled: write confirmed, empty the cell, or remove the row")),
-        }
+    /// The gravest of what its statuses, flags and action say, unless they all let it settle.
+    fn status(&self) -> Option<(RowStatus, LocatedValue<'a>)> {
+        let of_flag = |value, set| {
+            flag(value).map_or(RowStatus::of(value), |is_set| if is_set { set } else { RowStatus::Agreed })
+        };
+        let of_heading = |heading: &'a ColumnHeading| {
+            let value =
+                [Status, Hold, Cancelled, Action].contains(&heading.column).then(|| self.located(heading))??;
+            let status = match (heading.column == Hold, heading.column == Cancelled) {
+                (true, _) => of_flag(value.text, RowStatus::Held),
+                (_, true) => of_flag(value.text, RowStatus::Cancelled),
+                _ => RowStatus::of(value.text),
+            };
+            // an action is checked where it is needed
+            let is_action = heading.column == Action && status == RowStatus::Other && !self.is_only_status(value.text);
+            (status != RowStatus::Agreed && !is_action).then_some((status, value))
+        };
+        self.layout.read.iter().filter_map(of_heading).max_by_key(|(status, _)| *status)
     }
 
-    /// Values show the file's conventions even if they are not needed, or if their row fails.
+    /// Whether an action says nothing of what is to be done, so that it can only be a status such as Amend.
+    fn is_only_status(&self, action: &str) -> bool {
+        let layout = self.layout;
+        let is_new = ["trade", "add", "insert", "create"].iter().any(|word| action.eq_ignore_ascii_case(word));
+        let has_sides = layout.shape() == RowShape::Trades && (layout.has(Side) || layout.names_both_sides());
+        is_objection(action) || (has_sides && !is_new && is_buy(action).is_none())
+    }
+
+    /// Values show the file's conventions even if they are not needed, or if their row fails. A sheet's numbers show nothing.
     fn learn(&mut self) {
-        for value in [Deliver, Receive, Quantity, Amount, Price].map(|column| self.cell(column)).into_iter().flatten() {
-            self.conventions.learn_number(number::split_unit(value.text).0);
-        }
-        for value in [SettlementDate, TradeDate].map(|column| self.cell(column)).into_iter().flatten() {
-            self.conventions.learn_date(value.text);
+        for heading in &self.layout.read {
+            let Some(value) = self.row.value(heading.index).filter(|_| self.row.kind(heading.index).is_none()) else {
+                continue;
+            };
+            if heading.column.has_numbers() {
+                self.conventions.learn_number(number::split_unit(value).0);
+            } else if matches!(heading.column, SettlementDate | TradeDate) {
+                self.conventions.learn_date(value);
+            }
         }
     }
 
     fn instruction(&mut self) -> Result<LineOrder, LineFault> {
         let action = match self.layout.has(Action) {
-            true => self.action(&[&ACTIONS[..], &["trade"]].concat())?,
+            true => self.action(&ACTIONS)?,
             false => "trade",
         };
         let party = self.party(&[Party])?;
@@ -151,19 +187,17 @@ impl<'a> RowReader<'a> {
 
     fn trade(&mut self) -> Result<LineOrder, LineFault> {
         let securities = self.amount(Quantity, Some(Security))?;
-        let cash = match self.cell(Amount).is_none() && self.layout.has(Price) {
-            true => self.cost(&securities.number)?,
-            false => self.amount(Amount, Some(Currency))?,
-        };
+        let cash = self.cash(&securities.number)?;
         let (party, counterparty, deliver, receive) = if self.layout.has(Buyer) && self.layout.has(Seller) {
             (self.required(Seller)?.text.to_owned(), self.required(Buyer)?, securities, cash)
         } else {
-            let side = self.required(if self.layout.has(Side) { Side } else { Action })?;
-            let (deliver, receive) = match key_of(side.text).as_str() {
-                word if BUYS.contains(&word) => (cash, securities),
-                word if SELLS.contains(&word) => (securities, cash),
-                _ => return Err(side.fault("is neither buy nor sell")),
-            };
+            let side = self.required(self.layout.side_column())?;
+            let buys = is_buy(side.text).ok_or_else(|| side.fault("is neither buy nor sell"))?;
+            if let Some(action) = self.cell(Action).filter(|action| is_buy(action.text) == Some(!buys)) {
+                return Err(action.fault("contradicts the side"));
+            }
+            self.check_direction(buys)?;
+            let (deliver, receive) = if buys { (cash, securities) } else { (securities, cash) };
             (self.party(&[Party])?, self.required(Counterparty)?, deliver, receive)
         };
         Ok(LineOrder::Trade(WrittenTrade {
@@ -187,14 +221,33 @@ impl<'a> RowReader<'a> {
         let first_of = |one, other| if self.layout.has(one) { one } else { other };
         let (number, asset, payee) =
             (first_of(Amount, Quantity), first_of(Security, Currency), first_of(Payee, Counterparty));
-        let action = if self.layout.has(Action) { self.action(&["pay", "issue"])? } else { "pay" };
+        let action = match self.layout.has(Action)
+            && self.cell(Action).is_none_or(|it| RowStatus::of(it.text) == RowStatus::Other)
+        {
+            true => self.action(&["pay", "issue"])?,
+            false => "pay",
+        };
+        self.check_direction(true)?;
         Ok(LineOrder::Instruction(WrittenInstruction {
             action,
             party: self.party(&[Payer, Party])?,
             counterparty: if action == "pay" { Some(self.required(payee)?.text.to_owned()) } else { self.text(payee) },
-            deliver: Some(self.amount(number, Some(asset))?),
+            deliver: Some(self.amount(number, Some(asset)).and_then(|amount| self.with_charges(amount))?),
             ..WrittenInstruction::default()
         }))
+    }
+
+    fn check_direction(&self, pays: bool) -> Result<(), LineFault> {
+        match self.layout.has(DebitCredit).then(|| self.required(DebitCredit)).transpose()? {
+            Some(value) if is_debit(value.text) != Some(pays) && value.text != if pays { "-" } else { "+" } => {
+                Err(value.fault(if pays {
+                    "is no debit, but the row would pay"
+                } else {
+                    "is no credit, but the row sells"
+                }))
+            }
+            Some(_) | None => Ok(()),
+        }
     }
 
     fn action(&self, allowed: &[&'static str]) -> Result<&'static str, LineFault> {
@@ -211,102 +264,30 @@ impl<'a> RowReader<'a> {
         }
     }
 
-    fn amount(&mut self, column: TableColumn, asset_column: Option<TableColumn>) -> Result<WrittenAmount, LineFault> {
-        let value = self.required(column)?;
-        let (text, unit) = number::split_unit(value.text);
-        let number = self.conventions.number(LocatedValue { text, ..value })?;
-        Ok(WrittenAmount { number, asset: self.asset(value, [unit, self.unit(column)], asset_column)? })
+    pub(super) fn heading(&self, column: TableColumn) -> Result<&'a ColumnHeading, LineFault> {
+        self.layout.headings.get(&column).ok_or_else(|| self.missing(column))
     }
 
-    /// The quantity times the price.
-    fn cost(&mut self, quantity: &str) -> Result<WrittenAmount, LineFault> {
-        let value = self.required(Price)?;
-        let (text, unit) = number::split_unit(value.text);
-        let price = self.conventions.number(LocatedValue { text, ..value })?;
-        let units = [unit, self.unit(Price)];
-        let is_percentage = units.contains(&Some("%"));
-        if !is_percentage && self.layout.headings.get(&Quantity).is_some_and(|heading| heading.is_face_value()) {
-            return Err(value.fault("may be a percentage of the face value: add a % sign, or give the amount"));
-        }
-        let number = number::product(quantity, &price, if is_percentage { 2 } else { 0 });
-        Ok(WrittenAmount {
-            number: number.ok_or_else(|| value.fault("times the quantity has too many digits"))?,
-            asset: self.asset(value, units.map(|unit| unit.filter(|unit| *unit != "%")), Some(Currency))?,
-        })
+    pub(super) fn located(&self, heading: &'a ColumnHeading) -> Option<LocatedValue<'a>> {
+        Some(LocatedValue { line: self.row.line, column: &heading.name, text: self.row.value(heading.index)? })
     }
 
-    /// The asset of a number. Its cell, its heading and another column may name it, and have to agree.
-    fn asset(
-        &self,
-        value: LocatedValue<'_>,
-        units: [Option<&str>; 2],
-        column: Option<TableColumn>,
-    ) -> Result<String, LineFault> {
-        let in_column = column.and_then(|column| self.cell(column));
-        if let Some((asset, damage)) = in_column.and_then(|asset| Some((asset, number::damage(asset.text)?))) {
-            return Err(asset.fault(damage));
-        }
-        let all = in_column.map(|asset| asset.text).into_iter().chain(units.into_iter().flatten());
-        // only a settlement amount is known to be in the settlement currency
-        let is_in_doubt = column == Some(Currency) && !key_of(value.column).starts_with("settlementamount");
-        let others =
-            self.layout.currencies.iter().filter(|_| is_in_doubt).filter_map(|index| self.row.cells.get(*index));
-        let others = others.map(|cell| value_of(cell)).filter(|other| !other.is_empty());
-        let all: Vec<&str> = all.chain(others).map(currency_of_sign).collect();
-        if let Some(unit) = all.iter().find(|name| HUNDREDTHS.contains(name)) {
-            return Err(
-                value.fault(&format!("is in {unit}, which means hundredths: give it in whole units of the currency"))
-            );
-        }
-        let Some(asset) = all.iter().find(|name| !matches!(**name, "$" | "¥")) else {
-            return Err(match column.filter(|column| self.layout.has(*column)) {
-                Some(column) if in_column.is_none() => self.missing(column),
-                Some(_) | None => value.fault("does not say of which asset: write it as in 1000.50 USD"),
-            });
-        };
-        let symbol = |name: &str| name.split('@').next().unwrap_or_default().to_ascii_uppercase();
-        let agrees = |name: &str| match name {
-            "$" => symbol(asset).contains('D') || symbol(asset) == "MXN",
-            "¥" => symbol(asset).ends_with('Y'),
-            _ if name.contains('@') && asset.contains('@') => name.eq_ignore_ascii_case(asset),
-            _ => symbol(name) == symbol(asset),
-        };
-        match all.iter().find(|name| !agrees(name)) {
-            Some(other) => Err(value.fault(&format!("is given both in {other} and in {asset}"))),
-            None => Ok((*all.iter().find(|name| name.contains('@')).unwrap_or(asset)).to_owned()),
-        }
-    }
-
-    fn unit(&self, column: TableColumn) -> Option<&'a str> {
-        self.layout.headings.get(&column)?.unit.as_deref()
-    }
-
-    fn cell(&self, column: TableColumn) -> Option<LocatedValue<'a>> {
-        let name = &self.layout.headings.get(&column)?.name;
-        Some(LocatedValue { line: self.row.line, column: name, text: self.layout.value(self.row, column)? })
+    pub(super) fn cell(&self, column: TableColumn) -> Option<LocatedValue<'a>> {
+        self.located(self.layout.headings.get(&column)?)
     }
 
     fn text(&self, column: TableColumn) -> Option<String> {
         self.cell(column).map(|value| value.text.to_owned())
     }
 
-    fn required(&self, column: TableColumn) -> Result<LocatedValue<'a>, LineFault> {
+    pub(super) fn required(&self, column: TableColumn) -> Result<LocatedValue<'a>, LineFault> {
         self.cell(column).ok_or_else(|| self.missing(column))
     }
 
-    fn missing(&self, column: TableColumn) -> LineFault {
+    pub(super) fn missing(&self, column: TableColumn) -> LineFault {
         match self.layout.headings.get(&column) {
             Some(heading) => LineFault::new(&heading.name, "is empty"),
-            None => LineFault::new(&format!("{column:?}").to_lowercase(), "the header has no such column"),
+            None => LineFault::new(column.name(), "the header has no such column"),
         }
-    }
-}
-
-/// `$` and `¥` stand for several currencies each, so they stay as they are.
-fn currency_of_sign(name: &str) -> &str {
-    match name {
-        "€" => "EUR",
-        "£" => "GBP",
-        other => other,
     }
 }

@@ -1,16 +1,26 @@
 //! Writes a row again, with its result.
 
-use super::columns::key_of;
+use std::ops::Range;
+
 use super::layout::TableLayout;
 use super::rows::TableRow;
+use super::words::key_of;
+use crate::number;
 use crate::outcome::LineOutcome;
 
 const RESULT_COLUMNS: [&str; 4] = ["result", "result_code", "result_detail", "result_transaction"];
 
 impl TableLayout {
     /// The row without its line end. An earlier answer gets new results in place of its old ones.
-    pub(crate) fn answer(&self, row: TableRow, outcome: Option<&LineOutcome>) -> String {
-        let TableRow { line, mut cells } = row;
+    pub(crate) fn answer(&self, row: TableRow, outcome: Option<&LineOutcome>, decimal_mark: char) -> String {
+        let numbers: Vec<usize> = (0..row.kinds.len()).filter(|index| row.is_number(*index)).collect();
+        let TableRow { line, mut cells, .. } = row;
+        for index in numbers {
+            let is_name = self.read.iter().any(|heading| heading.index == index && !heading.column.has_numbers());
+            if !is_name {
+                cells[index] = with_one_reading(&cells[index], decimal_mark);
+            }
+        }
         let results = match outcome {
             Some(outcome) => Some([
                 outcome.status.name().to_owned(),
@@ -25,7 +35,7 @@ impl TableLayout {
             let width = self.header.len();
             cells.resize(cells.len().max(width), String::new());
             // surplus cells stay beyond the header, so that the row fails again
-            let range = self.earlier_results().map_or(width..width, |start| start..start + RESULT_COLUMNS.len());
+            let range = self.earlier_results();
             cells.splice(range, results);
         }
         let delimiter = char::from(self.delimiter);
@@ -36,11 +46,24 @@ impl TableLayout {
         cells.into_iter().map(written).collect::<Vec<_>>().join(&delimiter.to_string())
     }
 
-    fn earlier_results(&self) -> Option<usize> {
-        let are_results =
-            |names: &[String]| names.iter().zip(RESULT_COLUMNS).all(|(name, result)| key_of(name) == key_of(result));
-        self.header.windows(RESULT_COLUMNS.len()).rposition(are_results)
+    pub(super) fn earlier_results(&self) -> Range<usize> {
+        result_columns(&self.header)
     }
+}
+
+/// Where a header has the results of an earlier answer. Without them, the empty range at its end.
+pub(super) fn result_columns(header: &[String]) -> Range<usize> {
+    let are_results =
+        |names: &[String]| names.iter().zip(RESULT_COLUMNS).all(|(name, result)| key_of(name) == key_of(result));
+    let start = header.windows(RESULT_COLUMNS.len()).rposition(are_results);
+    start.map_or(header.len()..header.len(), |start| start..start + RESULT_COLUMNS.len())
+}
+
+/// A sheet's number as text that means the same when the answer is sent again: `1.234` becomes `1.2340`.
+fn with_one_reading(cell: &str, decimal_mark: char) -> String {
+    let (digits, unit) = cell.split_at(cell.find(' ').unwrap_or(cell.len()));
+    let has_two = digits.contains('.') && number::with_mark(digits, ',').is_some();
+    format!("{}{}{unit}", digits.replace('.', &decimal_mark.to_string()), if has_two { "0" } else { "" })
 }
 
 /// Text that no spreadsheet takes for a formula, not even one that splits the row at another delimiter.

@@ -5,7 +5,8 @@ use std::io::{BufRead, Read};
 use csv_core::{ReadRecordResult, Reader, ReaderBuilder};
 
 use crate::fault::UnreadableFile;
-use crate::text::TextReader;
+use crate::text::{TextForm, TextReader};
+use crate::workbook::{CellKind, HIDDEN_ROW, take_kind};
 
 /// The longest row, in bytes. A quotation mark that is never closed ends here, and not with the memory.
 const ROW_BYTES_MAX: usize = 64 * 1024;
@@ -18,6 +19,30 @@ pub(crate) struct TableRow {
     pub(crate) line: u64,
     /// None for an empty line.
     pub(crate) cells: Vec<String>,
+    /// One for each cell of a sheet. Empty for CSV.
+    pub(crate) kinds: Vec<Option<CellKind>>,
+    pub(crate) is_hidden: bool,
+}
+
+impl TableRow {
+    /// `None` if the cell is empty.
+    pub(crate) fn value(&self, index: usize) -> Option<&str> {
+        Some(value_of(self.cells.get(index)?)).filter(|value| !value.is_empty())
+    }
+
+    /// Those that are not empty.
+    pub(crate) fn values(&self) -> impl Iterator<Item = &str> {
+        (0..self.cells.len()).filter_map(|index| self.value(index))
+    }
+
+    pub(crate) fn kind(&self, index: usize) -> Option<&CellKind> {
+        self.kinds.get(index)?.as_ref()
+    }
+
+    /// Whether a sheet has stored the cell as a number, which has only one reading.
+    pub(crate) fn is_number(&self, index: usize) -> bool {
+        matches!(self.kind(index), Some(CellKind::Number { .. }))
+    }
 }
 
 #[derive(Debug)]
@@ -26,22 +51,42 @@ pub(crate) struct TableRows<R> {
     parser: Reader,
     bytes: Vec<u8>,
     ends: Vec<usize>,
+    /// How many rows of a sheet were read. `None` for CSV, which counts lines as an editor does.
+    sheet_rows: Option<u64>,
 }
 
 impl<R: Read> TableRows<R> {
-    pub(crate) fn new(text: TextReader<R>, delimiter: u8) -> Self {
+    pub(crate) fn new(text: TextReader<R>, delimiter: u8, form: &TextForm) -> Self {
         let parser = ReaderBuilder::new().delimiter(delimiter).build();
-        Self { text, parser, bytes: vec![0; ROW_BYTES_MAX], ends: vec![0; CELLS_MAX] }
+        Self {
+            text,
+            parser,
+            bytes: vec![0; ROW_BYTES_MAX],
+            ends: vec![0; CELLS_MAX],
+            sheet_rows: form.is_sheet().then_some(0),
+        }
     }
 
     pub(crate) fn next_row(&mut self) -> Result<Option<TableRow>, UnreadableFile> {
-        let line = self.text.line();
+        let line = self.sheet_rows.map_or(self.text.line(), |rows| rows + 1);
+        let Some(mut cells) = self.next_cells(line)? else { return Ok(None) };
+        let (mut kinds, mut is_hidden) = (Vec::new(), false);
+        if let Some(rows) = &mut self.sheet_rows {
+            *rows = line;
+            is_hidden =
+                cells.first_mut().filter(|first| first.starts_with(HIDDEN_ROW)).map(|first| first.remove(0)).is_some();
+            kinds = cells.iter_mut().map(take_kind).collect();
+        }
+        Ok(Some(TableRow { line, cells, kinds, is_hidden }))
+    }
+
+    fn next_cells(&mut self, line: u64) -> Result<Option<Vec<String>>, UnreadableFile> {
         match self.text.fill_buf()?.first() {
             None => return Ok(None),
             // the parser would skip it, and the answer keeps it
             Some(b'\n') => {
                 self.text.consume(1);
-                return Ok(Some(TableRow { line, cells: Vec::new() }));
+                return Ok(Some(Vec::new()));
             }
             Some(_) => {}
         }
@@ -68,7 +113,7 @@ impl<R: Read> TableRows<R> {
         }
         let mut start = 0;
         let cell = |end: &usize| String::from_utf8_lossy(&self.bytes[std::mem::replace(&mut start, *end)..*end]);
-        Ok(Some(TableRow { line, cells: self.ends[..cells].iter().map(cell).map(String::from).collect() }))
+        Ok(Some(self.ends[..cells].iter().map(cell).map(String::from).collect()))
     }
 }
 

@@ -2,7 +2,8 @@
 
 use trades::LineStatus;
 
-use crate::reading::{TRADES, answer, line_numbers, outcome, read, saved_forms};
+use crate::reading::{TRADES, answer, line_numbers, outcome, read, read_answered, saved_forms};
+use crate::workbooks::{WORKBOOKS, answered};
 
 const SAMPLES: [(&str, &[&str]); 4] = [
     (
@@ -71,6 +72,16 @@ fn every_sample_and_its_answer_mean_the_same_in_every_saved_form() {
 }
 
 #[test]
+fn every_sample_and_its_answer_mean_the_same_in_every_kind_of_workbook() {
+    for ((_, expected), sheet) in SAMPLES.into_iter().zip(["trades", "blotter", "payments", "instructions"]) {
+        for (kind, file) in WORKBOOKS {
+            assert_eq!(read_answered(file, &format!("sheet={sheet}")), expected, "{kind}");
+            assert_eq!(read(answered(file, &[("sheet", sheet)])), expected, "{kind}");
+        }
+    }
+}
+
+#[test]
 fn a_reference_keeps_its_letters_in_every_encoding() {
     for file in saved_forms("reference,to,amount,currency\nMärz-1,bob,1,USD\n") {
         assert_eq!(read(file), ["März-1: alice pay bob 1 USD"]);
@@ -90,8 +101,8 @@ fn lines_are_counted_as_an_editor_counts_them() {
 fn a_file_that_is_no_table_of_trades_is_refused_with_its_cause() {
     let files: [(&[u8], &str); 19] = [
         (b"", "is empty"),
-        (b"PK\x03\x04....[Content_Types].xml", "xlsx"),
-        (b"PK\x03\x04....mimetypeapplication/vnd.oasis.opendocument.spreadsheet", "ods"),
+        (b"PK\x03\x04....[Content_Types].xml", "is damaged"),
+        (b"PK\x03\x04....mimetypeapplication/vnd.oasis.opendocument.spreadsheet", "is damaged"),
         (b"PK\x03\x04....trades.csv", "zip"),
         (b"\xd0\xcf\x11\xe0", "xls"),
         (b"%PDF-1.7", "PDF"),

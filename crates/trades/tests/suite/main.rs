@@ -5,6 +5,9 @@ mod reading;
 
 mod forms;
 mod values;
+mod columns;
+mod encodings;
+mod workbooks;
 mod iso;
 mod answers;
 mod memory;

@@ -1,22 +1,56 @@
 //! Reads a file into short texts that a table can state.
 
 use std::io::Cursor;
+use std::sync::Arc;
 
-use trades::{CalendarDay, FileLine, LineDue, LineOrder, LineOutcome, LineStatus, ReadingOptions, review};
+use trades::{CalendarDay, FileLine, LineDue, LineOrder, LineOutcome, LineStatus, ReadingOptions};
+use trades::{FileReview, KnownNames, ReviewFault};
 
 pub(crate) const TRADES: &str = include_str!("../../samples/trades.csv");
 pub(crate) const MESSAGES: &str = include_str!("../../samples/sese.023.xml");
 
+#[derive(Debug)]
+struct TestNames;
+
+impl KnownNames for TestNames {
+    fn party(&self, name: &str) -> Option<String> {
+        Some(name.to_lowercase()).filter(|name| ["alice", "bob", "carol"].contains(&name.as_str()))
+    }
+
+    fn asset(&self, name: &str) -> Option<String> {
+        Some(name.to_uppercase()).filter(|name| ["USD", "EUR", "BOND", "DE0001102580"].contains(&name.as_str()))
+    }
+}
+
+/// The review, and the bytes that it reads: those of the file, or of the unpacked workbook.
+pub(crate) fn reviewed(file: &[u8], options: ReadingOptions) -> Result<(FileReview, Vec<u8>), ReviewFault> {
+    if !trades::is_workbook(&mut Cursor::new(file))? {
+        return Ok((trades::review(Cursor::new(file), options)?, file.to_vec()));
+    }
+    let mut text = Vec::new();
+    let workbook = trades::unpack(Cursor::new(file), &mut text)?;
+    Ok((workbook.review(Cursor::new(&text), options)?, text))
+}
+
+/// With answers such as `columns=Fee:ignore&sheet=March`.
+pub(crate) fn read_answered(file: impl AsRef<[u8]>, answers: &str) -> Vec<String> {
+    let mut options = options();
+    for (option, value) in answers.split('&').filter_map(|answer| answer.split_once('=')) {
+        options.answers.answer(option, value).unwrap();
+    }
+    read_with(file, options)
+}
+
 /// Alice's file on 15 January 2027.
 pub(crate) fn options() -> ReadingOptions {
     let today = CalendarDay::at(1_800_000_000_000);
-    ReadingOptions { today, decimal_mark: None, date_order: None, owners: vec!["alice".to_owned()] }
+    ReadingOptions { names: Some(Arc::new(TestNames)), ..ReadingOptions::new(today, vec!["alice".to_owned()]) }
 }
 
 /// One text for each line, or one for the file's fault.
 pub(crate) fn read_with(file: impl AsRef<[u8]>, options: ReadingOptions) -> Vec<String> {
-    match review(Cursor::new(&file), options) {
-        Ok(review) => review.read(Cursor::new(&file)).unwrap().map(|line| described(line.unwrap())).collect(),
+    match reviewed(file.as_ref(), options) {
+        Ok((review, file)) => review.read(Cursor::new(&file)).unwrap().map(|line| described(line.unwrap())).collect(),
         Err(fault) => vec![format!("refused: {fault}")],
     }
 }
@@ -26,7 +60,7 @@ pub(crate) fn read(file: impl AsRef<[u8]>) -> Vec<String> {
 }
 
 pub(crate) fn line_numbers(file: &str) -> Vec<u64> {
-    let review = review(Cursor::new(file), options()).unwrap();
+    let (review, _) = reviewed(file.as_bytes(), options()).unwrap();
     review.read(Cursor::new(file)).unwrap().map(|line| line.unwrap().number).collect()
 }
 
@@ -67,7 +101,7 @@ pub(crate) fn outcome(status: LineStatus, detail: &str) -> LineOutcome {
 
 /// The answer if every line has this outcome.
 pub(crate) fn answer(file: impl AsRef<[u8]>, outcome: &LineOutcome) -> Vec<u8> {
-    let review = review(Cursor::new(&file), options()).unwrap();
+    let (review, file) = reviewed(file.as_ref(), options()).unwrap();
     let (mut writer, mut bytes) = (review.answer(Cursor::new(&file)).unwrap(), Vec::new());
     (0..review.lines()).for_each(|_| writer.line(outcome, &mut bytes).unwrap());
     writer.finish(&mut bytes).unwrap();

@@ -114,7 +114,7 @@ fn a_row_means_one_thing_or_fails() {
         ("ref,to,amount\n,bob,1 USD", "ref: is empty"),
         ("ref,to,amount\nP;bob;1 USD", "to: is empty"),
         ("ref,to,amount\nP,Total,1 USD", "P: alice pay Total 1 USD"),
-        ("ref,to,amount,status\nP,bob,1 USD,Cancelled", "not to be settled"),
+        ("ref,to,amount,status\nP,bob,1 USD,Cancelled", "1 USD cancelled"),
         ("ref,to,amount,status\nP,bob,1 USD,Draft", "not to be settled"),
         ("ref,to,amount,status\nP,bob,1 USD,Confirmed", "bob 1 USD"),
         ("ref,counterparty,deliver,recieve\nT,bob,5 BOND,502.50 USD", "no column \"receive\""),

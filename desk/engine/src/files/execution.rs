@@ -93,6 +93,11 @@ impl FileSession {
         if line.others.different.is_some() || line.counterpart.is_some() {
             Box::pin(self.expect_no_contradiction(line, plan, report)).await?;
         }
+        if line.message.is_none()
+            && line.reference.as_deref().is_some_and(|it| it.bytes().all(|it| it.is_ascii_digit()))
+        {
+            Box::pin(self.expect_no_lost_zeros(line, plan)).await?;
+        }
         if let Some(earlier) = line.others.same {
             report.remark(&format!("repeats line {earlier}, and settles once"));
         }
@@ -102,6 +107,21 @@ impl FileSession {
         }
         if matches!(report.status, LineStatus::Open | LineStatus::Understood) && !report.has_settled_before {
             self.add_hint(line, report);
+        }
+        Ok(())
+    }
+
+    /// Fails if the same amounts have a reference that differs only in its leading zeros.
+    async fn expect_no_lost_zeros(&self, line: &PlannedLine, plan: &LinePlan) -> Result<(), EngineError> {
+        for name in &line.names {
+            self.runner.planner.check_acts_for(&*self.caller, &name.party)?;
+            let others = self.runner.journal.with_other_zeros(name.party, name.own()).await?;
+            if let Some((other, _)) = others.iter().find(|(_, record)| has_legs(record, &plan.legs)) {
+                return Err(EngineError::ReferenceTaken(format!(
+                    "the same was sent as {other}, and a spreadsheet may have dropped the zeros: write it so, or give a \
+                     new trade a reference with a letter"
+                )));
+            }
         }
         Ok(())
     }

@@ -2,8 +2,8 @@
 
 use std::sync::Arc;
 
-use client::{ReferenceForms, visible_text};
-use ledger::{EventKind, Leg, Party, SettlementReference};
+use client::{AddressBook, NameFault, ReferenceForms, visible_text};
+use ledger::{AssetType, EventKind, Leg, Party, SettlementReference};
 use proto::Problem;
 use serde::Deserialize;
 use serde::de::IntoDeserializer;
@@ -113,6 +113,14 @@ pub(super) fn has_legs(record: &SettlementRecord, legs: &[Leg]) -> bool {
 pub(super) fn reference_taken(reference: &SettlementReference, record: &SettlementRecord) -> EngineError {
     let (reference, transaction) = (reference.as_str(), record.transaction);
     EngineError::ReferenceTaken(format!("{reference:?} stands for something else: see transaction {transaction}"))
+}
+
+/// A symbol may be in other letter case, if only one of the address book is spelled so.
+pub(super) fn written_asset(book: &AddressBook, name: &str) -> Result<AssetType, NameFault> {
+    book.asset(name).or_else(|unknown| {
+        let mut alike = book.assets().filter(|known| known.symbol.as_str().eq_ignore_ascii_case(name));
+        alike.next().filter(|_| alike.next().is_none()).ok_or(unknown)
+    })
 }
 
 /// Turns lines into plans.
@@ -299,13 +307,10 @@ impl Planner {
         }
     }
 
-    /// As instructions take it. A symbol may be in other letter case, if only one of the address book is spelled so.
+    /// As instructions take it.
     fn written_text(&self, amount: &WrittenAmount) -> Result<String, Problem> {
         let book = self.names.book();
-        let asset = book.asset(&amount.asset).or_else(|unknown| {
-            let mut alike = book.assets().filter(|known| known.symbol.as_str().eq_ignore_ascii_case(&amount.asset));
-            alike.next().filter(|_| alike.next().is_none()).ok_or(unknown)
-        });
+        let asset = written_asset(&book, &amount.asset);
         let asset = asset.map_err(|fault| Problem::bad_request("asset", fault.to_string()))?;
         Ok(format!("{} {}", amount.number, book.asset_text(&asset)))
     }

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use client::strategy::Unsettled;
 use futures::{Stream, StreamExt, stream};
 use proto::Problem;
-use trades::{AnswerWriter, FileReview, LineOutcome, LineReason, LineStatus, UnreadableFile};
+use trades::{AnswerWriter, FileReview, LineOutcome, LineReason, LineStatus, TableReading, UnreadableFile};
 
 use super::spool::{SpoolReader, SpooledFile, spool_failed};
 use crate::disk::DeskDisk;
@@ -38,6 +38,8 @@ pub struct LineReport {
     pub error: Option<EngineError>,
     /// Why it has not settled, for the codes of ISO 20022.
     pub reason: Option<LineReason>,
+    /// How the columns were read. Only the first report on a table has it.
+    pub reading: Option<Box<TableReading>>,
 }
 
 impl LineReport {
@@ -62,7 +64,7 @@ impl LineReport {
     fn outcome(&self) -> LineOutcome {
         LineOutcome {
             status: self.status,
-            detail: self.detail(),
+            detail: self.reading.iter().fold(self.detail(), |detail, reading| format!("{detail} [{reading}]")),
             code: self.error.as_ref().map(EngineError::code),
             reason: self.reason,
             may_repeat: !self.warnings.is_empty(),
@@ -82,6 +84,7 @@ impl LineReport {
             warnings: Vec::new(),
             error: None,
             reason: None,
+            reading: None,
         }
     }
 

@@ -1,8 +1,8 @@
 //! Keeps an upload in a file without a name, which the system frees when its last user is gone, also after a crash.
 
 use std::fmt::Display;
-use std::io::{self, Read, Seek, SeekFrom};
-use std::path::PathBuf;
+use std::io::{self, BufWriter, Read, Seek, SeekFrom, Write};
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -18,6 +18,8 @@ use crate::error::disk_failed;
 const FILE_BYTES_MAX: u64 = 1024 * 1024 * 1024;
 /// How much is read in one visit to another thread.
 const CHUNK_BYTES: u64 = 256 * 1024;
+/// How much is written at once.
+const WRITE_BYTES: usize = 64 * 1024;
 /// How long an upload may pause.
 const UPLOAD_IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 
@@ -104,6 +106,18 @@ impl Spool {
         Ok(SpooledFile { disk: Arc::clone(&self.disk), file, bytes })
     }
 
+    /// A file with what `write` writes. Blocks on the disk.
+    pub(super) fn write<T, E: From<io::Error>>(
+        &self,
+        path: &Path,
+        write: impl FnOnce(&mut dyn Write) -> Result<T, E>,
+    ) -> Result<(T, SpooledFile), E> {
+        let file = SpooledFile { disk: Arc::clone(&self.disk), file: self.disk.scratch_file(path)?, bytes: 0 };
+        let mut output = BufWriter::with_capacity(WRITE_BYTES, SpoolWriter(file));
+        let result = write(&mut output)?;
+        Ok((result, output.into_inner().map_err(io::IntoInnerError::into_error)?.0))
+    }
+
     pub(super) const fn disk(&self) -> &Arc<dyn DeskDisk> {
         &self.disk
     }
@@ -117,6 +131,20 @@ impl Spool {
 /// The problem with a file that was read once already.
 pub(super) fn spool_failed(fault: impl Display) -> Problem {
     disk_failed("copy of the file", fault)
+}
+
+struct SpoolWriter(SpooledFile);
+
+impl Write for SpoolWriter {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        self.0.file.append(bytes)?;
+        self.0.bytes += u64::try_from(bytes.len()).map_err(io::Error::other)?;
+        Ok(bytes.len())
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
 }
 
 /// Has an offset of its own.

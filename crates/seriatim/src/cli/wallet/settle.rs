@@ -15,13 +15,14 @@ use bytes::{Bytes, BytesMut};
 use clap::Args;
 use client::{AddressBook, Client, Consistency, Key, Signer};
 use desk_engine::{
-    DateOrder, DecimalMark, DeskFault, Engine, EngineOptions, FileFault, FileOptions, FileQuestion, FileRun, KeyFolder,
-    KeyOwner, KeyService, LineReport, LineStatus, LocalDisk, SpooledFile, StrategyChoice,
+    DateOrder, DecimalMark, DeskDisk, DeskFault, Engine, EngineOptions, FileFault, FileOptions, FileRun, KeyFolder,
+    KeyOwner, KeyService, LineReport, LineStatus, LocalDisk, Mappings, SavedMapping, SpooledFile, StrategyChoice,
 };
 use futures::{StreamExt, stream};
 use tokio::io::AsyncReadExt;
 use tokio::task::spawn_blocking;
 
+use super::questions::{ask, printable, question_text};
 use crate::cli::output::refuse_key_file;
 use crate::cli::progress;
 use crate::cli::signals::{INTERRUPTED, asked_to_stop};
@@ -46,12 +47,12 @@ A trade settles when both parties have sent it under the same reference, in any 
 Parties and symbols come from the address book (`seriatim wallet name`). In a file, every number counts whole units of a
 described asset, also without a decimal point. The exit code is 1 if a line has failed. The manual is docs/files.md.")]
 pub(super) struct SettleArguments {
-    /// CSV, or XML with ISO 20022 settlement instructions (sese.023); - for standard input
+    /// CSV, a workbook (xlsx, xls, ods), or XML with ISO 20022 settlement instructions (sese.023); - for standard input
     file: PathBuf,
     /// Show what each line means, and settle nothing
     #[arg(long)]
     dry_run: bool,
-    /// Write the answer, a file of the same kind with a result for each line; - for standard output
+    /// Write the answer, CSV or ISO 20022 with a result for each line; - for standard output
     #[arg(long, short, value_name = "FILE")]
     output: Option<PathBuf>,
     /// What stands before the decimals, if the file does not show it
@@ -60,6 +61,30 @@ pub(super) struct SettleArguments {
     /// Whether the day or the month comes first, if the file does not show it
     #[arg(long, value_name = "dmy|mdy")]
     date_order: Option<DateOrder>,
+    /// What columns mean, such as Account:party,Fee:ignore
+    #[arg(long, value_name = "HEADING:MEANING,...")]
+    columns: Vec<String>,
+    /// The sheet of a workbook, if several may have trades
+    #[arg(long, value_name = "NAME")]
+    sheet: Option<String>,
+    /// What becomes of a sheet's hidden rows
+    #[arg(long, value_name = "read|skip")]
+    hidden_rows: Option<String>,
+    /// Which number counts if a sheet shows a rounded one
+    #[arg(long, value_name = "stored|shown")]
+    number_cells: Option<String>,
+    /// Settle rows even if a title speaks against them
+    #[arg(long, value_name = "ignore")]
+    titles: Option<String>,
+    /// Use this saved mapping, or `none`. By default, the one that was saved for the file's header
+    #[arg(long, value_name = "NAME")]
+    mapping: Option<String>,
+    /// Save the answers and the file's header under this name, also in a dry run
+    #[arg(long, value_name = "NAME")]
+    save_mapping: Option<String>,
+    /// The file of saved mappings, such as that of a desk [default: KEY.desk/mappings.toml]
+    #[arg(long, value_name = "FILE")]
+    mappings: Option<PathBuf>,
     /// Set the journal beside the key aside and read the ledger anew: after a restore, or with a new `seriatim dev`
     #[arg(long)]
     new_journal: bool,
@@ -144,6 +169,9 @@ fn open_input(path: &Path) -> anyhow::Result<File> {
 
 /// Fails before anything is settled if the answer cannot be written, or would replace a key or a file that this command reads.
 fn check_output(output: &Path, input: &File, wallet: &SettlingWallet) -> anyhow::Result<()> {
+    if output.extension().is_some_and(|it| ["xlsx", "xls", "ods"].iter().any(|kind| it.eq_ignore_ascii_case(kind))) {
+        bail!("--output {}: the answer to a workbook is CSV, so let its name end with .csv", output.display());
+    }
     let unwritable = || format!("the answer cannot be written to {}", output.display());
     let Ok(existing) = fs::metadata(output) else {
         return File::create_new(output).and_then(|_| fs::remove_file(output)).with_context(unwritable);
@@ -213,53 +241,58 @@ async fn begin(
     arguments: &SettleArguments,
     wallet: &SettlingWallet,
 ) -> anyhow::Result<FileRun> {
-    let json = wallet.json;
-    let SettleArguments { dry_run, decimal_mark, date_order, .. } = *arguments;
-    let mut options = FileOptions { dry_run, party: Some(wallet.key.party().address()), decimal_mark, date_order };
+    let (files, json) = (engine.files(), wallet.json);
+    let mut options = FileOptions { party: Some(wallet.key.party().address()), ..arguments.options()? };
+    let save_as =
+        arguments.save_mapping.as_deref().map(|name| SavedMapping::valid_name("save-mapping", name)).transpose()?;
+    let disk: Arc<dyn DeskDisk> = Arc::new(LocalDisk);
+    let mappings = match &arguments.mappings {
+        Some(path) if !path.exists() && save_as.is_none() => {
+            bail!("--mappings {}: there is no such file", path.display())
+        }
+        Some(path) => Mappings::new(&disk, path.clone()),
+        None => Arc::clone(files.mappings()),
+    };
     let may_ask = !is_standard_stream(&arguments.file) && io::stdin().is_terminal() && io::stderr().is_terminal();
-    loop {
-        let questions = match engine.files().run(Arc::new(KeyOwner), file.clone(), options.clone()).await {
-            Ok(run) => return Ok(run),
+    let reviewed = loop {
+        let asked = match files.review(&KeyOwner, file.clone(), options.clone(), &mappings).await {
+            Ok(reviewed) => break reviewed,
             Err(fault) if json => return Err(anyhow::Error::new(fault).context("nothing was settled")),
-            Err(FileFault::Questions(questions)) => questions,
+            Err(FileFault::Questions(asked)) => asked,
             Err(fault) => bail!("nothing was settled: {fault}"),
         };
         if !may_ask {
-            bail!("nothing was settled:\n{}", questions.iter().map(question_text).collect::<Vec<_>>().join("\n"));
+            let columns = asked.reading.iter().map(|reading| printable(&reading.to_string()));
+            let texts: Vec<String> = asked.questions.iter().map(question_text).chain(columns).collect();
+            bail!("nothing was settled:\n{}\nTo answer only once, add --save-mapping NAME.", texts.join("\n"));
         }
-        for question in questions {
+        for question in asked.questions {
             let option = question.option;
-            let answer = spawn_blocking(move || ask(&question)).await??;
-            match option {
-                "decimal_mark" => options.decimal_mark = answer.parse().ok(),
-                "date_order" => options.date_order = answer.parse().ok(),
-                _ => options.party = Some(answer),
-            }
+            options.answer(option, &spawn_blocking(move || ask(&question)).await??)?;
         }
+    };
+    if let Some(name) = save_as {
+        let mapping = reviewed.mapping(&name)?;
+        spawn_blocking(move || mappings.save(&mapping)).await?.context("nothing was settled")?;
     }
+    files.begin(Arc::new(KeyOwner), reviewed).await.context("nothing was settled")
 }
 
-fn question_text(question: &FileQuestion) -> String {
-    let option = question.option.replace('_', "-");
-    let readings = (1..).zip(&question.readings);
-    let readings = readings.map(|(number, it)| format!("\n  {number}) {}  (--{option} {})", it.meaning, it.answer));
-    format!("{}:{}", question.subject(), readings.collect::<String>())
-}
-
-/// There is no default, because that would be a guess.
-fn ask(question: &FileQuestion) -> anyhow::Result<String> {
-    writeln!(io::stderr(), "{}", question_text(question))?;
-    loop {
-        write!(io::stderr(), "Which one holds for the whole file? Type 1 or 2: ")?;
-        let mut typed = String::new();
-        if io::stdin().read_line(&mut typed)? == 0 {
-            bail!("nothing was settled: the question was not answered");
+impl SettleArguments {
+    fn options(&self) -> anyhow::Result<FileOptions> {
+        let Self { dry_run, decimal_mark, date_order, .. } = *self;
+        let mut options = FileOptions { dry_run, decimal_mark, date_order, ..FileOptions::default() };
+        for (option, values) in [
+            ("columns", self.columns.as_slice()),
+            ("sheet", self.sheet.as_slice()),
+            ("hidden_rows", self.hidden_rows.as_slice()),
+            ("number_cells", self.number_cells.as_slice()),
+            ("titles", self.titles.as_slice()),
+            ("mapping", self.mapping.as_slice()),
+        ] {
+            values.iter().try_for_each(|value| options.answer(option, value))?;
         }
-        let typed = typed.trim();
-        let mut readings = (1_u8..).zip(&question.readings);
-        if let Some((_, it)) = readings.find(|(number, it)| typed == number.to_string() || typed == it.answer) {
-            return Ok(it.answer.clone());
-        }
+        Ok(options)
     }
 }
 
@@ -279,6 +312,9 @@ async fn report(run: FileRun, arguments: &SettleArguments, json: bool) -> anyhow
     while let Some(next) = reports.next().await {
         let next = next.into_iter().collect::<Result<Vec<_>, _>>()?;
         next.iter().for_each(|report| *counts.entry(report.status).or_default() += 1);
+        if let Some(reading) = next.first().and_then(|report| report.reading.as_ref()).filter(|_| !json) {
+            bar.suspend(|| drop(writeln!(io::stderr(), "{}", printable(&reading.to_string()))));
+        }
         let bytes = if arguments.output.is_some() { answer.add(&next).await? } else { Bytes::new() };
         let text = next.into_iter().map(|report| line_text(report, json)).collect::<anyhow::Result<String>>()?;
         bar.set_position(counts.values().sum());
@@ -307,8 +343,7 @@ fn line_text(report: LineReport, json: bool) -> anyhow::Result<String> {
     let (line, status, reference) = (report.line, report.status.name(), report.reference.as_deref().unwrap_or("-"));
     let number = report.error.as_ref().map(|error| format!(" [{} {}]", error.code(), error.name()));
     let text = format!("line {line:<6} {status:<10}  {reference}  {}{}", report.detail(), number.unwrap_or_default());
-    // the file's own characters must not steer the terminal
-    Ok(client::visible_text(&text.replace(char::is_control, " ")).into_owned() + "\n")
+    Ok(printable(&text) + "\n")
 }
 
 fn summary(counts: &BTreeMap<LineStatus, u64>, dry_run: bool) -> String {

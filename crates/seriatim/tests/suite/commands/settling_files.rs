@@ -107,6 +107,21 @@ async fn a_question_a_failed_line_and_a_wrong_output_end_with_an_error() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_wallet_saves_its_answers_about_columns() {
+    with_wallets(|wallets| {
+        fs::write(wallets.folder.join("pay.csv"), "ref,to,amount,Bank Fee\nP-1,bob,1.00 USD,0.25\n").unwrap();
+        let asked = errors(&wallets.run_failing("alice", "settle pay.csv"));
+        assert!(asked.contains("(--columns bank_fee:ignore)"), "{asked}");
+        wallets.run_ok("alice", "settle pay.csv --dry-run --columns bank_fee:ignore --save-mapping bank");
+        let listed = errors(&wallets.command("alice", "settle pay.csv").output().unwrap());
+        assert!(listed.contains("Not read: Bank Fee. Mapping: bank.") && listed.contains("1 settled"), "{listed}");
+        assert!(wallets.run_ok("alice", "settle pay.csv --json").contains("\"not_read\":[\"Bank Fee\"]"));
+        assert!(wallets.run_ok("alice", "balance").contains("999.00"));
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_file_is_settled_to_its_end_after_the_reader_has_left() {
     with_wallets(|wallets| {
         let rows: String = (0..5_000).map(|number| format!("P-{number},bob,0.01 USD\n")).collect();

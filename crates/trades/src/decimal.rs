@@ -1,0 +1,102 @@
+//! Exact arithmetic on numbers without a sign, to compare the figures of a row.
+
+use std::cmp::Ordering;
+use std::fmt;
+
+/// `digits` divided by ten to the power of `decimals`, which is as small as can be. `None` from a method means more than 38 digits.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct Decimal {
+    digits: u128,
+    decimals: u32,
+}
+
+impl Decimal {
+    pub(crate) const ZERO: Self = Self::whole(0);
+
+    pub(crate) const fn whole(digits: u128) -> Self {
+        Self { digits, decimals: 0 }
+    }
+
+    /// From digits, perhaps with a point.
+    pub(crate) fn parse(text: &str) -> Option<Self> {
+        let (whole, fraction) = text.split_once('.').unwrap_or((text, ""));
+        let fraction = fraction.trim_end_matches('0');
+        Self::new(format!("{whole}{fraction}").parse().ok()?, u32::try_from(fraction.len()).ok()?)
+    }
+
+    fn new(mut digits: u128, mut decimals: u32) -> Option<Self> {
+        while decimals > 0 && digits.is_multiple_of(10) {
+            (digits, decimals) = (digits / 10, decimals - 1);
+        }
+        (decimals <= 38).then_some(Self { digits, decimals })
+    }
+
+    /// Times ten to this power.
+    pub(crate) fn shifted(self, power: i64) -> Option<Self> {
+        let places = u32::try_from(power.unsigned_abs()).ok()?;
+        match power < 0 {
+            true => Self::new(self.digits, self.decimals.checked_add(places)?),
+            false => self.times(Self::whole(10_u128.checked_pow(places)?)),
+        }
+    }
+
+    pub(crate) fn times(self, other: Self) -> Option<Self> {
+        Self::new(self.digits.checked_mul(other.digits)?, self.decimals + other.decimals)
+    }
+
+    pub(crate) fn plus(self, other: Self) -> Option<Self> {
+        let decimals = self.decimals.max(other.decimals);
+        Self::new(self.digits_with(decimals)?.checked_add(other.digits_with(decimals)?)?, decimals)
+    }
+
+    pub(crate) fn distance(self, other: Self) -> Option<Self> {
+        let decimals = self.decimals.max(other.decimals);
+        Self::new(self.digits_with(decimals)?.abs_diff(other.digits_with(decimals)?), decimals)
+    }
+
+    /// As spreadsheets round: a half goes up.
+    pub(crate) fn rounded(self, decimals: u32) -> Option<Self> {
+        let Some(dropped) = self.decimals.checked_sub(decimals) else { return Some(self) };
+        let unit = 10_u128.checked_pow(dropped)?;
+        Self::new(self.digits.checked_add(unit / 2)? / unit, decimals)
+    }
+
+    /// The most that rounding has changed, if the number was rounded to its last digit, or else to this many decimals.
+    pub(crate) fn rounding_error(self, decimals_min: u32) -> Option<Self> {
+        Self::new(5, self.decimals.max(decimals_min) + 1)
+    }
+
+    /// Its text, with zeros up to this many decimals.
+    pub(crate) fn with_decimals(self, decimals: u32) -> String {
+        let zeros: String = (self.decimals..decimals).map(|_| '0').collect();
+        format!("{self}{}{zeros}", if self.decimals == 0 && decimals > 0 { "." } else { "" })
+    }
+
+    fn digits_with(self, decimals: u32) -> Option<u128> {
+        self.digits.checked_mul(10_u128.checked_pow(decimals - self.decimals)?)
+    }
+}
+
+impl Ord for Decimal {
+    fn cmp(&self, other: &Self) -> Ordering {
+        let decimals = self.decimals.max(other.decimals);
+        // only the one with fewer decimals can overflow, and then it is the larger one
+        let [one, other] = [self, other].map(|it| it.digits_with(decimals).map_or((true, 0), |digits| (false, digits)));
+        one.cmp(&other)
+    }
+}
+
+impl PartialOrd for Decimal {
+    fn partial_cmp(&self, other: &Self) -> Option<Ordering> {
+        Some(self.cmp(other))
+    }
+}
+
+impl fmt::Display for Decimal {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let decimals = usize::try_from(self.decimals).unwrap_or_default();
+        let digits = format!("{:0>width$}", self.digits, width = decimals + 1);
+        let (whole, fraction) = digits.split_at(digits.len() - decimals);
+        write!(formatter, "{whole}{}{fraction}", if decimals == 0 { "" } else { "." })
+    }
+}

@@ -1,0 +1,151 @@
+//! Finds a file that is in more than one encoding, and text that an encoding has garbled.
+
+use std::io::{self, Read};
+
+use encoding_rs::{Encoding, UTF_16BE, UTF_16LE, WINDOWS_1252};
+
+use crate::fault::UnreadableFile;
+
+const CHUNK_BYTES: usize = 32 * 1024;
+/// So many units of UTF-16 in a row whose bytes are all ASCII, two of them delimiters, are no Chinese.
+const ASCII_UNITS_MAX: usize = 8;
+
+/// Reads a whole file whose start says that it is in `stated`, or says nothing. Returns whether it is Unicode. If not, it is all
+/// in one legacy code page, as far as bytes can show that.
+pub(crate) fn check(source: impl Read, stated: Option<&'static Encoding>) -> Result<bool, UnreadableFile> {
+    if let Some(encoding) = stated.filter(|stated| [UTF_16LE, UTF_16BE].contains(stated)) {
+        return check_utf16(source, encoding).map(|()| true);
+    }
+    let (mut lines, mut unicode, mut legacy) = (LineCounter::default(), None, None);
+    let rest = each_chunk(source, |bytes| {
+        let mut used = 0;
+        for chunk in bytes.utf8_chunks() {
+            for character in chunk.valid().chars() {
+                let line = lines.count(u32::from(character));
+                if character == '\0' {
+                    return Err(mixed(line, "is not text, or is UTF-16 in a file that is not"));
+                }
+                if unicode.is_none() && is_usual(character) {
+                    unicode = Some(line);
+                }
+            }
+            used += chunk.valid().len();
+            // the next bytes may complete it
+            if used + chunk.invalid().len() < bytes.len() {
+                used += chunk.invalid().len();
+                legacy.get_or_insert(lines.count(u32::MAX));
+            }
+        }
+        Ok(used)
+    })?;
+    match (legacy.or((rest > 0).then(|| lines.count(u32::MAX))), unicode) {
+        (None, _) => Ok(true),
+        (Some(line), _) if stated.is_some() => Err(mixed(line, "is not UTF-8, although the file begins as UTF-8")),
+        (Some(line), Some(other)) if other == line => Err(mixed(line, "is partly UTF-8, and partly not")),
+        (Some(line), Some(other)) => Err(mixed(line, &format!("is not UTF-8, but line {other} is"))),
+        (Some(_), None) => Ok(false),
+    }
+}
+
+fn check_utf16(source: impl Read, encoding: &'static Encoding) -> Result<(), UnreadableFile> {
+    let fault = |line| mixed(line, &format!("is not {0}, although the file begins as {0}", encoding.name()));
+    let (mut lines, mut in_pair, mut ascii_units, mut delimiters) = (LineCounter::default(), false, 0, 0);
+    let rest = each_chunk(source, |bytes| {
+        let (units, _) = bytes.as_chunks();
+        for pair in units {
+            let unit = if encoding == UTF_16LE { u16::from_le_bytes(*pair) } else { u16::from_be_bytes(*pair) };
+            let line = lines.count(u32::from(unit));
+            (ascii_units, delimiters) =
+                match pair.iter().all(|byte| matches!(byte, b'\t' | b'\n' | b'\r' | b' '..=b'~')) {
+                    true => (ascii_units + 1, delimiters + pair.iter().filter(|byte| b",;\t<>".contains(byte)).count()),
+                    false => (0, 0),
+                };
+            let was_in_pair = std::mem::replace(&mut in_pair, (0xD800..0xDC00).contains(&unit));
+            // the other byte order shows in its mark, or in its line ends
+            if was_in_pair != (0xDC00..0xE000).contains(&unit)
+                || matches!(unit, 0 | 0xFFFE | 0x0A00)
+                || (ascii_units >= ASCII_UNITS_MAX && delimiters >= 2)
+            {
+                return Err(fault(line));
+            }
+        }
+        Ok(2 * units.len())
+    })?;
+    if rest > 0 || in_pair { Err(fault(lines.count(u32::MAX))) } else { Ok(()) }
+}
+
+/// `take` returns how many bytes it has used, and gets the others again. Returns how many are left at the end.
+fn each_chunk(
+    mut source: impl Read,
+    mut take: impl FnMut(&[u8]) -> Result<usize, UnreadableFile>,
+) -> Result<usize, UnreadableFile> {
+    let (mut bytes, mut kept) = (vec![0; CHUNK_BYTES], 0);
+    loop {
+        let length = match source.read(&mut bytes[kept..]) {
+            Ok(0) => return Ok(kept),
+            Err(fault) if fault.kind() == io::ErrorKind::Interrupted => continue,
+            read => kept + read?,
+        };
+        let used = take(&bytes[..length])?;
+        bytes.copy_within(used..length, 0);
+        kept = length - used;
+    }
+}
+
+#[derive(Default)]
+struct LineCounter {
+    ended: u64,
+    previous: u32,
+}
+
+impl LineCounter {
+    /// The line of the next character, from 1.
+    fn count(&mut self, character: u32) -> u64 {
+        let previous = std::mem::replace(&mut self.previous, character);
+        self.ended += u64::from(previous == 0x0A || (previous == 0x0D && character != 0x0A));
+        self.ended + 1
+    }
+}
+
+fn mixed(line: u64, why: &str) -> UnreadableFile {
+    UnreadableFile::Content(format!(
+        "line {line} {why}: the file is cut off, or has mixed encodings. Save all its parts as UTF-8"
+    ))
+}
+
+/// Whether the bytes of this character are UTF-8 by more than chance. `ß“` in Windows-1252 is valid UTF-8, too.
+fn is_usual(character: char) -> bool {
+    let is_french_quotation = matches!(character, '\u{8800}'..='\u{883f}' | '\u{9800}'..='\u{983f}');
+    matches!(character, '\u{a0}'..='\u{17f}' | '\u{218}'..='\u{21b}' | '\u{300}'..='\u{30c}' | '\u{386}'..='\u{45f}'
+        | '\u{5d0}'..='\u{5ea}' | '\u{621}'..='\u{64a}' | '\u{900}'..)
+        && !is_french_quotation
+}
+
+/// What UTF-8 becomes if it is read as Windows-1252.
+pub(crate) fn misread(text: &str) -> String {
+    WINDOWS_1252.decode_without_bom_handling(text.as_bytes()).0.into_owned()
+}
+
+/// Why a reference may not be what its author wrote. `is_legacy` says that its file was taken for Windows-1252.
+pub(crate) fn damage(text: &str, is_legacy: bool) -> Option<&'static str> {
+    if text.is_ascii() && !text.contains('?') {
+        return None;
+    }
+    let characters: Vec<char> = text.chars().collect();
+    let is_replaced = |it: &[char]| matches!(it, ['?', after] if after.is_alphabetic() || matches!(after, '?' | '-'));
+    if text.contains('\u{fffd}') || characters.windows(2).any(is_replaced) {
+        return Some("has lost a character in another encoding: export the file again, as UTF-8");
+    }
+    // Windows-1252, the Macintosh and DOS each garble UTF-8 in their own way
+    if WINDOWS_1252.encode(text).0.utf8_chunks().any(|chunk| chunk.valid().chars().any(is_usual))
+        || text.contains(|it| matches!(it, '√' | '\u{2500}'..='\u{257f}' | '\u{80}'..='\u{9f}'))
+    {
+        return Some("is garbled by another encoding: export the file again, as UTF-8");
+    }
+    // where other code pages have their letters
+    let is_stray = |it: &char| "‚ƒ„…†‡ˆ‰Š‹Ž‘“”•˜š›žŸ¡¢¤¥¦¨©¬®¯±³µ¶¸¹¼½¾¿×÷ðþÐÞ".contains(*it);
+    let is_foreign_word = |it: &[char]| it.iter().all(|letter| !letter.is_ascii() && letter.is_alphabetic());
+    let is_in_word = |it: &[char]| it.iter().any(is_stray) && it.iter().any(char::is_ascii_alphabetic);
+    (is_legacy && (characters.windows(2).any(is_in_word) || characters.windows(3).any(is_foreign_word)))
+        .then_some("may be in another code page than Windows-1252: save the file as UTF-8")
+}

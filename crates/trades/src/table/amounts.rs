@@ -1,0 +1,194 @@
+//! The amounts of a row, and their assets.
+
+use super::columns::TableColumn::{self, Added, Amount, Currency, Deducted, Factor, Price, Quantity, Security};
+use super::columns::{ColumnHeading, ValueForm};
+use super::meaning::RowReader;
+use super::status::{is_dash, is_debit};
+use super::words::key_of;
+use crate::conventions::LocatedValue;
+use crate::decimal::Decimal;
+use crate::fault::LineFault;
+use crate::line::WrittenAmount;
+use crate::{currency, number};
+
+const TOO_LONG: &str = "makes an amount of too many digits";
+
+impl<'a> RowReader<'a> {
+    pub(super) fn amount(
+        &mut self,
+        column: TableColumn,
+        asset_column: Option<TableColumn>,
+    ) -> Result<WrittenAmount, LineFault> {
+        let (heading, value) = (self.heading(column)?, self.required(column)?);
+        let (mut number, unit) = self.number(heading, value)?;
+        if heading.form == ValueForm::Thousands {
+            number = number::product(&number, "1000", 0).ok_or_else(|| value.fault(TOO_LONG))?;
+        }
+        let asset = self.asset(heading, value, [unit, heading.unit.as_deref()], asset_column)?;
+        Ok(WrittenAmount { number, asset })
+    }
+
+    /// The amount, or else the quantity times the price.
+    pub(super) fn cash(&mut self, quantity: &str) -> Result<WrittenAmount, LineFault> {
+        let cash = match self.cell(Amount).is_none() && self.layout.has(Price) {
+            true => self.cost(quantity)?,
+            false => self.amount(Amount, Some(Currency))?,
+        };
+        self.with_charges(cash)
+    }
+
+    /// With what a mapping adds and deducts.
+    pub(super) fn with_charges(&mut self, mut cash: WrittenAmount) -> Result<WrittenAmount, LineFault> {
+        let layout = self.layout;
+        for heading in layout.all(Added).chain(layout.all(Deducted)) {
+            let is_nothing =
+                |text: &str| is_dash(text) || number::is_zero(&number::split_unit(text).0.replace(',', ""));
+            let Some(value) = self.located(heading).filter(|value| !is_nothing(value.text)) else { continue };
+            let (charge, unit) = self.number(heading, value)?;
+            if [unit, heading.unit.as_deref()].into_iter().flatten().any(|unit| !currency::agrees(unit, &cash.asset)) {
+                return Err(value.fault(&format!("is not in {}", cash.asset)));
+            }
+            let pair = Decimal::parse(&cash.number).zip(Decimal::parse(&charge));
+            let sum = match pair.ok_or_else(|| value.fault(TOO_LONG))? {
+                (sum, charge) if heading.column == Added => sum.plus(charge),
+                (sum, charge) if sum > charge => sum.distance(charge),
+                _ => return Err(value.fault("leaves nothing of the amount")),
+            };
+            let sum = sum.ok_or_else(|| value.fault(TOO_LONG))?.to_string();
+            // the point says that these are no minor units
+            let lacks_point = (cash.number.contains('.') || charge.contains('.')) && !sum.contains('.');
+            cash.number = if lacks_point { sum + ".0" } else { sum };
+        }
+        Ok(cash)
+    }
+
+    fn cost(&mut self, quantity: &str) -> Result<WrittenAmount, LineFault> {
+        let (layout, heading, value) = (self.layout, self.heading(Price)?, self.required(Price)?);
+        let (mut price, unit) = self.number(heading, value)?;
+        let units = [unit, heading.unit.as_deref()];
+        let is_percentage = units.contains(&Some("%")) || heading.form == ValueForm::Percent;
+        if !is_percentage && heading.form == ValueForm::Usual && self.heading(Quantity)?.is_face_value() {
+            let [percent, per_unit] = ["price_in_percent", "price_per_unit"].map(|it| layout.naming(heading.index, it));
+            return Err(value.fault(&format!(
+                "may be a percentage of the face value: add a % sign, give the amount, or answer columns={percent} or {per_unit}"
+            )));
+        }
+        for heading in layout.all(Factor) {
+            let factor = self.located(heading).ok_or_else(|| LineFault::new(&heading.name, "is empty"))?;
+            let (number, None) = self.number(heading, factor)? else { return Err(factor.fault("is no number")) };
+            price = number::product(&price, &number, 0).ok_or_else(|| factor.fault(TOO_LONG))?;
+        }
+        let shift = if is_percentage || heading.form == ValueForm::Hundredths { 2 } else { 0 };
+        Ok(WrittenAmount {
+            number: number::product(quantity, &price, shift)
+                .ok_or_else(|| value.fault("times the quantity has too many digits"))?,
+            asset: self.asset(heading, value, units.map(|unit| unit.filter(|unit| *unit != "%")), Some(Currency))?,
+        })
+    }
+
+    /// The number of a cell, and its unit.
+    fn number(
+        &mut self,
+        heading: &ColumnHeading,
+        value: LocatedValue<'a>,
+    ) -> Result<(String, Option<&'a str>), LineFault> {
+        if let Some(damage) = number::damage(value.text) {
+            return Err(value.fault(damage));
+        }
+        let (text, unit) = number::split_unit(value.text);
+        if unit.is_some_and(|unit| {
+            unit.len() > 1
+                && !unit.contains(currency::is_sign)
+                && is_debit(unit).is_some()
+                && self.identity(unit).is_none()
+        }) {
+            return Err(value.fault("is a debit or a credit: write it without, the other columns give the direction"));
+        }
+        let digits = LocatedValue { text, ..value };
+        let number = match self.row.is_number(heading.index) {
+            true => digits.exact_number()?,
+            false => self.conventions.number(digits)?,
+        };
+        Ok((number, unit))
+    }
+
+    /// The asset of a number. Its cell, its heading and other columns may name it, and have to agree.
+    fn asset(
+        &self,
+        heading: &ColumnHeading,
+        value: LocatedValue<'_>,
+        units: [Option<&str>; 2],
+        column: Option<TableColumn>,
+    ) -> Result<String, LineFault> {
+        let in_column = match column {
+            Some(Security) => self.security()?.map(|(_, value)| value),
+            other => other.and_then(|column| self.cell(column)),
+        };
+        if let Some((asset, damage)) = in_column.and_then(|asset| Some((asset, number::damage(asset.text)?))) {
+            return Err(asset.fault(damage));
+        }
+        // only a settlement amount is known to be in the settlement currency
+        let is_settled = |heading: &ColumnHeading| key_of(&heading.name).contains("settlement");
+        let is_sure = |other: &ColumnHeading| {
+            is_settled(heading) && !is_settled(other) && self.layout.headings.get(&Currency).is_some_and(is_settled)
+        };
+        let others = self.layout.all(Currency).filter(|other| column == Some(Currency) && !is_sure(other));
+        let all = in_column.map(|asset| asset.text).into_iter().chain(units.into_iter().flatten());
+        let all = all.chain(others.filter_map(|other| self.row.value(other.index))).map(currency::of_sign);
+        let in_whole_units = |name| match currency::of_hundredths(name) {
+            Some(whole) if heading.form == ValueForm::Hundredths => Ok(whole),
+            // an asset may be called GBX
+            Some(_) if name != name.to_ascii_uppercase() || self.identity(name).is_none() => {
+                let answer = self.layout.naming(heading.index, "price_in_hundredths");
+                let answer =
+                    if heading.column == Price { format!(", or answer columns={answer}") } else { String::new() };
+                Err(value.fault(&format!(
+                    "is in {name}, which means hundredths: give it in whole units of the currency{answer}"
+                )))
+            }
+            Some(_) | None => Ok(name),
+        };
+        let all: Vec<&str> = all.map(in_whole_units).collect::<Result<_, _>>()?;
+        let Some(asset) = all.iter().find(|name| !currency::is_shared_sign(name)) else {
+            return Err(match column.filter(|column| self.layout.has(*column)) {
+                Some(column) if in_column.is_none() => self.missing(column),
+                Some(_) | None => value.fault("does not say of which asset: write it as in 1000.50 USD"),
+            });
+        };
+        let asset = all.iter().find(|name| name.contains('@') && currency::agrees(name, asset)).unwrap_or(asset);
+        match all.iter().find(|name| !currency::agrees(name, asset)) {
+            Some(other) => Err(value.fault(&format!("is given both in {other} and in {asset}"))),
+            None => Ok((*asset).to_owned()),
+        }
+    }
+
+    /// The first name of the security that is known, or else the first. No two may stand for different assets.
+    pub(super) fn security(&self) -> Result<Option<(&'a ColumnHeading, LocatedValue<'a>)>, LineFault> {
+        let all = self.layout.all(Security).filter_map(|heading| Some((heading, self.located(heading)?)));
+        let all: Vec<_> = all.collect();
+        if all.len() < 2 {
+            return Ok(all.first().copied());
+        }
+        let conflict = |one: LocatedValue<'_>, other: LocatedValue<'_>| {
+            one.fault(&format!("and {} are two assets: correct one of them", other.fault("").to_string().trim_end()))
+        };
+        let in_column =
+            |key: &str| all.iter().find(|(heading, _)| key_of(&heading.name) == key).map(|(_, value)| *value);
+        // an ISIN of the United States contains the CUSIP
+        if let Some((isin, cusip)) = in_column("isin").zip(in_column("cusip"))
+            && (isin.text.starts_with("US") && cusip.text.len() == 9 && !isin.text.contains(cusip.text))
+        {
+            return Err(conflict(isin, cusip));
+        }
+        let mut known = all.iter().filter_map(|it| Some((it, self.identity(it.1.text)?)));
+        let Some((first, asset)) = known.next() else { return Ok(all.first().copied()) };
+        match known.find(|(_, other)| *other != asset) {
+            Some((other, _)) => Err(conflict(first.1, other.1)),
+            None => Ok(Some(*first)),
+        }
+    }
+
+    fn identity(&self, asset: &str) -> Option<String> {
+        self.layout.names.as_ref()?.asset(asset)
+    }
+}

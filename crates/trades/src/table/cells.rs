@@ -1,0 +1,39 @@
+//! Gives the cells of a sheet the text that they have in its CSV, as far as that does not depend on the country.
+
+use std::io::{Read, Seek};
+
+use super::columns::TableColumn::SettlementDate;
+use super::layout::TableLayout;
+use super::rows::{TableRow, TableRows};
+use crate::fault::UnreadableFile;
+use crate::mapping::{HiddenRows, NumberCells};
+use crate::text::{TextForm, TextReader};
+use crate::workbook::CellKind;
+
+impl TableLayout {
+    pub(crate) fn rows<R: Read + Seek>(&self, source: R, form: &TextForm) -> Result<TableRows<R>, UnreadableFile> {
+        Ok(TableRows::new(TextReader::new(source, form)?, self.delimiter, form))
+    }
+
+    /// A number that serves as a name becomes text, with the zeros and letters of its format. A row that is skipped is empty.
+    pub(crate) fn next_row<R: Read>(&self, rows: &mut TableRows<R>) -> Result<Option<TableRow>, UnreadableFile> {
+        let Some(mut row) = rows.next_row()? else { return Ok(None) };
+        if row.is_hidden && row.line > self.header_line && self.mapping.hidden_rows == Some(HiddenRows::Skip) {
+            (row.cells, row.kinds) = (Vec::new(), Vec::new());
+        }
+        for (index, (cell, kind)) in row.cells.iter_mut().zip(&mut row.kinds).enumerate() {
+            let Some(CellKind::Number { shown, label }) = kind else { continue };
+            let column = self.read.iter().find(|heading| heading.index == index).map(|heading| heading.column);
+            if column.is_some_and(|column| column.has_numbers()) {
+                // without an answer, the survey still has to see it
+                if let Some((NumberCells::Shown, Some(shown))) = self.mapping.number_cells.map(|it| (it, shown.take()))
+                {
+                    *cell = shown;
+                }
+            } else if let Some(label) = label.take().filter(|_| !cell.contains('.') && column != Some(SettlementDate)) {
+                (*cell, *kind) = (label, None);
+            }
+        }
+        Ok(Some(row))
+    }
+}

@@ -1,0 +1,305 @@
+//! Whether a value in a column that is not read could change its row. It is harmless if it says what the row says anyway, or has no
+//! bearing on it. A row that fails settles nothing, so it is compared with nothing.
+
+use super::columns::TableColumn::{
+    self, Action, Added, Amount, Buyer, Cancelled, Counterparty, CounterpartyReference, Currency, DebitCredit,
+    Deducted, Deliver, ExpiresIn, Factor, Hold, Party, Payee, Payer, Price, Quantity, Receive, Reference, Security,
+    Seller, SettlementDate, Side, Status, Terms, TradeDate,
+};
+use super::columns::{ColumnHeading, ValueForm};
+use super::facts::RowFacts;
+use super::figures::{Figure, RowFigures};
+use super::layout::RowShape;
+use super::status::{RowStatus, flag, is_buy, is_dash, is_debit, is_objection, is_stopping_remark};
+use super::survey::THOUSANDS;
+use super::unread::{ColumnTopic, UnreadColumn};
+use super::words::{WordList, key_of};
+use crate::decimal::Decimal;
+use crate::line::WrittenAmount;
+use crate::{currency, number};
+
+const BONDS: WordList = WordList("bond bonds fixedincome govt treasury gilt anleihe* renten obligation* bono bonos");
+const HUNDREDTHS: WordList = WordList("pct prct percent* per100 prozent* pence cents gbx");
+const SETTLING: WordList = WordList("settl* sett payment cash *abrechnung reglement liquidacion");
+/// The headings of currencies that are not that of the amount.
+const OF_OTHER_NUMBERS: WordList = WordList("price fee commission base report* *kurs prix precio");
+const ONE: Decimal = Decimal::whole(1);
+
+/// Why a value raises a question, and the meanings that its column may have.
+pub(super) type Doubt = (&'static str, &'static [&'static str]);
+
+pub(super) const LATER: Doubt = ("may be a later settlement date", &["settlement_date"]);
+pub(super) const DIFFERS: Doubt = ("disagrees with another column, although the two mean the same", &[]);
+const CONTRADICTS: Doubt = ("may contradict the columns that are read", &[]);
+const STOPS: Doubt = ("may mean that the row is not to be settled", &[]);
+const OTHER_STATUS: Doubt = (STOPS.0, &["status"]);
+const IS_SET: Doubt = ("may mean that the row is not to be settled as a new one", &["hold", "cancelled"]);
+const REPLACES: Doubt = ("may mean that the row replaces an earlier one", &[]);
+const UNKNOWN: Doubt = ("is a spreadsheet's error, so nobody knows what it would say", &[]);
+const OWN_PARTY: Doubt = ("may be the party whose row it is", &["party"]);
+const OTHER_PARTY: Doubt = ("may be another party than those of the row", &["party", "counterparty"]);
+const OTHER_ASSET: Doubt = ("may be another asset than those of the row", &["security", "currency"]);
+const OTHER_CURRENCY: Doubt = ("may be the currency of the amount or the price", &["currency"]);
+const OTHER_AMOUNT: Doubt = ("is not the amount that would settle", &["net_amount"]);
+const OTHER_NUMBER: Doubt = (OTHER_AMOUNT.0, &["net_amount", "added_amount", "deducted_amount"]);
+const OTHER_QUANTITY: Doubt = ("is not the quantity that would settle", &["quantity"]);
+const OTHER_PRICE: Doubt = ("is not the price that would settle", &["price"]);
+const OTHER_DIRECTION: Doubt = ("may mean the opposite direction", &["debit_credit", "side"]);
+const CHARGE: Doubt = ("may not be part of the amount that would settle", &["added_amount", "deducted_amount"]);
+const SCALE: Doubt = ("may change what the numbers of the row mean", &[]);
+const FACTOR: Doubt = (SCALE.0, &["price_factor"]);
+
+fn unless(is_harmless: bool, doubt: Doubt) -> Option<Doubt> {
+    (!is_harmless).then_some(doubt)
+}
+
+impl RowFacts<'_> {
+    pub(super) fn doubt(&self, column: &UnreadColumn, value: &str) -> Option<Doubt> {
+        use ColumnTopic::Known;
+        let (index, heading) = (column.index, &*self.layout.header[column.index]);
+        match column.topic {
+            ColumnTopic::Flag => {
+                unless(flag(value) == Some(false) || RowStatus::of(value) == RowStatus::Agreed, IS_SET)
+            }
+            ColumnTopic::Approval => unless(flag(value).unwrap_or_else(|| !is_objection(value)), STOPS),
+            ColumnTopic::Status => unless(RowStatus::of(value) == RowStatus::Agreed, OTHER_STATUS),
+            ColumnTopic::Version => {
+                let is_first = matches!(key_of(value).trim_start_matches(['v', '0']), "" | "1");
+                unless(is_first || self.figure(index).is_some_and(|it| it.is(ONE)), REPLACES)
+            }
+            ColumnTopic::SettlementDate | Known(SettlementDate) => self.date_doubt(index, value),
+            ColumnTopic::Currency | Known(Currency) => self.currency_doubt(heading, value),
+            ColumnTopic::Scale if THOUSANDS.is_in(value) || matches!(value, "000" | "'000" | "k" | "K") => Some(SCALE),
+            ColumnTopic::Scale => self.number_doubt(index, value, FACTOR, |row, it| {
+                it.is(ONE) || (!row.is_computed && (row.price.is_some() || row.is_net))
+            }),
+            ColumnTopic::Charge => self.number_doubt(index, value, CHARGE, |row, _| row.includes_charges()),
+            ColumnTopic::Quantity | Known(Quantity) => self.number_doubt(index, value, OTHER_QUANTITY, |row, it| {
+                it.is(row.quantity.unwrap_or(row.cash)) && !(it.is_negative && self.pays == Some(true))
+            }),
+            ColumnTopic::Price | Known(Price) => self.number_doubt(index, value, OTHER_PRICE, |row, it| {
+                row.prices().any(|price| it.is(price)) || (!row.is_computed && row.quantity.is_some())
+            }),
+            ColumnTopic::Gross | ColumnTopic::Amount | Known(Amount) => self.amount_doubt(column, value),
+            ColumnTopic::Direction => {
+                let is_debit = is_debit(value).filter(|_| !self.layout.names_both_sides());
+                let is_zero = self.figure(index).is_some_and(|it| it.is(Decimal::ZERO));
+                unless(
+                    self.amounts.is_empty() || is_zero || (is_debit.is_some() && is_debit == self.pays),
+                    OTHER_DIRECTION,
+                )
+            }
+            ColumnTopic::Owner => self.owner_doubt(value),
+            Known(Terms) => self.by_value(index, value),
+            Known(known) if self.agrees(known, heading, value) => None,
+            Known(known) => Some(if self.layout.all(known).next().is_some() { DIFFERS } else { CONTRADICTS }),
+            ColumnTopic::Name => self.name_doubt(value),
+            ColumnTopic::Remark => unless(!is_stopping_remark(value), STOPS),
+            ColumnTopic::BondTerm | ColumnTopic::Harmless => None,
+            ColumnTopic::Unknown => self.by_value(index, value),
+        }
+    }
+
+    /// Whether other columns say that the security is a bond, or that its price is not one in whole units.
+    pub(super) fn may_be_percentage(&self, price: &ColumnHeading) -> bool {
+        let has_sign = price.name.contains('%') || self.row.value(price.index).is_some_and(|it| it.contains('%'));
+        let says_so = |column: &UnreadColumn| {
+            let Some(value) = self.row.value(column.index).filter(|value| !is_dash(value)) else { return false };
+            let is_kind = || value.split_whitespace().count() <= 2 && BONDS.is_in(value) && !self.is_symbol(value);
+            (column.topic == ColumnTopic::BondTerm && !key_of(&self.layout.header[column.index]).contains("dividend"))
+                || (column.topic == ColumnTopic::Currency && currency::of_hundredths(value).is_some())
+                || (matches!(column.topic, ColumnTopic::Scale | ColumnTopic::Unknown)
+                    && (value == "%" || HUNDREDTHS.has(&key_of(value)) || is_kind()))
+        };
+        price.form == ValueForm::Usual && !has_sign && self.layout.unread.iter().any(says_so)
+    }
+
+    /// For a column whose heading says nothing.
+    fn by_value(&self, index: usize, value: &str) -> Option<Doubt> {
+        let has_direction = !self.layout.names_both_sides() && self.pays.is_some() && !self.amounts.is_empty();
+        let direction = is_buy(value).or_else(|| is_debit(value)).filter(|_| has_direction && value != "H");
+        if value.starts_with('#') && number::damage(value).is_some() {
+            Some(UNKNOWN)
+        } else if is_objection(value) {
+            Some(OTHER_STATUS)
+        } else if flag(value) == Some(true) && !matches!(value, "1" | "T") {
+            Some(IS_SET)
+        } else if direction.is_some() && direction != self.pays {
+            Some(OTHER_DIRECTION)
+        } else if self.is_later(value) == Some(true) || (is_cycle(value) && !self.has_date()) {
+            Some(LATER)
+        } else if THOUSANDS.has(&key_of(value)) {
+            Some(SCALE)
+        } else {
+            self.figure(index).and_then(|figure| self.figure_doubt(&figure)).or_else(|| self.name_doubt(value))
+        }
+    }
+
+    fn date_doubt(&self, index: usize, value: &str) -> Option<Doubt> {
+        let is_time = value.contains(':') && value.len() <= "12:00:00 AM".len();
+        match self.is_later(value) {
+            Some(is_later) => unless(!is_later, LATER),
+            None if is_cycle(value) => unless(self.has_date(), LATER),
+            None if is_time || number::is_zero(value) || !value.contains(|it: char| it.is_ascii_digit()) => {
+                self.by_value(index, value)
+            }
+            None => Some(LATER),
+        }
+    }
+
+    /// For a column of numbers. What is no number there is judged like any other value.
+    fn number_doubt(
+        &self,
+        index: usize,
+        value: &str,
+        doubt: Doubt,
+        is_harmless: impl Fn(&RowFigures<'_>, &Figure<'_>) -> bool,
+    ) -> Option<Doubt> {
+        let Some(figure) = self.figure(index) else {
+            let is_mangled = value.starts_with(|it: char| it.is_ascii_digit()) && self.is_later(value).is_none();
+            return self.by_value(index, value).or(unless(!is_mangled || self.amounts.is_empty(), doubt));
+        };
+        let is_harmless = self.figures.as_ref().is_some_and(|row| is_harmless(row, &figure));
+        unless(self.amounts.is_empty() || figure.is(Decimal::ZERO) || is_harmless, doubt)
+    }
+
+    fn amount_doubt(&self, column: &UnreadColumn, value: &str) -> Option<Doubt> {
+        let (index, name) = (column.index, &self.layout.header[column.index]);
+        let is_negative = self.figure(index).is_some_and(|it| it.is_negative && !it.is(Decimal::ZERO));
+        if is_negative && self.layout.shape() == RowShape::Payments {
+            return Some(OTHER_DIRECTION);
+        }
+        let is_gross = |row: &RowFigures<'_>, it: &Figure<'_>| it.readings.iter().any(|number| row.is_gross(*number));
+        match ColumnHeading::of(index, name) {
+            // a notional may be the quantity
+            _ if column.topic == ColumnTopic::Gross => self.number_doubt(index, value, OTHER_AMOUNT, |row, it| {
+                is_gross(row, it) || (!row.is_computed && row.quantity.is_some_and(|quantity| it.is(quantity)))
+            }),
+            Some(known) if known.form != ValueForm::Net && self.layout.has(Amount) && self.layout.uses(Amount) => {
+                self.number_doubt(index, value, DIFFERS, |row, it| it.is(row.cash) || (row.is_net && is_gross(row, it)))
+            }
+            Some(_) | None => self.number_doubt(index, value, OTHER_AMOUNT, |row, it| {
+                it.is(row.cash) || (row.is_net && row.is_converted)
+            }),
+        }
+    }
+
+    /// A whole number without a unit is taken for a code, and a percentage for a rate.
+    fn figure_doubt(&self, figure: &Figure<'_>) -> Option<Doubt> {
+        let is_asset = |unit: &str| currency::is_shared_sign(unit) || self.is_symbol(unit);
+        let is_money = figure.unit.map_or(figure.has_decimals || figure.is_negative, is_asset);
+        if !is_money || self.amounts.is_empty() || figure.is(Decimal::ZERO) {
+            return None;
+        }
+        let amounts = self.amounts.iter().filter_map(|amount| Decimal::parse(&amount.number));
+        match amounts.chain(self.figures.iter().flat_map(RowFigures::prices)).any(|number| figure.is(number)) {
+            true => unless(!figure.is_negative || self.layout.shape() == RowShape::Trades, OTHER_DIRECTION),
+            false => Some(OTHER_NUMBER),
+        }
+    }
+
+    fn name_doubt(&self, value: &str) -> Option<Doubt> {
+        if self.parties.is_empty() {
+            return None;
+        }
+        if self.party(value).is_some() && !self.parties.iter().any(|party| self.is_same_party(party, value)) {
+            return Some(OTHER_PARTY);
+        }
+        unless(
+            !self.is_symbol(value) || self.amounts.iter().any(|amount| self.is_asset_of(amount, value)),
+            OTHER_ASSET,
+        )
+    }
+
+    fn owner_doubt(&self, value: &str) -> Option<Doubt> {
+        let own = self.parties.first()?;
+        if self.layout.names_both_sides() || self.layout.has(Party) || self.layout.has(Payer) {
+            return self.name_doubt(value);
+        }
+        unless(is_dash(value) || self.is_same_party(own, value), OWN_PARTY)
+    }
+
+    fn currency_doubt(&self, heading: &str, value: &str) -> Option<Doubt> {
+        let Some((figures, cash)) = self.figures.as_ref().zip(self.cash) else {
+            // it may be the column for want of which the row fails
+            let has_other = self.amounts.is_empty() && (self.layout.has(Currency) || self.layout.has(Deliver));
+            let is_of_row = self.amounts.iter().any(|amount| currency::agrees(value, &amount.asset));
+            return unless(has_other || is_of_row || is_dash(value), OTHER_CURRENCY);
+        };
+        let in_hundredths = self.layout.all(Price).any(|price| price.form == ValueForm::Hundredths);
+        let agrees = match currency::of_hundredths(value) {
+            Some(whole) => in_hundredths && currency::agrees(whole, &cash.asset),
+            None => currency::agrees(value, &cash.asset),
+        };
+        let is_settled = |column| self.layout.headings.get(&column).is_some_and(|it| SETTLING.is_in(&it.name));
+        let is_elsewhere = OF_OTHER_NUMBERS.is_in(heading) || (is_settled(Amount) && is_settled(Currency));
+        unless(
+            agrees || is_dash(value) || (!figures.is_computed && is_elsewhere && !SETTLING.is_in(heading)),
+            OTHER_CURRENCY,
+        )
+    }
+
+    /// For a known heading that does not count.
+    fn agrees(&self, known: TableColumn, heading: &str, value: &str) -> bool {
+        let [own, other] = [0, 1].map(|index| self.parties.get(index).is_some_and(|it| self.is_same_party(it, value)));
+        let counted = self.layout.all(known).next().and_then(|heading| self.row.value(heading.index));
+        let names_both = self.layout.names_both_sides();
+        // a name may be spelled out beside its code
+        let is_spelled_out = || self.party(value).is_none() && key_of(heading).ends_with("name");
+        match known {
+            _ if self.parties.is_empty() || is_dash(value) || counted == Some(value) => true,
+            // a file's own row numbers and tickets stand beside its references, and a common reference beside a firm's own
+            Reference => {
+                let is_common = self.layout.all(Reference).any(|it| key_of(&it.name).starts_with("common"));
+                is_common || matches!(&*key_of(heading), "id" | "ticket")
+            }
+            TradeDate => self.is_later(value) != Some(true),
+            Party | Counterparty if names_both => own || other,
+            Party => own,
+            Counterparty => other || is_spelled_out(),
+            Buyer | Payer | Seller | Payee => {
+                is_spelled_out()
+                    || if self.pays.unwrap_or(true) == matches!(known, Buyer | Payer) { own } else { other }
+            }
+            Side if names_both => is_buy(value).is_some_and(|buys| self.fits_side(buys)),
+            Side => is_buy(value).is_some() && is_buy(value) == self.pays,
+            Security => self.amounts.iter().any(|amount| self.is_asset_of(amount, value)),
+            CounterpartyReference => self.layout.shape() == RowShape::Payments,
+            Action | Deliver | Receive | Quantity | Amount | Price | Currency | SettlementDate | ExpiresIn | Terms
+            | Status | Hold | Cancelled | DebitCredit | Added | Deducted | Factor => false,
+        }
+    }
+
+    /// Whether a side is right for a row that also names the buyer and the seller, as far as it is known whose side it is.
+    fn fits_side(&self, buys: bool) -> bool {
+        let [seller, buyer] = self.parties[..] else { return true };
+        let (own, other) = if buys { (buyer, seller) } else { (seller, buyer) };
+        let named = |column| self.layout.value(self.row, column);
+        named(Party).or(self.conventions.only_owner()).is_none_or(|party| !self.is_same_party(party, other))
+            && named(Counterparty).is_none_or(|party| !self.is_same_party(party, own))
+    }
+
+    fn figure(&self, index: usize) -> Option<Figure<'_>> {
+        Figure::of(self.row, index, self.conventions)
+    }
+
+    fn has_date(&self) -> bool {
+        self.layout.value(self.row, SettlementDate).is_some()
+    }
+
+    /// BOND may be a symbol, but Bond is a kind of security.
+    fn is_symbol(&self, value: &str) -> bool {
+        currency::is_well_known(value) || (!value.contains(char::is_lowercase) && self.asset(value).is_some())
+    }
+
+    fn is_asset_of(&self, amount: &WrittenAmount, name: &str) -> bool {
+        currency::agrees(name, &amount.asset)
+            || self.asset(name).is_some_and(|it| Some(it) == self.asset(&amount.asset))
+    }
+}
+
+/// Such as `T+2`.
+fn is_cycle(value: &str) -> bool {
+    let days = value.strip_prefix(['T', 't', 'J']).and_then(|rest| rest.trim_start().strip_prefix('+'));
+    days.is_some_and(|days| days.trim() != "0")
+}

@@ -1,0 +1,271 @@
+//! The review of a table: which mapping and which sheet, the header, and then all rows.
+
+use std::io::{Read, Seek};
+
+use super::audit::ColumnAudit;
+use super::columns::ColumnMeaning;
+use super::layout::{TableLayout, find_in_first_rows};
+use super::results::result_columns;
+use super::rows::value_of;
+use super::survey::RowSurvey;
+use super::words::key_of;
+use crate::conventions::{Conventions, FileQuestion, ReadingOptions};
+use crate::fault::{UnreadableFile, quoted};
+use crate::mapping::{FileMapping, NamedMapping, TableReading};
+use crate::review::{FileQuestions, FileReview, ReviewFault};
+use crate::text::TextForm;
+use crate::workbook::UnpackedSheet;
+
+/// How many answers a question about a missing column offers.
+const READINGS_MAX: usize = 60;
+/// With so many known headings, a sheet may be one of trades although it lacks a column.
+const LIKELY_HEADINGS: usize = 3;
+
+/// The answers that hold for a file, and the name of the saved mapping among them.
+struct ChosenMapping {
+    answers: FileMapping,
+    name: Option<String>,
+}
+
+pub(crate) fn examine(
+    mut source: impl Read + Seek,
+    form: TextForm,
+    options: ReadingOptions,
+) -> Result<FileReview, ReviewFault> {
+    let mapping = choose_mapping(&mut source, &[form], &options)?;
+    examine_table(source, form, options, mapping, TableReading::default())
+}
+
+pub(crate) fn examine_workbook(
+    mut source: impl Read + Seek,
+    sheets: &[UnpackedSheet],
+    options: ReadingOptions,
+) -> Result<FileReview, ReviewFault> {
+    let forms: Vec<TextForm> = sheets.iter().map(|sheet| TextForm::of_sheet(&sheet.bytes)).collect();
+    let mapping = choose_mapping(&mut source, &forms, &options)?;
+    let sheet = choose_sheet(&mut source, sheets, &mapping)?;
+    let others = sheets.iter().filter(|other| other.bytes != sheet.bytes).map(|other| other.name.clone());
+    let reading =
+        TableReading { sheet: Some(sheet.name.clone()), sheets_not_read: others.collect(), ..TableReading::default() };
+    examine_table(source, TextForm::of_sheet(&sheet.bytes), options, mapping, reading)
+}
+
+/// The one that is asked for, or else the one that was saved for this very header.
+fn choose_mapping(
+    source: &mut (impl Read + Seek),
+    forms: &[TextForm],
+    options: &ReadingOptions,
+) -> Result<ChosenMapping, ReviewFault> {
+    let mut fitting: Vec<&NamedMapping> = options.mapping.iter().collect();
+    let waiting = options.saved.iter().filter(|saved| options.mapping.is_none() && !saved.header.is_empty());
+    let mut waiting: Vec<_> = waiting.map(|saved| (header_keys(&saved.header), saved)).collect();
+    for form in forms {
+        find_in_first_rows(source, form, |_, row| {
+            let keys = header_keys(&row.cells);
+            fitting.extend(waiting.extract_if(.., |(header, _)| *header == keys).map(|(_, saved)| saved));
+            waiting.is_empty().then_some(())
+        })?;
+    }
+    if fitting.len() > 1 {
+        let readings = fitting.iter().map(|saved| (saved.name.clone(), saved.name.clone()));
+        let subject = "several saved mappings are for this header".to_owned();
+        return Err(asked(FileQuestion::about(1, "mapping", subject, readings), None));
+    }
+    let given =
+        FileMapping { decimal_mark: options.decimal_mark, date_order: options.date_order, ..FileMapping::default() };
+    let answers = given.over(&options.answers);
+    Ok(match fitting.first() {
+        Some(saved) => ChosenMapping { answers: answers.over(&saved.answers), name: Some(saved.name.clone()) },
+        None => ChosenMapping { answers, name: None },
+    })
+}
+
+/// Without the results of an earlier answer, and without empty headings.
+pub(crate) fn header_keys(header: &[String]) -> Vec<String> {
+    let results = result_columns(header);
+    let keys = header.iter().enumerate().filter(|(index, _)| !results.contains(index)).map(|(_, cell)| key_of(cell));
+    keys.filter(|key| !key.is_empty()).collect()
+}
+
+fn choose_sheet<'a>(
+    source: &mut (impl Read + Seek),
+    sheets: &'a [UnpackedSheet],
+    mapping: &ChosenMapping,
+) -> Result<&'a UnpackedSheet, ReviewFault> {
+    if let Some(name) = &mapping.answers.sheet {
+        let is_alike = |sheet: &&UnpackedSheet| sheet.name.trim().to_lowercase() == name.trim().to_lowercase();
+        let names: Vec<String> = sheets.iter().map(|sheet| quoted(&sheet.name)).collect();
+        let missing =
+            || mapping.misfit(&format!("it has no sheet {} with values, only {}", quoted(name), names.join(", ")));
+        return sheets
+            .iter()
+            .find(|sheet| sheet.name == *name)
+            .or_else(|| sheets.iter().find(is_alike))
+            .ok_or_else(missing);
+    }
+    let mut likely = Vec::new();
+    for sheet in sheets {
+        let layout = TableLayout::find(source, &TextForm::of_sheet(&sheet.bytes), &mapping.answers)?;
+        likely.extend(
+            layout.filter(|it| it.missing_column().is_none() || it.headings.len() >= LIKELY_HEADINGS).map(|_| sheet),
+        );
+    }
+    if likely.is_empty() {
+        likely.extend(sheets);
+    }
+    let subject = match likely.as_slice() {
+        [] => return Err(UnreadableFile::Content("the workbook is empty".to_owned()).into()),
+        [only] if !only.is_hidden => return Ok(only),
+        [_] => "the only sheet that may have trades is hidden",
+        _ => "several sheets may have trades, and one is settled at a time",
+    };
+    let reading = |sheet: &&UnpackedSheet| {
+        (
+            sheet.name.clone(),
+            format!("the {}sheet {}", if sheet.is_hidden { "hidden " } else { "" }, quoted(&sheet.name)),
+        )
+    };
+    Err(asked(FileQuestion::about(1, "sheet", subject.to_owned(), likely.iter().map(reading)), None))
+}
+
+fn examine_table(
+    mut source: impl Read + Seek,
+    form: TextForm,
+    options: ReadingOptions,
+    mapping: ChosenMapping,
+    reading: TableReading,
+) -> Result<FileReview, ReviewFault> {
+    let no_header = "the file has no header: one of its first 100 rows has to name the columns, such as reference, buyer, \
+                     seller, quantity, security, amount, currency, separated by commas, semicolons or tabs. The option \
+                     columns gives other headings a meaning, as in Deal:reference,Who:payee";
+    let layout = TableLayout::find(&mut source, &form, &mapping.answers)?.ok_or_else(|| match mapping.name {
+        Some(_) => mapping.misfit(no_header),
+        None => UnreadableFile::Content(no_header.to_owned()).into(),
+    })?;
+    let layout = TableLayout { names: options.names.clone(), ..layout };
+    mapping.check_fit(&layout)?;
+    let reading = TableReading { mapping: mapping.name, ..layout.listed(reading) };
+    layout.check_complete(&reading)?;
+    let FileMapping { decimal_mark, date_order, .. } = mapping.answers;
+    let mut conventions = Conventions::new(ReadingOptions { decimal_mark, date_order, ..options });
+
+    let (mut survey, mut lines) = (RowSurvey::new(&layout, conventions.today), 0);
+    let mut rows = layout.rows(&mut source, &form)?;
+    while let Some(row) = layout.next_row(&mut rows)? {
+        let is_line = layout.is_line(&row);
+        survey.take(&row, is_line)?;
+        if is_line {
+            layout.line(&row, &mut conventions);
+            lines += 1;
+        }
+    }
+    drop(rows);
+    if lines == 0 {
+        return Err(UnreadableFile::Content("the file has no row below its header".to_owned()).into());
+    }
+    // in a pass of its own, because the last row may show how the numbers and dates of the first one are read
+    let mut audit = ColumnAudit::new(&layout);
+    let mut rows = layout.rows(&mut source, &form)?;
+    while let Some(row) = if layout.needs_audit() { layout.next_row(&mut rows)? } else { None } {
+        if layout.is_line(&row) {
+            audit.take(&row, &mut conventions);
+        }
+    }
+    let questions: Vec<_> = conventions.questions().into_iter().chain(survey.finish()).chain(audit.finish()).collect();
+    if !questions.is_empty() {
+        return Err(ReviewFault::Questions(Box::new(FileQuestions { questions, reading: Some(reading) })));
+    }
+    Ok(FileReview { form, layout: Some(layout), conventions, lines, reading: Some(reading) })
+}
+
+fn asked(question: FileQuestion, reading: Option<&TableReading>) -> ReviewFault {
+    ReviewFault::Questions(Box::new(FileQuestions { questions: vec![question], reading: reading.cloned() }))
+}
+
+impl ChosenMapping {
+    /// A column that is only ignored may be missing, unless the file has none of the mapping's.
+    fn check_fit(&self, layout: &TableLayout) -> Result<(), ReviewFault> {
+        let is_there = |heading: &str| {
+            let key = key_of(heading);
+            layout.keys.contains(&key) || layout.header.iter().any(|cell| key_of(cell) == key)
+        };
+        let columns = &self.answers.columns;
+        let has_any = columns.keys().any(|heading| is_there(heading));
+        let missing =
+            columns.iter().filter(|(heading, meaning)| !is_there(heading) && (meaning.read_as.is_some() || !has_any));
+        let missing: Vec<String> = missing.map(|(heading, _)| quoted(heading)).collect();
+        if !missing.is_empty() {
+            return Err(self.misfit(&format!(
+                "the header in line {} has no column {}",
+                layout.header_line,
+                missing.join(", ")
+            )));
+        }
+        // what a mapping says is never passed over
+        let is_mapped = |index: usize| columns.keys().any(|heading| key_of(heading) == layout.keys[index]);
+        let unused = layout.unread.iter().find(|column| is_mapped(column.index));
+        match unused.map(|column| quoted(&layout.title(column.index))) {
+            Some(title) => Err(self
+                .misfit(&format!("rows like these cannot use column {title} so, or another one has the same meaning"))),
+            None => Ok(()),
+        }
+    }
+
+    fn misfit(&self, why: &str) -> ReviewFault {
+        let name = self.name.as_deref().map(|name| format!(" {}", quoted(name))).unwrap_or_default();
+        UnreadableFile::Content(format!("the mapping{name} does not fit the file: {why}")).into()
+    }
+}
+
+impl TableLayout {
+    /// A column that is not known may be the one that is missing.
+    fn check_complete(&self, reading: &TableReading) -> Result<(), ReviewFault> {
+        let Some((missing, meanings)) = self.missing_column() else { return Ok(()) };
+        let subject = format!("line {}: the header has no column {missing}", self.header_line);
+        let unknown = self.unread.iter().filter(|column| !value_of(&self.header[column.index]).is_empty());
+        let readings = unknown.flat_map(|column| meanings.iter().map(|meaning| (column.index, meaning)));
+        let readings = readings.take(READINGS_MAX).map(|(index, meaning)| {
+            (
+                self.naming(index, meaning),
+                format!("{} is the {}", quoted(&self.title(index)), meaning.replace('_', " ")),
+            )
+        });
+        let readings: Vec<_> = readings.collect();
+        Err(match readings.is_empty() {
+            true => UnreadableFile::Content(subject).into(),
+            false => asked(FileQuestion::about(self.header_line, "columns", subject, readings), Some(reading)),
+        })
+    }
+
+    /// The answer that reads a column with this meaning, in place of the one that has it now. `None` if these rows have no use for it.
+    pub(super) fn reading_as(&self, index: usize, meaning: &str) -> Option<(String, String)> {
+        let (column, _) = meaning.parse::<ColumnMeaning>().ok()?.read_as?;
+        let (mut answer, mut words) =
+            (self.naming(index, meaning), format!("read it as {}", meaning.replace('_', " ")));
+        let replaces = !column.may_repeat() || matches!(meaning, "security" | "currency");
+        for rival in self.all(column).filter(|rival| rival.index != index && replaces) {
+            answer = format!("{answer},{}", self.naming(rival.index, "ignore"));
+            words = format!("{words}, and ignore {}", quoted(&self.title(rival.index)));
+        }
+        let mut changed = self.clone();
+        changed.headings.entry(column).or_insert(self.read.first()?.clone());
+        (changed.shape() == self.shape() && changed.uses(column)).then_some((answer, words))
+    }
+
+    fn listed(&self, reading: TableReading) -> TableReading {
+        let mut read: Vec<_> = self.read.iter().collect();
+        read.sort_by_key(|heading| heading.index);
+        let results = self.earlier_results();
+        // empty headings at the end are padding
+        let width = self.header.iter().rposition(|cell| !value_of(cell).is_empty()).map_or(0, |last| last + 1);
+        let own = (0..width).filter(|index| !results.contains(index));
+        let not_read = own.clone().filter(|index| read.binary_search_by_key(index, |heading| heading.index).is_err());
+        let header = own.map(|index| value_of(&self.header[index]).to_owned()).collect();
+        TableReading {
+            read: read.iter().map(|heading| (self.title(heading.index), heading.meaning())).collect(),
+            not_read: not_read.map(|index| self.title(index)).collect(),
+            to_save: NamedMapping { name: String::new(), header, answers: self.mapping.clone() },
+            ..reading
+        }
+    }
+}

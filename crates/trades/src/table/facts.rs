@@ -1,0 +1,71 @@
+//! What a row says by the columns that are read. The others are compared with it.
+
+use super::figures::RowFigures;
+use super::layout::{RowShape, TableLayout};
+use super::rows::TableRow;
+use super::status::is_buy;
+use crate::conventions::Conventions;
+use crate::line::{FileLine, LineDue, LineOrder, WrittenAmount};
+
+pub(super) struct RowFacts<'a> {
+    pub(super) layout: &'a TableLayout,
+    pub(super) row: &'a TableRow,
+    pub(super) conventions: &'a Conventions,
+    pub(super) due: LineDue,
+    /// Whose row it is, and the other one. If it names a buyer and a seller, the first is the seller. Empty if it fails.
+    pub(super) parties: Vec<&'a str>,
+    pub(super) amounts: Vec<&'a WrittenAmount>,
+    /// Whether the first party pays the cash.
+    pub(super) pays: Option<bool>,
+    pub(super) cash: Option<&'a WrittenAmount>,
+    pub(super) figures: Option<RowFigures<'a>>,
+}
+
+impl<'a> RowFacts<'a> {
+    pub(super) fn new(
+        layout: &'a TableLayout,
+        row: &'a TableRow,
+        line: &'a FileLine,
+        conventions: &'a Conventions,
+    ) -> Self {
+        let (parties, amounts) = match &line.order {
+            Ok(LineOrder::Trade(it)) => (vec![&*it.party, &*it.counterparty], vec![&it.deliver, &it.receive]),
+            Ok(LineOrder::Instruction(it)) => (
+                [&*it.party].into_iter().chain(it.counterparty.as_deref()).collect(),
+                it.deliver.iter().chain(&it.receive).collect(),
+            ),
+            Ok(_) | Err(_) => (Vec::new(), Vec::new()),
+        };
+        let pays = match layout.shape() {
+            RowShape::Trades if layout.names_both_sides() => Some(false),
+            RowShape::Trades => layout.value(row, layout.side_column()).and_then(is_buy),
+            RowShape::Payments => Some(true),
+            RowShape::Instructions => (amounts.len() == 1).then_some(true),
+        };
+        let (cash, quantity) = match pays {
+            Some(pays) => (amounts.get(usize::from(!pays)).copied(), amounts.get(usize::from(pays)).copied()),
+            None => (None, None),
+        };
+        let figures = cash.and_then(|cash| RowFigures::new(layout, row, conventions, cash, quantity));
+        Self { layout, row, conventions, due: line.due, parties, amounts, pays, cash, figures }
+    }
+
+    /// Whether a date may be later than the day on which the row settles. `None` if it is no date.
+    pub(super) fn is_later(&self, value: &str) -> Option<bool> {
+        let day = if let LineDue::On(day) = self.due { day } else { self.conventions.today };
+        let days = self.conventions.possible_days(value);
+        (!days.is_empty()).then(|| days.iter().any(|other| *other > day))
+    }
+
+    pub(super) fn party(&self, name: &str) -> Option<String> {
+        self.layout.names.as_ref()?.party(name)
+    }
+
+    pub(super) fn asset(&self, name: &str) -> Option<String> {
+        self.layout.names.as_ref()?.asset(name)
+    }
+
+    pub(super) fn is_same_party(&self, one: &str, other: &str) -> bool {
+        one.eq_ignore_ascii_case(other) || self.party(one).is_some_and(|party| Some(party) == self.party(other))
+    }
+}

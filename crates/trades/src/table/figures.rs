@@ -1,0 +1,153 @@
+//! Whether the numbers of a row agree with the cash that it settles.
+
+use super::columns::TableColumn::{Added, Amount, Currency, Deducted, Factor, Price};
+use super::columns::ValueForm;
+use super::layout::TableLayout;
+use super::rows::TableRow;
+use super::unread::ColumnTopic;
+use crate::conventions::Conventions;
+use crate::decimal::Decimal;
+use crate::line::WrittenAmount;
+use crate::{currency, number};
+
+/// Each may be added, deducted or no part of the amount, so only so many are tried.
+const CHARGES_MAX: usize = 6;
+/// By how much a net amount may differ from the gross one for charges that the file does not show, in per cent.
+const UNSHOWN_CHARGES_PERCENT: u128 = 3;
+
+/// A cell that is a number.
+#[derive(Debug, Clone)]
+pub(super) struct Figure<'a> {
+    /// Without its sign. Two if the decimal mark is open.
+    pub(super) readings: Vec<Decimal>,
+    pub(super) is_negative: bool,
+    pub(super) has_decimals: bool,
+    pub(super) unit: Option<&'a str>,
+}
+
+impl<'a> Figure<'a> {
+    pub(super) fn of(row: &'a TableRow, index: usize, conventions: &Conventions) -> Option<Self> {
+        const SIGNS: [char; 4] = ['-', '\u{2212}', '(', ')'];
+        let value = row.value(index).filter(|value| value.contains(|it: char| it.is_ascii_digit()))?;
+        let (signed, unit) = number::split_unit(value.trim_matches(SIGNS));
+        let text = signed.trim_matches(SIGNS).trim_start_matches('+');
+        let readings = if row.is_number(index) { vec![text.to_owned()] } else { conventions.possible_numbers(text) };
+        let has_decimals = readings.iter().any(|reading| reading.contains('.'));
+        let readings: Vec<Decimal> = readings.iter().filter_map(|reading| Decimal::parse(reading)).collect();
+        let is_negative = [value, signed].iter().any(|it| it.starts_with(SIGNS) || it.ends_with('-'));
+        (!readings.is_empty()).then_some(Self { readings, is_negative, has_decimals, unit })
+    }
+
+    pub(super) fn is(&self, number: Decimal) -> bool {
+        self.readings.contains(&number)
+    }
+}
+
+/// The numbers of a row that is understood.
+#[derive(Debug)]
+pub(super) struct RowFigures<'a> {
+    pub(super) cash: Decimal,
+    pub(super) quantity: Option<Decimal>,
+    pub(super) price: Option<Figure<'a>>,
+    /// Whether the cash is the quantity times the price.
+    pub(super) is_computed: bool,
+    /// Whether its heading says that it includes all charges.
+    pub(super) is_net: bool,
+    /// Whether the row has another currency beside that of the cash, so that its numbers cannot be compared.
+    pub(super) is_converted: bool,
+    /// What the amount may be before charges, each with the error that rounding explains.
+    by_price: Vec<(Decimal, Decimal)>,
+    stated_gross: Vec<Decimal>,
+    charges: Vec<Decimal>,
+}
+
+impl<'a> RowFigures<'a> {
+    pub(super) fn new(
+        layout: &TableLayout,
+        row: &'a TableRow,
+        conventions: &Conventions,
+        cash: &WrittenAmount,
+        quantity: Option<&WrittenAmount>,
+    ) -> Option<Self> {
+        let of_topic = |topic| layout.unread.iter().filter(move |it| it.topic == topic).map(|it| it.index);
+        let numbers = |topic| {
+            let figures = of_topic(topic).filter_map(|index| Figure::of(row, index, conventions));
+            figures.flat_map(|figure| figure.readings).filter(|number| *number != Decimal::ZERO).take(CHARGES_MAX)
+        };
+        let mapped = |columns: &[_]| {
+            let headings = layout.read.iter().filter(|it| columns.contains(&it.column));
+            headings
+                .filter_map(|it| Figure::of(row, it.index, conventions))
+                .flat_map(|it| it.readings)
+                .collect::<Vec<_>>()
+        };
+        let price = layout.all(Price).next().and_then(|heading| Figure::of(row, heading.index, conventions));
+        let quantity = quantity.and_then(|quantity| Decimal::parse(&quantity.number));
+        let factors = numbers(ColumnTopic::Scale).chain(mapped(&[Factor])).chain([Decimal::whole(1)]);
+        let mut by_price = Vec::new();
+        for units in factors.filter_map(|factor| quantity?.times(factor)) {
+            // per unit, or in per cent or hundredths
+            for units in [Some(units), units.shifted(-2)].into_iter().flatten() {
+                let gross = |price: &Decimal| Some((units.times(*price)?, units.times(price.rounding_error(2)?)?));
+                by_price.extend(price.iter().flat_map(|price| &price.readings).filter_map(gross));
+            }
+        }
+        let is_computed = layout.value(row, Amount).is_none() && quantity.is_some();
+        let currencies = layout.all(Currency).map(|it| it.index).chain(of_topic(ColumnTopic::Currency));
+        let mut currencies = currencies.filter_map(|index| row.value(index));
+        let is_other = |name: &str| !currency::agrees(currency::of_hundredths(name).unwrap_or(name), &cash.asset);
+        Some(Self {
+            cash: Decimal::parse(&cash.number)?,
+            quantity,
+            is_computed,
+            is_net: !is_computed && layout.headings.get(&Amount).is_some_and(|it| it.form == ValueForm::Net),
+            is_converted: !is_computed && currencies.any(is_other),
+            price,
+            by_price,
+            stated_gross: numbers(ColumnTopic::Gross).chain(numbers(ColumnTopic::Known(Amount))).collect(),
+            charges: numbers(ColumnTopic::Charge).chain(mapped(&[Added, Deducted])).take(CHARGES_MAX).collect(),
+        })
+    }
+
+    pub(super) fn prices(&self) -> impl Iterator<Item = Decimal> {
+        self.price.iter().flat_map(|price| price.readings.iter().copied())
+    }
+
+    pub(super) fn agrees_with_price(&self) -> bool {
+        let is_zero = self.price.as_ref().is_none_or(|price| price.is(Decimal::ZERO));
+        is_zero
+            || self.is_computed
+            || self.is_converted
+            || self.by_price.iter().any(|(gross, error)| self.follows_from(*gross, *error))
+    }
+
+    /// Whether a number can be the amount before its charges.
+    pub(super) fn is_gross(&self, number: Decimal) -> bool {
+        number == self.cash || self.is_converted || (!self.is_computed && self.follows_from(number, Decimal::ZERO))
+    }
+
+    /// Whether the cash has the row's charges in it.
+    pub(super) fn includes_charges(&self) -> bool {
+        let mut gross = self.by_price.iter().copied().chain(self.stated_gross.iter().map(|it| (*it, Decimal::ZERO)));
+        let with_all = |(gross, error): (Decimal, Decimal)| self.is_sum(gross, error, false) && gross != self.cash;
+        self.is_net || (!self.is_computed && gross.any(with_all))
+    }
+
+    fn follows_from(&self, gross: Decimal, error: Decimal) -> bool {
+        let unshown = gross.times(Decimal::whole(UNSHOWN_CHARGES_PERCENT)).and_then(|it| it.shifted(-2));
+        self.is_sum(gross, unshown.filter(|_| self.is_net).map_or(error, |unshown| unshown.max(error)), true)
+    }
+
+    /// Whether the cash is the gross amount with each charge added or deducted, or perhaps left out.
+    fn is_sum(&self, gross: Decimal, error: Decimal, may_leave_out: bool) -> bool {
+        let mut sums = vec![gross];
+        for charge in &self.charges {
+            let next = |sum: &Decimal| [sum.plus(*charge), sum.distance(*charge), may_leave_out.then_some(*sum)];
+            sums = sums.iter().flat_map(next).flatten().collect();
+        }
+        // the cash may be rounded or cut off, to cents or to whole units
+        let unit = self.cash.rounding_error(0).and_then(|half| half.plus(half)).filter(|_| error > Decimal::ZERO);
+        let error = unit.and_then(|unit| unit.min(Decimal::whole(1)).plus(error)).unwrap_or(error);
+        sums.iter().any(|sum| sum.distance(self.cash).is_some_and(|distance| distance <= error))
+    }
+}

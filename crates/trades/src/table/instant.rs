@@ -1,0 +1,69 @@
+//! The time and the zone after a date.
+
+use crate::date::CalendarDay;
+use crate::line::LineDue;
+
+/// Abbreviations with one meaning, and their minutes east of UTC.
+const ZONES: [(&str, i64); 19] = [
+    ("Z", 0),
+    ("UTC", 0),
+    ("GMT", 0),
+    ("WET", 0),
+    ("BST", 60),
+    ("CET", 60),
+    ("MEZ", 60),
+    ("CEST", 120),
+    ("MESZ", 120),
+    ("EET", 120),
+    ("EEST", 180),
+    ("HKT", 480),
+    ("SGT", 480),
+    ("JST", 540),
+    ("EDT", -240),
+    ("EST", -300),
+    ("CDT", -300),
+    ("PDT", -420),
+    ("PST", -480),
+];
+const MILLIS_PER_DAY: i64 = 86_400_000;
+const UNKNOWN: &str = "has a time or zone that is not understood: write it as 2027-04-03T16:00:00+02:00";
+
+/// When a cell with this day is due. A time with a zone is an instant, and one without is only its day.
+pub(super) fn due(text: &str, day: CalendarDay, today: CalendarDay) -> Result<LineDue, &'static str> {
+    let on = |day| if day > today { LineDue::On(day) } else { LineDue::Now };
+    let Some((before, after)) = text.split_once(':') else { return Ok(on(day)) };
+    let rest = after.trim_start_matches(|it: char| it.is_ascii_digit() || matches!(it, ':' | '.' | ','));
+    let clock = &after[..after.len() - rest.len()];
+    let rest = rest.to_ascii_uppercase().replace([' ', '.', '(', ')', '\u{202f}'], "").replace("UHR", "");
+    let (half, zone) = rest.split_at_checked(2).filter(|(half, _)| matches!(*half, "AM" | "PM")).unwrap_or(("", &rest));
+    if zone.is_empty() {
+        return Ok(on(day));
+    }
+    let hour = before.rsplit([' ', 'T']).next().unwrap_or_default();
+    let seconds = seconds_of(hour, clock, half).zip(minutes_east(zone)).map(|(seconds, east)| seconds - 60 * east);
+    match seconds.and_then(|seconds| u64::try_from(day.start_millis() + 1_000 * seconds).ok()) {
+        Some(instant) if CalendarDay::at(instant) == today => Ok(LineDue::At(instant)),
+        Some(instant) => Ok(on(CalendarDay::at(instant))),
+        // no zone is a day away from UTC
+        None if (day.start_millis() - today.start_millis()).abs() > MILLIS_PER_DAY => Ok(on(day)),
+        None => Err(UNKNOWN),
+    }
+}
+
+fn seconds_of(hour: &str, clock: &str, half: &str) -> Option<i64> {
+    let number = |text: &str| text.parse::<u8>().ok().map(i64::from);
+    let mut parts = clock.split([':', '.', ',']);
+    let (hour, minute, second) = (number(hour)?, number(parts.next()?)?, parts.next().map_or(Some(0), number)?);
+    let hour = if half.is_empty() { hour } else { hour % 12 + if half == "PM" { 12 } else { 0 } };
+    (hour <= 24 && minute < 60).then_some(3_600 * hour + 60 * minute + second)
+}
+
+fn minutes_east(zone: &str) -> Option<i64> {
+    if let Some((_, minutes)) = ZONES.iter().find(|(name, _)| *name == zone) {
+        return Some(*minutes);
+    }
+    let offset = zone.trim_start_matches("UTC").trim_start_matches("GMT").replace(':', "");
+    let number = i64::from(offset.parse::<i16>().ok().filter(|_| offset.starts_with(['+', '-']))?);
+    let minutes = if offset.len() <= 3 { number * 60 } else { number / 100 * 60 + number % 100 };
+    (minutes.abs() <= 14 * 60).then_some(minutes)
+}

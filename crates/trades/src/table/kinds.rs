@@ -1,0 +1,71 @@
+//! Tells lines from titles, totals and further headers.
+
+use super::columns::ColumnHeading;
+use super::columns::TableColumn::{
+    Action, Buyer, Counterparty, Party, Payee, Payer, Reference, Security, Seller, Side, Terms,
+};
+use super::layout::{DELIMITERS, TableLayout};
+use super::rows::TableRow;
+use super::words::{WordList, key_of};
+
+/// The first words of a row of sums.
+const TOTALS: WordList = WordList(
+    "total totals subtotal grand sum summe gesamt gesamtsumme zwischensumme somme soustotal totaux suma totales",
+);
+
+impl TableLayout {
+    /// Whether a row asks for something. In doubt it does, and then fails with a reason.
+    pub(crate) fn is_line(&self, row: &TableRow) -> bool {
+        let mut filled = row.values();
+        let Some(first) = filled.next().filter(|_| row.line > self.header_line) else { return false };
+        let is_total = |value: &str| value.split_whitespace().next().is_some_and(|word| TOTALS.has(&key_of(word)));
+        // a row with another delimiter is one cell, too
+        let is_remark = filled.next().is_none()
+            && (first.starts_with('#') || first.contains(' '))
+            && first.bytes().filter(|byte| DELIMITERS.contains(byte)).count() < 2;
+        let subjects = [Reference, Action, Side, Party, Counterparty, Buyer, Seller, Payer, Payee, Terms];
+        let mut subjects = subjects.into_iter().filter_map(|column| self.value(row, column));
+        let is_sum = match (subjects.next(), subjects.next()) {
+            (None, _) => is_total(first) || self.value(row, Security).is_none_or(is_total),
+            (Some(only), None) => is_total(only),
+            (Some(_), Some(_)) => false,
+        };
+        !(self.repeats_header(row) || is_remark || is_sum)
+    }
+
+    fn repeats_header(&self, row: &TableRow) -> bool {
+        self.headings.values().all(|it| row.value(it.index).unwrap_or_default() == it.name)
+    }
+
+    /// Whether a row below the header begins another table, whose columns may mean something else.
+    pub(super) fn is_other_header(&self, row: &TableRow, follows_gap: bool) -> bool {
+        if self.repeats_header(row) {
+            let is_same = |(index, cell): (usize, &String)| {
+                row.value(index).is_none() || self.header.get(index).is_some_and(|it| key_of(it) == key_of(cell))
+            };
+            return !row.cells.iter().enumerate().all(is_same);
+        }
+        let mut numbers = self.read.iter().filter(|it| it.column.has_numbers()).filter_map(|it| row.value(it.index));
+        let has_digit = |value: &str| value.contains(|it: char| it.is_ascii_digit());
+        if numbers.any(|value| has_digit(value) || value.starts_with('#')) {
+            return false;
+        }
+        let known = row.values().filter(|value| ColumnHeading::of(0, value).is_some()).count();
+        // or its delimiter is another one
+        let in_one_cell = |value: &str| {
+            let parts = value.split(|it| u8::try_from(it).is_ok_and(|byte| DELIMITERS.contains(&byte)));
+            parts.filter(|part| ColumnHeading::of(0, part).is_some()).count() >= 3
+        };
+        let is_only_words = self.value(row, Reference).is_some()
+            && self.read.iter().any(|it| it.column.has_numbers() && row.value(it.index).is_some())
+            && !row.values().any(has_digit);
+        known >= 3 || row.values().any(in_one_cell) || (is_only_words && (known >= 2 || follows_gap))
+    }
+}
+
+/// Whether a reference is that of a subtotal, such as `Total bob`, in a row that is otherwise complete.
+pub(super) fn names_a_sum(reference: &str) -> bool {
+    let mut words = reference.split_whitespace();
+    !reference.contains(|it: char| it.is_ascii_digit())
+        && [words.next(), words.next_back()].into_iter().flatten().any(|word| TOTALS.has(&key_of(word)))
+}

@@ -1,0 +1,186 @@
+//! What the rows of a table show when they are seen together: further tables, titles that matter, references that a spreadsheet has
+//! changed, and what a sheet hides.
+
+use super::columns::TableColumn::{Amount, Price, Quantity, Reference};
+use super::columns::{ColumnHeading, ValueForm};
+use super::layout::TableLayout;
+use super::rows::TableRow;
+use super::status::is_stopping_title;
+use super::words::{WordList, words_of};
+use crate::conventions::FileQuestion;
+use crate::date::{self, CalendarDay};
+use crate::fault::{UnreadableFile, quoted};
+use crate::number::is_digits;
+use crate::workbook::CellKind;
+
+pub(super) const THOUSANDS: WordList =
+    WordList("thousand* million* 000s teur tusd tchf keur kusd tsd tausend* mio milliers miles millones");
+
+/// Takes all rows in their order, and keeps the first question of each kind.
+pub(super) struct RowSurvey<'a> {
+    layout: &'a TableLayout,
+    today: CalendarDay,
+    follows_gap: bool,
+    /// It counts only once a line follows.
+    stopping_title: Option<FileQuestion>,
+    /// The most digits of a reference that begins with a zero.
+    padded_digits: usize,
+    /// The shortest reference of digits that does not, and its line.
+    shortest: Option<(String, u64)>,
+    questions: Vec<FileQuestion>,
+}
+
+impl<'a> RowSurvey<'a> {
+    pub(super) const fn new(layout: &'a TableLayout, today: CalendarDay) -> Self {
+        let questions = Vec::new();
+        Self { layout, today, follows_gap: false, stopping_title: None, padded_digits: 0, shortest: None, questions }
+    }
+
+    pub(super) fn take(&mut self, row: &TableRow, is_line: bool) -> Result<(), UnreadableFile> {
+        let layout = self.layout;
+        if row.line > layout.header_line && layout.is_other_header(row, self.follows_gap) {
+            let why = "another table begins here, or the header changes: send each table as a file of its own";
+            return Err(UnreadableFile::at(row.line, why));
+        }
+        let is_title = row.line < layout.header_line || row.values().nth(1).is_none();
+        self.follows_gap = is_title;
+        if is_title {
+            row.values().for_each(|title| self.take_title(row.line, title));
+        } else if is_line {
+            let title = self.stopping_title.take();
+            self.ask(title);
+            self.take_references(row);
+            self.take_sheet_row(row);
+        }
+        Ok(())
+    }
+
+    pub(super) fn finish(mut self) -> Vec<FileQuestion> {
+        let short = self.shortest.take().filter(|(reference, _)| reference.len() < self.padded_digits);
+        if let Some(((reference, line), heading)) = short.zip(self.layout.headings.get(&Reference)) {
+            self.ask_about_reference(
+                line,
+                heading,
+                &reference,
+                "may have lost the zeros that other references begin with",
+            );
+        }
+        self.questions
+    }
+
+    fn ask(&mut self, question: Option<FileQuestion>) {
+        let is_new =
+            |new: &FileQuestion| self.questions.iter().all(|it| (it.option, &it.column) != (new.option, &new.column));
+        let question = question.filter(is_new);
+        self.questions.extend(question);
+    }
+
+    fn take_title(&mut self, line: u64, title: &str) {
+        let layout = self.layout;
+        if layout.mapping.ignores_titles {
+            return;
+        }
+        if is_stopping_title(title) {
+            let subject =
+                format!("line {line}: {} may mean that the rows below it are not to be settled", quoted(title));
+            let readings = [("ignore".to_owned(), "settle them all the same".to_owned())];
+            self.stopping_title.get_or_insert(FileQuestion::about(line, "titles", subject, readings));
+        }
+        let heading = [Amount, Quantity].iter().find_map(|column| layout.headings.get(column));
+        let in_thousands = words_of(title).iter().any(|word| THOUSANDS.has(word))
+            || ["'000", "(000", "$000", "£000", "€000", "in 000", "in 1,000", "in 1.000"]
+                .iter()
+                .any(|it| title.contains(it));
+        if let Some(heading) = heading.filter(|heading| in_thousands && heading.rank > 0) {
+            let thousands = format!("{}_in_thousands", heading.column.name());
+            let readings = [(heading.meaning(), "they are as written"), (&thousands, "they are in thousands")];
+            let readings = readings.map(|(meaning, words)| (layout.naming(heading.index, meaning), words.to_owned()));
+            let subject =
+                format!("line {line}: {} may change the numbers in column {}", quoted(title), quoted(&heading.name));
+            self.ask(Some(FileQuestion {
+                column: heading.name.clone(),
+                ..FileQuestion::about(line, "columns", subject, readings)
+            }));
+        }
+    }
+
+    fn take_references(&mut self, row: &TableRow) {
+        let Some(heading) = self.layout.headings.get(&Reference) else { return };
+        let Some(reference) = row.value(heading.index) else { return };
+        if row.is_number(heading.index) {
+            self.ask_about_reference(
+                row.line,
+                heading,
+                reference,
+                "is a number that CSV writes differently in each country",
+            );
+        } else if row.kind(heading.index) == Some(&CellKind::Date) || self.is_date(reference) {
+            self.ask_about_reference(row.line, heading, reference, "may be what a spreadsheet has made of 1-2 or MAR1");
+        } else if is_digits(reference) && reference.starts_with('0') {
+            self.padded_digits = self.padded_digits.max(reference.len());
+        } else if is_digits(reference) && self.shortest.as_ref().is_none_or(|(it, _)| reference.len() < it.len()) {
+            self.shortest = Some((reference.to_owned(), row.line));
+        }
+    }
+
+    /// As spreadsheets write dates: `02-Jan`, `Mar-01`, `02. Jan`, `1/2/2027`, `02.01.27` or `2027-01-02`.
+    fn is_date(&self, reference: &str) -> bool {
+        let is_month = |name: &str| {
+            let is_capitalised = name.chars().skip(1).all(char::is_lowercase) && name.starts_with(char::is_uppercase);
+            name.chars().count() == 3 && is_capitalised && date::readings(&format!("1 {name} 2000"), self.today).is_ok()
+        };
+        let is_short = |digits: &str| is_digits(digits) && digits.len() <= 2;
+        let parts: Vec<&str> = reference.split(['-', '/', '.', ' ']).filter(|part| !part.is_empty()).take(4).collect();
+        match parts.as_slice() {
+            [one, other] => (is_short(one) && is_month(other)) || (is_month(one) && is_short(other)),
+            [first, middle, last] if is_digits(first) && is_digits(last) && (is_short(middle) || is_month(middle)) => {
+                let is_near = |day: &CalendarDay| day.days_from(self.today) < 100 * 365;
+                let is_spreadsheets = first.len() < 4 || (middle.len(), last.len()) == (2, 2);
+                is_spreadsheets
+                    && date::readings(reference, self.today).is_ok_and(|days| days.iter().flatten().any(is_near))
+            }
+            _ => false,
+        }
+    }
+
+    fn ask_about_reference(&mut self, line: u64, heading: &ColumnHeading, reference: &str, why: &str) {
+        if heading.form == ValueForm::AsWritten || self.questions.iter().any(|it| it.column == heading.name) {
+            return;
+        }
+        let subject = format!(
+            "line {line}: the reference {} {why}, and would then settle a second time. Format the column as text and \
+             enter it again, or answer",
+            quoted(reference)
+        );
+        let readings =
+            [(self.layout.naming(heading.index, "reference_as_written"), "the references are right".to_owned())];
+        let (column, value) = (heading.name.clone(), reference.to_owned());
+        self.ask(Some(FileQuestion { column, value, ..FileQuestion::about(line, "columns", subject, readings) }));
+    }
+
+    fn take_sheet_row(&mut self, row: &TableRow) {
+        let (line, layout) = (row.line, self.layout);
+        let reading = |answer: &str, meaning: &str| (answer.to_owned(), meaning.to_owned());
+        if row.is_hidden && layout.mapping.hidden_rows.is_none() {
+            let readings = [reading("read", "settle hidden rows, too"), reading("skip", "leave them out")];
+            self.ask(Some(FileQuestion::about(
+                line,
+                "hidden_rows",
+                format!("row {line} is hidden or filtered out"),
+                readings,
+            )));
+        }
+        let has_amount = layout.value(row, Amount).is_some();
+        let counts = |it: &&ColumnHeading| it.column.has_numbers() && !(has_amount && it.column == Price);
+        for heading in layout.read.iter().filter(counts) {
+            if let (Some(CellKind::Number { shown: Some(shown), .. }), Some(stored)) =
+                (row.kind(heading.index), row.value(heading.index))
+            {
+                let subject =
+                    format!("row {line}: column {} shows another number than it has stored", quoted(&heading.name));
+                let readings = [reading("stored", stored), reading("shown", shown)];
+                self.ask(Some(FileQuestion::about(line, "number_cells", subject, readings)));
+            }
+        }
+    }
+}

@@ -1,0 +1,47 @@
+//! Compares headings and values with lists of words, whatever their letter case, accents and punctuation.
+
+/// Words as [`key_of`] writes them, separated by spaces. `cancel*` stands for all that begin so, and `*betrag` for all that contain it.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct WordList(pub(super) &'static str);
+
+impl WordList {
+    pub(super) fn has(self, key: &str) -> bool {
+        self.0.split(' ').any(|word| match (word.strip_prefix('*'), word.strip_suffix('*')) {
+            (Some(part), _) => key.contains(part),
+            (_, Some(start)) => key.starts_with(start),
+            (None, None) => key == word,
+        })
+    }
+
+    /// Whether it has the whole text, or one of its words.
+    pub(super) fn is_in(self, text: &str) -> bool {
+        self.has(&key_of(text)) || words_of(text).iter().any(|word| self.has(word))
+    }
+}
+
+/// Lower-case letters and digits only, without the commonest accents.
+pub(crate) fn key_of(text: &str) -> String {
+    let plain = |letter| match letter {
+        'ä' | 'à' | 'â' | 'á' => 'a',
+        'ç' => 'c',
+        'é' | 'è' | 'ê' | 'ë' => 'e',
+        'í' | 'î' | 'ï' => 'i',
+        'ñ' => 'n',
+        'ö' | 'ó' | 'ô' | 'º' => 'o',
+        'ü' | 'ú' | 'û' | 'ù' => 'u',
+        other => other,
+    };
+    text.chars().flat_map(char::to_lowercase).filter(|character| character.is_alphanumeric()).map(plain).collect()
+}
+
+/// The keys of its words, also of those in `camelCase`.
+pub(super) fn words_of(text: &str) -> Vec<String> {
+    let (mut spaced, mut was_lower) = (String::with_capacity(text.len()), false);
+    for character in text.chars() {
+        if std::mem::replace(&mut was_lower, character.is_lowercase()) && character.is_uppercase() {
+            spaced.push(' ');
+        }
+        spaced.push(if character.is_ascii_punctuation() { ' ' } else { character });
+    }
+    spaced.split_whitespace().map(key_of).filter(|word| !word.is_empty()).collect()
+}

@@ -1,0 +1,140 @@
+//! Workbooks (xlsx, xls, ods). Their sheets are unpacked into one text, of which one sheet is then read like CSV.
+//!
+//! Invariant: what a workbook says about its own size is never believed. Whatever is unpacked is counted.
+//!
+//! Libraries open the containers, and the cells are read here (docs/decisions/0014-workbooks-are-read-as-streams.md).
+//!
+//! Deliberately absent: computing formulas. A cell has the value that was saved with it.
+
+mod format;
+mod sheets;
+mod archive;
+mod xlsx;
+mod ods;
+mod xls;
+
+use std::fmt::Display;
+use std::io::{Read, Seek, SeekFrom, Write};
+
+use archive::WorkbookArchive;
+use sheets::SheetWriter;
+
+pub(crate) use sheets::{CellKind, HIDDEN_ROW, UnpackedSheet, take_kind};
+
+use crate::fault::UnreadableFile;
+
+const MIB: u64 = 1024 * 1024;
+/// The largest xlsx or ods, in bytes.
+const PACKED_BYTES_MAX: u64 = 256 * MIB;
+/// A workbook unpacks to at most this many times its size. Deflate reaches 1,000.
+const EXPANSION_MAX: u64 = 200;
+/// What even the smallest workbook may unpack to, and what none may exceed, in bytes.
+const UNPACKED_BYTES: (u64, u64) = (16 * MIB, 2048 * MIB);
+
+/// A limit of workbooks.
+#[derive(Debug, Clone, Copy)]
+pub struct WorkbookLimit {
+    /// It has `_bytes` in it if the value counts bytes.
+    pub name: &'static str,
+    /// For people.
+    pub meaning: &'static str,
+    /// The most that is taken.
+    pub value: usize,
+}
+
+/// The limits that a real workbook may reach.
+#[must_use]
+pub fn workbook_limits() -> Vec<WorkbookLimit> {
+    let size = |value: u64| usize::try_from(value).unwrap_or(usize::MAX);
+    let limits = [
+        ("workbook_bytes_max", "Size of an xlsx or ods", size(PACKED_BYTES_MAX)),
+        ("workbook_xls_bytes_max", "Size of an xls", size(xls::FILE_BYTES_MAX)),
+        ("workbook_unpacked_bytes_max", "Unpacked size", size(UNPACKED_BYTES.1)),
+        (
+            "workbook_expansion_max",
+            "Unpacked size above 16 MiB, in multiples of the file's size",
+            size(EXPANSION_MAX),
+        ),
+        (
+            "workbook_shared_bytes_max",
+            "Distinct texts of an xlsx, which stay in memory",
+            xlsx::SHARED_BYTES_MAX,
+        ),
+        ("workbook_xls_cells_max", "Cells of a sheet of an xls, which stay in memory", xls::CELLS_MAX),
+        ("workbook_sheets_max", "Sheets", sheets::SHEETS_MAX),
+        ("workbook_rows_max", "Rows up to the last one with a value", size(sheets::ROWS_MAX)),
+        ("workbook_columns_max", "Columns up to the last one with a value", size(sheets::COLUMNS_MAX)),
+        ("workbook_row_bytes_max", "Size of a row", sheets::ROW_BYTES_MAX),
+    ];
+    limits.map(|(name, meaning, value)| WorkbookLimit { name, meaning, value }).to_vec()
+}
+
+/// The sheets of a workbook, as places in the text that [`unpack`] has written.
+#[derive(Debug, Clone)]
+pub struct Workbook {
+    pub(crate) sheets: Vec<UnpackedSheet>,
+}
+
+/// Whether a file begins as workbooks do.
+///
+/// # Errors
+/// If the source fails.
+pub fn is_workbook(source: &mut (impl Read + Seek)) -> Result<bool, UnreadableFile> {
+    Ok(matches!(signature(source)?.as_slice(), [b'P', b'K', 3, 4] | [0xD0, 0xCF, 0x11, 0xE0]))
+}
+
+/// Writes the cells of all sheets as text, which [`Workbook::review`] reads.
+///
+/// # Errors
+/// If the file is no workbook, is damaged or encrypted, or exceeds a limit.
+pub fn unpack(mut source: impl Read + Seek, mut text: impl Write) -> Result<Workbook, UnreadableFile> {
+    let is_zip = signature(&mut source)?.starts_with(b"PK");
+    let bytes = source.seek(SeekFrom::End(0))?;
+    if bytes > PACKED_BYTES_MAX {
+        return Err(too_large("it is larger than 256 MiB"));
+    }
+    source.rewind()?;
+    let unpacked_max = bytes.saturating_mul(EXPANSION_MAX).clamp(UNPACKED_BYTES.0, UNPACKED_BYTES.1);
+    let mut writer = SheetWriter::new(&mut text, unpacked_max);
+    if is_zip {
+        let mut archive = WorkbookArchive::open(source, unpacked_max)?;
+        if archive.has("xl/workbook.xml") {
+            xlsx::unpack(&mut archive, &mut writer)?;
+        } else if archive.has("META-INF/manifest.xml") {
+            ods::unpack(&mut archive, &mut writer)?;
+        } else if archive.has("xl/workbook.bin") {
+            return Err(refused("the file is a binary workbook (xlsb): save it as xlsx or CSV"));
+        } else {
+            return Err(refused(
+                "the file is a zip archive or a document, and no workbook: unpack it, and send each file by itself",
+            ));
+        }
+    } else {
+        xls::unpack(source, bytes, &mut writer)?;
+    }
+    writer.finish().map(|sheets| Workbook { sheets })
+}
+
+fn signature(source: &mut (impl Read + Seek)) -> Result<Vec<u8>, UnreadableFile> {
+    let mut start = Vec::new();
+    source.rewind()?;
+    source.by_ref().take(4).read_to_end(&mut start)?;
+    Ok(start)
+}
+
+fn refused(why: &str) -> UnreadableFile {
+    UnreadableFile::Content(why.to_owned())
+}
+
+fn damaged(why: impl Display) -> UnreadableFile {
+    let why: String = why.to_string().chars().filter(|character| !character.is_control()).take(200).collect();
+    UnreadableFile::Content(format!("the workbook or zip archive is damaged ({why}): save it again, or as CSV"))
+}
+
+fn too_large(why: impl Display) -> UnreadableFile {
+    UnreadableFile::Content(format!("the workbook is too large: {why}. Save the sheet as CSV"))
+}
+
+fn encrypted() -> UnreadableFile {
+    refused("the workbook is encrypted: save it without a password")
+}

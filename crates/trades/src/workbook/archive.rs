@@ -1,0 +1,146 @@
+//! The zip archive of an xlsx or ods, and the XML in it, both within limits.
+
+use std::cell::Cell;
+use std::io::{self, BufReader, Read, Seek, SeekFrom};
+use std::rc::Rc;
+
+use quick_xml::Reader;
+use quick_xml::escape::unescape;
+use quick_xml::events::{BytesStart, Event};
+use zip::ZipArchive;
+use zip::result::ZipError;
+
+use super::sheets::ROW_BYTES_MAX;
+use super::{MIB, damaged, encrypted, too_large};
+use crate::fault::UnreadableFile;
+
+/// How much may be read to list the archive's files. It bounds the list's memory.
+const DIRECTORY_BYTES_MAX: u64 = 2 * MIB;
+/// The largest tag or text, in bytes.
+const EVENT_BYTES_MAX: u64 = MIB / 4;
+const DEPTH_MAX: usize = 64;
+
+/// Names are without their prefixes.
+pub(super) enum XmlItem<'a> {
+    Open(&'a [u8], XmlAttributes<'a>),
+    Text(&'a str),
+    Close(&'a [u8]),
+}
+
+pub(super) struct XmlAttributes<'a>(&'a BytesStart<'a>);
+
+impl XmlAttributes<'_> {
+    pub(super) fn get(&self, name: &str) -> Option<String> {
+        let mut all = self.0.attributes();
+        let found = all.with_checks(false).flatten().find(|it| it.key.local_name().as_ref() == name.as_bytes())?;
+        Some(unescape(str::from_utf8(&found.value).ok()?).ok()?.into_owned())
+    }
+
+    pub(super) fn is_set(&self, name: &str) -> bool {
+        matches!(self.get(name).as_deref(), Some("1" | "true"))
+    }
+
+    pub(super) fn number(&self, name: &str) -> Result<Option<u32>, UnreadableFile> {
+        self.get(name).map(|text| text.trim().parse().map_err(|fault| damaged(format!("{name}: {fault}")))).transpose()
+    }
+}
+
+/// Fails once it has read as much as `left` allows.
+struct MeteredReader<R> {
+    source: R,
+    left: Rc<Cell<u64>>,
+}
+
+impl<R: Read> Read for MeteredReader<R> {
+    fn read(&mut self, into: &mut [u8]) -> io::Result<usize> {
+        let length = self.source.read(into)?;
+        let left = self.left.get().checked_sub(u64::try_from(length).unwrap_or(u64::MAX));
+        self.left.set(left.unwrap_or(0));
+        left.map(|_| length).ok_or_else(|| io::ErrorKind::FileTooLarge.into())
+    }
+}
+
+impl<R: Seek> Seek for MeteredReader<R> {
+    fn seek(&mut self, to: SeekFrom) -> io::Result<u64> {
+        self.source.seek(to)
+    }
+}
+
+pub(super) struct WorkbookArchive<R> {
+    zip: ZipArchive<MeteredReader<R>>,
+    unpacked_bytes: u64,
+    unpacked_bytes_max: u64,
+}
+
+impl<R: Read + Seek> WorkbookArchive<R> {
+    pub(super) fn open(source: R, unpacked_bytes_max: u64) -> Result<Self, UnreadableFile> {
+        let left = Rc::new(Cell::new(DIRECTORY_BYTES_MAX));
+        let zip = ZipArchive::new(MeteredReader { source, left: Rc::clone(&left) });
+        let zip = zip.map_err(|fault| match left.get() {
+            0 => damaged("its list of files is missing, or longer than 2 MiB"),
+            _ => damaged(fault),
+        })?;
+        left.set(u64::MAX);
+        Ok(Self { zip, unpacked_bytes: 0, unpacked_bytes_max })
+    }
+
+    pub(super) fn has(&self, name: &str) -> bool {
+        self.zip.index_for_name(name).is_some()
+    }
+
+    /// Gives the items of one file of the archive to `visit`, in their order.
+    pub(super) fn walk(
+        &mut self,
+        name: &str,
+        mut visit: impl FnMut(XmlItem<'_>) -> Result<(), UnreadableFile>,
+    ) -> Result<(), UnreadableFile> {
+        let file = self.zip.by_name(name).map_err(|fault| {
+            let is_encrypted = matches!(fault, ZipError::UnsupportedArchive(ZipError::PASSWORD_REQUIRED));
+            if is_encrypted { encrypted() } else { damaged(format!("{name}: {fault}")) }
+        })?;
+        // the library fails as soon as a file unpacks to more than this
+        self.unpacked_bytes = self.unpacked_bytes.saturating_add(file.size());
+        if self.unpacked_bytes > self.unpacked_bytes_max {
+            return Err(too_large(format!("it unpacks to more than {} MiB", self.unpacked_bytes_max / MIB)));
+        }
+        let of_event = Rc::new(Cell::new(0));
+        let mut reader =
+            Reader::from_reader(BufReader::new(MeteredReader { source: file, left: Rc::clone(&of_event) }));
+        reader.config_mut().expand_empty_elements = true;
+        let (mut buffer, mut depth) = (Vec::new(), 0);
+        loop {
+            buffer.clear();
+            of_event.set(EVENT_BYTES_MAX);
+            let event = reader.read_event_into(&mut buffer).map_err(|fault| match (of_event.get(), fault) {
+                (0, _) => too_large(format!("{name} has a text of more than 256 KiB")),
+                (_, fault) => damaged(format!("{name}: {fault}")),
+            })?;
+            match event {
+                Event::Start(_) if depth == DEPTH_MAX => return Err(damaged(format!("{name} is nested too deeply"))),
+                Event::Start(tag) => {
+                    depth += 1;
+                    visit(XmlItem::Open(tag.local_name().as_ref(), XmlAttributes(&tag)))?;
+                }
+                Event::End(tag) => {
+                    depth = depth.saturating_sub(1);
+                    visit(XmlItem::Close(tag.local_name().as_ref()))?;
+                }
+                Event::Text(text) => visit(XmlItem::Text(str::from_utf8(&text).map_err(damaged)?))?,
+                Event::CData(text) => visit(XmlItem::Text(str::from_utf8(&text).map_err(damaged)?))?,
+                Event::GeneralRef(entity) => {
+                    let entity = format!("&{};", String::from_utf8_lossy(&entity));
+                    visit(XmlItem::Text(&unescape(&entity).map_err(damaged)?))?;
+                }
+                Event::Eof if depth == 0 => return Ok(()),
+                Event::Eof => return Err(damaged(format!("{name} is cut off"))),
+                Event::Empty(_) | Event::Comment(_) | Event::Decl(_) | Event::PI(_) | Event::DocType(_) => {}
+            }
+        }
+    }
+}
+
+/// Adds to the text of a cell.
+pub(super) fn append(text: &mut String, more: &str) -> Result<(), UnreadableFile> {
+    text.push_str(more);
+    if text.len() > ROW_BYTES_MAX { Err(too_large("a cell has more than 64 KiB")) } else { Ok(()) }
+}

@@ -1,0 +1,177 @@
+//! The text that sheets are unpacked into: CSV in UTF-8, one row for each of the sheet's, with marks for what CSV cannot say.
+
+use std::io::Write;
+use std::ops::Range;
+
+use super::{MIB, damaged, too_large};
+use crate::fault::{UnreadableFile, quoted};
+
+/// Begins a number, and separates its three forms.
+const NUMBER: char = '\u{1}';
+const DATE: char = '\u{2}';
+/// Begins a row that is hidden or filtered out.
+pub(crate) const HIDDEN_ROW: char = '\u{3}';
+pub(super) const SHEETS_MAX: usize = 256;
+/// As in Excel.
+pub(super) const ROWS_MAX: u64 = 1_048_576;
+/// Columns up to the last one with a value.
+pub(super) const COLUMNS_MAX: u64 = 1_024;
+/// As in CSV.
+pub(super) const ROW_BYTES_MAX: usize = 64 * 1024;
+/// Has the form of a spreadsheet's error, so that it is never taken for a value.
+pub(super) const NO_VALUE: &str = "#FORMULA WITHOUT A SAVED VALUE!";
+
+#[derive(Debug, Clone)]
+pub(crate) struct UnpackedSheet {
+    pub(crate) name: String,
+    pub(crate) is_hidden: bool,
+    pub(crate) bytes: Range<u64>,
+}
+
+/// What a cell of a workbook is, if it is no text.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) enum CellKind {
+    /// Its text has a decimal point, no groups, and perhaps a unit.
+    Number {
+        /// The same for the number that the sheet shows, if that is another one.
+        shown: Option<String>,
+        /// What the cell is as a name, such as `T-0012`; `None` if that depends on the country.
+        label: Option<String>,
+    },
+    /// Its text is in ISO 8601.
+    Date,
+}
+
+#[derive(Debug)]
+pub(super) struct SheetCell {
+    pub(super) text: String,
+    pub(super) kind: Option<CellKind>,
+}
+
+impl SheetCell {
+    pub(super) fn text(text: impl Into<String>) -> Self {
+        Self { text: text.into(), kind: None }
+    }
+
+    pub(super) fn boolean(is_true: bool) -> Self {
+        Self::text(if is_true { "TRUE" } else { "FALSE" })
+    }
+
+    /// From ISO 8601. Midnight is no time.
+    pub(super) fn date(text: &str) -> Self {
+        Self { text: text.trim_end_matches("T00:00:00").to_owned(), kind: Some(CellKind::Date) }
+    }
+
+    fn marked(&self) -> String {
+        let plain = |text: &str| text.replace([NUMBER, DATE, HIDDEN_ROW], "\u{fffd}");
+        let text = plain(&self.text);
+        match &self.kind {
+            None => text,
+            Some(CellKind::Date) => format!("{DATE}{text}"),
+            Some(CellKind::Number { shown, label }) => {
+                let [shown, label] = [shown, label].map(|form| plain(form.as_deref().unwrap_or_default()));
+                format!("{NUMBER}{text}{NUMBER}{shown}{NUMBER}{label}")
+            }
+        }
+    }
+}
+
+/// Takes the marks out of a cell of the unpacked text.
+pub(crate) fn take_kind(cell: &mut String) -> Option<CellKind> {
+    if cell.starts_with(DATE) {
+        cell.remove(0);
+        return Some(CellKind::Date);
+    }
+    let mut forms = cell.strip_prefix(NUMBER)?.split(NUMBER).map(|form| (!form.is_empty()).then(|| form.to_owned()));
+    let (text, shown, label) = (forms.next()??, forms.next()?, forms.next()?);
+    *cell = text;
+    Some(CellKind::Number { shown, label })
+}
+
+/// Takes sheets, rows and cells in their order. Rows and columns count from 0.
+pub(super) struct SheetWriter<'a> {
+    output: &'a mut dyn Write,
+    sheets: Vec<UnpackedSheet>,
+    written_bytes: u64,
+    bytes_max: u64,
+    /// How many rows of this sheet are written.
+    rows: u64,
+    row: String,
+    /// How many cells `row` has.
+    columns: u64,
+}
+
+impl<'a> SheetWriter<'a> {
+    pub(super) fn new(output: &'a mut dyn Write, bytes_max: u64) -> Self {
+        Self { output, sheets: Vec::new(), written_bytes: 0, bytes_max, rows: 0, row: String::new(), columns: 0 }
+    }
+
+    pub(super) fn begin_sheet(&mut self, name: &str, is_hidden: bool) -> Result<(), UnreadableFile> {
+        check_sheet_count(self.sheets.len())?;
+        let name = name.chars().take(100).collect();
+        self.sheets.push(UnpackedSheet { name, is_hidden, bytes: self.written_bytes..self.written_bytes });
+        self.rows = 0;
+        Ok(())
+    }
+
+    pub(super) fn cell(&mut self, column: u64, cell: &SheetCell) -> Result<(), UnreadableFile> {
+        if cell.text.is_empty() {
+            return Ok(());
+        }
+        if column >= COLUMNS_MAX {
+            return Err(too_large(format!("{} has a value beyond column {COLUMNS_MAX}", self.sheet_name())));
+        }
+        if column < self.columns {
+            return Err(damaged("its cells are out of order"));
+        }
+        self.row.extend((self.columns.max(1)..=column).map(|_| ','));
+        self.columns = column + 1;
+        self.row.push('"');
+        self.row.push_str(&cell.marked().replace('"', "\"\""));
+        self.row.push('"');
+        if self.row.len() > ROW_BYTES_MAX {
+            return Err(too_large(format!("{} has a row of more than 64 KiB", self.sheet_name())));
+        }
+        Ok(())
+    }
+
+    /// Writes the cells since the last call as these rows. Without any, it costs nothing.
+    pub(super) fn end_rows(&mut self, rows: Range<u64>, is_hidden: bool) -> Result<(), UnreadableFile> {
+        if std::mem::take(&mut self.columns) == 0 {
+            return Ok(());
+        }
+        if rows.end > ROWS_MAX {
+            return Err(too_large(format!("{} has a value beyond row {ROWS_MAX}", self.sheet_name())));
+        }
+        let gap = rows.start.checked_sub(self.rows).ok_or_else(|| damaged("its rows are out of order"))?;
+        let mut row = std::mem::take(&mut self.row) + "\n";
+        if is_hidden {
+            row.insert(usize::from(row.starts_with('"')), HIDDEN_ROW);
+        }
+        self.written_bytes += gap + (rows.end - rows.start) * u64::try_from(row.len()).unwrap_or(MIB);
+        if self.written_bytes > self.bytes_max {
+            return Err(too_large(format!("its cells unpack to more than {} MiB", self.bytes_max / MIB)));
+        }
+        (0..gap).try_for_each(|_| self.output.write_all(b"\n"))?;
+        self.rows = rows.end;
+        rows.into_iter().try_for_each(|_| self.output.write_all(row.as_bytes()))?;
+        self.sheets.last_mut().ok_or_else(|| damaged("a row is outside of any sheet"))?.bytes.end = self.written_bytes;
+        Ok(())
+    }
+
+    /// The sheets that have any value.
+    pub(super) fn finish(mut self) -> Result<Vec<UnpackedSheet>, UnreadableFile> {
+        self.output.flush()?;
+        self.sheets.retain(|sheet| !sheet.bytes.is_empty());
+        Ok(self.sheets)
+    }
+
+    fn sheet_name(&self) -> String {
+        format!("sheet {}", quoted(self.sheets.last().map_or("", |sheet| &sheet.name)))
+    }
+}
+
+/// Refuses one more sheet than these.
+pub(super) fn check_sheet_count(sheets: usize) -> Result<(), UnreadableFile> {
+    if sheets < SHEETS_MAX { Ok(()) } else { Err(too_large(format!("it has more than {SHEETS_MAX} sheets"))) }
+}

@@ -1,0 +1,305 @@
+//! Workbooks of Excel 97 to 2003: BIFF8 records in a compound file ([MS-XLS], section 2.4).
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::io::{Read, Seek};
+
+use cfb::CompoundFile;
+
+use super::format::{CellStyles, DateSystem};
+use super::sheets::{NO_VALUE, SheetCell, SheetWriter, check_sheet_count};
+use super::{MIB, damaged, encrypted, refused, too_large};
+use crate::fault::UnreadableFile;
+
+/// The largest file, in bytes. It is kept in memory.
+pub(super) const FILE_BYTES_MAX: u64 = 32 * MIB;
+/// The cells of one sheet are kept in memory, too, because they may come in any order.
+pub(super) const CELLS_MAX: usize = 2_000_000;
+const BIFF8: u16 = 0x0600;
+/// `""` in the code of a formula.
+const EMPTY_TEXT: [u8; 2] = [0x17, 0];
+
+const FORMULA: u16 = 0x0006;
+const END: u16 = 0x000A;
+const DATE_1904: u16 = 0x0022;
+const PASSWORD: u16 = 0x002F;
+const CONTINUE: u16 = 0x003C;
+const SHEET: u16 = 0x0085;
+const SHORT_NUMBERS: u16 = 0x00BD;
+const STYLE: u16 = 0x00E0;
+const SHARED_TEXTS: u16 = 0x00FC;
+const SHARED_TEXT: u16 = 0x00FD;
+const NUMBER: u16 = 0x0203;
+const TEXT: u16 = 0x0204;
+const RICH_TEXT: u16 = 0x00D6;
+const BOOLEAN_OR_ERROR: u16 = 0x0205;
+const FORMULA_TEXT: u16 = 0x0207;
+const ROW: u16 = 0x0208;
+const SHORT_NUMBER: u16 = 0x027E;
+const FORMAT: u16 = 0x041E;
+const BEGIN: u16 = 0x0809;
+
+pub(super) fn unpack(source: impl Read + Seek, bytes: u64, writer: &mut SheetWriter<'_>) -> Result<(), UnreadableFile> {
+    let stream = workbook_stream(source, bytes)?;
+    let (mut book, mut records) = (XlsBook::default(), XlsRecords(&stream));
+    if !matches!(records.next()?, (BEGIN, record) if record.clone().u16()? == BIFF8) {
+        return Err(too_old());
+    }
+    while book.take(records.next()?)? {}
+    let mut unread_from = 0;
+    book.sheets.sort();
+    for (start, name, is_hidden) in &book.sheets {
+        let rest = stream.get(*start..).filter(|_| *start >= unread_from);
+        let mut records = XlsRecords(rest.ok_or_else(|| damaged("a sheet is missing"))?);
+        writer.begin_sheet(name, *is_hidden)?;
+        XlsSheet::read(&mut records)?.write(&book, writer)?;
+        unread_from = stream.len() - records.0.len();
+    }
+    Ok(())
+}
+
+fn workbook_stream(source: impl Read + Seek, bytes: u64) -> Result<Vec<u8>, UnreadableFile> {
+    if bytes > FILE_BYTES_MAX {
+        return Err(too_large("it is an xls, or encrypted, and larger than 32 MiB"));
+    }
+    let mut file = CompoundFile::open(source).map_err(|fault| damaged(format!("xls: {fault}")))?;
+    match ["Workbook", "EncryptedPackage", "Book"].map(|name| file.is_stream(name)) {
+        [true, ..] => {}
+        [_, true, _] => return Err(encrypted()),
+        [.., true] => return Err(too_old()),
+        _ => return Err(refused("the file is an Office document, and no workbook: save the trades as CSV")),
+    }
+    let mut stream = Vec::new();
+    file.open_stream("Workbook").and_then(|it| it.take(bytes).read_to_end(&mut stream)).map_err(damaged)?;
+    Ok(stream)
+}
+
+fn too_old() -> UnreadableFile {
+    refused("the workbook is an xls of Excel 95 or older: save it as xlsx or CSV")
+}
+
+fn cut_off() -> UnreadableFile {
+    damaged("a record is cut off")
+}
+
+struct XlsRecords<'a>(&'a [u8]);
+
+/// What is left of a record, and all that follows it, where it may be continued.
+#[derive(Clone)]
+struct XlsRecord<'a> {
+    data: &'a [u8],
+    following: &'a [u8],
+}
+
+impl<'a> XlsRecords<'a> {
+    fn next(&mut self) -> Result<(u16, XlsRecord<'a>), UnreadableFile> {
+        let ([a, b, c, d], rest) = self.0.split_first_chunk().ok_or_else(cut_off)?;
+        let (data, following) = rest.split_at_checked(usize::from(u16::from_le_bytes([*c, *d]))).ok_or_else(cut_off)?;
+        self.0 = following;
+        Ok((u16::from_le_bytes([*a, *b]), XlsRecord { data, following }))
+    }
+}
+
+impl XlsRecord<'_> {
+    fn continued(&mut self) -> Result<(), UnreadableFile> {
+        let (CONTINUE, next) = XlsRecords(self.following).next()? else { return Err(cut_off()) };
+        *self = next;
+        Ok(())
+    }
+
+    fn bytes<const N: usize>(&mut self) -> Result<[u8; N], UnreadableFile> {
+        if self.data.is_empty() {
+            self.continued()?;
+        }
+        let (bytes, rest) = self.data.split_first_chunk().ok_or_else(cut_off)?;
+        self.data = rest;
+        Ok(*bytes)
+    }
+
+    fn u16(&mut self) -> Result<u16, UnreadableFile> {
+        self.bytes().map(u16::from_le_bytes)
+    }
+
+    fn index(&mut self) -> Result<usize, UnreadableFile> {
+        usize::try_from(u32::from_le_bytes(self.bytes()?)).map_err(damaged)
+    }
+
+    fn text(&mut self) -> Result<String, UnreadableFile> {
+        let length = self.u16()?;
+        self.text_of(length)
+    }
+
+    /// Each part of a text says anew whether its characters have one byte or two.
+    fn text_of(&mut self, length: u16) -> Result<String, UnreadableFile> {
+        let [mut flags] = self.bytes()?;
+        let runs = if flags & 8 == 0 { 0 } else { usize::from(self.u16()?) };
+        let phonetics = if flags & 4 == 0 { 0 } else { self.index()? };
+        let mut units = Vec::new();
+        for _ in 0..length {
+            if self.data.is_empty() {
+                [flags] = self.bytes()?;
+            }
+            units.push(if flags & 1 == 0 { u16::from(self.bytes::<1>()?[0]) } else { self.u16()? });
+        }
+        (0..4 * runs + phonetics).try_for_each(|_| self.bytes::<1>().map(drop))?;
+        Ok(String::from_utf16_lossy(&units))
+    }
+
+    /// 30 bits of a whole or a binary number, perhaps of hundredths.
+    fn short_number(&mut self) -> Result<f64, UnreadableFile> {
+        let bytes = self.bytes()?;
+        let value = match bytes[0] & 2 {
+            0 => f64::from_bits(u64::from(u32::from_le_bytes(bytes) & !3) << 32),
+            _ => f64::from(i32::from_le_bytes(bytes) >> 2),
+        };
+        Ok(if bytes[0] & 1 == 0 { value } else { value / 100.0 })
+    }
+}
+
+/// What all sheets share.
+#[derive(Default)]
+struct XlsBook {
+    counts_from_1904: bool,
+    styles: CellStyles,
+    texts: Vec<Box<str>>,
+    /// Where each begins, its name, and whether it is hidden.
+    sheets: Vec<(usize, String, bool)>,
+}
+
+impl XlsBook {
+    /// Returns whether more records follow.
+    fn take(&mut self, (kind, mut record): (u16, XlsRecord<'_>)) -> Result<bool, UnreadableFile> {
+        match kind {
+            PASSWORD => return Err(encrypted()),
+            DATE_1904 => self.counts_from_1904 = record.u16()? == 1,
+            FORMAT => self.styles.add_format(u32::from(record.u16()?), &record.text()?)?,
+            STYLE => self.styles.add_style(u32::from(record.u16().and_then(|_font| record.u16())?))?,
+            SHEET => {
+                check_sheet_count(self.sheets.len())?;
+                let (start, [visibility, kind, length]) = (record.index()?, record.bytes()?);
+                let name = record.text_of(u16::from(length))?;
+                self.sheets.extend((kind == 0).then_some((start, name, visibility & 3 != 0)));
+            }
+            SHARED_TEXTS => {
+                let count = record.index().and_then(|_uses| record.index())?;
+                if self.texts.len() + count > CELLS_MAX {
+                    return Err(too_large(format!("it has more than {CELLS_MAX} texts")));
+                }
+                (0..count).try_for_each(|_| record.text().map(|text| self.texts.push(text.into())))?;
+            }
+            _ => {}
+        }
+        Ok(kind != END)
+    }
+}
+
+enum XlsValue {
+    Number { style: u16, value: f64 },
+    Shared(usize),
+    Text(Box<str>),
+    EmptyResult,
+}
+
+#[derive(Default)]
+struct XlsSheet {
+    /// By row and column.
+    cells: BTreeMap<(u16, u16), XlsValue>,
+    hidden_rows: BTreeSet<u16>,
+    last_formula: (u16, u16),
+    /// Whether a formula has a result, or can be seen to give an empty one. Libraries that compute nothing save all as empty.
+    is_computed: bool,
+}
+
+impl XlsSheet {
+    fn read(records: &mut XlsRecords<'_>) -> Result<Self, UnreadableFile> {
+        // a chart in a sheet has a beginning, an end and numbers of its own
+        let (mut sheet, mut depth) = (Self::default(), 0_usize);
+        loop {
+            match (records.next()?, depth) {
+                ((BEGIN, _), _) => depth += 1,
+                (_, 0) => return Err(damaged("a sheet is missing")),
+                ((END, _), 1) => return Ok(sheet),
+                ((END, _), _) => depth -= 1,
+                ((kind, record), 1) => sheet.take(kind, record)?,
+                _ => {}
+            }
+            if sheet.cells.len() > CELLS_MAX {
+                return Err(too_large(format!("a sheet has more than {CELLS_MAX} cells")));
+            }
+        }
+    }
+
+    fn take(&mut self, kind: u16, mut record: XlsRecord<'_>) -> Result<(), UnreadableFile> {
+        match kind {
+            ROW => {
+                let (row, [.., flags]) = (record.u16()?, record.bytes::<11>()?);
+                self.hidden_rows.extend((flags & 0x20 != 0).then_some(row));
+            }
+            FORMULA_TEXT => drop(self.cells.insert(self.last_formula, XlsValue::Text(record.text()?.into()))),
+            SHORT_NUMBERS => {
+                let (row, first) = (record.u16()?, record.u16()?);
+                for column in (first..=u16::MAX).take(record.data.len() / 6) {
+                    self.cells.insert(
+                        (row, column),
+                        XlsValue::Number { style: record.u16()?, value: record.short_number()? },
+                    );
+                }
+            }
+            NUMBER | SHORT_NUMBER | SHARED_TEXT | TEXT | RICH_TEXT | BOOLEAN_OR_ERROR | FORMULA => {
+                let (place, style) = ((record.u16()?, record.u16()?), record.u16()?);
+                let has_empty_text =
+                    record.data.get(16..).is_some_and(|code| code.windows(2).any(|it| it == EMPTY_TEXT));
+                let value = value(kind, style, record)?;
+                self.is_computed |= kind == FORMULA && (has_empty_text || !matches!(value, XlsValue::EmptyResult));
+                self.cells.insert(place, value);
+                self.last_formula = place;
+            }
+            _ => {}
+        }
+        Ok(())
+    }
+
+    fn write(self, book: &XlsBook, writer: &mut SheetWriter<'_>) -> Result<(), UnreadableFile> {
+        let system = if book.counts_from_1904 { DateSystem::From1904 } else { DateSystem::From1900 };
+        let mut cells = self.cells.into_iter().peekable();
+        while let Some(((row, column), value)) = cells.next() {
+            let cell = match value {
+                XlsValue::Number { style, value } => book.styles.cell(usize::from(style), value, system)?,
+                XlsValue::Shared(index) => {
+                    SheetCell::text(&**book.texts.get(index).ok_or_else(|| damaged("the text of a cell is missing"))?)
+                }
+                XlsValue::Text(text) => SheetCell::text(text),
+                XlsValue::EmptyResult => SheetCell::text(if self.is_computed { "" } else { NO_VALUE }),
+            };
+            writer.cell(u64::from(column), &cell)?;
+            if cells.peek().is_none_or(|((next, _), _)| *next != row) {
+                writer.end_rows(u64::from(row)..u64::from(row) + 1, self.hidden_rows.contains(&row))?;
+            }
+        }
+        Ok(())
+    }
+}
+
+fn value(kind: u16, style: u16, mut record: XlsRecord<'_>) -> Result<XlsValue, UnreadableFile> {
+    let flag = |[value, is_error]: [u8; 2]| match (is_error, value) {
+        (0, 0) => "FALSE",
+        (0, _) => "TRUE",
+        (_, 0x07) => "#DIV/0!",
+        (_, 0x17) => "#REF!",
+        (_, 0x1D) => "#NAME?",
+        (_, 0x2A) => "#N/A",
+        _ => "#VALUE!",
+    };
+    Ok(match kind {
+        SHORT_NUMBER => XlsValue::Number { style, value: record.short_number()? },
+        SHARED_TEXT => XlsValue::Shared(record.index()?),
+        TEXT | RICH_TEXT => XlsValue::Text(record.text()?.into()),
+        BOOLEAN_OR_ERROR => XlsValue::Text(flag(record.bytes()?).into()),
+        _ => match record.bytes::<8>()? {
+            [result @ (1 | 2), _, value, .., 0xFF, 0xFF] => XlsValue::Text(flag([value, result - 1]).into()),
+            [3, .., 0xFF, 0xFF] => XlsValue::EmptyResult,
+            // a text follows in a record of its own
+            [.., 0xFF, 0xFF] => XlsValue::Text(NO_VALUE.into()),
+            bytes => XlsValue::Number { style, value: f64::from_le_bytes(bytes) },
+        },
+    })
+}

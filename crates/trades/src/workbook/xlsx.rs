@@ -1,0 +1,215 @@
+//! Office Open XML workbooks (ECMA-376, part 1, section 18).
+
+use std::collections::BTreeMap;
+use std::io::{Read, Seek};
+
+use super::archive::XmlItem::{Close, Open, Text};
+use super::archive::{WorkbookArchive, XmlAttributes, XmlItem, append};
+use super::format::{CellStyles, DateSystem};
+use super::sheets::{NO_VALUE, SheetCell, SheetWriter, check_sheet_count};
+use super::{damaged, too_large};
+use crate::fault::UnreadableFile;
+
+/// The texts that cells share stay in memory. In bytes: a million of them may have some 50 each.
+pub(super) const SHARED_BYTES_MAX: usize = 64 * 1024 * 1024;
+/// The longest name or path that is kept, in bytes.
+const NAME_BYTES_MAX: usize = 512;
+
+pub(super) fn unpack<R: Read + Seek>(
+    archive: &mut WorkbookArchive<R>,
+    writer: &mut SheetWriter<'_>,
+) -> Result<(), UnreadableFile> {
+    let short = |text: Option<String>| text.filter(|text| text.len() <= NAME_BYTES_MAX).unwrap_or_default();
+    let (mut sheets, mut system) = (Vec::new(), DateSystem::From1900);
+    archive.walk("xl/workbook.xml", |item| {
+        match item {
+            Open(b"workbookPr", it) if it.is_set("date1904") => system = DateSystem::From1904,
+            Open(b"sheet", it) => {
+                check_sheet_count(sheets.len())?;
+                let is_hidden = it.get("state").is_some_and(|state| state != "visible");
+                sheets.push((short(it.get("name")), short(it.get("id")), is_hidden));
+            }
+            Open(..) | Text(_) | Close(_) => {}
+        }
+        Ok(())
+    })?;
+    let (mut paths, mut strings, mut styles) = (BTreeMap::new(), None, None);
+    archive.walk("xl/_rels/workbook.xml.rels", |item| {
+        if let Open(b"Relationship", it) = item {
+            let (id, target) = (short(it.get("Id")), short(it.get("Target")));
+            let path = target.strip_prefix('/').map_or_else(|| format!("xl/{target}"), str::to_owned);
+            match short(it.get("Type")).rsplit('/').next() {
+                Some("sharedStrings") => strings = Some(path),
+                Some("styles") => styles = Some(path),
+                _ if sheets.iter().any(|(_, of_sheet, _)| *of_sheet == id) => drop(paths.insert(id, path)),
+                _ => {}
+            }
+        }
+        Ok(())
+    })?;
+    let strings = strings.filter(|path| archive.has(path)).map(|path| SharedStrings::read(archive, &path));
+    let styles = styles.map(|path| read_styles(archive, &path)).transpose()?.unwrap_or_default();
+    let strings = strings.transpose()?.unwrap_or_default();
+    for (name, id, is_hidden) in sheets {
+        writer.begin_sheet(&name, is_hidden)?;
+        let mut sheet = XlsxSheet { strings: &strings, styles: &styles, system, place: XlsxPlace::default() };
+        archive.walk(paths.get(&id).ok_or_else(|| damaged("a sheet is missing"))?, |item| sheet.take(item, writer))?;
+    }
+    Ok(())
+}
+
+/// Collects the text of `v` and `t`, but not that of phonetic hints.
+#[derive(Default)]
+struct CellText {
+    text: String,
+    is_open: bool,
+    is_phonetic: bool,
+}
+
+impl CellText {
+    fn take(&mut self, item: &XmlItem<'_>) -> Result<(), UnreadableFile> {
+        match item {
+            Open(b"t" | b"v", _) | Close(b"t" | b"v") => self.is_open = matches!(item, Open(..)),
+            Open(b"rPh", _) | Close(b"rPh") => self.is_phonetic = matches!(item, Open(..)),
+            Text(text) if self.is_open && !self.is_phonetic => append(&mut self.text, text)?,
+            Open(..) | Text(_) | Close(_) => {}
+        }
+        Ok(())
+    }
+
+    /// The text so far, in which `_x000D_` stands for a character.
+    fn finish(&mut self) -> String {
+        let text = std::mem::take(&mut self.text);
+        let (mut plain, mut rest) = (String::new(), text.as_str());
+        while let Some((before, after)) = rest.split_once("_x") {
+            let code = after.get(..4).filter(|_| after.get(4..5) == Some("_"));
+            let character = code.and_then(|code| char::from_u32(u32::from_str_radix(code, 16).ok()?));
+            plain.push_str(before);
+            plain.push_str(&character.map_or_else(|| "_x".to_owned(), String::from));
+            rest = if character.is_some() { &after[5..] } else { after };
+        }
+        plain + rest
+    }
+}
+
+#[derive(Default)]
+struct SharedStrings {
+    text: String,
+    ends: Vec<usize>,
+}
+
+impl SharedStrings {
+    fn read<R: Read + Seek>(archive: &mut WorkbookArchive<R>, path: &str) -> Result<Self, UnreadableFile> {
+        let (mut all, mut next) = (Self::default(), CellText::default());
+        archive.walk(path, |item| {
+            if let Close(b"si") = item {
+                let text = next.finish();
+                if all.text.len() + text.len() + size_of_val(all.ends.as_slice()) > SHARED_BYTES_MAX {
+                    return Err(too_large("its texts take more than 64 MiB"));
+                }
+                all.text.push_str(&text);
+                all.ends.push(all.text.len());
+            }
+            next.take(&item)
+        })?;
+        Ok(all)
+    }
+
+    fn get(&self, index: usize) -> Option<&str> {
+        let start = index.checked_sub(1).map_or(Some(&0), |before| self.ends.get(before))?;
+        self.text.get(*start..*self.ends.get(index)?)
+    }
+}
+
+fn read_styles<R: Read + Seek>(archive: &mut WorkbookArchive<R>, path: &str) -> Result<CellStyles, UnreadableFile> {
+    let (mut all, mut in_formats, mut in_styles) = (CellStyles::default(), false, false);
+    archive.walk(path, |item| {
+        match &item {
+            Open(b"numFmts", _) | Close(b"numFmts") => in_formats = matches!(item, Open(..)),
+            Open(b"cellXfs", _) | Close(b"cellXfs") => in_styles = matches!(item, Open(..)),
+            Open(b"numFmt", it) if in_formats => {
+                all.add_format(it.number("numFmtId")?.unwrap_or(0), &it.get("formatCode").unwrap_or_default())?;
+            }
+            Open(b"xf", it) if in_styles => all.add_style(it.number("numFmtId")?.unwrap_or(0))?,
+            Open(..) | Text(_) | Close(_) => {}
+        }
+        Ok(())
+    })?;
+    Ok(all)
+}
+
+/// The row and the cell that are being read.
+#[derive(Default)]
+struct XlsxPlace {
+    row: u64,
+    is_hidden: bool,
+    column: u64,
+    kind: Option<String>,
+    style: usize,
+    has_formula: bool,
+    text: CellText,
+}
+
+struct XlsxSheet<'a> {
+    strings: &'a SharedStrings,
+    styles: &'a CellStyles,
+    system: DateSystem,
+    place: XlsxPlace,
+}
+
+impl XlsxSheet<'_> {
+    fn take(&mut self, item: XmlItem<'_>, writer: &mut SheetWriter<'_>) -> Result<(), UnreadableFile> {
+        let place = &mut self.place;
+        match item {
+            Open(b"row", it) => {
+                place.row = it.number("r")?.map_or(place.row, |row| u64::from(row.saturating_sub(1)));
+                (place.column, place.is_hidden) = (0, it.is_set("hidden"));
+            }
+            Close(b"row") => {
+                place.row += 1;
+                writer.end_rows(place.row - 1..place.row, place.is_hidden)?;
+            }
+            Open(b"c", it) => {
+                place.column = column_of(&it).unwrap_or(place.column);
+                place.style = usize::try_from(it.number("s")?.unwrap_or(0)).map_err(damaged)?;
+                (place.kind, place.has_formula, place.text) = (it.get("t"), false, CellText::default());
+            }
+            Open(b"f", _) => place.has_formula = true,
+            Close(b"c") => {
+                let cell = self.cell()?;
+                writer.cell(self.place.column, &cell)?;
+                self.place.column += 1;
+            }
+            other @ (Open(..) | Text(_) | Close(_)) => place.text.take(&other)?,
+        }
+        Ok(())
+    }
+
+    fn cell(&mut self) -> Result<SheetCell, UnreadableFile> {
+        let text = self.place.text.finish();
+        Ok(match self.place.kind.as_deref() {
+            Some("str" | "inlineStr") => SheetCell::text(text),
+            _ if text.trim().is_empty() => SheetCell::text(if self.place.has_formula { NO_VALUE } else { "" }),
+            Some("s") => {
+                let shared = text.trim().parse().ok().and_then(|index| self.strings.get(index));
+                SheetCell::text(shared.ok_or_else(|| damaged("the text of a cell is missing"))?)
+            }
+            Some("b") => SheetCell::boolean(!matches!(text.trim(), "0" | "false")),
+            Some("d") => SheetCell::date(&text),
+            Some("e") => {
+                SheetCell::text(if crate::number::damage(&text).is_some() { text } else { format!("#{text}!") })
+            }
+            Some("n") | None => {
+                self.styles.cell(self.place.style, text.trim().parse().map_err(damaged)?, self.system)?
+            }
+            Some(other) => return Err(damaged(format!("a cell has the type {other}"))),
+        })
+    }
+}
+
+/// From a name such as `AB12`.
+fn column_of(cell: &XmlAttributes<'_>) -> Option<u64> {
+    let name = cell.get("r")?;
+    let letters = name.bytes().take_while(u8::is_ascii_alphabetic).take(8).map(|letter| letter.to_ascii_uppercase());
+    letters.fold(0_u64, |column, letter| column * 26 + u64::from(letter - b'A') + 1).checked_sub(1)
+}

@@ -1,0 +1,227 @@
+//! Workbooks: their cells mean what they do in CSV, or are asked about. A damaged or oversized one is refused with its cause.
+
+use std::io::{Cursor, Write};
+
+use trades::{LineStatus, ReadingOptions};
+use zip::write::SimpleFileOptions;
+use zip::{CompressionMethod, ZipWriter};
+
+use crate::reading::{options, outcome, read, read_answered, reviewed};
+
+/// `make.py` beside them says what is in them.
+pub(crate) const WORKBOOKS: [(&str, &[u8]); 5] = [
+    ("xlsx", include_bytes!("../workbooks/from-1900.xlsx")),
+    ("xlsx 1904", include_bytes!("../workbooks/from-1904.xlsx")),
+    ("xls", include_bytes!("../workbooks/from-1900.xls")),
+    ("xls 1904", include_bytes!("../workbooks/from-1904.xls")),
+    ("ods", include_bytes!("../workbooks/sheets.ods")),
+];
+
+pub(crate) fn zipped(files: &[(&str, &str)], method: CompressionMethod) -> Vec<u8> {
+    let mut zip = ZipWriter::new(Cursor::new(Vec::new()));
+    for (name, text) in files {
+        zip.start_file(*name, SimpleFileOptions::default().compression_method(method)).unwrap();
+        zip.write_all(text.as_bytes()).unwrap();
+    }
+    zip.finish().unwrap().into_inner()
+}
+
+/// An xlsx of sheets with these attributes and rows, and with these shared texts.
+pub(crate) fn xlsx(sheets: &[(&str, &str)], shared: &str, method: CompressionMethod) -> Vec<u8> {
+    let (mut listed, mut links) =
+        (String::new(), r#"<Relationship Id="s" Type="/sharedStrings" Target="s.xml"/>"#.to_owned());
+    let mut files = vec![("xl/s.xml".to_owned(), format!("<sst>{shared}</sst>"))];
+    for (id, (attributes, rows)) in sheets.iter().enumerate() {
+        listed += &format!(r#"<sheet name="S{id}" r:id="{id}" {attributes}/>"#);
+        links += &format!(r#"<Relationship Id="{id}" Type="/worksheet" Target="/xl/{id}.xml"/>"#);
+        let sheet = format!(r#"<worksheet><dimension ref="A1:XFD1048576"/><sheetData>{rows}</sheetData></worksheet>"#);
+        files.push((format!("xl/{id}.xml"), sheet));
+    }
+    files.push(("xl/workbook.xml".to_owned(), format!("<workbook><sheets>{listed}</sheets></workbook>")));
+    files.push(("xl/_rels/workbook.xml.rels".to_owned(), format!("<Relationships>{links}</Relationships>")));
+    zipped(&files.iter().map(|(name, text)| (&**name, &**text)).collect::<Vec<_>>(), method)
+}
+
+/// Rows of texts. A cell that begins with `<` is taken as it is.
+pub(crate) fn xlsx_rows(csv: &str) -> String {
+    let cell = |text: &str| match text.starts_with('<') {
+        true => text.to_owned(),
+        false => format!(r#"<c t="inlineStr"><is><t>{text}</t></is></c>"#),
+    };
+    csv.lines().map(|row| format!("<row>{}</row>", row.split(';').map(cell).collect::<String>())).collect()
+}
+
+fn one_sheet(rows: &str) -> Vec<u8> {
+    xlsx(&[("", rows)], "", CompressionMethod::Deflated)
+}
+
+fn ods(rows: &str) -> Vec<u8> {
+    let content = format!(r#"<document><table name="S">{rows}</table></document>"#);
+    zipped(&[("META-INF/manifest.xml", "<manifest/>"), ("content.xml", &content)], CompressionMethod::Deflated)
+}
+
+/// Files that would unpack to far more than their size, each with the cause of its refusal.
+pub(crate) fn oversized() -> Vec<(Vec<u8>, &'static str)> {
+    let cell = "<table-cell number-columns-repeated=\"1000\"><p>x</p></table-cell>";
+    let spaces = " ".repeat(1000) + "<a/>";
+    let mut lying = one_sheet(&spaces.repeat(1000));
+    let stated = u32::try_from(spaces.len() * 1000 + 78).unwrap().to_le_bytes();
+    let places: Vec<usize> = (0..lying.len()).filter(|at| lying[*at..].starts_with(&stated)).collect();
+    assert_eq!(places.len(), 2);
+    places.into_iter().for_each(|at| lying[at + 2] = 0);
+    let shared = format!("<si><t>{}</t></si>", "x".repeat(30_000));
+    vec![
+        (one_sheet(&spaces.repeat(17_000)), "unpacks to more than 16 MiB"),
+        (lying, "larger than its declared"),
+        (one_sheet(&xlsx_rows(&"x".repeat(1_000_000))), "a text of more than 256 KiB"),
+        (one_sheet(&"<a>".repeat(100_000)), "nested too deeply"),
+        (one_sheet(r#"<row r="1048576"><c r="XFD1048576"><v>1</v></c></row>"#), "beyond column 1024"),
+        (one_sheet(r#"<row r="4000000000"><c><v>1</v></c></row>"#), "beyond row 1048576"),
+        (
+            xlsx(&[("", &r#"<row><c t="s"><v>0</v></c></row>"#.repeat(1000))], &shared, CompressionMethod::Deflated),
+            "cells unpack to more than 16 MiB",
+        ),
+        (
+            ods(&format!(r#"<table-row number-rows-repeated="1000000">{cell}</table-row>"#)),
+            "cells unpack to more than 16 MiB",
+        ),
+        (ods(&format!("<table-row>{}</table-row>", cell.replace("1000", "4000000000"))), "beyond column 1024"),
+        (
+            ods(r#"<table-row><table-cell><p><s c="4000000000"/></p></table-cell></table-row>"#),
+            "more than 64 KiB",
+        ),
+    ]
+}
+
+#[test]
+fn a_number_is_exact_and_a_name_keeps_its_format() {
+    let expected = [
+        "0012: alice pay 0161 0.3 USD",
+        "T-007: alice pay bob 1.234 USD",
+        "123456789012: alice pay bob 0.10 USD",
+        "scientific notation",
+        "is given both in EUR and in USD",
+        "is negative",
+        "FORMULA WITHOUT A SAVED VALUE",
+        "N-8łłł: alice pay bob 1 USD",
+    ];
+    for (kind, file) in WORKBOOKS {
+        for mark in ["", "&decimal_mark=comma"] {
+            let found = read_answered(file, &format!("sheet=numbers{mark}"));
+            assert_eq!(found.len(), expected.len(), "{kind}: {found:?}");
+            found
+                .iter()
+                .zip(expected)
+                .for_each(|(found, expected)| assert!(found.contains(expected), "{kind}: {found}"));
+        }
+        assert_eq!(read_answered(file, "sheet=Percent"), ["T: alice 5152.5 USD <> bob 5000 X"], "{kind}");
+        assert_eq!(read_answered(file, "sheet=long")[11], "L-11: alice pay bob 1 USD", "{kind}");
+    }
+}
+
+#[test]
+fn what_a_sheet_does_not_show_is_a_question() {
+    for (kind, file) in WORKBOOKS {
+        for (answers, expected) in [
+            (
+                "",
+                "several sheets may have trades, and one is settled at a time: the sheet \"trades\" (sheet=trades) or",
+            ),
+            ("sheet=March", "it has no sheet \"March\""),
+            ("sheet=rounded", "10.25 (number_cells=stored) or 10 (number_cells=shown)"),
+            ("sheet=rounded&number_cells=stored", "bob 10.25 USD"),
+            ("sheet=rounded&number_cells=shown", "bob 10 USD"),
+            ("sheet=hidden", "row 3 is hidden"),
+            ("sheet=hidden&hidden_rows=read", "1 USDH-2: alice pay bob 2 USD"),
+            ("sheet=dated", "columns=ref:reference_as_written"),
+        ] {
+            let found = read_answered(file, answers).concat();
+            assert!(found.contains(expected), "{kind} {answers}: {found}");
+        }
+        assert_eq!(read_answered(file, "sheet=hidden&hidden_rows=skip"), ["H-1: alice pay bob 1 USD"], "{kind}");
+    }
+}
+
+#[test]
+fn the_one_visible_sheet_with_trades_is_read() {
+    let (payment, notes) = (xlsx_rows("ref;to;amount\nP;bob;1 USD"), xlsx_rows("Made by;Carol"));
+    let book = |sheets: &[(&str, &str)]| xlsx(sheets, "", CompressionMethod::Stored);
+    let file = book(&[("", &notes), ("", ""), ("", &payment)]);
+    assert_eq!(read(&file), ["P: alice pay bob 1 USD"]);
+    let listed = reviewed(&file, options()).unwrap().0.reading().unwrap().to_string();
+    assert!(listed.ends_with("Sheet: S2. Sheets not read: S0."), "{listed}");
+    assert!(read(book(&[("", &notes), ("state=\"hidden\"", &payment)]))[0].contains("is hidden"));
+    assert!(read(book(&[("", &payment), ("state=\"veryHidden\"", &payment)]))[0].contains("the hidden sheet \"S1\""));
+    assert!(read(book(&[("", "")]))[0].contains("the workbook is empty"));
+}
+
+#[test]
+fn number_cells_do_not_decide_how_text_is_read_and_errors_are_named() {
+    let file = one_sheet(&xlsx_rows("ref;to;amount;ccy\nP;bob;<c><v>2.5</v></c>;USD\nQ;bob;1,500;USD"));
+    assert!(read(&file)[0].contains("\"1,500\" in column \"amount\" has two readings"));
+    let file = one_sheet(&xlsx_rows(
+        "ref;to;amount;status\nP;bob;<c t=\"e\"><v>#DIV/0!</v></c>\nQ;bob;1 USD;<c><f>A1</f></c>",
+    ));
+    let found = read(file);
+    assert!(
+        found[0].contains("\"#DIV/0!\" is a spreadsheet's error") && found[1].contains("FORMULA WITHOUT"),
+        "{found:?}"
+    );
+}
+
+/// The answer if all lines have settled.
+pub(crate) fn answered(file: &[u8], answers: &[(&str, &str)]) -> Vec<u8> {
+    let mut options: ReadingOptions = options();
+    answers.iter().for_each(|(option, value)| options.answers.answer(option, value).unwrap());
+    let (review, text) = reviewed(file, options).unwrap();
+    let (mut writer, mut bytes) = (review.answer(Cursor::new(text)).unwrap(), Vec::new());
+    (0..review.lines()).for_each(|_| writer.line(&outcome(LineStatus::Settled, "done"), &mut bytes).unwrap());
+    writer.finish(&mut bytes).unwrap();
+    bytes
+}
+
+#[test]
+fn the_answer_is_csv_that_means_the_same() {
+    for (kind, file) in WORKBOOKS {
+        let again = read(answered(file, &[("sheet", "numbers")]));
+        assert_eq!(again[..2], ["0012: alice pay 0161 0.3 USD", "T-007: alice pay bob 1.2340 USD"], "{kind}");
+        assert_eq!(read(answered(file, &[("sheet", "hidden"), ("hidden_rows", "skip")])), ["H-1: alice pay bob 1 USD"]);
+    }
+}
+
+#[test]
+fn an_encrypted_or_foreign_container_is_named() {
+    let compound = |name: &str, bytes: &[u8]| {
+        let mut file = cfb::CompoundFile::create(Cursor::new(Vec::new())).unwrap();
+        file.create_stream(name).unwrap().write_all(bytes).unwrap();
+        file.into_inner().into_inner()
+    };
+    let archive = |name: &str, text: &str| zipped(&[(name, text)], CompressionMethod::Stored);
+    for (file, cause) in [
+        (compound("EncryptedPackage", b"x"), "is encrypted"),
+        (compound("Workbook", b"\x09\x08\x02\0\0\x06\x2f\0\0\0"), "is encrypted"),
+        (archive("META-INF/manifest.xml", "<manifest><m:encryption-data/></manifest>"), "is encrypted"),
+        (compound("Book", b"x"), "Excel 95"),
+        (compound("WordDocument", b"x"), "no workbook"),
+        (archive("xl/workbook.bin", ""), "xlsb"),
+        (archive("trades.csv", "ref,to,amount"), "unpack it"),
+    ] {
+        assert!(read(&file)[0].contains(cause), "{cause}: {:?}", read(&file));
+    }
+}
+
+#[test]
+fn a_workbook_that_is_cut_off_or_changed_anywhere_never_panics() {
+    for (kind, file) in [WORKBOOKS[0], WORKBOOKS[2], WORKBOOKS[4]] {
+        let unpack = |file: &[u8]| trades::unpack(Cursor::new(file), std::io::sink());
+        for at in (4..file.len() / 2).step_by(file.len() / 20) {
+            assert!(unpack(&file[..at]).unwrap_err().to_string().contains("damaged"), "{kind} {at}");
+        }
+        let changed = (4..file.len()).step_by(file.len() / 300).map(|at| {
+            let mut changed = file.to_vec();
+            changed[at] ^= 0xFF;
+            unpack(&changed)
+        });
+        assert!(changed.filter(Result::is_err).count() > 0, "{kind}");
+    }
+}

@@ -1,0 +1,209 @@
+//! A firm's saved mappings, in one file of TOML that people may edit. It is read anew for each file of trades.
+
+use std::collections::BTreeMap;
+use std::io::ErrorKind;
+use std::path::PathBuf;
+use std::sync::{Arc, Mutex, PoisonError};
+
+use proto::Problem;
+use serde::{Deserialize, Serialize};
+use toml_edit::DocumentMut;
+use trades::{FileMapping, NamedMapping};
+use utoipa::ToSchema;
+
+use crate::disk::DeskDisk;
+use crate::error::{EngineError, disk_failed};
+
+/// Asks for no mapping, not even for the one that was saved for the header.
+pub(super) const NO_MAPPING: &str = "none";
+const NAME_BYTES_MAX: usize = 64;
+/// Some thousand mappings, in bytes.
+const FILE_BYTES_MAX: usize = 1024 * 1024;
+
+/// How to read the files of one source.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+#[schema(as = Mapping, examples(json!({ "name": "custody", "decimal_mark": "comma", "columns": { "Account": "party", "Fee": "ignore" } })))]
+pub struct SavedMapping {
+    /// Letters, digits, `-` and `_`. Letter case does not matter.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    #[schema(required)]
+    pub name: String,
+    /// A file with exactly these headings is read so without naming the mapping.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub header: Vec<String>,
+    /// `point` or `comma`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub decimal_mark: Option<String>,
+    /// `dmy` or `mdy`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub date_order: Option<String>,
+    /// The sheet of a workbook.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub sheet: Option<String>,
+    /// `read` or `skip`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub hidden_rows: Option<String>,
+    /// `stored` or `shown`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub number_cells: Option<String>,
+    /// `ignore`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub titles: Option<String>,
+    /// Meanings by heading, such as `party`, `net_amount` or `ignore`.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub columns: BTreeMap<String, String>,
+}
+
+impl SavedMapping {
+    /// What was used to read a file, under this name.
+    #[must_use]
+    pub fn of(name: &str, used: &NamedMapping) -> Self {
+        let value = |option| used.answers.value(option).map(str::to_owned);
+        Self {
+            name: name.to_owned(),
+            header: used.header.clone(),
+            decimal_mark: value("decimal_mark"),
+            date_order: value("date_order"),
+            sheet: value("sheet"),
+            hidden_rows: value("hidden_rows"),
+            number_cells: value("number_cells"),
+            titles: value("titles"),
+            columns: used.answers.columns.iter().map(|(heading, it)| (heading.clone(), it.name().to_owned())).collect(),
+        }
+    }
+
+    /// A name as it is kept.
+    ///
+    /// # Errors
+    /// If no mapping can have it.
+    pub fn valid_name(field: &str, name: &str) -> Result<String, Problem> {
+        let name = name.trim().to_ascii_lowercase();
+        let is_valid = (1..=NAME_BYTES_MAX).contains(&name.len())
+            && name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_".contains(&byte))
+            && name != NO_MAPPING;
+        let why = "is 1 to 64 letters from a to z, digits, `-` or `_`, and not `none`";
+        if is_valid { Ok(name) } else { Err(Problem::bad_request(field, why)) }
+    }
+
+    fn parsed(&self) -> Result<NamedMapping, Problem> {
+        let mut answers = FileMapping::default();
+        for (option, value) in [
+            ("decimal_mark", &self.decimal_mark),
+            ("date_order", &self.date_order),
+            ("sheet", &self.sheet),
+            ("hidden_rows", &self.hidden_rows),
+            ("number_cells", &self.number_cells),
+            ("titles", &self.titles),
+        ] {
+            value
+                .iter()
+                .try_for_each(|value| answers.answer(option, value))
+                .map_err(|why| Problem::bad_request(option, why))?;
+        }
+        for (heading, meaning) in &self.columns {
+            let named = meaning.parse().and_then(|meaning| answers.name_column(heading, meaning));
+            named.map_err(|why| Problem::bad_request("columns", why))?;
+        }
+        if answers.columns.len() < self.columns.len() {
+            return Err(Problem::bad_request("columns", "names one heading in two spellings"));
+        }
+        Ok(NamedMapping { name: Self::valid_name("name", &self.name)?, header: self.header.clone(), answers })
+    }
+}
+
+/// The file of mappings. Its calls block on the disk.
+#[derive(Debug)]
+pub struct Mappings {
+    disk: Arc<dyn DeskDisk>,
+    file: PathBuf,
+    writing: Mutex<()>,
+}
+
+impl Mappings {
+    /// The file need not exist.
+    pub fn new(disk: &Arc<dyn DeskDisk>, file: PathBuf) -> Arc<Self> {
+        Arc::new(Self { disk: Arc::clone(disk), file, writing: Mutex::default() })
+    }
+
+    /// In the order of their names.
+    ///
+    /// # Errors
+    /// If the file cannot be read, or is invalid.
+    pub fn all(&self) -> Result<Vec<SavedMapping>, Problem> {
+        self.listed(&self.text()?)
+    }
+
+    /// Adds a mapping, or replaces the one with its name. Returns it as it is kept.
+    ///
+    /// # Errors
+    /// If it is invalid, another one is for the same header, or the file cannot be used.
+    pub fn save(&self, mapping: &SavedMapping) -> Result<SavedMapping, EngineError> {
+        let new = mapping.parsed()?;
+        let _writing = self.writing.lock().unwrap_or_else(PoisonError::into_inner);
+        if let Some(other) = self.named()?.iter().find(|other| other.name != new.name && other.has_header_of(&new)) {
+            let name = &other.name;
+            return Err(EngineError::NameTaken(format!(
+                "the mapping {name} is for this header: replace it, or remove it"
+            )));
+        }
+        let entry = toml::to_string_pretty(&BTreeMap::from([(&new.name, SavedMapping::of("", &new))]));
+        let entry = entry.map_err(|fault| self.failed(fault))?;
+        let (others, comment) = self.without(&new.name)?;
+        let text = format!("{}\n\n{}{entry}", others.trim_end(), comment.unwrap_or_default().trim_start());
+        if text.len() > FILE_BYTES_MAX {
+            return Err(Problem::bad_request("mapping", "all mappings together would exceed 1 MiB: remove some").into());
+        }
+        self.disk.write_text(&self.file, text.trim_start()).map_err(|fault| self.failed(fault))?;
+        Ok(SavedMapping::of(&new.name, &new))
+    }
+
+    /// Removes a mapping.
+    ///
+    /// # Errors
+    /// If there is none with this name, or the file cannot be used.
+    pub fn remove(&self, name: &str) -> Result<(), Problem> {
+        let _writing = self.writing.lock().unwrap_or_else(PoisonError::into_inner);
+        let (others, Some(_)) = self.without(name)? else { return Err(Problem::not_found("mapping", name)) };
+        self.disk.write_text(&self.file, &others).map_err(|fault| self.failed(fault))
+    }
+
+    pub(super) fn named(&self) -> Result<Vec<NamedMapping>, Problem> {
+        self.all()?.iter().map(SavedMapping::parsed).collect()
+    }
+
+    fn listed(&self, text: &str) -> Result<Vec<SavedMapping>, Problem> {
+        let tables: BTreeMap<String, SavedMapping> = toml::from_str(text).map_err(|fault| self.failed(fault))?;
+        let mut all = BTreeMap::new();
+        for (name, mapping) in tables {
+            let parsed = SavedMapping { name: name.clone(), ..mapping }.parsed();
+            let parsed = parsed.map_err(|fault| self.failed(format!("{name}: {}", fault.message)))?;
+            if all.insert(parsed.name.clone(), SavedMapping::of(&parsed.name, &parsed)).is_some() {
+                return Err(self.failed(format!("{name} is there twice")));
+            }
+        }
+        Ok(all.into_values().collect())
+    }
+
+    /// The file with its comments and without this mapping. If it had the mapping, also the comment above that.
+    fn without(&self, name: &str) -> Result<(String, Option<String>), Problem> {
+        let mut document: DocumentMut = self.text()?.parse().map_err(|fault| self.failed(fault))?;
+        let key = document.iter().map(|(key, _)| key.to_owned()).find(|key| key.eq_ignore_ascii_case(name));
+        let comment = key.and_then(|key| document.remove(&key)).map(|removed| {
+            let comment = removed.as_table().and_then(|table| table.decor().prefix()?.as_str());
+            comment.unwrap_or_default().to_owned()
+        });
+        Ok((document.to_string(), comment))
+    }
+
+    fn text(&self) -> Result<String, Problem> {
+        match self.disk.read_text(&self.file) {
+            Err(absent) if absent.kind() == ErrorKind::NotFound => Ok(String::new()),
+            text => Ok(text.map_err(|fault| self.failed(fault))?.trim_start_matches('\u{feff}').to_owned()),
+        }
+    }
+
+    fn failed(&self, fault: impl std::fmt::Display) -> Problem {
+        disk_failed("file of mappings", format!("{}: {fault}", self.file.display()))
+    }
+}

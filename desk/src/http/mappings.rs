@@ -1,0 +1,68 @@
+//! The saved mappings, by which files of trades are read.
+
+use std::sync::Arc;
+
+use axum::Json;
+use axum::extract::State;
+use axum::http::StatusCode;
+use desk_engine::SavedMapping;
+use proto::Problem;
+use rest::{HttpFailure, PathParameter};
+
+use super::guard::{JsonBody, MayAdminister, MaySee};
+use super::{Answered, DeskState};
+use crate::desk::Desk;
+use crate::principal::Principal;
+use crate::problems::http_failure;
+
+/// List the mappings
+#[utoipa::path(get, path = "/v1/mappings", tag = "mappings",
+    responses((status = 200, description = "In the order of their names", body = Vec<SavedMapping>)))]
+pub(super) async fn list_mappings(State(desk): DeskState, _: MaySee) -> Answered<Vec<SavedMapping>> {
+    Ok(Json(desk.blocking(|desk| Ok(desk.engine.files().mappings().all()?)).await?))
+}
+
+/// Get a mapping
+#[utoipa::path(get, path = "/v1/mappings/{name}", tag = "mappings", params(("name" = String, Path)),
+    responses((status = 200, description = "The mapping", body = SavedMapping)))]
+pub(super) async fn get_mapping(
+    State(desk): DeskState,
+    _: MaySee,
+    PathParameter(name): PathParameter,
+) -> Answered<SavedMapping> {
+    let all = desk.blocking(|desk| Ok(desk.engine.files().mappings().all()?)).await?;
+    let found = all.into_iter().find(|mapping| mapping.name.eq_ignore_ascii_case(&name));
+    Ok(Json(found.ok_or_else(|| Problem::not_found("mapping", name))?))
+}
+
+/// Save a mapping
+///
+/// It answers the questions about the files of one source once, and replaces the mapping with the same name.
+#[utoipa::path(post, path = "/v1/mappings", tag = "mappings", request_body = SavedMapping,
+    responses((status = 200, description = "As it is kept", body = SavedMapping)))]
+pub(super) async fn save_mapping(
+    State(desk): DeskState,
+    by: MayAdminister,
+    JsonBody(mapping): JsonBody<SavedMapping>,
+) -> Answered<SavedMapping> {
+    Ok(Json(save(&desk, &by.0, mapping).await?))
+}
+
+/// Remove a mapping
+#[utoipa::path(delete, path = "/v1/mappings/{name}", tag = "mappings", params(("name" = String, Path)),
+    responses((status = 204, description = "It is removed")))]
+pub(super) async fn remove_mapping(
+    State(desk): DeskState,
+    by: MayAdminister,
+    PathParameter(name): PathParameter,
+) -> Result<StatusCode, HttpFailure> {
+    by.0.log_change("removal of a mapping", &name)?;
+    desk.blocking(move |desk| Ok(desk.engine.files().mappings().remove(&name)?)).await?;
+    Ok(StatusCode::NO_CONTENT)
+}
+
+/// Only an administrator may, because a mapping decides how the files of all tokens are read.
+pub(crate) async fn save(desk: &Arc<Desk>, by: &Principal, mapping: SavedMapping) -> Result<SavedMapping, HttpFailure> {
+    by.log_change("mapping", &mapping)?;
+    desk.blocking(move |desk| desk.engine.files().mappings().save(&mapping).map_err(http_failure)).await
+}

@@ -1,0 +1,66 @@
+//! How a file's columns were read, and the questions about them.
+
+use maud::{Markup, html};
+use trades::{ColumnMeaning, FileQuestion, TableReading};
+
+use super::parts::sentence;
+
+/// What a visitor can do about mappings.
+#[derive(Debug, Clone)]
+pub(super) struct MappingChoices {
+    /// The names of those that there are.
+    pub(super) saved: Vec<String>,
+    pub(super) may_save: bool,
+}
+
+pub(super) fn columns(reading: &TableReading) -> Markup {
+    let list = |names: &[String]| html! { @for (index, name) in names.iter().enumerate() { @if index > 0 { ", " } bdi { (name) } } };
+    html! {
+        section .card {
+            h2 { "Columns" }
+            dl .facts {
+                @for (heading, meaning) in &reading.read { div { dt { bdi { (heading) } } dd { (meaning.replace('_', " ")) } } }
+            }
+            p { "Not read: " @if reading.not_read.is_empty() { "none" } (list(&reading.not_read)) }
+            @if let Some(sheet) = &reading.sheet { p { "Sheet: " bdi { (sheet) } } }
+            @if !reading.sheets_not_read.is_empty() { p { "Sheets not read: " (list(&reading.sheets_not_read)) } }
+            @if let Some(mapping) = &reading.mapping { p { "Mapping: " (mapping) } }
+        }
+    }
+}
+
+/// No answer is required, because a saved mapping or an answer of one's own may take its place.
+pub(super) fn question(number: usize, question: &FileQuestion) -> Markup {
+    let name = if question.option == "columns" { format!("columns-{number}") } else { question.option.to_owned() };
+    html! {
+        fieldset {
+            legend { bdi { (sentence(&question.subject())) } }
+            @for reading in &question.readings {
+                label { input type="radio" name=(name) value=(reading.answer); " " bdi { (reading.meaning) } }
+            }
+        }
+    }
+}
+
+pub(super) fn own_answers(choices: &MappingChoices, save_as: Option<&str>) -> Markup {
+    html! {
+        details {
+            summary { "Name columns yourself, or use a saved mapping" }
+            label { "Columns" input name="columns" placeholder="Deal No:reference, Fee:ignore" autocomplete="off"; }
+            p .hint { "Meanings: " (ColumnMeaning::names().collect::<Vec<_>>().join(", ")) }
+            @if !choices.saved.is_empty() {
+                label { "Saved mapping" select name="mapping-saved" {
+                    option value="" {}
+                    @for name in &choices.saved { option { (name) } }
+                    option { "none" }
+                } }
+            }
+        }
+        @if choices.may_save {
+            label {
+                "Save the answers for all files with this header, under this name (optional)"
+                input name="save_mapping" value=[save_as] pattern=r"[A-Za-z0-9_\-]{1,64}" autocomplete="off";
+            }
+        }
+    }
+}
