@@ -56,10 +56,7 @@ pub struct DryRunView {
     /// The id of a swap's terms.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub terms: Option<String>,
-    /// Why it may fail all the same.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub warning: Option<&'static str>,
-    /// Why its reference may have settled before, as in a settlement.
+    /// Why it may fail all the same, or why its reference may have settled before.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     #[schema(required = false)]
     pub warnings: Vec<String>,
@@ -163,7 +160,9 @@ impl DryRequest {
             (None, DeskOperation::Referenced(..)) => warnings.of_unused([findings.party]).await,
             (None, DeskOperation::Cancel(..)) => Vec::new(),
         };
-        Ok(DryRunView { warnings, ..forecast.add(self, index, findings).await? })
+        let mut view = forecast.add(self, index, findings).await?;
+        view.warnings.extend(warnings);
+        Ok(view)
     }
 
     async fn find(&self, instruction: &Instruction) -> Result<LedgerFindings, EngineError> {
@@ -175,9 +174,9 @@ impl DryRequest {
         names.signer(&party)?;
         let (used, answered) = match &operation {
             DeskOperation::Referenced(reference, Commitment::Accept(terms)) => {
-                (lookup.find(party, reference).await?, Some(ProposalName::Terms(*terms)))
+                (lookup.recall(party, party, reference).await?, Some(ProposalName::Terms(*terms)))
             }
-            DeskOperation::Referenced(reference, _) => (lookup.find(party, reference).await?, None),
+            DeskOperation::Referenced(reference, _) => (lookup.recall(party, party, reference).await?, None),
             DeskOperation::Cancel(_, name) => (None, Some(name.clone())),
         };
         let proposal = match answered {

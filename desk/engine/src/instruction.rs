@@ -160,7 +160,7 @@ impl Instruction {
 /// Resolves the names and amounts of instructions.
 #[derive(Debug, Clone)]
 pub(crate) struct Resolver {
-    is_trial: bool,
+    pub(crate) is_trial: bool,
     names: Arc<Names>,
     assets: Arc<Assets>,
     references: References,

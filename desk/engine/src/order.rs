@@ -35,6 +35,9 @@ impl Subject {
     }
 }
 
+/// The acceptances of a subject (`true`), or its other turns.
+type Lane = (Subject, bool);
+
 /// What a turn does to a subject.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum SubjectUse {
@@ -60,11 +63,10 @@ pub(crate) struct TurnOrder(Mutex<LastTurns>);
 
 #[derive(Debug, Default)]
 struct LastTurns {
-    /// Of each subject, the last acceptance (`true`) and the last other turn.
-    by_subject: BTreeMap<(Subject, bool), Arc<TurnState>>,
+    by_subject: BTreeMap<Lane, Arc<TurnState>>,
     with_terms: Option<Arc<TurnState>>,
     /// The ended turns in `by_subject`, oldest first.
-    kept: VecDeque<(Arc<TurnState>, Vec<(Subject, bool)>)>,
+    kept: VecDeque<(Arc<TurnState>, Vec<Lane>)>,
 }
 
 /// What later turns see of a turn. The semaphores have no permits, and are closed when their event has happened.
@@ -81,7 +83,7 @@ struct TurnState {
 pub(crate) struct Turn {
     order: Arc<TurnOrder>,
     state: Arc<TurnState>,
-    places: Vec<(Subject, bool)>,
+    places: Vec<Lane>,
     earlier: Vec<Arc<TurnState>>,
     /// The turn that names its terms before this one.
     names_after: Option<Arc<TurnState>>,
@@ -155,7 +157,7 @@ impl Turn {
 }
 
 impl LastTurns {
-    fn remove(&mut self, turn: &Arc<TurnState>, places: &[(Subject, bool)]) {
+    fn remove(&mut self, turn: &Arc<TurnState>, places: &[Lane]) {
         for place in places {
             if self.by_subject.get(place).is_some_and(|last| Arc::ptr_eq(last, turn)) {
                 self.by_subject.remove(place);

@@ -66,6 +66,7 @@ pub(super) enum InstructionsBody {
 pub(super) enum InstructionsAnswer {
     One(Box<SettlementView>),
     DryRun(Box<DryRunView>),
+    #[expect(dead_code, reason = "it describes the answer, whose results are written one by one")]
     Many(Vec<InstructionResult>),
 }
 
@@ -166,10 +167,19 @@ async fn settle_array(handling: Handling, body: &Bytes) -> Result<Response, Http
         return Err(problem.into());
     }
     let instructions = items.into_iter().map(|item| json_body(&item)).enumerate();
-    let results: Vec<InstructionResult> = results(handling, stream::iter(instructions)).collect().await;
-    let is_transient =
-        results.iter().filter_map(|result| result.problem.as_ref()).any(|problem| problem.is_transient());
-    Ok((is_transient.then_some(axum::Extension(Transient)), Json(InstructionsAnswer::Many(results))).into_response())
+    let mut results = std::pin::pin!(results(handling, stream::iter(instructions)));
+    // kept as text, which takes less memory
+    let (mut text, mut is_transient) = (b"[".to_vec(), false);
+    while let Some(result) = results.next().await {
+        is_transient |= result.problem.as_ref().is_some_and(|problem| problem.is_transient());
+        if text.len() > 1 {
+            text.push(b',');
+        }
+        serde_json::to_writer(&mut text, &result).expect("a result has only strings as keys");
+    }
+    text.push(b']');
+    let media = [(header::CONTENT_TYPE, "application/json")];
+    Ok((is_transient.then_some(axum::Extension(Transient)), media, text).into_response())
 }
 
 async fn settle_lines(handling: Handling, body: Body) -> Response {

@@ -99,7 +99,7 @@ fn a_dry_run_counts_the_funds_of_earlier_instructions_and_the_limits_of_its_toke
             desk.post(DRY, json!([pay("A", "600 USD"), pay("B", "600 USD"), issue, pay("B", "600 USD")])).await;
         assert_eq!(results[1]["problem"]["detail"], "the party has to deliver 600.00 USD, and has 400.00 USD free");
         assert_eq!(
-            texts(&results, "/would/warning").iter().map(String::is_empty).collect::<Vec<_>>(),
+            texts(&results, "/would/warnings/0").iter().map(String::is_empty).collect::<Vec<_>>(),
             [true, true, true, false]
         );
         let token = json!({ "name": "t", "rights": ["settle"], "parties": ["alice"], "limits": ["5.00 USD"] });
@@ -121,6 +121,9 @@ fn a_dry_run_leaves_no_trace_that_a_real_request_would_meet() {
 
         let issue = json!({ "action": "issue", "reference": "E", "party": "bob", "deliver": "100 EUR@bob" });
         desk.post_ok(DRY, issue.clone()).await;
+        let file = "action,reference,party,deliver\nissue,E,bob,100 EUR@bob\n";
+        let checked = desk.send("POST", "files?dry_run", &[("accept", "application/x-ndjson")], file).await;
+        assert_eq!(answer(checked).await["status"], "understood");
         desk.post_ok("assets", json!({ "issuer": "bob", "symbol": "EUR", "name": "euro", "decimals": 2 })).await;
         assert_eq!(desk.post(DRY, issue.clone()).await["understood"], "bob would issue: bob issues 100.00 EUR to bob");
         assert_eq!(desk.settle(issue).await["legs"][0]["amount"], "100.00 EUR");

@@ -207,7 +207,12 @@ impl Forecast {
         let terms = step.swap.as_ref().map(|(terms, _)| *terms);
         self.swaps.extend(step.swap);
         let view = view(reference, terms, format!("{name} would {}: {legs}", step.verb), false);
-        Ok(DryRunView { warning: needs_earlier_funds.then_some(NEEDS_EARLIER_FUNDS), ..view })
+        Ok(
+            DryRunView {
+                warnings: Vec::from_iter(needs_earlier_funds.then(|| NEEDS_EARLIER_FUNDS.to_owned())),
+                ..view
+            },
+        )
     }
 
     /// Returns whether the party can pay only with what it receives in the dry run.
@@ -304,14 +309,5 @@ fn view(
     repeats: bool,
 ) -> DryRunView {
     let (reference, terms) = (reference.map(ToString::to_string), terms.map(|terms| terms.to_string()));
-    DryRunView {
-        dry_run: true,
-        status: "understood",
-        reference,
-        understood,
-        repeats,
-        terms,
-        warning: None,
-        warnings: Vec::new(),
-    }
+    DryRunView { dry_run: true, status: "understood", reference, understood, repeats, terms, warnings: Vec::new() }
 }

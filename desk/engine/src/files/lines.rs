@@ -56,6 +56,8 @@ pub(super) struct FileSession {
     pub(super) caller: Arc<dyn Caller>,
     pub(super) owners: Vec<Party>,
     pub(super) dry_run: bool,
+    /// The runner's, or in a dry run its trial.
+    pub(super) planner: Planner,
     pub(super) began: LogTime,
     pub(super) traits: FileTraits,
     index: Arc<std::sync::Mutex<FileIndex>>,
@@ -107,7 +109,9 @@ impl LineRunner {
         let count = move || FileIndex::open(&*disk, &path).and_then(|index| Ok((index.count(counted)?, index)));
         let (traits, index) = self.spool.disk().run(count).await??;
         let index = Arc::new(index.into());
-        let session = Arc::new(FileSession { runner: Arc::clone(self), caller, owners, dry_run, began, traits, index });
+        let planner = if dry_run { self.planner.trial() } else { self.planner.clone() };
+        let session =
+            Arc::new(FileSession { runner: Arc::clone(self), caller, owners, dry_run, planner, began, traits, index });
         if traits.has_repeats || traits.has_messages {
             Box::pin(session.survey(surveyed)).await?;
         }

@@ -124,7 +124,7 @@ pub(super) fn written_asset(book: &AddressBook, name: &str) -> Result<AssetType,
 }
 
 /// Turns lines into plans.
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 pub(crate) struct Planner {
     names: Arc<Names>,
     assets: Arc<Assets>,
@@ -145,6 +145,11 @@ impl Planner {
             resolver: Arc::clone(resolver),
             presenter: Arc::clone(presenter),
         }
+    }
+
+    /// The same, but it leaves no record of what it has read.
+    pub(super) fn trial(&self) -> Self {
+        Self { resolver: Arc::new(self.resolver.trial()), ..self.clone() }
     }
 
     pub(super) async fn plan(
@@ -317,7 +322,7 @@ impl Planner {
 
     async fn written_leg(&self, payer: Party, receiver: Party, amount: &WrittenAmount) -> Result<Leg, Problem> {
         let text = self.written_text(amount)?;
-        let (asset, quantity) = self.assets.amount(&text, &text).await?;
+        let (asset, quantity) = self.assets.read(&text, &text, self.resolver.is_trial).await?;
         Ok(Leg { payer, receiver, asset, quantity })
     }
 

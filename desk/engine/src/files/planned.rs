@@ -73,8 +73,7 @@ impl FileSession {
         let has_come = matches!(due, LineDue::At(instant) if LogTime::from_unix_millis(instant) <= self.began);
         let planned = async {
             let order: LineOrder = order.map_err(|fault| Problem::bad_request(fault.field, fault.reason))?;
-            let plan =
-                self.runner.planner.plan(&*self.caller, reference.as_deref(), &earlier_references, order).await?;
+            let plan = self.planner.plan(&*self.caller, reference.as_deref(), &earlier_references, order).await?;
             let names = match &message {
                 Some(message) => Box::pin(self.names_of_message(&plan, message)).await?,
                 None => plan.references.iter().map(|(party, it)| LineName::of_row(*party, it.clone())).collect(),
