@@ -202,14 +202,14 @@ fn administrators_secret(path: &Path) -> io::Result<String> {
     if fs::metadata(path)?.permissions().mode() & 0o007 != 0 {
         return Err(io::Error::other("other users have access to this token: run chmod 600 on it"));
     }
-    let secret = fs::read_to_string(path)?.trim_start_matches('\u{feff}').trim().to_owned();
+    let secret = seams::files::read_text(path)?.trim().to_owned();
     valid_secret(&secret).map_err(io::Error::other)?;
     Ok(secret)
 }
 
 fn read(file: &Path) -> Result<TokenTable, Box<dyn std::error::Error>> {
     let stored: Vec<StoredToken> =
-        if file.try_exists()? { serde_json::from_slice(&fs::read(file)?)? } else { Vec::new() };
+        if file.try_exists()? { serde_json::from_str(&seams::files::read_text(file)?)? } else { Vec::new() };
     let (mut table, keys) = (TokenTable::new(), AddressBook::default());
     for StoredToken { name, blake3, rights, parties, limits } in stored {
         let parties = parties.map(|parties| parties.iter().map(|party| keys.party(party)).collect()).transpose()?;

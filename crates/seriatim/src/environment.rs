@@ -1,32 +1,69 @@
-//! Removes white space around settings in the environment, such as the line ends of another system.
+//! Removes from settings what files of variables leave around them: white space, the line ends of another system, a byte order mark,
+//! quotes.
 
+use std::collections::BTreeMap;
 use std::env;
-use std::ffi::OsString;
+use std::ffi::{OsStr, OsString};
 use std::os::unix::process::CommandExt as _;
+use std::path::Path;
 use std::process::Command;
 
-/// The prefix of this program's variables.
-const PREFIX: &str = "SERIATIM_";
+use service::settings::{list_items, unpadded, unquoted};
 
-/// Restarts the program if one of its settings in the environment has white space around it. A process with threads cannot safely
-/// change its own environment, and settings are read in many places.
-pub(crate) fn trim_settings() {
-    let trimmed: Vec<(OsString, String)> = env::vars_os().filter_map(|(name, value)| trimmed(name, &value)).collect();
-    if trimmed.is_empty() {
-        return;
+/// The prefixes of the variables that this program reads: its own, those of traces, and those of S3.
+const PREFIXES: [&str; 3] = ["SERIATIM_", "OTEL_", "AWS_"];
+/// The list that the command line's parser splits by itself.
+const ENDPOINTS: &str = "SERIATIM_ENDPOINTS";
+/// A ledger's name never changes, and may have got its quotes from this very variable.
+const CLUSTER: &str = "SERIATIM_CLUSTER";
+
+/// Restarts the program if one of its settings in the environment has to be tidied. A process with threads cannot safely change its own
+/// environment, and settings are read in many places.
+pub(crate) fn tidy_settings() {
+    let given: BTreeMap<OsString, OsString> = env::vars_os().collect();
+    let tidy = tidied(&given);
+    if tidy != given
+        && let Ok(program) = env::current_exe()
+    {
+        let mut arguments = env::args_os();
+        let name = arguments.next().unwrap_or_default();
+        let fault = Command::new(program).arg0(name).args(arguments).env_clear().envs(tidy).exec();
+        eprintln!("seriatim: white space and quotes around settings in the environment cannot be removed: {fault}");
     }
-    let mut arguments = env::args_os();
-    let name = arguments.next().unwrap_or_default();
-    if let Ok(program) = env::current_exe() {
-        let fault = Command::new(program).arg0(name).args(arguments).envs(trimmed).exec();
-        eprintln!("seriatim: white space around settings in the environment cannot be removed: {fault}");
+    if env::var(CLUSTER).is_ok_and(|name| unquoted(&name) != name) {
+        eprintln!(
+            "seriatim: the quotes in {CLUSTER} count as part of the ledger's name: remove them unless that is meant"
+        );
     }
 }
 
-fn trimmed(name: OsString, value: &OsString) -> Option<(OsString, String)> {
-    let text = value.to_str()?;
-    let is_ours = name.to_str()?.starts_with(PREFIX);
-    (is_ours && text.trim() != text).then(|| (name, text.trim().to_owned()))
+fn tidied(given: &BTreeMap<OsString, OsString>) -> BTreeMap<OsString, OsString> {
+    let mut tidy = given.clone();
+    for (written, value) in given {
+        let is_read = |name: &&str| PREFIXES.iter().any(|prefix| name.starts_with(prefix));
+        let Some((name, value)) = written.to_str().map(unpadded).filter(is_read).zip(value.to_str()) else { continue };
+        if written == name || !given.contains_key(OsStr::new(name)) {
+            tidy.remove(written);
+            tidy.insert(name.into(), tidy_value(name, value).into());
+        }
+    }
+    tidy
+}
+
+fn tidy_value(name: &str, value: &str) -> String {
+    let (trimmed, bare) = (value.trim(), unquoted(value));
+    match name {
+        CLUSTER => unpadded(value).to_owned(),
+        ENDPOINTS => tidy_list(bare),
+        // a folder of this very name has the data of earlier starts
+        _ if bare != trimmed && Path::new(trimmed).exists() => trimmed.to_owned(),
+        _ => bare.to_owned(),
+    }
+}
+
+/// The list without empty items. One that has no other stays empty, and is refused.
+pub(crate) fn tidy_list(list: &str) -> String {
+    list_items(list).collect::<Vec<_>>().join(",")
 }
 
 #[cfg(test)]
@@ -34,10 +71,29 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_our_own_settings_are_trimmed() {
-        let trimmed = |name: &str, value: &str| trimmed(name.into(), &value.into()).map(|(_, value)| value);
-        assert_eq!(trimmed("SERIATIM_ID", "1\r").as_deref(), Some("1"));
-        assert_eq!(trimmed("SERIATIM_CLUSTER", "my venue"), None);
-        assert_eq!(trimmed("HOME", "/a \r\n"), None);
+    fn only_our_own_settings_are_tidied() {
+        let variables = |text: &str| -> BTreeMap<OsString, OsString> {
+            text.split('|')
+                .filter_map(|it| it.split_once('='))
+                .map(|(name, value)| (name.into(), value.into()))
+                .collect()
+        };
+        for (given, expected) in [
+            ("SERIATIM_ID=1\r", "SERIATIM_ID=1"),
+            ("\u{feff}SERIATIM_ID = \"1\"\r", "SERIATIM_ID=1"),
+            ("\u{feff}SERIATIM_ID=1|SERIATIM_ID=2", "\u{feff}SERIATIM_ID=1|SERIATIM_ID=2"),
+            ("SERIATIM_KEY='my keys/o'brien.key'", "SERIATIM_KEY=my keys/o'brien.key"),
+            ("SERIATIM_ENDPOINTS=\u{feff}\"a:1, b:2,\"\r", "SERIATIM_ENDPOINTS=a:1,b:2"),
+            ("SERIATIM_ENDPOINTS=\"a:1\",,\"b:2\"", "SERIATIM_ENDPOINTS=a:1,b:2"),
+            ("SERIATIM_ENDPOINTS=,", "SERIATIM_ENDPOINTS="),
+            ("SERIATIM_CLUSTER=my venue", "SERIATIM_CLUSTER=my venue"),
+            ("SERIATIM_CLUSTER=\u{feff}\"venue\"\r", "SERIATIM_CLUSTER=\"venue\""),
+            ("AWS_SECRET_ACCESS_KEY=secret\r", "AWS_SECRET_ACCESS_KEY=secret"),
+            ("HOME=/a \r\n", "HOME=/a \r\n"),
+        ] {
+            let expected = variables(expected);
+            assert_eq!(tidied(&variables(given)), expected, "{given:?}");
+            assert_eq!(tidied(&expected), expected, "one restart is enough");
+        }
     }
 }

@@ -3,19 +3,21 @@
 pub mod laboratory;
 pub mod cli;
 mod environment;
+mod arguments;
 pub mod version;
 
 use std::process::ExitCode;
 
-use clap::Parser as _;
 use futures::future::LocalBoxFuture;
+
+pub use arguments::parse_arguments;
 
 /// The program's entry point. It is in the library because asynchronous code is compiled where it is awaited, and the binary
 /// would compile it again.
 #[must_use]
 pub fn main() -> ExitCode {
-    environment::trim_settings();
-    let cli = cli::Cli::parse();
+    environment::tidy_settings();
+    let cli: cli::Cli = parse_arguments();
     let mut runtime = cli.runtime();
     run(&mut runtime, Box::pin(cli.run()))
 }

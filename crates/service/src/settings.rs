@@ -13,7 +13,7 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use tls::{Files, OwnFiles};
 
-pub use lists::{AddressList, MemberList};
+pub use lists::{AddressList, MemberList, list_items};
 
 const CLUSTER_DEFAULT: &str = "local";
 
@@ -84,7 +84,7 @@ macro_rules! settings {
 /// If the file cannot be read, is not valid TOML, or has an unknown key.
 pub fn read_file<T: DeserializeOwned>(path: &Path) -> Result<T, ConfigFault> {
     let text =
-        std::fs::read_to_string(path).map_err(|source| ConfigFault::File { path: path.to_path_buf(), source })?;
+        seams::files::read_text(path).map_err(|source| ConfigFault::File { path: path.to_path_buf(), source })?;
     toml::from_str(&text).map_err(|source| ConfigFault::Syntax { path: path.to_path_buf(), source: Box::new(source) })
 }
 
@@ -94,12 +94,28 @@ pub fn loopback(port: u16) -> SocketAddr {
     SocketAddr::from(([127, 0, 0, 1], port))
 }
 
+/// The text without white space and byte order marks around it.
+#[must_use]
+pub fn unpadded(text: &str) -> &str {
+    text.trim_matches(|character: char| character.is_whitespace() || character == '\u{feff}')
+}
+
+/// As [`unpadded`], and without the quotes that some readers of variables leave around a value.
+#[must_use]
+pub fn unquoted(text: &str) -> &str {
+    let text = unpadded(text);
+    // in `"a","b"`, the quotes belong to the items
+    let inside =
+        |quote: char| text.strip_prefix(quote)?.strip_suffix(quote).filter(|it| !it.contains(&format!("{quote},")));
+    inside('"').or_else(|| inside('\'')).map_or(text, unquoted)
+}
+
 /// Trims white space, such as the line ends of another system.
 ///
 /// # Errors
 /// If control characters remain.
 pub fn trimmed(flag: &str, given: Option<String>) -> Result<Option<String>, ConfigFault> {
-    let Some(text) = given.as_deref().map(str::trim) else { return Ok(None) };
+    let Some(text) = given.as_deref().map(unpadded) else { return Ok(None) };
     if text.chars().any(char::is_control) {
         return Err(ConfigFault::Settings(format!("{flag} {text:?} has control characters: remove them")));
     }

@@ -105,6 +105,11 @@ impl Assets {
         self.generation.fetch_add(1, Ordering::Relaxed);
     }
 
+    /// Forgets the descriptions too. For the end of an outage: disks that were put back may lack one, although they have all events.
+    pub(crate) fn forget_all(&self) {
+        self.lock().clear();
+    }
+
     /// What the issuer says about an asset. That it has no description may be a second out of date, but is newer than [`Self::expire`].
     ///
     /// # Errors

@@ -105,7 +105,7 @@ impl Engine {
         let pulse = Arc::new(Pulse::default());
         let (started, stopping) = (watch::Sender::new(false), CancellationToken::new());
         let assets = Assets::new(&client, &journal, &names);
-        let follower = Follower::new(&client, &journal, &names, &pulse);
+        let follower = Follower::new(&client, &journal, &names, &assets, &pulse);
         let warnings = Warnings::new(&client, &names, &follower);
         let presenter = Presenter::new(&client, &names, &assets, &warnings);
         let lookup = Lookup::new(&client, &journal, &names, &follower, &warnings);

@@ -16,6 +16,7 @@ use proto::{Problem, ProblemKind};
 use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, sleep, timeout};
 
+use crate::assets::Assets;
 use crate::error::DeskFault;
 use crate::journal::{FollowedLedger, Journal};
 use crate::keyed::{Keyed, KeyedRef};
@@ -67,6 +68,7 @@ pub struct Follower {
     client: Client,
     journal: Arc<Journal>,
     names: Arc<Names>,
+    assets: Arc<Assets>,
     pulse: Arc<Pulse>,
     /// The last batch whose events the journal has.
     reached: watch::Sender<u64>,
@@ -82,11 +84,18 @@ pub struct Follower {
 }
 
 impl Follower {
-    pub(crate) fn new(client: &Client, journal: &Arc<Journal>, names: &Arc<Names>, pulse: &Arc<Pulse>) -> Arc<Self> {
+    pub(crate) fn new(
+        client: &Client,
+        journal: &Arc<Journal>,
+        names: &Arc<Names>,
+        assets: &Arc<Assets>,
+        pulse: &Arc<Pulse>,
+    ) -> Arc<Self> {
         Arc::new(Self {
             client: client.clone(),
             journal: Arc::clone(journal),
             names: Arc::clone(names),
+            assets: Arc::clone(assets),
             pulse: Arc::clone(pulse),
             reached: watch::Sender::new(0),
             is_own_ledger: watch::Sender::new(false),
@@ -185,6 +194,9 @@ impl Follower {
         let endpoint = self.client.endpoint_in_use();
         followed.head.iter().for_each(|head| self.pulse.record_head(head));
         self.recorded.send_replace(followed.parties.clone());
+        if self.outage().is_some() {
+            self.assets.forget_all();
+        }
         self.journal.set_verified(true);
         self.reached.send_replace(next_batch - 1);
         self.is_own_ledger.send_replace(true);

@@ -150,3 +150,25 @@ fn a_body_that_is_valid_for_too_long_by_now_is_prepared_again() {
         assert_eq!(desk.free("alice").await, ["999.00 USD"]);
     });
 }
+
+#[test]
+fn a_number_without_a_point_needs_it_in_iso_20022_too() {
+    with_desk(async |desk, _, _| {
+        desk.settle(issue("I", "500000 EUR@alice")).await;
+        describe(&desk, "EUR", 2).await;
+        let message = |amount: &str| {
+            format!(
+                r#"<Document xmlns="urn:iso:std:iso:20022:tech:xsd:sese.023.001.09"><SctiesSttlmTxInstr><TxId>T</TxId>
+                <SttlmTpAndAddtlParams><SctiesMvmntTp>RECE</SctiesMvmntTp><Pmt>APMT</Pmt></SttlmTpAndAddtlParams>
+                <TradDtls><SttlmDt><Dt><Dt>2020-01-02</Dt></Dt></SttlmDt></TradDtls>
+                <FinInstrmId><OthrId><Id>BOND</Id></OthrId></FinInstrmId>
+                <QtyAndAcctDtls><SttlmQty><Qty><Unit>5</Unit></Qty></SttlmQty></QtyAndAcctDtls>
+                <DlvrgSttlmPties><Pty1><Id><PrtryId><Id>bob</Id></PrtryId></Id></Pty1></DlvrgSttlmPties>
+                <SttlmAmt><Amt Ccy="EUR">{amount}</Amt><CdtDbtInd>DBIT</CdtDbtInd></SttlmAmt></SctiesSttlmTxInstr></Document>"#
+            )
+        };
+        expect_ambiguous(&reports(&desk, "party=alice", &message("1000")).await[0]["problem"]);
+        let report = reports(&desk, "party=alice", &message("1000.00")).await;
+        assert_eq!(report[0]["settlement"]["legs"][0]["minor_units"], "100000", "{report}");
+    });
+}

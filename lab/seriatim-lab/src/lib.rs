@@ -22,11 +22,9 @@ pub mod cli;
 
 use std::process::ExitCode;
 
-use clap::Parser as _;
-
 /// The program's entry point. It is in the library for the reason that `seriatim::main` gives.
 #[must_use]
 pub fn main() -> ExitCode {
-    let cli = cli::LabCli::parse();
+    let cli: cli::LabCli = seriatim::parse_arguments();
     seriatim::run(&mut tokio::runtime::Builder::new_multi_thread(), Box::pin(cli.run()))
 }

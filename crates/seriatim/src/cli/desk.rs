@@ -132,7 +132,9 @@ impl TryFrom<DeskSettings> for DeskConfig {
             let (asset, named) = text.split_once('=').ok_or_else(syntax)?;
             Ok((asset.trim().to_owned(), strategy(named)?))
         };
-        let by_asset = list_items(settings.asset_strategies.as_deref().unwrap_or_default()).into_iter();
+        let by_asset =
+            list_items(service::settings::unquoted(settings.asset_strategies.as_deref().unwrap_or_default()))
+                .into_iter();
         let strategies = StrategyChoice {
             usual: strategy(settings.strategy.as_deref().unwrap_or(STRATEGY))?,
             by_asset: by_asset.map(of_asset).collect::<Result<_, ConfigFault>>()?,

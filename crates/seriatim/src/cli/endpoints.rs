@@ -60,7 +60,10 @@ pub(crate) struct NamedEndpoints {
 
 impl From<NamedEndpoints> for Endpoints {
     fn from(named: NamedEndpoints) -> Self {
-        Self { ledger: named.cluster.map(|name| ClusterId::of_name(name.trim())), ..named.endpoints }
+        Self {
+            ledger: named.cluster.map(|name| ClusterId::of_name(service::settings::unpadded(&name))),
+            ..named.endpoints
+        }
     }
 }
 

@@ -64,8 +64,8 @@ pub fn write(file: &Path, text: &str) -> anyhow::Result<()> {
 pub(crate) fn refuse_key_file(file: &Path) -> anyhow::Result<()> {
     const KEY_BYTES_MAX: u64 = 64 * 1024;
     let is_small = std::fs::metadata(file).is_ok_and(|found| found.is_file() && found.len() <= KEY_BYTES_MAX);
-    let content = is_small.then(|| std::fs::read_to_string(file).ok()).flatten().unwrap_or_default();
-    let is_seed = hex::decode(content.trim_start_matches('\u{feff}').trim()).is_ok_and(|seed| seed.len() == 32);
+    let content = is_small.then(|| seams::files::read_text(file).ok()).flatten().unwrap_or_default();
+    let is_seed = hex::decode(content.trim()).is_ok_and(|seed| seed.len() == 32);
     anyhow::ensure!(
         !is_seed && !content.contains("PRIVATE KEY-----"),
         "{} holds a key, which would be lost: name another file",

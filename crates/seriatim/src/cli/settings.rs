@@ -84,6 +84,10 @@ Some environment variables have no flag: `SERIATIM_LOG` selects what is logged, 
 [observability](observability.md)). Commands that call a cluster read `SERIATIM_ENDPOINTS`, `SERIATIM_KEY` and `SERIATIM_TLS_…`;
 their `--help` lists them.
 
+White space, a byte order mark and quotes around a variable's value are ignored, and so are empty items of a list. Only in
+`SERIATIM_CLUSTER`, and in the path of something that exists, do quotes count. The TOML file, keys, certificates and tokens may be saved in
+UTF-8 or UTF-16.
+
 Settings that all replicas must share are not on this page. Limits are part of the ledger's version. Validators, provers, required
 certificates and the time that history is kept are changed through the ledger itself, with `seriatim admin`.
 

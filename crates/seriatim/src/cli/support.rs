@@ -151,7 +151,7 @@ async fn gather(
 }
 
 fn read(file: &Path) -> anyhow::Result<String> {
-    fs::read_to_string(file).with_context(|| format!("{} cannot be read", file.display()))
+    seams::files::read_text(file).with_context(|| format!("{} cannot be read", file.display()))
 }
 
 /// The end of a file, starting at the beginning of a line.
@@ -274,7 +274,7 @@ struct Secrets(Vec<String>);
 impl Secrets {
     /// Reads the secrets from these files, as far as they exist and are readable.
     fn of(files: impl Iterator<Item = PathBuf>) -> Self {
-        let content = files.filter_map(|file| fs::read_to_string(file).ok());
+        let content = files.filter_map(|file| seams::files::read_text(&file).ok());
         let lines = content.flat_map(|text| text.lines().map(|line| line.trim().to_owned()).collect::<Vec<_>>());
         // a shorter line is not a secret, and redacting it could hide half of the bundle
         let mut secrets: Vec<String> = lines.filter(|line| line.len() >= KEY_DIGITS / 2).collect();

@@ -42,8 +42,10 @@ pub fn seconds(range: RangeInclusive<u64>) -> impl Fn(&str) -> Result<u64, Strin
 /// If the text is not an address.
 pub fn address(text: &str) -> Result<String, String> {
     match text.trim() {
-        "" => Err("an address is missing: is there a comma too many?".to_owned()),
-        address if address.contains(char::is_whitespace) => Err("addresses are separated by commas".to_owned()),
+        "" => Err("an address is missing".to_owned()),
+        address if address.contains(|sign: char| sign.is_whitespace() || sign == ';') => {
+            Err("addresses are separated by commas".to_owned())
+        }
         // a URI may use the default port of its scheme
         address if address.contains("://") || has_port(address) => Ok(address.to_owned()),
         _ => Err("write HOST:PORT".to_owned()),
@@ -75,7 +77,7 @@ mod tests {
         for text in ["a:1", " 127.0.0.1:7400", "[::1]:7400", "https://a"] {
             assert_eq!(address(text).as_deref(), Ok(text.trim()), "{text}");
         }
-        for text in ["", "127.0.0.1", "a:", "a:port", ":7400", "a:0", "a:1 b:2"] {
+        for text in ["", "127.0.0.1", "a:", "a:port", ":7400", "a:0", "a:1 b:2", "a:1;b:2"] {
             assert!(address(text).is_err(), "{text}");
         }
     }

@@ -9,7 +9,7 @@ mod address_book;
 mod questions;
 mod settle;
 
-use std::io::IsTerminal;
+use std::io::{IsTerminal, stderr, stdin};
 use std::path::Path;
 use std::process::ExitCode;
 
@@ -57,7 +57,7 @@ fn unwrap_account_fault(fault: anyhow::Error) -> anyhow::Error {
 }
 
 async fn dispatch(arguments: WalletArguments) -> anyhow::Result<ExitCode> {
-    let WalletArguments { key, address_book, endpoints, json, command } = arguments;
+    let WalletArguments { key, address_book, endpoints, json, minor_units, command } = arguments;
     let endpoints = Endpoints::from(endpoints);
     let book = address_book.unwrap_or_else(|| key.with_file_name(AddressBook::FILE));
     if let WalletCommand::Keygen(format) = command {
@@ -101,6 +101,7 @@ async fn dispatch(arguments: WalletArguments) -> anyhow::Result<ExitCode> {
         book: AddressBook::load(&book)?,
         json,
         warning: std::sync::OnceLock::new(),
+        confirms_minor_units: !json && !minor_units && stdin().is_terminal() && stderr().is_terminal(),
     };
     warn_of_namesake(&key, session.key.party(), &session.book);
     session.run(command).await

@@ -2,6 +2,7 @@
 
 use test_cluster::{cluster as support, provers};
 
+mod amounts;
 mod basics;
 mod first_day;
 mod languages;

@@ -7,6 +7,8 @@ use std::str::FromStr;
 use seams::Address;
 use serde::{Deserialize, Serialize};
 
+use super::unquoted;
+
 /// Node addresses by node number.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]
@@ -68,14 +70,18 @@ impl AddressList {
     }
 }
 
-fn items(text: &str) -> impl Iterator<Item = &str> {
-    text.split(',').map(str::trim).filter(|item| !item.is_empty())
+/// The items of a list, which commas or line ends separate, without what is around them. Empty ones are left out.
+pub fn list_items(text: &str) -> impl Iterator<Item = &str> {
+    unquoted(text).split([',', '\n']).map(unquoted).filter(|item| !item.is_empty())
 }
 
 /// Accepts `host:port` with a port above 0.
 fn address(text: &str) -> Result<Address, String> {
     let port = text.rsplit_once(':').filter(|(host, _)| !host.is_empty()).map(|(_, port)| port.parse::<u16>());
     match port {
+        _ if text.contains(|sign: char| sign.is_whitespace() || matches!(sign, ';' | '"' | '\'')) => {
+            Err(format!("{text:?} is not HOST:PORT: addresses are separated by commas"))
+        }
         Some(Ok(port)) if port > 0 => Ok(Address::new(text)),
         _ => Err(format!("{text:?} is not HOST:PORT")),
     }
@@ -86,7 +92,7 @@ impl FromStr for MemberList {
 
     fn from_str(text: &str) -> Result<Self, String> {
         let mut members = BTreeMap::new();
-        for item in items(text) {
+        for item in list_items(text) {
             let (number, host_port) =
                 item.split_once('=').ok_or_else(|| format!("{item:?} is not NUMBER=HOST:PORT"))?;
             let number = number.trim().parse().ok().filter(|number| *number > 0);
@@ -103,7 +109,7 @@ impl FromStr for AddressList {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
-        items(text).map(address).collect::<Result<_, _>>().map(Self)
+        list_items(text).map(address).collect::<Result<_, _>>().map(Self)
     }
 }
 
@@ -152,6 +158,9 @@ mod tests {
         let members: MemberList = " 2=b:2, 1=a:1,".parse().unwrap();
         assert_eq!(members.to_string(), "1=a:1,2=b:2");
         assert_eq!("c:3,d:4".parse::<AddressList>().unwrap().as_slice().len(), 2);
+        for text in ["\u{feff}c:3, d:4,\r\n", "\"c:3,,d:4\"", "'c:3', 'd:4'", "c:3\r\nd:4"] {
+            assert_eq!(text.parse::<AddressList>().unwrap().to_string(), "c:3,d:4", "{text:?}");
+        }
         assert!("".parse::<MemberList>().unwrap().is_empty());
     }
 
@@ -160,7 +169,7 @@ mod tests {
         for text in ["1", "0=a:1", "1=a", "1=a:0", "1=:5", "1=a:1,1=b:2", "x=a:1"] {
             assert!(text.parse::<MemberList>().is_err(), "{text}");
         }
-        for text in ["a", "a:99999", ":1"] {
+        for text in ["a", "a:99999", ":1", "a:1 b:2", "a:1;b:2", "\"a:1"] {
             assert!(text.parse::<AddressList>().is_err(), "{text}");
         }
     }

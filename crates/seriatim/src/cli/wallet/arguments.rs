@@ -28,7 +28,7 @@ Write a party as its key in hexadecimal, or as its address (`party1…`), which 
 such as \"Société Générale\", an LEI or a BIC. References and names that look the same are the same (docs/desk.md).
 Write an asset as SYMBOL@ISSUER, or as SYMBOL alone if the address book has it or this party issues it.
 A number with a decimal point, such as 1000.50, counts whole units of an asset that its issuer has described (`describe`).
-A number without one counts minor units.")]
+A number without one counts minor units. At a terminal, the wallet asks first if the asset has decimals.")]
 pub(crate) struct WalletArguments {
     /// File with the party's private key
     #[arg(long, env = "SERIATIM_KEY", value_name = "FILE", default_value = "wallet.key", global = true)]
@@ -41,6 +41,9 @@ pub(crate) struct WalletArguments {
     /// Print JSON instead of text
     #[arg(long, global = true)]
     pub(super) json: bool,
+    /// Do not ask whether a number without a decimal point is meant in minor units
+    #[arg(long, visible_alias = "yes", global = true)]
+    pub(super) minor_units: bool,
     #[command(subcommand)]
     pub(super) command: WalletCommand,
 }

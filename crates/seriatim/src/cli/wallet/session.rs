@@ -1,5 +1,6 @@
 //! The commands that act with a party's key.
 
+use std::io::{self, Write};
 use std::process::ExitCode;
 use std::sync::OnceLock;
 use std::time::Duration;
@@ -12,6 +13,7 @@ use client::{
 use ledger::view::LiveOutput;
 use ledger::{AssetType, Contract, Leg, Party, Quantity, Terms, TermsId};
 use serde_json::{Value, json};
+use tokio::task::spawn_blocking;
 
 use super::arguments::{ReferenceOption, WalletCommand};
 use super::{history, lookups, proposals};
@@ -25,6 +27,8 @@ pub(super) struct WalletSession {
     pub(super) json: bool,
     /// Set if the command's reference is taken as new, although the ledger may have forgotten it.
     pub(super) warning: OnceLock<String>,
+    /// Whether to ask before a number without a decimal point counts minor units of an asset with decimals.
+    pub(super) confirms_minor_units: bool,
 }
 
 impl WalletSession {
@@ -137,6 +141,11 @@ impl WalletSession {
         if let Some(decimals @ 1..) = decimals.filter(|_| !amount.has_point()) {
             let (exact, symbol) = (with_decimals(&quantity, decimals), asset.symbol);
             eprintln!("{quantity} counts minor units, and is {exact} {symbol}: for whole units, write {quantity}.0");
+            if self.confirms_minor_units && !spawn_blocking(move || confirm(&format!("{exact} {symbol}"))).await?? {
+                bail!(
+                    "nothing happened: write the amount with a decimal point, or confirm minor units with --minor-units"
+                );
+            }
         }
         Ok(quantity)
     }
@@ -290,6 +299,14 @@ impl WalletSession {
             }
         }
     }
+}
+
+/// Asks whether an amount is the one that was meant. Anything but a yes is a no.
+fn confirm(amount: &str) -> io::Result<bool> {
+    write!(io::stderr(), "Go on with {amount}? [y/N] ")?;
+    let mut typed = String::new();
+    io::stdin().read_line(&mut typed)?;
+    Ok(["y", "yes"].iter().any(|yes| typed.trim().eq_ignore_ascii_case(yes)))
 }
 
 /// Adds to a shortage the assets that were needed, and assets of the party with the same symbol but another issuer.

@@ -18,25 +18,25 @@ use super::support::{TestCluster, commit_something, eventually, in_time};
 use crate::shared_machine::lock_usual_ports;
 
 /// Runs wallet commands with keys in a directory.
-struct Wallets {
+pub(super) struct Wallets {
     directory: tempfile::TempDir,
     endpoint: String,
 }
 
 impl Wallets {
-    fn at(endpoint: impl ToString) -> Self {
+    pub(super) fn at(endpoint: impl ToString) -> Self {
         Self { directory: tempfile::tempdir().unwrap(), endpoint: endpoint.to_string() }
     }
 
-    fn key(&self, name: &str) -> String {
+    pub(super) fn key(&self, name: &str) -> String {
         self.directory.path().join(name).to_str().unwrap().to_owned()
     }
 
-    async fn any(&self, name: &str, command: &[&str]) -> Output {
+    pub(super) async fn any(&self, name: &str, command: &[&str]) -> Output {
         run(&[&["wallet", "--key", &self.key(name), "--endpoint", &self.endpoint][..], command].concat()).await
     }
 
-    async fn run_ok(&self, name: &str, command: &[&str]) -> String {
+    pub(super) async fn run_ok(&self, name: &str, command: &[&str]) -> String {
         let done = self.any(name, command).await;
         assert!(done.status.success(), "{command:?}: {}", errors(&done));
         text(&done).trim().to_owned()
@@ -49,7 +49,7 @@ impl Wallets {
         errors(&done)
     }
 
-    async fn json(&self, name: &str, command: &[&str]) -> Value {
+    pub(super) async fn json(&self, name: &str, command: &[&str]) -> Value {
         serde_json::from_str(&self.run_ok(name, &[command, &["--json"]].concat()).await).unwrap()
     }
 }

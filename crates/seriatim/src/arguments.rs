@@ -1,0 +1,94 @@
+//! Removes from the command line what scripts leave in it: the line ends of another system, a byte order mark, empty items of lists.
+
+use std::ffi::OsString;
+use std::path::Path;
+
+use clap::{Arg, Command, Parser};
+
+use crate::environment::tidy_list;
+
+/// Parses the program's arguments, once they are tidied. Exits if they are invalid.
+#[must_use]
+pub fn parse_arguments<T: Parser>() -> T {
+    let given: Vec<OsString> = std::env::args_os().collect();
+    let is_plain = |argument: &OsString| argument.to_str().is_none_or(|text| !text.contains([',', '\r', '\u{feff}']));
+    T::parse_from(if given.iter().all(is_plain) { given } else { tidied(&T::command(), given) })
+}
+
+fn tidied(program: &Command, given: Vec<OsString>) -> Vec<OsString> {
+    let mut position = Position { commands: vec![program], option: None };
+    let mut tidy = |argument: OsString| match argument.to_str() {
+        // a file of this very name may have been made by an earlier start
+        Some(text) if Path::new(text).exists() && !text.contains(',') => {
+            position.tidy(text);
+            argument
+        }
+        Some(text) => position.tidy(text.trim_start_matches('\u{feff}').trim_end_matches('\r')).into(),
+        None => argument,
+    };
+    given.into_iter().map(&mut tidy).collect()
+}
+
+/// A place in a command line.
+struct Position<'a> {
+    /// The program and the subcommands so far.
+    commands: Vec<&'a Command>,
+    /// The option whose value comes next.
+    option: Option<&'a Arg>,
+}
+
+impl<'a> Position<'a> {
+    /// Moves past an argument, and returns it without empty items if it is a list.
+    fn tidy(&mut self, text: &str) -> String {
+        let value_of = |option: Option<&Arg>, value: &str| match option.and_then(Arg::get_value_delimiter) {
+            Some(_) => tidy_list(value),
+            None => value.to_owned(),
+        };
+        let option = self.option.take();
+        if let Some(long) = text.strip_prefix("--") {
+            let Some((name, value)) = long.split_once('=') else {
+                self.option = self.named(long).filter(|option| option.get_action().takes_values());
+                return text.to_owned();
+            };
+            return format!("--{name}={}", value_of(self.named(name), value));
+        }
+        let command = *self.commands.last().expect("the program is the first");
+        if let (None, Some(subcommand)) = (option, command.find_subcommand(text)) {
+            self.commands.push(subcommand);
+            return text.to_owned();
+        }
+        value_of(option.or_else(|| command.get_positionals().next()), text)
+    }
+
+    fn named(&self, name: &str) -> Option<&'a Arg> {
+        let has_name = |option: &&Arg| {
+            option.get_long() == Some(name) || option.get_all_aliases().is_some_and(|aliases| aliases.contains(&name))
+        };
+        self.commands.iter().rev().flat_map(|command| command.get_arguments()).find(has_name)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use clap::CommandFactory;
+
+    use super::*;
+
+    #[test]
+    fn lists_lose_their_empty_items_and_other_values_keep_their_commas() {
+        for (given, expected) in [
+            ("wallet --endpoint a:1,,b:2, balance\r", "wallet --endpoint a:1,b:2 balance"),
+            ("wallet balance --json --endpoints=\u{feff}a:1,\r", "wallet balance --json --endpoints=a:1"),
+            (
+                "wallet issue X 1 --reference a,,b, --endpoint a:1,",
+                "wallet issue X 1 --reference a,,b, --endpoint a:1",
+            ),
+            ("wallet find a,", "wallet find a,"),
+            ("admin add-validator k,l,", "admin add-validator k,l"),
+            ("verify receipt file, --node-key k,", "verify receipt file, --node-key k"),
+        ] {
+            let words = |line: &str| format!("seriatim {line}").split(' ').map(OsString::from).collect::<Vec<_>>();
+            assert_eq!(tidied(&crate::cli::Cli::command(), words(given)), words(expected));
+        }
+    }
+}
