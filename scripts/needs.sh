@@ -29,5 +29,7 @@ find_what_is_missing() {
     needs Prometheus 'a_prometheus_evaluates' installed prometheus
     needs "rclone 1.65 or newer" 'from_an_s3_server' rclone serve s3 --auth-key a,b --help
     needs "cvc5, cvc4 or yices-smt2" 'other_solvers_answer' has_other_solver
+    needs ../shared/data/iso20022 'the_published_schema' test -d ../shared/data/iso20022
+    needs xmllint 'valid_against_the_published_schema' installed xmllint
     needs ../shared/data/bitcoin-block-574200.raw 'a_real_block_commits' test -f ../shared/data/bitcoin-block-574200.raw
 }

@@ -32,7 +32,7 @@ impl FileReview {
         let start = match self.layout {
             Some(_) if self.form.has_byte_order_mark => "\u{feff}",
             Some(_) => "",
-            None => iso::answer_start(self.lines()),
+            None => &iso::answer_start(self.lines(), self.reading()),
         };
         Ok(AnswerWriter { items: self.items(source)?, review: self.clone(), text: start.to_owned() })
     }

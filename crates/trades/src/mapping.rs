@@ -163,13 +163,15 @@ impl FileMapping {
     }
 }
 
-/// How a table was read.
+/// How a table was read, or the messages of a file.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct TableReading {
     /// The headings that were read, each with its meaning.
     pub read: Vec<(String, &'static str)>,
     /// The other headings.
     pub not_read: Vec<String>,
+    /// Whether these are the elements of messages. One that is not read comes with the reason.
+    pub is_of_elements: bool,
     /// The name of the saved mapping that was used.
     pub mapping: Option<String>,
     /// The sheet of a workbook that was read.
@@ -185,7 +187,8 @@ impl fmt::Display for TableReading {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         let read: Vec<String> = self.read.iter().map(|(heading, meaning)| format!("{heading} as {meaning}")).collect();
         let not_read = if self.not_read.is_empty() { "none".to_owned() } else { self.not_read.join(" | ") };
-        write!(formatter, "Columns read: {}. Not read: {not_read}.", read.join(" | "))?;
+        let parts = if self.is_of_elements { "Elements" } else { "Columns" };
+        write!(formatter, "{parts} read: {}. Not read: {not_read}.", read.join(" | "))?;
         let others = Some(self.sheets_not_read.join(" | ")).filter(|names| !names.is_empty());
         for (what, name) in [("Sheet", &self.sheet), ("Sheets not read", &others), ("Mapping", &self.mapping)] {
             name.iter().try_for_each(|name| write!(formatter, " {what}: {name}."))?;

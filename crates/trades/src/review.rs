@@ -71,7 +71,11 @@ pub fn review<R: Read + Seek>(mut source: R, options: ReadingOptions) -> Result<
     if !questions.is_empty() {
         return Err(ReviewFault::Questions(Box::new(FileQuestions { questions, reading: None })));
     }
-    Ok(FileReview { conventions: pass.conventions, lines, ..provisional })
+    let reading = match &pass.items {
+        FileItems::Iso(messages) => Some(messages.reading()),
+        FileItems::Table(..) => None,
+    };
+    Ok(FileReview { conventions: pass.conventions, lines, reading, ..provisional })
 }
 
 impl Workbook {
@@ -86,7 +90,7 @@ impl Workbook {
 }
 
 impl FileReview {
-    /// How its columns are read. `None` for ISO 20022.
+    /// How its columns or elements are read.
     #[must_use]
     pub const fn reading(&self) -> Option<&TableReading> {
         self.reading.as_ref()

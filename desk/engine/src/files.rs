@@ -109,8 +109,10 @@ impl ReviewedFile {
     /// # Errors
     /// If it has no columns.
     pub fn mapping(&self, name: &str) -> Result<SavedMapping, Problem> {
-        let reading =
-            self.reading().ok_or_else(|| Problem::bad_request("save_mapping", "is only for CSV and workbooks"))?;
+        let reading = self
+            .reading()
+            .filter(|it| !it.is_of_elements)
+            .ok_or_else(|| Problem::bad_request("save_mapping", "is only for CSV and workbooks"))?;
         Ok(SavedMapping::of(name, &reading.to_save))
     }
 }

@@ -17,7 +17,7 @@ pub(super) fn columns(reading: &TableReading) -> Markup {
     let list = |names: &[String]| html! { @for (index, name) in names.iter().enumerate() { @if index > 0 { ", " } bdi { (name) } } };
     html! {
         section .card {
-            h2 { "Columns" }
+            h2 { @if reading.is_of_elements { "Elements" } @else { "Columns" } }
             dl .facts {
                 @for (heading, meaning) in &reading.read { div { dt { bdi { (heading) } } dd { (meaning.replace('_', " ")) } } }
             }

@@ -260,6 +260,19 @@ fn a_cancellation_stops_its_instruction_before_and_after_it() {
 }
 
 #[test]
+fn an_answer_lists_the_elements_that_were_read_and_those_that_were_not() {
+    with_market(async |desk, _, _| {
+        let listed = reports(&desk, "dry_run", &dated(SELLER)).await[0]["columns"].to_string();
+        for answer in [listed, text(&desk, "", &[], &dated(SELLER)).await] {
+            assert!(
+                answer.contains("reference of the trade") && answer.contains("PrtryId/Issr (describes"),
+                "{answer}"
+            );
+        }
+    });
+}
+
+#[test]
 fn a_copy_does_not_settle_and_a_duplicate_settles_once() {
     with_market(async |desk, _, _| {
         let copy = include_str!("../cases/copy-header.xml");

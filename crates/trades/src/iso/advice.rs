@@ -5,6 +5,7 @@ use quick_xml::escape::escape;
 use super::instruction::{COMMON_ID, CURRENCY, FACE_AMOUNT, MOVEMENT, PAYMENT, TOKEN_UNITS};
 use super::messages::IsoMessage;
 use crate::date::CalendarDay;
+use crate::mapping::TableReading;
 use crate::outcome::{LineOutcome, LineReason, LineStatus, TradeDifference};
 
 /// The lengths of the schema's `Max35Text` and `Max210Text`.
@@ -19,11 +20,11 @@ const DIGITS_MAX: usize = 18;
 const AMOUNT_DECIMALS_MAX: usize = 5;
 
 /// One answer is a document by itself. Several need a root element, for which the standard has none.
-pub(crate) const fn answer_start(messages: u64) -> &'static str {
-    match messages {
-        1 => "<?xml version=\"1.0\" encoding=\"UTF-8\"?>\n",
-        _ => "<?xml version=\"1.0\" encoding=\"UTF-8\"?>\n<Messages>\n",
-    }
+/// Nor has it a place for what was read, so that is a comment.
+pub(crate) fn answer_start(messages: u64, reading: Option<&TableReading>) -> String {
+    let comment = reading.map(|reading| format!("<!-- {reading} -->\n")).unwrap_or_default();
+    let root = if messages == 1 { "" } else { "<Messages>\n" };
+    format!("<?xml version=\"1.0\" encoding=\"UTF-8\"?>\n{comment}{root}")
 }
 
 pub(crate) const fn answer_end(messages: u64) -> &'static str {

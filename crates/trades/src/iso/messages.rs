@@ -10,6 +10,7 @@ use quick_xml::name::ResolveResult;
 
 use super::shape::MetElements;
 use crate::fault::{LineFault, UnreadableFile};
+use crate::mapping::TableReading;
 use crate::text::TextReader;
 
 pub(super) const INSTRUCTION: &str = "SctiesSttlmTxInstr";
@@ -135,6 +136,11 @@ impl<R: Read> IsoMessages<R> {
         });
         let fault = (message.name == INSTRUCTION).then(|| self.met.judge(&message.elements).err()).flatten();
         Ok(Some(IsoMessage { copy, fault, ..message }))
+    }
+
+    /// How the instructions so far were read.
+    pub(crate) fn reading(&self) -> TableReading {
+        self.met.reading()
     }
 
     /// A duplicate is taken as the message itself, whatever `PssblDplct` says: an instruction settles once in any case.

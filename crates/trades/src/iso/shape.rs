@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use super::messages::IsoElement;
 use super::treatments::{self, ElementTreatment};
 use crate::fault::{LineFault, quoted};
+use crate::mapping::TableReading;
 
 const GROUPS: &str = include_str!("shape.txt");
 
@@ -44,6 +45,20 @@ impl MetElements {
             open.push((known.members, Vec::new()));
         }
         Ok(())
+    }
+
+    /// The elements with a value that were read, and those that were passed over.
+    pub(super) fn reading(&self) -> TableReading {
+        let mut reading = TableReading { is_of_elements: true, ..TableReading::default() };
+        for (path, known) in self.0.iter().filter(|(_, known)| known.has_text()) {
+            match known.treatment {
+                ElementTreatment::Read(meaning) => reading.read.push((path.clone(), meaning)),
+                ElementTreatment::HarmlessIf(..) => reading.read.push((path.clone(), "condition")),
+                ElementTreatment::Harmless(why) => reading.not_read.push(format!("{path} ({why})")),
+                ElementTreatment::Refused(_) => {}
+            }
+        }
+        reading
     }
 
     fn meet(&mut self, path: &str, name: &str, siblings: &'static str) -> Option<KnownElement> {

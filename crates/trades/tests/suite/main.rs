@@ -9,5 +9,6 @@ mod columns;
 mod encodings;
 mod workbooks;
 mod iso;
+mod schema;
 mod answers;
 mod memory;

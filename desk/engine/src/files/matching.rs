@@ -107,8 +107,14 @@ impl Matcher {
         report: &mut LineReport,
     ) -> Result<(), EngineError> {
         let mut last = outcome_unknown("others change this trade at the same time").into();
-        for _ in 0..STEPS_MAX {
-            let instruction = match self.next_step(side, true).await? {
+        for step in 0..STEPS_MAX {
+            let next = self.next_step(side, true).await.map_err(|error| {
+                match step > 0 && matches!(error, EngineError::Problem(_)) {
+                    true => outcome_unknown(error.detail()).into(),
+                    false => error,
+                }
+            });
+            let instruction = match next? {
                 MatchingStep::Instruct(instruction) => *instruction,
                 MatchingStep::Report(record) => {
                     report.reached(self.presenter.view(&record, Some(side.name.party)).await.map_err(outcome_unknown)?);

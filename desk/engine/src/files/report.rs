@@ -38,7 +38,7 @@ pub struct LineReport {
     pub error: Option<EngineError>,
     /// Why it has not settled, for the codes of ISO 20022.
     pub reason: Option<LineReason>,
-    /// How the columns were read. Only the first report on a table has it.
+    /// How the columns or elements were read. Only the first report on a file has it.
     pub reading: Option<Box<TableReading>>,
 }
 
@@ -64,7 +64,11 @@ impl LineReport {
     fn outcome(&self) -> LineOutcome {
         LineOutcome {
             status: self.status,
-            detail: self.reading.iter().fold(self.detail(), |detail, reading| format!("{detail} [{reading}]")),
+            detail: self
+                .reading
+                .iter()
+                .filter(|it| !it.is_of_elements)
+                .fold(self.detail(), |detail, reading| format!("{detail} [{reading}]")),
             code: self.error.as_ref().map(EngineError::code),
             reason: self.reason,
             may_repeat: !self.warnings.is_empty(),

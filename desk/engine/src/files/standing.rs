@@ -114,6 +114,9 @@ impl Standings {
             }
         }
         // an earlier release, a row or JSON has used the trade's reference alone
+        if let Some(claimed) = self.journal.claimed_by([party; 2], instruction).await?.pop() {
+            return Ok(self.at(party, claimed).await?);
+        }
         let Some(found) = self.at(party, name.trade.clone()).await?.filter(is_its) else { return Ok(None) };
         if self.journal.trade_of(party, &found.reference).await?.is_some() {
             return Ok(None);
@@ -151,8 +154,8 @@ impl Standings {
             return Ok((name.trade.clone(), FurtherReferences::default()));
         };
         for part in parts_of(&name.trade) {
-            if !self.is_used(name.party, &part).await? {
-                let is_taken = *instruction == part || self.is_used(name.party, instruction).await?;
+            if !self.is_of_another(name, &part).await? {
+                let is_taken = *instruction == part || self.is_of_another(name, instruction).await?;
                 let second = if is_taken { suffixed(instruction, "TxId") } else { instruction.clone() };
                 return Ok((part, FurtherReferences { second: Some(second), terms: None }));
             }
@@ -168,7 +171,7 @@ impl Standings {
         name: &LineName,
         notes: bool,
     ) -> Result<SettlementReference, Problem> {
-        let is_taken = self.is_used(name.party, name.own()).await?;
+        let is_taken = self.is_of_another(name, name.own()).await?;
         let reference = if is_taken { suffixed(name.own(), "TxId") } else { name.own().clone() };
         if notes && name.has_common_id {
             self.journal.set_trade(name.party, reference.clone(), name.trade.clone()).await?;
@@ -225,6 +228,16 @@ impl Standings {
 
     async fn at(&self, party: Party, reference: SettlementReference) -> Result<Option<Standing>, Problem> {
         self.seen_by(party, party, reference).await
+    }
+
+    /// Whether a reference is known to stand for another instruction. If not, the line must not evade it: another desk may just
+    /// have used it for this very one.
+    async fn is_of_another(&self, name: &LineName, reference: &SettlementReference) -> Result<bool, Problem> {
+        let Some(record) = self.lookup.recall(name.party, name.party, reference).await? else { return Ok(false) };
+        Ok(match instruction_of(&record, &name.party) {
+            Some(instruction) => !look_alike(instruction, name.own().as_str()),
+            None => reference != name.own() && self.journal.trade_of(name.party, reference).await?.is_some(),
+        })
     }
 
     async fn is_used(&self, party: Party, reference: &SettlementReference) -> Result<bool, Problem> {

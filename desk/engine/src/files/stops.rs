@@ -212,7 +212,11 @@ impl FileSession {
                 "is cancelled and is not settled. Nothing of {parties} was proposed under it, and only this desk will refuse it"
             ),
         };
-        Problem::bad_request("reference", why)
+        let advice = match names.iter().any(|name| name.instruction.is_some()) {
+            true => ". If it was proposed without its TxId, send both messages in one file",
+            false => "",
+        };
+        Problem::bad_request("reference", why + advice)
     }
 }
 

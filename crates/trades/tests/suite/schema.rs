@@ -1,0 +1,225 @@
+//! Every element of sese.023 is read, harmless or refused. The schemas are not part of the project: `shape.txt` is derived from them.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::io::Cursor;
+use std::process::Command;
+
+use quick_xml::events::Event;
+use trades::{LineOutcome, LineReason, LineStatus, TradeDifference, review};
+
+use crate::reading::{MESSAGES, answer, options, outcome, read};
+
+const SCHEMAS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../../shared/data/iso20022");
+const ORDINARY: &str = include_str!("ordinary.sese.023.xml");
+
+/// For each group, its members as `Name*|` (repeated, in a choice), each with its own group.
+type Groups = BTreeMap<String, Vec<(String, String)>>;
+
+fn derived_groups() -> Groups {
+    let group = |(name, members): (&str, &str)| {
+        let choice = if members.contains('|') { "|" } else { "" };
+        let members =
+            members.split_whitespace().filter(|it| *it != "|").map(|it| it.split_once(':').unwrap_or((it, "")));
+        (
+            name.to_owned(),
+            members.map(|(name, group)| (format!("{name}{choice}"), group.to_owned())).collect(),
+        )
+    };
+    include_str!("../../src/iso/shape.txt").lines().filter_map(|line| line.split_once(" = ")).map(group).collect()
+}
+
+/// The paths of everything that has a value.
+fn paths(groups: &Groups, group: &str, around: &str) -> BTreeSet<String> {
+    let members = groups.get(group).map(Vec::as_slice).unwrap_or_default();
+    let below = members.iter().flat_map(|(name, group)| paths(groups, group, &format!("{around}/{name}")));
+    let has_value = members.iter().all(|(name, _)| name.starts_with('@'));
+    below.chain(has_value.then(|| around[1..].to_owned())).collect()
+}
+
+/// An instruction that has only this path.
+fn message_with(path: &str) -> String {
+    let (elements, attribute) =
+        path.split_once("/@").map_or((path, String::new()), |(it, name)| (it, format!(" {name}=\"1\"")));
+    let mut names = elements.rsplit('/');
+    let last = names.next().unwrap();
+    let inner = names.fold(format!("<{last}{attribute}>1</{last}>"), |inner, name| format!("<{name}>{inner}</{name}>"));
+    format!("<SctiesSttlmTxInstr>{inner}</SctiesSttlmTxInstr>")
+}
+
+#[test]
+fn every_element_is_read_harmless_or_refused_by_its_path() {
+    let all = paths(&derived_groups(), "instruction", "");
+    assert!(all.len() > 1_000);
+    let mut read_paths = BTreeSet::new();
+    for path in all.iter().map(|path| path.replace(['*', '|'], "")) {
+        let (message, element) = (message_with(&path), path.split("/@").next().unwrap());
+        let (result, reviewed) = (read(&message).concat(), review(Cursor::new(&message), options()).unwrap());
+        assert!(!result.contains("is not understood") && !result.contains("is not in sese"), "{result}");
+        let reading = reviewed.reading().unwrap();
+        let is_read = reading.read.iter().any(|(listed, _)| *listed == path);
+        let is_harmless = reading.not_read.iter().any(|listed| listed.starts_with(&format!("{path} (")));
+        assert!(is_read || is_harmless || result.contains(&format!(" {element}: ")), "{path}: {result}");
+        read_paths.extend(is_read.then(|| path.clone()));
+        for (damaged, why) in
+            [(format!("{element}/New"), "is not in sese"), (format!("{element}/@new"), "is not in sese")]
+        {
+            // unless the element around it has refused the message already
+            let result = read(message_with(&damaged)).concat();
+            assert!(
+                result.contains(&format!("{damaged}: {why}")) || result.contains(&format!(" {element}: ")),
+                "{result}"
+            );
+        }
+    }
+    assert!(["TxId", "SttlmAmt/Amt/@Ccy", "SttlmParams/HldInd/Ind"].iter().all(|path| read_paths.contains(*path)));
+}
+
+#[test]
+fn an_ordinary_message_with_many_details_settles() {
+    assert_eq!(read(ORDINARY), ["TRADE-4711: AAAADEFFXXX 250000 DE0001102580 <> BBBBFRPPXXX 251234.56 EUR"]);
+}
+
+#[test]
+fn a_header_makes_a_copy_of_the_messages_behind_it() {
+    let message = &ORDINARY[ORDINARY.find("<Document").unwrap()..ORDINARY.find("</Envelope>").unwrap()];
+    for (shape, expected) in [
+        ("<a>CM</a><a>M</a>", "copy, settles"),
+        ("<a>CMM</a>", "copy, copy"),
+        ("<a><b>C</b><b>M</b></a>", "copy"),
+        ("<a>CMHM</a>", "copy, settles"),
+        ("<a>MC</a><a>MH</a>", "refused"),
+        ("<a>MH</a>", "settles"),
+    ] {
+        let part = |letter| match letter {
+            'C' => "<AppHdr><CpyDplct>CODU</CpyDplct></AppHdr>".to_owned(),
+            'H' => "<AppHdr><PssblDplct>true</PssblDplct><Rltd><CpyDplct>COPY</CpyDplct></Rltd></AppHdr>".to_owned(),
+            'M' => message.to_owned(),
+            other => other.to_string(),
+        };
+        let kind =
+            |line: &String| ["refused", "copy"].into_iter().find(|word| line.contains(word)).unwrap_or("settles");
+        let found: Vec<&str> = read(shape.chars().map(part).collect::<String>()).iter().map(kind).collect();
+        assert_eq!(found.join(", "), expected, "{shape}");
+    }
+}
+
+#[test]
+fn no_other_message_is_passed_over() {
+    let modification = "<SctiesSttlmCondsModReq><ReqDtls><Ref><AcctOwnrTxId>BOB-2</AcctOwnrTxId></Ref></ReqDtls></SctiesSttlmCondsModReq>";
+    for (other, expected) in [
+        (modification, "BOB-2: SctiesSttlmCondsModReq: is not carried out"),
+        ("<Document><Payment><Amt>1</Amt></Payment></Document>", "Document: is not carried out"),
+        (
+            "<Trf xmlns=\"urn:iso:std:iso:20022:tech:xsd:pacs.009.001.08\"><Id>1</Id></Trf>",
+            "Trf: is not carried out",
+        ),
+        ("<SctiesTxCxlReq><AcctSvcrTxId>1</AcctSvcrTxId></SctiesTxCxlReq>", "TxId: is missing"),
+    ] {
+        let lines = read(MESSAGES.replace("</Messages>", &format!("{other}</Messages>")));
+        assert!(lines.len() == 4 && lines[3].contains(expected), "{lines:?}");
+    }
+}
+
+#[test]
+fn the_derived_shape_is_that_of_the_published_schema() {
+    let schema = std::fs::read_to_string(format!("{SCHEMAS}/sese.023.001.11.xsd")).unwrap();
+    let (mut reader, mut groups) = (quick_xml::Reader::from_str(&schema), Groups::new());
+    let (mut group, mut choice) = (String::new(), "");
+    loop {
+        let tag = match reader.read_event().unwrap() {
+            Event::Eof => break,
+            Event::Start(tag) | Event::Empty(tag) => tag,
+            Event::End(_)
+            | Event::Text(_)
+            | Event::CData(_)
+            | Event::Comment(_)
+            | Event::Decl(_)
+            | Event::PI(_)
+            | Event::DocType(_)
+            | Event::GeneralRef(_) => continue,
+        };
+        let value =
+            |name| tag.try_get_attribute(name).unwrap().map(|it| String::from_utf8_lossy(&it.value).into_owned());
+        let (name, repeats) = (value("name").unwrap_or_default(), value("maxOccurs").is_some_and(|most| most != "1"));
+        let member = match tag.local_name().as_ref() {
+            b"complexType" => {
+                (group, choice) = (name, "");
+                continue;
+            }
+            b"choice" => {
+                choice = "|";
+                continue;
+            }
+            b"element" => format!("{name}{}{choice}", if repeats { "*" } else { "" }),
+            b"attribute" => format!("@{name}"),
+            _ => continue,
+        };
+        groups.entry(group.clone()).or_default().push((member, value("type").unwrap()));
+    }
+    assert_eq!(
+        paths(&groups, "SecuritiesSettlementTransactionInstructionV11", ""),
+        paths(&derived_groups(), "instruction", "")
+    );
+}
+
+#[test]
+fn answers_are_valid_against_the_published_schema() {
+    use TradeDifference::{
+        BothQuantities, Counterparty, Date, Direction, GivenAsset, GivenQuantity, Payment, ReceivedAsset,
+        ReceivedQuantity,
+    };
+    let differences = [
+        Counterparty,
+        Payment,
+        Direction,
+        GivenAsset,
+        ReceivedAsset,
+        BothQuantities,
+        GivenQuantity,
+        ReceivedQuantity,
+        Date,
+    ];
+    let reasons =
+        [LineReason::Later, LineReason::Held, LineReason::Cancelled, LineReason::Reference, LineReason::Lacks];
+    let reasons = reasons
+        .into_iter()
+        .chain([LineReason::CounterpartyLacks, LineReason::OtherReference])
+        .chain(differences.map(LineReason::Differs));
+    let reasons: Vec<Option<LineReason>> = reasons.map(Some).chain([None]).collect();
+    let detail = "<a & \u{1}> ".repeat(50);
+    let mut outcomes = vec![
+        outcome(LineStatus::Understood, ""),
+        LineOutcome { is_unknown: true, ..outcome(LineStatus::Failed, &detail) },
+    ];
+    for status in [LineStatus::Open, LineStatus::NotDue, LineStatus::Failed] {
+        outcomes.extend(reasons.iter().map(|reason| LineOutcome { reason: *reason, ..outcome(status, &detail) }));
+    }
+    let mut answers: Vec<Vec<u8>> = outcomes.iter().map(|outcome| answer(MESSAGES, outcome)).collect();
+    answers.push(answer("<Document><Other/></Document>", &outcome(LineStatus::Failed, "no")));
+    for (from, to) in [
+        ("", ""),
+        ("DE0001102580", "bond"),
+        ("EUR", "USDC"),
+        ("250000", "0.1234567"),
+        ("251234.56", "1.1234567"),
+        ("4711", &"7".repeat(50)),
+    ] {
+        answers.push(answer(ORDINARY.replace(from, to), &outcome(LineStatus::Settled, "")));
+    }
+    answers.push(answer(MESSAGES, &outcome(LineStatus::Settled, "")));
+    let folder = tempfile::tempdir().unwrap();
+    let answers = String::from_utf8(answers.concat()).unwrap();
+    let mut documents: Vec<&str> = answers.lines().filter(|line| line.starts_with("<Document")).collect();
+    documents.push(&ORDINARY[ORDINARY.find("<Document").unwrap()..ORDINARY.find("</Envelope>").unwrap()]);
+    for version in ["sese.023.001.11", "sese.024.001.12", "sese.025.001.11"] {
+        let mut xmllint = Command::new("xmllint");
+        xmllint.args(["--noout", "--schema", &format!("{SCHEMAS}/{version}.xsd")]);
+        for (number, document) in documents.iter().enumerate().filter(|(_, it)| it.contains(&format!("{version}\""))) {
+            let file = folder.path().join(format!("{number}.xml"));
+            std::fs::write(&file, document).unwrap();
+            xmllint.arg(file);
+        }
+        let checked = xmllint.output().unwrap();
+        assert!(checked.status.success(), "{}", String::from_utf8_lossy(&checked.stderr));
+    }
+}
