@@ -23,7 +23,7 @@ use crate::journal::{self, Journal, former_parties};
 use crate::keys::KeyService;
 use crate::lookup::Lookup;
 use crate::names::Names;
-use crate::proofs::Proofs;
+use crate::proofs::ProofKeeper;
 use crate::proposals::Proposals;
 use crate::pulse::Pulse;
 use crate::reader::Reader;
@@ -71,7 +71,7 @@ pub struct Engine {
     spool: Arc<Spool>,
     files: Files,
     reader: Reader,
-    proofs: Proofs,
+    proofs: ProofKeeper,
     recovery: Recovery,
     /// Whether it has caught up since its start.
     started: watch::Sender<bool>,
@@ -136,7 +136,7 @@ impl Engine {
             files: Files::new(&client, &spool, &folder, &names, &follower, &warnings, lines),
             recovery: Recovery::new(&client, &disk, &outbox, &journal, &names, &follower, &strategies),
             reader: Reader::new(&journal, &names, &follower, started.subscribe()),
-            proofs: Proofs::new(&client, &journal, &follower),
+            proofs: ProofKeeper::new(&client, &journal, &follower),
             started,
             client,
             journal,
@@ -218,7 +218,7 @@ impl Engine {
     }
 
     /// Proofs of settlements, also of those that the ledger has pruned.
-    pub fn proofs(&self) -> &Proofs {
+    pub fn proofs(&self) -> &ProofKeeper {
         &self.proofs
     }
 

@@ -77,7 +77,7 @@ pub use keys::KeyService;
 pub use lookup::Lookup;
 pub use names::{NameWarning, Names, WarningSubject};
 pub use position::ReaderPosition;
-pub use proofs::{Proofs, SettlementProofs};
+pub use proofs::{ProofKeeper, SettlementProofs};
 pub use pulse::{PULSE_SECONDS, Pulse, PulseSecond};
 pub use reader::{EventCursor, GapView, ReadEvents, ReadPage, ReadRequest, Reader};
 pub use record::{SettlementRecord, SettlementStatus, time_text};

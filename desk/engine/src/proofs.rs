@@ -39,7 +39,7 @@ pub struct SettlementProofs {
 
 /// Proofs of settlements: from the ledger, and from the journal once they are pruned.
 #[derive(Debug)]
-pub struct Proofs {
+pub struct ProofKeeper {
     client: Client,
     journal: Arc<Journal>,
     follower: Arc<Follower>,
@@ -54,7 +54,7 @@ enum Backlog {
     More,
 }
 
-impl Proofs {
+impl ProofKeeper {
     pub(crate) fn new(client: &Client, journal: &Arc<Journal>, follower: &Arc<Follower>) -> Self {
         Self { client: client.clone(), journal: Arc::clone(journal), follower: Arc::clone(follower) }
     }

@@ -14,7 +14,7 @@ const PAGES_MAX: usize = 100;
 
 /// How the ledger relates to the journal.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Continuity {
+pub(super) enum LedgerContinuity {
     /// It has the journal's head.
     Head,
     /// It has all transactions of that head, but its batches after the last event may have other numbers.
@@ -46,26 +46,27 @@ pub(super) async fn life_of(client: &Client) -> Result<ClusterLife, Problem> {
     })
 }
 
-pub(super) async fn check(client: &Client, journal: &JournalEnd, newest: &Head) -> Result<Continuity, Problem> {
+pub(super) async fn check(client: &Client, journal: &JournalEnd, newest: &Head) -> Result<LedgerContinuity, Problem> {
     let is_same_life = journal.is_same_life == Some(true);
     if let Some(known) = &journal.head {
         if known.cluster != newest.cluster || known.size > newest.size {
-            return Ok(Continuity::Other);
+            return Ok(LedgerContinuity::Other);
         }
         // also within one life, because all disks of a cluster may have been put back
         match has_log_of(client, known, newest).await? {
-            Some(false) => return Ok(Continuity::Other),
-            Some(true) | None if is_same_life && known.batch <= newest.batch => return Ok(Continuity::Head),
-            Some(true) if has_batch_of(client, known, newest).await? => return Ok(Continuity::Head),
-            Some(true) => return Ok(Continuity::Transactions),
+            Some(false) => return Ok(LedgerContinuity::Other),
+            Some(true) | None if is_same_life && known.batch <= newest.batch => return Ok(LedgerContinuity::Head),
+            Some(true) if has_batch_of(client, known, newest).await? => return Ok(LedgerContinuity::Head),
+            Some(true) => return Ok(LedgerContinuity::Transactions),
             None => {}
         }
     }
     Ok(match &journal.last {
-        None if journal.head.is_none() && journal.is_same_life != Some(false) => Continuity::Head,
-        Some(_) if journal.head.is_none() && is_same_life => Continuity::Events,
-        Some(last) if journal.is_same_life.is_none() && has_output_of(client, last).await? => Continuity::Events,
-        Some(_) | None => Continuity::Unchecked,
+        None if journal.head.is_none() && journal.is_same_life != Some(false) => LedgerContinuity::Head,
+        Some(_) if journal.head.is_none() && is_same_life => LedgerContinuity::Events,
+        Some(last) if remembers(client, last).await? => LedgerContinuity::Events,
+        Some(last) if journal.is_same_life.is_none() && has_output_of(client, last).await? => LedgerContinuity::Events,
+        Some(_) | None => LedgerContinuity::Unchecked,
     })
 }
 
@@ -90,6 +91,15 @@ async fn has_batch_of(client: &Client, known: &Head, newest: &Head) -> Result<bo
         Err(pruned) if pruned.kind == ProblemKind::PositionUnavailable => Ok(false),
         Err(problem) => Err(problem),
     }
+}
+
+/// Whether the ledger's memory of references has the event, at the same place and time.
+async fn remembers(client: &Client, record: &SettlementRecord) -> Result<bool, Problem> {
+    let Some((party, reference, _)) = record.references.last() else { return Ok(false) };
+    let status = client.reference_status(party, reference, Consistency::Linearizable).await?;
+    Ok(status.found.iter().chain(&status.ended).any(|(event, head)| {
+        (event.transaction, event.sequence, head.log_time) == (record.transaction, record.sequence(), record.time)
+    }))
 }
 
 /// Whether an output of the event's transaction is live, at the same place in the order. The state is never pruned.

@@ -12,17 +12,17 @@ use futures::stream::BoxStream;
 use ledger::{Head, Party};
 use proto::Problem;
 
-use super::continuity::{self, Continuity, JournalEnd, kept_beginning, stream_ended};
+use super::continuity::{self, JournalEnd, LedgerContinuity, kept_beginning, stream_ended};
 use super::open_proposals::reconcile;
 use super::{BATCHES_MAX, Follower, Interruption, journal_failed};
 use crate::error::DeskFault;
 use crate::journal::{ClusterLife, FollowedLedger, GapCause, HistoryPoint, JournalGap};
 
-type EventStream = BoxStream<'static, Result<BatchEvents, Problem>>;
+type EventBatches = BoxStream<'static, Result<BatchEvents, Problem>>;
 
 /// The events that follow those of the journal.
 pub(super) struct Resumption {
-    pub(super) events: EventStream,
+    pub(super) events: EventBatches,
     /// The batch with which they begin.
     pub(super) next_batch: u64,
     pub(super) life: ClusterLife,
@@ -84,26 +84,27 @@ impl Follower {
         let batch = end.head.map(|head| head.batch).or(end.last.as_ref().map(|last| last.batch)).unwrap_or_default();
         let is_vouched_for = self.is_vouched_for.load(Ordering::Relaxed) && !self.is_verified();
         followed.head = match (continuity, &end.last) {
-            (Continuity::Head, _) => end.head,
-            (Continuity::Transactions, last) => {
+            (LedgerContinuity::Head, _) => end.head,
+            (LedgerContinuity::Transactions, last) => {
                 end.head.map(|head| Head { batch: last.as_ref().map_or(0, |last| last.batch), ..head })
             }
-            (Continuity::Events, _) => None,
-            (Continuity::Unchecked | Continuity::Other, None) if !self.is_verified() => {
+            (LedgerContinuity::Events, _) => None,
+            (LedgerContinuity::Unchecked | LedgerContinuity::Other, None) if !self.is_verified() => {
                 self.journal.begin_again().await.map_err(journal_failed)?;
                 *followed = FollowedLedger::default();
                 return Ok(HistoryPoint::BEGINNING);
             }
-            (Continuity::Unchecked, Some(_)) if is_vouched_for => None,
-            (Continuity::Unchecked, _) => return Err(Interruption::Fault(DeskFault::UncheckedLedger { batch })),
-            (Continuity::Other, _) => return Err(Interruption::Fault(DeskFault::OtherLedger { batch })),
+            (LedgerContinuity::Unchecked, Some(_)) if is_vouched_for => None,
+            (LedgerContinuity::Unchecked, _) => return Err(Interruption::Fault(DeskFault::UncheckedLedger { batch })),
+            (LedgerContinuity::Other, _) => return Err(Interruption::Fault(DeskFault::OtherLedger { batch })),
         };
         let point = followed.head.as_ref().map(HistoryPoint::after_head);
         let point = point.or(end.last.as_ref().map(HistoryPoint::after_event)).unwrap_or(HistoryPoint::BEGINNING);
         // an earlier program has not noted the cluster
-        let is_first_start = before.is_none() && matches!(continuity, Continuity::Head | Continuity::Transactions);
+        let is_first_start =
+            before.is_none() && matches!(continuity, LedgerContinuity::Head | LedgerContinuity::Transactions);
         // a cluster that has just been formed may have had neither incarnation nor keys
-        let is_uninterrupted = self.is_verified() && continuity == Continuity::Head;
+        let is_uninterrupted = self.is_verified() && continuity == LedgerContinuity::Head;
         if is_same_life != Some(true) && !is_first_start && !is_uninterrupted {
             self.journal.end_life(point.position()).await.map_err(journal_failed)?;
         }
@@ -111,7 +112,7 @@ impl Follower {
     }
 
     /// The events of parties from a batch on. If that is pruned, they begin with the kept history, and the point says where that is.
-    async fn kept_events(&self, from: u64, parties: &BTreeSet<Party>) -> Result<(EventStream, HistoryPoint), Problem> {
+    async fn kept_events(&self, from: u64, parties: &BTreeSet<Party>) -> Result<(EventBatches, HistoryPoint), Problem> {
         // no party would mean all of them
         let watched: Vec<Party> = parties.iter().copied().chain(parties.is_empty().then(|| self.nobody())).collect();
         let mut kept = HistoryPoint::BEGINNING;
@@ -161,7 +162,7 @@ impl Follower {
     }
 
     /// Adds the events up to the end of `passed`. If there are any, notes that readers may have passed them.
-    async fn read_past(&self, events: EventStream, passed: JournalGap) -> Result<(), Interruption> {
+    async fn read_past(&self, events: EventBatches, passed: JournalGap) -> Result<(), Interruption> {
         let (until, mut passed) = (passed.until.batch, Some(passed));
         tracing::info!(until, "reading the past of added parties");
         let mut events = events.ready_chunks(BATCHES_MAX);

@@ -5,7 +5,7 @@ use std::process::Command;
 use std::time::Duration;
 
 use bytes::Bytes;
-use client::{Client, ProblemKind};
+use client::Client;
 use http_body_util::{BodyExt, Full};
 use hyper_util::rt::TokioExecutor;
 use serde_json::{Value, json};
@@ -41,7 +41,7 @@ fn seriatim(arguments: &[&str], paths: &[&Path]) -> Value {
 async fn prune(client: &Client, settlement: &Value) {
     let (batch, key) = (settlement["batch"].as_u64().unwrap(), client::Key::from_seed([9; 32]));
     let stranger = client::Account::open(client, key).await.unwrap();
-    while !client.events(batch, &[]).await.is_err_and(|problem| problem.kind == ProblemKind::PositionUnavailable) {
+    while !client.events(batch, &[]).await.is_err_and(|problem| problem.earliest_batch > Some(batch)) {
         stranger.issue("X".parse().unwrap(), stranger.party(), ledger::Quantity::new(1)).await.unwrap();
         tokio::time::sleep(Duration::from_millis(200)).await;
     }
@@ -90,4 +90,38 @@ async fn proposals_proofs_and_backups_of_desks_outlast_history() {
     assert_eq!(open["settlements"][0]["reference"], "late", "{open}");
     assert_eq!(open["settlements"], call(&alice, "settlements?status=open", None).await["settlements"]);
     assert_eq!(post(&bob, "settlements", swap("accept", "late", ["bob", "alice"])).await["status"], "settled");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn after_a_restore_that_is_pruned_only_a_desk_whose_last_event_was_kept_goes_on() {
+    let directory = tempfile::tempdir().unwrap();
+    let [early, late, backup, restored] =
+        ["early", "late", "backup", "restored"].map(|name| directory.path().join(name));
+    let node = NodeProcess::start(&directory.path().join("node"), 1).unwrap();
+    seriatim(&["admin", "keep-history", "10s", "--endpoint", &node.grpc], &[]);
+    let issue =
+        |reference| json!({ "action": "issue", "reference": reference, "party": "alice", "deliver": "1 X@alice" });
+    let desk = DeskProcess::start(&node, &late);
+    post(&desk, "parties", json!({ "name": "alice" })).await;
+    let kept = post(&desk, "settlements", issue("kept")).await;
+    seriatim(&["desk", "backup", "--data-dir"], &[&late, &early]);
+    seriatim(&["admin", "backup", "--endpoint", &node.grpc], &[&backup]);
+    let undone = post(&desk, "settlements", issue("undone")).await;
+    drop(desk);
+    node.stop();
+
+    seriatim(
+        &["restore", "--cluster", "test", "--id", "2", "--advertise", "127.0.0.1:1", "--data-dir"],
+        &[&restored, &backup],
+    );
+    let node = NodeProcess::start(&restored, 2).unwrap();
+    prune(&node.client(), &json!({ "batch": undone["batch"].as_u64().unwrap() + 5 })).await;
+    let mut start = Command::new(env!("CARGO_BIN_EXE_seriatim"));
+    start.args(["desk", "--http-listen", "127.0.0.1:0", "--endpoints", &node.grpc, "--data-dir"]).arg(&late);
+    let refused = String::from_utf8(start.output().unwrap().stderr).unwrap();
+    assert!(refused.contains("is not known to be the same one"), "{refused}");
+
+    let desk = DeskProcess::start(&node, &early);
+    assert_eq!(call(&desk, "settlements/kept", None).await["position"], kept["position"]);
+    assert_eq!(call(&desk, "settlements/undone", None).await["code"], 306);
 }
