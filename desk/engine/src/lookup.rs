@@ -137,7 +137,8 @@ impl Lookup {
         parties
     }
 
-    fn has_gaps(&self, party: &Party) -> bool {
+    /// Whether the journal may lack a reference of the party.
+    pub(crate) fn has_gaps(&self, party: &Party) -> bool {
         !self.follower.has_all_of(party, u64::MAX)
     }
 

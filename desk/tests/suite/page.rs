@@ -162,6 +162,30 @@ fn a_file_settles_only_what_its_check_has_shown() {
 }
 
 #[test]
+fn the_page_warns_where_neither_ledger_nor_journal_remembers() {
+    with_desk(async |first, ledger, folder| {
+        for reference in ["P", "Q"] {
+            first.settle(pay(reference, "1.00 USD")).await;
+        }
+        ledger.prune_history();
+        // only this makes the ledger say that it has forgotten something
+        ledger.forget(&ledger::TransactionId::from_bytes([0; 32]), ledger.log_time());
+        let second = TestDesk::open(ledger, folder, "second").await;
+        for (desk, reference, warns) in [(first, "F", false), (second, "S", true)] {
+            let cookie = cookie(&desk, &desk.token).await;
+            let signed_in = [("cookie", cookie.as_str())];
+            let search = text(visit(&desk, &format!("/?reference={reference}"), &signed_in, None).await).await;
+            let form = PAYMENT.replace("=P", &format!("={reference}")).replace("=1&", "=1.00&");
+            let sent = visit(&desk, "/new", &signed_in, Some(&form)).await;
+            let shown = text(visit(&desk, sent.headers()["location"].to_str().unwrap(), &signed_in, None).await).await;
+            for screen in [search, shown] {
+                assert_eq!(screen.contains("the ledger has forgotten the references"), warns, "{screen}");
+            }
+        }
+    });
+}
+
+#[test]
 fn the_blotter_shows_one_page_however_many_have_settled() {
     with_desk(async |desk, _, _| {
         desk.post_ok("settlements", (0..100).map(|number| pay(&format!("P-{number}"), "1 USD")).collect()).await;

@@ -214,6 +214,19 @@ impl Standings {
         Ok(None)
     }
 
+    /// Those of the desk's parties `among` that have used a reference, each with the position of its settlement.
+    pub(super) async fn users(
+        &self,
+        among: &[Party],
+        reference: &SettlementReference,
+    ) -> Result<Vec<(Party, u64)>, Problem> {
+        let (recorded, mut users) = (self.journal.users_of(reference.clone()).await?, Vec::new());
+        for party in among.iter().filter(|party| recorded.contains(party) || self.lookup.has_gaps(party)) {
+            users.extend(self.lookup.recall(*party, *party, reference).await?.map(|record| (*party, record.position)));
+        }
+        Ok(users)
+    }
+
     /// The settlement of a party's reference, which involves the desk's party `own`. Fails if nobody knows how it has ended.
     pub(super) async fn seen_by(
         &self,

@@ -186,11 +186,8 @@ impl FileSession {
             return Ok(self.owners.clone());
         }
         let reference = crate::references::forms("reference", text)?.plain().clone();
-        let (mut users, mut positions) = (self.runner.journal.users_of(reference.clone()).await?, Vec::new());
-        users.retain(|user| self.owners.contains(user));
-        for user in &users {
-            positions.extend(self.runner.journal.of_reference(*user, &reference).await?.map(|record| record.position));
-        }
+        let found = self.runner.matcher.standings().users(&self.owners, &reference).await?;
+        let (users, mut positions): (Vec<Party>, Vec<u64>) = found.into_iter().unzip();
         positions.dedup();
         match positions.len() > 1 {
             true => {
