@@ -94,8 +94,8 @@ impl RowFacts<'_> {
             Known(known) if self.agrees(known, heading, value) => None,
             Known(known) => Some(if self.layout.all(known).next().is_some() { DIFFERS } else { CONTRADICTS }),
             ColumnTopic::Name => self.name_doubt(value),
-            ColumnTopic::Remark => unless(!is_stopping_remark(value), STOPS),
-            ColumnTopic::BondTerm | ColumnTopic::Harmless => None,
+            ColumnTopic::Remark | ColumnTopic::Harmless => unless(!is_stopping_remark(value), STOPS),
+            ColumnTopic::BondTerm => None,
             ColumnTopic::Unknown => self.by_value(index, value),
         }
     }

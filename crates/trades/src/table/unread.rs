@@ -47,7 +47,7 @@ pub(super) enum ColumnTopic {
     Unknown,
 }
 
-const DATES: WordList = WordList("date dt day time *datum tag fecha");
+const DATES: WordList = WordList("date dt day time by on *datum tag fecha");
 const SETTLING: WordList = WordList(
     "settl* sett stl value val pay* due deliver* effective *valuta falligkeit* reglement valeur liquidacion pago",
 );
@@ -76,22 +76,22 @@ const TOPICS: [(ColumnTopic, WordList); 19] = [
              *wechselkurs tauxdechange tipodecambio unit einheit",
         ),
     ),
-    (ColumnTopic::Charge, WordList("couponcouru cuponcorrido")),
+    (ColumnTopic::Harmless, WordList("taxid vatid vatno interestrate zinssatz accrueddays")),
+    (
+        ColumnTopic::Charge,
+        WordList(
+            "fee fees commission* comm accrued* interest tax taxes stamp duty levy charge charges brokerage discount rebate \
+             vat markup withholding *gebuhr *gebuehr *provision *zins *spesen *steuer mwst courtage frais interets \
+             comision* gastos impuesto* intereses couru corrido iva tva",
+        ),
+    ),
     (ColumnTopic::BondTerm, WordList("maturity* coupon* kupon* cupon ytm yield rendite endfalligkeit")),
     (
         ColumnTopic::Harmless,
         WordList(
             "trader* dealer handler haendler salesperson user* operator author manager by venue exchange market mic borse* \
              handelsplatz bourse mercado email phone street city country sector industry rating spread issuer emittent \
-             strategy rate days expiry expiration created updated modified timestamp balance taxid center centre",
-        ),
-    ),
-    (
-        ColumnTopic::Charge,
-        WordList(
-            "fee fees commission* comm accrued* interest tax taxes stamp duty levy charge charges brokerage discount rebate \
-             vat markup withholding *gebuhr *gebuehr *provision *zins *spesen *steuer mwst courtage frais interets \
-             comision* gastos impuesto* intereses iva tva",
+             strategy rate days expiry expiration created updated modified timestamp balance center centre",
         ),
     ),
     (

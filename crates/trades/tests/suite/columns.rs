@@ -63,7 +63,8 @@ fn an_ordinary_export_raises_no_question() {
         Approved=Y|Approved by=carol|Type=Outright|Broker=XYZ Ltd|Counterparty LEI=5493001KJTIIGC8Y1R12|Counterparty Account=77|\
         Bemerkung=für März|Händler=Jörg|Commentaire=merci|Observaciones=nada|=|=note|Fecha de operación=13/01/2027|Row=7|\
         Exchange=XETRA|Notes=Cancellation fee for May|Account=alice|Original Ref=|Settlement Type=Regular|Country=IN|Capacity=Agent|\
-        Payment Method=Wire|Value Time=10:00|Settlement Location=Euroclear|Invoice Date=2027-01-02|Cost Center=4711|Department=Sales";
+        Payment Method=Wire|Value Time=10:00|Settlement Location=Euroclear|Invoice Date=2027-01-02|Cost Center=4711|Department=Sales|\
+        Tax ID=123456|Interest Rate=2.5|Entered on=2027-01-02";
     let mut cases: Vec<_> = [BY_AMOUNT, BY_PRICE, BOTH_SIDES, PAYMENT, INSTRUCTION]
         .into_iter()
         .flat_map(|base| anywhere.split('|').map(move |more| (base, more)))
@@ -98,7 +99,8 @@ fn a_column_that_could_change_a_row_is_a_question_whose_answers_all_work() {
         Bearbeitungsstatus=storniert|État=annulé|X=Cancelled|=on hold|Event=Reversal|Comment=CANCELLED|Note=please do not settle|\
         Cancel Indicator=Y|Storno=X|Gesperrt=ja|PossDup=Y|Is Duplicate=true|Correction=1|Replaces=T-0|Version=2|Approved=N|X=yes|\
         Actual Settlement Date=2027-01-14|Agent=carol|Fee=1.50|Gebühren=1.50|Frais=1.50|Comisión=1.50|Accrued=3|Total Due=1010|\
-        X=999.50|X=USD 7|X=USD|Settle Ccy=USD|X=#REF!|Unit=thousands|Trade ID=other|Dr/Cr=CR|Sign=-|Kurswert=900";
+        X=999.50|X=USD 7|X=USD|Settle Ccy=USD|X=#REF!|Unit=thousands|Trade ID=other|Dr/Cr=CR|Sign=-|Kurswert=900|\
+        Pay by=2099-01-15|Exchange Fee=1.50|Commission Rate=0.1%|Accrued Coupon=3.20|Venue=Cancelled";
     let mut cases: Vec<_> = [BY_AMOUNT, BY_PRICE, BOTH_SIDES, PAYMENT, INSTRUCTION]
         .into_iter()
         .flat_map(|base| anywhere.split('|').map(move |more| (base, more)))
