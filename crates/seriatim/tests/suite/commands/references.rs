@@ -194,3 +194,30 @@ async fn where_the_ledger_has_forgotten_only_those_without_a_record_warn() {
     assert!(text(&admin(&cluster, &["status"]).await).contains("FORGOTTEN before batch"));
     assert!(errors(&admin(&cluster, &["keep-references", "everything"]).await).contains("raise-protocol"));
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_desk_with_an_empty_journal_knows_pruned_messages_by_their_own_references() {
+    let (cluster, folder) = (TestCluster::start(1).await, tempfile::tempdir().unwrap());
+    let first = first_desk(&cluster, folder.path(), Protocol::NEWEST).await;
+    // both sides of a trade, a free delivery, and a seller that waits
+    let sample = include_str!("../../../../trades/samples/sese.023.xml");
+    let seller = &sample[sample.find("<Document").unwrap()..sample.find("</Document>").unwrap() + "</Document>".len()];
+    let sold = |instruction: &str, trade: &str| seller.replace("BOB-1", instruction).replace("S-5001", trade);
+    let file = sample.replace("FREE</Pmt>", "FREE</Pmt><CmonId>S-5002</CmonId>") + &sold("BOB-3", "S-5003");
+    let counts = async |desk: &RunningDesk, file: String| {
+        let answer = desk.text("files", Some(file)).await;
+        ["<SctiesSttlmTxConf>", ">CMIS<", ">REFE<"].map(|part| answer.matches(part).count())
+    };
+    assert_eq!(counts(&first, file.clone()).await, [3, 1, 0]);
+    prune(&cluster).await;
+    let second = RunningDesk::start(&cluster, folder.path().join("second")).await;
+    let before = second.get("parties/bob/balances").await;
+    assert_eq!(counts(&second, file.replace("S-500", "S-600")).await, [1, 0, 3]);
+    assert_eq!(counts(&second, file.clone()).await, [3, 1, 0]);
+    assert_eq!(second.get("parties/bob/balances").await, before);
+    // further instructions of these trades are not taken for the first ones
+    assert_eq!(counts(&second, sold("BOB-4", "S-5001") + &sold("BOB-5", "S-5003")).await, [0, 2, 0]);
+    for reference in ["BOB-4", "BOB-5"] {
+        assert_eq!(second.get(&format!("settlements/{reference}")).await["status"], "open");
+    }
+}
