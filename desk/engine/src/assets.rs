@@ -12,12 +12,12 @@ use std::time::Duration;
 use client::{AmountFault, AssetStatus, Client, Consistency, DecimalAmount, UndescribedUse, with_decimals};
 use ledger::{AssetDescription, AssetType, Quantity, Sequence};
 use proto::{Problem, ProblemKind};
-use tokio::sync::OnceCell;
 use tokio::time::Instant;
 
 use crate::journal::Journal;
 use crate::keyed::Keyed;
 use crate::names::Names;
+use crate::shared_read::SharedRead;
 
 /// How long an asset counts as undescribed before the ledger is asked again, unless a caller wants it sooner.
 const UNDESCRIBED_FOR: Duration = Duration::from_secs(1);
@@ -66,15 +66,6 @@ impl KnownAsset {
     }
 }
 
-/// The questions to the ledger about one asset.
-#[derive(Debug, Default)]
-struct Questions {
-    /// Held while one is under way.
-    turn: tokio::sync::Mutex<()>,
-    /// The answer to the next one, which all share who come before it is sent.
-    next: Mutex<Arc<OnceCell<Result<KnownAsset, Problem>>>>,
-}
-
 /// What the ledger has said about assets.
 #[derive(Debug)]
 pub struct Assets {
@@ -84,7 +75,7 @@ pub struct Assets {
     known: Mutex<HashMap<AssetType, KnownAsset>>,
     /// Counts the calls of [`Self::expire`].
     generation: AtomicU64,
-    questions: Keyed<Questions>,
+    questions: Keyed<SharedRead<Result<KnownAsset, Problem>>>,
 }
 
 impl Assets {
@@ -231,14 +222,7 @@ impl Assets {
     /// The answer to a question that is sent after this call began. One question at a time is under way for each asset.
     async fn ask(&self, asset: &AssetType) -> Result<KnownAsset, Problem> {
         let questions = self.questions.of(*blake3::hash(&ledger::identifier::canonical_bytes(asset)).as_bytes());
-        let next = || questions.next.lock().unwrap_or_else(PoisonError::into_inner);
-        let answer = Arc::clone(&next());
-        let send = async || {
-            let _turn = questions.turn.lock().await;
-            *next() = Arc::default();
-            self.query(asset).await
-        };
-        answer.get_or_init(send).await.clone()
+        questions.answer(self.query(asset)).await
     }
 
     async fn query(&self, asset: &AssetType) -> Result<KnownAsset, Problem> {

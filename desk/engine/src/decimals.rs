@@ -177,7 +177,7 @@ impl DecimalsGuard {
             return Err(refusal);
         };
         caller.may_act_for(&party)?;
-        let Some(record) = self.lookup.find(party, &reference).await? else { return Err(refusal) };
+        let Some(record) = self.lookup.find_now(party, &reference).await? else { return Err(refusal) };
         // after the description, the same amount may have been written with a point, and this text be meant in whole units
         let is_earlier = described_at.is_some_and(|place| record.position >> 16 <= place.get());
         if is_earlier && stands_for(&record, &party, &reference, &commitment) {

@@ -23,6 +23,7 @@ use crate::keyed::{Keyed, KeyedRef};
 use crate::names::Names;
 use crate::pulse::Pulse;
 use crate::record::first_position_of;
+use crate::shared_read::SharedRead;
 
 pub(crate) use continuity::kept_beginning;
 use resume::Resumption;
@@ -37,6 +38,8 @@ const BATCHES_MAX: usize = 64;
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
 /// How long a read waits for the journal.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(10);
+/// How long a read waits that the journal can answer alone.
+const CONFIRM_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Why the follower has left a node.
 enum Interruption {
@@ -72,6 +75,8 @@ pub struct Follower {
     pulse: Arc<Pulse>,
     /// The last batch whose events the journal has.
     reached: watch::Sender<u64>,
+    /// The ledger's last batch.
+    newest: SharedRead<Result<u64, Problem>>,
     /// Whether the ledger has been found to continue the journal.
     is_own_ledger: watch::Sender<bool>,
     /// Whether the operator says so, for a ledger that has pruned what would tell.
@@ -98,6 +103,7 @@ impl Follower {
             assets: Arc::clone(assets),
             pulse: Arc::clone(pulse),
             reached: watch::Sender::new(0),
+            newest: SharedRead::default(),
             is_own_ledger: watch::Sender::new(false),
             is_vouched_for: AtomicBool::new(false),
             recorded: watch::Sender::default(),
@@ -147,9 +153,21 @@ impl Follower {
 
     /// Waits until the journal has everything that the ledger has acknowledged so far.
     pub(crate) async fn until_current(&self) -> Result<(), Problem> {
-        let newest = self.client.position(Consistency::Linearizable).await?.batch;
+        let question = async { self.client.position(Consistency::Linearizable).await.map(|head| head.batch) };
+        let newest = self.newest.answer(Box::pin(question)).await?;
         let late = |_elapsed| Problem::new(ProblemKind::StaleRead, "the desk's journal is behind the ledger");
         timeout(CATCH_UP_TIMEOUT, self.until_reached(newest)).await.map_err(late)
+    }
+
+    /// As [`Self::until_current`], for a read that the journal can answer alone. Returns a warning if it has to.
+    pub(crate) async fn confirm(&self) -> Option<String> {
+        let is_current = self.outage().is_none() && timeout(CONFIRM_TIMEOUT, self.until_current()).await == Ok(Ok(()));
+        (!is_current).then(|| {
+            format!(
+                "the ledger does not answer: this is as of batch {}, and may have changed or been undone by a restore since",
+                self.reached()
+            )
+        })
     }
 
     /// Waits until the ledger has been found to continue the journal.

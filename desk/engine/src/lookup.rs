@@ -17,6 +17,17 @@ use crate::warnings::Warnings;
 /// Parties for which the ledger is asked together.
 const LOOKUPS_MAX: usize = 16;
 
+/// The settlement of a reference.
+#[derive(Debug, Clone)]
+pub struct FoundSettlement {
+    /// Whose reference it is.
+    pub party: Party,
+    /// The settlement as it is now.
+    pub record: SettlementRecord,
+    /// Says so if the ledger could not confirm it.
+    pub warning: Option<String>,
+}
+
 /// Finds settlements.
 #[derive(Debug)]
 pub struct Lookup {
@@ -68,7 +79,7 @@ impl Lookup {
     ///
     /// # Errors
     /// If there is no such settlement, several parties use the reference, or a node or the journal fails.
-    pub async fn by_reference(&self, text: &str, party: Option<String>) -> Result<(Party, SettlementRecord), Problem> {
+    pub async fn by_reference(&self, text: &str, party: Option<String>) -> Result<FoundSettlement, Problem> {
         let forms = forms("reference", text)?;
         for earlier in forms.earlier() {
             match self.by_form(earlier, party.clone()).await {
@@ -83,13 +94,16 @@ impl Lookup {
         &self,
         reference: &SettlementReference,
         party: Option<String>,
-    ) -> Result<(Party, SettlementRecord), Problem> {
+    ) -> Result<FoundSettlement, Problem> {
         let reference = reference.clone();
         let named = party.map(|party| self.names.party("party", &party)).transpose()?;
         let mut found = self.given(&reference, named).await?;
+        let mut warning = None;
         if found.iter().all(|(_, record)| record.status() != SettlementStatus::Settled) {
             self.follower.until_current().await?;
             found = self.given(&reference, named).await?;
+        } else {
+            warning = self.follower.confirm().await;
         }
         let mut unchecked = Vec::new();
         if found.is_empty() {
@@ -105,7 +119,7 @@ impl Lookup {
                 Err(absent)
             }
             [first, others @ ..] if others.iter().all(|(_, other)| other.position == first.1.position) => {
-                Ok(first.clone())
+                Ok(FoundSettlement { party: first.0, record: first.1.clone(), warning })
             }
             several => {
                 let names: Vec<String> = several.iter().map(|(party, _)| self.names.book().party_text(party)).collect();
@@ -163,6 +177,16 @@ impl Lookup {
             Some(record) => Ok(Some(record)),
             None => self.on_ledger(party, reference).await,
         }
+    }
+
+    /// As [`Self::find`], with everything that the ledger had acknowledged before the call.
+    pub(crate) async fn find_now(
+        &self,
+        party: Party,
+        reference: &SettlementReference,
+    ) -> Result<Option<SettlementRecord>, Problem> {
+        self.follower.until_current().await?;
+        self.find(party, reference).await
     }
 
     /// As [`Self::find`], for a settlement in which `own`, a party of the desk, takes part. It finds what the journal has or would

@@ -71,7 +71,12 @@ impl Proposals {
 
     /// The proposal that a party accepts, with one allocation for each funded leg: anybody can lock further ones.
     pub(crate) async fn to_accept(&self, party: &Party, terms: &TermsId) -> Result<Proposal, EngineError> {
-        let record = self.await_proposal(party, terms).await?;
+        let mut record = self.await_proposal(party, terms).await?;
+        if record.status() != SettlementStatus::Open {
+            // funds may have been locked to the terms again
+            Box::pin(self.follower.until_current()).await?;
+            record = Box::pin(self.of_terms(terms)).await?;
+        }
         expect_open(&record, party)?;
         let mut allocations: Vec<&(Origin, Allocation)> = record.allocations.iter().collect();
         allocations.sort_by_key(|(_, locked)| locked.expires_at);
@@ -132,6 +137,7 @@ impl Proposals {
         kind: EventKind,
         name: &ProposalName,
     ) -> Result<SettlementRecord, EngineError> {
+        self.follower.until_current().await?;
         let (party, terms) = (signer.party(), terms_of(&self.named(name).await?).id());
         let lock = self.lock_of(&terms);
         let _guard = lock.lock().await;

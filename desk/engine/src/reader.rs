@@ -43,6 +43,8 @@ pub struct ReadPage {
     pub next: Option<ReaderPosition>,
     /// Where this page and the following ones may lack settlements.
     pub gaps: Vec<GapView>,
+    /// Says so if the ledger could not confirm that it is current.
+    pub warning: Option<String>,
 }
 
 /// What a reader of events gets.
@@ -135,7 +137,7 @@ impl Reader {
     pub async fn page(&self, request: ReadRequest, newest_first: bool, limit: usize) -> Result<ReadPage, Problem> {
         let ReadRequest { filter, after: position, skip_gaps } = request;
         self.check(position.unwrap_or(ReaderPosition::Start)).await?;
-        let after = position.and_then(ReaderPosition::place);
+        let (after, warning) = (position.and_then(ReaderPosition::place), self.follower.confirm().await);
         let search = JournalSearch { filter: filter.clone(), after, newest_first, all_events: false, limit };
         let page = self.journal.search(search).await?;
         let is_on_the_way = |gap: &JournalGap| match newest_first {
@@ -159,7 +161,7 @@ impl Reader {
             true => ReaderPosition::Page(end.position, event_tag(&end)),
             false => ReaderPosition::of(&end),
         });
-        Ok(ReadPage { records: page.records, next, gaps })
+        Ok(ReadPage { records: page.records, next, gaps, warning })
     }
 
     /// The last events of the settlement that has an event at this position, oldest first. Never empty.

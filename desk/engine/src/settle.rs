@@ -300,7 +300,13 @@ impl Committer {
         let party = signer.party();
         let lock = self.locks.of(*NoteId::of_reference(&party, &reference).as_bytes());
         let _guard = lock.lock().await;
-        let record = match self.lookup.recall(party, party, &reference).await? {
+        let mut known = self.lookup.recall(party, party, &reference).await?;
+        if known.is_some() {
+            // a proposal may have ended since, and a restore may have undone anything
+            Box::pin(self.follower.until_current()).await.map_err(outcome_unknown)?;
+            known = self.lookup.recall(party, party, &reference).await?;
+        }
+        let record = match known {
             Some(record) => record,
             None => match self.commit(caller, signer, &reference, second, commitment).await {
                 Ok(()) => self

@@ -11,6 +11,7 @@ use utoipa::ToSchema;
 
 use crate::assets::Assets;
 use crate::error::EngineError;
+use crate::lookup::FoundSettlement;
 use crate::names::Names;
 use crate::position::ReaderPosition;
 use crate::record::{SettlementRecord, SettlementStatus, time_text};
@@ -140,6 +141,16 @@ impl Presenter {
             warnings,
             from_state: record.is_from_state(),
         })
+    }
+
+    /// A settlement that was looked up.
+    ///
+    /// # Errors
+    /// If no node answers, or the journal cannot be read.
+    pub async fn view_of_found(&self, found: &FoundSettlement) -> Result<SettlementView, Problem> {
+        let mut view = self.view(&found.record, Some(found.party)).await?;
+        view.warnings.extend(found.warning.clone());
+        Ok(view)
     }
 
     /// The reference of the party that asks; else one of the desk's parties; else any.

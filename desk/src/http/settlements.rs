@@ -55,6 +55,9 @@ pub(super) struct SettlementPage {
     /// Where this page and the following ones may lack settlements. Absent if they lack none.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     gaps: Vec<GapView>,
+    /// Says so if the ledger does not answer, so that the page may be out of date.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    warnings: Vec<String>,
 }
 
 /// List the settlements of the desk's parties
@@ -79,12 +82,14 @@ pub(super) async fn list_settlements(
     }
     let after = asked.after.filter(|after| !after.is_empty()).map(|after| parsed("after", &after)).transpose()?;
     let request = ReadRequest { filter, after, skip_gaps: asked.skip_gaps };
-    let ReadPage { records, next, gaps } = desk.engine.reader().page(request, asked.newest_first, limit).await?;
+    let ReadPage { records, next, gaps, warning } =
+        desk.engine.reader().page(request, asked.newest_first, limit).await?;
     let next = next.map(|next| next.to_string());
     Ok(Json(SettlementPage {
         settlements: desk.engine.presenter().views(&records, party).await?,
         next,
         gaps,
+        warnings: warning.into_iter().collect(),
     }))
 }
 
@@ -105,8 +110,8 @@ pub(super) async fn get_settlement(
     PathParameter(reference): PathParameter,
     QueryParameters(asked): QueryParameters<OwnerQuery>,
 ) -> Answered<SettlementView> {
-    let (party, record) = desk.engine.lookup().by_reference(&reference, asked.party).await?;
-    Ok(Json(desk.engine.presenter().view(&record, Some(party)).await?))
+    let found = desk.engine.lookup().by_reference(&reference, asked.party).await?;
+    Ok(Json(desk.engine.presenter().view_of_found(&found).await?))
 }
 
 /// The proof of a settlement's last event. `seriatim verify receipt` takes it as it is, and checks it offline.
@@ -130,10 +135,10 @@ pub(super) async fn get_receipt(
     PathParameter(reference): PathParameter,
     QueryParameters(asked): QueryParameters<OwnerQuery>,
 ) -> Answered<SettlementReceipt> {
-    let (party, record) = desk.engine.lookup().by_reference(&reference, asked.party).await?;
-    let proof = desk.engine.proofs().of_event(&record).await?;
+    let found = desk.engine.lookup().by_reference(&reference, asked.party).await?;
+    let proof = desk.engine.proofs().of_event(&found.record).await?;
     Ok(Json(SettlementReceipt {
-        settlement: desk.engine.presenter().view(&record, Some(party)).await?,
+        settlement: desk.engine.presenter().view_of_found(&found).await?,
         canonical: hex::encode(canonical_bytes(&proof.receipt)),
         transaction_canonical: hex::encode(proof.transaction),
     }))

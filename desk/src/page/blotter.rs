@@ -135,7 +135,7 @@ async fn rows(desk: &Desk, page: &ReadPage, asked: &FormValues) -> Result<Markup
 async fn remembered(desk: &Desk, asked: &FormValues) -> Result<Markup, Problem> {
     let party = asked.get("party").map(str::to_owned);
     let record = match desk.engine.lookup().by_reference(asked.required("reference")?, party).await {
-        Ok((_, record)) => record,
+        Ok(found) => found.record,
         Err(absent) => return Ok(html! { p .empty { bdi { (absent.message) } } }),
     };
     Ok(html! {
