@@ -49,7 +49,8 @@ new_seeds() {
     prepare --quick
     build_quickly seriatim-lab
     reports=$(mktemp)
-    "$program" chaos sim --seed "$(date +%s)" --for "$(($1 * 3 / 4))s" --json >"$reports" || code=$?
+    "$program" chaos sim --seed "$(date +%s)" --for "$(($1 / 2))s" --json >"$reports" || code=$?
+    "$program" chaos sim --seed "$(date +%s)" --for "$(($1 / 4))s" --desks --json >>"$reports" || code=$?
     "$program" chaos sim --seed "$(date +%s)" --for "$(($1 / 4))s" --faults SplitVote --json >>"$reports" || code=$?
     # what failed, with the command that runs it again
     [ $code -eq 0 ] || grep -v '"verdict":"sound"' "$reports" >&2

@@ -62,6 +62,16 @@ pub enum Property {
     LogTime,
     /// Only members take part, each under its own number and on its own disk; other processes are refused.
     Identity,
+    /// A firm's reference moves money at most once.
+    Once,
+    /// What moves is what a firm has written, in the order in which it has written it.
+    AsWritten,
+    /// What a desk answers is true when it is given.
+    TrueAnswers,
+    /// A reader of a desk's events or lists gets each once, or is told that it cannot.
+    Delivery,
+    /// Balances are the sum of what was reported.
+    Balances,
     /// After the last fault, every outcome becomes known, and every node agrees and serves.
     Recovery,
     /// No task ends on its own, unless an injected fault gave it a reason.
@@ -69,7 +79,10 @@ pub enum Property {
 }
 
 impl Property {
-    /// Every property that a history is checked for.
+    /// The properties of simulations with desks alone.
+    pub const OF_DESKS: [Self; 5] = [Self::Once, Self::AsWritten, Self::TrueAnswers, Self::Delivery, Self::Balances];
+
+    /// Every property that the history of a cluster's clients is checked for.
     pub const ALL: [Self; 19] = [
         Self::SingleSpend,
         Self::KnownInputs,
@@ -113,6 +126,11 @@ impl Property {
             Self::Registers => "registers are linearizable",
             Self::LogTime => "log time keeps to most clocks",
             Self::Identity => "only members take part, each on its own disk",
+            Self::Once => "a reference moves money at most once",
+            Self::AsWritten => "what moves is what was written",
+            Self::TrueAnswers => "an answer is true when it is given",
+            Self::Delivery => "a reader gets each event once, or is told that it cannot",
+            Self::Balances => "balances are the sum of what was reported",
             Self::Recovery => "when faults end, everything becomes known and every node serves",
             Self::Soundness => "no part ends by itself without a reason",
         }
@@ -139,6 +157,11 @@ impl Property {
             Self::Registers => "registers",
             Self::LogTime => "log time",
             Self::Identity => "identity",
+            Self::Once => "once",
+            Self::AsWritten => "as written",
+            Self::TrueAnswers => "true answers",
+            Self::Delivery => "delivery",
+            Self::Balances => "balances",
             Self::Recovery => "recovery",
             Self::Soundness => "soundness",
         }
@@ -221,7 +244,7 @@ impl CheckResults {
 
     /// Every property that was checked or violated, with the number of checks and the violations.
     pub fn verdicts(&self) -> impl Iterator<Item = (Property, u64, Vec<&PropertyViolation>)> {
-        Property::ALL.into_iter().filter_map(|property| {
+        Property::ALL.into_iter().chain(Property::OF_DESKS).filter_map(|property| {
             let violations: Vec<&PropertyViolation> =
                 self.violations.iter().filter(|violation| violation.property == property).collect();
             let checked = self.checked.get(&property).copied();

@@ -32,5 +32,6 @@ mod operator;
 pub mod observations;
 mod replicas;
 mod panics;
+mod desks;
 pub mod run;
 pub mod shrink;

@@ -3,7 +3,7 @@
 use std::fmt;
 
 use bytes::Bytes;
-use client::{BatchStream, EvidenceStream, LedgerApi, Problem, ProblemKind, UpdateStream};
+use client::{BatchStream, EventStream, EvidenceStream, LedgerApi, Problem, ProblemKind, UpdateStream};
 use futures::future::{BoxFuture, FutureExt};
 use futures::stream::{self, BoxStream, StreamExt};
 use node::api::Api;
@@ -173,6 +173,8 @@ impl LedgerApi for SimNodeApi {
     unary!(ledger_service: list_proposals, ListProposalsRequest, ListProposalsResponse);
     unary!(ledger_service: find_reference, FindReferenceRequest, FindReferenceResponse);
     unary!(ledger_service: get_reference, FindReferenceRequest, ReferenceStatus);
+    unary!(ledger_service: get_asset, GetAssetRequest, GetAssetResponse);
+    unary!(ledger_service: get_asset_status, GetAssetRequest, AssetStatus);
     unary!(ledger_service: get_cluster, GetClusterRequest, ClusterInfo);
     unary!(proofs_service: submit_attestation, SubmitAttestationRequest, SubmitAttestationResponse);
     unary!(proofs_service: get_attestation, GetAttestationRequest, GetAttestationResponse);
@@ -199,6 +201,11 @@ impl LedgerApi for SimNodeApi {
 
     fn watch_updates(&self, request: wire::WatchUpdatesRequest) -> BoxFuture<'static, Result<UpdateStream, Problem>> {
         let serve = |api: Api, request| async move { grpc::ledger_service(&api).watch_updates(request).await };
+        self.clone().open(request, serve).boxed()
+    }
+
+    fn watch_events(&self, request: wire::WatchEventsRequest) -> BoxFuture<'static, Result<EventStream, Problem>> {
+        let serve = |api: Api, request| async move { grpc::ledger_service(&api).watch_events(request).await };
         self.clone().open(request, serve).boxed()
     }
 

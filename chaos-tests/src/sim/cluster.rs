@@ -3,6 +3,7 @@
 mod bootstrap;
 mod nodes;
 mod members;
+mod restore;
 mod validators;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -353,12 +354,13 @@ impl SimCluster {
         (0..self.validators()).for_each(|number| self.start_validator(number));
     }
 
-    /// Ends every node and validator.
+    /// Ends every node and validator, for good.
     pub fn end(&self) {
         self.0.strays.end_all();
         for id in self.nodes() {
             self.crash(id);
         }
+        lock(&self.0.serving).clear();
         for number in 0..self.validators() {
             self.crash_validator(number);
         }

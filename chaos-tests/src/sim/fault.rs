@@ -84,9 +84,41 @@ pub enum SimFault {
     SecondLedger,
     /// An operator shortens or lengthens the history that is kept.
     ChangeHistory,
+    /// A desk loses power at one of the places where its tasks wait.
+    CrashDesk,
+    /// A desk is down for longer than history is kept.
+    PauseDesk,
+    /// A desk freezes, perhaps for longer than history is kept.
+    StallDesk,
+    /// A desk is restarted with `--new-journal`.
+    NewJournal,
+    /// A desk loses its journal and its outbox.
+    LoseDeskDisk,
+    /// A desk's folder is put back from a copy.
+    RollBackDeskDisk,
+    /// The cluster of the desks is replaced by one that is restored from a backup.
+    Restore,
+    /// The next protocol version is activated under running desks.
+    RaiseProtocol,
 }
 
 impl SimFault {
+    /// Whether it happens only in simulations with desks.
+    #[must_use]
+    pub const fn affects_desks(self) -> bool {
+        matches!(
+            self,
+            Self::CrashDesk
+                | Self::PauseDesk
+                | Self::StallDesk
+                | Self::NewJournal
+                | Self::LoseDeskDisk
+                | Self::RollBackDeskDisk
+                | Self::Restore
+                | Self::RaiseProtocol
+        )
+    }
+
     /// Whether it affects provers.
     pub(super) const fn affects_provers(self) -> bool {
         matches!(self, Self::CrashProver | Self::StallProver)

@@ -99,8 +99,8 @@ impl SimNemesis {
         schedule: &FaultSchedule,
     ) -> Self {
         let dice = world.branch();
-        let mut drawn: Vec<SimFault> =
-            SimFault::value_variants().iter().copied().filter(|_| dice.chance(KIND_PER_MILLE)).collect();
+        let of_clusters = SimFault::value_variants().iter().copied().filter(|kind| !kind.affects_desks());
+        let mut drawn: Vec<SimFault> = of_clusters.filter(|_| dice.chance(KIND_PER_MILLE)).collect();
         if !options.kinds.is_empty() {
             drawn.clone_from(&options.kinds);
         }
@@ -145,6 +145,11 @@ impl SimNemesis {
         self.repair().await;
     }
 
+    /// Causes a fault of another nemesis's schedule, in which faults end at `until`. Returns true if it had an effect at once.
+    pub(super) fn cause_one(self, kind: SimFault, dice: Dice, until: Duration) -> bool {
+        applies_to(kind, &self.cluster, &self.provers) && Self { dice, until, ..self }.cause(kind)
+    }
+
     /// Damages at most one disk at a time, so that a majority still has everything that was acknowledged.
     fn damage_disk(&self, cut_between: DiskPart) {
         let nodes = self.cluster.nodes();
@@ -154,7 +159,7 @@ impl SimNemesis {
         }
     }
 
-    async fn repair(&self) {
+    pub(super) async fn repair(&self) {
         self.world.record(&TraceEvent::Note("everything is repaired"));
         self.operators.abort_all();
         self.cluster.strays().end_all();
@@ -250,6 +255,14 @@ impl SimNemesis {
             SimFault::RestoreBeside => self.operate(Operator::restore_beside),
             SimFault::SecondLedger => self.operate(Operator::run_second_ledger),
             SimFault::ChangeHistory => self.operate(Operator::change_history),
+            SimFault::CrashDesk
+            | SimFault::PauseDesk
+            | SimFault::StallDesk
+            | SimFault::NewJournal
+            | SimFault::LoseDeskDisk
+            | SimFault::RollBackDeskDisk
+            | SimFault::Restore
+            | SimFault::RaiseProtocol => false,
         }
     }
 
@@ -641,43 +654,13 @@ impl SimNemesis {
 }
 
 /// Whether the cluster has anything that the fault could affect.
+#[expect(clippy::wildcard_enum_match_arm, reason = "every cluster has nodes, disks, clocks and a network")]
 fn applies_to(fault: SimFault, cluster: &SimCluster, provers: &Provers) -> bool {
     match fault {
         SimFault::SlowValidator | SimFault::CrashValidator | SimFault::ChangeConfiguration => cluster.validators() > 0,
         SimFault::CrashProver | SimFault::StallProver => provers.count() > 0,
         // on other ledgers, transactions are valid for longer than the shortest history
         SimFault::ChangeHistory => cluster.forgets(),
-        SimFault::MoveNode
-        | SimFault::SwapAddresses
-        | SimFault::StartRemovedNode
-        | SimFault::StartEmptyNode
-        | SimFault::RollBackDisk
-        | SimFault::CloneDisk
-        | SimFault::RestoreBeside
-        | SimFault::SecondLedger
-        | SimFault::CrashNode
-        | SimFault::CrashLeader
-        | SimFault::CrashAll
-        | SimFault::CrashInWrite
-        | SimFault::CrashInTurn
-        | SimFault::SplitVote
-        | SimFault::FailDisk
-        | SimFault::FailSync
-        | SimFault::FillDisk
-        | SimFault::Partition
-        | SimFault::CutOneWay
-        | SimFault::IsolateLeader
-        | SimFault::Heal
-        | SimFault::ChangeWeather
-        | SimFault::ChangeDiskSpeed
-        | SimFault::Snapshot
-        | SimFault::JumpClock
-        | SimFault::TransferLeader
-        | SimFault::ReplaceNode
-        | SimFault::CorruptDisk
-        | SimFault::CorruptLog
-        | SimFault::FailTableSync
-        | SimFault::StallNode
-        | SimFault::Bridge => true,
+        _ => !fault.affects_desks(),
     }
 }

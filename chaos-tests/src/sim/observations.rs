@@ -48,6 +48,14 @@ impl Observations {
         }
     }
 
+    /// The observations of a cluster that is restored from a backup of this batch.
+    pub(super) fn until(&self, batch: u64) -> Self {
+        let restored = Self::new(&self.world, &self.history);
+        *lock(&restored.batches) =
+            lock(&self.batches).range(..=batch).map(|(number, seen)| (*number, seen.clone())).collect();
+        restored
+    }
+
     /// Records the batches of a replica until it ends.
     pub async fn follow(self, id: NodeId, replica: Replica) {
         let mut heads = replica.watch_heads();

@@ -15,6 +15,8 @@ pub struct SimulationOptions {
     pub seed: u64,
     /// How long clients make calls and faults happen, in steps of half a second of virtual time.
     pub steps: u32,
+    /// Whether the clients are firms with desks, and the checks are those of their books.
+    pub desks: bool,
     /// Whether faults are injected.
     pub faults: bool,
     /// The kinds of faults to draw from; if empty, the seed chooses them.
@@ -34,6 +36,7 @@ impl SimulationOptions {
         Self {
             seed,
             steps: STEPS,
+            desks: false,
             faults: true,
             kinds: Vec::new(),
             left_out: BTreeSet::new(),
@@ -46,6 +49,9 @@ impl SimulationOptions {
     #[must_use]
     pub fn command(&self) -> String {
         let mut command = format!("seriatim chaos sim --seed {} --steps {}", self.seed, self.steps);
+        if self.desks {
+            command.push_str(" --desks");
+        }
         if !self.faults {
             command.push_str(" --calm");
         }

@@ -23,6 +23,7 @@ use crate::history::{Journal, Operation};
 use crate::sim::client::SimClient;
 use crate::sim::clock::NodeClock;
 use crate::sim::cluster::{ClusterOptions, ProverBehaviour, ProverKey, SimCluster};
+use crate::sim::desks;
 use crate::sim::fault::SimFault;
 use crate::sim::liars::ValidatorLie;
 use crate::sim::nemesis::{FaultSchedule, ScheduledFault, SimNemesis};
@@ -82,10 +83,10 @@ pub struct SeedReport {
 
 /// State that outlives a run that panics.
 #[derive(Debug, Default)]
-struct RunArtifacts {
-    world: OnceLock<Simulation>,
+pub(super) struct RunArtifacts {
+    pub(super) world: OnceLock<Simulation>,
     journal: Arc<Mutex<Journal>>,
-    schedule: FaultSchedule,
+    pub(super) schedule: FaultSchedule,
 }
 
 impl SeedReport {
@@ -93,9 +94,32 @@ impl SeedReport {
     fn aborted(options: &SimulationOptions, artifacts: &RunArtifacts) -> Self {
         let world = artifacts.world.get_or_init(|| Simulation::new(options.seed, false));
         world.violation(Property::Soundness, "the simulation did not come to its end");
-        let history = Recorder::new(world, &artifacts.journal);
-        let schedule = std::mem::take(&mut *lock(&artifacts.schedule));
-        report(options, world, &history, &Observations::new(world, &history), 0, BTreeMap::new(), schedule)
+        Self::of(options, artifacts)
+    }
+
+    /// What the world and the clients' history say of a run; nothing of its replicas.
+    pub(super) fn of(options: &SimulationOptions, artifacts: &RunArtifacts) -> Self {
+        let world = artifacts.world.get_or_init(|| Simulation::new(options.seed, false));
+        let operations = Recorder::new(world, &artifacts.journal).all();
+        let (trace_hash, events) = world.trace();
+        Self {
+            seed: options.seed,
+            steps: options.steps,
+            command: options.command(),
+            trace_hash,
+            events,
+            simulated: world.now(),
+            faults: world.faults(),
+            acknowledged: order::acknowledged(&operations).len(),
+            operations: operations.len(),
+            batches: 0,
+            compacted: 0,
+            stopped: BTreeMap::new(),
+            schedule: std::mem::take(&mut *lock(&artifacts.schedule)),
+            violated: world.violated(),
+            findings: world.findings(),
+            unjudged: world.unjudged(),
+        }
     }
 
     /// The violations that were found; empty for a sound run.
@@ -171,7 +195,10 @@ pub fn simulate_with_history(options: &SimulationOptions) -> (SeedReport, Vec<Op
         .expect("a runtime without input and output needs nothing of the operating system");
     crate::sim::panics::collect();
     let artifacts = RunArtifacts::default();
-    let whole = || runtime.block_on(run(options.clone(), &artifacts));
+    let whole = || match options.desks {
+        true => runtime.block_on(Box::pin(desks::run(options.clone(), &artifacts))),
+        false => runtime.block_on(run(options.clone(), &artifacts)),
+    };
     let ended = verifying_once(|| catch_unwind(AssertUnwindSafe(whole)));
     // the panic was not in a task of the cluster: a check met a replica that had panicked, or the simulation has a bug
     let mut report =
@@ -228,8 +255,7 @@ async fn run(options: SimulationOptions, artifacts: &RunArtifacts) -> SeedReport
     let stopped = cluster.stopped();
     cluster.end();
     sleep(Duration::from_millis(1)).await;
-    let schedule = std::mem::take(&mut *lock(schedule));
-    report(&options, &world, &history, &observations, compacted, stopped, schedule)
+    SeedReport { batches: observations.newest(), compacted, stopped, ..SeedReport::of(&options, artifacts) }
 }
 
 /// Share of ledgers that prune their history, in thousandths; they keep the minimum that is allowed. Drawn from numbers of
@@ -341,37 +367,6 @@ async fn check_log_time_advances(world: &Simulation, cluster: &SimCluster, clien
 fn compacted(cluster: &SimCluster) -> usize {
     let purged = cluster.replicas().into_iter().map(|(_, replica)| replica.sequencer().status().purged);
     purged.filter(Option::is_some).count()
-}
-
-fn report(
-    options: &SimulationOptions,
-    world: &Simulation,
-    history: &Recorder,
-    observations: &Observations,
-    compacted: usize,
-    stopped: BTreeMap<NodeId, String>,
-    schedule: Vec<ScheduledFault>,
-) -> SeedReport {
-    let operations = history.all();
-    let (trace_hash, events) = world.trace();
-    SeedReport {
-        seed: options.seed,
-        steps: options.steps,
-        command: options.command(),
-        trace_hash,
-        events,
-        simulated: world.now(),
-        faults: world.faults(),
-        acknowledged: order::acknowledged(&operations).len(),
-        operations: operations.len(),
-        batches: observations.newest(),
-        compacted,
-        stopped,
-        schedule,
-        violated: world.violated(),
-        findings: world.findings(),
-        unjudged: world.unjudged(),
-    }
 }
 
 /// One line; after a violation also the details and the command that repeats the run.

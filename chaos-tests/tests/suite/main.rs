@@ -5,6 +5,7 @@
 mod check;
 mod disks;
 mod simulation;
+mod desks;
 mod three_nodes;
 mod liveness;
 mod first_election;

@@ -36,16 +36,15 @@ struct Minimums {
 }
 
 /// Number of seeds in this run.
-fn seeds() -> u64 {
+pub(crate) fn seeds() -> u64 {
     env::var(SEEDS_VARIABLE).ok().and_then(|count| count.parse().ok()).unwrap_or(SEEDS)
 }
 
-/// Runs the seeds from 1 on, on every core. Uses only these kinds of faults, or those that each seed draws if there are none.
-/// Prints a failing seed at once.
+/// Runs the seeds from 1 on, on every core, with these options. Prints a failing seed at once.
 ///
 /// # Panics
 /// If one of them fails.
-fn simulate_many(count: u64, kinds: &[SimFault]) -> Vec<SeedReport> {
+pub(crate) fn simulate_many(count: u64, options: &SimulationOptions) -> Vec<SeedReport> {
     let next = AtomicU64::new(1);
     let cores = thread::available_parallelism().map_or(1, usize::from);
     let run = || {
@@ -55,7 +54,7 @@ fn simulate_many(count: u64, kinds: &[SimFault]) -> Vec<SeedReport> {
             if seed > count {
                 return reports;
             }
-            let report = simulate(&SimulationOptions { kinds: kinds.to_vec(), ..SimulationOptions::new(seed) });
+            let report = simulate(&SimulationOptions { seed, ..options.clone() });
             if !report.is_sound() {
                 eprintln!("{report}");
             }
@@ -87,7 +86,7 @@ fn a_cluster_without_faults_keeps_every_invariant() {
 #[test]
 fn clusters_keep_every_invariant_through_crashes_and_partitions() {
     let began = Instant::now();
-    let reports = simulate_many(seeds(), &[]);
+    let reports = simulate_many(seeds(), &SimulationOptions::new(1));
     let count = u64::try_from(reports.len()).unwrap();
     let sum = |of: fn(&SeedReport) -> u64| reports.iter().map(of).sum::<u64>();
     let (faults, batches) = (sum(|report| report.faults), sum(|report| report.batches));
@@ -117,7 +116,10 @@ fn clusters_keep_every_invariant_through_crashes_and_partitions() {
 #[test]
 fn clusters_keep_every_invariant_through_one_kind_of_fault_alone() {
     for (kind, in_ci) in ONE_KIND {
-        simulate_many(if seeds() >= MINIMUMS.seeds { in_ci } else { ONE_KIND_FEW }, &[kind]);
+        simulate_many(
+            if seeds() >= MINIMUMS.seeds { in_ci } else { ONE_KIND_FEW },
+            &SimulationOptions { kinds: vec![kind], ..SimulationOptions::new(1) },
+        );
     }
 }
 
@@ -137,13 +139,14 @@ fn a_delayed_fault_does_not_fire_after_faults_have_ended() {
 fn seeds_that_failed_once_stay_sound() {
     let kept = include_str!("../kept_seeds.txt");
     for line in kept.lines().filter(|line| !line.starts_with('#')) {
-        let mut words = line.split(' ');
+        let desks = line.starts_with("desks ");
+        let mut words = line.split(' ').skip(usize::from(desks));
         let seed = words.next().unwrap().parse().unwrap();
         let steps = words.next().unwrap().parse().unwrap();
         let kinds = words.next().map_or(Vec::new(), |kinds| {
             kinds.split(',').map(|kind| SimFault::from_str(kind, false).unwrap()).collect()
         });
-        let report = simulate(&SimulationOptions { steps, kinds, ..SimulationOptions::new(seed) });
+        let report = simulate(&SimulationOptions { steps, desks, kinds, ..SimulationOptions::new(seed) });
         assert!(report.is_sound(), "{report}");
     }
 }

@@ -4,14 +4,13 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use ledger::ClusterId;
 use ledger::entry::{ConfigurationChange, KEEP_HISTORY_MS_MIN};
 use ledger::protocol::Protocol;
 use ledger::signature::SigningKey;
-use ledger::{ClusterId, Limits};
 use node::replica::ReplicaOptions;
 use seams::Address;
 use sequencer::NodeId;
-use state::LedgerState;
 use tokio::time::{Instant, sleep};
 
 use super::{COMMAND_TIMEOUT, Operator};
@@ -27,19 +26,9 @@ impl Operator {
     /// Restores a member's state as a new cluster, at another member's address. Its number is one that the old cluster may give
     /// to a node, too.
     pub(in crate::sim) async fn restore_beside(self) -> Option<()> {
-        let (group, source) = self.cluster.replica(self.some_node()?)?;
-        let old = source.peers().incarnation()?;
-        let taken = source.clone();
-        let (snapshot, _) = group.spawn(async move { taken.snapshot().await }).await.ok()?.ok()?.ok()?;
-        let disk = SimDisk::new(&self.world, "restored", None);
-        let (log, kv) = disk.open();
-        let state = LedgerState::open(kv, self.cluster.identity(), Limits::V1).ok()?;
-        let mut sink = state.begin_restore(snapshot.manifest().clone()).ok()?;
-        for file in snapshot.manifest().files() {
-            sink.write(file.name(), 0, &snapshot.read(file.name(), 0, usize::try_from(file.length()).ok()?).ok()?)
-                .ok()?;
-        }
-        state.finish_restore(sink).ok()?;
+        let source = self.some_node()?;
+        let old = self.cluster.replica(source)?.1.peers().incarnation()?;
+        let (disk, log, state) = self.cluster.copy_state(source).await?;
         state.registry()?;
         let used = state.configuration().nodes;
         let (number, id) = ((1..).find(|number| !used.contains_key(number))?, self.some_node()?);

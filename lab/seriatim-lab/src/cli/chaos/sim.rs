@@ -27,6 +27,7 @@ Examples:
   seriatim chaos sim --seed 7 --leave-out 3,5      without some of its faults, which --shrink names
   seriatim chaos sim --seed 7 --faults SplitVote,CrashAll            with only these kinds of faults
   seriatim chaos sim --seed 1 --count 500          seeds 1 to 500, on every core
+  seriatim chaos sim --desks --count 1000          firms that settle through desks
   seriatim chaos sim --seed $(date +%s) --for 8h --keep failing-seeds.txt      a nightly run, with new seeds each time")]
 pub(crate) struct SimArguments {
     /// The first seed
@@ -41,6 +42,9 @@ pub(crate) struct SimArguments {
     /// Length of each simulation, in steps. A step is half a simulated second with one or two faults
     #[arg(long, default_value_t = chaos_tests::STEPS, value_parser = clap::value_parser!(u32).range(1..))]
     steps: u32,
+    /// Simulate firms with desks and a wallet, and check their books. A fault of desks in --faults implies it
+    #[arg(long)]
+    desks: bool,
     /// Inject no faults
     #[arg(long)]
     calm: bool,
@@ -181,7 +185,7 @@ impl SeedRunner<'_> {
         let mut kept = Ok(());
         if !report.is_sound() {
             progress.failed.push(report.seed);
-            kept = progress.keep.as_mut().map_or(Ok(()), |file| keep(file, report, &self.arguments.faults));
+            kept = progress.keep.as_mut().map_or(Ok(()), |file| keep(file, &options(self.arguments, report.seed)));
         }
         if let Err(fault) = written.and(kept) {
             progress.fault.get_or_insert(fault);
@@ -199,9 +203,10 @@ impl SeedRunner<'_> {
 }
 
 /// Writes a failing seed to the file at once, because a long run may be interrupted.
-fn keep(file: &mut File, report: &SeedReport, kinds: &[SimFault]) -> anyhow::Result<()> {
-    let kinds: Vec<String> = kinds.iter().map(|kind| format!("{kind:?}")).collect();
-    let line = format!("{} {} {}", report.seed, report.steps, kinds.join(","));
+fn keep(file: &mut File, options: &SimulationOptions) -> anyhow::Result<()> {
+    let kinds: Vec<String> = options.kinds.iter().map(|kind| format!("{kind:?}")).collect();
+    let desks = if options.desks { "desks " } else { "" };
+    let line = format!("{desks}{} {} {}", options.seed, options.steps, kinds.join(","));
     // a single write, because other processes may append to the same file
     file.write_all(format!("{}\n", line.trim_end()).as_bytes()).context("keeping a failing seed")?;
     file.sync_data().context("keeping a failing seed")
@@ -210,6 +215,7 @@ fn keep(file: &mut File, report: &SeedReport, kinds: &[SimFault]) -> anyhow::Res
 fn options(arguments: &SimArguments, seed: u64) -> SimulationOptions {
     SimulationOptions {
         steps: arguments.steps,
+        desks: arguments.desks || arguments.faults.iter().any(|kind| kind.affects_desks()),
         faults: !arguments.calm,
         kinds: arguments.faults.clone(),
         left_out: arguments.leave_out.iter().copied().collect::<BTreeSet<usize>>(),

@@ -1,0 +1,43 @@
+//! Backups of a simulated cluster, and a cluster that continues from one.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use ledger::Limits;
+use sequencer::NodeId;
+use state::LedgerState;
+use storage::LogEngine;
+
+use super::SimCluster;
+use crate::dice::lock;
+use crate::sim::disk::SimDisk;
+
+impl SimCluster {
+    /// A new disk with a snapshot of a running node's state, and an empty log.
+    pub(in crate::sim) async fn copy_state(&self, id: NodeId) -> Option<(SimDisk, Arc<dyn LogEngine>, LedgerState)> {
+        let (group, source) = self.replica(id)?;
+        let (snapshot, _) = group.spawn(async move { source.snapshot().await }).await.ok()?.ok()?.ok()?;
+        let disk = SimDisk::new(&self.0.world, "restored", None);
+        let (log, kv) = disk.open();
+        let state = LedgerState::open(kv, self.identity(), Limits::V1).ok()?;
+        let mut sink = state.begin_restore(snapshot.manifest().clone()).ok()?;
+        for file in snapshot.manifest().files() {
+            sink.write(file.name(), 0, &snapshot.read(file.name(), 0, usize::try_from(file.length()).ok()?).ok()?)
+                .ok()?;
+        }
+        state.finish_restore(sink).ok()?;
+        Some((disk, log, state))
+    }
+
+    /// The spare that continues the ledger after so many earlier restores, if one is left.
+    pub(in crate::sim) fn successor(&self, restores: usize) -> Option<NodeId> {
+        self.machines().into_iter().filter(|id| *id > self.0.options.nodes).nth(restores)
+    }
+
+    /// Makes a spare with a restored disk the only node of a cluster that has not started.
+    pub(in crate::sim) fn continue_alone(&self, successor: NodeId, restored: &SimDisk) {
+        self.disk(successor).fill_from(restored);
+        *lock(&self.0.serving) = BTreeSet::from([successor]);
+        lock(&self.0.spare).clear();
+    }
+}

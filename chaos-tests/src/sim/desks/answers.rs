@@ -1,0 +1,289 @@
+//! Holds what firms are told, and what they have asked for, against the books.
+
+use std::sync::{Arc, Mutex};
+
+use desk_engine::{EngineError, SettlementStatus, SettlementView};
+use ledger::{EventKind, Rejection};
+use serde_json::Value;
+
+use super::books::{Booking, Books};
+use super::orders::{FirmOrder, OrderStep, Trader};
+use super::venue::{Era, LedgerMoment, Venue};
+use crate::check::Property;
+use crate::dice::lock;
+use crate::sim::world::{Simulation, TraceEvent};
+
+/// One sending of one step of an order.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Attempt {
+    /// Its place among all attempts.
+    place: usize,
+    pub(super) order: FirmOrder,
+    pub(super) step: OrderStep,
+    pub(super) began: LedgerMoment,
+    /// False once its sender was told that nothing has happened.
+    may_have_effect: bool,
+}
+
+/// A settlement as JSON shows it.
+#[derive(Debug, Clone)]
+pub(super) struct Shown(Value);
+
+impl Shown {
+    pub(super) fn of(view: &SettlementView) -> Self {
+        Self(serde_json::to_value(view).unwrap_or_default())
+    }
+
+    pub(super) fn text(&self, field: &str) -> &str {
+        self.0[field].as_str().unwrap_or_default()
+    }
+
+    /// Payer, receiver, asset and minor units.
+    pub(super) fn legs(&self) -> impl Iterator<Item = [&str; 4]> {
+        let legs = self.0["legs"].as_array().into_iter().flatten();
+        legs.map(|leg| {
+            ["payer", "receiver", "asset", "minor_units"].map(|field| leg[field].as_str().unwrap_or_default())
+        })
+    }
+
+    /// Whether it says that the desk cannot know everything.
+    pub(super) fn warns(&self) -> bool {
+        self.0["warnings"].as_array().is_some_and(|warnings| !warnings.is_empty())
+    }
+
+    /// Whether it shows this event.
+    pub(super) fn is(&self, booking: &Booking) -> bool {
+        let name = |party| Trader::ALL.into_iter().find(|it| it.party() == party).map_or("", Trader::name).to_owned();
+        let booked = booking.legs.iter();
+        let booked =
+            booked.map(|leg| [name(leg.payer), name(leg.receiver), leg.asset.to_string(), leg.quantity.to_string()]);
+        self.text("status") == booking.status().name()
+            && self.text("transaction") == booking.transaction.to_string()
+            && booked.eq(self.legs().map(|leg| leg.map(str::to_owned)))
+    }
+}
+
+impl std::fmt::Display for Shown {
+    fn fmt(&self, out: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        let [reference, status, position] = ["reference", "status", "position"].map(|field| self.text(field));
+        let amounts: Vec<&str> = self.legs().map(|[.., minor_units]| minor_units).collect();
+        write!(out, "{reference:?} {status} in batch {} at {position}, {amounts:?}", self.0["batch"])
+    }
+}
+
+/// Knows every attempt, and checks its answer. Clones share the attempts.
+#[derive(Debug, Clone)]
+pub(super) struct Auditor {
+    pub(super) world: Simulation,
+    pub(super) venue: Venue,
+    /// Whether the ledger forgets references with its history, as before protocol 7.
+    forgets_references: bool,
+    attempts: Arc<Mutex<Vec<Attempt>>>,
+}
+
+impl Auditor {
+    pub(super) fn new(world: &Simulation, venue: &Venue, forgets_references: bool) -> Self {
+        Self { world: world.clone(), venue: venue.clone(), forgets_references, attempts: Arc::default() }
+    }
+
+    /// Counts a check, and reports it if it fails.
+    pub(super) fn check(&self, property: Property, holds: bool, what: impl FnOnce() -> String) {
+        self.world.count_checks(property, 1);
+        if !holds {
+            self.world.violation(property, what());
+        }
+    }
+
+    pub(super) fn attempts(&self) -> usize {
+        lock(&self.attempts).len()
+    }
+
+    pub(super) fn begin(&self, order: FirmOrder, step: OrderStep, way: &str) -> Attempt {
+        let began = self.venue.now();
+        let mut attempts = lock(&self.attempts);
+        let attempt = Attempt { place: attempts.len(), order, step, began, may_have_effect: true };
+        attempts.push(attempt);
+        let operation = format!("{step:?} {way}, {order:?}");
+        self.world.record(&TraceEvent::Invoked { client: attempt.number(), operation: &operation });
+        attempt
+    }
+
+    pub(super) fn record_answer(&self, attempt: &Attempt, answer: &str) {
+        self.world.record(&TraceEvent::Answered { client: attempt.number(), answer });
+    }
+
+    /// Notes that the sender was told that nothing has happened.
+    pub(super) fn without_effect(&self, attempt: &Attempt) {
+        lock(&self.attempts).get_mut(attempt.place).into_iter().for_each(|attempt| attempt.may_have_effect = false);
+    }
+
+    /// Checks the answer to an instruction; `None` if none came.
+    pub(super) fn answered(&self, attempt: &Attempt, answer: Option<&Result<SettlementView, EngineError>>) {
+        match answer {
+            Some(Ok(view)) => self.shown(attempt, &Shown::of(view)),
+            Some(Err(error)) => self.failed(attempt, error),
+            None => self.record_answer(attempt, "nothing"),
+        }
+    }
+
+    /// A settlement that answers an attempt is that of its order, as it was at some moment of the call.
+    pub(super) fn shown(&self, attempt: &Attempt, shown: &Shown) {
+        self.record_answer(attempt, &shown.to_string());
+        let Attempt { order, step, began, .. } = attempt;
+        let is_shown = |era: &Era, batch| era.books.state_of(order.number, batch).into_iter().any(|it| shown.is(it));
+        self.check(Property::TrueAnswers, self.venue.ever_since(*began, is_shown), || {
+            format!("{attempt} is answered with {shown}; {}", self.booked(order.number))
+        });
+        let names_amounts = !matches!(step, OrderStep::Withdraw | OrderStep::Reject | OrderStep::Hold(_));
+        let eras = self.venue.eras();
+        for Era { books, .. } in eras.iter().skip(began.era) {
+            let Some(booking) = books.of_order(order.number, u64::MAX).find(|it| shown.is(it)) else { continue };
+            self.check(Property::AsWritten, !names_amounts || books.is_as_written(&booking.legs, order), || {
+                format!("{attempt} is confirmed with {shown}")
+            });
+            let has_caused_it = books.batch > began.batch && booking.batch > began.batch;
+            let moved_before = books.of_order(order.number, began.batch).any(Booking::moves_money);
+            self.check(
+                Property::Once,
+                !(has_caused_it && moved_before && booking.moves_money()) || shown.warns(),
+                || format!("{attempt} moves money again, and its answer does not warn of that: {shown}"),
+            );
+        }
+    }
+
+    /// An error that speaks of the ledger's state is true, and no fault of the venue is blamed on the instruction.
+    pub(super) fn failed(&self, attempt: &Attempt, error: &EngineError) {
+        self.record_answer(attempt, &error.to_string());
+        if error.is_unknown() {
+            return;
+        }
+        self.without_effect(attempt);
+        let is_limit = matches!(error, EngineError::Rejected(it) if matches!(**it, Rejection::ValidityTooLong { .. }));
+        self.check(Property::TrueAnswers, !is_limit, || format!("{attempt} is refused for good: {error}"));
+        if matches!(error, EngineError::Problem(_) | EngineError::NotSent(_)) {
+            return;
+        }
+        let is_still_to_do = |era: &Era, batch| {
+            let done =
+                era.books.of_order(attempt.order.number, batch).find(|it| attempt.is_carried_out_by(&era.books, it));
+            done.is_none_or(|done| self.may_be_forgotten(era, done))
+        };
+        self.check(Property::TrueAnswers, self.venue.ever_since(attempt.began, is_still_to_do), || {
+            format!("{attempt} was carried out before, and is told {error}; {}", self.booked(attempt.order.number))
+        });
+        let is_taken = |era: &Era, batch| {
+            let actor = attempt.order.actor(attempt.step).party();
+            era.books.of_order(attempt.order.number, batch).any(|booking| booking.named_by == Some(actor))
+        };
+        if matches!(error, EngineError::ReferenceTaken(_)) {
+            self.check(Property::TrueAnswers, self.venue.ever_since(attempt.began, is_taken), || {
+                format!("{attempt} has a new reference, and is told {error}")
+            });
+        }
+    }
+
+    /// A dry run knows whether its instruction was carried out before.
+    pub(super) fn forecast(&self, attempt: &Attempt, repeats: bool) {
+        let is_true = |era: &Era, batch| {
+            let mut bookings = era.books.of_order(attempt.order.number, batch);
+            let done = bookings.find(|booking| attempt.is_carried_out_by(&era.books, booking));
+            done.is_some() == repeats || done.is_some_and(|done| self.may_be_forgotten(era, done))
+        };
+        self.check(Property::TrueAnswers, self.venue.ever_since(attempt.began, is_true), || {
+            format!("the dry run of {attempt} says `repeats: {repeats}`; {}", self.booked(attempt.order.number))
+        });
+    }
+
+    /// Whether the ledger may have forgotten the reference of this event.
+    pub(super) const fn may_be_forgotten(&self, era: &Era, booking: &Booking) -> bool {
+        self.forgets_references && booking.batch < era.kept_from
+    }
+
+    /// What the books have about an order, for a message.
+    pub(super) fn booked(&self, order: u64) -> String {
+        let of_era = |era: &Era| {
+            let events =
+                era.books.of_order(order, u64::MAX).map(|it| format!("{} in batch {}", it.kind.name(), it.batch));
+            format!("[{}] of {} batches", events.collect::<Vec<_>>().join(", "), era.books.batch)
+        };
+        format!("the books have {}", self.venue.eras().iter().map(of_era).collect::<Vec<_>>().join(", then "))
+    }
+
+    /// Everything in the books was asked for, as it was written, and no order has moved money twice.
+    pub(super) fn check_books(&self) {
+        let attempts = lock(&self.attempts).clone();
+        for (number, era) in self.venue.eras().iter().enumerate() {
+            for event in &era.books.unexplained {
+                self.world.violation(Property::AsWritten, format!("no order has {event}"));
+            }
+            for booking in era.books.bookings.iter().filter(|booking| booking.batch > era.restored_at) {
+                let before = LedgerMoment { era: number, batch: booking.batch };
+                let earlier = attempts.iter().filter(|it| it.order.number == booking.order && it.began < before);
+                self.check_booking(era, booking, &earlier.filter(|it| it.can_cause(booking.kind)).collect::<Vec<_>>());
+            }
+        }
+    }
+
+    fn check_booking(&self, era: &Era, booking: &Booking, asked: &[&Attempt]) {
+        let Booking { order, batch, kind, legs, .. } = booking;
+        let what = format!("order {order} is {} in batch {batch}", kind.name());
+        let is_first = |earlier: &Booking| earlier.position < booking.position && earlier.moves_money();
+        let first =
+            era.books.of_order(*order, *batch).filter(|it| is_first(it)).last().filter(|_| booking.moves_money());
+        self.check(Property::Once, first.is_none_or(|first| self.may_be_forgotten(era, first)), || {
+            format!("{what}, and had moved money in batch {}", first.map_or(0, |first| first.batch))
+        });
+        if *kind == EventKind::Expired {
+            return;
+        }
+        let as_written: Vec<_> = asked.iter().filter(|it| era.books.is_as_written(legs, &it.order)).collect();
+        self.check(Property::AsWritten, !as_written.is_empty(), || {
+            let written: Vec<String> = asked.iter().map(ToString::to_string).collect();
+            format!("{what} with {legs:?}, and this was written: {written:?}")
+        });
+        let is_wanted = as_written.is_empty() || as_written.iter().any(|attempt| attempt.may_have_effect);
+        self.check(Property::TrueAnswers, is_wanted, || format!("{what}, although every sender was told of no effect"));
+    }
+}
+
+impl Attempt {
+    fn number(&self) -> u64 {
+        u64::try_from(self.place).unwrap_or(u64::MAX)
+    }
+
+    const fn can_cause(&self, kind: EventKind) -> bool {
+        matches!(
+            (self.step, kind),
+            (OrderStep::Pay, EventKind::Paid | EventKind::Issued)
+                | (OrderStep::Propose | OrderStep::Side(_), EventKind::Proposed)
+                | (OrderStep::Accept | OrderStep::Side(_), EventKind::Settled)
+                | (OrderStep::Withdraw | OrderStep::Side(_) | OrderStep::Hold(_), EventKind::Withdrawn)
+                | (OrderStep::Reject, EventKind::Rejected)
+        )
+    }
+
+    /// Whether the event is all that this attempt asks for, so that a repeat has to be answered with its settlement.
+    fn is_carried_out_by(&self, books: &Books, booking: &Booking) -> bool {
+        let is_all = match self.step {
+            OrderStep::Pay | OrderStep::Propose | OrderStep::Accept => self.can_cause(booking.kind),
+            OrderStep::Side(_) => booking.status() == SettlementStatus::Settled,
+            // the ledger does not remember for ever how a proposal has ended, and that moves no money
+            OrderStep::Withdraw | OrderStep::Reject | OrderStep::Hold(_) => false,
+        };
+        is_all
+            && (matches!(self.step, OrderStep::Side(_))
+                || booking.named_by == Some(self.order.actor(self.step).party()))
+            && books.is_as_written(&booking.legs, &self.order)
+    }
+}
+
+impl std::fmt::Display for Attempt {
+    fn fmt(&self, out: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        let Self { place, order, step, began, .. } = self;
+        write!(
+            out,
+            "attempt {place} ({step:?} of order {}, {}, after batch {})",
+            order.number, order.deliver, began.batch
+        )
+    }
+}

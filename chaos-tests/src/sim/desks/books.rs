@@ -1,0 +1,160 @@
+//! The firms' books: everything that has happened in one history of the ledger, for ever, in a list.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use desk_engine::SettlementStatus;
+use ledger::{AssetType, EventKind, Leg, Limits, Note, Party, SettlementEvent, TermsId, TransactionId};
+use state::BatchRecord;
+
+use super::orders::{FirmOrder, Trader, WHOLE_UNIT, WrittenAmount, asset, order_number};
+
+/// Minor units of each asset.
+pub(super) type Sums = BTreeMap<AssetType, i128>;
+
+/// Something that happened to an order.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) struct Booking {
+    pub(super) order: u64,
+    pub(super) batch: u64,
+    /// As desks show it.
+    pub(super) position: u64,
+    pub(super) transaction: TransactionId,
+    pub(super) kind: EventKind,
+    pub(super) terms: Option<TermsId>,
+    pub(super) legs: Vec<Leg>,
+    /// The party whose reference it used up.
+    pub(super) named_by: Option<Party>,
+}
+
+impl Booking {
+    pub(super) const fn status(&self) -> SettlementStatus {
+        match self.kind {
+            EventKind::Paid | EventKind::Issued | EventKind::Settled => SettlementStatus::Settled,
+            EventKind::Proposed => SettlementStatus::Open,
+            EventKind::Rejected => SettlementStatus::Rejected,
+            EventKind::Withdrawn => SettlementStatus::Withdrawn,
+            EventKind::Expired => SettlementStatus::Expired,
+        }
+    }
+
+    pub(super) fn moves_money(&self) -> bool {
+        self.status() == SettlementStatus::Settled
+    }
+
+    pub(super) fn involves(&self, trader: Trader) -> bool {
+        self.legs.iter().any(|leg| [leg.payer, leg.receiver].contains(&trader.party()))
+    }
+
+    /// Whether both are events of one payment or one proposal.
+    pub(super) fn is_same_settlement(&self, other: &Self) -> bool {
+        self.terms == other.terms && (self.terms.is_some() || self.position == other.position)
+    }
+}
+
+impl std::fmt::Display for Booking {
+    fn fmt(&self, out: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(out, "order {} {} in batch {} at {}", self.order, self.kind.name(), self.batch, self.position)
+    }
+}
+
+/// The books of one history. They begin with those of the history from which it was restored.
+#[derive(Debug, Default)]
+pub(super) struct Books {
+    /// The last batch in them.
+    pub(super) batch: u64,
+    pub(super) bookings: Vec<Booking>,
+    described: BTreeSet<AssetType>,
+    /// The size of what a number without a point counts. The asset's first movement decides it.
+    bare_units: BTreeMap<AssetType, i128>,
+    /// Events that belong to no order.
+    pub(super) unexplained: Vec<String>,
+}
+
+impl Books {
+    pub(super) fn add(&mut self, batch: &BatchRecord) {
+        self.batch = batch.head.batch;
+        for (record, transaction) in batch.records.iter().zip(batch.transactions(&Limits::V1).unwrap_or_default()) {
+            for note in transaction.transaction().body.notes.iter().filter(|_| record.outcome.is_committed()) {
+                if let Note::Description(description) = note {
+                    self.described.insert(description.asset);
+                }
+            }
+            record.events(&transaction).into_iter().for_each(|event| self.add_event(event));
+        }
+    }
+
+    fn add_event(&mut self, event: SettlementEvent) {
+        let proposal = self.bookings.iter().find(|earlier| event.terms.is_some() && earlier.terms == event.terms);
+        let named = event.references.first().and_then(|(_, reference)| order_number(reference.as_str()));
+        let Some(order) = named.or(proposal.map(|proposal| proposal.order)) else {
+            return self.unexplained.push(format!("{event:?}"));
+        };
+        let legs = proposal.map_or(event.legs, |proposal| proposal.legs.clone());
+        for leg in legs.iter().filter(|_| event.kind == EventKind::Issued) {
+            self.bare_units.insert(leg.asset, self.bare_unit(&leg.asset));
+        }
+        self.bookings.push(Booking {
+            order,
+            batch: self.batch,
+            position: (event.sequence.get() << 16) | u64::from(event.number),
+            transaction: event.transaction,
+            kind: event.kind,
+            terms: event.terms,
+            legs,
+            named_by: event.references.first().map(|(party, _)| *party),
+        });
+    }
+
+    fn bare_unit(&self, asset: &AssetType) -> i128 {
+        let so_far = if self.described.contains(asset) { WHOLE_UNIT } else { 1 };
+        self.bare_units.get(asset).copied().unwrap_or(so_far)
+    }
+
+    /// What an amount means in this history.
+    pub(super) fn minor_units(&self, amount: WrittenAmount) -> i128 {
+        amount.minor_units(self.bare_unit(&asset(amount.symbol)))
+    }
+
+    /// Whether these are the legs of an order as it is written.
+    pub(super) fn is_as_written(&self, legs: &[Leg], order: &FirmOrder) -> bool {
+        let meant = |payer: Trader, receiver: Trader, amount: WrittenAmount| {
+            (payer.party(), receiver.party(), asset(amount.symbol), self.minor_units(amount))
+        };
+        let mut written = BTreeSet::from([meant(order.party, order.counterparty, order.deliver)]);
+        written.extend(order.receive.map(|receive| meant(order.counterparty, order.party, receive)));
+        let booked = legs.iter().map(|leg| (leg.payer, leg.receiver, leg.asset, leg.quantity.minor_units()));
+        legs.len() == written.len() && booked.collect::<BTreeSet<_>>() == written
+    }
+
+    /// The bookings of an order up to a batch.
+    pub(super) fn of_order(&self, order: u64, batch: u64) -> impl Iterator<Item = &Booking> {
+        self.bookings.iter().filter(move |booking| booking.order == order && booking.batch <= batch)
+    }
+
+    /// The last event of each of an order's settlements after a batch. A trade has two if both sides propose.
+    pub(super) fn state_of(&self, order: u64, batch: u64) -> Vec<&Booking> {
+        let mut last: Vec<&Booking> = Vec::new();
+        for booking in self.of_order(order, batch) {
+            last.retain(|earlier| !earlier.is_same_settlement(booking));
+            last.push(booking);
+        }
+        last
+    }
+
+    /// The last event of every settlement after a batch.
+    pub(super) fn settlements(&self, batch: u64) -> Vec<&Booking> {
+        let orders: BTreeSet<u64> = self.bookings.iter().map(|booking| booking.order).collect();
+        orders.into_iter().flat_map(|order| self.state_of(order, batch)).collect()
+    }
+
+    /// What a party holds after the event at a position, locked or not.
+    pub(super) fn holdings(&self, trader: Trader, position: u64) -> Sums {
+        let mut sums = Sums::new();
+        let moved = self.bookings.iter().filter(|booking| booking.position <= position && booking.moves_money());
+        for leg in moved.flat_map(|booking| &booking.legs) {
+            let sign = i128::from(leg.receiver == trader.party()) - i128::from(leg.payer == trader.party());
+            *sums.entry(leg.asset).or_default() += sign * leg.quantity.minor_units();
+        }
+        sums
+    }
+}

@@ -1,0 +1,308 @@
+//! The firms' systems: they send orders, and send them again, by any way, whenever they like.
+
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use client::{Account, Outcome};
+use desk_engine::{Caller, Engine, EngineError, Instruction, KeyOwner, SettlementView};
+use futures::future::join_all;
+use ledger::{AssetDescription, Quantity};
+use proto::ProblemKind;
+use tokio::time::sleep;
+
+use super::answers::{Attempt, Auditor, Shown};
+use super::hosts::DeskHost;
+use super::orders::{
+    BOND, CASH, DECIMALS, DESCRIBED_LATE, FirmOrder, OrderStep, Trader, UNISSUED, WrittenAmount, asset, symbols,
+};
+use super::venue::{Era, LedgerMoment};
+use crate::check::Property;
+use crate::dice::{Dice, lock};
+
+/// What each trader gets of each asset at the start, without a point.
+const FUNDS: u64 = 1_000_000;
+/// Most orders are taken up again soon; the others at any later time.
+const RECENT_ORDERS: usize = 6;
+
+type Answer = Result<SettlementView, EngineError>;
+
+/// The callers of both firms. Clones share their orders.
+#[derive(Debug, Clone)]
+pub(super) struct Callers {
+    pub(super) auditor: Auditor,
+    pub(super) dice: Dice,
+    pub(super) desks: Vec<DeskHost>,
+    /// Where Alice uses the wallet.
+    pub(super) wallet: DeskHost,
+    orders: Arc<Mutex<Vec<FirmOrder>>>,
+}
+
+impl Callers {
+    pub(super) fn new(auditor: &Auditor, desks: &[DeskHost], wallet: &DeskHost) -> Self {
+        let (dice, orders) = (auditor.world.branch(), Arc::default());
+        Self { auditor: auditor.clone(), dice, desks: desks.to_vec(), wallet: wallet.clone(), orders }
+    }
+
+    /// Describes the cash, and gives both traders their funds. Returns whether all of that has happened.
+    pub(super) async fn prepare(&self) -> bool {
+        let mut is_done = self.describe(CASH).await;
+        for symbol in [CASH, BOND].into_iter().chain(DESCRIBED_LATE) {
+            for trader in [Trader::Alice, Trader::Bob] {
+                let funds = WrittenAmount::bare(FUNDS, symbol);
+                let order = self.add(|number| FirmOrder::payment(number, Trader::Bank, trader, funds));
+                is_done &= self.send(&self.desk_of(Trader::Bank), order, OrderStep::Pay).await;
+            }
+        }
+        is_done
+    }
+
+    /// Does one thing.
+    pub(super) async fn act(self) {
+        match self.dice.between(0..=99) {
+            0..=17 => self.insist(self.new_payment(), OrderStep::Pay).await,
+            18..=32 => self.trade(self.new_trade()).await,
+            33..=57 => self.take_up().await,
+            58..=63 => self.send_pair().await,
+            64..=69 => self.use_wallet().await,
+            70..=73 => self.try_out().await,
+            74..=85 => self.send_file().await,
+            86..=97 => self.look_up().await,
+            _ => self.describe_meanwhile().await,
+        }
+    }
+
+    fn add(&self, order: impl FnOnce(u64) -> FirmOrder) -> FirmOrder {
+        let mut orders = lock(&self.orders);
+        let order = order(u64::try_from(orders.len()).unwrap_or_default());
+        orders.push(order);
+        order
+    }
+
+    fn either_way(&self) -> (Trader, Trader) {
+        if self.dice.chance(650) { (Trader::Alice, Trader::Bob) } else { (Trader::Bob, Trader::Alice) }
+    }
+
+    pub(super) fn new_payment(&self) -> FirmOrder {
+        let symbols: Vec<_> = symbols().chain([CASH; 3]).collect();
+        let symbol = self.dice.pick(&symbols).copied().unwrap_or(CASH);
+        let (payer, receiver) = self.either_way();
+        let is_issue = self.dice.chance(if UNISSUED.contains(&symbol) { 600 } else { 50 });
+        let (payer, receiver) = if is_issue { (Trader::Bank, payer) } else { (payer, receiver) };
+        self.add(|number| FirmOrder::payment(number, payer, receiver, WrittenAmount::draw(&self.dice, symbol)))
+    }
+
+    /// A small payment that only a fault can prevent.
+    pub(super) fn plain_payment(&self, payer: Trader) -> FirmOrder {
+        let receiver = if payer == Trader::Alice { Trader::Bob } else { Trader::Alice };
+        self.add(|number| FirmOrder::payment(number, payer, receiver, WrittenAmount::bare(1, CASH)))
+    }
+
+    pub(super) fn new_trade(&self) -> FirmOrder {
+        let (party, counterparty) = self.either_way();
+        let security = self.dice.pick(&DESCRIBED_LATE).copied().filter(|_| self.dice.chance(200)).unwrap_or(BOND);
+        let (deliver, receive) = (WrittenAmount::draw(&self.dice, CASH), WrittenAmount::draw(&self.dice, security));
+        let open_seconds = self.dice.pick(&[3, 15, 3_600, 3_600]).copied().unwrap_or_default();
+        self.add(|number| FirmOrder { number, party, counterparty, deliver, receive: Some(receive), open_seconds })
+    }
+
+    pub(super) fn earlier_order(&self) -> FirmOrder {
+        let orders = lock(&self.orders);
+        let from = if self.dice.chance(400) { orders.len().saturating_sub(RECENT_ORDERS) } else { 0 };
+        *self.dice.pick(orders.get(from..).unwrap_or_default()).expect("the funds were issued by orders")
+    }
+
+    pub(super) fn desk_of(&self, trader: Trader) -> DeskHost {
+        let own: Vec<&DeskHost> = self.desks.iter().filter(|desk| desk.traders().contains(&trader)).collect();
+        DeskHost::clone(self.dice.pick(&own).expect("every trader has a desk"))
+    }
+
+    /// Sends a step, and again while it is not carried out, a few times. An impatient caller does not wait for the answer.
+    async fn insist(&self, order: FirmOrder, step: OrderStep) {
+        let send = async || self.send(&self.desk_of(order.actor(step)), order, step).await;
+        if self.dice.chance(150) {
+            let again = async {
+                sleep(Duration::from_millis(self.dice.between(0..=20))).await;
+                send().await
+            };
+            futures::join!(send(), again);
+        }
+        for _ in 0..self.dice.between(1..=3) {
+            if send().await {
+                return;
+            }
+            sleep(Duration::from_millis(self.dice.between(1..=1_500))).await;
+        }
+    }
+
+    async fn trade(&self, order: FirmOrder) {
+        let answer = async {
+            sleep(Duration::from_millis(self.dice.between(0..=2_500))).await;
+            let steps = [OrderStep::Accept, OrderStep::Accept, OrderStep::Withdraw, OrderStep::Reject];
+            if let Some(step) = self.dice.pick(&steps).filter(|_| self.dice.chance(600)) {
+                self.insist(order, *step).await;
+            }
+        };
+        futures::join!(self.insist(order, OrderStep::Propose), answer);
+    }
+
+    /// Sends any step of an earlier order, sometimes with another amount.
+    async fn take_up(&self) {
+        let order = self.earlier_order();
+        let steps = [OrderStep::Propose, OrderStep::Accept, OrderStep::Accept, OrderStep::Withdraw, OrderStep::Reject];
+        let step = self.dice.pick(&steps).copied().filter(|_| order.receive.is_some()).unwrap_or(OrderStep::Pay);
+        self.insist(if step == OrderStep::Pay && self.dice.chance(150) { order.amended() } else { order }, step).await;
+    }
+
+    /// Returns whether a settlement came back.
+    pub(super) async fn send(&self, desk: &DeskHost, order: FirmOrder, step: OrderStep) -> bool {
+        self.send_together(desk, &[(order, step)]).await.iter().any(|(_, answer)| matches!(answer, Some(Ok(_))))
+    }
+
+    /// Sends the items of one request. Nothing comes back from a desk that takes no requests.
+    async fn send_together(&self, desk: &DeskHost, items: &[(FirmOrder, OrderStep)]) -> Vec<(Attempt, Option<Answer>)> {
+        if !desk.has_started() {
+            return Vec::new();
+        }
+        let way = format!("at {}", desk.address());
+        let attempts: Vec<Attempt> =
+            items.iter().map(|(order, step)| self.auditor.begin(*order, *step, &way)).collect();
+        let instructions = items.iter().map(|(order, step)| order.instruction(*step, &self.dice)).collect();
+        let mut answers = desk.ask(|engine| carry_out(engine, instructions)).await.into_iter().flatten();
+        let answered: Vec<_> = attempts.into_iter().map(|attempt| (attempt, answers.next())).collect();
+        answered.iter().for_each(|(attempt, answer)| self.auditor.answered(attempt, answer.as_ref()));
+        answered
+    }
+
+    /// Sends two items with one reference in one request: the second must not overtake the first.
+    async fn send_pair(&self) {
+        // nobody else may take these orders up meanwhile
+        let number = 1_000_000 + self.dice.between(0..=u64::from(u32::MAX));
+        let items = if self.dice.chance(500) {
+            let order = FirmOrder { number, ..self.new_payment() };
+            [(order, OrderStep::Pay), (order.amended(), OrderStep::Pay)]
+        } else {
+            let order = FirmOrder { number, ..self.new_trade() };
+            [(order, OrderStep::Propose), (order, OrderStep::Withdraw)]
+        };
+        let [(order, step), _] = items;
+        let answers = self.send_together(&self.desk_of(order.actor(step)), &items).await;
+        let [(attempt, Some(first)), (_, Some(second))] = answers.as_slice() else { return };
+        let is_overtaken = matches!(
+            (first, second),
+            (Err(EngineError::ReferenceTaken(_)), _) | (Ok(_), Err(EngineError::NotProposed(_)))
+        );
+        let is_restored = self.auditor.venue.now().era != attempt.began.era;
+        self.auditor.check(Property::AsWritten, !is_overtaken || is_restored, || {
+            format!("{attempt} is overtaken by the next item of its request: {first:?}, {second:?}")
+        });
+    }
+
+    /// Sends an instruction as a dry run.
+    async fn try_out(&self) {
+        let order = if self.dice.chance(500) { self.new_payment() } else { self.earlier_order() };
+        let step = if order.receive.is_some() { OrderStep::Propose } else { OrderStep::Pay };
+        let (desk, instruction) = (self.desk_of(order.party), order.instruction(step, &self.dice));
+        let attempt = self.auditor.begin(order, step, &format!("at {}, as a dry run", desk.address()));
+        self.auditor.without_effect(&attempt);
+        let checked = desk.ask(|engine| async move {
+            engine.dry_runs().begin(Arc::new(KeyOwner)).check(0, instruction).await.answer().await
+        });
+        match checked.await {
+            Some(Ok(view)) => self.auditor.forecast(&attempt, view.repeats),
+            Some(Err(error)) => self.auditor.failed(&attempt, &error),
+            None => {}
+        }
+    }
+
+    /// Pays as `seriatim wallet` does: a new process that has no journal.
+    async fn use_wallet(&self) {
+        let order = if self.dice.chance(300) { self.new_payment() } else { self.earlier_order() };
+        if order.party != Trader::Alice || order.receive.is_some() || ![CASH, BOND].contains(&order.deliver.symbol) {
+            return;
+        }
+        let attempt = self.auditor.begin(order, OrderStep::Pay, "by the wallet");
+        let quantity = Quantity::new(self.auditor.venue.present(|era| era.books.minor_units(order.deliver)));
+        let reference = order.plain_reference().parse().expect("a plain reference is valid");
+        let paid = async {
+            let account = Account::open(&self.wallet.client(), order.party.key()).await?.with_reference(reference);
+            account.transfer(order.counterparty.party(), asset(order.deliver.symbol), quantity).await
+        };
+        let group = seams::TaskGroup::new();
+        let outcome = group.scope(Box::pin(paid)).await;
+        group.abort_all();
+        self.auditor.record_answer(&attempt, &format!("{outcome:?}"));
+        match outcome {
+            Ok(Outcome::Committed { record, .. }) => {
+                let is_booked = |era: &Era, batch| {
+                    era.books.of_order(order.number, batch).any(|it| it.transaction == record.transaction)
+                };
+                let is_true = self.auditor.venue.ever_since(attempt.began, is_booked);
+                self.auditor.check(Property::TrueAnswers, is_true, || format!("{attempt} is told {record:?}"));
+            }
+            Ok(Outcome::Unknown { .. }) => {}
+            Ok(Outcome::Rejected { .. } | Outcome::Refused { .. }) | Err(_) => self.auditor.without_effect(&attempt),
+        }
+    }
+
+    /// Asks a desk for the settlement of a reference.
+    async fn look_up(&self) {
+        let order = self.earlier_order();
+        let trader = if order.receive.is_some() && self.dice.chance(300) { order.counterparty } else { order.party };
+        let (desk, reference, began) = (self.desk_of(trader), order.reference(&self.dice), self.auditor.venue.now());
+        let found = desk.ask(|engine| async move {
+            let found = engine.lookup().by_reference(&reference, Some(trader.name().to_owned())).await?;
+            engine.presenter().view_of_found(&found).await.map(|view| (view, found.warning.is_some()))
+        });
+        let (is_true, answer) = match found.await {
+            Some(Ok((view, is_unconfirmed))) => {
+                let shown = Shown::of(&view);
+                let is_shown = |era: &Era, batch| era.books.state_of(order.number, batch).iter().any(|it| shown.is(it));
+                let since = if is_unconfirmed { LedgerMoment::default() } else { began };
+                (self.auditor.venue.ever_since(since, is_shown), shown.to_string())
+            }
+            Some(Err(problem)) if problem.kind == ProblemKind::NotFound => {
+                let warns = problem.message.contains("forgot");
+                let is_unused = |era: &Era, batch| {
+                    let mut used =
+                        era.books.of_order(order.number, batch).filter(|it| it.named_by == Some(trader.party()));
+                    used.all(|booking| warns && self.auditor.may_be_forgotten(era, booking))
+                };
+                (self.auditor.venue.ever_since(began, is_unused), problem.to_string())
+            }
+            Some(Err(_)) | None => return,
+        };
+        self.auditor.check(Property::TrueAnswers, is_true, || {
+            let (at, number, booked) = (desk.address(), order.number, self.auditor.booked(order.number));
+            format!("{at} is asked for order {number} after batch {}, and answers {answer}; {booked}", began.batch)
+        });
+    }
+
+    /// Describes an asset, sometimes at the moment of an order in it.
+    async fn describe_meanwhile(&self) {
+        let symbols: Vec<_> = DESCRIBED_LATE.into_iter().chain(UNISSUED).collect();
+        let symbol = self.dice.pick(&symbols).copied().unwrap_or(CASH);
+        let issue = async {
+            sleep(Duration::from_millis(self.dice.between(0..=40))).await;
+            let order = self
+                .add(|number| FirmOrder::payment(number, Trader::Bank, Trader::Alice, WrittenAmount::bare(70, symbol)));
+            self.insist(order, OrderStep::Pay).await;
+        };
+        futures::join!(self.describe(symbol), issue);
+    }
+
+    async fn describe(&self, symbol: &str) -> bool {
+        let name = symbol.parse().expect("a symbol is a name");
+        let description = AssetDescription { asset: asset(symbol), name, decimals: DECIMALS };
+        let desk = self.desk_of(Trader::Bank);
+        matches!(desk.ask(|engine| async move { engine.direct().describe(&description).await }).await, Some(Ok(())))
+    }
+}
+
+/// Begins the items of a request in their order, as the desk's route does.
+async fn carry_out(engine: Arc<Engine>, instructions: Vec<Instruction>) -> Vec<Answer> {
+    let (caller, mut begun): (Arc<dyn Caller>, _) = (Arc::new(KeyOwner), Vec::new());
+    for (index, instruction) in instructions.into_iter().enumerate() {
+        begun.push(engine.settler().begin(Arc::clone(&caller), index, instruction).await);
+    }
+    join_all(begun.into_iter().map(async |pending| pending?.answer().await)).await
+}

@@ -1,0 +1,87 @@
+//! An endpoint of a firm. It leads to a node of whichever cluster runs at the moment.
+
+use std::sync::Arc;
+
+use client::{BatchStream, EventStream, LedgerApi, Problem, UpdateStream};
+use futures::future::{BoxFuture, FutureExt, ready};
+use proto::addressee::Addressee;
+use proto::wire;
+use seams::Address;
+
+use super::venue::Venue;
+use crate::sim::access::SimNodeApi;
+
+#[derive(Clone)]
+pub(super) struct VenueEndpoint {
+    venue: Venue,
+    here: Address,
+    /// Its place in the firm's list.
+    place: usize,
+    wanted: Option<Addressee>,
+}
+
+impl std::fmt::Debug for VenueEndpoint {
+    fn fmt(&self, out: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(out, "Endpoint({} of {})", self.place, self.here)
+    }
+}
+
+impl VenueEndpoint {
+    pub(super) fn new(venue: &Venue, here: &Address, place: usize) -> Self {
+        Self { venue: venue.clone(), here: here.clone(), place, wanted: None }
+    }
+
+    fn call<T: Send + 'static>(
+        &self,
+        call: impl FnOnce(SimNodeApi) -> BoxFuture<'static, Result<T, Problem>>,
+    ) -> BoxFuture<'static, Result<T, Problem>> {
+        let reached = self.venue.present(|era| {
+            self.wanted.iter().try_for_each(|wanted| era.ledger.admit("simulated", wanted))?;
+            let node = era.cluster.nodes().into_iter().cycle().nth(self.place).unwrap_or(1);
+            Ok(SimNodeApi::new(&era.network, &era.cluster, &self.here, node))
+        });
+        match reached {
+            Ok(node) => call(node),
+            // a refusal takes time too, or a client that retries at once would stop the clock
+            Err(refusal) => {
+                tokio::time::sleep(tokio::time::Duration::from_millis(2)).then(|()| ready(Err(refusal))).boxed()
+            }
+        }
+    }
+}
+
+macro_rules! forward {
+    ($($name:ident($request:ident) -> $response:ty;)+) => {
+        $(fn $name(&self, request: wire::$request) -> BoxFuture<'static, Result<$response, Problem>> {
+            self.call(|node| node.$name(request))
+        })+
+    };
+}
+
+impl LedgerApi for VenueEndpoint {
+    fn addressed(&self, ledger: Addressee) -> Option<Arc<dyn LedgerApi>> {
+        Some(Arc::new(Self { wanted: Some(ledger), ..self.clone() }))
+    }
+
+    fn submit_batches(&self) -> BoxFuture<'static, Result<BatchStream, Problem>> {
+        self.call(|node| node.submit_batches())
+    }
+
+    forward! {
+        submit(SubmitRequest) -> wire::SubmitResponse;
+        get_transaction(GetTransactionRequest) -> wire::TransactionStatus;
+        get_receipt(GetReceiptRequest) -> wire::GetReceiptResponse;
+        get_head(GetHeadRequest) -> wire::GetHeadResponse;
+        get_consistency(GetConsistencyRequest) -> wire::GetConsistencyResponse;
+        list_holdings(ListHoldingsRequest) -> wire::ListHoldingsResponse;
+        list_proposals(ListProposalsRequest) -> wire::ListProposalsResponse;
+        get_cluster(GetClusterRequest) -> wire::ClusterInfo;
+        find_reference(FindReferenceRequest) -> wire::FindReferenceResponse;
+        get_reference(FindReferenceRequest) -> wire::ReferenceStatus;
+        get_asset_status(GetAssetRequest) -> wire::AssetStatus;
+        get_proof_status(GetProofStatusRequest) -> wire::ProofStatus;
+        get_asset(GetAssetRequest) -> wire::GetAssetResponse;
+        watch_updates(WatchUpdatesRequest) -> UpdateStream;
+        watch_events(WatchEventsRequest) -> EventStream;
+    }
+}

@@ -1,0 +1,137 @@
+//! Back offices that bring files of payments and trades, to a desk or to the wallet.
+
+use std::convert::Infallible;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use desk_engine::{Engine, FileOptions, KeyOwner, LineReport, LineStatus, SettlementStatus};
+use futures::{StreamExt, stream};
+use tokio::time::sleep;
+
+use super::answers::{Attempt, Shown};
+use super::books::Booking;
+use super::callers::Callers;
+use super::hosts::DeskHost;
+use super::orders::{FirmOrder, OrderStep, Trader};
+use super::venue::Era;
+use crate::check::Property;
+
+const HEADER: &str = "action,reference,party,counterparty,deliver,receive,expires in,settlement date,status\n";
+/// The two last cells of a line that is not due.
+const NOT_DUE: [&str; 2] = ["2099-01-01,", ",on hold"];
+/// How long the wallet may take to catch up before its user interrupts it.
+const WALLET_START_TIMEOUT: Duration = Duration::from_secs(5);
+
+impl Callers {
+    /// Sends a file of new and earlier orders.
+    pub(super) async fn send_file(&self) {
+        let trader = if self.dice.chance(600) { Trader::Alice } else { Trader::Bob };
+        let mut lines: Vec<(FirmOrder, OrderStep)> = Vec::new();
+        for _ in 0..self.dice.between(1..=4) {
+            let order = match self.dice.between(0..=5) {
+                0 => self.new_payment(),
+                1 => self.new_trade(),
+                _ => self.earlier_order(),
+            };
+            let step = match order.receive {
+                _ if self.dice.chance(250) => OrderStep::Hold(trader),
+                Some(_) => OrderStep::Side(trader),
+                None => OrderStep::Pay,
+            };
+            let is_own = order.party == trader || order.receive.is_some();
+            if is_own && lines.iter().all(|(other, _)| other.number != order.number) {
+                lines.push((order, step));
+            }
+        }
+        if trader == Trader::Alice && self.dice.chance(200) && self.wallet.group().is_none() {
+            self.wallet.start().await;
+            let until = self.auditor.world.now() + WALLET_START_TIMEOUT;
+            while !self.wallet.has_started() && self.auditor.world.now() < until {
+                sleep(Duration::from_millis(20)).await;
+            }
+            self.send_lines(&self.wallet, &lines).await;
+            self.wallet.crash();
+        } else {
+            self.send_lines(&self.desk_of(trader), &lines).await;
+        }
+    }
+
+    async fn send_lines(&self, desk: &DeskHost, lines: &[(FirmOrder, OrderStep)]) {
+        if lines.is_empty() || !desk.has_started() {
+            return;
+        }
+        let dry_run = self.dice.chance(150);
+        let way = format!("in a file at {}{}", desk.address(), if dry_run { ", as a dry run" } else { "" });
+        let attempts: Vec<Attempt> =
+            lines.iter().map(|(order, step)| self.auditor.begin(*order, *step, &way)).collect();
+        let file: String = lines.iter().map(|(order, step)| self.line(order, *step)).collect();
+        attempts.iter().filter(|_| dry_run).for_each(|attempt| self.auditor.without_effect(attempt));
+        match desk.ask(|engine| run_file(engine, format!("{HEADER}{file}"), dry_run)).await {
+            Some(Ok(reports)) => {
+                attempts.iter().zip(&reports).for_each(|(attempt, report)| self.check_line(attempt, report, dry_run));
+            }
+            Some(Err(why)) => attempts.iter().for_each(|attempt| {
+                self.auditor.record_answer(attempt, &why);
+                self.auditor.without_effect(attempt);
+            }),
+            None => {}
+        }
+    }
+
+    fn line(&self, order: &FirmOrder, step: OrderStep) -> String {
+        let actor = order.actor(step);
+        let (other, deliver, receive) = order.side_of(actor);
+        let (action, receive) = match receive {
+            Some(receive) => ("trade", format!("{receive},{}s", order.open_seconds)),
+            None => ("pay", ",".to_owned()),
+        };
+        let due = self.dice.pick(&NOT_DUE).copied().filter(|_| matches!(step, OrderStep::Hold(_))).unwrap_or(",");
+        format!(
+            "{action},{},{},{},{deliver},{receive},{due}\n",
+            order.reference(&self.dice),
+            actor.name(),
+            other.name()
+        )
+    }
+
+    fn check_line(&self, attempt: &Attempt, report: &LineReport, dry_run: bool) {
+        let (auditor, number) = (&self.auditor, attempt.order.number);
+        auditor.record_answer(attempt, &format!("{:?}: {}", report.status, report.detail()));
+        match (&report.error, &report.settlement) {
+            (Some(error), _) if attempt.step == OrderStep::Pay => return auditor.failed(attempt, error),
+            // a side of a trade takes several steps, and may fail after the first
+            (Some(_), _) => return,
+            (None, Some(view)) => auditor.shown(attempt, &Shown::of(view)),
+            (None, None) => {}
+        }
+        let actor = attempt.order.actor(attempt.step).party();
+        let is_true = |era: &Era, batch| {
+            let mut state = era.books.state_of(number, batch);
+            let has_moved = state.iter().any(|booking| booking.moves_money());
+            state.retain(|booking| !booking.moves_money() || !auditor.may_be_forgotten(era, booking));
+            let is_own = |booking: &Booking| booking.legs.first().is_some_and(|leg| leg.payer == actor);
+            let is_offered = state.iter().any(|it| it.status() == SettlementStatus::Open && is_own(it));
+            let is_unsettled = !state.iter().any(|booking| booking.moves_money());
+            match report.status {
+                LineStatus::Settled => has_moved,
+                LineStatus::Open => is_offered,
+                LineStatus::NotDue => dry_run || (is_unsettled && !is_offered),
+                LineStatus::Understood => dry_run && if report.has_settled_before { has_moved } else { is_unsettled },
+                LineStatus::Failed => false,
+            }
+        };
+        auditor.check(Property::TrueAnswers, auditor.venue.ever_since(attempt.began, is_true), || {
+            format!("{attempt} is answered {:?}: {}; {}", report.status, report.detail(), auditor.booked(number))
+        });
+    }
+}
+
+/// The reports as far as they come, or why no line was begun.
+async fn run_file(engine: Arc<Engine>, file: String, dry_run: bool) -> Result<Vec<LineReport>, String> {
+    let spooled = engine.spool().receive(stream::iter([Ok::<_, Infallible>(Bytes::from(file))])).await;
+    let options = FileOptions { dry_run, ..FileOptions::default() };
+    let run = engine.files().run(Arc::new(KeyOwner), spooled.map_err(|fault| fault.to_string())?, options).await;
+    let reports: Vec<_> = run.map_err(|fault| fault.to_string())?.reports.collect().await;
+    Ok(reports.into_iter().map_while(Result::ok).collect())
+}

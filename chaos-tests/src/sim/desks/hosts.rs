@@ -1,0 +1,238 @@
+//! The machines on which desks run, and the person who restarts a desk that has stopped.
+
+use std::collections::BTreeMap;
+use std::path::Path;
+use std::sync::{Arc, Mutex, MutexGuard};
+use std::time::Duration;
+
+use client::{Client, Signer};
+use desk_engine::{DeskFault, Engine, EngineOptions, KeyService, MemoryDisk, StrategyChoice};
+use seams::{Address, TaskGroup};
+use tokio::time::sleep;
+
+use super::connection::VenueEndpoint;
+use super::orders::{Trader, asset, symbols};
+use super::venue::Venue;
+use crate::check::Property;
+use crate::dice::lock;
+use crate::sim::clock::NodeClock;
+use crate::sim::world::{Simulation, TraceEvent};
+
+const DATA_DIR: &str = "/desk";
+const ENDPOINTS: usize = 3;
+const CLOCK_SKEW: Duration = Duration::from_millis(500);
+const STRATEGIES: [&str; 5] = ["shards:2:20", "shards:2:20", "batching:20", "serial", "per-position:4"];
+
+/// A machine with a desk, or with the folder in which the wallet settles files. Clones share it.
+#[derive(Debug, Clone)]
+pub(super) struct DeskHost(Arc<DeskHostInner>);
+
+#[derive(Debug)]
+struct DeskHostInner {
+    world: Simulation,
+    venue: Venue,
+    address: Address,
+    traders: &'static [Trader],
+    clock: Arc<NodeClock>,
+    strategy: &'static str,
+    state: Mutex<HostState>,
+}
+
+#[derive(Debug)]
+struct HostState {
+    disk: MemoryDisk,
+    /// An earlier content of the disk.
+    copy: Option<(MemoryDisk, usize)>,
+    /// The era in which the journal was begun.
+    journal_era: usize,
+    wants_new_journal: bool,
+    process: Option<(TaskGroup, Arc<Engine>)>,
+    /// Counts starts and crashes, so that a restart that was overtaken does nothing.
+    life: u64,
+}
+
+#[derive(Debug)]
+struct FirmKeys(&'static [Trader]);
+
+impl KeyService for FirmKeys {
+    fn signers(&self) -> Result<BTreeMap<String, Arc<dyn Signer>>, DeskFault> {
+        let signer = |trader: &Trader| -> Arc<dyn Signer> { Arc::new(trader.key()) };
+        Ok(self.0.iter().map(|trader| (trader.name().to_owned(), signer(trader))).collect())
+    }
+
+    fn create(&self, name: &str) -> Result<Arc<dyn Signer>, DeskFault> {
+        Err(DeskFault::Settings(format!("no key is made for {name} in a simulation")))
+    }
+}
+
+impl DeskHost {
+    pub(super) fn new(world: &Simulation, venue: &Venue, name: &str, traders: &'static [Trader]) -> Self {
+        let disk = MemoryDisk::with_delays(Arc::new(world.branch()));
+        let state = HostState { disk, copy: None, journal_era: 0, wants_new_journal: false, process: None, life: 0 };
+        Self(Arc::new(DeskHostInner {
+            world: world.clone(),
+            venue: venue.clone(),
+            address: Address::new(name.to_owned()),
+            traders,
+            clock: Arc::new(NodeClock::new(world, CLOCK_SKEW)),
+            strategy: world.pick(&STRATEGIES).copied().unwrap_or_default(),
+            state: Mutex::new(state),
+        }))
+    }
+
+    fn state(&self) -> MutexGuard<'_, HostState> {
+        lock(&self.0.state)
+    }
+
+    pub(super) fn address(&self) -> &Address {
+        &self.0.address
+    }
+
+    pub(super) fn traders(&self) -> &'static [Trader] {
+        self.0.traders
+    }
+
+    /// A new client on this machine.
+    pub(super) fn client(&self) -> Client {
+        let DeskHostInner { world, venue, address, clock, .. } = &*self.0;
+        let client = Client::builder().clock(clock.clone()).entropy(Arc::new(world.branch()));
+        let endpoints = (0..ENDPOINTS).map(|place| VenueEndpoint::new(venue, address, place));
+        endpoints.fold(client, |client, endpoint| client.node(Arc::new(endpoint))).connect().expect("it has endpoints")
+    }
+
+    /// Starts the desk, unless it runs.
+    pub(super) async fn start(&self) {
+        let (disk, new_journal, life) = {
+            let mut state = self.state();
+            if state.process.is_some() {
+                return;
+            }
+            state.life += 1;
+            (state.disk.clone(), std::mem::take(&mut state.wants_new_journal), state.life)
+        };
+        self.0.world.record(&TraceEvent::Started(self.address()));
+        let group = TaskGroup::new();
+        // nothing waits in it, so no other task runs meanwhile
+        let engine = match group.scope(async { self.open(disk, new_journal) }).await {
+            Ok(engine) => engine,
+            Err(fault) => {
+                return self
+                    .0
+                    .world
+                    .violation(Property::Soundness, format!("{} does not start: {fault}", self.address()));
+            }
+        };
+        let running = group.spawn(Arc::clone(&engine).run());
+        let era = self.0.venue.now().era;
+        let mut state = self.state();
+        state.process = Some((group, engine));
+        if new_journal {
+            state.journal_era = era;
+        }
+        let host = self.clone();
+        drop(tokio::spawn(async move {
+            if let Ok(fault) = running.await {
+                host.stopped(life, &fault);
+            }
+        }));
+    }
+
+    fn open(&self, disk: MemoryDisk, new_journal: bool) -> anyhow::Result<Arc<Engine>> {
+        let options = EngineOptions {
+            disk: Arc::new(disk),
+            data_dir: DATA_DIR.into(),
+            keys: Arc::new(FirmKeys(self.0.traders)),
+            address_book: Path::new(DATA_DIR).join("address-book.toml"),
+            strategies: StrategyChoice { usual: self.0.strategy.parse()?, by_asset: Vec::new() },
+            new_journal,
+        };
+        let engine = Engine::open(self.client(), options)?;
+        engine.names().change(|book| {
+            Trader::ALL.iter().try_for_each(|trader| book.name_party(trader.name(), trader.party()))?;
+            symbols().try_for_each(|symbol| book.name_asset(asset(symbol)))
+        })?;
+        Ok(engine)
+    }
+
+    /// Does what the message of a desk that has stopped says. Only a restore is a reason to stop.
+    fn stopped(&self, life: u64, fault: &DeskFault) {
+        if self.state().life != life {
+            return;
+        }
+        let (world, words) = (&self.0.world, format!("{} stops: {fault}", self.address()));
+        world.count_checks(Property::Soundness, 1);
+        world.record(&TraceEvent::Note(&words));
+        let is_about_history = words.contains("--new-journal");
+        if !is_about_history || self.0.venue.now().era == self.state().journal_era {
+            world.violation(Property::Soundness, words);
+        }
+        self.crash();
+        self.state().wants_new_journal |= is_about_history && !matches!(fault, DeskFault::OtherIncarnation(_));
+        self.start_after(Duration::from_millis(world.between(10..=500)));
+    }
+
+    pub(super) fn start_after(&self, pause: Duration) {
+        let (host, life) = (self.clone(), self.state().life);
+        drop(tokio::spawn(async move {
+            sleep(pause).await;
+            if host.state().life == life {
+                host.start().await;
+            }
+        }));
+    }
+
+    /// Cuts the power. Returns false if the desk was not running.
+    pub(super) fn crash(&self) -> bool {
+        let mut state = self.state();
+        let Some((group, _)) = state.process.take() else { return false };
+        state.life += 1;
+        // what the process writes while its tasks are dropped goes to the old one
+        state.disk = durable_copy(&state.disk);
+        self.0.world.record(&TraceEvent::Crashed(self.address()));
+        group.abort_all();
+        true
+    }
+
+    pub(super) fn group(&self) -> Option<TaskGroup> {
+        self.state().process.as_ref().map(|(group, _)| group.clone())
+    }
+
+    /// The next start sets the journal aside.
+    pub(super) fn ask_for_new_journal(&self) {
+        self.state().wants_new_journal = true;
+    }
+
+    /// Replaces the disk of a desk that does not run by an empty one.
+    pub(super) fn lose_disk(&self) {
+        let (mut state, era) = (self.state(), self.0.venue.now().era);
+        (state.disk, state.journal_era) = (MemoryDisk::with_delays(Arc::new(self.0.world.branch())), era);
+    }
+
+    /// Puts the previous copy back onto the disk of a desk that does not run, and keeps what it replaces as the next copy.
+    pub(super) fn roll_back_disk(&self) {
+        let mut state = self.state();
+        let present = (durable_copy(&state.disk), state.journal_era);
+        if let Some(earlier) = state.copy.replace(present) {
+            (state.disk, state.journal_era) = earlier;
+        }
+    }
+
+    /// Whether it takes requests.
+    pub(super) fn has_started(&self) -> bool {
+        self.state().process.as_ref().is_some_and(|(_, engine)| engine.has_started())
+    }
+
+    /// Runs a request in the desk's process. `None` if that is down or still starting, or ends before the answer.
+    pub(super) async fn ask<T, F>(&self, request: impl FnOnce(Arc<Engine>) -> F) -> Option<T>
+    where
+        T: Send + 'static,
+        F: Future<Output = T> + Send + 'static,
+    {
+        let (group, engine) = self.state().process.clone().filter(|(_, engine)| engine.has_started())?;
+        group.spawn(request(engine)).await.ok()
+    }
+}
+
+fn durable_copy(disk: &MemoryDisk) -> MemoryDisk {
+    disk.durable_copy().expect("a database in memory can be copied")
+}

@@ -1,0 +1,217 @@
+//! What firms want done, and how their systems write it.
+
+use std::fmt;
+
+use client::Key;
+use desk_engine::Instruction;
+use ledger::{AssetType, Party};
+use serde_json::json;
+
+use crate::dice::Dice;
+
+/// The decimals of every description.
+pub(super) const DECIMALS: u8 = 2;
+/// Minor units in a whole unit of a described asset.
+pub(super) const WHOLE_UNIT: i128 = 100;
+
+/// Is described before it is issued.
+pub(super) const CASH: &str = "USD";
+/// Is never described.
+pub(super) const BOND: &str = "BOND";
+/// Are issued at the start, and may be described at any time after that.
+pub(super) const DESCRIBED_LATE: [&str; 2] = ["LATEA", "LATEB"];
+/// May be issued and described at any time, also at the same moment.
+pub(super) const UNISSUED: [&str; 3] = ["NEWA", "NEWB", "NEWC"];
+
+/// Texts that people take for one reference. `#` stands for the number of the order.
+const SPELLINGS: [&[&str]; 3] =
+    [&["T-#"], &["INV-#", "INV-#\u{a0}", "INV-\u{200b}#", "\u{feff}INV-#"], &["M\u{fc}ller-#", "Mu\u{308}ller-#"]];
+
+/// A party.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Trader {
+    Alice,
+    Bob,
+    Bank,
+}
+
+impl Trader {
+    pub(super) const ALL: [Self; 3] = [Self::Alice, Self::Bob, Self::Bank];
+
+    pub(super) const fn name(self) -> &'static str {
+        match self {
+            Self::Alice => "alice",
+            Self::Bob => "bob",
+            Self::Bank => "bank",
+        }
+    }
+
+    pub(super) fn key(self) -> Key {
+        Key::from_seed(*blake3::hash(self.name().as_bytes()).as_bytes())
+    }
+
+    pub(super) fn party(self) -> Party {
+        static PARTIES: std::sync::LazyLock<[Party; 3]> =
+            std::sync::LazyLock::new(|| Trader::ALL.map(|trader| trader.key().party()));
+        let [alice, bob, bank] = *PARTIES;
+        match self {
+            Self::Alice => alice,
+            Self::Bob => bob,
+            Self::Bank => bank,
+        }
+    }
+}
+
+/// The bank's asset with this symbol.
+pub(super) fn asset(symbol: &str) -> AssetType {
+    AssetType { issuer: Trader::Bank.party(), symbol: symbol.parse().expect("the symbols here are valid") }
+}
+
+/// Every symbol.
+pub(super) fn symbols() -> impl Iterator<Item = &'static str> {
+    [CASH, BOND].into_iter().chain(DESCRIBED_LATE).chain(UNISSUED)
+}
+
+/// An amount as it is written.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) struct WrittenAmount {
+    pub(super) symbol: &'static str,
+    pub(super) before_point: u64,
+    /// Two digits, if there is a point.
+    pub(super) after_point: Option<u64>,
+}
+
+impl WrittenAmount {
+    pub(super) const fn bare(before_point: u64, symbol: &'static str) -> Self {
+        Self { symbol, before_point, after_point: None }
+    }
+
+    /// Mostly what the payer can afford.
+    pub(super) fn draw(dice: &Dice, symbol: &'static str) -> Self {
+        let before_point = if dice.chance(30) { 90_000_000 } else { dice.between(1..=90) };
+        let has_point = symbol != BOND && dice.chance(if symbol == CASH { 600 } else { 250 });
+        Self { symbol, before_point, after_point: has_point.then(|| dice.between(0..=99)) }
+    }
+
+    /// Its meaning, if a number without a point counts units of this size.
+    pub(super) fn minor_units(self, bare_unit: i128) -> i128 {
+        let before_point = i128::from(self.before_point);
+        self.after_point.map_or(before_point * bare_unit, |cents| before_point * WHOLE_UNIT + i128::from(cents))
+    }
+}
+
+impl fmt::Display for WrittenAmount {
+    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self.after_point {
+            Some(cents) => write!(out, "{}.{cents:02} {}", self.before_point, self.symbol),
+            None => write!(out, "{} {}", self.before_point, self.symbol),
+        }
+    }
+}
+
+/// A payment, an issue or a trade. Orders with one number have one reference, and only one of them may move money.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) struct FirmOrder {
+    pub(super) number: u64,
+    /// Pays, issues or proposes.
+    pub(super) party: Trader,
+    pub(super) counterparty: Trader,
+    pub(super) deliver: WrittenAmount,
+    /// What the party of a trade gets.
+    pub(super) receive: Option<WrittenAmount>,
+    /// How long a proposal stays open.
+    pub(super) open_seconds: u64,
+}
+
+/// What a party asks for an order.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum OrderStep {
+    /// Pays or issues.
+    Pay,
+    Propose,
+    Accept,
+    Withdraw,
+    Reject,
+    /// A line of a file with this party's side of a trade: it proposes or accepts.
+    Side(Trader),
+    /// The same line, on hold or with a later date.
+    Hold(Trader),
+}
+
+impl FirmOrder {
+    pub(super) const fn payment(number: u64, party: Trader, counterparty: Trader, deliver: WrittenAmount) -> Self {
+        Self { number, party, counterparty, deliver, receive: None, open_seconds: 0 }
+    }
+
+    /// The same reference for another amount.
+    pub(super) const fn amended(mut self) -> Self {
+        self.deliver.before_point += 1;
+        self
+    }
+
+    /// Its reference, in any of its spellings.
+    pub(super) fn reference(&self, dice: &Dice) -> String {
+        self.spelled(dice.pick(self.spellings()))
+    }
+
+    /// Its reference, as a program that knows the rule for references writes it.
+    pub(super) fn plain_reference(&self) -> String {
+        self.spelled(self.spellings().first())
+    }
+
+    fn spellings(&self) -> &'static [&'static str] {
+        SPELLINGS.iter().cycle().nth(usize::try_from(self.number % 3).unwrap_or_default()).copied().unwrap_or_default()
+    }
+
+    fn spelled(&self, spelling: Option<&&str>) -> String {
+        spelling.unwrap_or(&"#").replace('#', &self.number.to_string())
+    }
+
+    /// The party that takes a step.
+    pub(super) const fn actor(&self, step: OrderStep) -> Trader {
+        match step {
+            OrderStep::Pay | OrderStep::Propose | OrderStep::Withdraw => self.party,
+            OrderStep::Accept | OrderStep::Reject => self.counterparty,
+            OrderStep::Side(trader) | OrderStep::Hold(trader) => trader,
+        }
+    }
+
+    /// The other party, what this one gives, and what it gets.
+    pub(super) fn side_of(&self, trader: Trader) -> (Trader, WrittenAmount, Option<WrittenAmount>) {
+        match self.receive.filter(|_| trader != self.party) {
+            Some(receive) => (self.party, receive, Some(self.deliver)),
+            None => (self.counterparty, self.deliver, self.receive),
+        }
+    }
+
+    /// The instruction for a step, as JSON has it.
+    pub(super) fn instruction(&self, step: OrderStep, dice: &Dice) -> Instruction {
+        let actor = self.actor(step);
+        let (other, deliver, receive) = self.side_of(actor);
+        let (other, deliver, receive) = (other.name(), deliver.to_string(), receive.map(|it| it.to_string()));
+        let mut fields = match step {
+            OrderStep::Pay => {
+                let action = if actor == Trader::Bank { "issue" } else { "pay" };
+                json!({"action": action, "counterparty": other, "deliver": deliver})
+            }
+            OrderStep::Propose | OrderStep::Side(_) => json!({
+                "action": "propose", "counterparty": other, "deliver": deliver, "receive": receive,
+                "expires_in": format!("{}s", self.open_seconds),
+            }),
+            OrderStep::Accept => {
+                json!({"action": "accept", "counterparty": other, "deliver": deliver, "receive": receive})
+            }
+            OrderStep::Withdraw | OrderStep::Hold(_) => json!({"action": "withdraw"}),
+            OrderStep::Reject => json!({"action": "reject", "counterparty": other}),
+        };
+        fields["party"] = actor.name().into();
+        fields["reference"] = self.reference(dice).into();
+        serde_json::from_value(fields).expect("these are the fields of an instruction")
+    }
+}
+
+/// The number of the order that has this reference, however it is spelled.
+pub(super) fn order_number(reference: &str) -> Option<u64> {
+    let digits = reference.chars().skip_while(|it| !it.is_ascii_digit()).take_while(char::is_ascii_digit);
+    digits.collect::<String>().parse().ok()
+}

@@ -1,0 +1,129 @@
+//! Runs one seed with desks, from beginning to end.
+
+use std::time::Duration;
+
+use futures::future::join_all;
+use ledger::entry::KEEP_HISTORY_MS_MIN;
+use ledger::protocol::Protocol;
+use state::FlushSize;
+use tokio::time::{sleep, timeout};
+
+use super::answers::Auditor;
+use super::callers::Callers;
+use super::hosts::DeskHost;
+use super::nemesis::DeskNemesis;
+use super::orders::{OrderStep, Trader};
+use super::readers::{self, EventReader};
+use super::venue::Venue;
+use crate::check::Property;
+use crate::sim::cluster::ClusterOptions;
+use crate::sim::options::SimulationOptions;
+use crate::sim::run::{RunArtifacts, SeedReport};
+use crate::sim::world::Simulation;
+
+/// Virtual time of one step: a run has to outlast the shortest history several times.
+const STEP: Duration = Duration::from_millis(1_250);
+/// How long desks and callers may take to recover after the last fault.
+const RECOVERY_TIMEOUT: Duration = Duration::from_secs(300);
+/// Share of ledgers that begin with the last protocol that forgets references, in thousandths.
+const OLDER_PER_MILLE: u32 = 150;
+
+pub(in crate::sim) async fn run(options: SimulationOptions, artifacts: &RunArtifacts) -> SeedReport {
+    let world = artifacts.world.get_or_init(|| Simulation::new(options.seed, options.trace_printed)).clone();
+    let cluster = draw_cluster(&world);
+    let forgets_references = cluster.protocol <= Protocol::REGISTRY;
+    let venue = Venue::open(&world, cluster).await;
+    let auditor = Auditor::new(&world, &venue, forgets_references);
+    let desks = [
+        DeskHost::new(&world, &venue, "alice-1", &[Trader::Alice, Trader::Bank]),
+        DeskHost::new(&world, &venue, "alice-2", &[Trader::Alice, Trader::Bank]),
+        DeskHost::new(&world, &venue, "bob", &[Trader::Bob]),
+    ];
+    let wallet = DeskHost::new(&world, &venue, "wallet", &[Trader::Alice]);
+    let callers = Callers::new(&auditor, &desks, &wallet);
+    let preparing = async {
+        for desk in &desks {
+            desk.start().await;
+            while !desk.has_started() {
+                sleep(Duration::from_millis(20)).await;
+            }
+        }
+        callers.prepare().await
+    };
+    let is_prepared = timeout(RECOVERY_TIMEOUT, Box::pin(preparing)).await == Ok(true);
+    auditor.check(Property::Recovery, is_prepared, || "the firms get no funds before the first fault".to_owned());
+    if is_prepared {
+        let until = world.now() + STEP * options.steps;
+        let nemesis = DeskNemesis::new(&world, &venue, &desks, &wallet, &options, &artifacts.schedule);
+        let faults = options.faults.then(|| tokio::spawn(nemesis.run(until)));
+        let reader = tokio::spawn(EventReader::new(&callers).run(until));
+        let mut calls = work(&callers, until).await;
+        calls.extend(faults);
+        let recovering = async {
+            let have_ended = join_all(calls).await.iter().all(Result::is_ok);
+            auditor.check(Property::Soundness, have_ended, || "a part of the simulation itself panicked".to_owned());
+            pay_at_every_desk(&callers).await;
+            if let Ok(reader) = reader.await {
+                reader.finish().await;
+            }
+        };
+        let has_recovered = timeout(RECOVERY_TIMEOUT, Box::pin(recovering)).await.is_ok();
+        auditor.check(Property::Recovery, has_recovered, || {
+            format!("a desk does not pay or answer {RECOVERY_TIMEOUT:?} after the last fault")
+        });
+    }
+    auditor.check_books();
+    desks.iter().chain([&wallet]).for_each(|host| _ = host.crash());
+    let stopped = venue.present(|era| era.cluster.stopped());
+    venue.present(|era| era.cluster.end());
+    sleep(Duration::from_millis(1)).await;
+    let operations = auditor.attempts();
+    let acknowledged = venue.eras().last().map_or(0, |era| era.books.bookings.len());
+    SeedReport { operations, acknowledged, batches: venue.now().batch, stopped, ..SeedReport::of(&options, artifacts) }
+}
+
+/// Begins one call after another until this virtual time, without waiting for any.
+async fn work(callers: &Callers, until: Duration) -> Vec<tokio::task::JoinHandle<()>> {
+    let (world, mut calls) = (&callers.auditor.world, Vec::new());
+    let pause_max = callers.dice.between(300..=900);
+    while world.now() < until {
+        calls.push(match callers.dice.chance(60) {
+            true => tokio::spawn(readers::read_list(callers.clone())),
+            false => tokio::spawn(callers.clone().act()),
+        });
+        sleep(Duration::from_millis(callers.dice.between(0..=pause_max))).await;
+    }
+    calls
+}
+
+async fn pay_at_every_desk(callers: &Callers) {
+    for desk in &callers.desks {
+        let order = callers.plain_payment(desk.traders().first().copied().unwrap_or(Trader::Alice));
+        while !callers.send(desk, order, OrderStep::Pay).await {
+            sleep(Duration::from_millis(500)).await;
+        }
+    }
+}
+
+/// A small cluster, because its own faults have a simulation of their own.
+fn draw_cluster(world: &Simulation) -> ClusterOptions {
+    ClusterOptions {
+        nodes: if world.chance(400) { 3 } else { 1 },
+        validators: 0,
+        clock_skew: Duration::from_millis(500),
+        log_bytes_max: world.between(32..=128) * 1024,
+        flush_size: FlushSize {
+            rows: usize::try_from(world.between(50..=2_000)).unwrap_or(usize::MAX),
+            bytes: usize::MAX,
+            entries: usize::MAX,
+        },
+        heartbeat: Duration::from_millis(150),
+        first_election_grace: Duration::ZERO,
+        bundles_in_flight_max: 4,
+        provers: Vec::new(),
+        keep_history_ms: world.chance(700).then_some(KEEP_HISTORY_MS_MIN),
+        protocol: if world.chance(OLDER_PER_MILLE) { Protocol::REGISTRY } else { Protocol::NEWEST },
+        lie: None,
+        bug: None,
+    }
+}

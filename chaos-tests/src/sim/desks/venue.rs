@@ -1,0 +1,146 @@
+//! The ledger as firms see it: one cluster after another, each restored from a backup of the one before.
+
+use std::sync::{Arc, Mutex, MutexGuard};
+
+use ledger::entry::ConfigurationChange;
+use proto::addressee::Addressee;
+use sequencer::NodeId;
+use tokio::time::{Duration, Instant};
+
+use super::books::Books;
+use crate::dice::lock;
+use crate::sim::cluster::{ClusterOptions, SimCluster};
+use crate::sim::disk::SimDisk;
+use crate::sim::network::SimNetwork;
+use crate::sim::observations::Observations;
+use crate::sim::recorder::Recorder;
+use crate::sim::world::Simulation;
+
+/// How long an operator waits for a command.
+const COMMAND_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// A point in the venue's life: the number of restores so far, and the last batch that any replica has applied.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct LedgerMoment {
+    pub(super) era: usize,
+    pub(super) batch: u64,
+}
+
+/// The life of one cluster.
+#[derive(Debug)]
+pub(super) struct Era {
+    pub(super) network: SimNetwork,
+    pub(super) cluster: SimCluster,
+    pub(super) ledger: Addressee,
+    observations: Observations,
+    /// The batch of its backup.
+    pub(super) restored_at: u64,
+    /// The first batch that all of its replicas have been seen to keep.
+    pub(super) kept_from: u64,
+    pub(super) books: Books,
+}
+
+/// A backup, already made into the disk of the node that will continue from it.
+#[derive(Debug)]
+struct PreparedRestore {
+    era: usize,
+    batch: u64,
+    disk: SimDisk,
+    ledger: Addressee,
+}
+
+/// The venue. Clones share it.
+#[derive(Debug, Clone)]
+pub(super) struct Venue {
+    world: Simulation,
+    options: ClusterOptions,
+    eras: Arc<Mutex<Vec<Era>>>,
+    backup: Arc<Mutex<Option<PreparedRestore>>>,
+}
+
+impl Venue {
+    pub(super) async fn open(world: &Simulation, options: ClusterOptions) -> Self {
+        let network = SimNetwork::new(world);
+        let observations = Observations::new(world, &Recorder::new(world, &Arc::default()));
+        let cluster = SimCluster::new(world, &network, &observations, options.clone());
+        cluster.bootstrap().await;
+        let incarnation = cluster.replica(1).and_then(|(_, replica)| replica.state().registry());
+        let ledger = Addressee::new(cluster.identity().cluster, incarnation.map(|it| *it.incarnation.as_bytes()));
+        let first =
+            Era { network, cluster, ledger, observations, restored_at: 0, kept_from: 1, books: Books::default() };
+        Self { world: world.clone(), options, eras: Arc::new(Mutex::new(vec![first])), backup: Arc::default() }
+    }
+
+    /// All eras, with their books up to date.
+    pub(super) fn eras(&self) -> MutexGuard<'_, Vec<Era>> {
+        let mut eras = lock(&self.eras);
+        if let Some(Era { observations, books, cluster, kept_from, .. }) = eras.last_mut() {
+            while let Some(batch) = observations.batch(books.batch + 1) {
+                books.add(&batch);
+            }
+            let beginnings = cluster.replicas().into_iter().map(|(_, replica)| replica.state().earliest_batch());
+            *kept_from = beginnings.fold(*kept_from, u64::max);
+        }
+        eras
+    }
+
+    /// Reads the present era.
+    pub(super) fn present<T>(&self, read: impl FnOnce(&Era) -> T) -> T {
+        read(lock(&self.eras).last().expect("a venue begins with an era"))
+    }
+
+    pub(super) fn now(&self) -> LedgerMoment {
+        let eras = self.eras();
+        LedgerMoment { era: eras.len() - 1, batch: eras.last().map_or(0, |era| era.books.batch) }
+    }
+
+    /// Whether something was true after any batch from a moment until now.
+    pub(super) fn ever_since(&self, since: LedgerMoment, holds: impl Fn(&Era, u64) -> bool) -> bool {
+        self.eras().iter().enumerate().skip(since.era).any(|(number, era)| {
+            let first = if number == since.era { since.batch } else { era.restored_at };
+            let later = era.books.bookings.iter().map(|booking| booking.batch).filter(|batch| *batch > first);
+            later.chain([first]).any(|batch| holds(era, batch))
+        })
+    }
+
+    pub(super) async fn configure(&self, change: ConfigurationChange) -> Option<()> {
+        let cluster = self.present(|era| era.cluster.clone());
+        let (group, replica) = cluster.replica(*cluster.leaders().first()?)?;
+        let deadline = Instant::now() + COMMAND_TIMEOUT;
+        group.spawn(async move { replica.configure(change, deadline).await }).await.ok()?.ok().map(drop)
+    }
+
+    /// Takes a backup from a node, for the next restore.
+    pub(super) async fn back_up(&self, from: NodeId) -> Option<()> {
+        let (era, cluster) = (self.now().era, self.present(|era| era.cluster.clone()));
+        let successor = cluster.successor(era)?;
+        let (disk, log, state) = cluster.copy_state(from).await?;
+        node::backup::continue_ledger(&state, &*log, successor, cluster.address(successor), &self.world.branch())
+            .await
+            .ok()?;
+        let ledger = Addressee::new(cluster.identity().cluster, Some(*state.registry()?.incarnation.as_bytes()));
+        *lock(&self.backup) = Some(PreparedRestore { era, batch: state.head().batch, disk, ledger });
+        Some(())
+    }
+
+    pub(super) fn has_backup(&self) -> bool {
+        lock(&self.backup).as_ref().is_some_and(|backup| backup.era == self.now().era)
+    }
+
+    /// Ends the cluster, and starts a node on the backup. Whatever has happened since the backup is undone.
+    pub(super) fn restore(&self) -> Option<()> {
+        let PreparedRestore { era, batch, disk, ledger } = lock(&self.backup).take()?;
+        let mut eras = self.eras();
+        let old = eras.last().filter(|_| era + 1 == eras.len())?;
+        let (network, observations) = (SimNetwork::new(&self.world), old.observations.until(batch));
+        let cluster = SimCluster::new(&self.world, &network, &observations, self.options.clone());
+        let successor = cluster.successor(era)?;
+        old.cluster.end();
+        cluster.continue_alone(successor, &disk);
+        let started = cluster.clone();
+        drop(tokio::spawn(async move { started.start(successor).await }));
+        let books = Books::default();
+        eras.push(Era { network, cluster, ledger, observations, restored_at: batch, kept_from: 1, books });
+        Some(())
+    }
+}

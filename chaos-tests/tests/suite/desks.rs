@@ -1,0 +1,34 @@
+//! Firms settle through desks on simulated clusters, and their books are checked.
+
+use chaos_tests::check::Property;
+use chaos_tests::{SimulationOptions, simulate};
+
+use crate::simulation::{seeds, simulate_many};
+
+fn with_desks(seed: u64) -> SimulationOptions {
+    SimulationOptions { desks: true, ..SimulationOptions::new(seed) }
+}
+
+#[test]
+fn desks_without_faults_settle_most_orders() {
+    let report = simulate(&SimulationOptions { faults: false, ..with_desks(1) });
+    assert!(report.is_sound(), "{report}");
+    assert!(report.acknowledged > 40, "{report}");
+}
+
+#[test]
+fn money_moves_once_and_as_written_through_crashes_pruning_and_restores() {
+    let reports = simulate_many(seeds(), &with_desks(1));
+    for property in Property::OF_DESKS {
+        assert!(reports.iter().all(|report| report.findings.checked(property) > 0), "{}", property.label());
+    }
+    let faults: u64 = reports.iter().map(|report| report.faults).sum();
+    assert!(faults >= 8 * seeds(), "{faults} faults in {} seeds", seeds());
+}
+
+#[test]
+fn a_seed_with_desks_has_one_trace() {
+    for seed in 1..=3 {
+        assert_eq!(simulate(&with_desks(seed)).trace_hash, simulate(&with_desks(seed)).trace_hash, "seed {seed}");
+    }
+}
