@@ -20,15 +20,21 @@ struct ExpectedDetection {
     seeds: u64,
     /// The kinds of faults to run it with; if empty, those that each seed draws.
     kinds: &'static [SimFault],
+    desks: bool,
 }
 
 const fn by(found_by: &'static [Property], seeds: u64) -> Option<ExpectedDetection> {
-    Some(ExpectedDetection { found_by, stopped_by: &[], seeds, kinds: &[] })
+    Some(ExpectedDetection { found_by, stopped_by: &[], seeds, kinds: &[], desks: false })
 }
 
 /// For a bug that needs several faults of these kinds, and hardly shows among others.
 const fn by_kinds(kinds: &'static [SimFault], found_by: &'static [Property], seeds: u64) -> Option<ExpectedDetection> {
-    Some(ExpectedDetection { found_by, stopped_by: &[], seeds, kinds })
+    Some(ExpectedDetection { found_by, stopped_by: &[], seeds, kinds, desks: false })
+}
+
+/// For a bug that firms with desks have to find.
+const fn by_desks(kinds: &'static [SimFault], found_by: &'static [Property]) -> Option<ExpectedDetection> {
+    Some(ExpectedDetection { found_by, stopped_by: &[], seeds: 60, kinds, desks: true })
 }
 
 const fn by_check(
@@ -36,7 +42,7 @@ const fn by_check(
     stopped_by: &'static [&'static str],
     seeds: u64,
 ) -> Option<ExpectedDetection> {
-    Some(ExpectedDetection { found_by, stopped_by, seeds, kinds: &[] })
+    Some(ExpectedDetection { found_by, stopped_by, seeds, kinds: &[], desks: false })
 }
 
 /// The check that has to find a bug in a simulation. `None` if another layer does (`planted_bugs_are_found_here`):
@@ -79,11 +85,19 @@ const fn expected_detection(flaw: Flaw) -> Option<ExpectedDetection> {
         }
         Flaw::SecondCopyUnchecked => by_kinds(&[SimFault::CloneDisk], &[Identity], 10),
         Flaw::HeadsComparedAtOneBatch => by(&[EqualReplicas], 60),
+        Flaw::ReferenceForgottenWithHistory => by_desks(&[SimFault::LoseDeskDisk], &[Once]),
+        Flaw::SpellingsDiffer => by_desks(&[], &[Once]),
+        Flaw::DecimalsRescale | Flaw::ItemsOvertake => by_desks(&[], &[AsWritten]),
+        Flaw::DryRunSettles | Flaw::HoldLeavesProposal | Flaw::JournalTakenAsCurrent => by_desks(&[], &[TrueAnswers]),
+        Flaw::UnknownHasNoEffect => by_desks(&[SimFault::StallDesk, SimFault::ChangeWeather], &[TrueAnswers]),
+        Flaw::RestoreUnnoticed => by_desks(&[SimFault::Restore], &[TrueAnswers]),
+        Flaw::PositionOfAnyHistory => by_desks(&[SimFault::Restore], &[Delivery]),
+        Flaw::GapUntold | Flaw::OldProposalsUnlisted => by_desks(&[SimFault::PauseDesk], &[Delivery]),
+        Flaw::LockedFundsUncounted => by_desks(&[], &[Balances]),
         Flaw::TruncationBeforeSync
         | Flaw::OldSnapshotInstalled
         | Flaw::MembersInOneStep
         | Flaw::OldEpochAccepted
-        | Flaw::ReferenceForgottenWithHistory
         | Flaw::AttestationLinkUnchecked => None,
     }
 }
@@ -98,19 +112,20 @@ const PROVED: [(Flaw, u64); 5] = [
     (Flaw::ReferenceUsedAgain, 200),
 ];
 
-fn simulate_with(flaw: Flaw, kinds: &'static [SimFault]) -> impl Fn(u64) -> SeedReport + Sync {
+fn simulate_with(flaw: Flaw, kinds: &'static [SimFault], desks: bool) -> impl Fn(u64) -> SeedReport + Sync {
     move |seed| {
         flaws::plant(Some(flaw));
-        let report = simulate(&SimulationOptions { kinds: kinds.to_vec(), ..SimulationOptions::new(seed) });
+        let report = simulate(&SimulationOptions { kinds: kinds.to_vec(), desks, ..SimulationOptions::new(seed) });
         flaws::plant(None);
         report
     }
 }
 
 fn simulated(flaw: Flaw) -> Option<BugSearch> {
-    let ExpectedDetection { found_by, stopped_by, seeds, kinds } = expected_detection(flaw)?;
-    let simulate = Box::new(simulate_with(flaw, kinds));
-    let (name, sentence, layer, words) = (flaw.to_string(), flaw.sentence(), "simulation", "");
+    let ExpectedDetection { found_by, stopped_by, seeds, kinds, desks } = expected_detection(flaw)?;
+    let simulate = Box::new(simulate_with(flaw, kinds, desks));
+    let (name, sentence, layer, words) =
+        (flaw.to_string(), flaw.sentence(), if desks { "desks" } else { "simulation" }, "");
     Some(BugSearch { name, sentence, layer, found_by, words, stopped_by, seeds, simulate })
 }
 
@@ -125,7 +140,7 @@ fn proved((flaw, seeds): (Flaw, u64)) -> BugSearch {
         words,
         stopped_by,
         seeds,
-        simulate: Box::new(simulate_with(flaw, &[])),
+        simulate: Box::new(simulate_with(flaw, &[], false)),
     }
 }
 

@@ -114,6 +114,30 @@ flaws! {
     ExclusionForgotten;
     /// Replicas compare heads only at one batch, and only when a batch is new.
     HeadsComparedAtOneBatch;
+    /// A desk takes each spelling of a reference for a new one.
+    SpellingsDiffer;
+    /// A desk reads a number without a point in whole units, also if its asset has moved in minor units.
+    DecimalsRescale;
+    /// The items of a request do not wait for earlier ones with their reference.
+    ItemsOvertake;
+    /// The dry run of a file carries its lines out.
+    DryRunSettles;
+    /// A desk says that an instruction without an outcome has had no effect.
+    UnknownHasNoEffect;
+    /// A hold is answered with `not due`, and its proposal stays open.
+    HoldLeavesProposal;
+    /// A desk answers from its journal without asking the ledger how far that is.
+    JournalTakenAsCurrent;
+    /// A desk takes a restored ledger for the one that its journal has followed.
+    RestoreUnnoticed;
+    /// A reader's position is taken whichever history it belongs to.
+    PositionOfAnyHistory;
+    /// Events go on across a gap of the journal without a word.
+    GapUntold;
+    /// After a gap, open proposals are not taken from the ledger's state.
+    OldProposalsUnlisted;
+    /// Balances leave out what open proposals lock.
+    LockedFundsUncounted;
 }
 
 impl fmt::Display for Flaw {

@@ -10,6 +10,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use client::{AmountFault, AssetStatus, Client, Consistency, DecimalAmount, UndescribedUse, with_decimals};
+use flaws::{Flaw, is_planted};
 use ledger::{AssetDescription, AssetType, Quantity, Sequence};
 use proto::{Problem, ProblemKind};
 use tokio::time::Instant;
@@ -40,7 +41,8 @@ impl KnownAsset {
     }
 
     fn needs_point(&self) -> bool {
-        self.status.needs_decimal_point() || (self.was_counted && self.decimals().is_some_and(|decimals| decimals > 0))
+        (self.status.needs_decimal_point() && !is_planted(Flaw::DecimalsRescale))
+            || (self.was_counted && self.decimals().is_some_and(|decimals| decimals > 0))
     }
 
     /// Why a number without a point is refused, and what to write instead.

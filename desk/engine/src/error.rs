@@ -6,6 +6,7 @@ use std::str::FromStr;
 
 use client::strategy::Unsettled;
 use client::{BuildFault, Shortage, SignatureFault, visible_text};
+use flaws::{Flaw, is_planted};
 use ledger::{LogTime, Rejection};
 use proto::problem::{Effect, Family, codes, explain};
 use proto::{Problem, ProblemKind};
@@ -154,6 +155,7 @@ impl From<Unsettled> for EngineError {
         match reason {
             Unsettled::Rejected(rejection) => rejection.into(),
             Unsettled::Refused(problem) => problem.into(),
+            Unsettled::Unknown { .. } if is_planted(Flaw::UnknownHasNoEffect) => Self::NotSent(Box::new(reason)),
             Unsettled::Unknown { .. } | Unsettled::Stopped => outcome_unknown(reason).into(),
             Unsettled::Shortage(Shortage::Insufficient { .. }) => Self::Insufficient(reason.to_string()),
             Unsettled::Shortage(_)

@@ -10,6 +10,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use client::{BatchEvents, Client, Consistency, Key, LedgerMismatch};
+use flaws::{Flaw, is_planted};
 use futures::StreamExt;
 use ledger::{EventKind, Party, TermsId};
 use proto::{Problem, ProblemKind};
@@ -153,6 +154,9 @@ impl Follower {
 
     /// Waits until the journal has everything that the ledger has acknowledged so far.
     pub(crate) async fn until_current(&self) -> Result<(), Problem> {
+        if is_planted(Flaw::JournalTakenAsCurrent) {
+            return Ok(());
+        }
         let question = async { self.client.position(Consistency::Linearizable).await.map(|head| head.batch) };
         let newest = self.newest.answer(Box::pin(question)).await?;
         let late = |_elapsed| Problem::new(ProblemKind::StaleRead, "the desk's journal is behind the ledger");

@@ -5,6 +5,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use client::{Client, Consistency, Total, Watch};
+use flaws::{Flaw, is_planted};
 use futures::StreamExt;
 use ledger::view::LiveOutput;
 use ledger::{Allocation, AssetType, Contract, LogTime, OutputId, Party, Quantity, Sequence};
@@ -74,7 +75,7 @@ impl HoldingTally {
         let free = self.free.into_iter().filter(|(_, (_, count))| *count > 0);
         let mut assets: HeldAssets =
             free.map(|(asset, (free, _))| (asset, HeldAsset { free, ..HeldAsset::default() })).collect();
-        for locked in self.allocations.into_values() {
+        for locked in self.allocations.into_values().filter(|_| !is_planted(Flaw::LockedFundsUncounted)) {
             let held = assets.entry(locked.asset).or_default();
             let (first, last) = held.until.unwrap_or((locked.expires_at, locked.expires_at));
             held.until = Some((first.min(locked.expires_at), last.max(locked.expires_at)));

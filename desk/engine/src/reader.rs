@@ -6,6 +6,7 @@
 
 use std::sync::Arc;
 
+use flaws::{Flaw, is_planted};
 use ledger::LogTime;
 use proto::{Problem, ProblemKind};
 use serde::Serialize;
@@ -240,6 +241,7 @@ impl Reader {
     async fn is_known(&self, position: ReaderPosition, place: u64) -> Result<bool, Problem> {
         Ok(match position {
             ReaderPosition::Start => true,
+            _ if is_planted(Flaw::PositionOfAnyHistory) => true,
             ReaderPosition::Event(_, tag) | ReaderPosition::Page(_, tag) => {
                 self.journal.at(place).await?.is_some_and(|event| event_tag(&event) == tag)
             }
@@ -327,7 +329,7 @@ impl EventCursor {
 
 /// Whether some of a gap comes after a place.
 fn is_ahead(gap: &JournalGap, after: Option<u64>) -> bool {
-    after.is_none_or(|after| after.saturating_add(1) < gap.until.position())
+    after.is_none_or(|after| after.saturating_add(1) < gap.until.position()) && !is_planted(Flaw::GapUntold)
 }
 
 /// Whether a gap is in what the desk was to deliver. The others are only reported: a party that is added has its events from then

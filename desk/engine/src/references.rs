@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use client::ReferenceForms;
+use flaws::{Flaw, is_planted};
 use ledger::{Party, SettlementReference};
 use proto::Problem;
 
@@ -12,6 +13,9 @@ use crate::lookup::Lookup;
 
 /// Reads the reference in a field.
 pub(crate) fn forms(field: &str, text: &str) -> Result<ReferenceForms, Problem> {
+    if is_planted(Flaw::SpellingsDiffer) {
+        return parsed::<SettlementReference>(field, text).map(ReferenceForms::from);
+    }
     parsed(field, text)
 }
 

@@ -11,6 +11,7 @@ use std::time::Duration;
 
 use client::strategy::{ReferencePair, Request};
 use client::{Client, Signer};
+use flaws::{Flaw, is_planted};
 use ledger::{AssetType, EventKind, NoteId, Party, SettlementReference, Terms, TermsId};
 use proto::Problem;
 use tokio::sync::{Mutex, Semaphore};
@@ -154,6 +155,9 @@ impl Settler {
             InstructionAction::Reject => [theirs(SubjectUse::Cancels), None],
             InstructionAction::Withdraw => [own(SubjectUse::Cancels), None],
         };
+        if is_planted(Flaw::ItemsOvertake) {
+            return Arc::<TurnOrder>::default().enter([], use_of_terms(*action).is_some());
+        }
         self.order.enter(subjects.into_iter().flatten(), use_of_terms(*action).is_some())
     }
 

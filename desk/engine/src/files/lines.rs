@@ -7,6 +7,7 @@
 use std::collections::BTreeMap;
 use std::sync::{Arc, PoisonError};
 
+use flaws::{Flaw, is_planted};
 use futures::StreamExt;
 use futures::stream::BoxStream;
 use ledger::{LogTime, Party};
@@ -109,6 +110,7 @@ impl LineRunner {
         let count = move || FileIndex::open(&*disk, &path).and_then(|index| Ok((index.count(counted)?, index)));
         let (traits, index) = self.spool.disk().run(count).await??;
         let index = Arc::new(index.into());
+        let dry_run = dry_run && !is_planted(Flaw::DryRunSettles);
         let planner = if dry_run { self.planner.trial() } else { self.planner.clone() };
         let session =
             Arc::new(FileSession { runner: Arc::clone(self), caller, owners, dry_run, planner, began, traits, index });

@@ -11,6 +11,7 @@
 
 use std::sync::Arc;
 
+use flaws::{Flaw, is_planted};
 use ledger::Party;
 use proto::Problem;
 use trades::{LineDue, LineReason};
@@ -76,7 +77,7 @@ impl FileSession {
         let is_cancellation = line.due == LineDue::Cancelled;
         let (names, is_in_file) = self.stopped_names(line).await?;
         let mut found = Vec::new();
-        for name in &names {
+        for name in names.iter().filter(|_| !is_planted(Flaw::HoldLeavesProposal)) {
             self.runner.planner.check_acts_for(&*self.caller, &name.party)?;
             found.extend(self.withdraw(line.number, name, stop).await?.map(|own| (name, own)));
         }

@@ -7,6 +7,7 @@ use std::collections::BTreeSet;
 use std::sync::atomic::Ordering;
 
 use client::{BatchEvents, Consistency};
+use flaws::{Flaw, is_planted};
 use futures::StreamExt;
 use futures::stream::BoxStream;
 use ledger::{Head, Party};
@@ -57,7 +58,9 @@ impl Follower {
             tracing::warn!(from = gap.from.batch, until = gap.until.batch, cause = ?gap.cause, "the journal lacks batches");
             self.journal.add_gap(gap.clone()).await.map_err(journal_failed)?;
         }
-        if let Some(end) = gaps.iter().map(|gap| gap.until).max_by_key(|until| until.sequence) {
+        if let Some(end) = gaps.iter().map(|gap| gap.until).max_by_key(|until| until.sequence)
+            && !is_planted(Flaw::OldProposalsUnlisted)
+        {
             reconcile(&self.client, &self.journal, &parties, &end, next_batch).await?;
         }
         if let Some(past) = past {
@@ -80,7 +83,12 @@ impl Follower {
         let is_same_life = before.and_then(|before| before.is_same(life));
         let last = self.journal.last_event().await.map_err(journal_failed)?;
         let end = JournalEnd { head: followed.head, last, is_same_life };
-        let continuity = continuity::check(&self.client, &end, newest).await?;
+        let continuity = match continuity::check(&self.client, &end, newest).await? {
+            LedgerContinuity::Other | LedgerContinuity::Unchecked if is_planted(Flaw::RestoreUnnoticed) => {
+                LedgerContinuity::Events
+            }
+            found => found,
+        };
         let batch = end.head.map(|head| head.batch).or(end.last.as_ref().map(|last| last.batch)).unwrap_or_default();
         let is_vouched_for = self.is_vouched_for.load(Ordering::Relaxed) && !self.is_verified();
         followed.head = match (continuity, &end.last) {
