@@ -79,6 +79,8 @@ pub(crate) fn tidy_text(text: &str) -> Cow<'_, str> {
     for (at, character) in expanded.iter().copied().enumerate() {
         if is_blank(character) {
             tidy.extend((!tidy.is_empty() && !tidy.ends_with(' ')).then_some(' '));
+        } else if character == '\u{307}' && tidy.ends_with('i') {
+            // the lower case of `İ` adds a dot to that of the `i`
         } else if !is_invisible(character) || joiner_shows(&tidy, character, expanded.get(at + 1).copied()) {
             tidy.push(typed_sign(character, tidy.chars().next_back()));
         }

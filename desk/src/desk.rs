@@ -86,6 +86,14 @@ impl Desk {
         self.engine.follower().vouch_for_ledger();
     }
 
+    /// Takes the operator's word that the earlier program which kept the journal missed nothing. Call it once the desk has started.
+    ///
+    /// # Errors
+    /// If the journal cannot be written.
+    pub async fn vouch_for_journal(&self) -> Result<(), DeskFault> {
+        self.engine.journal().vouch_for_past().await.map_err(DeskFault::Journal)
+    }
+
     /// Fetches the last proofs, for a few seconds at most: the ledger may have pruned them by the next start.
     pub async fn keep_last_proofs(&self) {
         if self.engine.why_not_ready().is_none() {

@@ -77,6 +77,10 @@ pub(super) fn typed_sign(character: char, previous: Option<char>) -> char {
         '\u{2216}' | '\u{29f5}' | '\u{29f9}' => '\\',
         '\u{2236}' | '\u{a789}' | '\u{2d0}' | '\u{2f8}' | '\u{589}' => ':',
         '\u{201a}' => ',',
+        // keyboards have one of each pair: Vietnamese Đ and Icelandic Ð, Turkish ş and Romanian ș, the signs in N° and Nº
+        '\u{d0}' | '\u{189}' => '\u{110}',
+        '\u{326}' if matches!(previous, Some('S' | 's' | 'T' | 't')) => '\u{327}',
+        '\u{b0}' if matches!(previous, Some('N' | 'n')) => '\u{ba}',
         '\u{2217}' | '\u{204e}' => '*',
         '\u{2223}' => '|',
         '\u{223c}' | '\u{301c}' => '~',

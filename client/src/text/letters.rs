@@ -30,6 +30,7 @@ const SHAPES: [[char; 3]; 39] = [
 pub(super) fn unified(text: &str) -> String {
     let mut letters: Vec<char> = text.nfd().collect();
     let is_only_in = |script, letter| (0..3).all(|other| written_in(other, letter).is_some() == (other == script));
+    let only_script = |letter| (0..3).find(|script| is_only_in(*script, letter));
     let context = (1..3).find(|script| letters.iter().any(|letter| is_only_in(*script, *letter)));
     for word in letters.split_mut(|character| script_of(*character).is_none() && !is_combining_mark(*character)) {
         let has_all = |script: usize, fits: fn(char) -> bool| {
@@ -37,8 +38,14 @@ pub(super) fn unified(text: &str) -> String {
         };
         let common = context.filter(|script| has_all(*script, is_everyday));
         let common = common.or_else(|| (0..3).find(|script| has_all(*script, |_| true)));
+        // a word of two scripts, such as `ДоговорN5`, goes on in that of its last unmistakable letter
+        let mut current = word.iter().find_map(|letter| only_script(*letter));
         for letter in word {
-            *letter = common.into_iter().chain(0..3).find_map(|script| written_in(script, *letter)).unwrap_or(*letter);
+            current = only_script(*letter).or(current);
+            let nearby = current.and_then(|script| written_in(script, *letter)).filter(|alike| is_everyday(*alike));
+            let first = || (0..3).find_map(|script| written_in(script, *letter));
+            *letter =
+                common.and_then(|script| written_in(script, *letter)).or(nearby).or_else(first).unwrap_or(*letter);
         }
     }
     letters.into_iter().nfc().collect()

@@ -37,6 +37,11 @@ fn what_people_cannot_tell_apart_is_one_reference() {
         ("\u{410}\u{412}\u{421}-1", "ABC-1"),
         ("Счёт OOO", "Счёт \u{41e}\u{41e}\u{41e}"),
         ("Cч\u{eb}т 5", "Счёт 5"),
+        ("Д\u{6f}г\u{6f}в\u{6f}\u{70}N5", "ДоговорN5"),
+        ("H\u{d0}-1", "H\u{110}-1"),
+        ("Ia\u{219}i-1", "Ia\u{15f}i-1"),
+        ("N\u{b0}1", "N\u{ba}1"),
+        ("i\u{307}zmir-1", "izmir-1"),
         ("ΤIMΟΛOΓIO", "ΤΙΜΟΛΟΓΙΟ"),
         ("در\u{200c}یافت", "دریافت"),
     ] {
@@ -119,7 +124,7 @@ fn what_cannot_be_seen_is_spelled_out() {
 
 #[test]
 fn a_plain_form_is_its_own_plain_form() {
-    let tricky = "[ aCeNIy1\u{a0}\u{b4}\u{b5}\u{2bc}\u{300}\u{306}\u{308}\u{323}\u{391}-\u{3c9}\u{400}-\u{45f}\u{4ae}\u{4c0}\u{627}\u{628}\
+    let tricky = "[ aCeNIyis1\u{307}\u{326}\u{a0}\u{b4}\u{b5}\u{2bc}\u{300}\u{306}\u{308}\u{323}\u{391}-\u{3c9}\u{400}-\u{45f}\u{4ae}\u{4c0}\u{627}\u{628}\
                   \u{64e}\u{915}\u{94d}\u{1100}\u{1161}\u{200b}-\u{200d}\u{2013}\u{30ab}\u{30fc}\u{fe70}\u{ff70}\u{ff9e}\u{ffe3}]{0,8}";
     let joined = "[ \u{627}\u{628}\u{64e}\u{915}\u{93c}\u{94d}\u{200b}-\u{200d}\u{30fc}a\u{410}\u{2bc}]{0,6}";
     let config = proptest::test_runner::Config { cases: 20_000, failure_persistence: None, ..Default::default() };

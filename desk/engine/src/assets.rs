@@ -188,13 +188,17 @@ impl Assets {
         Ok(status.description.is_none() && status.undescribed_use == UndescribedUse::Unused)
     }
 
-    /// For an amount that was refused as ambiguous: what it meant before the description, written with a point, and the place of the
-    /// description if the ledger has told it.
+    /// For an amount that was refused as ambiguous: what it meant before, written with a point, and up to which place in
+    /// the order it meant that, if the ledger has told it. If nobody knows of a use before the description, earlier releases read whole units.
     pub(crate) fn earlier_meaning(&self, text: &str) -> Option<(String, Option<Sequence>)> {
         let (number, asset) = self.parts("amount", text).ok()?;
         let known = self.lock().get(&asset).filter(|known| known.needs_point()).cloned()?;
-        let written = with_decimals(&number.quantity(None).ok()?, known.decimals()?);
-        Some((format!("{written} {asset}"), known.status.described_at))
+        let was_whole = known.status.undescribed_use == UndescribedUse::Unknown && !known.was_counted;
+        let written = with_decimals(&number.quantity(known.decimals().filter(|_| was_whole)).ok()?, known.decimals()?);
+        Some((
+            format!("{written} {asset}"),
+            if was_whole { Some(Sequence::new(u64::MAX)) } else { known.status.described_at },
+        ))
     }
 
     fn parts(&self, field: &str, text: &str) -> Result<(DecimalAmount, AssetType), Problem> {

@@ -153,7 +153,10 @@ impl Follower {
     }
 
     /// Waits until the journal has everything that the ledger has acknowledged so far.
-    pub(crate) async fn until_current(&self) -> Result<(), Problem> {
+    ///
+    /// # Errors
+    /// If no node answers, or the journal stays behind.
+    pub async fn until_current(&self) -> Result<(), Problem> {
         if is_planted(Flaw::JournalTakenAsCurrent) {
             return Ok(());
         }

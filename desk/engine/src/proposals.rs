@@ -126,6 +126,9 @@ impl Proposals {
     pub(crate) async fn explain_mismatch(&self, error: EngineError, intended: Option<ProposalName>) -> EngineError {
         let Some(intended) = intended.filter(|_| matches!(error, EngineError::NotProposed(_))) else { return error };
         let Ok(record) = self.named(&intended).await else { return error };
+        if let Some(Err(ended)) = record.legs.first().map(|leg| expect_open(&record, &leg.payer)) {
+            return ended;
+        }
         let Ok(legs) = self.presenter.legs_text(&record.legs, record.event).await else { return error };
         EngineError::NotProposed(format!("the counterparty's proposal has other terms: {legs}"))
     }
@@ -138,11 +141,16 @@ impl Proposals {
         name: &ProposalName,
     ) -> Result<SettlementRecord, EngineError> {
         self.follower.until_current().await?;
-        let (party, terms) = (signer.party(), terms_of(&self.named(name).await?).id());
+        let named = self.named(name).await?;
+        let (party, terms) = (signer.party(), terms_of(&named).id());
         let lock = self.lock_of(&terms);
         let _guard = lock.lock().await;
         let is_done = |record: &SettlementRecord| has_ended_by(record, &party, kind);
-        let record = self.of_terms(&terms).await?;
+        let record = match self.of_terms(&terms).await {
+            // it has ended before the journal began, and the ledger remembers how
+            Err(EngineError::NotProposed(_)) if named.status() != SettlementStatus::Open => named,
+            found => found?,
+        };
         if is_done(&record) {
             return Ok(record);
         }

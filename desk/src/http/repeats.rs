@@ -6,6 +6,7 @@ use axum::Extension;
 use axum::extract::{Request, State};
 use axum::middleware::Next;
 use axum::response::Response;
+use desk_engine::outcome_unknown;
 use rest::{HttpFailure, IDEMPOTENCY_KEY, KeyUse};
 
 use super::DeskState;
@@ -34,6 +35,8 @@ pub(super) async fn replay(
     let payload = [method.as_bytes(), path.as_bytes(), query.as_bytes(), &body];
     let used = desk.idempotency_keys.bind(&client, &parts.headers, &payload)?;
     if let Some(earlier) = used.as_ref().and_then(KeyUse::earlier_response) {
+        // a restore may have undone what it says
+        desk.engine.follower().until_current().await.map_err(outcome_unknown)?;
         return Ok(earlier);
     }
     let response = next.run(Request::from_parts(parts, body.into())).await;

@@ -139,3 +139,38 @@ fn a_hold_leaves_the_same_reference_of_another_party_alone() {
         assert_eq!(results(&desk, "", file).await, ["not due", "settled"]);
     });
 }
+
+#[test]
+fn a_row_does_not_act_for_a_counterparty_that_has_held_the_trade() {
+    with_desk(async |desk, _, _| {
+        let sold = |status: &str| bought([1], status, "").replace("buy,bob", "sell,alice");
+        assert_eq!(results(&desk, "party=bob", &sold("on hold")).await, ["not due"]);
+        assert_eq!(results(&desk, "party=alice", &confirmed(1)).await, ["not due"]);
+        assert_eq!(desk.free("alice").await, ["1000.00 USD"]);
+        assert_eq!(results(&desk, "party=bob", &sold("confirmed")).await, ["settled"]);
+        assert_eq!(results(&desk, "party=alice", &confirmed(1)).await, ["settled"]);
+        assert_eq!(desk.free("alice").await, ["1 BOND", "990.00 USD"]);
+    });
+}
+
+#[test]
+fn a_line_that_cannot_be_read_says_that_its_proposal_stays_open() {
+    with_two_desks(async |alice, _, _| {
+        assert_eq!(results(&alice, "", &confirmed(1)).await, ["open"]);
+        for file in [bought([1], "on hold", "TBD"), bought([1], "amended", ""), bought([1], "", "TBD")] {
+            let report = reports(&alice, "", &file).await[0].take();
+            assert!(report["status"] == "failed" && report.to_string().contains("stays open"), "{report}");
+        }
+    });
+}
+
+#[test]
+fn a_row_that_was_sent_under_another_column_is_neither_paid_again_nor_called_settled() {
+    with_desk(async |desk, _, _| {
+        assert_eq!(results(&desk, "party=alice", "id,payee,amount,currency\n1,bob,5.00,USD\n").await, ["settled"]);
+        let options = "party=alice&columns=invoice:reference,id:ignore";
+        let file = "id,invoice,payee,amount,currency\n1,R-3,bob,5.00,USD\n2,R-4,bob,5.00,USD\n";
+        assert_eq!(results(&desk, options, file).await, ["419", "settled"]);
+        assert_eq!(desk.free("alice").await, ["990.00 USD"]);
+    });
+}

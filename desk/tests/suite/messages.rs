@@ -137,6 +137,28 @@ fn a_receipt_finds_the_delivery_of_another_desk() {
 }
 
 #[test]
+fn a_free_delivery_does_not_go_against_an_instruction_with_payment_nor_again_as_a_row() {
+    with_market(async |_, ledger, folder| {
+        let (firma, firmb) = (firm(ledger, folder, "firma").await, firm(ledger, folder, "firmb").await);
+        assert_eq!(codes(&firmb, BUYER).await, ["CMIS"]);
+        assert_eq!(codes(&firma, &free_of_payment(SELLER)).await, ["FRAP"]);
+        assert_eq!(codes(&firma, &free_of_payment(SELLER).replace("HOLD-1", "FREE-1")).await, ["settled"]);
+        let row = format!("reference,payee,amount,asset\nFREE-1,firmb,10,{ISIN}\n");
+        assert_eq!(crate::files::results(&firma, "", &row).await, ["419"]);
+        assert_eq!(securities(&firma, "firma").await, 90);
+    });
+}
+
+#[test]
+fn an_instruction_that_was_taken_on_hold_can_be_cancelled() {
+    with_market(async |desk, _, _| {
+        assert_eq!(codes(&desk, include_str!("../cases/hold-2-seller-holds.xml")).await, ["PREA"]);
+        assert_eq!(codes(&desk, &cancellation("HS-1", "firma")).await, ["CANI"]);
+        assert_eq!(codes(&desk, SELLER).await, ["CANI"]);
+    });
+}
+
+#[test]
 fn an_instruction_settles_once_whichever_trade_it_names() {
     with_market(async |desk, ledger, folder| {
         let free = free_of_payment(SELLER).replace("HS-1", "F-1").replace("HOLD-1", "FREE-1");

@@ -137,3 +137,23 @@ fn an_idempotency_key_repeats_its_first_answer_and_takes_no_other_payload() {
         assert_eq!(keyed(&desk.as_token(&other["secret"]), "settlements").await, (200, false));
     });
 }
+
+#[test]
+fn a_desk_that_cannot_reach_the_ledger_confirms_no_repeat_and_warns_in_reads() {
+    with_desk(async |desk, _, _| {
+        let body = pay("P", "1 USD").to_string();
+        let keyed =
+            async || answer(desk.send("POST", "settlements", &[("idempotency-key", "k")], body.clone()).await).await;
+        assert_eq!(keyed().await["status"], "settled");
+        assert_eq!(desk.get("settlements/P").await.get("warnings"), None);
+        desk.node.stop();
+        for repeat in <[_; 2]>::from(tokio::join!(keyed(), desk.post("settlements", pay("P", "1 USD")))) {
+            assert_eq!(repeat["effect"], "unknown", "{repeat}");
+        }
+        for read in [desk.get("settlements/P").await, desk.get("settlements").await] {
+            assert!(read["warnings"][0].as_str().unwrap().contains("does not answer"), "{read}");
+        }
+        desk.node.start();
+        assert_eq!(keyed().await["status"], "settled");
+    });
+}

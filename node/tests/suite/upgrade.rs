@@ -104,7 +104,8 @@ async fn a_cluster_under_load_is_upgraded_node_by_node() {
         }
         assert_eq!(active(&cluster), [old; 3], "an upgraded node goes on in the version in force");
     }
-    let text = raise(&cluster, cluster.follower().await).await.unwrap();
+    // the others may not have confirmed the last start yet
+    let text = eventually(|| async { raise(&cluster, cluster.follower().await).await.ok() }).await;
     assert_eq!(text, "version 2 of the protocol is active; programs that do not know it can no longer take part");
     eventually(|| async { (active(&cluster) == [new; 3]).then_some(()) }).await;
     assert!(raise(&cluster, 2).await.unwrap().contains("nothing to raise"));

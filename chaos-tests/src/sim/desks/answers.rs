@@ -7,7 +7,7 @@ use ledger::{EventKind, Rejection};
 use serde_json::Value;
 
 use super::books::{Booking, Books};
-use super::orders::{FirmOrder, OrderStep, Trader};
+use super::orders::{FirmOrder, OrderStep, Trader, order_number};
 use super::venue::{Era, LedgerMoment, Venue};
 use crate::check::Property;
 use crate::dice::lock;
@@ -58,6 +58,7 @@ impl Shown {
         let booked =
             booked.map(|leg| [name(leg.payer), name(leg.receiver), leg.asset.to_string(), leg.quantity.to_string()]);
         self.text("status") == booking.status().name()
+            && order_number(self.text("reference")).is_none_or(|order| order == booking.order)
             && self.text("transaction") == booking.transaction.to_string()
             && booked.eq(self.legs().map(|leg| leg.map(str::to_owned)))
     }
@@ -166,7 +167,7 @@ impl Auditor {
         let is_still_to_do = |era: &Era, batch| {
             let done =
                 era.books.of_order(attempt.order.number, batch).find(|it| attempt.is_carried_out_by(&era.books, it));
-            done.is_none_or(|done| self.may_be_forgotten(era, done))
+            done.is_none() || self.may_have_forgotten(era, attempt)
         };
         self.check(Property::TrueAnswers, self.venue.ever_since(attempt.began, is_still_to_do), || {
             format!("{attempt} was carried out before, and is told {error}; {}", self.booked(attempt.order.number))
@@ -175,6 +176,20 @@ impl Auditor {
             let actor = attempt.order.actor(attempt.step).party();
             era.books.of_order(attempt.order.number, batch).any(|booking| booking.named_by == Some(actor))
         };
+        let is_unproposed = |era: &Era, batch| {
+            let (mut bookings, proposer) =
+                (era.books.of_order(attempt.order.number, batch), attempt.order.party.party());
+            !bookings.any(|it| {
+                it.kind == EventKind::Proposed
+                    && it.named_by == Some(proposer)
+                    && era.books.is_as_written(&it.legs, &attempt.order)
+            }) || self.may_have_forgotten(era, attempt)
+        };
+        if matches!(error, EngineError::NotProposed(_)) {
+            self.check(Property::TrueAnswers, self.venue.ever_since(attempt.began, is_unproposed), || {
+                format!("{attempt} is told {error}; {}", self.booked(attempt.order.number))
+            });
+        }
         if matches!(error, EngineError::ReferenceTaken(_)) {
             self.check(Property::TrueAnswers, self.venue.ever_since(attempt.began, is_taken), || {
                 format!("{attempt} has a new reference, and is told {error}")
@@ -187,7 +202,7 @@ impl Auditor {
         let is_true = |era: &Era, batch| {
             let mut bookings = era.books.of_order(attempt.order.number, batch);
             let done = bookings.find(|booking| attempt.is_carried_out_by(&era.books, booking));
-            done.is_some() == repeats || done.is_some_and(|done| self.may_be_forgotten(era, done))
+            done.is_some() == repeats || self.may_have_forgotten(era, attempt)
         };
         self.check(Property::TrueAnswers, self.venue.ever_since(attempt.began, is_true), || {
             format!("the dry run of {attempt} says `repeats: {repeats}`; {}", self.booked(attempt.order.number))
@@ -197,6 +212,10 @@ impl Auditor {
     /// Whether the ledger may have forgotten the reference of this event.
     pub(super) const fn may_be_forgotten(&self, era: &Era, booking: &Booking) -> bool {
         self.forgets_references && booking.batch < era.kept_from
+    }
+
+    fn may_have_forgotten(&self, era: &Era, attempt: &Attempt) -> bool {
+        era.books.of_order(attempt.order.number, u64::MAX).any(|booking| self.may_be_forgotten(era, booking))
     }
 
     /// What the books have about an order, for a message.

@@ -135,7 +135,7 @@ impl Books {
     pub(super) fn state_of(&self, order: u64, batch: u64) -> Vec<&Booking> {
         let mut last: Vec<&Booking> = Vec::new();
         for booking in self.of_order(order, batch) {
-            last.retain(|earlier| !earlier.is_same_settlement(booking));
+            last.retain(|earlier| earlier.moves_money() || !earlier.is_same_settlement(booking));
             last.push(booking);
         }
         last

@@ -118,7 +118,7 @@ impl Callers {
 
     /// Sends a step, and again while it is not carried out, a few times. An impatient caller does not wait for the answer.
     async fn insist(&self, order: FirmOrder, step: OrderStep) {
-        let send = async || self.send(&self.desk_of(order.actor(step)), order, step).await;
+        let send = || async move { self.send(&self.desk_of(order.actor(step)), order, step).await };
         if self.dice.chance(150) {
             let again = async {
                 sleep(Duration::from_millis(self.dice.between(0..=20))).await;
@@ -304,5 +304,5 @@ async fn carry_out(engine: Arc<Engine>, instructions: Vec<Instruction>) -> Vec<A
     for (index, instruction) in instructions.into_iter().enumerate() {
         begun.push(engine.settler().begin(Arc::clone(&caller), index, instruction).await);
     }
-    join_all(begun.into_iter().map(async |pending| pending?.answer().await)).await
+    join_all(begun.into_iter().map(|pending| async move { pending?.answer().await })).await
 }

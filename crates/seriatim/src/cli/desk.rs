@@ -53,6 +53,9 @@ pub(super) struct DeskArgs {
     /// Keep the journal although the ledger has pruned what would show that it was not restored. Ask the ledger's operator first
     #[arg(long, conflicts_with = "new_journal")]
     same_ledger: bool,
+    /// Take a journal of an earlier version as whole: that desk was never down for longer than history was kept. Once is enough
+    #[arg(long, conflicts_with = "new_journal")]
+    whole_journal: bool,
     #[command(subcommand)]
     command: Option<DeskCommand>,
 }
@@ -203,6 +206,9 @@ impl DeskArgs {
         let (http, scheme) = (server.address(), if tls.is_some() { "https" } else { "http" });
         let announced = async {
             desk.until_started().await;
+            if self.whole_journal {
+                desk.vouch_for_journal().await?;
+            }
             tracing::info!(page = %format!("{scheme}://{http}/"), token = %token_file.display(), "serving");
             if self.role.ready_json {
                 let ready =

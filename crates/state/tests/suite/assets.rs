@@ -15,6 +15,10 @@ fn run(steps: &str) -> TestReplica {
         match step {
             "prune" => prune(&mut replica),
             "upgrade" => upgrade(&mut replica),
+            "redescribe" => {
+                let again = [named(&replica, "describe")];
+                assert!(!replica.submit(&again)[0].is_committed(), "{steps}");
+            }
             _ => {
                 let batch: Vec<_> = step.split('+').map(|name| named(&replica, name)).collect();
                 let outcomes = replica.submit(&batch);
@@ -90,7 +94,7 @@ fn the_ledger_knows_for_ever_whether_an_asset_was_used_before_its_description() 
         ("issue+describe", Some(true)),
         ("both", Some(true)),
         ("issue redeem prune describe issue", Some(true)),
-        ("describe issue prune describe issue", Some(false)),
+        ("describe issue prune redescribe issue", Some(false)),
         ("describe issue upgrade prune", Some(false)),
         ("issue redeem describe issue upgrade prune", Some(true)),
         ("issue redeem upgrade prune describe", Some(true)),

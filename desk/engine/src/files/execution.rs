@@ -13,7 +13,7 @@ use super::plan::{LinePlan, LineStage, LineWork, SideOfTrade, has_legs, referenc
 use super::planned::PlannedLine;
 use super::repeats::OtherLines;
 use super::report::LineReport;
-use super::standing::{LineName, instruction_of};
+use super::standing::{LineName, Standing, instruction_of};
 use super::stops::LineStop;
 use crate::error::EngineError;
 use crate::instruction::Instruction;
@@ -43,16 +43,17 @@ impl FileSession {
         }
     }
 
-    /// A cancellation counts even if the rest of its line cannot be read. Any other stop says what it has left open.
+    /// A cancellation counts even if the rest of its line cannot be read. Any other line says what it has left open.
     async fn refuse(&self, line: &PlannedLine, error: &EngineError, mut report: LineReport) -> LineReport {
-        let stop = LineStop::of(line).filter(|_| line.own_reference().is_some() && !line.is_of_somebody_else());
-        let Some(stop) = stop else { return report.failed(error.clone()) };
-        if line.due != LineDue::Cancelled {
-            if matches!(self.has_open_proposal(line).await, Ok(true)) {
-                report.understood = Some("its proposal stays open".to_owned());
-            }
+        if line.own_reference().is_none() || line.is_of_somebody_else() {
             return report.failed(error.clone());
         }
+        let Some(stop) = LineStop::of(line).filter(|_| line.due == LineDue::Cancelled) else {
+            if matches!(self.has_open_proposal(line).await, Ok(true)) {
+                report.understood = Some("its proposal stays open, and the counterparty can settle it".to_owned());
+            }
+            return report.failed(error.clone());
+        };
         report.understood = Some("it cancels its reference".to_owned());
         match self.stop(line, &stop, &mut report).await {
             Ok(()) => report,
@@ -85,10 +86,13 @@ impl FileSession {
             }
             return Box::pin(self.stop(line, &stop, report)).await;
         }
-        if line.may_be_cancelled && Box::pin(self.is_cancelled(&line.names)).await? {
+        if line.may_be_stopped && Box::pin(self.is_cancelled(&line.names)).await? {
             Box::pin(self.stop(line, &LineStop::cancelled_before(), report)).await?;
             let detail = "an earlier file has cancelled it: a new trade needs a new reference".to_owned();
             return if report.status == LineStatus::NotDue { Err(EngineError::ProposalEnded(detail)) } else { Ok(()) };
+        }
+        if line.may_be_stopped && Box::pin(self.awaits_release(line, report)).await? {
+            return Ok(());
         }
         if line.others.different.is_some() || line.counterpart.is_some() {
             Box::pin(self.expect_no_contradiction(line, plan, report)).await?;
@@ -97,6 +101,9 @@ impl FileSession {
             && line.reference.as_deref().is_some_and(|it| it.bytes().all(|it| it.is_ascii_digit()))
         {
             Box::pin(self.expect_no_lost_zeros(line, plan)).await?;
+        }
+        if line.message.is_none() && line.may_be_delivered {
+            Box::pin(self.expect_no_delivery(line)).await?;
         }
         if let Some(earlier) = line.others.same {
             report.remark(&format!("repeats line {earlier}, and settles once"));
@@ -121,6 +128,23 @@ impl FileSession {
                     "the same was sent as {other}, and a spreadsheet may have dropped the zeros: write it so, or give a \
                      new trade a reference with a letter"
                 )));
+            }
+        }
+        Ok(())
+    }
+
+    /// Fails if a message has delivered a row's trade under its own reference.
+    async fn expect_no_delivery(&self, line: &PlannedLine) -> Result<(), EngineError> {
+        for name in &line.names {
+            self.runner.planner.check_acts_for(&*self.caller, &name.party)?;
+            for delivery in self.runner.journal.deliveries_of(name.party, &name.trade).await? {
+                let found = self.runner.matcher.standings().seen_by(name.party, name.party, delivery).await?;
+                if let Some(Standing { reference, record }) = found.filter(|it| it.reference != name.trade) {
+                    return Err(EngineError::ReferenceTaken(format!(
+                        "it was delivered by the instruction {reference}, in transaction {}",
+                        record.transaction
+                    )));
+                }
             }
         }
         Ok(())

@@ -189,10 +189,11 @@ impl FileSession {
 
     /// Plans lines, and looks up what the rest of the file says. Each comes with the references whose order it keeps.
     async fn prepare(&self, read: Vec<(FileLine, bool)>) -> Result<Vec<(PlannedLine, Vec<String>)>, Problem> {
-        let (mut planned, may_be_cancelled) = (Vec::new(), self.runner.journal.has_cancelled().await?);
+        let (mut planned, may_be_stopped) = (Vec::new(), self.runner.journal.has_stops().await?);
+        let may_be_delivered = self.runner.journal.has_deliveries().await?;
         for (line, is_shared) in read {
             let names = if is_shared { names_of(&line) } else { Vec::new() };
-            planned.push((PlannedLine { may_be_cancelled, ..self.planned(line).await }, names));
+            planned.push((PlannedLine { may_be_stopped, may_be_delivered, ..self.planned(line).await }, names));
         }
         let look_up = move |index: &FileIndex| {
             for (line, names) in &mut planned {

@@ -172,7 +172,13 @@ impl Matcher {
         }
         match work {
             SideWork::Trade { side, has_counterpart } => self.next_of_trade(name, own, side, has_counterpart).await,
-            SideWork::Delivery(payment, _) => {
+            SideWork::Delivery(payment, legs) => {
+                for leg in legs {
+                    let theirs = self.standings.parts(leg.receiver, &name.trade, &name.party).await?;
+                    if let Some(open) = theirs.into_iter().find(|it| it.status() == SettlementStatus::Open) {
+                        return Ok(MatchingStep::Mismatch(open.into(), TradeDifference::Payment));
+                    }
+                }
                 let reference = self.standings.unused_for_delivery(name, claims).await?;
                 Ok(instruct(payment, (reference, FurtherReferences::default())))
             }

@@ -1,6 +1,6 @@
 //! A line with its plan, the names under which it acts, and what the rest of its file says about it.
 
-use client::plain_text;
+use client::{look_alike, plain_text, quoted_text};
 use ledger::{LogTime, Party};
 use proto::{Problem, ProblemKind};
 use trades::{FileLine, FurtherName, LineDue, LineOrder, MessageKeys, NamedThing};
@@ -27,8 +27,10 @@ pub(super) struct PlannedLine {
     pub(super) counterpart: Option<Counterpart>,
     /// The line that accepts, rejects or withdraws what this one proposes.
     pub(super) answered_by: Option<u64>,
-    /// Whether an earlier file has cancelled any reference at this desk.
-    pub(super) may_be_cancelled: bool,
+    /// Whether an earlier file has cancelled or held any reference at this desk.
+    pub(super) may_be_stopped: bool,
+    /// Whether any message has made a delivery for a trade at this desk.
+    pub(super) may_be_delivered: bool,
 }
 
 impl PlannedLine {
@@ -78,6 +80,9 @@ impl FileSession {
                 Some(message) => Box::pin(self.names_of_message(&plan, message)).await?,
                 None => plan.references.iter().map(|(party, it)| LineName::of_row(*party, it.clone())).collect(),
             };
+            if due == LineDue::Now || has_come {
+                expect_own_column(reference.as_deref().unwrap_or_default(), &earlier_references, &names)?;
+            }
             Ok((plan, names))
         };
         let (plan, names) =
@@ -93,7 +98,8 @@ impl FileSession {
             others: OtherLines::default(),
             counterpart: None,
             answered_by: None,
-            may_be_cancelled: false,
+            may_be_stopped: false,
+            may_be_delivered: false,
         }
     }
 
@@ -147,5 +153,21 @@ impl FileSession {
             }
             Ok(_) | Err(_) => Ok(()),
         }
+    }
+}
+
+/// Fails if a row was found under the text of another column, which an earlier release or mapping took for its reference. Nobody
+/// can tell whether it is the same again, or a new one with an equal cell.
+fn expect_own_column(written: &str, earlier: &[String], names: &[LineName]) -> Result<(), EngineError> {
+    // a misread encoding changes neither digits nor plain ASCII
+    let digits = |text: &str| text.chars().filter(char::is_ascii_digit).collect::<String>();
+    let is_misread = |text: &str| !written.is_ascii() && digits(text) == digits(written);
+    let is_used = |text: &str| names.iter().any(|name| look_alike(name.trade.as_str(), text));
+    match earlier.iter().find(|text| is_used(text) && !is_misread(text) && !look_alike(text, written)) {
+        Some(other) => Err(EngineError::ReferenceTaken(format!(
+            "this row was sent before as {}, from another column. If it is a new one, send it without that column",
+            quoted_text(other)
+        ))),
+        None => Ok(()),
     }
 }

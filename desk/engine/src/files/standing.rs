@@ -58,6 +58,11 @@ impl LineName {
         NoteId::of_reference(&self.party, self.own())
     }
 
+    /// The same, and that of its trade.
+    pub(super) fn ids(&self) -> [NoteId; 2] {
+        [self.id(), NoteId::of_reference(&self.party, &self.trade)]
+    }
+
     /// Whether a reference is that of its trade, or was formed from it.
     pub(super) fn is_of_trade(&self, reference: &SettlementReference) -> bool {
         look_alike(reference.as_str(), self.trade.as_str())
@@ -95,6 +100,17 @@ impl Standings {
         }
         let matched = self.at(name.party, matched(&first.reference)).await?;
         Ok(Some(Standing { record: matched.map_or(first.record, |it| it.record), reference: first.reference }))
+    }
+
+    /// Whether nothing is open or has settled under these names.
+    pub(super) async fn is_idle(&self, names: &[LineName]) -> Result<bool, EngineError> {
+        for name in names {
+            let status = self.own(name, false).await?.map(|own| own.status());
+            if matches!(status, Some(SettlementStatus::Open | SettlementStatus::Settled)) {
+                return Ok(false);
+            }
+        }
+        Ok(true)
     }
 
     async fn of_instruction(

@@ -81,9 +81,16 @@ impl FileSession {
             self.runner.planner.check_acts_for(&*self.caller, &name.party)?;
             found.extend(self.withdraw(line.number, name, stop).await?.map(|own| (name, own)));
         }
+        let mut is_known = is_in_file;
+        if let Some(name) = names.first() {
+            is_known |= is_cancellation && self.runner.journal.is_unreleased(name.id()).await?;
+            if stop.reason != LineReason::Cancelled && !self.dry_run {
+                self.runner.journal.set_unreleased(name.ids(), true).await?;
+            }
+        }
         let rank = |own: &Standing| (own.status() == SettlementStatus::Settled, own.status() == SettlementStatus::Open);
         let Some((name, own)) = found.into_iter().max_by_key(|(_, own)| rank(own)) else {
-            if is_cancellation && !is_in_file {
+            if is_cancellation && !is_known {
                 report.reason = Some(LineReason::Reference);
                 return Err(self.nothing_to_cancel(&names).into());
             }
@@ -108,6 +115,31 @@ impl FileSession {
         }
         report.settlement = Some(view);
         Ok(())
+    }
+
+    /// A line that is due releases what its own party has held, but does not act for a counterparty that has held it. Returns
+    /// whether it has to wait for that one.
+    pub(super) async fn awaits_release(
+        &self,
+        line: &PlannedLine,
+        report: &mut LineReport,
+    ) -> Result<bool, EngineError> {
+        let (journal, Some((own, others))) = (&self.runner.journal, line.names.split_first()) else { return Ok(false) };
+        if !self.dry_run && journal.is_unreleased(own.id()).await? {
+            self.runner.planner.check_acts_for(&*self.caller, &own.party)?;
+            journal.set_unreleased(own.ids(), false).await?;
+        }
+        for other in others {
+            if journal.is_unreleased(other.id()).await? && self.runner.matcher.standings().is_idle(&line.names).await? {
+                let party = self.runner.matcher.names().book().party_text(&other.party);
+                report.stopped(
+                    LineReason::Held,
+                    &format!("{party} has held it or dated it later, and has to send it again"),
+                );
+                return Ok(true);
+            }
+        }
+        Ok(false)
     }
 
     /// Withdraws what a party has proposed under a name, unless this is a dry run. Returns what has become of it.
@@ -202,13 +234,11 @@ impl FileSession {
         let book = self.runner.matcher.names().book();
         let parties: Vec<String> = names.iter().map(|name| book.party_text(&name.party)).collect();
         let why = match (parties.join(" or "), self.dry_run) {
-            (nobody, _) if nobody.is_empty() => {
-                "is cancelled, but nothing was proposed under it, and nothing is kept: name its party".to_owned()
+            (nobody, _) if nobody.is_empty() => "is not found, so nothing is cancelled: name its party".to_owned(),
+            (parties, true) => format!("is not found: {parties} has proposed nothing under it"),
+            (parties, false) => {
+                format!("is not found: {parties} has proposed nothing under it. This desk will refuse it in files")
             }
-            (parties, true) => format!("is cancelled and is not settled. Nothing of {parties} is proposed under it"),
-            (parties, false) => format!(
-                "is cancelled and is not settled. Nothing of {parties} was proposed under it, and only this desk will refuse it"
-            ),
         };
         let advice = match names.iter().any(|name| name.instruction.is_some()) {
             true => ". If it was proposed without its TxId, send both messages in one file",

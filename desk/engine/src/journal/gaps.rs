@@ -106,6 +106,18 @@ impl Journal {
         self.change_gaps(move |tables| tables.add_gap(&gap)).await
     }
 
+    /// Takes the operator's word that the earlier program which kept the journal missed nothing.
+    ///
+    /// # Errors
+    /// If the journal cannot be written.
+    pub async fn vouch_for_past(&self) -> Result<(), Problem> {
+        self.change_gaps(|tables| {
+            let mut unrecorded = tables.gaps()?.into_iter().filter(|gap| gap.cause == GapCause::NotRecorded);
+            unrecorded.try_for_each(|gap| tables.execute("DELETE FROM gaps WHERE gap = ?", [canonical_bytes(&gap)]))
+        })
+        .await
+    }
+
     /// Runs a job that may change the gaps. They are published before any later job runs.
     pub(super) async fn change_gaps(
         &self,

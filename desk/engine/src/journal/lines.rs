@@ -44,8 +44,30 @@ impl Journal {
         .await
     }
 
-    pub(crate) async fn has_cancelled(&self) -> Result<bool, Problem> {
-        self.run(|tables| tables.connection.prepare_cached("SELECT 1 FROM cancelled")?.exists([])).await
+    /// Notes that a party has stopped these references for now, or has released them.
+    pub(crate) async fn set_unreleased(&self, references: [NoteId; 2], is_stopped: bool) -> Result<(), Problem> {
+        self.run(move |tables| {
+            let statement = match is_stopped {
+                true => "INSERT OR IGNORE INTO unreleased VALUES (?), (?)",
+                false => "DELETE FROM unreleased WHERE reference IN (?, ?)",
+            };
+            tables.connection.prepare_cached(statement)?.execute(references.each_ref().map(NoteId::as_bytes)).map(drop)
+        })
+        .await
+    }
+
+    pub(crate) async fn is_unreleased(&self, reference: NoteId) -> Result<bool, Problem> {
+        self.run(move |tables| {
+            let query = "SELECT 1 FROM unreleased WHERE reference = ?";
+            tables.connection.prepare_cached(query)?.exists([reference.as_bytes()])
+        })
+        .await
+    }
+
+    /// Whether any reference is cancelled or waits for its release.
+    pub(crate) async fn has_stops(&self) -> Result<bool, Problem> {
+        let query = "SELECT 1 FROM cancelled UNION ALL SELECT 1 FROM unreleased";
+        self.run(|tables| tables.connection.prepare_cached(query)?.exists([])).await
     }
 
     /// The party's instruction that the settlement of a giver's reference was confirmed to. If there is none, it becomes `new`.
@@ -89,6 +111,10 @@ impl Journal {
             insert.execute(params![party.as_bytes(), delivery.as_str(), trade.as_str()]).map(drop)
         })
         .await
+    }
+
+    pub(crate) async fn has_deliveries(&self) -> Result<bool, Problem> {
+        self.run(|tables| tables.connection.prepare_cached("SELECT 1 FROM deliveries")?.exists([])).await
     }
 
     /// The trade that a delivery has named, if it was sent to this desk.

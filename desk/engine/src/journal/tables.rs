@@ -12,7 +12,7 @@ use rusqlite::{Connection, OptionalExtension, Params, Result, Row, params};
 
 use super::alike;
 use super::gaps::{GapCause, HistoryPoint, JournalGap};
-use crate::record::SettlementRecord;
+use crate::record::{SettlementRecord, SettlementStatus};
 
 /// The version of the tables and of the encodings in them.
 pub(crate) const FORMAT: i64 = 2;
@@ -53,6 +53,8 @@ pub(super) const TABLES_2: &str = "
     INSERT INTO proved VALUES (1, 0, 0);
     -- proposals that were withdrawn for a hold or a later date, after `count` releases; references are `NoteId`s
     CREATE TABLE held (reference BLOB, count INTEGER, PRIMARY KEY (reference, count)) WITHOUT ROWID;
+    -- references that their party has stopped, and has not sent without a hold since
+    CREATE TABLE unreleased (reference BLOB PRIMARY KEY) WITHOUT ROWID;
     CREATE TABLE cancelled (reference BLOB PRIMARY KEY) WITHOUT ROWID;
     -- the message that a settlement was confirmed to, where the ledger does not say it
     CREATE TABLE claims (
@@ -146,10 +148,12 @@ impl JournalTables<'_> {
 
     fn add_event(&self, event: &SettlementEvent, head: &Head) -> Result<()> {
         let before = event.terms.map(|terms| self.of_terms(&terms)).transpose()?.flatten();
-        let superseded = before.as_ref().map(|before| before.position);
-        if superseded.is_some_and(|newest| newest >= SettlementRecord::position_of(event)) {
+        if before.as_ref().is_some_and(|newest| newest.position >= SettlementRecord::position_of(event)) {
             return Ok(());
         }
+        // a ledger that has forgotten terms lets them settle again, and that is another settlement
+        let before = before.filter(|it| it.status() != SettlementStatus::Settled || event.references.is_empty());
+        let superseded = before.as_ref().map(|before| before.position);
         let Some(record) = SettlementRecord::after(before, event, head.into()) else { return Ok(()) };
         if let Some(superseded) = superseded {
             self.execute("UPDATE events SET status = NULL WHERE position = ?", [integer(superseded)])?;

@@ -196,6 +196,8 @@ fn a_journal_of_format_1_takes_its_old_positions_and_is_whole_only_if_nothing_wa
             (records[0].references[0].1.to_string(), engine.follower().has_all_of(&alice, u64::MAX))
         });
         assert_eq!(read.unwrap(), ("B".to_owned(), !is_pruned));
+        run(&ledger, &folder, async |engine| engine.journal().vouch_for_past().await.unwrap()).unwrap();
+        assert!(run(&ledger, &folder, async |engine| engine.journal().gaps().is_empty()).unwrap());
 
         // its head is pruned, and it has no incarnation: only a live output of its last event shows that this is its ledger
         let other = LocalLedger::new("desk");

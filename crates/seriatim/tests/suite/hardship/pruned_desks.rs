@@ -89,7 +89,19 @@ async fn proposals_proofs_and_backups_of_desks_outlast_history() {
     let open = call(&bob, "settlements?status=open", None).await;
     assert_eq!(open["settlements"][0]["reference"], "late", "{open}");
     assert_eq!(open["settlements"], call(&alice, "settlements?status=open", None).await["settlements"]);
-    assert_eq!(post(&bob, "settlements", swap("accept", "late", ["bob", "alice"])).await["status"], "settled");
+    let late = post(&bob, "settlements", swap("accept", "late", ["bob", "alice"])).await;
+    assert_eq!(late["status"], "settled");
+
+    // a new journal has none of them, and the ledger remembers how they have ended
+    prune(&node.client(), &late).await;
+    drop(bob);
+    for file in ["journal.sqlite", "journal.sqlite-wal", "journal.sqlite-shm"] {
+        std::fs::remove_file(theirs.join(file)).unwrap();
+    }
+    let bob = DeskProcess::start(&node, &theirs);
+    assert_eq!(call(&bob, "settlements", Some(swap("accept", "withdrawn", ["bob", "alice"]))).await["code"], 422);
+    let reject = json!({ "action": "reject", "reference": "late", "party": "bob", "counterparty": "alice" });
+    assert_eq!(call(&bob, "settlements", Some(reject)).await["code"], 213);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
