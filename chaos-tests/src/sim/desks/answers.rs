@@ -131,7 +131,7 @@ impl Auditor {
     pub(super) fn shown(&self, attempt: &Attempt, shown: &Shown) {
         self.record_answer(attempt, &shown.to_string());
         let Attempt { order, step, began, .. } = attempt;
-        let is_shown = |era: &Era, batch| era.books.state_of(order.number, batch).into_iter().any(|it| shown.is(it));
+        let is_shown = |era: &Era, batch| self.is_state_of(order, shown, era, batch);
         self.check(Property::TrueAnswers, self.venue.ever_since(*began, is_shown), || {
             format!("{attempt} is answered with {shown}; {}", self.booked(order.number))
         });
@@ -167,7 +167,7 @@ impl Auditor {
         let is_still_to_do = |era: &Era, batch| {
             let done =
                 era.books.of_order(attempt.order.number, batch).find(|it| attempt.is_carried_out_by(&era.books, it));
-            done.is_none() || self.may_have_forgotten(era, attempt)
+            done.is_none() || self.may_have_forgotten(era, &attempt.order)
         };
         self.check(Property::TrueAnswers, self.venue.ever_since(attempt.began, is_still_to_do), || {
             format!("{attempt} was carried out before, and is told {error}; {}", self.booked(attempt.order.number))
@@ -183,7 +183,7 @@ impl Auditor {
                 it.kind == EventKind::Proposed
                     && it.named_by == Some(proposer)
                     && era.books.is_as_written(&it.legs, &attempt.order)
-            }) || self.may_have_forgotten(era, attempt)
+            }) || self.may_have_forgotten(era, &attempt.order)
         };
         if matches!(error, EngineError::NotProposed(_)) {
             self.check(Property::TrueAnswers, self.venue.ever_since(attempt.began, is_unproposed), || {
@@ -202,7 +202,7 @@ impl Auditor {
         let is_true = |era: &Era, batch| {
             let mut bookings = era.books.of_order(attempt.order.number, batch);
             let done = bookings.find(|booking| attempt.is_carried_out_by(&era.books, booking));
-            done.is_some() == repeats || self.may_have_forgotten(era, attempt)
+            done.is_some() == repeats || self.may_have_forgotten(era, &attempt.order)
         };
         self.check(Property::TrueAnswers, self.venue.ever_since(attempt.began, is_true), || {
             format!("the dry run of {attempt} says `repeats: {repeats}`; {}", self.booked(attempt.order.number))
@@ -214,8 +214,14 @@ impl Auditor {
         self.forgets_references && booking.batch < era.kept_from
     }
 
-    fn may_have_forgotten(&self, era: &Era, attempt: &Attempt) -> bool {
-        era.books.of_order(attempt.order.number, u64::MAX).any(|booking| self.may_be_forgotten(era, booking))
+    /// Whether this shows an order as it was after a batch, or admits that the ledger has forgotten its end.
+    pub(super) fn is_state_of(&self, order: &FirmOrder, shown: &Shown, era: &Era, batch: u64) -> bool {
+        era.books.state_of(order.number, batch).into_iter().any(|booking| shown.is(booking))
+            || (shown.text("status") == SettlementStatus::Unknown.name() && self.may_have_forgotten(era, order))
+    }
+
+    fn may_have_forgotten(&self, era: &Era, order: &FirmOrder) -> bool {
+        era.books.of_order(order.number, u64::MAX).any(|booking| self.may_be_forgotten(era, booking))
     }
 
     /// What the books have about an order, for a message.

@@ -256,7 +256,7 @@ impl Callers {
         let (is_true, answer) = match found.await {
             Some(Ok((view, is_unconfirmed))) => {
                 let shown = Shown::of(&view);
-                let is_shown = |era: &Era, batch| era.books.state_of(order.number, batch).iter().any(|it| shown.is(it));
+                let is_shown = |era: &Era, batch| self.auditor.is_state_of(&order, &shown, era, batch);
                 let since = if is_unconfirmed { LedgerMoment::default() } else { began };
                 (self.auditor.venue.ever_since(since, is_shown), shown.to_string())
             }

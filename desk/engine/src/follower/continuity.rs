@@ -64,9 +64,13 @@ pub(super) async fn check(client: &Client, journal: &JournalEnd, newest: &Head) 
     Ok(match &journal.last {
         None if journal.head.is_none() && journal.is_same_life != Some(false) => LedgerContinuity::Head,
         Some(_) if journal.head.is_none() && is_same_life => LedgerContinuity::Events,
-        Some(last) if remembers(client, last).await? => LedgerContinuity::Events,
-        Some(last) if journal.is_same_life.is_none() && has_output_of(client, last).await? => LedgerContinuity::Events,
-        Some(_) | None => LedgerContinuity::Unchecked,
+        Some(last) => match remembers(client, last).await? {
+            Some(true) => LedgerContinuity::Events,
+            _ if journal.is_same_life.is_none() && has_output_of(client, last).await? => LedgerContinuity::Events,
+            Some(false) => LedgerContinuity::Other,
+            None => LedgerContinuity::Unchecked,
+        },
+        None => LedgerContinuity::Unchecked,
     })
 }
 
@@ -94,12 +98,16 @@ async fn has_batch_of(client: &Client, known: &Head, newest: &Head) -> Result<bo
 }
 
 /// Whether the ledger's memory of references has the event, at the same place and time.
-async fn remembers(client: &Client, record: &SettlementRecord) -> Result<bool, Problem> {
-    let Some((party, reference, _)) = record.references.last() else { return Ok(false) };
+async fn remembers(client: &Client, record: &SettlementRecord) -> Result<Option<bool>, Problem> {
+    let Some((party, reference, given_to)) = record.references.last() else { return Ok(None) };
     let status = client.reference_status(party, reference, Consistency::Linearizable).await?;
-    Ok(status.found.iter().chain(&status.ended).any(|(event, head)| {
+    let is_remembered = status.found.iter().chain(&status.ended).any(|(event, head)| {
         (event.transaction, event.sequence, head.log_time) == (record.transaction, record.sequence(), record.time)
-    }))
+    });
+    // a record from the ledger's state has no time of its own
+    let is_own_reference = *given_to == record.event && record.batch > 0;
+    let would_know = status.forgotten.is_none() && (status.found.is_none() || is_own_reference);
+    Ok((is_remembered || would_know).then_some(is_remembered))
 }
 
 /// Whether an output of the event's transaction is live, at the same place in the order. The state is never pruned.

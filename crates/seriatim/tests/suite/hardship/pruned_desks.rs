@@ -130,8 +130,10 @@ async fn after_a_restore_that_is_pruned_only_a_desk_whose_last_event_was_kept_go
     prune(&node.client(), &json!({ "batch": undone["batch"].as_u64().unwrap() + 5 })).await;
     let mut start = Command::new(env!("CARGO_BIN_EXE_seriatim"));
     start.args(["desk", "--http-listen", "127.0.0.1:0", "--endpoints", &node.grpc, "--data-dir"]).arg(&late);
+    // the ledger would remember the reference, so no operator's word counts
+    start.arg("--same-ledger");
     let refused = String::from_utf8(start.output().unwrap().stderr).unwrap();
-    assert!(refused.contains("is not known to be the same one"), "{refused}");
+    assert!(refused.contains("does not contain batch"), "{refused}");
 
     let desk = DeskProcess::start(&node, &early);
     assert_eq!(call(&desk, "settlements/kept", None).await["position"], kept["position"]);
