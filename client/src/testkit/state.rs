@@ -187,6 +187,7 @@ impl LocalLedgerState {
     pub(super) fn prune_history(&mut self) {
         let newest = self.head().batch;
         self.prune_before(newest);
+        self.forgotten_until = self.forgotten_until.max(self.head().log_time);
         self.places.retain(|_, (_, batch)| *batch >= newest);
         self.proved_from = self.places.values().map(|(place, _)| *place).min().unwrap_or(self.head().size);
         self.settled.retain(|_, by| self.places.contains_key(by));

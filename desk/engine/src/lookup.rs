@@ -263,10 +263,18 @@ impl Lookup {
     async fn record_of(&self, status: &ReferenceStatus) -> Result<Option<SettlementRecord>, Problem> {
         let found = status.found.as_ref().and_then(|(event, head)| SettlementRecord::after(None, event, head.into()));
         let Some(record) = found else { return Ok(None) };
-        match ended(&record, status) {
-            Some(ended) => Ok(Some(ended)),
-            None => self.refresh_proposal(record).await.map(Some),
+        if let Some(ended) = ended(&record, status) {
+            return Ok(Some(ended));
         }
+        let record = self.refresh_proposal(record).await?;
+        let Some((party, reference, _)) =
+            record.references.first().filter(|_| record.status() == SettlementStatus::Unknown)
+        else {
+            return Ok(Some(record));
+        };
+        // it has ended, and was pruned, since the ledger was first asked
+        let status = self.status(*party, reference).await?;
+        Ok(Some(ended(&record, &status).unwrap_or(record)))
     }
 
     /// A proposal that the journal does not follow, as the ledger shows it now. Nodes before protocol 7 have to be asked for its end.

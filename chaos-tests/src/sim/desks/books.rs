@@ -3,7 +3,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use desk_engine::SettlementStatus;
-use ledger::{AssetType, EventKind, Leg, Limits, Note, Party, SettlementEvent, TermsId, TransactionId};
+use ledger::{
+    AssetType, Body, Contract, EventKind, Intent, Leg, Limits, Note, Party, SettlementEvent, TermsId, TransactionId,
+};
 use state::BatchRecord;
 
 use super::orders::{FirmOrder, Trader, WHOLE_UNIT, WrittenAmount, asset, order_number};
@@ -64,7 +66,7 @@ pub(super) struct Books {
     pub(super) batch: u64,
     pub(super) bookings: Vec<Booking>,
     described: BTreeSet<AssetType>,
-    /// The size of what a number without a point counts. The asset's first movement decides it.
+    /// The size of what a number without a point counts. The asset's first issue or grant decides it.
     bare_units: BTreeMap<AssetType, i128>,
     /// Events that belong to no order.
     pub(super) unexplained: Vec<String>,
@@ -74,12 +76,27 @@ impl Books {
     pub(super) fn add(&mut self, batch: &BatchRecord) {
         self.batch = batch.head.batch;
         for (record, transaction) in batch.records.iter().zip(batch.transactions(&Limits::V1).unwrap_or_default()) {
-            for note in transaction.transaction().body.notes.iter().filter(|_| record.outcome.is_committed()) {
-                if let Note::Description(description) = note {
-                    self.described.insert(description.asset);
-                }
+            if record.outcome.is_committed() {
+                self.add_uses(&transaction.transaction().body);
             }
             record.events(&transaction).into_iter().for_each(|event| self.add_event(event));
+        }
+    }
+
+    fn add_uses(&mut self, body: &Body) {
+        if let Intent::Movements(movements) = &body.intent {
+            let granted = movements.outputs.iter().filter_map(|output| match output {
+                Contract::Grant(grant) => Some(grant.asset),
+                Contract::Position(_) | Contract::Allocation(_) => None,
+            });
+            for asset in granted.chain(movements.supply.iter().map(|change| change.asset)) {
+                self.bare_units.insert(asset, self.bare_unit(&asset));
+            }
+        }
+        for note in &body.notes {
+            if let Note::Description(description) = note {
+                self.described.insert(description.asset);
+            }
         }
     }
 
@@ -90,9 +107,6 @@ impl Books {
             return self.unexplained.push(format!("{event:?}"));
         };
         let legs = proposal.map_or(event.legs, |proposal| proposal.legs.clone());
-        for leg in legs.iter().filter(|_| event.kind == EventKind::Issued) {
-            self.bare_units.insert(leg.asset, self.bare_unit(&leg.asset));
-        }
         self.bookings.push(Booking {
             order,
             batch: self.batch,

@@ -97,7 +97,7 @@ async fn has_batch_of(client: &Client, known: &Head, newest: &Head) -> Result<bo
     }
 }
 
-/// Whether the ledger's memory of references has the event, at the same place and time.
+/// Whether the ledger's memory of references has the event, at the same place and time; `None` if it may have forgotten it.
 async fn remembers(client: &Client, record: &SettlementRecord) -> Result<Option<bool>, Problem> {
     let Some((party, reference, given_to)) = record.references.last() else { return Ok(None) };
     let status = client.reference_status(party, reference, Consistency::Linearizable).await?;
