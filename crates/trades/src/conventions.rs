@@ -189,6 +189,8 @@ struct Convention {
     option: &'static str,
     answers: [&'static str; 2],
     stated: Option<usize>,
+    /// Whether it was stated for another file.
+    is_saved: bool,
     /// For each alternative, whether a value fits only that one.
     evidence: [bool; 2],
     first_ambiguous: Option<FileQuestion>,
@@ -196,7 +198,7 @@ struct Convention {
 
 impl Convention {
     const fn new(option: &'static str, answers: [&'static str; 2], stated: Option<usize>) -> Self {
-        Self { option, answers, stated, evidence: [false; 2], first_ambiguous: None }
+        Self { option, answers, stated, is_saved: false, evidence: [false; 2], first_ambiguous: None }
     }
 
     fn decided(&self) -> Option<usize> {
@@ -250,7 +252,17 @@ impl Convention {
     }
 
     fn question(&self) -> Option<FileQuestion> {
-        self.first_ambiguous.clone().filter(|_| self.decided().is_none())
+        let question = self.first_ambiguous.clone()?;
+        match self.decided() {
+            None => Some(question),
+            Some(saved) if self.is_saved && self.evidence[1 - saved] => {
+                let doubt = format!("{}, and other values contradict the saved mapping", question.subject());
+                let mut readings = question.readings;
+                readings.rotate_left(1 - saved);
+                Some(FileQuestion { doubt: Some(doubt), readings, ..question })
+            }
+            Some(_) => None,
+        }
     }
 }
 
@@ -275,6 +287,12 @@ impl Conventions {
             owners: options.owners,
             first_without_party: None,
         }
+    }
+
+    /// What `given` does not state comes from a saved mapping, and counts only as long as the file does not contradict it.
+    pub(crate) const fn doubt_saved(&mut self, given: &FileMapping) {
+        self.decimal_mark.is_saved = given.decimal_mark.is_none();
+        self.date_order.is_saved = given.date_order.is_none();
     }
 
     /// Learns from a number that may not be needed itself.

@@ -57,6 +57,10 @@ impl CalendarDay {
         self.0.and_time(chrono::NaiveTime::MIN).and_utc().timestamp_millis()
     }
 
+    pub(crate) fn year(self) -> i32 {
+        self.0.year()
+    }
+
     pub(crate) fn days_from(self, other: Self) -> i64 {
         (self.0 - other.0).num_days().abs()
     }
@@ -116,6 +120,11 @@ pub(crate) fn of_xml(text: &str) -> Option<(CalendarDay, Option<u64>)> {
     let is_day = rest.is_empty()
         || instant(&format!("{text}Z")).or_else(|| instant(&format!("{date}T23:59:59{rest}"))).is_some();
     is_day.then_some((day, None))
+}
+
+/// The day that a spreadsheet counts so.
+pub(crate) fn of_serial(days: u64) -> Option<CalendarDay> {
+    NaiveDate::from_ymd_opt(1899, 12, 30)?.checked_add_days(chrono::Days::new(days)).map(CalendarDay)
 }
 
 fn with_month_name(year: &str, name: &str, day: &str) -> Option<CalendarDay> {

@@ -19,7 +19,7 @@ use std::io::{Read, Seek, SeekFrom, Write};
 use archive::WorkbookArchive;
 use sheets::SheetWriter;
 
-pub(crate) use sheets::{CellKind, HIDDEN_ROW, UnpackedSheet, take_kind};
+pub(crate) use sheets::{CellKind, HIDDEN_ROW, MergedCells, UnpackedSheet, take_kind};
 
 use crate::fault::UnreadableFile;
 

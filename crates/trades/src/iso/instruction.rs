@@ -109,6 +109,13 @@ impl IsoMessage {
     }
 
     fn order(&self, conventions: &mut Conventions) -> Result<LineOrder, LineFault> {
+        let remark = "TradDtls/SttlmInstrPrcgAddtlDtls";
+        if self.first(remark).is_some_and(crate::table::is_stopping_remark) {
+            return Err(LineFault::new(
+                remark,
+                "may mean that it is not to be settled: use HldInd, or leave the remark out",
+            ));
+        }
         self.required("TxId")?;
         let linked = "NbCounts/TtlNb/TtlOfLkdInstrs";
         if self.first(linked).is_some_and(|total| total.trim_start_matches('0') != "1")

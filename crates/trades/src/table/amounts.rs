@@ -2,8 +2,9 @@
 
 use super::columns::TableColumn::{self, Added, Amount, Currency, Deducted, Factor, Price, Quantity, Security};
 use super::columns::{ColumnHeading, ValueForm};
+use super::layout::RowShape;
 use super::meaning::RowReader;
-use super::status::{is_dash, is_debit};
+use super::status::{is_buy, is_dash, is_debit};
 use super::words::key_of;
 use crate::conventions::LocatedValue;
 use crate::decimal::Decimal;
@@ -48,9 +49,18 @@ impl<'a> RowReader<'a> {
             if [unit, heading.unit.as_deref()].into_iter().flatten().any(|unit| !currency::agrees(unit, &cash.asset)) {
                 return Err(value.fault(&format!("is not in {}", cash.asset)));
             }
+            let is_added = match (heading.form, layout.shape()) {
+                (ValueForm::Charge, RowShape::Trades) if layout.names_both_sides() => {
+                    return Err(value.fault("does not say who bears it: map it as added_amount or deducted_amount"));
+                }
+                (ValueForm::Charge, RowShape::Trades) => {
+                    layout.value(self.row, layout.side_column()).and_then(is_buy) != Some(false)
+                }
+                _ => heading.column == Added,
+            };
             let pair = Decimal::parse(&cash.number).zip(Decimal::parse(&charge));
             let sum = match pair.ok_or_else(|| value.fault(TOO_LONG))? {
-                (sum, charge) if heading.column == Added => sum.plus(charge),
+                (sum, charge) if is_added => sum.plus(charge),
                 (sum, charge) if sum > charge => sum.distance(charge),
                 _ => return Err(value.fault("leaves nothing of the amount")),
             };
@@ -95,6 +105,10 @@ impl<'a> RowReader<'a> {
         if let Some(damage) = number::damage(value.text) {
             return Err(value.fault(damage));
         }
+        // the Swiss write 5.- for 5.00
+        let with_zeros = [".-", ".–", ",-", ",–"]
+            .iter()
+            .find_map(|end| Some(format!("{}{}00", value.text.strip_suffix(end)?, &end[..1])));
         let (text, unit) = number::split_unit(value.text);
         if unit.is_some_and(|unit| {
             unit.len() > 1
@@ -104,6 +118,7 @@ impl<'a> RowReader<'a> {
         }) {
             return Err(value.fault("is a debit or a credit: write it without, the other columns give the direction"));
         }
+        let text = with_zeros.as_deref().filter(|_| unit.is_none()).unwrap_or(text);
         let digits = LocatedValue { text, ..value };
         let number = match self.row.is_number(heading.index) {
             true => digits.exact_number()?,

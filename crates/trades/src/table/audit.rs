@@ -1,7 +1,7 @@
 //! Asks about a column if one of its values could change what a row does. Rows that are cancelled or held are passed over.
 
-use super::columns::TableColumn::{Amount, Price, Security, SettlementDate, TradeDate};
-use super::doubts::{DIFFERS, LATER};
+use super::columns::TableColumn::{Price, Security, SettlementDate, TradeDate};
+use super::doubts::{DIFFERS, LATER, OTHER_NUMBER};
 use super::facts::RowFacts;
 use super::layout::TableLayout;
 use super::meaning::RowReader;
@@ -10,31 +10,47 @@ use super::status::is_dash;
 use super::unread::ColumnTopic;
 use super::words::key_of;
 use crate::conventions::{Conventions, FileQuestion};
+use crate::decimal::Decimal;
 use crate::fault::quoted;
 use crate::line::LineDue;
 
 /// More are asked once these are answered.
 const QUESTIONS_MAX: usize = 32;
+/// A column of whole numbers that stays this close to the cash in every row is no column of codes. In per cent.
+const FOLLOWS_PERCENT: u128 = 25;
+const PRICE_FORMS: &[&str] = &["price_in_percent", "price_per_unit", "price_in_hundredths"];
 
 impl TableLayout {
     /// Whether [`ColumnAudit`] has anything to look at.
     pub(super) fn needs_audit(&self) -> bool {
-        !self.unread.is_empty()
-            || (self.has(Amount) && self.has(Price))
-            || self.has(TradeDate)
-            || self.all(Security).count() > 1
+        !self.unread.is_empty() || self.has(Price) || self.has(TradeDate) || self.all(Security).count() > 1
     }
 }
 
 /// Takes all lines, and keeps the first question about each column.
 pub(super) struct ColumnAudit<'a> {
     layout: &'a TableLayout,
+    bond_columns: Vec<usize>,
+    /// The question about the first bare price. It is asked if another row shows a percentage.
+    bare_price: Option<(usize, FileQuestion)>,
+    shows_percentage: bool,
+    /// The unknown columns whose numbers have followed the cash so far, each with its question once one has differed from it.
+    followers: Vec<(usize, Option<FileQuestion>)>,
     questions: Vec<(usize, FileQuestion)>,
 }
 
 impl<'a> ColumnAudit<'a> {
-    pub(super) const fn new(layout: &'a TableLayout) -> Self {
-        Self { layout, questions: Vec::new() }
+    pub(super) fn new(layout: &'a TableLayout) -> Self {
+        let may_follow = |topic| matches!(topic, ColumnTopic::Unknown | ColumnTopic::Harmless);
+        let followers = layout.unread.iter().filter(|it| may_follow(it.topic) && !it.has_codes);
+        Self {
+            layout,
+            bond_columns: layout.bond_columns(),
+            bare_price: None,
+            shows_percentage: false,
+            followers: followers.map(|column| (column.index, None)).collect(),
+            questions: Vec::new(),
+        }
     }
 
     pub(super) fn take(&mut self, row: &TableRow, conventions: &mut Conventions) {
@@ -54,14 +70,36 @@ impl<'a> ColumnAudit<'a> {
             }
         }
         self.check_read_columns(&facts, chosen);
+        self.check_followers(&facts);
     }
 
-    pub(super) fn finish(self) -> impl Iterator<Item = FileQuestion> {
+    pub(super) fn finish(mut self) -> impl Iterator<Item = FileQuestion> {
+        let followers = std::mem::take(&mut self.followers).into_iter().filter_map(|(index, it)| Some((index, it?)));
+        for (index, question) in self.bare_price.take().filter(|_| self.shows_percentage).into_iter().chain(followers) {
+            if self.is_open(index) {
+                self.questions.push((index, question));
+            }
+        }
         self.questions.into_iter().map(|(_, question)| question)
     }
 
     fn is_open(&self, index: usize) -> bool {
         self.questions.iter().all(|(asked, _)| *asked != index)
+    }
+
+    fn check_followers(&mut self, facts: &RowFacts<'_>) {
+        let (layout, Some(row)) = (self.layout, &facts.figures) else { return };
+        let hundredth = facts.bare_price().and_then(|_| row.cash.shifted(-2));
+        self.followers.retain_mut(|(index, asked)| {
+            let Some(figure) = facts.figure(*index) else { return facts.row.value(*index).is_none() };
+            let follows = |cash: Decimal| cash >= Decimal::whole(100) && figure.is_near(cash, FOLLOWS_PERCENT);
+            let is_known = figure.is(row.cash) || row.is_net && figure.readings.iter().any(|it| row.is_gross(*it));
+            if asked.is_none() && !is_known {
+                let why = format!("is not read, and {}", OTHER_NUMBER.0);
+                *asked = Some(layout.question(facts.row, *index, &why, OTHER_NUMBER.1));
+            }
+            follows(row.cash) || hundredth.is_some_and(follows)
+        });
     }
 
     fn check_read_columns(&mut self, facts: &RowFacts<'_>, security: Option<usize>) {
@@ -70,10 +108,16 @@ impl<'a> ColumnAudit<'a> {
         if let Some(price) = layout.all(Price).next() {
             if !figures.agrees_with_price() {
                 self.ask(row, price.index, "times the quantity is not the amount", &[]);
-            } else if figures.is_computed && facts.may_be_percentage(price) {
-                let why = "may be in per cent or in hundredths, to judge by the other columns";
-                self.ask(row, price.index, why, &["price_per_unit", "price_in_percent", "price_in_hundredths"]);
+            } else if facts.bare_price().is_some() && self.is_open(price.index) {
+                if facts.may_be_percentage(&self.bond_columns) {
+                    let why = "may be in per cent or in hundredths, to judge by the rest of its row";
+                    self.ask(row, price.index, why, PRICE_FORMS);
+                }
+                let why = "may be in per cent or in hundredths, as it is in a row that has an amount";
+                self.bare_price
+                    .get_or_insert_with(|| (price.index, layout.question(row, price.index, why, PRICE_FORMS)));
             }
+            self.shows_percentage |= figures.shows_percentage();
         }
         if let Some(traded) = layout.all(TradeDate).next()
             && layout.value(row, SettlementDate).is_none()
@@ -94,17 +138,23 @@ impl<'a> ColumnAudit<'a> {
     }
 
     fn ask(&mut self, row: &TableRow, index: usize, why: &str, meanings: &[&str]) {
-        if !self.is_open(index) {
-            return;
+        if self.is_open(index) {
+            self.questions.push((index, self.layout.question(row, index, why, meanings)));
         }
-        let (layout, value) = (self.layout, row.value(index).unwrap_or_default());
-        let mut readings: Vec<_> = meanings.iter().filter_map(|meaning| layout.reading_as(index, meaning)).collect();
-        if !meanings.contains(&"price_per_unit") {
-            readings.push((layout.naming(index, "ignore"), "ignore this column".to_owned()));
-        }
-        let column = layout.title(index);
+    }
+}
+
+impl TableLayout {
+    /// Any column but the price may be ignored. That is the last answer, unless it is among the meanings.
+    pub(super) fn question(&self, row: &TableRow, index: usize, why: &str, meanings: &[&str]) -> FileQuestion {
+        let value = row.value(index).unwrap_or_default();
+        let ignore = (meanings != PRICE_FORMS && !meanings.contains(&"ignore")).then_some("ignore");
+        let readings = meanings.iter().copied().chain(ignore).filter_map(|meaning| match meaning {
+            "ignore" => Some((self.naming(index, meaning), "ignore this column".to_owned())),
+            _ => self.reading_as(index, meaning),
+        });
+        let column = self.title(index);
         let subject = format!("line {}: {} in column {} {why}", row.line, quoted(value), quoted(&column));
-        let question = FileQuestion::about(row.line, "columns", subject, readings);
-        self.questions.push((index, FileQuestion { column, value: value.to_owned(), ..question }));
+        FileQuestion { column, value: value.to_owned(), ..FileQuestion::about(row.line, "columns", subject, readings) }
     }
 }

@@ -48,6 +48,8 @@ pub(crate) enum ValueForm {
     /// An amount with all charges.
     Net,
     Thousands,
+    /// What the party whose row it is bears: it pays more, or gets less.
+    Charge,
     Percent,
     /// Such as pence.
     Hundredths,
@@ -168,11 +170,12 @@ const COLUMNS: [(TableColumn, &str, &str); 28] = [
     (TableColumn::Deducted, "deducted_amount", ""),
     (TableColumn::Factor, "price_factor", ""),
 ];
-const FORMS: [(&str, TableColumn, ValueForm); 7] = [
+const FORMS: [(&str, TableColumn, ValueForm); 8] = [
     ("reference_as_written", TableColumn::Reference, ValueForm::AsWritten),
     ("net_amount", TableColumn::Amount, ValueForm::Net),
     ("amount_in_thousands", TableColumn::Amount, ValueForm::Thousands),
     ("quantity_in_thousands", TableColumn::Quantity, ValueForm::Thousands),
+    ("charge", TableColumn::Added, ValueForm::Charge),
     ("price_per_unit", TableColumn::Price, ValueForm::PerUnit),
     ("price_in_percent", TableColumn::Price, ValueForm::Percent),
     ("price_in_hundredths", TableColumn::Price, ValueForm::Hundredths),

@@ -9,17 +9,20 @@ use super::columns::TableColumn::{
 use super::columns::{ColumnHeading, ValueForm};
 use super::facts::RowFacts;
 use super::figures::{Figure, RowFigures};
+use super::later::is_period;
 use super::layout::RowShape;
-use super::status::{RowStatus, flag, is_buy, is_dash, is_debit, is_objection, is_stopping_remark};
-use super::survey::THOUSANDS;
+use super::status::{
+    RowStatus, flag, is_buy, is_dash, is_debit, is_marked_debit, is_objection, is_ordinary_kind, is_stopping_remark,
+};
+use super::titles::{MINOR_UNITS, THOUSANDS};
 use super::unread::{ColumnTopic, UnreadColumn};
-use super::words::{WordList, key_of};
+use super::words::{WordList, key_of, words_of};
 use crate::decimal::Decimal;
 use crate::line::WrittenAmount;
 use crate::{currency, number};
 
-const BONDS: WordList = WordList("bond bonds fixedincome govt treasury gilt anleihe* renten obligation* bono bonos");
-const HUNDREDTHS: WordList = WordList("pct prct percent* per100 prozent* pence cents gbx");
+/// The headings of amounts whose zero says that nothing is left to settle.
+const LEFT_TO_SETTLE: WordList = WordList("open remaining unsettled outstanding pending due payable net total settl*");
 const SETTLING: WordList = WordList("settl* sett payment cash *abrechnung reglement liquidacion");
 /// The headings of currencies that are not that of the amount.
 const OF_OTHER_NUMBERS: WordList = WordList("price fee commission base report* *kurs prix precio");
@@ -30,22 +33,33 @@ pub(super) type Doubt = (&'static str, &'static [&'static str]);
 
 pub(super) const LATER: Doubt = ("may be a later settlement date", &["settlement_date"]);
 pub(super) const DIFFERS: Doubt = ("disagrees with another column, although the two mean the same", &[]);
+const OTHER_REFERENCE: Doubt = (
+    "is another reference than the one that is read. Always answer alike: under two references, a row settles twice",
+    &["ignore", "reference"],
+);
 const CONTRADICTS: Doubt = ("may contradict the columns that are read", &[]);
 const STOPS: Doubt = ("may mean that the row is not to be settled", &[]);
 const OTHER_STATUS: Doubt = (STOPS.0, &["status"]);
 const IS_SET: Doubt = ("may mean that the row is not to be settled as a new one", &["hold", "cancelled"]);
 const REPLACES: Doubt = ("may mean that the row replaces an earlier one", &[]);
+const OTHER_KIND: Doubt = ("may mean that the row is no ordinary trade or payment", &[]);
+const FOREIGN: Doubt = ("may be a status in a language that is not known", &["ignore", "status"]);
 const UNKNOWN: Doubt = ("is a spreadsheet's error, so nobody knows what it would say", &[]);
 const OWN_PARTY: Doubt = ("may be the party whose row it is", &["party"]);
 const OTHER_PARTY: Doubt = ("may be another party than those of the row", &["party", "counterparty"]);
 const OTHER_ASSET: Doubt = ("may be another asset than those of the row", &["security", "currency"]);
 const OTHER_CURRENCY: Doubt = ("may be the currency of the amount or the price", &["currency"]);
 const OTHER_AMOUNT: Doubt = ("is not the amount that would settle", &["net_amount"]);
-const OTHER_NUMBER: Doubt = (OTHER_AMOUNT.0, &["net_amount", "added_amount", "deducted_amount"]);
+pub(super) const OTHER_NUMBER: Doubt = (OTHER_AMOUNT.0, &["net_amount", "added_amount", "deducted_amount"]);
+const FAR_NUMBER: Doubt = (OTHER_AMOUNT.0, &["ignore", "charge", "added_amount", "deducted_amount", "net_amount"]);
+const NOTHING_LEFT: Doubt = ("may mean that nothing is left to settle", &[]);
 const OTHER_QUANTITY: Doubt = ("is not the quantity that would settle", &["quantity"]);
 const OTHER_PRICE: Doubt = ("is not the price that would settle", &["price"]);
 const OTHER_DIRECTION: Doubt = ("may mean the opposite direction", &["debit_credit", "side"]);
-const CHARGE: Doubt = ("may not be part of the amount that would settle", &["added_amount", "deducted_amount"]);
+const CHARGE: Doubt =
+    ("may not be part of the amount that would settle", &["charge", "added_amount", "deducted_amount"]);
+/// The buyer pays it to the seller.
+const INTEREST: Doubt = (CHARGE.0, &["added_amount", "deducted_amount"]);
 const SCALE: Doubt = ("may change what the numbers of the row mean", &[]);
 const FACTOR: Doubt = (SCALE.0, &["price_factor"]);
 
@@ -57,11 +71,26 @@ impl RowFacts<'_> {
     pub(super) fn doubt(&self, column: &UnreadColumn, value: &str) -> Option<Doubt> {
         use ColumnTopic::Known;
         let (index, heading) = (column.index, &*self.layout.header[column.index]);
+        let is_zero = || self.figure(index).is_some_and(|it| it.is(Decimal::ZERO));
         match column.topic {
             ColumnTopic::Flag => {
                 unless(flag(value) == Some(false) || RowStatus::of(value) == RowStatus::Agreed, IS_SET)
             }
-            ColumnTopic::Approval => unless(flag(value).unwrap_or_else(|| !is_objection(value)), STOPS),
+            Known(SettlementDate | TradeDate) if self.is_later(value) == Some(true) => Some(LATER),
+            _ if !matches!(column.topic, Known(_)) && self.may_be_later(column, value) => Some(LATER),
+            ColumnTopic::Original => {
+                let is_own = self.layout.value(self.row, Reference) == Some(value);
+                unless(is_own || flag(value) == Some(false), REPLACES)
+            }
+            ColumnTopic::Kind => self.by_value(index, value).or_else(|| unless(is_ordinary_kind(value), OTHER_KIND)),
+            ColumnTopic::Quantity | Known(Quantity | Amount) | ColumnTopic::Amount if is_zero() => {
+                let is_other = column.topic == ColumnTopic::Amount && !LEFT_TO_SETTLE.is_in(heading);
+                unless(self.amounts.is_empty() || is_other || key_of(heading).contains("leaves"), NOTHING_LEFT)
+            }
+            ColumnTopic::Approval => match flag(value) {
+                Some(is_set) => unless(is_set, STOPS),
+                None => unless(!is_objection(value), STOPS).or_else(|| self.direction_doubt(index, value)),
+            },
             ColumnTopic::Status => unless(RowStatus::of(value) == RowStatus::Agreed, OTHER_STATUS),
             ColumnTopic::Version => {
                 let is_first = matches!(key_of(value).trim_start_matches(['v', '0']), "" | "1");
@@ -70,10 +99,15 @@ impl RowFacts<'_> {
             ColumnTopic::SettlementDate | Known(SettlementDate) => self.date_doubt(index, value),
             ColumnTopic::Currency | Known(Currency) => self.currency_doubt(heading, value),
             ColumnTopic::Scale if THOUSANDS.is_in(value) || matches!(value, "000" | "'000" | "k" | "K") => Some(SCALE),
+            ColumnTopic::Scale if self.counts_minor_units(heading, value) => Some(SCALE),
             ColumnTopic::Scale => self.number_doubt(index, value, FACTOR, |row, it| {
                 it.is(ONE) || (!row.is_computed && (row.price.is_some() || row.is_net))
             }),
-            ColumnTopic::Charge => self.number_doubt(index, value, CHARGE, |row, _| row.includes_charges()),
+            ColumnTopic::Charge => {
+                let doubt = self.number_doubt(index, value, CHARGE, |row, _| row.includes_charges())?;
+                let is_interest = WordList("accrued* interes* interets *zins couru corrido").is_in(heading);
+                Some(if doubt == CHARGE && is_interest { INTEREST } else { doubt })
+            }
             ColumnTopic::Quantity | Known(Quantity) => self.number_doubt(index, value, OTHER_QUANTITY, |row, it| {
                 it.is(row.quantity.unwrap_or(row.cash)) && !(it.is_negative && self.pays == Some(true))
             }),
@@ -82,56 +116,80 @@ impl RowFacts<'_> {
             }),
             ColumnTopic::Gross | ColumnTopic::Amount | Known(Amount) => self.amount_doubt(column, value),
             ColumnTopic::Direction => {
-                let is_debit = is_debit(value).filter(|_| !self.layout.names_both_sides());
-                let is_zero = self.figure(index).is_some_and(|it| it.is(Decimal::ZERO));
+                let is_debit = is_marked_debit(value).filter(|_| !self.layout.names_both_sides());
                 unless(
-                    self.amounts.is_empty() || is_zero || (is_debit.is_some() && is_debit == self.pays),
+                    self.amounts.is_empty() || is_zero() || (is_debit.is_some() && is_debit == self.pays),
                     OTHER_DIRECTION,
                 )
             }
             ColumnTopic::Owner => self.owner_doubt(value),
             Known(Terms) => self.by_value(index, value),
             Known(known) if self.agrees(known, heading, value) => None,
+            Known(Reference) => Some(OTHER_REFERENCE),
             Known(known) => Some(if self.layout.all(known).next().is_some() { DIFFERS } else { CONTRADICTS }),
             ColumnTopic::Name => self.name_doubt(value),
-            ColumnTopic::Remark | ColumnTopic::Harmless => unless(!is_stopping_remark(value), STOPS),
+            ColumnTopic::Remark | ColumnTopic::Harmless => unless(!is_stopping_remark(value), STOPS).or_else(|| {
+                is_debit(value).filter(|_| value.len() > 3).and_then(|_| self.direction_doubt(index, value))
+            }),
             ColumnTopic::BondTerm => None,
-            ColumnTopic::Unknown => self.by_value(index, value),
+            ColumnTopic::Unknown if column.has_far_dates && self.is_later(value).is_some() => None,
+            ColumnTopic::Unknown => self.by_value(index, value).or_else(|| {
+                let is_foreign = |text: &str| {
+                    text.contains(|it: char| {
+                        it.is_alphabetic() && it >= '\u{370}' && !('\u{1e00}'..='\u{1eff}').contains(&it)
+                    })
+                };
+                unless(!is_foreign(heading) || !is_foreign(value) || self.party(value).is_some(), FOREIGN)
+            }),
         }
-    }
-
-    /// Whether other columns say that the security is a bond, or that its price is not one in whole units.
-    pub(super) fn may_be_percentage(&self, price: &ColumnHeading) -> bool {
-        let has_sign = price.name.contains('%') || self.row.value(price.index).is_some_and(|it| it.contains('%'));
-        let says_so = |column: &UnreadColumn| {
-            let Some(value) = self.row.value(column.index).filter(|value| !is_dash(value)) else { return false };
-            let is_kind = || value.split_whitespace().count() <= 2 && BONDS.is_in(value) && !self.is_symbol(value);
-            (column.topic == ColumnTopic::BondTerm && !key_of(&self.layout.header[column.index]).contains("dividend"))
-                || (column.topic == ColumnTopic::Currency && currency::of_hundredths(value).is_some())
-                || (matches!(column.topic, ColumnTopic::Scale | ColumnTopic::Unknown)
-                    && (value == "%" || HUNDREDTHS.has(&key_of(value)) || is_kind()))
-        };
-        price.form == ValueForm::Usual && !has_sign && self.layout.unread.iter().any(says_so)
     }
 
     /// For a column whose heading says nothing.
     fn by_value(&self, index: usize, value: &str) -> Option<Doubt> {
-        let has_direction = !self.layout.names_both_sides() && self.pays.is_some() && !self.amounts.is_empty();
-        let direction = is_buy(value).or_else(|| is_debit(value)).filter(|_| has_direction && value != "H");
         if value.starts_with('#') && number::damage(value).is_some() {
             Some(UNKNOWN)
         } else if is_objection(value) {
             Some(OTHER_STATUS)
         } else if flag(value) == Some(true) && !matches!(value, "1" | "T") {
             Some(IS_SET)
-        } else if direction.is_some() && direction != self.pays {
+        } else if self.direction_doubt(index, value).is_some() {
             Some(OTHER_DIRECTION)
-        } else if self.is_later(value) == Some(true) || (is_cycle(value) && !self.has_date()) {
+        } else if self.is_later(value) == Some(true) || (is_period(value) && !self.has_date()) {
             Some(LATER)
-        } else if THOUSANDS.has(&key_of(value)) {
+        } else if THOUSANDS.has(&key_of(value)) || self.counts_minor_units(&self.layout.header[index], value) {
             Some(SCALE)
         } else {
             self.figure(index).and_then(|figure| self.figure_doubt(&figure)).or_else(|| self.name_doubt(value))
+        }
+    }
+
+    /// Whether a cell says that an amount, which no price confirms, counts cents or the like.
+    fn counts_minor_units(&self, heading: &str, value: &str) -> bool {
+        let is_decimals = || WordList("decimal* exponent").is_in(heading) && !number::is_zero(value);
+        self.figures.as_ref().is_some_and(|row| row.price.is_none())
+            && (MINOR_UNITS.has(&key_of(value)) || is_decimals())
+    }
+
+    fn direction_doubt(&self, index: usize, value: &str) -> Option<Doubt> {
+        let pays = self.pays.filter(|_| !self.layout.names_both_sides() && !self.amounts.is_empty())?;
+        unless(self.direction(index, value) != Some(!pays), OTHER_DIRECTION)
+    }
+
+    /// Whether a value says that the party whose row it is pays the cash.
+    fn direction(&self, index: usize, value: &str) -> Option<bool> {
+        let (key, words) = (key_of(value), words_of(value));
+        let is_of_securities =
+            self.layout.shape() == RowShape::Trades && !WordList("cash pay*").is_in(&self.layout.header[index]);
+        let is_side = |word: &&String| word.len() > 2 && *word != "dvp";
+        match key.as_str() {
+            // DVP names the method more often than the direction
+            "h" | "dvp" => None,
+            "deli" | "deliver" if is_of_securities => Some(false),
+            "rece" | "receive" if is_of_securities => Some(true),
+            _ if words.len() > 3 => None,
+            _ => is_buy(value)
+                .or_else(|| is_debit(value))
+                .or_else(|| words.iter().filter(is_side).find_map(|it| is_buy(it))),
         }
     }
 
@@ -139,7 +197,9 @@ impl RowFacts<'_> {
         let is_time = value.contains(':') && value.len() <= "12:00:00 AM".len();
         match self.is_later(value) {
             Some(is_later) => unless(!is_later, LATER),
-            None if is_cycle(value) => unless(self.has_date(), LATER),
+            None if is_period(value) || (number::is_digits(value) && value.len() <= 3 && !number::is_zero(value)) => {
+                unless(self.has_date(), LATER)
+            }
             None if is_time || number::is_zero(value) || !value.contains(|it: char| it.is_ascii_digit()) => {
                 self.by_value(index, value)
             }
@@ -194,6 +254,8 @@ impl RowFacts<'_> {
         let amounts = self.amounts.iter().filter_map(|amount| Decimal::parse(&amount.number));
         match amounts.chain(self.figures.iter().flat_map(RowFigures::prices)).any(|number| figure.is(number)) {
             true => unless(!figure.is_negative || self.layout.shape() == RowShape::Trades, OTHER_DIRECTION),
+            false if self.figures.as_ref().is_some_and(|row| row.may_include(figure)) => None,
+            false if self.figures.as_ref().is_some_and(|row| !figure.is_near(row.cash, 50)) => Some(FAR_NUMBER),
             false => Some(OTHER_NUMBER),
         }
     }
@@ -248,11 +310,8 @@ impl RowFacts<'_> {
         let is_spelled_out = || self.party(value).is_none() && key_of(heading).ends_with("name");
         match known {
             _ if self.parties.is_empty() || is_dash(value) || counted == Some(value) => true,
-            // a file's own row numbers and tickets stand beside its references, and a common reference beside a firm's own
-            Reference => {
-                let is_common = self.layout.all(Reference).any(|it| key_of(&it.name).starts_with("common"));
-                is_common || matches!(&*key_of(heading), "id" | "ticket")
-            }
+            // a file's own row numbers and tickets stand beside its references
+            Reference => matches!(&*key_of(heading), "id" | "ticket"),
             TradeDate => self.is_later(value) != Some(true),
             Party | Counterparty if names_both => own || other,
             Party => own,
@@ -279,16 +338,12 @@ impl RowFacts<'_> {
             && named(Counterparty).is_none_or(|party| !self.is_same_party(party, own))
     }
 
-    fn figure(&self, index: usize) -> Option<Figure<'_>> {
+    pub(super) fn figure(&self, index: usize) -> Option<Figure<'_>> {
         Figure::of(self.row, index, self.conventions)
     }
 
-    fn has_date(&self) -> bool {
-        self.layout.value(self.row, SettlementDate).is_some()
-    }
-
     /// BOND may be a symbol, but Bond is a kind of security.
-    fn is_symbol(&self, value: &str) -> bool {
+    pub(super) fn is_symbol(&self, value: &str) -> bool {
         currency::is_well_known(value) || (!value.contains(char::is_lowercase) && self.asset(value).is_some())
     }
 
@@ -296,10 +351,4 @@ impl RowFacts<'_> {
         currency::agrees(name, &amount.asset)
             || self.asset(name).is_some_and(|it| Some(it) == self.asset(&amount.asset))
     }
-}
-
-/// Such as `T+2`.
-fn is_cycle(value: &str) -> bool {
-    let days = value.strip_prefix(['T', 't', 'J']).and_then(|rest| rest.trim_start().strip_prefix('+'));
-    days.is_some_and(|days| days.trim() != "0")
 }

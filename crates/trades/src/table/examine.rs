@@ -1,20 +1,24 @@
 //! The review of a table: which mapping and which sheet, the header, and then all rows.
 
-use std::io::{Read, Seek};
+use std::io::{Read, Seek, SeekFrom};
 
 use super::audit::ColumnAudit;
 use super::columns::ColumnMeaning;
-use super::layout::{TableLayout, find_in_first_rows};
+use super::columns::TableColumn::{Price, Quantity, Security, Side};
+use super::layout::{RowShape, TableLayout, find_in_first_rows};
 use super::results::result_columns;
 use super::rows::value_of;
 use super::survey::RowSurvey;
+use super::titles::TitleSurvey;
+use super::twins::TwinSurvey;
+use super::unread::UnreadColumn;
 use super::words::key_of;
 use crate::conventions::{Conventions, FileQuestion, ReadingOptions};
 use crate::fault::{UnreadableFile, quoted};
 use crate::mapping::{FileMapping, NamedMapping, TableReading};
 use crate::review::{FileQuestions, FileReview, ReviewFault};
 use crate::text::TextForm;
-use crate::workbook::UnpackedSheet;
+use crate::workbook::{MergedCells, UnpackedSheet};
 
 /// How many answers a question about a missing column offers.
 const READINGS_MAX: usize = 60;
@@ -24,6 +28,8 @@ const LIKELY_HEADINGS: usize = 3;
 /// The answers that hold for a file, and the name of the saved mapping among them.
 struct ChosenMapping {
     answers: FileMapping,
+    /// Those that are not from the saved mapping.
+    given: FileMapping,
     name: Option<String>,
 }
 
@@ -33,7 +39,7 @@ pub(crate) fn examine(
     options: ReadingOptions,
 ) -> Result<FileReview, ReviewFault> {
     let mapping = choose_mapping(&mut source, &[form], &options)?;
-    examine_table(source, form, options, mapping, TableReading::default())
+    examine_table(source, form, options, mapping, TableReading::default(), &[])
 }
 
 pub(crate) fn examine_workbook(
@@ -47,7 +53,7 @@ pub(crate) fn examine_workbook(
     let others = sheets.iter().filter(|other| other.bytes != sheet.bytes).map(|other| other.name.clone());
     let reading =
         TableReading { sheet: Some(sheet.name.clone()), sheets_not_read: others.collect(), ..TableReading::default() };
-    examine_table(source, TextForm::of_sheet(&sheet.bytes), options, mapping, reading)
+    examine_table(source, TextForm::of_sheet(&sheet.bytes), options, mapping, reading, &sheet.merged)
 }
 
 /// The one that is asked for, or else the one that was saved for this very header.
@@ -73,10 +79,10 @@ fn choose_mapping(
     }
     let given =
         FileMapping { decimal_mark: options.decimal_mark, date_order: options.date_order, ..FileMapping::default() };
-    let answers = given.over(&options.answers);
+    let given = given.over(&options.answers);
     Ok(match fitting.first() {
-        Some(saved) => ChosenMapping { answers: answers.over(&saved.answers), name: Some(saved.name.clone()) },
-        None => ChosenMapping { answers, name: None },
+        Some(saved) => ChosenMapping { answers: given.over(&saved.answers), given, name: Some(saved.name.clone()) },
+        None => ChosenMapping { answers: given.clone(), given, name: None },
     })
 }
 
@@ -134,6 +140,7 @@ fn examine_table(
     options: ReadingOptions,
     mapping: ChosenMapping,
     reading: TableReading,
+    merged: &[MergedCells],
 ) -> Result<FileReview, ReviewFault> {
     let no_header = "the file has no header: one of its first 100 rows has to name the columns, such as reference, buyer, \
                      seller, quantity, security, amount, currency, separated by commas, semicolons or tabs. The option \
@@ -147,19 +154,32 @@ fn examine_table(
     let reading = TableReading { mapping: mapping.name, ..layout.listed(reading) };
     layout.check_complete(&reading)?;
     let FileMapping { decimal_mark, date_order, .. } = mapping.answers;
+    let is_by_header = options.mapping.is_none();
     let mut conventions = Conventions::new(ReadingOptions { decimal_mark, date_order, ..options });
+    conventions.doubt_saved(&mapping.given);
 
-    let (mut survey, mut lines) = (RowSurvey::new(&layout, conventions.today), 0);
+    let (mut survey, mut lines) = (RowSurvey::new(&layout, conventions.today, merged), 0);
+    let mut titles = TitleSurvey::new(&layout, &mapping.given);
+    reading.sheet.iter().for_each(|name| titles.take_sheet_name(name));
+    let mut twins = TwinSurvey::new(&layout);
     let mut rows = layout.rows(&mut source, &form)?;
     while let Some(row) = layout.next_row(&mut rows)? {
         let is_line = layout.is_line(&row);
         survey.take(&row, is_line)?;
+        titles.take(&row, is_line, &conventions);
         if is_line {
-            layout.line(&row, &mut conventions);
+            twins.take(&row, &layout.line(&row, &mut conventions))?;
             lines += 1;
         }
     }
     drop(rows);
+    if let Some(line) = survey.short_line()
+        && !form.is_sheet()
+        && !ends_with_line_end(&mut source)?
+    {
+        let why = "the file may be cut off, because its last row lacks cells and a line end: send all of it";
+        return Err(UnreadableFile::at(line, why).into());
+    }
     if lines == 0 {
         return Err(UnreadableFile::Content("the file has no row below its header".to_owned()).into());
     }
@@ -171,11 +191,24 @@ fn examine_table(
             audit.take(&row, &mut conventions);
         }
     }
-    let questions: Vec<_> = conventions.questions().into_iter().chain(survey.finish()).chain(audit.finish()).collect();
+    let mut questions = conventions.questions();
+    questions.extend(titles.finish(&conventions, is_by_header).chain(survey.finish()).chain(audit.finish()));
+    if let Some(twins) = twins.finish() {
+        questions.retain(|it| it.column != twins.column);
+        questions.push(twins);
+    }
     if !questions.is_empty() {
         return Err(ReviewFault::Questions(Box::new(FileQuestions { questions, reading: Some(reading) })));
     }
     Ok(FileReview { form, layout: Some(layout), conventions, lines, reading: Some(reading) })
+}
+
+fn ends_with_line_end(source: &mut (impl Read + Seek)) -> Result<bool, UnreadableFile> {
+    // as long as a unit of UTF-16
+    let mut end = [0; 2];
+    source.seek(SeekFrom::End(-2))?;
+    source.read_exact(&mut end)?;
+    Ok(end.iter().any(|byte| matches!(byte, b'\n' | b'\r')))
 }
 
 fn asked(question: FileQuestion, reading: Option<&TableReading>) -> ReviewFault {
@@ -223,14 +256,24 @@ impl TableLayout {
         let Some((missing, meanings)) = self.missing_column() else { return Ok(()) };
         let subject = format!("line {}: the header has no column {missing}", self.header_line);
         let unknown = self.unread.iter().filter(|column| !value_of(&self.header[column.index]).is_empty());
-        let readings = unknown.flat_map(|column| meanings.iter().map(|meaning| (column.index, meaning)));
-        let readings = readings.take(READINGS_MAX).map(|(index, meaning)| {
+        let mut readings: Vec<(&UnreadColumn, _)> =
+            unknown.flat_map(|column| meanings.iter().map(move |meaning| (column, meaning))).collect();
+        readings.sort_by_cached_key(|(column, meaning)| column.distance(&self.header[column.index], meaning));
+        let readings = readings.into_iter().take(READINGS_MAX).map(|(&UnreadColumn { index, .. }, meaning)| {
             (
                 self.naming(index, meaning),
                 format!("{} is the {}", quoted(&self.title(index)), meaning.replace('_', " ")),
             )
         });
-        let readings: Vec<_> = readings.collect();
+        // payments that have a direction look like trades
+        let is_payment = ![Quantity, Security, Price].into_iter().any(|column| self.has(column));
+        let direction = self.all(Side).filter(|_| is_payment).map(|side| {
+            (
+                self.naming(side.index, "debit_credit"),
+                format!("{} is the direction of a payment", quoted(&side.name)),
+            )
+        });
+        let readings: Vec<_> = direction.chain(readings).collect();
         Err(match readings.is_empty() {
             true => UnreadableFile::Content(subject).into(),
             false => asked(FileQuestion::about(self.header_line, "columns", subject, readings), Some(reading)),
@@ -242,6 +285,12 @@ impl TableLayout {
         let (column, _) = meaning.parse::<ColumnMeaning>().ok()?.read_as?;
         let (mut answer, mut words) =
             (self.naming(index, meaning), format!("read it as {}", meaning.replace('_', " ")));
+        if meaning == "charge" {
+            "add it to buys and deduct it from sells".clone_into(&mut words);
+            if self.shape() != RowShape::Trades || self.names_both_sides() {
+                return None;
+            }
+        }
         let replaces = !column.may_repeat() || matches!(meaning, "security" | "currency");
         for rival in self.all(column).filter(|rival| rival.index != index && replaces) {
             answer = format!("{answer},{}", self.naming(rival.index, "ignore"));

@@ -41,6 +41,11 @@ impl<'a> Figure<'a> {
     pub(super) fn is(&self, number: Decimal) -> bool {
         self.readings.contains(&number)
     }
+
+    pub(super) fn is_near(&self, number: Decimal, percent: u128) -> bool {
+        let margin = number.times(Decimal::whole(percent)).and_then(|it| it.shifted(-2));
+        self.readings.iter().any(|it| it.distance(number).is_some_and(|distance| Some(distance) <= margin))
+    }
 }
 
 /// The numbers of a row that is understood.
@@ -119,6 +124,20 @@ impl<'a> RowFigures<'a> {
             || self.is_computed
             || self.is_converted
             || self.by_price.iter().any(|(gross, error)| self.follows_from(*gross, *error))
+    }
+
+    /// Whether its amount shows that its price is in per cent or in hundredths.
+    pub(super) fn shows_percentage(&self) -> bool {
+        let fifty_times = self.cash.times(Decimal::whole(50));
+        let is_far_above = |price| self.quantity.and_then(|it| it.times(price)) > fifty_times;
+        !self.is_computed && !self.is_converted && self.prices().any(is_far_above)
+    }
+
+    /// Whether a number is small enough to be one of the charges in a net amount.
+    pub(super) fn may_include(&self, figure: &Figure<'_>) -> bool {
+        let most = self.cash.times(Decimal::whole(UNSHOWN_CHARGES_PERCENT)).and_then(|it| it.shifted(-2));
+        let has_gross = self.price.is_some() || !self.stated_gross.is_empty();
+        self.is_net && has_gross && figure.readings.iter().all(|it| Some(*it) <= most)
     }
 
     /// Whether a number can be the amount before its charges.

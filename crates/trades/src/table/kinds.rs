@@ -18,7 +18,7 @@ impl TableLayout {
     pub(crate) fn is_line(&self, row: &TableRow) -> bool {
         let mut filled = row.values();
         let Some(first) = filled.next().filter(|_| row.line > self.header_line) else { return false };
-        let is_total = |value: &str| value.split_whitespace().next().is_some_and(|word| TOTALS.has(&key_of(word)));
+        let is_total = |value: &str| self.is_sum(value);
         // a row with another delimiter is one cell, too
         let is_remark = filled.next().is_none()
             && (first.starts_with('#') || first.contains(' '))
@@ -33,7 +33,13 @@ impl TableLayout {
         !(self.repeats_header(row) || is_remark || is_sum)
     }
 
-    fn repeats_header(&self, row: &TableRow) -> bool {
+    /// Whether a text begins as the label of a sum does, and is no name of the address book.
+    pub(super) fn is_sum(&self, text: &str) -> bool {
+        text.split_whitespace().next().is_some_and(|word| TOTALS.has(&key_of(word)))
+            && self.names.as_ref().is_none_or(|names| names.party(text).is_none())
+    }
+
+    pub(super) fn repeats_header(&self, row: &TableRow) -> bool {
         self.headings.values().all(|it| row.value(it.index).unwrap_or_default() == it.name)
     }
 

@@ -12,7 +12,7 @@ use super::columns::TableColumn::{
 use super::columns::{ColumnHeading, ColumnMeaning};
 use super::rows::{TableRow, TableRows, value_of};
 use super::unread::UnreadColumn;
-use super::words::{key_of, words_of};
+use super::words::{WordList, key_of, words_of};
 use crate::fault::UnreadableFile;
 use crate::mapping::{FileMapping, KnownNames};
 use crate::text::{TextForm, TextReader};
@@ -22,6 +22,7 @@ pub(super) const DELIMITERS: [u8; 4] = [b',', b';', b'\t', b'|'];
 const TITLE_ROWS_MAX: usize = 100;
 /// How much of a heading is listed, in characters.
 const HEADING_CHARACTERS_MAX: usize = 60;
+const ADDRESS: WordList = WordList("city zip* postcode postalcode street address*");
 
 /// What the rows of a table are.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -99,6 +100,8 @@ impl TableLayout {
         let keys = keys_of(&row.cells);
         let heading = |(index, cell): (usize, &String)| match meaning_of(meanings, &keys[index], cell) {
             Some(meaning) => Some(ColumnHeading::mapped(index, value_of(cell), meaning.read_as?)),
+            // that of an address
+            None if keys[index] == "state" && keys.iter().any(|key| ADDRESS.has(key)) => None,
             None => ColumnHeading::of(index, value_of(cell)),
         };
         let mut read: Vec<ColumnHeading> = row.cells.iter().enumerate().filter_map(heading).collect();

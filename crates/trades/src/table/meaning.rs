@@ -10,7 +10,7 @@ use super::instant;
 use super::kinds::names_a_sum;
 use super::layout::{RowShape, TableLayout};
 use super::rows::{TableRow, value_of};
-use super::status::{RowStatus, flag, is_buy, is_debit, is_objection};
+use super::status::{RowStatus, flag, is_buy, is_marked_debit, is_objection};
 use crate::conventions::{Conventions, LocatedValue};
 use crate::fault::LineFault;
 use crate::line::{FileLine, LineDue, LineOrder, TradeScope, WrittenInstruction, WrittenTrade};
@@ -21,10 +21,8 @@ const ACTIONS: [&str; 7] = ["pay", "issue", "propose", "accept", "reject", "with
 impl TableLayout {
     pub(crate) fn line(&self, row: &TableRow, conventions: &mut Conventions) -> FileLine {
         let mut reader = RowReader { layout: self, row, conventions };
-        let (due, order) = match reader.interpret() {
-            Ok((due, order)) => (due, Ok(order)),
-            Err(fault) => (LineDue::Now, Err(fault)),
-        };
+        let order = reader.interpret();
+        let due = if order.is_ok() { reader.due() } else { Ok(LineDue::Now) };
         let (due, order) = match reader.status() {
             // its cells may be shifted, so that it would withdraw another trade
             Some(_) if reader.check_cells().is_err() => (LineDue::Held, order),
@@ -33,25 +31,45 @@ impl TableLayout {
                 order.map_err(|_other| value.fault("says that it is not to be settled: remove the row")),
             ),
             Some((RowStatus::Other, value)) => {
-                let why = "may mean that it is not to be settled: write confirmed, empty the cell, or remove the row";
-                (LineDue::Held, Err(value.fault(why)))
+                let index = self.read.iter().find(|it| it.name == value.column).map_or(0, |it| it.index);
+                let why = format!(
+                    "may mean that it is not to be settled: write confirmed, empty the cell, or remove the row. If the \
+                     column never stops a row, answer columns={}",
+                    self.naming(index, "ignore")
+                );
+                (LineDue::Held, Err(value.fault(&why)))
             }
+            // what is on hold often has no date yet
             Some((RowStatus::Held, _)) => (LineDue::Held, order),
-            Some((RowStatus::Agreed, _)) | None => (due, order),
+            Some((RowStatus::Agreed, _)) | None => {
+                due.map_or_else(|fault| (LineDue::Now, Err(fault)), |due| (due, order))
+            }
         };
         let reference = self.value(row, Reference);
-        // a file of mixed encodings used to be read as Windows-1252, and without a mapping
-        let misread = reference.filter(|reference| !reference.is_ascii()).map(encoding::misread);
-        let usual = self.usual_reference.and_then(|index| row.value(index)).filter(|usual| Some(*usual) != reference);
-        let earlier_references = usual.map(str::to_owned).into_iter().chain(misread).collect();
         FileLine {
             number: row.line,
             reference: reference.map(str::to_owned),
-            earlier_references,
+            earlier_references: self.earlier_references(row, reference),
             due,
             order,
             message: None,
         }
+    }
+
+    /// A file used to be read without a mapping, and as Windows-1252 if its encodings were mixed. Its cells were trimmed after that.
+    fn earlier_references(&self, row: &TableRow, reference: Option<&str>) -> Vec<String> {
+        let own = self.headings.get(&Reference).map(|heading| heading.index);
+        let cells = self.usual_reference.into_iter().chain(own).filter_map(|index| row.cells.get(index));
+        let mut earlier = Vec::new();
+        for cell in cells {
+            let misread = (!cell.is_ascii()).then(|| encoding::misread(cell));
+            for form in [cell].into_iter().chain(&misread).map(|form| value_of(form)) {
+                if !form.is_empty() && Some(form) != reference && !earlier.iter().any(|known| known == form) {
+                    earlier.push(form.to_owned());
+                }
+            }
+        }
+        earlier
     }
 }
 
@@ -62,18 +80,21 @@ pub(super) struct RowReader<'a> {
 }
 
 impl<'a> RowReader<'a> {
-    fn interpret(&mut self) -> Result<(LineDue, LineOrder), LineFault> {
+    fn interpret(&mut self) -> Result<LineOrder, LineFault> {
         self.check_cells()?;
         self.learn();
         self.check_references()?;
-        let order = match self.layout.shape() {
-            RowShape::Instructions => self.instruction()?,
-            RowShape::Trades => self.required(Reference).and_then(|_| self.trade())?,
-            RowShape::Payments => self.required(Reference).and_then(|_| self.payment())?,
-        };
-        let Some(value) = self.cell(SettlementDate) else { return Ok((LineDue::Now, order)) };
+        match self.layout.shape() {
+            RowShape::Instructions => self.instruction(),
+            RowShape::Trades => self.required(Reference).and_then(|_| self.trade()),
+            RowShape::Payments => self.required(Reference).and_then(|_| self.payment()),
+        }
+    }
+
+    fn due(&mut self) -> Result<LineDue, LineFault> {
+        let Some(value) = self.cell(SettlementDate) else { return Ok(LineDue::Now) };
         let day = self.conventions.date(value)?;
-        Ok((instant::due(value.text, day, self.conventions.today).map_err(|why| value.fault(why))?, order))
+        instant::due(value.text, day, self.conventions.today).map_err(|why| value.fault(why))
     }
 
     fn check_references(&self) -> Result<(), LineFault> {
@@ -239,7 +260,7 @@ impl<'a> RowReader<'a> {
 
     fn check_direction(&self, pays: bool) -> Result<(), LineFault> {
         match self.layout.has(DebitCredit).then(|| self.required(DebitCredit)).transpose()? {
-            Some(value) if is_debit(value.text) != Some(pays) && value.text != if pays { "-" } else { "+" } => {
+            Some(value) if is_marked_debit(value.text) != Some(pays) && value.text != if pays { "-" } else { "+" } => {
                 Err(value.fault(if pays {
                     "is no debit, but the row would pay"
                 } else {

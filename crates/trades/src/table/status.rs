@@ -5,7 +5,7 @@ use super::words::{WordList, key_of, words_of};
 const AGREED: WordList = WordList(
     "new newm newt open pending unsettled tosettle due ready released instructed booked executed filled done confirmed \
      affirmed matched agreed approved allocated verified active live valid ok neu offen bestatigt freigegeben ausgefuhrt \
-     nouveau confirme valide execute nuevo nueva confirmado confirmada pendiente",
+     nouveau confirme valide execute nuevo nueva confirmado confirmada pendiente accepted mach confermato eseguito",
 );
 const HELD: WordList = WordList("hold onhold held gesperrt angehalten suspendu bloque retenido bloqueado");
 const CANCELLED: WordList = WordList("cancel* canc cxl* void* delete* storn* annul* anulad* reverse reversed reversal");
@@ -15,8 +15,17 @@ const UNCERTAIN: WordList = WordList("*reject *pending *request *fail *not");
 const DOUBTFUL: WordList = WordList(
     "amend* correction corrected korrektur replace* modif* duplicate duplikat dup copy settled paid rejected failed draft \
      test suspended blocked stopped unconfirmed unapproved unmatched disputed expired inactive withdrawn busted rebook* \
-     repo loan pledge fop free refund return returned bezahlt abgewickelt abgelehnt rejete liquidado rechazado",
+     repo loan pledge fop free refund return returned bezahlt abgewickelt abgelehnt rejete liquidado rechazado \
+     rev prea dfp rfp franco partial*",
 );
+/// They stop a row wherever they stand in a remark.
+const STOPPING_WORDS: WordList = WordList(
+    "cancel* canc cxl* void voided deleted storn* *annul anulad* reversed reversal revoked rescinded withdrawn bust busted \
+     duplicate hold onhold held suspended gesperrt suspendu sospes* отмен* *取消",
+);
+/// Unless one of these stands before them, or one of those right after.
+const CONDITIONS: WordList = WordList("if unless excluding excl without except wenn falls ohne sauf");
+const HARMLESS_SEQUELS: WordList = WordList("fee fees charge charges policy insurance");
 /// How a remark begins that is no plain one.
 const STOPPING_REMARKS: WordList = WordList(
     "cancelled* canceled* voided* reversed* reversalof* duplicateof* onhold* holduntil* storniert* annule* anulad* \
@@ -27,9 +36,10 @@ const YES: WordList = WordList("y yes true t 1 x j ja wahr oui vrai si verdadero
 const NO: WordList = WordList("n no false f 0 00 000 none na nein falsch non faux falso");
 const BUYS: WordList = WordList("buy b bought buys purchase rvp kauf achat compra");
 const SELLS: WordList = WordList("sell s sold sells sale dvp verkauf vente venta");
-const DEBITS: WordList = WordList("d dr db debit dbit out outgoing outbound s soll debe cargo");
-const CREDITS: WordList =
-    WordList("c cr credit crdt in incoming inbound receipt receive received h haben gutschrift eingang haber abono");
+const DEBITS: WordList = WordList("d dr db debit dbit out outgoing outbound s soll debe cargo pay payable");
+const CREDITS: WordList = WordList(
+    "c cr credit crdt in incoming inbound receipt receive received h haben gutschrift eingang haber abono rec recv rcv receivable collection",
+);
 
 /// From the mildest to the gravest.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -46,11 +56,24 @@ impl RowStatus {
         match key_of(value).as_str() {
             _ if is_dash(value) => Self::Agreed,
             word if AGREED.has(word) => Self::Agreed,
+            _ if is_agreed_phrase(value) => Self::Agreed,
             word if HELD.has(word) => Self::Held,
             word if CANCELLED.has(word) && !UNCERTAIN.has(word) => Self::Cancelled,
             _ => Self::Other,
         }
     }
+}
+
+/// Such as `Fully filled` or `Ready to settle`, but not `Settlement done`.
+fn is_agreed_phrase(value: &str) -> bool {
+    let mut words = words_of(value);
+    let awaits = words.pop_if(|last| WordList("settle settlement pay payment").has(last)).is_some();
+    let is_agreed = |word: &String| match awaits {
+        true => WordList("pending awaiting ready open due approved released").has(word),
+        false => AGREED.has(word) && word != "pending",
+    };
+    words.iter().any(is_agreed)
+        && words.iter().all(|word| is_agreed(word) || WordList("to for and fully trade matched").has(word))
 }
 
 /// What people write for an empty cell.
@@ -72,6 +95,11 @@ pub(super) fn is_debit(value: &str) -> Option<bool> {
     either(&key_of(value), DEBITS, CREDITS)
 }
 
+/// The same in a column that is known to say it, where `P` and `R` are pay and receive.
+pub(super) fn is_marked_debit(value: &str) -> Option<bool> {
+    is_debit(value).or_else(|| either(&key_of(value), WordList("p"), WordList("r")))
+}
+
 fn either(key: &str, yes: WordList, no: WordList) -> Option<bool> {
     yes.has(key).then_some(true).or_else(|| no.has(key).then_some(false))
 }
@@ -83,17 +111,46 @@ pub(super) fn is_objection(value: &str) -> bool {
     (words.len() <= 3 && words.iter().any(objects)) || is_stopping_remark(value)
 }
 
-pub(super) fn is_stopping_remark(value: &str) -> bool {
+pub(crate) fn is_stopping_remark(value: &str) -> bool {
     let key = key_of(value);
-    STOPPING_REMARKS.has(&key) || HELD.has(&key) || (CANCELLED.has(&key) && !value.contains(' '))
+    STOPPING_REMARKS.has(&key) || HELD.has(&key) || (CANCELLED.has(&key) && !value.contains(' ')) || {
+        let words = words_of(value);
+        let stops = |(index, word): (usize, &String)| {
+            let (before, next) = (&words[..index], words.get(index + 1).map_or("", String::as_str));
+            STOPPING_WORDS.has(word)
+                && !before.iter().any(|word| CONDITIONS.has(word))
+                && !before.last().is_some_and(|word| matches!(word.as_str(), "not" | "no" | "nicht"))
+                && !HARMLESS_SEQUELS.has(next)
+                && !words[index..].concat().contains("tomaturity")
+        };
+        words.iter().enumerate().any(stops)
+    }
+}
+
+/// Whether the kind of a transaction is that of a plain, new trade or payment. Any other may be anything.
+pub(super) fn is_ordinary_kind(value: &str) -> bool {
+    let ordinary = WordList(
+        "trade trad outright regular normal standard spot cash secondary principal agency block allocation fill execution \
+         market limit mkt lmt otc equity equities stock share shares etf fund bond security securities dvp apmt against \
+         versus vs delivery deliver deli receive rece short long cover to close payment pay transfer trf wire sepa swift ach \
+         bacs chaps domestic international internal instant invoice supplier vendor salary payroll uberweisung zahlung virement",
+    );
+    let is_ordinary = |word: &String| {
+        ordinary.has(word) || AGREED.has(word) || BUYS.has(word) || SELLS.has(word) || is_debit(word).is_some()
+    };
+    let is_collection = WordList("*directdebit *creditnote *debitnote").has(&key_of(value));
+    !is_collection && words_of(value).iter().all(is_ordinary)
 }
 
 /// Whether a title says that the rows below it are not to be settled.
 pub(super) fn is_stopping_title(title: &str) -> bool {
-    let others = WordList("settled draft test rejected failed duplicates entwurf");
-    let stops = |word: &String| HELD.has(word) || CANCELLED.has(word) || others.has(word);
+    let others = WordList("settled paid draft test rejected failed duplicates copy entwurf kopie proforma specimen");
     let words = words_of(title);
-    (words.len() <= 3 && words.iter().any(stops) && !words.iter().any(|word| word == "be" || word == "not"))
-        || words.first().is_some_and(stops)
+    let stops = |(index, word): (usize, &String)| {
+        let is_excused = |word: &String| CONDITIONS.has(word) || matches!(word.as_str(), "be" | "not");
+        (HELD.has(word) || others.has(word)) && !words[..index].iter().any(is_excused)
+    };
+    words.iter().enumerate().any(stops)
+        || words.first().is_some_and(|it| CANCELLED.has(it))
         || is_stopping_remark(title)
 }

@@ -1,28 +1,32 @@
-//! What the rows of a table show when they are seen together: further tables, titles that matter, references that a spreadsheet has
-//! changed, and what a sheet hides.
+//! What the rows of a table show when they are seen together: further tables, references that a spreadsheet has changed, and what
+//! a sheet hides.
 
-use super::columns::TableColumn::{Amount, Price, Quantity, Reference};
+use super::columns::TableColumn::{Amount, Price, Reference};
 use super::columns::{ColumnHeading, ValueForm};
 use super::layout::TableLayout;
 use super::rows::TableRow;
-use super::status::is_stopping_title;
-use super::words::{WordList, words_of};
 use crate::conventions::FileQuestion;
 use crate::date::{self, CalendarDay};
 use crate::fault::{UnreadableFile, quoted};
-use crate::number::is_digits;
-use crate::workbook::CellKind;
+use crate::number::{is_digits, is_zero};
+use crate::workbook::{CellKind, MergedCells};
 
-pub(super) const THOUSANDS: WordList =
-    WordList("thousand* million* 000s teur tusd tchf keur kusd tsd tausend* mio milliers miles millones");
+/// A spreadsheet keeps so many digits of a number.
+const SHEET_DIGITS_MAX: usize = 15;
 
 /// Takes all rows in their order, and keeps the first question of each kind.
 pub(super) struct RowSurvey<'a> {
     layout: &'a TableLayout,
     today: CalendarDay,
+    merged: &'a [MergedCells],
     follows_gap: bool,
-    /// It counts only once a line follows.
-    stopping_title: Option<FileQuestion>,
+    /// Whether all lines so far have as many cells as the header. `None` before the first.
+    are_whole: Option<bool>,
+    /// The last row, if it is the first short one and ends with a number.
+    short_line: Option<u64>,
+    /// The first reference with zeros from its 16th digit on, and its line, unless another one has other digits there.
+    rounded: Option<(String, u64)>,
+    has_long_reference: bool,
     /// The most digits of a reference that begins with a zero.
     padded_digits: usize,
     /// The shortest reference of digits that does not, and its line.
@@ -31,9 +35,20 @@ pub(super) struct RowSurvey<'a> {
 }
 
 impl<'a> RowSurvey<'a> {
-    pub(super) const fn new(layout: &'a TableLayout, today: CalendarDay) -> Self {
-        let questions = Vec::new();
-        Self { layout, today, follows_gap: false, stopping_title: None, padded_digits: 0, shortest: None, questions }
+    pub(super) const fn new(layout: &'a TableLayout, today: CalendarDay, merged: &'a [MergedCells]) -> Self {
+        Self {
+            layout,
+            today,
+            merged,
+            follows_gap: false,
+            are_whole: None,
+            short_line: None,
+            rounded: None,
+            has_long_reference: false,
+            padded_digits: 0,
+            shortest: None,
+            questions: Vec::new(),
+        }
     }
 
     pub(super) fn take(&mut self, row: &TableRow, is_line: bool) -> Result<(), UnreadableFile> {
@@ -44,18 +59,47 @@ impl<'a> RowSurvey<'a> {
         }
         let is_title = row.line < layout.header_line || row.values().nth(1).is_none();
         self.follows_gap = is_title;
-        if is_title {
-            row.values().for_each(|title| self.take_title(row.line, title));
-        } else if is_line {
-            let title = self.stopping_title.take();
-            self.ask(title);
+        self.short_line = None;
+        if is_line && !is_title {
+            self.check_merged(row)?;
+            let is_whole = row.cells.len() >= layout.header.len();
+            let ends_with_number =
+                layout.read.iter().any(|it| it.index + 1 == row.cells.len() && it.column.has_numbers());
+            self.short_line = (self.are_whole == Some(true) && !is_whole && ends_with_number).then_some(row.line);
+            self.are_whole = Some(is_whole && self.are_whole != Some(false));
             self.take_references(row);
             self.take_sheet_row(row);
         }
         Ok(())
     }
 
+    /// The last line, if the file may have been cut off in it.
+    pub(super) const fn short_line(&self) -> Option<u64> {
+        self.short_line
+    }
+
+    /// Only the first row has the value of a merged cell, and nobody knows whether it counts for each row or for all together.
+    fn check_merged(&self, row: &TableRow) -> Result<(), UnreadableFile> {
+        let covers = |it: &&MergedCells| {
+            it.rows.start >= self.layout.header_line && (it.rows.start + 2..=it.rows.end).contains(&row.line)
+        };
+        for merged in self.merged.iter().filter(covers) {
+            if let Some(heading) = self.layout.read.iter().find(|it| u64::try_from(it.index) == Ok(merged.column)) {
+                let why = format!(
+                    "the cell in column {} is merged with the one above: give each row its own",
+                    quoted(&heading.name)
+                );
+                return Err(UnreadableFile::at(row.line, &why));
+            }
+        }
+        Ok(())
+    }
+
     pub(super) fn finish(mut self) -> Vec<FileQuestion> {
+        let rounded = self.rounded.take().filter(|_| !self.has_long_reference);
+        if let Some(((reference, line), heading)) = rounded.zip(self.layout.headings.get(&Reference)) {
+            self.ask_about_reference(line, heading, &reference, "may have been rounded to 15 digits by a spreadsheet");
+        }
         let short = self.shortest.take().filter(|(reference, _)| reference.len() < self.padded_digits);
         if let Some(((reference, line), heading)) = short.zip(self.layout.headings.get(&Reference)) {
             self.ask_about_reference(
@@ -75,35 +119,6 @@ impl<'a> RowSurvey<'a> {
         self.questions.extend(question);
     }
 
-    fn take_title(&mut self, line: u64, title: &str) {
-        let layout = self.layout;
-        if layout.mapping.ignores_titles {
-            return;
-        }
-        if is_stopping_title(title) {
-            let subject =
-                format!("line {line}: {} may mean that the rows below it are not to be settled", quoted(title));
-            let readings = [("ignore".to_owned(), "settle them all the same".to_owned())];
-            self.stopping_title.get_or_insert(FileQuestion::about(line, "titles", subject, readings));
-        }
-        let heading = [Amount, Quantity].iter().find_map(|column| layout.headings.get(column));
-        let in_thousands = words_of(title).iter().any(|word| THOUSANDS.has(word))
-            || ["'000", "(000", "$000", "£000", "€000", "in 000", "in 1,000", "in 1.000"]
-                .iter()
-                .any(|it| title.contains(it));
-        if let Some(heading) = heading.filter(|heading| in_thousands && heading.rank > 0) {
-            let thousands = format!("{}_in_thousands", heading.column.name());
-            let readings = [(heading.meaning(), "they are as written"), (&thousands, "they are in thousands")];
-            let readings = readings.map(|(meaning, words)| (layout.naming(heading.index, meaning), words.to_owned()));
-            let subject =
-                format!("line {line}: {} may change the numbers in column {}", quoted(title), quoted(&heading.name));
-            self.ask(Some(FileQuestion {
-                column: heading.name.clone(),
-                ..FileQuestion::about(line, "columns", subject, readings)
-            }));
-        }
-    }
-
     fn take_references(&mut self, row: &TableRow) {
         let Some(heading) = self.layout.headings.get(&Reference) else { return };
         let Some(reference) = row.value(heading.index) else { return };
@@ -116,6 +131,13 @@ impl<'a> RowSurvey<'a> {
             );
         } else if row.kind(heading.index) == Some(&CellKind::Date) || self.is_date(reference) {
             self.ask_about_reference(row.line, heading, reference, "may be what a spreadsheet has made of 1-2 or MAR1");
+        } else if reference.split_once(['.', ',']).is_some_and(|(whole, rest)| is_digits(whole) && is_digits(rest)) {
+            self.ask_about_reference(row.line, heading, reference, "is a number whose last zeros a spreadsheet drops");
+        } else if reference.strip_prefix('\'').is_some_and(is_digits) {
+            self.ask_about_reference(row.line, heading, reference, "has an apostrophe that a spreadsheet drops");
+        } else if is_digits(reference) && reference.len() > SHEET_DIGITS_MAX && !reference.starts_with('0') {
+            self.has_long_reference |= !is_zero(&reference[SHEET_DIGITS_MAX..]);
+            self.rounded.get_or_insert_with(|| (reference.to_owned(), row.line));
         } else if is_digits(reference) && reference.starts_with('0') {
             self.padded_digits = self.padded_digits.max(reference.len());
         } else if is_digits(reference) && self.shortest.as_ref().is_none_or(|(it, _)| reference.len() < it.len()) {

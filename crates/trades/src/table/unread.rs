@@ -1,13 +1,17 @@
 //! What the heading of a column that is not read says about it.
 
 use super::columns::{ColumnHeading, TableColumn};
-use super::words::{WordList, key_of};
+use super::words::{WordList, key_of, words_of};
 
 /// A column that is not read, and that no mapping ignores.
 #[derive(Debug, Clone)]
 pub(super) struct UnreadColumn {
     pub(super) index: usize,
     pub(super) topic: ColumnTopic,
+    /// Whether its dates are those of a security or an order, such as a maturity.
+    pub(super) has_far_dates: bool,
+    /// Whether its numbers are names.
+    pub(super) has_codes: bool,
 }
 
 /// What a column seems to be about.
@@ -21,6 +25,10 @@ pub(super) enum ColumnTopic {
     Approval,
     Status,
     Version,
+    /// The kind of transaction.
+    Kind,
+    /// The reference of an earlier row, which this one may correct.
+    Original,
     SettlementDate,
     Currency,
     /// How a price is quoted, or what it is multiplied by.
@@ -47,15 +55,31 @@ pub(super) enum ColumnTopic {
     Unknown,
 }
 
-const DATES: WordList = WordList("date dt day time by on *datum tag fecha");
-const SETTLING: WordList = WordList(
-    "settl* sett stl value val pay* due deliver* effective *valuta falligkeit* reglement valeur liquidacion pago",
+const DATES: WordList = WordList("date dt day time by on *datum tag fecha data");
+const PERIODS: WordList = WordList("days cycle period lag offset tage");
+/// Each of these is a settlement date if it is the whole heading.
+const DUE: WordList = WordList("isd csd sd vd due settles fallig termin echeance scadenza vencimiento");
+pub(super) const SETTLING: WordList = WordList(
+    "settl* sett stl value val pay* due deliver* effective release* *valuta fallig* *zahlung wertstellung reglement valeur \
+     liquidacion pago regolamento",
 );
-const OTHER_SIDE: WordList =
+pub(super) const FAR_DATES: WordList = WordList(
+    "matur* mty coupon* kupon* cupon endfalligkeit redemption call put reset expir* *validuntil *goodtill *verfall dividend",
+);
+const PAYS_OR_RECEIVES: WordList = WordList("payrec* payorrec* recpay* receivepay* payablerec* pr");
+const CODES: WordList = WordList("id no nr num *nummer number ref reference code row line seq* account zip");
+const EARLIER: WordList = WordList("orig* prev* prior old former ursprung*");
+const KINDS: WordList = WordList("type typ kind art tipo function event activity movement operation");
+const TRANSACTIONS: WordList = WordList("trans transaction txn tran tx trade deal instruction record entry payment");
+pub(super) const OWNERS: WordList = WordList(
+    "account acct acc ac portfolio fund client customer owner entity behalf firm company member participant *konto \
+     *depot kunde* fonds mandant compte portefeuille cuenta cartera cliente titular conto portafoglio rekening",
+);
+pub(super) const OTHER_SIDE: WordList =
     WordList("counter* cpty contra* benefici* payee creditor their to kontrahent* gegen* empfanger* contrepartie");
 
 /// The first one that has a word of the heading counts.
-const TOPICS: [(ColumnTopic, WordList); 19] = [
+const TOPICS: [(ColumnTopic, WordList); 21] = [
     (ColumnTopic::Remark, WordList("*comment remark* memo narrative *bemerkung *kommentar observacion*")),
     (
         ColumnTopic::Flag,
@@ -65,27 +89,37 @@ const TOPICS: [(ColumnTopic, WordList); 19] = [
              failed test dummy draft paid settled *actualsettle bezahlt exclude* skip ignore donot* stop",
         ),
     ),
-    (ColumnTopic::Status, WordList("*status statut etat estado situacion lifecycle")),
+    (
+        ColumnTopic::Status,
+        WordList("*status statut etat estado situacion lifecycle stato situacao toestand статус *状態 *状态"),
+    ),
     (ColumnTopic::Version, WordList("*version ver rev revision")),
+    (ColumnTopic::Scale, WordList("currencyrate ccyrate")),
     (ColumnTopic::Currency, WordList("*currency ccy *wahrung *waehrung devise divisa moneda")),
     (
         ColumnTopic::Scale,
         WordList(
             "*factor *faktor facteur multipli* mult scale scaling divisor contractsize lotsize pricetype priceunit* \
              pricebasis priceper quotation quotetype quotebasis *notierung cotation fx fxrate exchangerate *devisenkurs \
-             *wechselkurs tauxdechange tipodecambio unit einheit",
+             *wechselkurs tauxdechange tipodecambio unit einheit decimals decimalplaces exponent",
         ),
     ),
-    (ColumnTopic::Harmless, WordList("taxid vatid vatno interestrate zinssatz accrueddays")),
+    (
+        ColumnTopic::Harmless,
+        WordList("taxid vatid vatno interestrate zinssatz accrueddays openclose *solicited capacity liquidity"),
+    ),
     (
         ColumnTopic::Charge,
         WordList(
             "fee fees commission* comm accrued* interest tax taxes stamp duty levy charge charges brokerage discount rebate \
              vat markup withholding *gebuhr *gebuehr *provision *zins *spesen *steuer mwst courtage frais interets \
-             comision* gastos impuesto* intereses couru corrido iva tva",
+             comision* gastos impuesto* intereses couru corrido iva tva ttf ftt",
         ),
     ),
-    (ColumnTopic::BondTerm, WordList("maturity* coupon* kupon* cupon ytm yield rendite endfalligkeit")),
+    (
+        ColumnTopic::BondTerm,
+        WordList("maturity* coupon* kupon* cupon ytm yield rendite endfalligkeit duration convexity"),
+    ),
     (
         ColumnTopic::Harmless,
         WordList(
@@ -103,7 +137,8 @@ const TOPICS: [(ColumnTopic, WordList); 19] = [
     (
         ColumnTopic::Amount,
         WordList(
-            "*amount amt net netto proceeds total value consideration cost sum money cash *betrag *summe montant importe monto",
+            "*amount amt net netto proceeds total value consideration cost sum money cash *betrag *summe montant importe monto \
+             importo payable receivable gegenwert controvalore countervalue",
         ),
     ),
     (
@@ -116,13 +151,8 @@ const TOPICS: [(ColumnTopic, WordList); 19] = [
             "approv* confirmed affirmed release* authori* matched active valid verified settle pay freig* valide aprobado",
         ),
     ),
-    (
-        ColumnTopic::Owner,
-        WordList(
-            "account acct acc ac portfolio fund client customer owner entity behalf firm company member participant *konto \
-             *depot kunde* fonds mandant compte portefeuille cuenta cartera cliente titular",
-        ),
-    ),
+    (ColumnTopic::Owner, OWNERS),
+    (ColumnTopic::Quantity, WordList("filled remaining outstanding unsettled")),
     (ColumnTopic::Name, WordList("name securitydescription *bezeichnung nom nombre")),
     (
         ColumnTopic::Remark,
@@ -141,9 +171,50 @@ impl UnreadColumn {
             (None, _) if DATES.is_in(name) && SETTLING.is_in(name) && !key_of(name).contains("coupon") => {
                 ColumnTopic::SettlementDate
             }
+            (None, _) if DUE.has(&key_of(name)) || (PERIODS.is_in(name) && SETTLING.is_in(name)) => {
+                ColumnTopic::SettlementDate
+            }
+            (None, _) if EARLIER.is_in(name) && CODES.is_in(name) && !WordList("originat* order").is_in(name) => {
+                ColumnTopic::Original
+            }
+            (None, _) if PAYS_OR_RECEIVES.has(&key_of(name)) => ColumnTopic::Direction,
+            (None, _) if names_a_kind(name) => ColumnTopic::Kind,
             (None, Some(ColumnTopic::Owner)) if OTHER_SIDE.is_in(name) => ColumnTopic::Name,
             (None, topic) => topic.unwrap_or(ColumnTopic::Unknown),
         };
-        Self { index, topic }
+        let has_far_dates = FAR_DATES.is_in(name) && topic != ColumnTopic::SettlementDate;
+        Self { index, topic, has_far_dates, has_codes: CODES.is_in(name) }
     }
+
+    /// The lower, the likelier it is that a column with this heading has that meaning.
+    pub(super) fn distance(&self, name: &str, meaning: &str) -> (bool, bool) {
+        let meanings = [
+            (ColumnTopic::Price, "price*"),
+            (ColumnTopic::Scale, "price*"),
+            (ColumnTopic::Amount, "amount*"),
+            (ColumnTopic::Gross, "amount*"),
+            (ColumnTopic::Quantity, "quantity*"),
+            (ColumnTopic::Kind, "side action"),
+            (ColumnTopic::Direction, "side action"),
+        ];
+        let fits_topic = meanings.iter().any(|(topic, names)| *topic == self.topic && WordList(names).has(meaning))
+            || (self.has_codes && matches!(meaning, "reference" | "security"));
+        let form = if WordList("p pence gbx cents c").is_in(name) && meaning.starts_with("price") {
+            "hundredths"
+        } else if name.contains('%') || WordList("pct percent* 100 clean dirty").is_in(name) {
+            "percent"
+        } else if WordList("000 000s k thousand* tsd teur").is_in(name) {
+            "thousands"
+        } else {
+            ""
+        };
+        (!fits_topic, !meaning.ends_with(form))
+    }
+}
+
+/// Such as `Type`, `Event Type` or `Trans Code`, but not `Order Type`.
+fn names_a_kind(name: &str) -> bool {
+    let words = words_of(name);
+    let is_code = words.len() == 2 && words[1] == "code" && words[0].starts_with("tran");
+    is_code || (words.iter().any(|it| KINDS.has(it)) && words.iter().all(|it| KINDS.has(it) || TRANSACTIONS.has(it)))
 }

@@ -73,7 +73,10 @@ impl OdsContent {
                 self.row += self.rows;
                 writer.end_rows(self.row - self.rows..self.row, self.is_hidden)?;
             }
-            Open(b"table-cell" | b"covered-table-cell", it) => self.cell = Some(OdsCell::new(&it)?),
+            Open(b"table-cell" | b"covered-table-cell", it) => {
+                writer.merged(self.row..self.row + repeats(&it, "number-rows-spanned")?, self.column);
+                self.cell = Some(OdsCell::new(&it)?);
+            }
             Close(b"table-cell" | b"covered-table-cell") => {
                 let cell = self.cell.take().ok_or_else(|| damaged("a cell is inside another one"))?;
                 let columns = self.column..self.column + cell.columns;

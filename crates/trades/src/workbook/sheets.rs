@@ -18,6 +18,8 @@ pub(super) const ROWS_MAX: u64 = 1_048_576;
 pub(super) const COLUMNS_MAX: u64 = 1_024;
 /// As in CSV.
 pub(super) const ROW_BYTES_MAX: usize = 64 * 1024;
+/// How many merged cells are kept of a column, and of a sheet. One among the lines is enough to refuse it.
+const MERGED_MAX: (usize, usize) = (32, 1_024);
 /// Has the form of a spreadsheet's error, so that it is never taken for a value.
 pub(super) const NO_VALUE: &str = "#FORMULA WITHOUT A SAVED VALUE!";
 
@@ -26,6 +28,16 @@ pub(crate) struct UnpackedSheet {
     pub(crate) name: String,
     pub(crate) is_hidden: bool,
     pub(crate) bytes: Range<u64>,
+    /// The first ones of each column that span several rows.
+    pub(crate) merged: Vec<MergedCells>,
+}
+
+/// Rows and columns count from 0.
+#[derive(Debug, Clone)]
+pub(crate) struct MergedCells {
+    pub(crate) rows: Range<u64>,
+    /// The first one, which has the value.
+    pub(crate) column: u64,
 }
 
 /// What a cell of a workbook is, if it is no text.
@@ -109,7 +121,12 @@ impl<'a> SheetWriter<'a> {
     pub(super) fn begin_sheet(&mut self, name: &str, is_hidden: bool) -> Result<(), UnreadableFile> {
         check_sheet_count(self.sheets.len())?;
         let name = name.chars().take(100).collect();
-        self.sheets.push(UnpackedSheet { name, is_hidden, bytes: self.written_bytes..self.written_bytes });
+        self.sheets.push(UnpackedSheet {
+            name,
+            is_hidden,
+            bytes: self.written_bytes..self.written_bytes,
+            merged: Vec::new(),
+        });
         self.rows = 0;
         Ok(())
     }
@@ -133,6 +150,15 @@ impl<'a> SheetWriter<'a> {
             return Err(too_large(format!("{} has a row of more than 64 KiB", self.sheet_name())));
         }
         Ok(())
+    }
+
+    pub(super) fn merged(&mut self, rows: Range<u64>, column: u64) {
+        let Some(all) = self.sheets.last_mut().map(|sheet| &mut sheet.merged) else { return };
+        let has_room =
+            || all.len() < MERGED_MAX.1 && all.iter().filter(|it| it.column == column).count() < MERGED_MAX.0;
+        if rows.end > rows.start + 1 && has_room() {
+            all.push(MergedCells { rows, column });
+        }
     }
 
     /// Writes the cells since the last call as these rows. Without any, it costs nothing.

@@ -26,6 +26,7 @@ const CONTINUE: u16 = 0x003C;
 const SHEET: u16 = 0x0085;
 const SHORT_NUMBERS: u16 = 0x00BD;
 const STYLE: u16 = 0x00E0;
+const MERGED: u16 = 0x00E5;
 const SHARED_TEXTS: u16 = 0x00FC;
 const SHARED_TEXT: u16 = 0x00FD;
 const NUMBER: u16 = 0x0203;
@@ -204,6 +205,8 @@ struct XlsSheet {
     /// By row and column.
     cells: BTreeMap<(u16, u16), XlsValue>,
     hidden_rows: BTreeSet<u16>,
+    /// The first and the last row, and the first column.
+    merged: Vec<[u16; 3]>,
     last_formula: (u16, u16),
     /// Whether a formula has a result, or can be seen to give an empty one. Libraries that compute nothing save all as empty.
     is_computed: bool,
@@ -234,6 +237,12 @@ impl XlsSheet {
                 let (row, [.., flags]) = (record.u16()?, record.bytes::<11>()?);
                 self.hidden_rows.extend((flags & 0x20 != 0).then_some(row));
             }
+            MERGED => {
+                for _ in 0..record.u16()? {
+                    let [top, bottom, left, _right] = [record.u16()?, record.u16()?, record.u16()?, record.u16()?];
+                    self.merged.push([top, bottom, left]);
+                }
+            }
             FORMULA_TEXT => drop(self.cells.insert(self.last_formula, XlsValue::Text(record.text()?.into()))),
             SHORT_NUMBERS => {
                 let (row, first) = (record.u16()?, record.u16()?);
@@ -260,6 +269,9 @@ impl XlsSheet {
 
     fn write(self, book: &XlsBook, writer: &mut SheetWriter<'_>) -> Result<(), UnreadableFile> {
         let system = if book.counts_from_1904 { DateSystem::From1904 } else { DateSystem::From1900 };
+        for [top, bottom, left] in self.merged {
+            writer.merged(u64::from(top)..u64::from(bottom) + 1, u64::from(left));
+        }
         let mut cells = self.cells.into_iter().peekable();
         while let Some(((row, column), value)) = cells.next() {
             let cell = match value {

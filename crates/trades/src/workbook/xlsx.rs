@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::io::{Read, Seek};
 
 use super::archive::XmlItem::{Close, Open, Text};
-use super::archive::{WorkbookArchive, XmlAttributes, XmlItem, append};
+use super::archive::{WorkbookArchive, XmlItem, append};
 use super::format::{CellStyles, DateSystem};
 use super::sheets::{NO_VALUE, SheetCell, SheetWriter, check_sheet_count};
 use super::{damaged, too_large};
@@ -21,9 +21,11 @@ pub(super) fn unpack<R: Read + Seek>(
 ) -> Result<(), UnreadableFile> {
     let short = |text: Option<String>| text.filter(|text| text.len() <= NAME_BYTES_MAX).unwrap_or_default();
     let (mut sheets, mut system) = (Vec::new(), DateSystem::From1900);
+    let mut is_computed = true;
     archive.walk("xl/workbook.xml", |item| {
         match item {
             Open(b"workbookPr", it) if it.is_set("date1904") => system = DateSystem::From1904,
+            Open(b"calcPr", it) if it.is_set("fullCalcOnLoad") => is_computed = false,
             Open(b"sheet", it) => {
                 check_sheet_count(sheets.len())?;
                 let is_hidden = it.get("state").is_some_and(|state| state != "visible");
@@ -52,7 +54,8 @@ pub(super) fn unpack<R: Read + Seek>(
     let strings = strings.transpose()?.unwrap_or_default();
     for (name, id, is_hidden) in sheets {
         writer.begin_sheet(&name, is_hidden)?;
-        let mut sheet = XlsxSheet { strings: &strings, styles: &styles, system, place: XlsxPlace::default() };
+        let mut sheet =
+            XlsxSheet { strings: &strings, styles: &styles, system, is_computed, place: XlsxPlace::default() };
         archive.walk(paths.get(&id).ok_or_else(|| damaged("a sheet is missing"))?, |item| sheet.take(item, writer))?;
     }
     Ok(())
@@ -154,6 +157,8 @@ struct XlsxSheet<'a> {
     strings: &'a SharedStrings,
     styles: &'a CellStyles,
     system: DateSystem,
+    /// Libraries that compute nothing save 0 for every formula, and ask for all to be computed on opening.
+    is_computed: bool,
     place: XlsxPlace,
 }
 
@@ -170,9 +175,17 @@ impl XlsxSheet<'_> {
                 writer.end_rows(place.row - 1..place.row, place.is_hidden)?;
             }
             Open(b"c", it) => {
-                place.column = column_of(&it).unwrap_or(place.column);
+                place.column = it.get("r").and_then(|name| column_of(&name)).unwrap_or(place.column);
                 place.style = usize::try_from(it.number("s")?.unwrap_or(0)).map_err(damaged)?;
                 (place.kind, place.has_formula, place.text) = (it.get("t"), false, CellText::default());
+            }
+            Open(b"mergeCell", it) => {
+                let range = it.get("ref").unwrap_or_default();
+                let (first, last) = range.split_once(':').unwrap_or_default();
+                let row = |name: &str| name.trim_start_matches(|it: char| it.is_ascii_alphabetic()).parse::<u32>().ok();
+                if let (Some(top), Some(bottom), Some(column)) = (row(first), row(last), column_of(first)) {
+                    writer.merged(u64::from(top.saturating_sub(1))..u64::from(bottom), column);
+                }
             }
             Open(b"f", _) => place.has_formula = true,
             Close(b"c") => {
@@ -188,6 +201,7 @@ impl XlsxSheet<'_> {
     fn cell(&mut self) -> Result<SheetCell, UnreadableFile> {
         let text = self.place.text.finish();
         Ok(match self.place.kind.as_deref() {
+            _ if self.place.has_formula && !self.is_computed && text.trim() == "0" => SheetCell::text(NO_VALUE),
             Some("str" | "inlineStr") => SheetCell::text(text),
             _ if text.trim().is_empty() => SheetCell::text(if self.place.has_formula { NO_VALUE } else { "" }),
             Some("s") => {
@@ -208,8 +222,7 @@ impl XlsxSheet<'_> {
 }
 
 /// From a name such as `AB12`.
-fn column_of(cell: &XmlAttributes<'_>) -> Option<u64> {
-    let name = cell.get("r")?;
+fn column_of(name: &str) -> Option<u64> {
     let letters = name.bytes().take_while(u8::is_ascii_alphabetic).take(8).map(|letter| letter.to_ascii_uppercase());
     letters.fold(0_u64, |column, letter| column * 26 + u64::from(letter - b'A') + 1).checked_sub(1)
 }

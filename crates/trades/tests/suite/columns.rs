@@ -4,21 +4,21 @@ use trades::{FileMapping, NamedMapping, ReadingOptions, ReviewFault};
 
 use crate::reading::{options, read, read_answered, read_with, reviewed};
 
-const BY_AMOUNT: [&str; 2] = ["ref;side;cpty;qty;isin;amount;ccy", "T;buy;bob;10;X;1000.00;EUR"];
-const BY_NET_AMOUNT: [&str; 2] = ["ref;side;cpty;qty;isin;net amount;ccy", "T;buy;bob;10;X;1000.00;EUR"];
-const BY_PRICE: [&str; 2] = ["ref;side;cpty;qty;isin;price;ccy", "T;buy;bob;10;X;100.00;EUR"];
-const BOTH_SIDES: [&str; 2] = ["ref;buyer;seller;qty;isin;amount;ccy", "T;alice;bob;10;X;1000.00;EUR"];
-const PAYMENT: [&str; 2] = ["ref;to;amount;ccy", "P;bob;1000.00;EUR"];
+pub(crate) const BY_AMOUNT: [&str; 2] = ["ref;side;cpty;qty;isin;amount;ccy", "T;buy;bob;10;X;1000.00;EUR"];
+pub(crate) const BY_NET_AMOUNT: [&str; 2] = ["ref;side;cpty;qty;isin;net amount;ccy", "T;buy;bob;10;X;1000.00;EUR"];
+pub(crate) const BY_PRICE: [&str; 2] = ["ref;side;cpty;qty;isin;price;ccy", "T;buy;bob;10;X;100.00;EUR"];
+pub(crate) const BOTH_SIDES: [&str; 2] = ["ref;buyer;seller;qty;isin;amount;ccy", "T;alice;bob;10;X;1000.00;EUR"];
+pub(crate) const PAYMENT: [&str; 2] = ["ref;to;amount;ccy", "P;bob;1000.00;EUR"];
 const INSTRUCTION: [&str; 2] = ["action;ref;party;counterparty;deliver", "pay;P;alice;bob;1000.00 EUR"];
 
 /// A table with further columns, which are written as `Fee=1.50;Note=late`.
-fn with([header, row]: [&str; 2], more: &str) -> String {
+pub(crate) fn with([header, row]: [&str; 2], more: &str) -> String {
     let (headings, values): (Vec<_>, Vec<_>) = more.split(';').map(|column| column.split_once('=').unwrap()).unzip();
     format!("{header};{}\n{row};{}\n", headings.join(";"), values.join(";"))
 }
 
 /// Collects all that are wrong, so that one run shows them.
-fn expect_all(cases: impl IntoIterator<Item = (String, String, &'static str)>) {
+pub(crate) fn expect_all(cases: impl IntoIterator<Item = (String, String, &'static str)>) {
     let wrong = cases.into_iter().filter(|(_, found, expected)| !found.contains(expected));
     let wrong: Vec<String> =
         wrong.map(|(file, found, expected)| format!("{file}\n  is {found}\n  not {expected}")).collect();
@@ -58,19 +58,20 @@ fn each_known_case_has_its_right_result() {
 #[test]
 fn an_ordinary_export_raises_no_question() {
     let anywhere = "Trade Date=2027-01-13|Trader=carol|Venue=XLON|Comment=call carol if it is cancelled by 2099-01-01|Status=Confirmed|\
-        Settlement Status=New|Match Status=Matched|Security Name=Reverse Convertible 2.5% 2031|Book=RATES-1|Order ID=20270001|\
+        Settlement Status=New|Match Status=Matched|Security Name=Reverse Convertible|Book=RATES-1|Order ID=20270001|\
         Created=2027-01-15 09:30:00|Execution Time=09:30:00|Version=1|Cancelled=N|On Hold=false|Reversal Flag=0|Fee=0.00|Commission=|\
         Approved=Y|Approved by=carol|Type=Outright|Broker=XYZ Ltd|Counterparty LEI=5493001KJTIIGC8Y1R12|Counterparty Account=77|\
         Bemerkung=für März|Händler=Jörg|Commentaire=merci|Observaciones=nada|=|=note|Fecha de operación=13/01/2027|Row=7|\
         Exchange=XETRA|Notes=Cancellation fee for May|Account=alice|Original Ref=|Settlement Type=Regular|Country=IN|Capacity=Agent|\
         Payment Method=Wire|Value Time=10:00|Settlement Location=Euroclear|Invoice Date=2027-01-02|Cost Center=4711|Department=Sales|\
-        Tax ID=123456|Interest Rate=2.5|Entered on=2027-01-02";
+        Tax ID=123456|Entered on=2027-01-02";
     let mut cases: Vec<_> = [BY_AMOUNT, BY_PRICE, BOTH_SIDES, PAYMENT, INSTRUCTION]
         .into_iter()
         .flat_map(|base| anywhere.split('|').map(move |more| (base, more)))
         .collect();
     let net = "Price=99.00;Commission=10.00|Gross Amount=990.00;Fees=4.00;Tax=6.00|Price=98.50|Amount=990.00;Fee=10.00|\
-               Accrued Interest=12.00|Price=120;Price Currency=USD;FX Rate=0.8333|Maturity Date=2031-02-15;Coupon=2.5;Yield=2.61";
+               Accrued Interest=12.00|Price=120;Price Currency=USD;FX Rate=0.8333|Maturity Date=2031-02-15;Coupon=2.5;Yield=2.61|\
+               Security Name=Reverse Convertible 2.5% 2031|Interest Rate=2.5";
     cases.extend(net.split('|').map(|more| (BY_NET_AMOUNT, more)));
     let plain = "Price=100|Price=10000|Price=99.00;Fee=10.00|Principal=1000.00|Nominal=10|Amount=1000|ID=1|Price=50;Multiplier=2|\
                  Ticker=unknown|Dr/Cr=DR|Date=2027-01-02;Value Date=2027-01-14|Action=New|Action=Buy";
@@ -163,7 +164,7 @@ fn a_mapping_says_what_a_column_means() {
             (priced("Price per 100", "99.5;EUR"), "price_per_100:price_in_percent", "alice 9.95 EUR"),
             (
                 with(BY_PRICE, "Accrued=2.50;Fee=0.5"),
-                "accrued:added_amount,fee:deducted_amount",
+                "accrued:added_amount,fee:deducted_amount,price:price_per_unit",
                 "alice 1002.0 EUR",
             ),
             (with(BY_PRICE, "Factor=0.8"), "factor:price_factor", "alice 800.0 EUR"),

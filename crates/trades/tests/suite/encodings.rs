@@ -79,5 +79,7 @@ fn a_line_names_the_references_that_it_may_have_settled_under() {
     };
     assert_eq!(earlier("ref,to,amount\nMüller-1,bob,1 USD", ""), ["MÃ¼ller-1"]);
     assert_eq!(earlier("ref,deal,to,amount\nA,B,bob,1 USD", "deal:reference,ref:ignore"), ["A"]);
+    assert_eq!(earlier("ref,to,amount\nF2\u{a0},bob,1 USD", ""), ["F2Â"]);
+    assert_eq!(earlier("ref,to,amount\nSocietà,bob,1 USD", ""), ["SocietÃ"]);
     assert!(earlier("ref,to,amount\nA,bob,1 USD", "").is_empty());
 }

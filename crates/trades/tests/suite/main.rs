@@ -6,6 +6,8 @@ mod reading;
 mod forms;
 mod values;
 mod columns;
+mod doubts;
+mod titles;
 mod encodings;
 mod workbooks;
 mod iso;

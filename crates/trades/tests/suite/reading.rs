@@ -14,7 +14,7 @@ struct TestNames;
 
 impl KnownNames for TestNames {
     fn party(&self, name: &str) -> Option<String> {
-        Some(name.to_lowercase()).filter(|name| ["alice", "bob", "carol"].contains(&name.as_str()))
+        Some(name.to_lowercase()).filter(|name| ["alice", "bob", "carol", "total se"].contains(&name.as_str()))
     }
 
     fn asset(&self, name: &str) -> Option<String> {

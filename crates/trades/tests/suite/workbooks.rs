@@ -225,3 +225,44 @@ fn a_workbook_that_is_cut_off_or_changed_anywhere_never_panics() {
         assert!(changed.filter(Result::is_err).count() > 0, "{kind}");
     }
 }
+
+/// An xlsx of one sheet with this name, with more in its workbook and after its rows.
+fn named_sheet(name: &str, in_workbook: &str, csv: &str, after_rows: &str) -> Vec<u8> {
+    let book = format!(r#"<workbook><sheets><sheet name="{name}" r:id="1"/></sheets>{in_workbook}</workbook>"#);
+    let links = r#"<Relationships><Relationship Id="1" Type="/worksheet" Target="1.xml"/></Relationships>"#;
+    let sheet = format!("<worksheet><sheetData>{}</sheetData>{after_rows}</worksheet>", xlsx_rows(csv));
+    let files = [("xl/workbook.xml", &*book), ("xl/_rels/workbook.xml.rels", links), ("xl/1.xml", &sheet)];
+    zipped(&files, CompressionMethod::Stored)
+}
+
+#[test]
+fn a_cell_that_is_merged_over_several_lines_refuses_the_sheet() {
+    let csv = "ref;to;amount;status;note\nA;bob;1 EUR;Cancelled;x\nB;bob;1 EUR;;";
+    let merged = |range| read(named_sheet("S", "", csv, &format!(r#"<mergeCell ref="{range}"/>"#)));
+    let cause = "refused: line 3: the cell in column \"status\" is merged";
+    assert!(merged("D2:D3")[0].starts_with(cause));
+    for harmless in ["E2:E3", "D3:E3", "D4:D6"] {
+        assert_eq!(merged(harmless).len(), 2);
+    }
+    let cell = |text| match text {
+        "Cancelled" => r#"<table-cell number-rows-spanned="2"><p>Cancelled</p></table-cell>"#.to_owned(),
+        _ => format!("<table-cell><p>{text}</p></table-cell>"),
+    };
+    let row = |row: &'static str| format!("<table-row>{}</table-row>", row.split(';').map(cell).collect::<String>());
+    assert!(read(ods(&csv.lines().map(row).collect::<String>()))[0].starts_with(cause));
+    assert!(read(include_bytes!("../workbooks/merged.xls"))[0].starts_with(cause));
+}
+
+#[test]
+fn the_zero_of_a_formula_that_was_never_computed_is_no_value() {
+    let csv = "ref;to;amount;hold\nA;bob;1 EUR;<c><f>C2</f><v>0</v></c>";
+    assert!(read(named_sheet("S", r#"<calcPr fullCalcOnLoad="1"/>"#, csv, ""))[0].contains("WITHOUT A SAVED VALUE"));
+    assert_eq!(read(named_sheet("S", "<calcPr/>", csv, "")), ["A: alice pay bob 1 EUR"]);
+}
+
+#[test]
+fn the_name_of_a_sheet_is_a_title() {
+    let file = named_sheet("Cancelled", "", "ref;to;amount\nA;bob;1 EUR", "");
+    assert!(read(&file)[0].contains("is the sheet's name"));
+    assert_eq!(read_answered(&file, "titles=ignore"), ["A: alice pay bob 1 EUR"]);
+}

@@ -118,7 +118,19 @@ def ods(name):
     book.save(HERE / name)
 
 
+def merged_xls(name):
+    """Two payments that share one status."""
+    book = xlwt.Workbook()
+    sheet = book.add_sheet("S")
+    for row, values in enumerate([["ref", "to", "amount", "status"], ["A", "bob", "1 EUR"], ["B", "bob", "1 EUR"]]):
+        for column, value in enumerate(values):
+            sheet.write(row, column, value)
+    sheet.write_merge(1, 2, 3, 3, "Cancelled")
+    book.save(HERE / name)
+
+
 for year in [1900, 1904]:
     xlsx(f"from-{year}.xlsx", year == 1904)
     xls(f"from-{year}.xls", year == 1904)
 ods("sheets.ods")
+merged_xls("merged.xls")

@@ -1,0 +1,91 @@
+//! Whether a price without a sign may be in per cent or in hundredths, which would make its row a hundred times too dear.
+
+use super::columns::TableColumn::{self, Price, Security};
+use super::columns::{ColumnHeading, ValueForm};
+use super::facts::RowFacts;
+use super::layout::TableLayout;
+use super::status::is_dash;
+use super::unread::{ColumnTopic, UnreadColumn};
+use super::words::{WordList, key_of, words_of};
+use crate::currency;
+use crate::decimal::Decimal;
+use crate::number::is_digits;
+
+const BOND_HEADINGS: WordList = WordList(
+    "maturity* coupon* kupon* cupon cedola ytm yield rendite endfalligkeit duration convexity calldate nominal* face* \
+     nennwert* par clean dirty accrued* *zins interest* couru corrido rateo",
+);
+const BONDS: WordList = WordList(
+    "bond bonds fixedincome govt treasury treasuries gilt gilts *anleihe renten obligation* obbligazion* bono bonos \
+     debenture* pfandbrief* bund btp frn mtn tbill tbond tnote",
+);
+/// They mean a bond only if they stand alone.
+const BOND_CODES: WordList = WordList("corp corporate fi gov government sovereign muni municipal debt bill abs mbs");
+const HUNDREDTHS: WordList = WordList("pct prct percent* per100 prozent* pence cents gbx");
+/// By how much accrued interest and charges may change an amount, in per cent.
+const ACCRUED_PERCENT: u128 = 10;
+
+impl TableLayout {
+    /// The columns that only bonds fill, even if a mapping reads or ignores them.
+    pub(super) fn bond_columns(&self) -> Vec<usize> {
+        let is_of_bonds = |name: &str| BOND_HEADINGS.is_in(name) && !key_of(name).contains("dividend");
+        (0..self.header.len()).filter(|index| is_of_bonds(&self.header[*index])).collect()
+    }
+}
+
+impl RowFacts<'_> {
+    /// The price, if the cash is the quantity times it, and nothing says in what it is.
+    pub(super) fn bare_price(&self) -> Option<&ColumnHeading> {
+        let price = self.layout.all(Price).next().filter(|price| price.form == ValueForm::Usual)?;
+        let has_sign = price.name.contains('%') || self.row.value(price.index)?.contains('%');
+        (self.figures.as_ref()?.is_computed && !has_sign).then_some(price)
+    }
+
+    /// Whether the rest of the row says that the security is a bond, or that its price is not one in whole units.
+    pub(super) fn may_be_percentage(&self, bond_columns: &[usize]) -> bool {
+        let value = |index: usize| self.row.value(index).filter(|value| !is_dash(value));
+        // such an ISIN is that of an international debt security
+        let is_eurobond = |name: &str| name.len() == 12 && name.starts_with("XS");
+        let mut names = self.layout.all(Security).filter_map(|heading| value(heading.index));
+        bond_columns.iter().any(|index| value(*index).is_some())
+            || names.any(|name| is_eurobond(name) || has_coupon(name))
+            || self.layout.unread.iter().any(|it| value(it.index).is_some_and(|value| self.says_so(it, value)))
+    }
+
+    fn says_so(&self, column: &UnreadColumn, value: &str) -> bool {
+        use ColumnTopic::{Currency, Flag, Kind, Known, Name, Quantity, Remark, Scale, Unknown, Version};
+        let is_of = |topics: &[ColumnTopic]| topics.contains(&column.topic);
+        let is_code = || BOND_CODES.has(&key_of(value));
+        let is_bond = || (BONDS.is_in(value) || is_code()) && !self.is_symbol(value);
+        !is_of(&[Flag, Version, Quantity, Known(TableColumn::Quantity)])
+            && ((is_of(&[Currency]) && currency::of_hundredths(value).is_some())
+                || (is_of(&[Scale, Unknown, Kind]) && (value == "%" || HUNDREDTHS.has(&key_of(value))))
+                || (is_of(&[Scale, Unknown, Kind, Name, Remark]) && is_bond())
+                || has_coupon(value)
+                || self.is_hundredth_of_cash(column))
+    }
+
+    /// A small whole number may be equal to it by chance.
+    fn is_hundredth_of_cash(&self, column: &UnreadColumn) -> bool {
+        let hundredth = self.figures.as_ref().and_then(|row| row.cash.shifted(-2));
+        let Some((figure, hundredth)) = self.figure(column.index).zip(hundredth) else { return false };
+        let is_large = hundredth >= Decimal::whole(100);
+        let is_rounded = |decimals| hundredth.rounded(decimals).is_some_and(|it| figure.is(it));
+        match figure.has_decimals || figure.unit.is_some() {
+            true => figure.is(hundredth) || is_rounded(2) || (is_large && figure.is_near(hundredth, ACCRUED_PERCENT)),
+            false => is_large && is_rounded(0),
+        }
+    }
+}
+
+/// Such as `Bund 2.5% 2031` or `T 4.25 02/15/31`.
+fn has_coupon(name: &str) -> bool {
+    let is_rate = |word: &str| word.contains('%') || word.split_once(['.', ',']).is_some_and(|(it, _)| it.len() == 1);
+    let is_maturity = |word: &str| {
+        let parts = words_of(word);
+        let is_year = |part: &String| part.len() == 4 && part.starts_with("20");
+        parts.iter().all(|part| is_digits(part)) && (word.contains('/') || parts.iter().any(is_year))
+    };
+    let mut words = name.split_whitespace();
+    words.any(|word| word.contains(|it: char| it.is_ascii_digit()) && is_rate(word)) && words.any(is_maturity)
+}

@@ -1,0 +1,244 @@
+//! What titles, headings of sections and footers say about the rows: that they are not to be settled, are due later, are somebody
+//! else's, or count other units.
+
+use super::columns::TableColumn::{Amount, Currency, Party, Payer, Price, Quantity, SettlementDate};
+use super::columns::{ColumnHeading, ValueForm};
+use super::later::{date_phrases, is_period, phrases};
+use super::layout::{RowShape, TableLayout};
+use super::rows::TableRow;
+use super::status::{is_stopping_remark, is_stopping_title};
+use super::unread::{FAR_DATES, OTHER_SIDE, OWNERS, SETTLING};
+use super::words::{WordList, key_of, words_of};
+use crate::conventions::{Conventions, FileQuestion};
+use crate::fault::quoted;
+use crate::mapping::FileMapping;
+use crate::{currency, date};
+
+pub(super) const THOUSANDS: WordList =
+    WordList("thousand* million* 000s teur tusd tchf keur kusd tsd tausend* mio milliers miles millones");
+pub(super) const MINOR_UNITS: WordList =
+    WordList("cents ct pence minor minorunit* hundredths centimes rappen centimos");
+const OTHER_UNITS: WordList = WordList("lots bn billion* mn mm mln mrd lakh* crore*");
+const PERCENT: WordList = WordList("percent* pct prozent* par per100");
+const INCOMING: WordList = WordList("incoming inbound receipts receivable* collections received *eingang gutschrift*");
+const AUTHORS: WordList = WordList("by trader user author contact with broker custodian");
+/// The most words of a party's name that is looked for.
+const NAME_WORDS_MAX: usize = 6;
+
+/// Takes all rows in their order, and keeps the first question of each kind.
+pub(super) struct TitleSurvey<'a> {
+    layout: &'a TableLayout,
+    /// The answers that come with this very file.
+    given: &'a FileMapping,
+    /// It counts only once a line follows.
+    waiting: Option<FileQuestion>,
+    stopping: Option<FileQuestion>,
+    /// The first date that is later if the day comes first, and if the month does.
+    later: [Option<(String, FileQuestion)>; 2],
+    period: Option<FileQuestion>,
+    other_party: Option<FileQuestion>,
+    unit: Option<FileQuestion>,
+    /// It counts once a line has another one.
+    currency: Option<(String, FileQuestion)>,
+    thousands: Option<(u64, String)>,
+    has_line_without_date: bool,
+}
+
+impl<'a> TitleSurvey<'a> {
+    pub(super) const fn new(layout: &'a TableLayout, given: &'a FileMapping) -> Self {
+        Self {
+            layout,
+            given,
+            waiting: None,
+            stopping: None,
+            later: [None, None],
+            period: None,
+            other_party: None,
+            unit: None,
+            currency: None,
+            thousands: None,
+            has_line_without_date: false,
+        }
+    }
+
+    pub(super) fn take(&mut self, row: &TableRow, is_line: bool, conventions: &Conventions) {
+        let is_title = row.line < self.layout.header_line || row.values().nth(1).is_none();
+        let is_label = |first: &str| !is_line || first.contains(':') || OWNERS.is_in(first) || SETTLING.is_in(first);
+        let layout = self.layout;
+        // such as `Account,carol`, although that is also a line, which fails
+        let is_labelled = || {
+            let first = row.values().next().unwrap_or_default();
+            let is_name = is_title || !first.contains(|it: char| it.is_ascii_digit());
+            row.values().nth(2).is_none() && is_name && is_label(first)
+        };
+        if row.line == layout.header_line || (!is_line && layout.repeats_header(row)) {
+            return;
+        }
+        if is_title {
+            row.values().for_each(|title| self.take_words(row.line, title));
+        }
+        let title = || row.values().collect::<Vec<_>>().join(" ");
+        if is_title || !is_line {
+            self.take_units(row.line, &title());
+        }
+        if row.line < layout.header_line || is_labelled() {
+            self.take_dates(row.line, &title(), conventions);
+            self.take_parties(row.line, &title(), conventions);
+        } else if is_line && !is_title {
+            self.stopping = self.stopping.take().or(self.waiting.take());
+            self.has_line_without_date |= layout.value(row, SettlementDate).is_none();
+            let is_other =
+                |(code, _): &mut (String, _)| layout.value(row, Currency).is_some_and(|it| !currency::agrees(it, code));
+            self.unit = self.unit.take().or(self.currency.take_if(is_other).map(|(_, question)| question));
+        }
+    }
+
+    /// The name of a sheet is a title, too.
+    pub(super) fn take_sheet_name(&mut self, name: &str) {
+        if is_stopping_remark(name) || WordList("settled rejected failed draft").has(&key_of(name)) {
+            self.waiting =
+                self.question(1, name, "is the sheet's name, and may mean that it is not to be settled", true);
+        }
+    }
+
+    /// `is_by_header` says that a saved mapping counts although nobody has asked for it.
+    pub(super) fn finish(self, conventions: &Conventions, is_by_header: bool) -> impl Iterator<Item = FileQuestion> {
+        let scale = self.scale_question(is_by_header);
+        let is_later = |(text, _): &(String, FileQuestion)| {
+            conventions.possible_days(text).iter().any(|day| *day > conventions.today)
+        };
+        let later = self.later.into_iter().flatten().find(is_later).map(|(_, question)| question).or(self.period);
+        // one answer counts for all titles, so the question names all
+        let all = [self.stopping, later.filter(|_| self.has_line_without_date), self.other_party, self.unit];
+        let titles = all.into_iter().flatten().reduce(|first, next| FileQuestion {
+            doubt: Some(format!("{}; {}", first.subject(), next.subject())),
+            ..first
+        });
+        titles.into_iter().chain(scale)
+    }
+
+    /// A saved answer was given for another file's titles, so it does not count for one that leaves little doubt.
+    fn question(&self, line: u64, title: &str, why: &str, is_plain: bool) -> Option<FileQuestion> {
+        let is_ignored = if is_plain { self.given.ignores_titles } else { self.layout.mapping.ignores_titles };
+        let readings = [("ignore".to_owned(), "settle them all the same".to_owned())];
+        (!is_ignored)
+            .then(|| FileQuestion::about(line, "titles", format!("line {line}: {} {why}", quoted(title)), readings))
+    }
+
+    fn take_words(&mut self, line: u64, title: &str) {
+        if self.waiting.is_none() && is_stopping_title(title) {
+            let why = "may mean that the rows below it are not to be settled";
+            let is_plain = is_stopping_remark(title) || WordList("settled rejected failed").is_in(title);
+            self.waiting = self.question(line, title, why, is_plain);
+        }
+        if self.waiting.is_none() && self.layout.shape() == RowShape::Payments && INCOMING.is_in(title) {
+            self.waiting = self.question(line, title, "may mean that the rows below it are to be received", true);
+        }
+    }
+
+    fn take_units(&mut self, line: u64, title: &str) {
+        if self.thousands.is_none() && says_thousands(title) {
+            self.thousands = Some((line, title.to_owned()));
+        }
+        let (layout, words) = (self.layout, words_of(title));
+        let is_code = |word: &str| currency::is_well_known(&word.to_uppercase());
+        // such as EUR m, kEUR or k€
+        let is_multiple = |word: &String| {
+            let has_currency = || title.contains(currency::is_sign) || words.iter().any(|word| is_code(word));
+            let code = word.strip_prefix(['k', 'm']).or(word.strip_suffix(['k', 'm']));
+            code.is_some_and(|code| is_code(code) || (code.is_empty() && has_currency()))
+        };
+        let is_of_price = WordList("price* *kurs* *preis* prix cours quot*").is_in(title);
+        let has_bare_price = layout.all(Price).any(|price| price.form == ValueForm::Usual);
+        let has_unit =
+            |word: &String| MINOR_UNITS.has(word) || OTHER_UNITS.has(word) || is_multiple(word) || word == "gbx";
+        let matters = match is_of_price {
+            true => has_bare_price && (title.contains('%') || PERCENT.is_in(title) || words.iter().any(has_unit)),
+            false => words.iter().any(has_unit),
+        };
+        if matters && self.unit.is_none() {
+            let answer =
+                layout.all(Price).next().filter(|_| is_of_price).map(|it| layout.naming(it.index, "price_in_percent"));
+            let answer = answer.map(|answer| format!(", or answer columns={answer} or the like")).unwrap_or_default();
+            let why = format!("may change what the numbers mean: give them in whole units{answer}");
+            self.unit = self.question(line, title, &why, true);
+        }
+        let named = words.windows(2).find(|pair| matches!(&*pair[0], "in" | "currency" | "en") && is_code(&pair[1]));
+        if let Some([_, code]) = named.filter(|_| !layout.is_sum(title)) {
+            let question = self.question(line, title, "names another currency than a row below it", false);
+            self.currency = question.map(|question| (code.clone(), question));
+        }
+    }
+
+    fn take_dates(&mut self, line: u64, title: &str, conventions: &Conventions) {
+        let (today, is_plain) = (conventions.today, SETTLING.is_in(title));
+        if (title.contains('%') || FAR_DATES.is_in(title)) && !is_plain {
+            return;
+        }
+        let why = "may be a later settlement date of the rows: give them a column with their date";
+        let Some(question) = self.question(line, title, why, is_plain) else { return };
+        for phrase in date_phrases(title) {
+            if is_plain && is_period(&phrase) {
+                self.period.get_or_insert_with(|| question.clone());
+            }
+            let days = date::readings(&phrase, today).unwrap_or_default();
+            // the day on which it was printed
+            let is_today = days.contains(&Some(today)) && !is_plain;
+            for (first, _) in self.later.iter_mut().zip(days).filter(|(_, day)| *day > Some(today) && !is_today) {
+                first.get_or_insert_with(|| (phrase.clone(), question.clone()));
+            }
+        }
+    }
+
+    fn take_parties(&mut self, line: u64, title: &str, conventions: &Conventions) {
+        let layout = self.layout;
+        let Some((names, owner)) = layout.names.as_ref().zip(conventions.only_owner()) else { return };
+        let is_plain = OWNERS.is_in(title) && !OTHER_SIDE.is_in(title);
+        let is_named_in_rows = layout.names_both_sides() || layout.has(Party) || layout.has(Payer);
+        let has_other_role = !OWNERS.is_in(title) && (OTHER_SIDE.is_in(title) || AUTHORS.is_in(title));
+        if self.other_party.is_some() || is_named_in_rows || has_other_role || layout.is_sum(title) {
+            return;
+        }
+        let own = names.party(owner);
+        let is_other = |name: &String| names.party(name).is_some_and(|party| Some(party) != own);
+        let words = title.split(|it: char| !it.is_alphanumeric()).filter(|it| !it.is_empty()).map(str::to_owned);
+        if let Some(name) = phrases(title, NAME_WORDS_MAX).into_iter().chain(words).find(is_other) {
+            let why = format!("may mean that the rows are those of {}: give them a column party", quoted(&name));
+            self.other_party = self.question(line, title, &why, is_plain);
+        }
+    }
+
+    fn scale_question(&self, is_by_header: bool) -> Option<FileQuestion> {
+        let layout = self.layout;
+        let mut headings = [Amount, Quantity].into_iter().filter_map(|column| layout.headings.get(&column));
+        let is_given = |it: &ColumnHeading| self.given.columns.keys().any(|name| key_of(name) == layout.keys[it.index]);
+        let (heading, line, why) = match &self.thousands {
+            Some((line, title)) => {
+                let heading = headings.next().filter(|it| it.rank > 0 && !self.given.ignores_titles)?;
+                (heading, *line, format!("{} may change the numbers", quoted(title)))
+            }
+            None => {
+                // any other heading may say so itself
+                let is_usual = |it: &ColumnHeading| ColumnHeading::of(it.index, &it.name).is_some();
+                let heading = headings
+                    .find(|it| is_by_header && it.form == ValueForm::Thousands && is_usual(it) && !is_given(it))?;
+                (heading, layout.header_line, "the saved mapping, but nothing in this file, has thousands".to_owned())
+            }
+        };
+        let name = heading.column.name();
+        let plain = if heading.form == ValueForm::Thousands { name } else { heading.meaning() };
+        let thousands = format!("{name}_in_thousands");
+        let mut readings = [(plain, "they are as written"), (&thousands, "they are in thousands")]
+            .map(|(meaning, words)| (layout.naming(heading.index, meaning), words.to_owned()));
+        readings.rotate_left(usize::from(self.thousands.is_some()));
+        let subject = format!("line {line}: {why} in column {}", quoted(&heading.name));
+        Some(FileQuestion { column: heading.name.clone(), ..FileQuestion::about(line, "columns", subject, readings) })
+    }
+}
+
+fn says_thousands(title: &str) -> bool {
+    words_of(title).iter().any(|word| THOUSANDS.has(word))
+        || ["'000", "(000", "$000", "£000", "€000", "in 000", "in 1,000", "in 1.000"]
+            .iter()
+            .any(|it| title.contains(it))
+}
