@@ -328,7 +328,7 @@ impl Conventions {
     /// What a text may be as a date. Nothing is learnt or asked.
     pub(crate) fn possible_days(&self, text: &str) -> Vec<CalendarDay> {
         let has_digit = text.contains(|character: char| character.is_ascii_digit());
-        let readings = if has_digit { date::readings(text, self.today).ok() } else { None };
+        let readings = if has_digit && !date::is_time(text) { date::readings(text, self.today).ok() } else { None };
         self.date_order.possible(&readings.unwrap_or_default())
     }
 

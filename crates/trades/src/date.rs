@@ -132,6 +132,11 @@ fn with_month_name(year: &str, name: &str, day: &str) -> Option<CalendarDay> {
     CalendarDay::of(year, &(month + 1).to_string(), day)
 }
 
+/// Whether it begins as `9:30` does.
+pub(crate) fn is_time(text: &str) -> bool {
+    text.split_once(':').is_some_and(|(hour, _)| is_digits(hour) && hour.len() <= 2)
+}
+
 fn without_time(text: &str) -> &str {
     let before_minutes = text.split_once(':').and_then(|(before, _)| before.rsplit_once([' ', 'T']));
     before_minutes.filter(|(_, hour)| is_digits(hour)).map_or(text, |(date, _)| date)

@@ -12,6 +12,7 @@ mod instant;
 mod amounts;
 mod meaning;
 mod survey;
+mod totals;
 mod titles;
 mod twins;
 mod figures;

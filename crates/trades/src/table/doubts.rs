@@ -15,7 +15,7 @@ use super::status::{
     RowStatus, flag, is_buy, is_dash, is_debit, is_marked_debit, is_objection, is_ordinary_kind, is_stopping_remark,
 };
 use super::titles::{MINOR_UNITS, THOUSANDS};
-use super::unread::{ColumnTopic, UnreadColumn};
+use super::unread::{ColumnTopic, OWNERS, UnreadColumn};
 use super::words::{WordList, key_of, words_of};
 use crate::decimal::Decimal;
 use crate::line::WrittenAmount;
@@ -132,6 +132,8 @@ impl RowFacts<'_> {
                 is_debit(value).filter(|_| value.len() > 3).and_then(|_| self.direction_doubt(index, value))
             }),
             ColumnTopic::BondTerm => None,
+            // a book is a trader's, unless it is named as an account is
+            ColumnTopic::Unknown if key_of(heading) == "book" && OWNERS.is_in(value) => self.owner_doubt(value),
             ColumnTopic::Unknown if column.has_far_dates && self.is_later(value).is_some() => None,
             ColumnTopic::Unknown => self.by_value(index, value).or_else(|| {
                 let is_foreign = |text: &str| {

@@ -26,8 +26,16 @@ pub(super) fn phrases(text: &str, words_max: usize) -> Vec<String> {
 /// The parts of a text that may be dates.
 pub(super) fn date_phrases(text: &str) -> Vec<String> {
     let has_digit = |text: &str| text.contains(|it: char| it.is_ascii_digit());
-    let mut all = if has_digit(text) { phrases(text, DATE_WORDS_MAX) } else { Vec::new() };
-    all.retain(|phrase| has_digit(phrase));
+    if !has_digit(text) {
+        return Vec::new();
+    }
+    let without_times: Vec<&str> = text.split_whitespace().filter(|word| !date::is_time(word)).collect();
+    let mut all = phrases(&without_times.join(" "), DATE_WORDS_MAX);
+    // numbers that only stand side by side are no date
+    let is_joined = |phrase: &str| {
+        phrase.contains(char::is_alphabetic) || phrase.split(' ').rev().skip(1).all(|it| it.ends_with('.'))
+    };
+    all.retain(|phrase| has_digit(phrase) && is_joined(phrase));
     all
 }
 

@@ -16,7 +16,7 @@ const DOUBTFUL: WordList = WordList(
     "amend* correction corrected korrektur replace* modif* duplicate duplikat dup copy settled paid rejected failed draft \
      test suspended blocked stopped unconfirmed unapproved unmatched disputed expired inactive withdrawn busted rebook* \
      repo loan pledge fop free refund return returned bezahlt abgewickelt abgelehnt rejete liquidado rechazado \
-     rev prea dfp rfp franco partial*",
+     rev prea dfp rfp franco partial* uat sandbox",
 );
 /// They stop a row wherever they stand in a remark.
 const STOPPING_WORDS: WordList = WordList(
@@ -30,7 +30,7 @@ const HARMLESS_SEQUELS: WordList = WordList("fee fees charge charges policy insu
 const STOPPING_REMARKS: WordList = WordList(
     "cancelled* canceled* voided* reversed* reversalof* duplicateof* onhold* holduntil* storniert* annule* anulad* \
      *donotsettle *donotpay *dontsettle *dontpay *donotprocess *donotrelease *alreadysettled *alreadypaid *nichtausfuhren \
-     *nichtabwickeln *nichtzahlen *nepasregler *nepaspayer *noliquidar *nopagar tradecancelled* duplicate settled",
+     *nichtabwickeln *nichtzahlen *nepasregler *nepaspayer *noliquidar *nopagar *nopayment *withoutpayment *freeofpayment tradecancelled* duplicate settled",
 );
 const YES: WordList = WordList("y yes true t 1 x j ja wahr oui vrai si verdadero");
 const NO: WordList = WordList("n no false f 0 00 000 none na nein falsch non faux falso");
@@ -136,7 +136,11 @@ pub(super) fn is_ordinary_kind(value: &str) -> bool {
          bacs chaps domestic international internal instant invoice supplier vendor salary payroll uberweisung zahlung virement",
     );
     let is_ordinary = |word: &String| {
-        ordinary.has(word) || AGREED.has(word) || BUYS.has(word) || SELLS.has(word) || is_debit(word).is_some()
+        ordinary.has(word)
+            || AGREED.has(word)
+            || BUYS.has(word)
+            || SELLS.has(word)
+            || (word.len() > 1 && is_debit(word).is_some())
     };
     let is_collection = WordList("*directdebit *creditnote *debitnote").has(&key_of(value));
     !is_collection && words_of(value).iter().all(is_ordinary)

@@ -7,6 +7,7 @@ use super::later::{date_phrases, is_period, phrases};
 use super::layout::{RowShape, TableLayout};
 use super::rows::TableRow;
 use super::status::{is_stopping_remark, is_stopping_title};
+use super::totals::RunningTotals;
 use super::unread::{FAR_DATES, OTHER_SIDE, OWNERS, SETTLING};
 use super::words::{WordList, key_of, words_of};
 use crate::conventions::{Conventions, FileQuestion};
@@ -41,6 +42,8 @@ pub(super) struct TitleSurvey<'a> {
     /// It counts once a line has another one.
     currency: Option<(String, FileQuestion)>,
     thousands: Option<(u64, String)>,
+    totals: RunningTotals,
+    wrong_sum: Option<FileQuestion>,
     has_line_without_date: bool,
 }
 
@@ -57,6 +60,8 @@ impl<'a> TitleSurvey<'a> {
             unit: None,
             currency: None,
             thousands: None,
+            totals: RunningTotals::new(),
+            wrong_sum: None,
             has_line_without_date: false,
         }
     }
@@ -78,6 +83,10 @@ impl<'a> TitleSurvey<'a> {
             row.values().for_each(|title| self.take_words(row.line, title));
         }
         let title = || row.values().collect::<Vec<_>>().join(" ");
+        if row.line > layout.header_line && self.totals.is_wrong_sum(layout, row, is_line) && self.wrong_sum.is_none() {
+            self.wrong_sum =
+                self.question(row.line, &title(), "is skipped as a sum, but is not that of the rows above", false);
+        }
         if is_title || !is_line {
             self.take_units(row.line, &title());
         }
@@ -109,7 +118,8 @@ impl<'a> TitleSurvey<'a> {
         };
         let later = self.later.into_iter().flatten().find(is_later).map(|(_, question)| question).or(self.period);
         // one answer counts for all titles, so the question names all
-        let all = [self.stopping, later.filter(|_| self.has_line_without_date), self.other_party, self.unit];
+        let all =
+            [self.stopping, later.filter(|_| self.has_line_without_date), self.other_party, self.unit, self.wrong_sum];
         let titles = all.into_iter().flatten().reduce(|first, next| FileQuestion {
             doubt: Some(format!("{}; {}", first.subject(), next.subject())),
             ..first

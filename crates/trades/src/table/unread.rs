@@ -68,9 +68,10 @@ pub(super) const FAR_DATES: WordList = WordList(
 );
 const PAYS_OR_RECEIVES: WordList = WordList("payrec* payorrec* recpay* receivepay* payablerec* pr");
 const CODES: WordList = WordList("id no nr num *nummer number ref reference code row line seq* account zip");
-const EARLIER: WordList = WordList("orig* prev* prior old former ursprung*");
+const EARLIER: WordList = WordList("orig* prev* prior old former linked ursprung*");
 const KINDS: WordList = WordList("type typ kind art tipo function event activity movement operation");
-const TRANSACTIONS: WordList = WordList("trans transaction txn tran tx trade deal instruction record entry payment");
+const TRANSACTIONS: WordList =
+    WordList("trans transaction txn tran tx trade deal instruction record entry payment exec");
 pub(super) const OWNERS: WordList = WordList(
     "account acct acc ac portfolio fund client customer owner entity behalf firm company member participant *konto \
      *depot kunde* fonds mandant compte portefeuille cuenta cartera cliente titular conto portafoglio rekening",
@@ -79,7 +80,7 @@ pub(super) const OTHER_SIDE: WordList =
     WordList("counter* cpty contra* benefici* payee creditor their to kontrahent* gegen* empfanger* contrepartie");
 
 /// The first one that has a word of the heading counts.
-const TOPICS: [(ColumnTopic, WordList); 21] = [
+const TOPICS: [(ColumnTopic, WordList); 22] = [
     (ColumnTopic::Remark, WordList("*comment remark* memo narrative *bemerkung *kommentar observacion*")),
     (
         ColumnTopic::Flag,
@@ -95,6 +96,7 @@ const TOPICS: [(ColumnTopic, WordList); 21] = [
     ),
     (ColumnTopic::Version, WordList("*version ver rev revision")),
     (ColumnTopic::Scale, WordList("currencyrate ccyrate")),
+    (ColumnTopic::Amount, WordList("balancedue")),
     (ColumnTopic::Currency, WordList("*currency ccy *wahrung *waehrung devise divisa moneda")),
     (
         ColumnTopic::Scale,

@@ -61,7 +61,8 @@ fn a_column_that_contradicts_its_row_is_questioned() {
     expect_each(BY_NET_AMOUNT, "Movement=DELI|Ruch=Deliver|Type=Sell Short|X=Short Sell", "the opposite direction");
     let others = "Filled=4|Instruction Type=DFP|X=RFP|Trans Code=REV|Trans Code=ZZ|Function=PREA|Event Type=Trade Bust|\
         Event Type=Novation|Stato=Sospeso|Toestand=Geannuleerd|Статус=Отменена|状態=取消|Κατάσταση=Άκυρη|Original Trade ID=Z-0|\
-        Orig Ref=Z-0|Payable=1200|Controvalore=1200|Kwota=1200|Conto=FUND-B";
+        Orig Ref=Z-0|Payable=1200|Controvalore=1200|Kwota=1200|Conto=FUND-B|Book=FUND-B|ExecType=H|\
+        Method=Against no payment|Linked Ref=Z-0|Balance Due=500.00|Environment=UAT";
     expect_each(BY_NET_AMOUNT, others, "is not read, and ");
     expect_each(PAYMENT, "Type=Credit note|Type=Direct Debit|Type=Deposit", "no ordinary trade or payment");
 }
@@ -72,7 +73,8 @@ fn honest_columns_settle() {
         Status=Pending Settlement|Status=Ready to settle|Status=Fully Filled|Status=Accepted|Status=MACH|State=NY;City=Albany|\
         Currency Rate=1|Open/Close=C|Solicited=Y|Duration=4.52|Price=99.70;TTF=3.00|Price=99.70;Abgabe=3.00|Call Date=2030-01-01|\
         Expiry=2030-01-01|Description=Bund 2.5% 15/02/2031|Original Ref=T|Leaves Qty=0|Other Amount=0.00|Filled=10|Order Type=Stop|\
-        Settlement Cycle=2;Value Date=2027-01-14|Note=held to maturity|Note=not cancelled|Order No=1100|Kwota=1000";
+        Settlement Cycle=2;Value Date=2027-01-14|Note=held to maturity|Note=not cancelled|Order No=1100|Kwota=1000|\
+        Trade Time=10:22:45|Created=10:11:59|Created=2027-01-14 10:11:59";
     expect_each(BY_NET_AMOUNT, honest, "T: alice 1000.00 EUR <> bob 10 X");
     expect_each(PAYMENT, "Type=SEPA Credit Transfer|Payment Type=Wire|Note=rent until 31.01.2027", "P: alice pay");
     let doubtful = "Status=Settlement done|Status=Pending approval|Status=Partially filled|Status=Pending release";

@@ -43,7 +43,8 @@ fn a_later_date_or_another_party_in_a_title_is_a_question() {
 #[test]
 fn an_ordinary_title_is_none() {
     let titles = "Account: alice|Printed 15/01/2027 09:30|Value date,14.01.2027|Prepared by carol|Payments to bob|\
-        Bund 2.5% 15/02/2031|Payments excluding cancelled ones|Page 1 of 12|All amounts in EUR|Trades to be settled today";
+        Bund 2.5% 15/02/2031|Payments excluding cancelled ones|Page 1 of 12|Printed 2 Jan 2027 17:11:45|\
+        Branch 10 11 45|All amounts in EUR|Trades to be settled today";
     let dated = "Period to 31.01.2027\nref,to,amount,ccy,value date\nP,bob,10.00,EUR,2027-01-14".to_owned();
     let named = "Account: carol\nref,from,to,amount,ccy\nP,alice,bob,10.00,EUR".to_owned();
     let files = titles.split('|').map(titled).chain([dated, named, titled("") + "Total bob,,10.00"]);
@@ -98,4 +99,14 @@ fn a_unit_or_a_warning_in_a_title_is_a_question() {
     expect_all(files.map(|file| (file.clone(), read(file).concat(), "(titles=ignore)")));
     assert!(read(format!("{HEADER}\n,,(000),EUR\nP,bob,10.00,EUR"))[0].contains("they are in thousands"));
     assert!(read_answered(priced("Prices in % of par"), "columns=price:price_in_percent")[0].contains("9.95"));
+}
+
+#[test]
+fn a_skipped_amount_has_to_be_the_sum_of_the_payments_above() {
+    for rest in ["Total,,9999.00", ",,7.00,EUR"] {
+        assert!(read(titled("") + rest)[0].contains("is skipped as a sum, but is not"), "{rest}");
+    }
+    for rest in ["Subtotal,,10\nQ,bob,5.50,EUR\nSubtotal,,5.50\n,,15.50,EUR", "Q,bob,5,USD\nTotal,,10,EUR"] {
+        assert_eq!(read(titled("") + rest).len(), 2, "{rest}");
+    }
 }

@@ -1,0 +1,46 @@
+//! Whether a row that is skipped as a sum of payments is one. If not, it may be a payment, or rows are missing.
+
+use super::columns::TableColumn::{Amount, Currency};
+use super::layout::{RowShape, TableLayout};
+use super::rows::TableRow;
+use crate::decimal::Decimal;
+use crate::number;
+
+/// With a decimal point, and with a decimal comma. `None` if an amount has no such reading.
+type Readings = [Option<Decimal>; 2];
+const NOTHING: Readings = [Some(Decimal::ZERO); 2];
+
+/// Trades are not added up, because their totals may be gross or net. Nor are several currencies.
+pub(super) struct RunningTotals {
+    all: Readings,
+    since_last_sum: Readings,
+    /// That of the first line, once there is one.
+    currency: Option<String>,
+    is_mixed: bool,
+}
+
+impl RunningTotals {
+    pub(super) const fn new() -> Self {
+        Self { all: NOTHING, since_last_sum: NOTHING, currency: None, is_mixed: false }
+    }
+
+    /// Returns whether the row is no line, and has an amount that is not the sum of those above.
+    pub(super) fn is_wrong_sum(&mut self, layout: &TableLayout, row: &TableRow, is_line: bool) -> bool {
+        let amount = layout.value(row, Amount).filter(|_| !self.is_mixed && layout.shape() == RowShape::Payments);
+        let Some((digits, unit)) = amount.map(number::split_unit) else { return false };
+        let amount = ['.', ','].map(|mark| Decimal::parse(&number::with_mark(digits, mark)?));
+        if is_line {
+            let currency = layout.value(row, Currency).or(unit).unwrap_or_default();
+            self.is_mixed = self.currency.get_or_insert_with(|| currency.to_owned()) != currency;
+            for sums in [&mut self.all, &mut self.since_last_sum] {
+                *sums = [0, 1].map(|mark| sums[mark]?.plus(amount[mark]?));
+            }
+            return false;
+        }
+        if amount == [None; 2] || self.currency.is_none() || self.all == [None; 2] {
+            return false;
+        }
+        let sums = [self.all, std::mem::replace(&mut self.since_last_sum, NOTHING)];
+        !sums.iter().flatten().any(|sum| sum.is_some() && amount.contains(sum))
+    }
+}
