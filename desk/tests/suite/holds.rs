@@ -157,10 +157,13 @@ fn a_row_does_not_act_for_a_counterparty_that_has_held_the_trade() {
 fn a_line_that_cannot_be_read_says_that_its_proposal_stays_open() {
     with_two_desks(async |alice, _, _| {
         assert_eq!(results(&alice, "", &confirmed(1)).await, ["open"]);
-        for file in [bought([1], "on hold", "TBD"), bought([1], "amended", ""), bought([1], "", "TBD")] {
+        for file in [bought([1], "amended", ""), bought([1], "", "TBD")] {
             let report = reports(&alice, "", &file).await[0].take();
             assert!(report["status"] == "failed" && report.to_string().contains("stays open"), "{report}");
         }
+        // a hold needs no date
+        assert_eq!(results(&alice, "", &bought([1], "on hold", "TBD")).await, ["not due"]);
+        assert_eq!(alice.get("settlements/T-1").await["status"], "withdrawn");
     });
 }
 

@@ -83,12 +83,12 @@ impl Follower {
         let is_same_life = before.and_then(|before| before.is_same(life));
         let last = self.journal.last_event().await.map_err(journal_failed)?;
         let end = JournalEnd { head: followed.head, last, is_same_life };
-        let continuity = match continuity::check(&self.client, &end, newest).await? {
-            LedgerContinuity::Other | LedgerContinuity::Unchecked if is_planted(Flaw::RestoreUnnoticed) => {
-                LedgerContinuity::Events
-            }
-            found => found,
-        };
+        let mut continuity = continuity::check(&self.client, &end, newest).await?;
+        if is_planted(Flaw::RestoreUnnoticed)
+            && matches!(continuity, LedgerContinuity::Other | LedgerContinuity::Unchecked)
+        {
+            continuity = LedgerContinuity::Events;
+        }
         let batch = end.head.map(|head| head.batch).or(end.last.as_ref().map(|last| last.batch)).unwrap_or_default();
         let is_vouched_for = self.is_vouched_for.load(Ordering::Relaxed) && !self.is_verified();
         followed.head = match (continuity, &end.last) {
