@@ -228,7 +228,9 @@ async fn a_restarted_member_detects_an_old_copy_before_any_election() {
     commit_something(&stage.client("a")).await;
     drop((one, two));
     let _three = stage.start_first(3, &[]);
-    let term = stage.own_status('c').await["term"].clone();
+    // it shows 0 until it has read its vote
+    let term =
+        eventually(|| async { Some(stage.own_status('c').await["term"].clone()).filter(|term| *term != 0) }).await;
     let old = start(&stage, "old", ('b', &copied), "--cluster venue --id 2");
     assert_eq!(exit_code(&stage, "old", old, "start 2 did not happen on it").await, Some(70));
     assert_eq!(stage.own_status('c').await["term"], term, "nobody was elected");
