@@ -34,7 +34,7 @@ const fn by_kinds(kinds: &'static [SimFault], found_by: &'static [Property], see
 
 /// For a bug that firms with desks have to find.
 const fn by_desks(kinds: &'static [SimFault], found_by: &'static [Property]) -> Option<ExpectedDetection> {
-    Some(ExpectedDetection { found_by, stopped_by: &[], seeds: 60, kinds, desks: true })
+    Some(ExpectedDetection { found_by, stopped_by: &[], seeds: 200, kinds, desks: true })
 }
 
 const fn by_check(
