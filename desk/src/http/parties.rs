@@ -61,6 +61,7 @@ pub(crate) struct NewParty {
     pub(crate) address: Option<String>,
     /// With `address`: whether lists, events and the page show its settlements from now on, because it is yours and signs elsewhere.
     #[serde(default, deserialize_with = "rest::null_as_default")]
+    #[schema(nullable)]
     pub(crate) follow: bool,
 }
 

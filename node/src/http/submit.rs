@@ -39,12 +39,15 @@ const SUBMISSIONS_MAX: usize = 50_000;
 struct SubmitBody {
     /// One submission: the canonical bytes of its members, in hexadecimal or base64.
     #[serde(default, deserialize_with = "null_as_default")]
+    #[schema(nullable)]
     transactions: Vec<String>,
     /// Several submissions, instead of `transactions`.
     #[serde(default, deserialize_with = "null_as_default")]
+    #[schema(nullable)]
     submissions: Vec<SubmissionBody>,
     /// How long the node may take, in milliseconds; 0 means the default.
     #[serde(default, deserialize_with = "null_as_default")]
+    #[schema(nullable)]
     timeout_ms: u32,
 }
 
@@ -54,6 +57,7 @@ struct SubmitBody {
 #[serde(deny_unknown_fields)]
 struct SubmissionBody {
     #[serde(default, deserialize_with = "null_as_default")]
+    #[schema(nullable)]
     tag: u64,
     transactions: Vec<String>,
 }

@@ -162,12 +162,14 @@ impl DeskHost {
         let (world, words) = (&self.0.world, format!("{} stops: {fault}", self.address()));
         world.count_checks(Property::Soundness, 1);
         world.record(&TraceEvent::Note(&words));
-        let is_about_history = words.contains("--new-journal");
+        // a desk that starts during a restore may meet both clusters
+        let needs_new_journal = words.contains("--new-journal") && !matches!(fault, DeskFault::OtherIncarnation(_));
+        let is_about_history = words.contains("--new-journal") || words.contains("restored separately");
         if !is_about_history || self.0.venue.now().era == self.state().journal_era {
             world.violation(Property::Soundness, words);
         }
         self.crash();
-        self.state().wants_new_journal |= is_about_history && !matches!(fault, DeskFault::OtherIncarnation(_));
+        self.state().wants_new_journal |= needs_new_journal;
         self.start_after(Duration::from_millis(world.between(10..=500)));
     }
 
