@@ -290,7 +290,14 @@ impl Attempt {
     /// Whether the event is all that this attempt asks for, so that a repeat has to be answered with its settlement.
     fn is_carried_out_by(&self, books: &Books, booking: &Booking) -> bool {
         let is_all = match self.step {
-            OrderStep::Pay | OrderStep::Propose | OrderStep::Accept => self.can_cause(booking.kind),
+            OrderStep::Pay | OrderStep::Propose => self.can_cause(booking.kind),
+            // a party that has proposed too has used its reference for that
+            OrderStep::Accept => {
+                let (mut earlier, party) =
+                    (books.of_order(booking.order, booking.batch), self.order.counterparty.party());
+                self.can_cause(booking.kind)
+                    && !earlier.any(|it| it.kind == EventKind::Proposed && it.named_by == Some(party))
+            }
             OrderStep::Side(_) => booking.status() == SettlementStatus::Settled,
             // the ledger does not remember for ever how a proposal has ended, and that moves no money
             OrderStep::Withdraw | OrderStep::Reject | OrderStep::Hold(_) => false,
