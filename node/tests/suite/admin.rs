@@ -32,8 +32,9 @@ async fn a_follower_forwards_membership_changes_to_the_leader() {
     in_time(status.wait_for(|status| status.role == RaftRole::Leader)).await.unwrap();
 
     // the leader is asked to remove itself, and transfers leadership first
-    let mut admin = cluster.admin_stub(4).await;
-    in_time(admin.remove(wire::NodeRequest { node: 4 })).await.unwrap();
+    let admin = cluster.admin_stub(4).await;
+    // it refuses until the others have answered it as their leader
+    eventually(|| async { admin.clone().remove(wire::NodeRequest { node: 4 }).await.ok() }).await;
     cluster.stop_node(4).await;
     commit_something(&cluster.client_of(1)).await;
     let members = cluster.node(1).replica().sequencer().status().members;
