@@ -5,7 +5,7 @@ use ledger::transaction::SupplyChange;
 use ledger::{AssetDescription, Body, Input, Intent, Movements, Note, Quantity, Transaction, Unlock};
 use storage::{KvStore, Table, WriteOptions};
 
-use crate::support::{TestReplica, all_holdings, asset, issue, key, open, transaction, until};
+use crate::support::{TestReplica, all_holdings, asset, issue, key, restored, transaction, until};
 
 /// Applies steps that are separated by spaces. Transactions that are joined by `+` share a batch.
 fn run(steps: &str) -> TestReplica {
@@ -111,14 +111,7 @@ fn the_ledger_knows_for_ever_whether_an_asset_was_used_before_its_description() 
         replica.crash_and_recover();
         assert_eq!(replica.state().asset(&asset()).unwrap(), record, "{steps}, after a crash");
 
-        let (snapshot, elsewhere) = (replica.state().snapshot().unwrap(), tempfile::tempdir().unwrap());
-        let restored = open(elsewhere.path());
-        let mut sink = restored.begin_restore(snapshot.manifest().clone()).unwrap();
-        for file in snapshot.manifest().files() {
-            let length = usize::try_from(file.length()).unwrap();
-            sink.write(file.name(), 0, &snapshot.read(file.name(), 0, length).unwrap()).unwrap();
-        }
-        restored.finish_restore(sink).unwrap();
+        let (_elsewhere, restored) = restored(&*replica.state().snapshot().unwrap());
         assert_eq!(restored.asset(&asset()).unwrap(), record, "{steps}, from a snapshot");
     }
 }
