@@ -184,6 +184,22 @@ pub trait LedgerApi: Send + Sync + Debug + 'static {
         unsupported()
     }
 
+    /// The settings that governors decide, and the changes that they have signed.
+    fn get_governance(
+        &self,
+        _request: wire::GetGovernanceRequest,
+    ) -> BoxFuture<'static, Result<wire::GetGovernanceResponse, Problem>> {
+        unsupported()
+    }
+
+    /// Submits a change that governors have signed.
+    fn submit_change(
+        &self,
+        _request: wire::SubmitChangeRequest,
+    ) -> BoxFuture<'static, Result<wire::AdminResponse, Problem>> {
+        unsupported()
+    }
+
     /// The cluster's description.
     fn get_cluster(&self, request: wire::GetClusterRequest) -> BoxFuture<'static, Result<wire::ClusterInfo, Problem>>;
 }

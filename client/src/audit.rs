@@ -97,22 +97,14 @@ pub struct DismissedProvers(BTreeMap<Party, u64>);
 impl DismissedProvers {
     /// Applies a batch's change of the configuration. Batches have to come in order.
     pub fn take(&mut self, record: &BatchRecord) {
-        match &record.change {
-            Some(change) if ledger::setting::Setting::of(change).is_some() => {}
-            Some(ConfigurationChange::RemoveProvers(keys)) => {
+        let changes = record.change.iter().flat_map(ledger::governance::plain_changes);
+        for change in changes.filter(|change| ledger::setting::Setting::of(change).is_none()) {
+            if let ConfigurationChange::RemoveProvers(keys) = &change {
                 self.0.extend(keys.iter().map(|key| (*key, record.head.batch)));
             }
-            Some(ConfigurationChange::AddProvers(keys)) => self.0.retain(|key, _| !keys.contains(key)),
-            Some(
-                ConfigurationChange::AddValidators(_)
-                | ConfigurationChange::RemoveValidators(_)
-                | ConfigurationChange::RequireCertificates(_)
-                | ConfigurationChange::RegisterNode { .. }
-                | ConfigurationChange::KeepHistory(_)
-                | ConfigurationChange::RequireProvers(_)
-                | ConfigurationChange::RaiseProtocol(_),
-            )
-            | None => {}
+            if let ConfigurationChange::AddProvers(keys) = &change {
+                self.0.retain(|key, _| !keys.contains(key));
+            }
         }
     }
 

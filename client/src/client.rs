@@ -8,6 +8,7 @@ mod probes;
 mod proofs;
 mod reads;
 mod references;
+mod governance;
 mod submit;
 
 use std::ops::Range;

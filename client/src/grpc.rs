@@ -185,6 +185,8 @@ impl LedgerApi for GrpcNode {
     unary!(proofs: get_proof_status, GetProofStatusRequest, ProofStatus);
     unary!(find_reference, FindReferenceRequest, FindReferenceResponse);
     unary!(get_reference, FindReferenceRequest, ReferenceStatus);
+    unary!(get_governance, GetGovernanceRequest, GetGovernanceResponse);
+    unary!(submit_change, SubmitChangeRequest, AdminResponse);
     unary!(get_asset, GetAssetRequest, GetAssetResponse);
     unary!(get_asset_status, GetAssetRequest, AssetStatus);
     streaming!(stub: watch_updates, WatchUpdatesRequest, UpdateStream);

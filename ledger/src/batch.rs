@@ -17,6 +17,7 @@ use crate::contract::Contract;
 use crate::effects::{self, Effects};
 use crate::entry::ConfigurationChange;
 use crate::event::SettlementEvent;
+use crate::governance::SignedChange;
 use crate::head::Head;
 use crate::identifier::{OutputId, Party, TermsId, TransactionId, append_canonical_bytes};
 use crate::limits::Limits;
@@ -72,9 +73,16 @@ fn read_change<R: Read>(reader: &mut R) -> io::Result<Option<ConfigurationChange
 }
 
 fn change_tag(change: Option<&ConfigurationChange>) -> u8 {
-    match change {
-        Some(ConfigurationChange::RaiseProtocol(raised)) if *raised >= Protocol::REFERENCES => raised.number(),
-        Some(_) | None => u8::from(change.is_some()),
+    let signed =
+        change.and_then(SignedChange::of).map(|signed| (signed.change.before.protocol, signed.change.after.protocol));
+    match (change, signed) {
+        (Some(ConfigurationChange::RaiseProtocol(raised)), _) if *raised >= Protocol::REFERENCES => raised.number(),
+        (_, Some((before, raised)))
+            if (Protocol::GOVERNORS..raised).contains(&before) && raised <= Protocol::NEWEST =>
+        {
+            raised.number()
+        }
+        _ => u8::from(change.is_some()),
     }
 }
 

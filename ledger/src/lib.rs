@@ -25,6 +25,7 @@ pub mod bundle;
 pub mod certificate;
 pub mod entry;
 pub mod setting;
+pub mod governance;
 pub mod history;
 pub mod memory;
 pub mod effects;

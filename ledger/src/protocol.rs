@@ -14,6 +14,7 @@
 //! | 5 | transactions carry notes: references and descriptions of assets |
 //! | 6 | the cluster has an incarnation and a registry of its members' starts; a leap of log time prunes nothing |
 //! | 7 | references, descriptions and settled terms are remembered apart from history |
+//! | 8 | a ledger can have governors, who sign every change of its settings |
 
 use std::fmt;
 
@@ -27,7 +28,7 @@ impl Protocol {
     /// The version with which every ledger starts.
     pub const FIRST: Self = Self(1);
     /// The newest version that this program knows.
-    pub const NEWEST: Self = Self(7);
+    pub const NEWEST: Self = Self(8);
     /// From this version on, bundles are packed ([`crate::bundle::pack`]).
     pub const PACKED: Self = Self(3);
     /// From this version on, terms that have settled can neither settle nor be proposed again
@@ -41,6 +42,8 @@ impl Protocol {
     pub const LEAPS_PRUNE_NOTHING: Self = Self(6);
     /// From this version on, notes and settled terms outlast history ([`crate::memory`]).
     pub const REFERENCES: Self = Self(7);
+    /// From this version on, a ledger can have governors ([`crate::governance`]).
+    pub const GOVERNORS: Self = Self(8);
 
     /// The version with this number; `None` for 0.
     #[must_use]

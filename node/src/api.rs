@@ -7,6 +7,7 @@
 
 pub mod admin;
 pub mod backup;
+pub mod governance;
 pub mod proofs;
 pub mod reads;
 mod references;

@@ -39,7 +39,7 @@ use bundler::InFlight;
 use pace::Pace;
 
 pub use forward::{ConfigureFault, ForwardAnswer, ForwardRequest};
-pub(crate) use forward::{attest, configure, serve as serve_forward};
+pub(crate) use forward::{attest, configure, hold_settings, serve as serve_forward};
 pub use waiting::Waiting;
 
 /// A queue through the gateway. The lanes do not block each other, so a few submissions in the light lane do not wait behind many
@@ -190,6 +190,9 @@ pub struct GatewayDependencies {
     pub attestations: watch::Receiver<u64>,
     /// The metrics that the gateway shares with the state machine.
     pub metrics: Arc<TransactionMetrics>,
+    /// Held by the leader while it proposes a signed change, or changes the members. Replicas stop at members that the governors
+    /// have not signed, so neither may overtake the other.
+    pub settings_lock: Arc<tokio::sync::Mutex<()>>,
 }
 
 /// One node's gateway. Clones share it.

@@ -3,15 +3,17 @@
 //! Invariant: the position of the last entry is stored together with its effects, so a restart resumes exactly after what is
 //! stored. Background flushes write net changes; the first one that fails stops the node.
 
+use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
 
 use bytes::Bytes;
-use ledger::Head;
+use flaws::{Flaw, is_planted};
 use ledger::parallel::{Parallel, Serial};
+use ledger::{Head, Party};
 use seams::{Compute, Entropy};
-use sequencer::{Applied, CommittedEntry, EntryKind, Machine, MachineFault, Members};
+use sequencer::{Applied, CommittedEntry, EntryKind, Machine, MachineFault, Members, NodeId};
 use state::{AppliedEntry, EntryResult, LedgerState, StateFault};
 use storage::{Manifest, SnapshotSink, SnapshotSource};
 use tokio::sync::watch;
@@ -127,12 +129,29 @@ impl LedgerMachine {
         Ok(())
     }
 
+    /// Under governors, the members may only come closer to the voters that they have signed. Raft has used the entry since it
+    /// was appended, so a replica cannot skip it: it stops.
+    fn check_members(&self, next: Applied) -> Result<(), MachineFault> {
+        let Some(settings) = self.state.governed_settings().filter(|_| !is_planted(Flaw::VotersUnchecked)) else {
+            return Ok(());
+        };
+        let after = next.members().ok_or_else(|| MachineFault::new("the members in a log entry cannot be read"))?;
+        let before = &self.cluster.borrow().members;
+        let Some(what) = unsigned_difference(before, &after, &settings.voters) else { return Ok(()) };
+        Err(MachineFault::new(format!(
+            "log entry {} {what}, which the governors have not signed. Take the key of node {} as stolen, keep every data \
+             directory as evidence, and restore the ledger from a backup",
+            next.last, next.last.node
+        )))
+    }
+
     fn apply_one(&self, committed: CommittedEntry) -> Result<Bytes, MachineFault> {
         let CommittedEntry { id, kind } = committed;
         let is_membership = matches!(kind, EntryKind::Membership(_));
         let entry = match kind {
             EntryKind::Blank => None,
             EntryKind::Membership(membership) => {
+                self.check_members(Applied { last: id, membership: membership.clone() })?;
                 *self.membership.lock().expect("no holder panics") = membership;
                 None
             }
@@ -209,6 +228,16 @@ impl LedgerMachine {
         }
         Ok(())
     }
+}
+
+/// The first change of the members that does not lead to these voters, in words.
+fn unsigned_difference(before: &Members, after: &Members, signed: &BTreeMap<NodeId, Party>) -> Option<String> {
+    let gains = |node: &NodeId| {
+        before.address(*node).is_none() || (after.voters.contains_key(node) && !before.voters.contains_key(node))
+    };
+    let admitted = after.all().map(|(node, _)| node).find(|node| gains(node) && !signed.contains_key(node));
+    let removed = before.voters.keys().find(|node| !after.voters.contains_key(node) && signed.contains_key(node));
+    admitted.map(|node| format!("admits node {node}")).or_else(|| Some(format!("takes the vote of node {}", removed?)))
 }
 
 /// Checks the head after an entry before anybody sees it.

@@ -228,6 +228,7 @@ impl Replica {
             heads: heads.clone(),
             attestations: attestations.clone(),
             metrics,
+            settings_lock: Arc::default(),
         };
         let gateway = Gateway::start(gateway, dependencies.clone(), waiting);
         let heads = Heads::start(key.clone(), sequencer, state, peers.clone(), heads);
@@ -265,7 +266,9 @@ impl Replica {
                 );
                 return;
             }
-            if self.0.dependencies.sequencer.status().members.address(node).is_some() {
+            let admitted = self.state().governed_settings().map(|settings| settings.voters.get(&node).copied());
+            let is_member = self.0.dependencies.sequencer.status().members.address(node).is_some();
+            if is_member && admitted.is_none_or(|admitted| admitted == Some(key)) {
                 let change = ConfigurationChange::RegisterNode { node, key };
                 let deadline = Instant::now() + Duration::from_secs(2);
                 if let Err(fault) = gateway::configure(&self.0.dependencies, change, deadline).await {
@@ -475,6 +478,11 @@ impl Replica {
         gateway::configure(&self.0.dependencies, change.clone(), deadline).await?;
         tracing::info!(?change, "the configuration was changed through this node");
         Ok(())
+    }
+
+    /// On the leader: until the guard is dropped, the applied settings are the newest, and no signed change is ordered.
+    pub(crate) async fn hold_settings(&self) -> Result<tokio::sync::MutexGuard<'_, ()>, MemberFault> {
+        gateway::hold_settings(&self.0.dependencies).await
     }
 
     /// Orders an attestation.

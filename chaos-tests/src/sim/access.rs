@@ -173,6 +173,8 @@ impl LedgerApi for SimNodeApi {
     unary!(ledger_service: list_proposals, ListProposalsRequest, ListProposalsResponse);
     unary!(ledger_service: find_reference, FindReferenceRequest, FindReferenceResponse);
     unary!(ledger_service: get_reference, FindReferenceRequest, ReferenceStatus);
+    unary!(ledger_service: get_governance, GetGovernanceRequest, GetGovernanceResponse);
+    unary!(ledger_service: submit_change, SubmitChangeRequest, AdminResponse);
     unary!(ledger_service: get_asset, GetAssetRequest, GetAssetResponse);
     unary!(ledger_service: get_asset_status, GetAssetRequest, AssetStatus);
     unary!(ledger_service: get_cluster, GetClusterRequest, ClusterInfo);

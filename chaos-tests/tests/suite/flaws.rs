@@ -94,7 +94,13 @@ const fn expected_detection(flaw: Flaw) -> Option<ExpectedDetection> {
         Flaw::PositionOfAnyHistory => by_desks(&[SimFault::Restore], &[Delivery]),
         Flaw::GapUntold | Flaw::OldProposalsUnlisted => by_desks(&[SimFault::PauseDesk], &[Delivery]),
         Flaw::LockedFundsUncounted => by_desks(&[], &[Balances]),
-        Flaw::TruncationBeforeSync
+        Flaw::UnsignedChangeApplied
+        | Flaw::OneGovernorSuffices
+        | Flaw::ChangeOfAnyEpoch
+        | Flaw::VotersUnchecked
+        | Flaw::RestoreUnapproved
+        | Flaw::SnapshotUnvouched
+        | Flaw::TruncationBeforeSync
         | Flaw::OldSnapshotInstalled
         | Flaw::MembersInOneStep
         | Flaw::OldEpochAccepted

@@ -52,6 +52,8 @@ impl Ledger for Served {
         get_cluster(GetClusterRequest) -> ClusterInfo;
         find_reference(FindReferenceRequest) -> FindReferenceResponse;
         get_reference(FindReferenceRequest) -> ReferenceStatus;
+        get_governance(GetGovernanceRequest) -> GetGovernanceResponse;
+        submit_change(SubmitChangeRequest) -> AdminResponse;
         get_asset(GetAssetRequest) -> GetAssetResponse;
         get_asset_status(GetAssetRequest) -> AssetStatus;
     }

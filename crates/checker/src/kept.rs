@@ -10,6 +10,7 @@ use std::io::{self, Read, Write};
 
 use borsh::{BorshDeserialize, BorshSerialize};
 use ledger::entry::ConfigurationChange;
+use ledger::governance::{GovernedSettings, SignedChange};
 use ledger::protocol::Protocol;
 use ledger::setting::Setting;
 use ledger::{Limits, LogTime, Sequence};
@@ -37,6 +38,8 @@ struct BatchBoundary {
 pub struct ReplayedHistory {
     history: Window,
     references: Option<References>,
+    /// The settings that governors have signed last. They travel here because a snapshot has no other room.
+    governed: Option<GovernedSettings>,
 }
 
 /// A part of the order that reaches back for a period.
@@ -88,6 +91,12 @@ impl ReplayedHistory {
         Limits { validity_ms_max, ..Limits::V1 }
     }
 
+    /// The settings that governors have signed last; `None` while there are none.
+    #[must_use]
+    pub const fn governed(&self) -> Option<&GovernedSettings> {
+        self.governed.as_ref()
+    }
+
     /// Whether history is kept only for a limited time.
     pub(crate) const fn forgets(&self) -> bool {
         self.history.keep_ms.is_some()
@@ -112,6 +121,11 @@ impl ReplayedHistory {
             if let Some(Setting::KeepReferences(keep_ms)) = change.and_then(Setting::of) {
                 period.keep_ms = keep_ms;
             }
+            if let Some(signed) = change.filter(|_| protocol >= Protocol::GOVERNORS).and_then(SignedChange::of) {
+                let settings = signed.change.after;
+                (self.history.keep_ms, period.keep_ms) = (settings.keep_history_ms, settings.keep_references_ms);
+                self.governed = Some(settings);
+            }
         }
         match change {
             Some(ConfigurationChange::KeepHistory(keep_ms)) => self.history.keep_ms = *keep_ms,
@@ -129,12 +143,15 @@ impl ReplayedHistory {
 }
 
 // Before protocol 7 the encoding is that of the history alone, which begins with 0 or 1. From then on it begins with 7, so that
-// programs which would forget references cannot read it.
+// programs which would forget references cannot read it. Under governors it begins with 8.
 impl BorshSerialize for ReplayedHistory {
     fn serialize<W: Write>(&self, writer: &mut W) -> io::Result<()> {
-        match &self.references {
-            None => self.history.serialize(writer),
-            Some(references) => (Protocol::REFERENCES, &self.history, references).serialize(writer),
+        match (&self.references, &self.governed) {
+            (None, _) => self.history.serialize(writer),
+            (Some(references), None) => (Protocol::REFERENCES, &self.history, references).serialize(writer),
+            (Some(references), Some(governed)) => {
+                (Protocol::GOVERNORS, &self.history, references, governed).serialize(writer)
+            }
         }
     }
 }
@@ -142,11 +159,13 @@ impl BorshSerialize for ReplayedHistory {
 impl BorshDeserialize for ReplayedHistory {
     fn deserialize_reader<R: Read>(reader: &mut R) -> io::Result<Self> {
         let first = u8::deserialize_reader(reader)?;
-        if first == Protocol::REFERENCES.number() {
+        let has_governors = first == Protocol::GOVERNORS.number();
+        if first == Protocol::REFERENCES.number() || has_governors {
             let (history, references) = BorshDeserialize::deserialize_reader(reader)?;
-            return Ok(Self { history, references: Some(references) });
+            let governed = has_governors.then(|| GovernedSettings::deserialize_reader(reader)).transpose()?;
+            return Ok(Self { history, references: Some(references), governed });
         }
-        Ok(Self { history: Window::deserialize_reader(&mut [first].as_slice().chain(reader))?, references: None })
+        Ok(Self { history: Window::deserialize_reader(&mut [first].as_slice().chain(reader))?, ..Self::default() })
     }
 }
 
@@ -212,7 +231,8 @@ mod tests {
         for (keep_ms, protocol) in [10_000, 5 * HOUR_MS, 720 * HOUR_MS].into_iter().flat_map(|keep_ms| {
             [Protocol::NOTES, Protocol::LEAPS_PRUNE_NOTHING].map(|protocol| (Some(keep_ms), protocol))
         }) {
-            let mut replayed = ReplayedHistory { history: Window { keep_ms, ..Window::default() }, references: None };
+            let mut replayed =
+                ReplayedHistory { history: Window { keep_ms, ..Window::default() }, ..ReplayedHistory::default() };
             let mut kept = ledger::history::KeptHistory::default();
             let mut time = LogTime::ZERO;
             for batch in 1..3_000_u64 {

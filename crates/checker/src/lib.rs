@@ -33,6 +33,7 @@ pub mod commands;
 pub mod realtime;
 pub mod verdict;
 pub mod kept;
+mod governed;
 pub mod archive;
 pub mod state;
 pub mod replay;

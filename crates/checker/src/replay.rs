@@ -11,6 +11,8 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock};
 
 use ledger::entry::{ConfigurationChange, KEEP_HISTORY_MS_MIN};
+use ledger::governance::{GovernedSettings, SignedChange};
+use ledger::protocol::Protocol;
 use ledger::setting::Setting;
 use ledger::{ClusterId, Hash, Head, LogTime, Sequence, TermsId, TransactionId, merkle};
 
@@ -18,6 +20,7 @@ use crate::archive::{Archive, ArchiveLink};
 use crate::collected::Collected;
 use crate::evidence::{Chunk, Entry, Fate};
 use crate::frontier::{Frontier, Standing};
+use crate::governed;
 use crate::hashing::{NameHashing, NameMap};
 use crate::kept::ReplayedHistory;
 use crate::realtime::{self, Stamped};
@@ -189,6 +192,12 @@ impl Replay {
         self.kept.forgets()
     }
 
+    /// The settings that the ledger's governors have signed last; `None` while it has none.
+    #[must_use]
+    pub const fn governed_settings(&self) -> Option<&GovernedSettings> {
+        self.kept.governed()
+    }
+
     /// The numbers of live outputs and of transactions in memory.
     #[must_use]
     pub fn counts(&self) -> (usize, usize) {
@@ -261,6 +270,9 @@ impl Replay {
             self.state.prune_to(&self.kept);
             if let Some(ConfigurationChange::RaiseProtocol(protocol)) = chunk.change {
                 self.state.raise(protocol);
+            }
+            if let Some(settings) = self.kept.governed().filter(|settings| settings.protocol > protocol) {
+                self.state.raise(settings.protocol);
             }
             self.state.begin_batch(after.next);
             self.state.archive_if_due();
@@ -464,8 +476,25 @@ impl Replay {
             Some(change) if Setting::of(change).is_some_and(|setting| !self.allows(setting)) => wrong(
                 "a setting is said to have changed that the protocol lacks, or to a value that it refuses".to_owned(),
             ),
-            Some(_) if head.epoch.checked_sub(1) == Some(here) => Ok(head.epoch),
+            Some(change) if head.epoch.checked_sub(1) == Some(here) => {
+                self.check_authority(chunk, change).map(|()| head.epoch)
+            }
             Some(_) => wrong(format!("a change of the configuration of epoch {here} led to epoch {}", head.epoch)),
+        }
+    }
+
+    fn check_authority(&self, chunk: &Chunk, change: &ConfigurationChange) -> Result<(), Finding> {
+        // who governs follows from the past alone
+        if self.state.protocol() < Protocol::GOVERNORS || self.state.history() == History::Claimed {
+            return Ok(());
+        }
+        let checked = governed::check_change(chunk, change, self.kept.governed());
+        checked.map_err(|why| Counterexample::new(Invariant::Admission, why))?;
+        match SignedChange::of(change).map(|signed| signed.change.after.protocol) {
+            Some(raised) if raised > Protocol::NEWEST => {
+                Err(Finding::Inconclusive(format!("the governors activate protocol {raised}: start a newer program")))
+            }
+            Some(_) | None => Ok(()),
         }
     }
 

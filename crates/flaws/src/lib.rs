@@ -138,6 +138,18 @@ flaws! {
     OldProposalsUnlisted;
     /// Balances leave out what open proposals lock.
     LockedFundsUncounted;
+    /// A change of the configuration without signatures takes effect on a ledger that has governors.
+    UnsignedChangeApplied;
+    /// The signature of one governor is enough, however many are required.
+    OneGovernorSuffices;
+    /// A signed change takes effect in any epoch.
+    ChangeOfAnyEpoch;
+    /// Replicas apply changes of the members that the governors have not signed.
+    VotersUnchecked;
+    /// A restored ledger goes on without its governors' approval.
+    RestoreUnapproved;
+    /// A snapshot is installed on its sender's word alone.
+    SnapshotUnvouched;
 }
 
 impl fmt::Display for Flaw {

@@ -17,6 +17,7 @@ mod attestations;
 mod codec;
 mod first_use;
 mod flush;
+mod governance;
 mod history;
 mod live;
 mod overlay;
@@ -49,7 +50,6 @@ use ledger::memory::ReferenceMemory;
 use ledger::merkle::TileId;
 use ledger::parallel::Parallel;
 use ledger::protocol::Protocol;
-use ledger::setting::Setting;
 use ledger::view::ViewFault;
 use ledger::{BundleDigest, Head, Limits, LogTime};
 use seams::meters::{Distribution, Durations};
@@ -61,6 +61,8 @@ use attestations::Proofs;
 pub use attestations::{
     ATTESTATION_BYTES_MAX, Alarm, AttestationRefusal, PAGE_MAX as ATTESTATIONS_MAX, ProofProgress, ProverProgress,
 };
+pub use governance::PAGE_MAX as SIGNED_CHANGES_MAX;
+use governance::{ChangeSource, Governance};
 pub use history::{HoldingsCursor, HoldingsPage, LogConsistency};
 pub use ledger::batch::{BatchRecord, BatchUpdate};
 use overlay::Overlay;
@@ -193,7 +195,7 @@ pub enum EntryResult {
     Attested(Result<Option<Alarm>, AttestationRefusal>),
     /// The registry was updated.
     RegistryUpdated,
-    /// The entry was empty.
+    /// The entry was empty, or a bundle while a restore waits for the governors.
     Nothing,
 }
 
@@ -283,6 +285,9 @@ struct CoreRow {
     /// From protocol 7 on. Has a row of its own too.
     #[borsh(skip)]
     references: Option<ReferenceMemory>,
+    /// Once there are governors. Has a row of its own too.
+    #[borsh(skip)]
+    governance: Option<Governance>,
 }
 
 impl CoreRow {
@@ -298,6 +303,7 @@ impl CoreRow {
             position: None,
             registry: None,
             references: None,
+            governance: None,
         }
     }
 
@@ -350,30 +356,6 @@ impl CoreRow {
     /// Where the ledger's memory of references begins.
     fn remembered_from(&self) -> Mark {
         self.references.as_ref().map_or(self.history.beginning(), ReferenceMemory::beginning)
-    }
-
-    /// The configuration after a change; `None` if it has no effect or is not allowed.
-    fn configuration_after(&self, change: &ConfigurationChange) -> Option<Configuration> {
-        let (Some(Setting::KeepReferences(keep_ms)), Some(references)) = (Setting::of(change), &self.references) else {
-            return self.configuration.after(change);
-        };
-        let mut next = references.keeping(keep_ms).map(|_| self.configuration.clone())?;
-        next.validators.epoch = next.validators.epoch.checked_add(1)?;
-        Some(next)
-    }
-
-    /// Activates a change, which leads to this configuration.
-    fn activate(&mut self, change: &ConfigurationChange, next: Configuration) {
-        self.proofs.clear_removed(&next);
-        if let (Some(Setting::KeepReferences(keep_ms)), Some(references)) = (Setting::of(change), &mut self.references)
-        {
-            *references = references.keeping(keep_ms).expect("the change has an effect");
-        }
-        if next.protocol >= Protocol::REFERENCES {
-            let batch = self.commitments.head().batch + 1;
-            self.references.get_or_insert_with(|| ReferenceMemory::of(&self.history, batch));
-        }
-        self.configuration = next;
     }
 }
 
@@ -510,8 +492,11 @@ impl LedgerState {
         }
         let entry = LogEntry::decode(bytes, self.protocol_newest).map_err(unreadable)?;
         match entry.payload {
+            LogPayload::Bundle(_) if self.awaits_governors() => {
+                Ok(AppliedEntry { bundle: None, result: EntryResult::Nothing, head: self.write_position(position) })
+            }
             LogPayload::Bundle(certified) => self.apply_bundle(threads, certified, entry.log_time, position),
-            LogPayload::Configure(change) => Ok(self.configure(&change, entry.log_time, position)),
+            LogPayload::Configure(change) => self.configure(&change, ChangeSource::Log, entry.log_time, position),
             LogPayload::Attest(attestation) => self.attest(attestation, position),
         }
     }
@@ -586,27 +571,35 @@ impl LedgerState {
         Ok(AppliedEntry { bundle: None, result: EntryResult::Attested(result), head })
     }
 
-    fn configure(&self, change: &ConfigurationChange, stamped: LogTime, position: Bytes) -> AppliedEntry {
+    fn configure(
+        &self,
+        change: &ConfigurationChange,
+        source: ChangeSource,
+        stamped: LogTime,
+        position: Bytes,
+    ) -> Result<AppliedEntry, StateFault> {
+        let accepted = self.read().core.accept(change, source);
+        // a signed change does not say in its first byte which version it activates
+        if let Some(active) = accepted.as_ref().map(|it| it.next.protocol).filter(|it| *it > self.protocol_newest) {
+            return Err(StateFault::NewerProtocol { active, newest: self.protocol_newest });
+        }
         let mut memory = self.write();
         memory.move_to(&position);
-        let next = memory.core.configuration_after(change);
-        let changed = next.is_some();
-        if let Some(next) = next {
+        let changed = accepted.is_some();
+        if let Some(accepted) = accepted {
             let log_time = stamped.max(memory.core.commitments.head().log_time);
-            let epoch = next.validators.epoch;
+            let epoch = accepted.next.validators.epoch;
             assert_eq!(epoch, memory.core.configuration.validators.epoch + 1, "every change begins the next epoch");
             memory.core.advance_history(log_time, LogTime::ZERO);
-            memory.core.activate(change, next);
+            let signed = memory.core.activate(accepted);
+            memory.current.signed_changes.extend(signed);
             let tiles = memory.core.commitments.advance(&BatchEffects::default(), log_time, epoch);
             assert!(tiles.is_empty(), "a change of the configuration adds no leaf");
             let head = *memory.core.commitments.head();
             memory.current.add_batch(BatchRecord::of_configuration(head, change.clone()), Vec::new());
         }
-        AppliedEntry {
-            bundle: None,
-            result: EntryResult::Configured { changed },
-            head: *memory.core.commitments.head(),
-        }
+        let head = *memory.core.commitments.head();
+        Ok(AppliedEntry { bundle: None, result: EntryResult::Configured { changed }, head })
     }
 
     fn install(

@@ -10,6 +10,7 @@ use flaws::{Flaw, is_planted};
 use foldhash::{HashMap, HashMapExt};
 use ledger::apply::BatchEffects;
 use ledger::effects::Refund;
+use ledger::governance::SignedChange;
 use ledger::history::KeptHistory;
 use ledger::merkle::TileId;
 use ledger::view::LiveOutput;
@@ -41,6 +42,8 @@ pub(super) struct Overlay {
     /// The first description of each asset here, and its place in the order.
     pub(super) descriptions: BTreeMap<AssetType, (Sequence, AssetDescription)>,
     pub(super) first_uses: FirstUses,
+    /// The governors' changes by their numbers.
+    pub(super) signed_changes: BTreeMap<u64, SignedChange>,
     pub(super) batches: BTreeMap<u64, Arc<BatchRecord>>,
     /// Log roots by log size after the batch and batch number.
     pub(super) heads: BTreeMap<(Sequence, u64), [u8; 32]>,

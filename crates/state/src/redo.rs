@@ -3,7 +3,7 @@
 use ledger::apply::AdmittedBundle;
 use ledger::parallel::Serial;
 
-use super::{BatchRecord, LedgerState, StateFault};
+use super::{BatchRecord, ChangeSource, LedgerState, StateFault};
 
 impl LedgerState {
     /// Executes the next batch again, and checks that this gives the same record, head included.
@@ -14,7 +14,7 @@ impl LedgerState {
         let (batch, log_time) = (record.head.batch, record.head.log_time);
         let position = self.position().unwrap_or_default();
         let is_same = if let Some(change) = &record.change {
-            self.configure(change, log_time, position).head == record.head
+            self.configure(change, ChangeSource::Record, log_time, position)?.head == record.head
         } else if let Ok(admitted) = AdmittedBundle::recorded(&record.bundle, record.members(), &self.limits) {
             let effects = self.effects(&self.read(), &Serial, &admitted, log_time)?;
             self.install(effects, record.bundle.clone(), log_time, position).1.as_deref() == Some(record)
@@ -24,7 +24,6 @@ impl LedgerState {
         if !is_same {
             return Err(StateFault::NotRedone { batch });
         }
-        self.read().core.check_protocol(self.protocol_newest)?;
         if self.memory_percent() >= 100 { self.flush() } else { Ok(()) }
     }
 

@@ -22,7 +22,7 @@ use super::codec::{self, OwnerKey, SpentKey, SpentRow};
 use super::live::LiveChange;
 use super::overlay::Overlay;
 use super::references::Claim;
-use super::{BatchRecord, CoreRow, Flushed, Memory, Registry, StateFault, assets};
+use super::{BatchRecord, CoreRow, Flushed, Governance, Memory, Registry, StateFault, assets, governance};
 
 /// Key in `Meta` of the core: all values besides rows.
 const CORE: &[u8] = b"core";
@@ -30,6 +30,8 @@ const CORE: &[u8] = b"core";
 const REGISTRY: &[u8] = b"registry";
 /// Key in `Meta` of the memory of references.
 const REFERENCES: &[u8] = b"references";
+/// Key in `Meta` of what the governors have signed last.
+const GOVERNANCE: &[u8] = b"governance";
 
 pub(super) fn read_core(kv: &dyn KvStore, identity: &LedgerIdentity) -> Result<CoreRow, StateFault> {
     let Some(row) = kv.get(Table::Meta, CORE)? else {
@@ -41,6 +43,8 @@ pub(super) fn read_core(kv: &dyn KvStore, identity: &LedgerIdentity) -> Result<C
     if (Protocol::REFERENCES..=Protocol::NEWEST).contains(&core.configuration.protocol) {
         let references = kv.get(Table::Meta, REFERENCES)?.and_then(|row| ReferenceMemory::try_from_slice(&row).ok());
         core.references = Some(references.ok_or(StateFault::Row("meta/references"))?);
+        let governance = kv.get(Table::Meta, GOVERNANCE)?.map(|row| Governance::try_from_slice(&row));
+        core.governance = governance.transpose().map_err(|_reason| StateFault::Row("meta/governance"))?;
     }
     let head = core.commitments.head();
     if (head.cluster, head.group) != (identity.cluster, identity.group) {
@@ -145,6 +149,12 @@ pub(super) fn emit(overlay: &Overlay, core: &CoreRow, changes: &mut dyn KvChange
     }
     if let Some(references) = &core.references {
         encode(&|row| append_canonical_bytes(row, references), changes, Table::Meta, REFERENCES);
+    }
+    if let Some(governance) = &core.governance {
+        encode(&|row| append_canonical_bytes(row, governance), changes, Table::Meta, GOVERNANCE);
+    }
+    for (number, signed) in &overlay.signed_changes {
+        encode(&|row| append_canonical_bytes(row, signed), changes, Table::Meta, &governance::key(*number));
     }
 }
 

@@ -97,6 +97,7 @@ impl Api {
                 return Ok(ChangeResult::Redirect(leader));
             }
             if *change == MemberChange::Remove(sequencer.id()) {
+                self.refuse_unsigned_members(change).map_err(|fault| faults::member(&fault))?;
                 return step_down(sequencer).await;
             }
             let made = timeout_at(deadline, apply_change(self, replica, change)).await;
@@ -154,12 +155,7 @@ impl Api {
             let shortest = humantime::format_duration(Duration::from_millis(KEEP_HISTORY_MS_MIN));
             return Err(Problem::bad_request("keep_ms", format!("is below {shortest}")));
         }
-        let deadline = Instant::now() + CHANGE_TIMEOUT;
-        match self.replica()?.configure(ConfigurationChange::KeepHistory(keep_ms), deadline).await {
-            // the value was already set, though this node may not have applied that yet
-            Ok(()) | Err(ConfigureFault::Void) => {}
-            Err(fault @ ConfigureFault::Unconfirmed) => return Err(faults::configure(&fault)),
-        }
+        self.ensure(ConfigurationChange::KeepHistory(keep_ms)).await?;
         let kept = keep.map_or("ever".to_owned(), |keep| humantime::format_duration(keep).to_string());
         let limits = self.replica()?.state().limits();
         let valid = Duration::from_millis(limits.validity_ms_max.min(keep_ms.unwrap_or(u64::MAX)));
@@ -222,8 +218,23 @@ impl Api {
         Ok(self.replica()?.state().configuration().validators)
     }
 
+    /// Orders a change that sets a value. It is no fault if that is set already.
+    pub(super) async fn ensure(&self, change: ConfigurationChange) -> Result<(), Problem> {
+        self.refuse_unsigned()?;
+        match self.replica()?.configure(change, Instant::now() + CHANGE_TIMEOUT).await {
+            Ok(()) => Ok(()),
+            // also void if governors were appointed meanwhile
+            Err(ConfigureFault::Void) => {
+                self.await_freshness(Consistency::Linearizable).await?;
+                self.refuse_unsigned()
+            }
+            Err(fault @ ConfigureFault::Unconfirmed) => Err(faults::configure(&fault)),
+        }
+    }
+
     pub(super) async fn configure(&self, change: ConfigurationChange) -> Result<(), Problem> {
         self.refuse_clock_leap()?;
+        self.refuse_unsigned()?;
         let deadline = Instant::now() + CHANGE_TIMEOUT;
         self.replica()?.configure(change, deadline).await.map_err(|fault| faults::configure(&fault))
     }
@@ -254,6 +265,13 @@ async fn step_down(sequencer: &Sequencer) -> Result<ChangeResult, Problem> {
 
 async fn apply_change(api: &Api, replica: &Replica, change: &MemberChange) -> Result<String, MemberFault> {
     let sequencer = replica.sequencer();
+    let _settings_stay = match change {
+        MemberChange::TransferLeader(_) => None,
+        MemberChange::AddLearner { .. } | MemberChange::Promote(_) | MemberChange::Remove(_) => {
+            Some(replica.hold_settings().await?)
+        }
+    };
+    api.refuse_unsigned_members(change)?;
     match change {
         MemberChange::AddLearner { node, address } => {
             refuse_used(replica, *node)?;
@@ -290,6 +308,9 @@ async fn retire_key(replica: &Replica, node: NodeId) -> Result<&'static str, Mem
     let configuration = replica.state().configuration();
     let certifies = |key: &&Party| configuration.validators.keys.contains(key);
     let Some(key) = configuration.nodes.get(&node).filter(certifies) else { return Ok("") };
+    if replica.state().governed_settings().is_some() {
+        return Ok(". Its key is still a validator's, until the governors remove it");
+    }
     let change = ConfigurationChange::RemoveValidators(vec![*key]);
     if configuration.after(&change).is_none() {
         return Ok(

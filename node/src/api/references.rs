@@ -8,11 +8,8 @@ use ledger::setting::Setting;
 use ledger::{Party, SettlementReference, TermsId};
 use proto::Problem;
 use proto::convert::Consistency;
-use tokio::time::Instant;
 
-use super::admin::CHANGE_TIMEOUT;
-use super::{Api, faults};
-use crate::gateway::ConfigureFault;
+use super::Api;
 
 impl Api {
     /// What the ledger knows about a party's reference. Without one, only what it has forgotten.
@@ -67,6 +64,7 @@ impl Api {
         self.initialized()?;
         self.refuse_clock_leap()?;
         self.await_freshness(Consistency::Linearizable).await?;
+        self.refuse_unsigned()?;
         let replica = self.replica()?;
         let configuration = replica.state().configuration();
         if configuration.protocol < Protocol::REFERENCES {
@@ -91,11 +89,7 @@ impl Api {
             );
             return Err(Problem::bad_request("keep_ms", why));
         }
-        match replica.configure(Setting::KeepReferences(keep_ms).change(), Instant::now() + CHANGE_TIMEOUT).await {
-            // the value was already set
-            Ok(()) | Err(ConfigureFault::Void) => {}
-            Err(fault @ ConfigureFault::Unconfirmed) => return Err(faults::configure(&fault)),
-        }
+        self.ensure(Setting::KeepReferences(keep_ms).change()).await?;
         Ok(match keep_ms {
             Some(_) => format!("references are remembered for {kept}: {danger}"),
             None => "references are remembered for ever".to_owned(),

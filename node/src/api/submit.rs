@@ -219,6 +219,7 @@ impl Api {
             return Err(Problem::new(ProblemKind::ShuttingDown, "this node is stopping"));
         }
         self.refuse_clock_leap()?;
+        self.refuse_unapproved_restore()?;
         self.refuse_disputed()?;
         self.initialized()
     }

@@ -67,16 +67,25 @@ impl Api {
         let active = state.configuration().protocol;
         let next = active.next().filter(|next| *next <= state.protocol_newest());
         let Some(next) = next else { return Ok(None) };
+        self.require_support_of(next).await?;
+        self.configure(ConfigurationChange::RaiseProtocol(next)).await?;
+        Ok(Some(next))
+    }
+
+    /// Checks that the programs of all members know this version.
+    pub(super) async fn require_support_of(&self, next: Protocol) -> Result<(), Problem> {
+        let replica = self.replica()?;
         let members = replica.sequencer().status().members;
         let others = members.all().filter(|(id, _)| *id != replica.id());
         let objections = join_all(others.map(|(id, _)| self.objection(id, next))).await;
-        let objections: Vec<String> = objections.into_iter().flatten().collect();
+        let newest = replica.state().protocol_newest();
+        let own = (newest < next).then(|| format!("the program of node {} knows version {newest} only", replica.id()));
+        let objections: Vec<String> = objections.into_iter().chain([own]).flatten().collect();
         if !objections.is_empty() {
             let message = format!("version {next} of the protocol is not raised: {}", objections.join("; "));
             return Err(Problem::new(ProblemKind::MembershipUnsafe, message));
         }
-        self.configure(ConfigurationChange::RaiseProtocol(next)).await?;
-        Ok(Some(next))
+        Ok(())
     }
 
     /// Why a member might not support this version; `None` if it does.

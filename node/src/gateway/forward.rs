@@ -6,17 +6,23 @@ use std::time::Duration;
 
 use borsh::{BorshDeserialize, BorshSerialize};
 use bytes::Bytes;
+use futures::future::OptionFuture;
+use ledger::LogTime;
 use ledger::entry::{CertifiedBundle, ConfigurationChange, LogEntry, LogPayload};
+use ledger::governance::SignedChange;
 use ledger::identifier::append_canonical_bytes;
 use seams::traces::{Parent, Span, SpanKind};
 use seams::{CallError, Method, Transport};
-use sequencer::{Leader, ProposeFault, Sequencer, Status};
-use tokio::time::{Instant, sleep};
+use sequencer::{Leader, MemberFault, ProposeFault, Sequencer, Status};
+use tokio::sync::MutexGuard;
+use tokio::time::{Instant, sleep, timeout_at};
 
 use super::{Gateway, GatewayDependencies};
 
 /// Version of the messages' encoding.
 const VERSION: u8 = 1;
+/// How long a change of the members waits for the entries before it.
+const BARRIER_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// A request for the leader to order something.
 #[derive(Debug, Clone, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
@@ -90,7 +96,12 @@ pub(crate) async fn serve(dependencies: &GatewayDependencies, body: &[u8]) -> Re
 }
 
 async fn propose(dependencies: &GatewayDependencies, request: ForwardRequest, deadline: Instant) -> ForwardAnswer {
-    let GatewayDependencies { sequencer, clocks, heads, .. } = dependencies;
+    let GatewayDependencies { sequencer, clocks, heads, settings_lock, .. } = dependencies;
+    let is_signed = matches!(&request, ForwardRequest::Configure(change) if SignedChange::of(change).is_some());
+    let _members_stay = match OptionFuture::from(is_signed.then(|| timeout_at(deadline, settings_lock.lock()))).await {
+        Some(Err(_elapsed)) => return ForwardAnswer::Overloaded(0),
+        held => held,
+    };
     let stamp = clocks.stamp(&heads.borrow());
     let log_time = match stamp {
         Ok(Some(log_time)) => log_time,
@@ -116,6 +127,21 @@ async fn propose(dependencies: &GatewayDependencies, request: ForwardRequest, de
         }
         Err(fault @ ProposeFault::TooLarge { .. }) => ForwardAnswer::Refused(fault.to_string()),
         Err(ProposeFault::Unknown(why)) => ForwardAnswer::Unknown(why),
+    }
+}
+
+/// On the leader: waits until all that was proposed so far is applied, and keeps further signed changes out of the order.
+pub(crate) async fn hold_settings(dependencies: &GatewayDependencies) -> Result<MutexGuard<'_, ()>, MemberFault> {
+    let held = dependencies.settings_lock.lock().await;
+    let void = LogPayload::Configure(ConfigurationChange::AddValidators(Vec::new()));
+    let barrier = LogEntry { log_time: LogTime::ZERO, payload: void }.encode();
+    match dependencies.sequencer.propose(barrier.into(), Instant::now() + BARRIER_TIMEOUT).await {
+        Ok(_) => Ok(held),
+        Err(ProposeFault::NotLeader { leader }) => Err(MemberFault::NotLeader { leader }),
+        // nothing was changed, so the caller may try again
+        Err(ProposeFault::Overloaded { .. } | ProposeFault::TooLarge { .. } | ProposeFault::Unknown(_)) => {
+            Err(MemberFault::NotLeader { leader: None })
+        }
     }
 }
 

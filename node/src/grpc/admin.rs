@@ -17,6 +17,7 @@ use tonic::metadata::MetadataValue;
 use tonic::{Request, Response, Status};
 
 use crate::api::admin::{CHANGE_TIMEOUT, ChangeResult, MemberChange};
+use crate::api::governance::Submitter;
 use crate::api::{Api, ENVELOPE_KEY, MemberAdmin};
 
 /// Marks a request that a node has forwarded, so that it is not forwarded again.
@@ -163,6 +164,11 @@ impl Admin for AdminService {
 
     async fn raise_protocol(&self, _request: Request<wire::RaiseProtocolRequest>) -> AdminReply {
         reply(self.api.raise_protocol().await?)
+    }
+
+    async fn appoint_governors(&self, request: Request<wire::SubmitChangeRequest>) -> AdminReply {
+        let signed = convert::canonical("change", &request.get_ref().change).map_err(invalid_field)?;
+        reply(self.api.submit_change(&signed, Submitter::Operator).await?)
     }
 
     async fn keep_history(&self, request: Request<wire::KeepHistoryRequest>) -> AdminReply {

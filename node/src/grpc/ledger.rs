@@ -14,6 +14,7 @@ use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status, Streaming};
 
+use crate::api::governance::Submitter;
 use crate::api::updates::{FilteredUpdate, UpdateContent, UpdateFilter};
 use crate::api::{Api, Subject};
 
@@ -223,6 +224,26 @@ impl Ledger for LedgerService {
         let found = self.api.referenced(party, reference, consistency(request.consistency.as_ref())?).await?;
         let found = found.map(|(event, head)| (&BatchEvents { head, events: vec![event] }).into());
         Ok(Response::new(wire::FindReferenceResponse { found }))
+    }
+
+    async fn get_governance(
+        &self,
+        request: Request<wire::GetGovernanceRequest>,
+    ) -> Result<Response<wire::GetGovernanceResponse>, Status> {
+        let wire::GetGovernanceRequest { first_change, consistency: freshness } = request.into_inner();
+        let (status, changes) = self.api.governance(first_change, consistency(freshness.as_ref())?).await?;
+        let changes = changes.iter().map(|change| canonical_bytes(change).into()).collect();
+        Ok(Response::new(wire::GetGovernanceResponse { status: canonical_bytes(&status).into(), changes }))
+    }
+
+    async fn submit_change(
+        &self,
+        request: Request<wire::SubmitChangeRequest>,
+    ) -> Result<Response<wire::AdminResponse>, Status> {
+        let signed = convert::canonical("change", &request.get_ref().change).map_err(invalid_field)?;
+        Ok(Response::new(wire::AdminResponse {
+            message: self.api.submit_change(&signed, Submitter::Anybody).await?,
+        }))
     }
 
     async fn get_reference(

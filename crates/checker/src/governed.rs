@@ -1,0 +1,73 @@
+//! Who may change the configuration: anybody, until governors are appointed, and then only enough of them.
+//!
+//! The replay keeps the settings that were signed last, and takes the next change only if it continues them.
+
+use ledger::entry::{ConfigurationChange, KEEP_HISTORY_MS_MIN};
+use ledger::governance::{GovernedChange, GovernedSettings, Quorum, SignedChange};
+use ledger::protocol::Protocol;
+use ledger::signature::SignatureClaim;
+
+use crate::evidence::Chunk;
+
+/// Checks the change of a chunk. `settings` are those that governors have signed last, if there are any.
+///
+/// # Errors
+/// Why the change must not have taken effect, in words.
+pub(crate) fn check_change(
+    chunk: &Chunk,
+    change: &ConfigurationChange,
+    settings: Option<&GovernedSettings>,
+) -> Result<(), String> {
+    match (SignedChange::of(change), settings, change) {
+        (Some(signed), ..) => check_binding(chunk, &signed.change, settings).and_then(|()| check_signatures(&signed)),
+        (None, None, _) => Ok(()),
+        (None, Some(settings), ConfigurationChange::RegisterNode { node, key })
+            if settings.voters.get(node) == Some(key) =>
+        {
+            Ok(())
+        }
+        (None, Some(_), _) => Err(format!("the ledger has governors, and none has signed the change {change:?}")),
+    }
+}
+
+fn check_binding(chunk: &Chunk, change: &GovernedChange, settings: Option<&GovernedSettings>) -> Result<(), String> {
+    let GovernedChange { before, after, .. } = change;
+    let continues = settings.map_or(!before.has_governors(), |settings| settings == before);
+    let restored = change.restored.map(|restored| chunk.before.agrees_with(&restored.head));
+    let keeps = [after.keep_history_ms, after.keep_references_ms];
+    let rules = [
+        ((change.cluster, change.group) == (chunk.cluster, chunk.group), "it is for another ledger"),
+        (change.epoch == chunk.before.epoch, "it is for another epoch"),
+        (continues, "it misstates the settings before it"),
+        (
+            restored == (before.incarnation != after.incarnation).then_some(true),
+            "it approves no restore to this place",
+        ),
+        (after.governors.required > 0 && after.validators.required > 0, "it requires no signatures"),
+        (
+            keeps.iter().flatten().all(|keep_ms| *keep_ms >= KEEP_HISTORY_MS_MIN),
+            "it keeps the past too briefly",
+        ),
+        (before.protocol >= Protocol::GOVERNORS, "its protocol has no governors"),
+        (
+            [Some(before.protocol), before.protocol.next()].contains(&Some(after.protocol)),
+            "it skips a protocol",
+        ),
+    ];
+    match rules.into_iter().find(|(holds, _)| !holds) {
+        Some((_, why)) => Err(format!("a signed change took effect, and must not: {why}")),
+        None => Ok(()),
+    }
+}
+
+fn check_signatures(SignedChange { change, signatures, .. }: &SignedChange) -> Result<(), String> {
+    let message = change.message();
+    for Quorum { required, keys, .. } in [&change.before.governors, &change.after.governors] {
+        let claims = signatures.iter().map(|(&signer, &signature)| SignatureClaim { signer, message, signature });
+        let found = claims.filter(|claim| keys.contains(&claim.signer) && claim.holds()).count();
+        if found < usize::from(*required) {
+            return Err(format!("a change took effect that {found} governors have signed, where {required} have to"));
+        }
+    }
+    Ok(())
+}

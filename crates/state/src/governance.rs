@@ -1,0 +1,206 @@
+//! Which changes of the configuration take effect, with and without governors, and the signed changes so far.
+//!
+//! | Key in `Meta` | Value |
+//! |---|---|
+//! | `governance` | the settings that the governors signed last, and the number of their changes |
+//! | `change`, its number from 1 | a signed change. These outlast history, because trust files follow them |
+//!
+//! Invariant: under governors, configuration and memory of references are those of the signed settings.
+
+use borsh::{BorshDeserialize, BorshSerialize};
+use flaws::{Flaw, is_planted};
+use ledger::entry::{Configuration, ConfigurationChange};
+use ledger::governance::{ChangeFault, GovernanceStatus, GovernedChange, GovernedSettings, SignedChange};
+use ledger::memory::ReferenceMemory;
+use ledger::protocol::Protocol;
+use ledger::setting::Setting;
+use storage::Table;
+
+use super::{CoreRow, LedgerState, StateFault};
+
+/// Most signed changes in one answer.
+pub const PAGE_MAX: usize = 64;
+
+/// What the governors have signed last.
+#[derive(Debug, Clone, BorshSerialize, BorshDeserialize)]
+pub(super) struct Governance {
+    settings: GovernedSettings,
+    changes: u64,
+}
+
+/// Where a change comes from.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum ChangeSource {
+    /// This cluster's log.
+    Log,
+    /// The record of a batch, which a cluster of any incarnation may have made.
+    Record,
+}
+
+/// A change that takes effect.
+#[derive(Debug)]
+pub(super) struct AcceptedChange {
+    /// The configuration after it.
+    pub(super) next: Configuration,
+    /// The period of references after it.
+    keep_references_ms: Option<u64>,
+    signed: Option<SignedChange>,
+}
+
+pub(super) fn key(number: u64) -> Vec<u8> {
+    [b"change".as_slice(), &number.to_be_bytes()].concat()
+}
+
+impl CoreRow {
+    fn keep_references_ms(&self) -> Option<u64> {
+        self.references.as_ref().and_then(ReferenceMemory::keep_ms)
+    }
+
+    fn incarnation(&self) -> [u8; 16] {
+        self.registry.as_ref().map(|registry| *registry.incarnation.as_bytes()).unwrap_or_default()
+    }
+
+    /// Whether the ledger was restored, and its governors have not approved that.
+    pub(super) fn awaits_governors(&self) -> bool {
+        self.governance.as_ref().is_some_and(|governance| governance.settings.incarnation != self.incarnation())
+            && !is_planted(Flaw::RestoreUnapproved)
+    }
+
+    /// The state does not know who votes until governors say so. Until then, the caller does.
+    fn governance_status(&self, voters: impl IntoIterator<Item = u64>) -> GovernanceStatus {
+        let (head, incarnation) = (*self.commitments.head(), self.incarnation());
+        let Some(Governance { settings, changes }) = self.governance.clone() else {
+            let settings =
+                GovernedSettings::ungoverned(&self.configuration, incarnation, voters, self.keep_references_ms());
+            return GovernanceStatus::new(head, settings, incarnation, 0);
+        };
+        GovernanceStatus::new(head, settings, incarnation, changes)
+    }
+
+    fn check_signed(&self, signed: &SignedChange, source: ChangeSource) -> Result<(), ChangeFault> {
+        let GovernedChange { before, after, .. } = &signed.change;
+        let mut status = self.governance_status(before.voters.keys().copied());
+        if source == ChangeSource::Record {
+            status.incarnation = after.incarnation;
+            if self.governance.is_none() {
+                status.settings.incarnation = after.incarnation;
+            }
+        } else if self.registry.is_none() && self.configuration.protocol >= Protocol::GOVERNORS {
+            return Err(ChangeFault::OtherIncarnation);
+        }
+        signed.change.check_binding(&status)?;
+        for (node, key) in &after.voters {
+            match self.configuration.nodes.get(node) {
+                Some(registered) if registered != key => {
+                    return Err(ChangeFault::NotAllowed(format!("node {node} has another key, which never changes")));
+                }
+                Some(_) if !before.voters.contains_key(node) => {
+                    return Err(ChangeFault::NotAllowed(format!("number {node} was used: choose one that never was")));
+                }
+                Some(_) | None => {}
+            }
+        }
+        signed.verify()
+    }
+
+    /// `None` if the change has no effect or is not allowed.
+    pub(super) fn accept(&self, change: &ConfigurationChange, source: ChangeSource) -> Option<AcceptedChange> {
+        let signed = SignedChange::of(change).filter(|_| self.configuration.protocol >= Protocol::GOVERNORS);
+        let governance = self.governance.as_ref().filter(|_| !is_planted(Flaw::UnsignedChangeApplied));
+        let (mut next, mut keep_references_ms) = (self.configuration.clone(), self.keep_references_ms());
+        match (&signed, governance, change) {
+            (Some(signed), ..) => {
+                self.check_signed(signed, source).ok()?;
+                let after = signed.change.after.clone();
+                (next.validators.required, next.validators.keys) = (after.validators.required, after.validators.keys);
+                (next.provers.required, next.provers.keys) = (after.provers.required, after.provers.keys);
+                (next.keep_history_ms, keep_references_ms) = (after.keep_history_ms, after.keep_references_ms);
+                next.protocol = after.protocol;
+            }
+            // a voter whom the governors have admitted reports that it has taken part
+            (None, Some(governance), ConfigurationChange::RegisterNode { node, key }) => {
+                if governance.settings.voters.get(node) != Some(key) || next.nodes.insert(*node, *key).is_some() {
+                    return None;
+                }
+            }
+            (None, Some(_), _) => return None,
+            (None, None, _) => match (Setting::of(change), &self.references) {
+                (Some(Setting::KeepReferences(keep_ms)), Some(references)) => {
+                    keep_references_ms = references.keeping(keep_ms)?.keep_ms();
+                }
+                _ => next = self.configuration.after(change)?,
+            },
+        }
+        next.validators.epoch = self.configuration.validators.epoch.checked_add(1)?;
+        Some(AcceptedChange { next, keep_references_ms, signed })
+    }
+
+    /// Activates a change. Returns the row of a signed one.
+    pub(super) fn activate(&mut self, accepted: AcceptedChange) -> Option<(u64, SignedChange)> {
+        let AcceptedChange { next, keep_references_ms, signed } = accepted;
+        self.proofs.clear_removed(&next);
+        if let Some(references) = self.references.as_ref().and_then(|it| it.keeping(keep_references_ms)) {
+            self.references = Some(references);
+        }
+        if next.protocol >= Protocol::REFERENCES {
+            let batch = self.commitments.head().batch + 1;
+            self.references.get_or_insert_with(|| ReferenceMemory::of(&self.history, batch));
+        }
+        self.configuration = next;
+        let signed = signed?;
+        let changes = self.governance.as_ref().map_or(0, |governance| governance.changes) + 1;
+        assert_eq!(
+            self.keep_references_ms(),
+            signed.change.after.keep_references_ms,
+            "signed settings take effect whole"
+        );
+        self.governance = Some(Governance { settings: signed.change.after.clone(), changes });
+        Some((changes, signed))
+    }
+}
+
+impl LedgerState {
+    /// The active settings. `voters` count only on a ledger without governors.
+    #[must_use]
+    pub fn governance(&self, voters: impl IntoIterator<Item = u64>) -> GovernanceStatus {
+        self.read().core.governance_status(voters)
+    }
+
+    /// The settings that the governors have signed last; `None` on a ledger without governors.
+    #[must_use]
+    pub fn governed_settings(&self) -> Option<GovernedSettings> {
+        self.read().core.governance.as_ref().map(|governance| governance.settings.clone())
+    }
+
+    /// Whether the ledger was restored, and applies no transaction until its governors have approved that.
+    #[must_use]
+    pub fn awaits_governors(&self) -> bool {
+        self.read().core.awaits_governors()
+    }
+
+    /// Checks that a signed change would take effect now.
+    ///
+    /// # Errors
+    /// Why it would not.
+    pub fn check_change(&self, signed: &SignedChange) -> Result<(), ChangeFault> {
+        self.read().core.check_signed(signed, ChangeSource::Log)
+    }
+
+    /// The signed changes from this number on, in order: at most `count` of them. The first has number 1.
+    ///
+    /// # Errors
+    /// The store fails.
+    pub fn signed_changes(&self, first: u64, count: usize) -> Result<Vec<SignedChange>, StateFault> {
+        self.view(|view| {
+            let last = view.memory.core.governance.as_ref().map_or(0, |governance| governance.changes);
+            let read = |number| match view.overlays().find_map(|overlay| overlay.signed_changes.get(&number)) {
+                Some(signed) => Ok(signed.clone()),
+                None => {
+                    let row = view.kv.get(Table::Meta, &key(number))?;
+                    row.and_then(|row| SignedChange::try_from_slice(&row).ok()).ok_or(StateFault::Row("meta/change"))
+                }
+            };
+            (first.max(1)..=last).take(count).map(read).collect()
+        })
+    }
+}

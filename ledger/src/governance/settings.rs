@@ -1,0 +1,138 @@
+//! Everything that governors decide, as one value.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use borsh::{BorshDeserialize, BorshSerialize};
+
+use crate::entry::{Configuration, ConfigurationChange, KEEP_HISTORY_MS_MIN};
+use crate::identifier::Party;
+use crate::protocol::Protocol;
+use crate::setting::Setting;
+
+/// Most keys of one kind. It keeps a change small enough to read and to order.
+pub const KEYS_MAX: usize = 256;
+
+/// Keys, and how many of them have to sign.
+#[derive(Debug, Clone, Default, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
+#[non_exhaustive]
+pub struct Quorum {
+    /// How many different keys have to sign.
+    pub required: u16,
+    /// The keys that count.
+    pub keys: BTreeSet<Party>,
+}
+
+impl Quorum {
+    /// So many of these keys.
+    #[must_use]
+    pub fn new(required: u16, keys: impl IntoIterator<Item = Party>) -> Self {
+        Self { required, keys: keys.into_iter().collect() }
+    }
+}
+
+/// The settings of a ledger that its governors decide.
+#[derive(Debug, Clone, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
+#[non_exhaustive]
+pub struct GovernedSettings {
+    /// The incarnation of the cluster that may continue the ledger.
+    pub incarnation: [u8; 16],
+    /// The governors. A ledger without any has no keys here, and requires 0.
+    pub governors: Quorum,
+    /// The nodes that may be members and vote, with the keys that sign their heads.
+    pub voters: BTreeMap<u64, Party>,
+    /// The validators, and the certificates that a bundle needs.
+    pub validators: Quorum,
+    /// The provers, and how many have to agree.
+    pub provers: Quorum,
+    /// How long history is kept, in milliseconds of log time; `None` is for ever.
+    pub keep_history_ms: Option<u64>,
+    /// How long references are remembered, likewise.
+    pub keep_references_ms: Option<u64>,
+    /// The active protocol version.
+    pub protocol: Protocol,
+}
+
+impl GovernedSettings {
+    /// The settings of a ledger without governors. Of its `voters`, those count that have registered a key.
+    #[must_use]
+    pub fn ungoverned(
+        configuration: &Configuration,
+        incarnation: [u8; 16],
+        voters: impl IntoIterator<Item = u64>,
+        keep_references_ms: Option<u64>,
+    ) -> Self {
+        let Configuration { validators, nodes, keep_history_ms, provers, protocol } = configuration;
+        Self {
+            incarnation,
+            governors: Quorum::default(),
+            voters: voters.into_iter().filter_map(|node| Some((node, *nodes.get(&node)?))).collect(),
+            validators: Quorum { required: validators.required, keys: validators.keys.clone() },
+            provers: Quorum { required: provers.required, keys: provers.keys.clone() },
+            keep_history_ms: *keep_history_ms,
+            keep_references_ms,
+            protocol: *protocol,
+        }
+    }
+
+    /// Whether changes need signatures.
+    #[must_use]
+    pub fn has_governors(&self) -> bool {
+        !self.governors.keys.is_empty()
+    }
+
+    /// The fewest keys with which a thief can have a payment applied that its owner has not signed.
+    #[must_use]
+    pub fn stolen_keys_needed(&self) -> u16 {
+        if self.has_governors() { self.governors.required.min(self.validators.required) } else { 1 }
+    }
+
+    /// Why a ledger with governors cannot work with these settings, if it cannot.
+    pub(super) fn defect(&self) -> Option<String> {
+        let quorums = [
+            ("governors", &self.governors, self.governors.keys.len()),
+            ("validators", &self.validators, self.validators.keys.len()),
+            // a ledger works without provers
+            ("provers", &self.provers, self.provers.keys.len().max(1)),
+        ];
+        for (kind, Quorum { required, keys }, available) in quorums {
+            if keys.len() > KEYS_MAX {
+                return Some(format!("there would be {} {kind}, and the limit is {KEYS_MAX}", keys.len()));
+            }
+            if !(1..=available).contains(&usize::from(*required)) {
+                return Some(format!("{required} of {} {kind} would have to sign", keys.len()));
+            }
+        }
+        if !(1..=KEYS_MAX).contains(&self.voters.len()) {
+            return Some(format!("there would be {} voters", self.voters.len()));
+        }
+        if self.voters.values().collect::<BTreeSet<_>>().len() < self.voters.len() {
+            return Some("two voters would have the same key".to_owned());
+        }
+        let is_short =
+            [self.keep_history_ms, self.keep_references_ms].iter().flatten().any(|ms| *ms < KEEP_HISTORY_MS_MIN);
+        is_short.then(|| format!("history or references would be kept for less than {KEEP_HISTORY_MS_MIN} ms"))
+    }
+
+    /// The changes of a ledger without governors that lead from these settings to those. Voters and governors have none.
+    #[must_use]
+    pub fn changes_to(&self, after: &Self) -> Vec<ConfigurationChange> {
+        use ConfigurationChange as Change;
+        let only_in = |one: &Quorum, other: &Quorum| {
+            Some(one.keys.difference(&other.keys).copied().collect::<Vec<_>>()).filter(|keys| !keys.is_empty())
+        };
+        let required = |before: &Quorum, after: &Quorum| (before.required != after.required).then_some(after.required);
+        let period = |before: Option<u64>, after: Option<u64>| (before != after).then_some(after);
+        let changes = [
+            only_in(&after.validators, &self.validators).map(Change::AddValidators),
+            required(&self.validators, &after.validators).map(Change::RequireCertificates),
+            only_in(&self.validators, &after.validators).map(Change::RemoveValidators),
+            only_in(&after.provers, &self.provers).map(Change::AddProvers),
+            required(&self.provers, &after.provers).map(Change::RequireProvers),
+            only_in(&self.provers, &after.provers).map(Change::RemoveProvers),
+            period(self.keep_history_ms, after.keep_history_ms).map(Change::KeepHistory),
+            period(self.keep_references_ms, after.keep_references_ms).map(|ms| Setting::KeepReferences(ms).change()),
+            (self.protocol != after.protocol).then_some(Change::RaiseProtocol(after.protocol)),
+        ];
+        changes.into_iter().flatten().collect()
+    }
+}

@@ -1,0 +1,167 @@
+//! Changes that governors have signed, and the refusal of all others on a ledger that has governors.
+
+use std::time::Duration;
+
+use ledger::governance::{ChangeFault, GovernanceStatus, SignedChange};
+use proto::convert::Consistency;
+use proto::{Problem, ProblemKind};
+use sequencer::MemberFault;
+use state::SIGNED_CHANGES_MAX;
+use tokio::time::Instant;
+
+use super::admin::{CHANGE_TIMEOUT, MemberChange};
+use super::{Api, faults};
+use crate::gateway::ConfigureFault;
+
+/// How long a client waits before it asks a restored ledger again.
+const APPROVAL_PAUSE: Duration = Duration::from_secs(1);
+
+/// Who submits a signed change.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Submitter {
+    /// Somebody who may administer the cluster, and so appoint its first governors.
+    Operator,
+    /// Any client.
+    Anybody,
+}
+
+impl Api {
+    /// The active settings, and a page of the signed changes from number `first` on, if that is given.
+    ///
+    /// # Errors
+    /// If the requested freshness is not reached.
+    pub async fn governance(
+        &self,
+        first: Option<u64>,
+        consistency: Consistency,
+    ) -> Result<(GovernanceStatus, Vec<SignedChange>), Problem> {
+        self.initialized()?;
+        self.await_freshness(consistency).await?;
+        let status = self.governance_status()?;
+        let Some(first) = first.map(|first| first.max(1)) else { return Ok((status, Vec::new())) };
+        let count = usize::try_from((status.changes + 1).saturating_sub(first)).unwrap_or(usize::MAX);
+        Ok((status, self.read(move |state| state.signed_changes(first, count.min(SIGNED_CHANGES_MAX))).await?))
+    }
+
+    fn governance_status(&self) -> Result<GovernanceStatus, Problem> {
+        let replica = self.replica()?;
+        Ok(replica.state().governance(replica.sequencer().status().members.voters.keys().copied()))
+    }
+
+    /// Orders a signed change. Safe to repeat.
+    ///
+    /// # Errors
+    /// If it would have no effect, or no leader confirms it.
+    pub async fn submit_change(&self, signed: &SignedChange, submitter: Submitter) -> Result<String, Problem> {
+        self.initialized()?;
+        self.refuse_clock_leap()?;
+        self.await_freshness(Consistency::Linearizable).await?;
+        if let Some(done) = self.effect_of(signed).await? {
+            return Ok(done);
+        }
+        let replica = self.replica()?;
+        replica.state().check_change(signed).map_err(refused)?;
+        let (before, after) = (&signed.change.before, &signed.change.after);
+        if !before.has_governors() {
+            self.check_appointment(signed, submitter)?;
+        }
+        if after.protocol != before.protocol {
+            self.require_support_of(after.protocol).await?;
+        }
+        let ordered = replica.configure(signed.carrier(), Instant::now() + CHANGE_TIMEOUT).await;
+        if let Err(fault @ ConfigureFault::Unconfirmed) = ordered {
+            return Err(faults::configure(&fault));
+        }
+        // void also if an earlier attempt has taken effect
+        let unknown = |problem: Problem| Problem::new(ProblemKind::OutcomeUnknown, problem.message);
+        self.await_freshness(Consistency::Linearizable).await.map_err(unknown)?;
+        self.effect_of(signed).await?.ok_or_else(|| match replica.state().check_change(signed) {
+            Ok(()) => faults::configure(&ConfigureFault::Unconfirmed),
+            Err(fault) => refused(fault),
+        })
+    }
+
+    /// Says so, if the change is among the newest that have taken effect.
+    async fn effect_of(&self, signed: &SignedChange) -> Result<Option<String>, Problem> {
+        let status = self.governance_status()?;
+        if signed.change.epoch >= status.head.epoch || signed.change.after.incarnation != status.incarnation {
+            return Ok(None);
+        }
+        // each change begins an epoch
+        let first = (status.changes + 1).saturating_sub(status.head.epoch - signed.change.epoch).max(1);
+        let since = self.read(move |state| state.signed_changes(first, SIGNED_CHANGES_MAX)).await?;
+        let number = (first..).zip(since).find(|(_, made)| made.change == signed.change).map(|(number, _)| number);
+        Ok(number.map(|number| match status.changes.saturating_sub(number) {
+            0 => format!("change {number} of the governors is in effect"),
+            later => format!("change {number} of the governors took effect before, and {later} more since"),
+        }))
+    }
+
+    /// Replicas cannot check these conditions: they know neither the caller nor, without governors, the voters.
+    fn check_appointment(&self, signed: &SignedChange, submitter: Submitter) -> Result<(), Problem> {
+        if submitter != Submitter::Operator {
+            return Err(Problem::new(ProblemKind::Forbidden, "only an operator appoints the first governors"));
+        }
+        let members = self.replica()?.sequencer().status().members;
+        if members.changing
+            || !members.learners.is_empty()
+            || !members.voters.keys().eq(signed.change.before.voters.keys())
+        {
+            let why = "the change does not name every member as a voter: promote or remove the learners, wait until every \
+                       voter has its key in `seriatim admin members`, and prepare it again";
+            return Err(Problem::new(ProblemKind::MembershipUnsafe, why));
+        }
+        Ok(())
+    }
+
+    /// Refuses a change without signatures on a ledger that has governors.
+    pub(super) fn refuse_unsigned(&self) -> Result<(), Problem> {
+        match self.replica()?.state().governed_settings() {
+            Some(settings) => {
+                Err(Problem::new(ProblemKind::MembershipUnsafe, unsigned("this change", settings.governors.required)))
+            }
+            None => Ok(()),
+        }
+    }
+
+    /// Refuses a change of the members that does not lead to the voters that the governors have signed.
+    pub(super) fn refuse_unsigned_members(&self, change: &MemberChange) -> Result<(), MemberFault> {
+        let Some(settings) = self.replica().ok().and_then(|replica| replica.state().governed_settings()) else {
+            return Ok(());
+        };
+        let required = settings.governors.required;
+        match change {
+            MemberChange::AddLearner { node, .. } | MemberChange::Promote(node)
+                if !settings.voters.contains_key(node) =>
+            {
+                Err(MemberFault::Refused(unsigned(&format!("admitting node {node}"), required)))
+            }
+            MemberChange::Remove(node) if settings.voters.contains_key(node) => {
+                Err(MemberFault::Refused(unsigned(&format!("removing node {node}"), required)))
+            }
+            MemberChange::AddLearner { .. }
+            | MemberChange::Promote(_)
+            | MemberChange::Remove(_)
+            | MemberChange::TransferLeader(_) => Ok(()),
+        }
+    }
+
+    /// Refuses transactions while a restore waits for the governors.
+    pub(super) fn refuse_unapproved_restore(&self) -> Result<(), Problem> {
+        if !self.replica()?.state().awaits_governors() {
+            return Ok(());
+        }
+        let why = "the ledger was restored from a backup, and orders nothing until its governors have approved that";
+        Err(Problem::new(ProblemKind::NotInitialized, why).after(APPROVAL_PAUSE))
+    }
+}
+
+fn unsigned(what: &str, required: u16) -> String {
+    format!(
+        "{what} needs the signatures of {required} of the ledger's governors: repeat the command with --prepare FILE, and have them sign the file"
+    )
+}
+
+fn refused(fault: ChangeFault) -> Problem {
+    Problem::new(ProblemKind::MembershipUnsafe, fault.to_string())
+}
