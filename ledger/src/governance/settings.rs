@@ -83,11 +83,15 @@ impl GovernedSettings {
     /// The fewest keys with which a thief can have a payment applied that its owner has not signed.
     #[must_use]
     pub fn stolen_keys_needed(&self) -> u16 {
-        if self.has_governors() { self.governors.required.min(self.validators.required) } else { 1 }
+        // two nodes suffice whatever is required: one sends a forged snapshot, and the other vouches for it
+        if self.has_governors() { self.governors.required.min(self.validators.required).min(2) } else { 1 }
     }
 
     /// Why a ledger with governors cannot work with these settings, if it cannot.
     pub(super) fn defect(&self) -> Option<String> {
+        if !self.has_governors() {
+            return Some("no governor would be left, and a ledger that has governors keeps them".to_owned());
+        }
         let quorums = [
             ("governors", &self.governors, self.governors.keys.len()),
             ("validators", &self.validators, self.validators.keys.len()),

@@ -11,6 +11,7 @@ mod http;
 mod bad_input;
 mod any_bytes;
 mod admin;
+mod governors;
 mod pruning;
 mod proofs;
 mod proving;

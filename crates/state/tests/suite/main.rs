@@ -4,6 +4,7 @@
 mod assets;
 mod attestations;
 mod flushes;
+mod governance;
 mod notes;
 mod opening;
 mod proposals;

@@ -128,7 +128,7 @@ fn first_finding(
 #[test]
 fn a_replay_refutes_a_reference_that_settles_again_and_a_forgotten_one_that_is_rejected() {
     for (actual, claimed, is_paid_again) in [(20, 900, true), (900, 20, false)] {
-        let (mut replica, mut records) = (pruning(Protocol::NEWEST), Vec::<BatchRecord>::new());
+        let (mut replica, mut records) = (pruning(Protocol::REFERENCES), Vec::<BatchRecord>::new());
         replica.apply(keep_references(Some(actual)));
         for second in 0..=40 {
             let outcome = pay(&mut replica, second % 40);
@@ -157,7 +157,7 @@ fn what_history_has_at_the_raise_is_remembered_and_the_rest_is_said_to_be_forgot
     submit(&mut replica, &kept);
     let found = status(&replica, 0, 2).found;
     clear_disk(&mut replica);
-    replica.raise_protocol();
+    replica.raise_protocol_to(Protocol::REFERENCES);
     let forgotten = status(&replica, 0, 1).forgotten.unwrap();
     assert_eq!(forgotten.before_batch, replica.state().earliest_batch());
     assert!(lost.head.batch < forgotten.before_batch && lost.head.log_time <= forgotten.until);

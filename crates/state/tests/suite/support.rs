@@ -149,7 +149,7 @@ impl TestReplica {
     }
 }
 
-fn bundle_of(state: &LedgerState, transactions: &[Transaction]) -> CertifiedBundle {
+pub(crate) fn bundle_of(state: &LedgerState, transactions: &[Transaction]) -> CertifiedBundle {
     let mut builder = BundleBuilder::new();
     for transaction in transactions {
         builder.push(state.head().size, &[transaction.encode()]);

@@ -1,0 +1,296 @@
+//! Under governors, replicas and replays take the same changes: those that enough governors have signed for this very moment.
+
+use std::collections::BTreeSet;
+
+use bytes::Bytes;
+use checker::collect::{self, Testimony};
+use checker::{Finding, Replay};
+use ledger::batch::BatchRecord;
+use ledger::entry::{ConfigurationChange, LogEntry, LogPayload};
+use ledger::governance::{GovernedChange, Quorum, RestorePoint, SignedChange};
+use ledger::identifier::canonical_bytes;
+use ledger::parallel::Serial;
+use ledger::protocol::Protocol;
+use ledger::setting::Setting;
+use ledger::{ClusterId, Hash, Head, LogTime, Party};
+use proptest::prelude::*;
+use state::{EntryResult, Incarnation, StateFault};
+
+use crate::support::{TestReplica, follow, identity, issue, key, restored};
+
+type Edit = fn(&mut GovernedChange);
+
+fn party(number: u8) -> Party {
+    key(number).party()
+}
+
+fn reincarnate(replica: &TestReplica, byte: u8) {
+    let incarnation: Incarnation = borsh::from_slice(&[byte; 16]).unwrap();
+    replica.state().reincarnate(incarnation, replica.state().position().unwrap()).unwrap();
+}
+
+fn signed(replica: &TestReplica, edit: impl Fn(&mut GovernedChange), signers: &[u8]) -> SignedChange {
+    let mut change = GovernedChange::prepare(&replica.state().governance([1, 2]), replica.now());
+    edit(&mut change);
+    let mut signed = change.unsigned();
+    signers.iter().for_each(|signer| signed.sign(&key(*signer)));
+    signed
+}
+
+fn takes(replica: &mut TestReplica, change: ConfigurationChange) -> bool {
+    matches!(replica.apply(LogPayload::Configure(change)), EntryResult::Configured { changed: true })
+}
+
+fn appoint(change: &mut GovernedChange) {
+    change.after.governors = Quorum::new(2, [71, 72, 73].map(party));
+}
+
+/// Nodes 1 and 2 have keys 51 and 52. Node 3, with key 53, was removed.
+fn ungoverned(protocol: Protocol) -> TestReplica {
+    let mut replica = TestReplica::new();
+    replica.raise_protocol_to(protocol);
+    for node in 1..=3 {
+        assert!(takes(&mut replica, ConfigurationChange::RegisterNode { node: node.into(), key: party(50 + node) }));
+    }
+    reincarnate(&replica, 1);
+    replica
+}
+
+/// Two of the keys 71 to 73 govern.
+fn governed() -> TestReplica {
+    let mut replica = ungoverned(Protocol::GOVERNORS);
+    let appointment = signed(&replica, appoint, &[71, 73]);
+    assert!(takes(&mut replica, appointment.carrier()));
+    replica
+}
+
+fn replay_of(replica: &TestReplica) -> Replay {
+    let mut replay = Replay::genesis(identity().cluster, identity().group, 5);
+    follow(&mut replay, replica.state());
+    replay
+}
+
+/// What a replay finds if a node claims that this change has taken effect next.
+fn finding(replay: &Replay, head: Head, change: ConfigurationChange) -> Option<Finding> {
+    let head = Head { batch: head.batch + 1, epoch: head.epoch + 1, ..head };
+    let testimony = Testimony::of_record(&BatchRecord::of_configuration(head, change)).unwrap();
+    let mut replay = replay.clone();
+    collect::chunks(&testimony, &replay).iter().find_map(|chunk| replay.accept(chunk).err())
+}
+
+#[test]
+fn no_change_without_signatures_takes_effect_or_is_proved() {
+    let mut replica = governed();
+    let (replay, head) = (replay_of(&replica), replica.state().head());
+    for change in [
+        ConfigurationChange::AddValidators(vec![party(66)]),
+        ConfigurationChange::RemoveValidators(vec![party(51)]),
+        ConfigurationChange::RequireCertificates(2),
+        ConfigurationChange::RegisterNode { node: 9, key: party(66) },
+        ConfigurationChange::KeepHistory(Some(10_000)),
+        ConfigurationChange::AddProvers(vec![party(66)]),
+        Setting::KeepReferences(Some(10_000)).change(),
+    ] {
+        assert!(takes(&mut ungoverned(Protocol::GOVERNORS), change.clone()), "{change:?}");
+        assert!(!takes(&mut replica, change.clone()), "{change:?}");
+        assert!(matches!(finding(&replay, head, change), Some(Finding::Refuted(_))));
+    }
+    assert_eq!(replica.state().head(), head);
+}
+
+#[test]
+fn a_signed_change_is_refused_for_its_first_fault() {
+    let mut replica = governed();
+    let (replay, head) = (replay_of(&replica), replica.state().head());
+    let take_over: Edit = |change| change.after.governors = Quorum::new(1, [party(66)]);
+    // the last column says whether a replay can know it too
+    let table: [(Edit, &[u8], &str, bool); 19] = [
+        (|_| {}, &[], "0 of the governors have signed", true),
+        (|_| {}, &[71], "1 of the governors have signed", true),
+        (|_| {}, &[71, 51, 66], "1 of the governors have signed", true),
+        (take_over, &[66, 71], "1 of the governors have signed", true),
+        (take_over, &[71, 72], "0 of the governors that the change appoints", true),
+        (|change| change.before.governors.required = 1, &[71, 72], "misstates", true),
+        (|change| change.before.governors = Quorum::default(), &[71, 72], "misstates", true),
+        (|change| change.cluster = ClusterId::of_name("other"), &[71, 72], "another ledger", true),
+        (|change| change.epoch -= 1, &[71, 72], "prepared in epoch", true),
+        (|change| change.epoch += 1, &[71, 72], "prepared in epoch", true),
+        (|change| change.after.incarnation = [2; 16], &[71, 72], "another incarnation", true),
+        (|change| change.after.governors = Quorum::default(), &[71, 72], "no governor would be left", true),
+        (|change| change.after.validators.required = 0, &[71, 72], "0 of 4 validators", true),
+        (|change| change.after.keep_history_ms = Some(9_999), &[71, 72], "less than 10000 ms", true),
+        (|change| change.after.protocol = Protocol::REFERENCES, &[71, 72], "one version at a time", true),
+        (|change| change.after.validators.required = 5, &[71, 72], "5 of 4 validators", false),
+        (|change| change.after.voters.clear(), &[71, 72], "0 voters", false),
+        (|change| change.after.voters.extend([(3, party(53))]), &[71, 72], "number 3 was used", false),
+        (|change| change.after.voters.extend([(1, party(66))]), &[71, 72], "node 1 has another key", false),
+    ];
+    for (edit, signers, reason, is_refuted) in table {
+        let change = signed(&replica, edit, signers);
+        let fault = replica.state().check_change(&change).unwrap_err().to_string();
+        assert!(fault.contains(reason), "{reason}: {fault}");
+        assert!(!takes(&mut replica, change.carrier()), "{reason}");
+        assert_eq!(
+            matches!(finding(&replay, head, change.carrier()), Some(Finding::Refuted(_))),
+            is_refuted,
+            "{reason}"
+        );
+    }
+    assert_eq!(finding(&replay, head, signed(&replica, |_| {}, &[72, 73]).carrier()), None);
+}
+
+#[test]
+fn no_byte_of_a_signed_change_can_be_altered() {
+    let replica = governed();
+    let change = signed(&replica, |change| change.after.validators.required = 2, &[71, 72]);
+    assert_eq!(replica.state().check_change(&change), Ok(()));
+    let bytes = canonical_bytes(&change);
+    for place in 0..bytes.len() {
+        let mut altered = bytes.clone();
+        altered[place] ^= 1;
+        let altered = borsh::from_slice::<SignedChange>(&altered);
+        assert!(altered.is_err() || replica.state().check_change(&altered.unwrap()).is_err(), "byte {place}");
+    }
+}
+
+#[test]
+fn governors_need_their_protocol_and_the_voters_keys() {
+    let mut older = ungoverned(Protocol::REFERENCES);
+    let early = signed(&older, appoint, &[71, 72]);
+    assert!(older.state().check_change(&early).unwrap_err().to_string().contains("raise-protocol"));
+    assert!(!takes(&mut older, early.carrier()));
+    let replica = ungoverned(Protocol::GOVERNORS);
+    let invented = |change: &mut GovernedChange| {
+        appoint(change);
+        change.before.voters.insert(9, party(66));
+    };
+    assert!(replica.state().check_change(&signed(&replica, invented, &[71, 72])).is_err());
+}
+
+#[test]
+fn an_admitted_voter_registers_its_key_once_and_gains_nothing_by_it() {
+    let mut replica = governed();
+    let admission = signed(&replica, |change| change.after.voters.extend([(4, party(54))]), &[71, 72]);
+    assert!(takes(&mut replica, admission.carrier()));
+    let register = |key| ConfigurationChange::RegisterNode { node: 4, key: party(key) };
+    assert_eq!([66, 54, 54].map(|key| takes(&mut replica, register(key))), [false, true, false]);
+    assert!(!replica.state().configuration().validators.keys.contains(&party(54)));
+    assert_eq!(replay_of(&replica).governed_settings(), Some(&admission.change.after));
+}
+
+#[test]
+fn a_restored_ledger_applies_nothing_until_the_governors_approve_that_very_place() {
+    let mut replica = governed();
+    let prepared_before = signed(&replica, |_| {}, &[71, 72]);
+    let (_directory, older) = restored(&*replica.state().snapshot().unwrap());
+    reincarnate(&replica, 2);
+    let head = replica.state().head();
+    assert!(replica.state().awaits_governors());
+    let bundle = crate::support::bundle_of(replica.state(), &[issue(1, 1, 5)]);
+    assert!(matches!(replica.apply(LogPayload::Bundle(bundle)), EntryResult::Nothing));
+    let approval = |head| {
+        move |change: &mut GovernedChange| change.restored = Some(RestorePoint::new(head, Hash::from_bytes([0; 32])))
+    };
+    let elsewhere = signed(&replica, approval(Head { batch: 1, ..head }), &[71, 72]);
+    for change in
+        [prepared_before, signed(&replica, |_| {}, &[71, 72]), elsewhere, signed(&replica, approval(head), &[71])]
+    {
+        assert!(!takes(&mut replica, change.carrier()));
+    }
+    assert_eq!(replica.state().head(), head);
+    let approval = signed(&replica, approval(head), &[71, 72]);
+    assert!(takes(&mut replica, approval.carrier()));
+    assert!(replica.submit(&[issue(1, 1, 5)])[0].is_committed());
+    replay_of(&replica);
+    // a continuous backup from before the restore leads across it
+    for batch in head.batch + 1..=replica.state().head().batch {
+        older.redo(&replica.state().batch(batch).unwrap().unwrap()).unwrap();
+    }
+    assert_eq!(older.head(), replica.state().head());
+}
+
+#[test]
+fn a_program_stops_before_a_signed_protocol_that_it_does_not_know() {
+    let replica = governed();
+    let (replay, head) = (replay_of(&replica), replica.state().head());
+    let raise =
+        signed(&replica, |change| change.after.protocol = Protocol::NEWEST.next().unwrap(), &[71, 72]).carrier();
+    let entry = LogEntry { log_time: LogTime::ZERO, payload: LogPayload::Configure(raise.clone()) }.encode();
+    let applied = replica.state().apply(&Serial, 99, Some(&entry), Bytes::new());
+    assert!(matches!(applied, Err(StateFault::NewerProtocol { .. })));
+    assert_eq!(replica.state().head(), head);
+    assert!(matches!(finding(&replay, head, raise), Some(Finding::Inconclusive(_))));
+}
+
+#[derive(Debug, Clone)]
+enum GovernanceStep {
+    /// Prepares a change to these governors and this period of history, in seconds, and has these keys sign it.
+    Prepare((u16, BTreeSet<u8>), Option<u64>, BTreeSet<u8>),
+    /// Submits the change that was prepared so many before the last.
+    Submit(usize),
+    Pay,
+    Flush,
+    Crash,
+}
+
+fn step() -> impl Strategy<Value = GovernanceStep> {
+    let keys = |sizes| proptest::collection::btree_set(71_u8..75, sizes);
+    let prepare = ((1_u16..3, keys(2..4)), proptest::option::of(10_u64..15), keys(1..5));
+    prop_oneof![
+        4 => prepare.prop_map(|(governors, keep, signers)| GovernanceStep::Prepare(governors, keep, signers)),
+        4 => prop_oneof![3 => Just(0), 1 => 1_usize..4].prop_map(GovernanceStep::Submit),
+        3 => Just(GovernanceStep::Pay),
+        1 => Just(GovernanceStep::Flush),
+        1 => Just(GovernanceStep::Crash),
+    ]
+}
+
+proptest! {
+    #![proptest_config(ProptestConfig { cases: 12, ..ProptestConfig::default() })]
+
+    /// The model counts keys. The replay goes on from a copy of itself after every step.
+    #[test]
+    fn signed_changes_follow_the_model_and_outlast_crashes_pruning_and_snapshots(steps in proptest::collection::vec(step(), 60)) {
+        let mut replica = governed();
+        let mut replay = replay_of(&replica);
+        let mut made = replica.state().signed_changes(1, 10).unwrap();
+        let (mut governors, mut prepared) = ((2, BTreeSet::from([71, 72, 73])), Vec::new());
+        for (nonce, step) in (0..).zip(steps) {
+            match step {
+                GovernanceStep::Prepare(next, keep, signers) => {
+                    let edit = |change: &mut GovernedChange| {
+                        change.after.governors = Quorum::new(next.0, next.1.iter().copied().map(party));
+                        change.after.keep_history_ms = keep.map(|seconds| seconds * 1_000);
+                        change.after.keep_references_ms = keep.map(|seconds| seconds * 2_000);
+                    };
+                    let change = signed(&replica, edit, &Vec::from_iter(signers.clone()));
+                    prepared.push((made.len(), next, signers, change));
+                }
+                GovernanceStep::Submit(back) => {
+                    let Some((after_changes, next, signers, change)) = prepared.iter().rev().nth(back) else { continue };
+                    let suffice = |(required, keys): &(u16, BTreeSet<u8>)| keys.intersection(signers).count() >= usize::from(*required);
+                    let expected = *after_changes == made.len() && suffice(&governors) && suffice(next);
+                    prop_assert_eq!(takes(&mut replica, change.carrier()), expected);
+                    if expected {
+                        governors = next.clone();
+                        made.push(change.clone());
+                    }
+                }
+                GovernanceStep::Pay => {
+                    let payment = crate::support::until(replica.now().plus_millis(2_000), &issue(nonce, 1, 5), 0);
+                    prop_assert!(replica.submit(&[payment])[0].is_committed());
+                }
+                GovernanceStep::Flush => replica.state().flush().unwrap(),
+                GovernanceStep::Crash => replica.crash_and_recover(),
+            }
+            follow(&mut replay, replica.state());
+            let copy = borsh::from_slice(&canonical_bytes(&replay.snapshot().unwrap())).unwrap();
+            replay = Replay::from_snapshot(identity().cluster, identity().group, &copy, 5).unwrap();
+            prop_assert_eq!(replay.first_kept_batch(), replica.state().earliest_batch());
+            prop_assert_eq!(replay.governed_settings(), made.last().map(|last| &last.change.after));
+        }
+        let (_directory, copy) = restored(&*replica.state().snapshot().unwrap());
+        prop_assert_eq!(copy.governance([]), replica.state().governance([]));
+        prop_assert_eq!(copy.signed_changes(1, 100).unwrap(), made);
+    }
+}

@@ -1,0 +1,113 @@
+//! A running cluster with governors: what an operator, any client and a lying leader can change.
+
+use client::{Client, Consistency};
+use ledger::LogTime;
+use ledger::governance::{GovernedChange, Quorum, SignedChange};
+use ledger::identifier::canonical_bytes;
+use node::api::governance::Submitter;
+use proto::{Problem, ProblemKind, wire};
+
+use crate::support::{TestCluster, commit_something, eventually, in_time, key};
+
+async fn signed(client: &Client, edit: impl Fn(&mut GovernedChange), signers: &[u8]) -> SignedChange {
+    let status = client.governance(Consistency::Linearizable).await.unwrap();
+    let mut change = GovernedChange::prepare(&status, LogTime::ZERO);
+    edit(&mut change);
+    let mut signed = change.unsigned();
+    signers.iter().for_each(|signer| signed.sign(key(*signer).signing_key()));
+    signed
+}
+
+/// Three nodes, and the change that appoints the keys 71 and 72.
+async fn before_appointment() -> (TestCluster, SignedChange) {
+    let cluster = TestCluster::start(3).await;
+    let client = cluster.client();
+    eventually(|| async {
+        let status = client.governance(Consistency::Linearizable).await.ok()?;
+        (status.settings.protocol == ledger::protocol::Protocol::NEWEST && status.incarnation != [0; 16]).then_some(())
+    })
+    .await;
+    let appoint =
+        |change: &mut GovernedChange| change.after.governors = Quorum::new(2, [71, 72].map(|it| key(it).party()));
+    let appointment = signed(&client, appoint, &[71, 72]).await;
+    (cluster, appointment)
+}
+
+async fn governed() -> TestCluster {
+    let (cluster, appointment) = before_appointment().await;
+    cluster.node(1).api().submit_change(&appointment, Submitter::Operator).await.unwrap();
+    cluster
+}
+
+fn learner(cluster: &TestCluster, node: u64) -> wire::MemberRequest {
+    let member = wire::Member { node, address: cluster.address(node).as_str().to_owned(), ..Default::default() };
+    wire::MemberRequest { member: Some(member) }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_operator_appoints_governors_and_then_changes_nothing_alone() {
+    let (mut cluster, appointment) = before_appointment().await;
+    let client = cluster.client();
+    assert_eq!(client.submit_change(&appointment).await.unwrap_err().kind, ProblemKind::Forbidden);
+    let mut admin = cluster.admin_stub(cluster.follower().await).await;
+    for _ in 0..2 {
+        let request = wire::SubmitChangeRequest { change: canonical_bytes(&appointment).into() };
+        let answer = admin.appoint_governors(request).await.unwrap().into_inner();
+        assert_eq!(answer.message, "change 1 of the governors is in effect");
+    }
+    cluster.start_node(4).await;
+    let thief = vec![bytes::Bytes::copy_from_slice(key(66).party().as_bytes())];
+    let refusals = [
+        admin.configure_validators(wire::ConfigureValidatorsRequest { add: thief.clone(), ..Default::default() }).await,
+        admin.configure_provers(wire::ConfigureProversRequest { add: thief, ..Default::default() }).await,
+        admin.keep_history(wire::KeepHistoryRequest { keep_ms: Some(60_000) }).await,
+        admin.keep_references(wire::KeepReferencesRequest { keep_ms: None, allow_repeats: true }).await,
+        admin.add_learner(learner(&cluster, 4)).await,
+        admin.remove(wire::NodeRequest { node: cluster.follower().await }).await,
+        admin.remove(wire::NodeRequest { node: cluster.leader().await }).await,
+    ];
+    for refusal in refusals {
+        let problem = Problem::from(refusal.unwrap_err());
+        assert!(problem.message.contains("needs the signatures of 2 of the ledger's governors"), "{problem}");
+    }
+    commit_something(&client).await;
+    assert_eq!(client.signed_changes(1, Consistency::Linearizable).await.unwrap().1, [appointment]);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn any_client_submits_the_replacement_of_a_node_once_both_governors_have_signed() {
+    let mut cluster = governed().await;
+    cluster.stop_node(3).await;
+    cluster.start_node(4).await;
+    let (client, newcomer) = (cluster.client_of(1), cluster.node(4).replica().party());
+    let replace = |change: &mut GovernedChange| {
+        change.after.voters.remove(&3);
+        change.after.voters.insert(4, newcomer);
+        change.after.validators.keys.insert(newcomer);
+    };
+    let (mut change, overtaken) = (signed(&client, replace, &[71]).await, signed(&client, |_| {}, &[71, 72]).await);
+    assert!(client.submit_change(&change).await.unwrap_err().message.contains("1 of the governors have signed"));
+    change.sign(key(72).signing_key());
+    assert_eq!(client.submit_change(&change).await.unwrap(), "change 2 of the governors is in effect");
+    assert!(client.submit_change(&overtaken).await.unwrap_err().message.contains("prepare it again"));
+    let admin = cluster.admin_stub(1).await;
+    eventually(|| async { admin.clone().remove(wire::NodeRequest { node: 3 }).await.ok() }).await;
+    in_time(admin.clone().add_learner(learner(&cluster, 4))).await.unwrap();
+    eventually(|| async { admin.clone().promote(wire::NodeRequest { node: 4 }).await.ok() }).await;
+    commit_something(&cluster.client_of(4)).await;
+    // its registration has begun another epoch
+    assert_eq!(client.submit_change(&change).await.unwrap(), "change 2 of the governors is in effect");
+    let members = cluster.node(4).replica().sequencer().status().members;
+    assert!(members.voters.keys().eq(change.change.after.voters.keys()));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn replicas_stop_at_members_that_a_leader_has_changed_without_the_governors() {
+    let cluster = governed().await;
+    let (leader, follower) = (cluster.leader().await, cluster.follower().await);
+    let liar = cluster.node(leader).replica().sequencer().clone();
+    let lie = tokio::spawn(async move { liar.add_learner(9, seams::Address::new("127.0.0.1:1")).await });
+    let reason = in_time(cluster.node(follower).replica().failed()).await;
+    assert!(reason.contains("admits node 9, which the governors have not signed"), "{reason}");
+    lie.abort();
+}
