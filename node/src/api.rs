@@ -28,6 +28,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
+use futures::future::BoxFuture;
 use ledger::check::LedgerIdentity;
 use proto::wire::admin_client::AdminClient;
 use proto::{Problem, ProblemKind, wire};
@@ -60,6 +61,10 @@ pub(crate) const ENVELOPE_KEY: &str = "seriatim-envelope-bin";
 
 /// A client of another member's administration.
 pub(crate) type MemberAdmin = AdminClient<InterceptedService<Channel, Addressed>>;
+
+/// Asks another member for its status without gRPC, as a simulation has to.
+pub type MemberStatusSource =
+    Box<dyn Fn(NodeId) -> BoxFuture<'static, Result<wire::NodeStatus, Problem>> + Send + Sync>;
 
 /// Adds an envelope to requests.
 #[derive(Debug, Clone)]
@@ -100,6 +105,7 @@ pub struct Api(Arc<ApiInner>);
 struct ApiInner {
     info: NodeInfo,
     channels: Channels,
+    member_status: OnceLock<MemberStatusSource>,
     tasks: TaskGroup,
     replica: OnceLock<Replica>,
     stopping: AtomicBool,
@@ -126,6 +132,7 @@ impl Api {
         Self(Arc::new(ApiInner {
             info,
             channels,
+            member_status: OnceLock::new(),
             tasks: TaskGroup::current().unwrap_or_default(),
             replica: OnceLock::new(),
             stopping: AtomicBool::new(false),
@@ -144,6 +151,14 @@ impl Api {
     /// If called twice: a node starts one replica.
     pub fn started(&self, replica: Replica) {
         assert!(self.0.replica.set(replica).is_ok(), "a node starts one replica");
+    }
+
+    /// Learns other members' status from this source from now on.
+    ///
+    /// # Panics
+    /// If called twice.
+    pub fn ask_members_through(&self, source: MemberStatusSource) {
+        assert!(self.0.member_status.set(source).is_ok(), "a node has one way to its members");
     }
 
     /// Refuses new requests from now on.
@@ -229,6 +244,9 @@ impl Api {
 
     /// The status of another member.
     async fn status_of(&self, node: NodeId) -> Result<wire::NodeStatus, Problem> {
+        if let Some(source) = self.0.member_status.get() {
+            return source(node).await;
+        }
         let answer = self.admin_of(node).await?.get_status(wire::GetStatusRequest {}).await;
         let status = answer.map_err(|status| Problem::from(&status))?.into_inner();
         // an older program answers whomever a request is for

@@ -39,7 +39,7 @@ use bundler::InFlight;
 use pace::Pace;
 
 pub use forward::{ConfigureFault, ForwardAnswer, ForwardRequest};
-pub(crate) use forward::{attest, configure, hold_settings, serve as serve_forward};
+pub(crate) use forward::{attest, configure, hold_settings, misstates_members, serve as serve_forward};
 pub use waiting::Waiting;
 
 /// A queue through the gateway. The lanes do not block each other, so a few submissions in the light lane do not wait behind many

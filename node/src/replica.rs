@@ -16,7 +16,7 @@ use seams::{
     Address, BoxFuture, CallError, Clock, Compute, Duplex, Entropy, Method, Service, TaskGroup, Transport,
     compiled_once, offload,
 };
-use sequencer::{Machine, MemberFault, NodeId, ReadFault, Sequencer, SequencerDependencies, StartFault};
+use sequencer::{EntryId, Machine, MemberFault, NodeId, ReadFault, Sequencer, SequencerDependencies, StartFault};
 use state::{FlushSize, LedgerState, StateFault};
 use storage::{KvStore, LogEngine, LogMetrics, SnapshotSource, Table};
 use tokio::sync::watch;
@@ -480,8 +480,9 @@ impl Replica {
         Ok(())
     }
 
-    /// On the leader: until the guard is dropped, the applied settings are the newest, and no signed change is ordered.
-    pub(crate) async fn hold_settings(&self) -> Result<tokio::sync::MutexGuard<'_, ()>, MemberFault> {
+    /// On the leader: until the guard is dropped, the applied settings are the newest, and no signed change is ordered in the
+    /// term of the returned entry.
+    pub(crate) async fn hold_settings(&self) -> Result<(tokio::sync::MutexGuard<'_, ()>, EntryId), MemberFault> {
         gateway::hold_settings(&self.0.dependencies).await
     }
 

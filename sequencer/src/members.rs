@@ -4,18 +4,19 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use flaws::{Flaw, is_planted};
-use openraft::ChangeMembers;
 use openraft::async_runtime::WatchReceiver;
-use openraft::errors::{ChangeMembershipError, ClientWriteError, RaftError};
+use openraft::errors::{ChangeMembershipError, ClientWriteError, PreconditionFailed, RaftError};
+use openraft::vote::RaftLeaderId as _;
+use openraft::{ChangeMembers, Precondition};
 use seams::{Address, compiled_once};
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
-use crate::NodeId;
-use crate::config::{RaftMetrics, RaftNode, TypeConfig};
+use crate::config::{LeaderId, RaftMetrics, RaftNode, TypeConfig};
 use crate::encoding::ReadAnswer;
 use crate::fault::MemberFault;
 use crate::sequencer::{Sequencer, leader};
 use crate::status::{RaftRole, Status};
+use crate::{EntryId, NodeId};
 
 type MembershipChange = ChangeMembers<NodeId, RaftNode>;
 
@@ -25,8 +26,21 @@ impl Sequencer {
     ///
     /// # Errors
     /// [`MemberFault`].
-    #[compiled_once]
     pub async fn add_learner(&self, id: NodeId, address: Address) -> Result<(), MemberFault> {
+        self.add_learner_since(id, address, None).await
+    }
+
+    /// Like [`Self::add_learner`], but only if no other node has led since this one proposed the entry `since`.
+    ///
+    /// # Errors
+    /// [`MemberFault`].
+    #[compiled_once]
+    pub async fn add_learner_since(
+        &self,
+        id: NodeId,
+        address: Address,
+        since: Option<EntryId>,
+    ) -> Result<(), MemberFault> {
         let _one_at_a_time = self.member_changes().lock().await;
         let status = self.committed_members().await?;
         match status.members.address(id) {
@@ -34,7 +48,7 @@ impl Sequencer {
             Some(known) => return Err(MemberFault::Refused(format!("node {id} is a member at {known}"))),
             None => {}
         }
-        self.change(ChangeMembers::AddNodes(BTreeMap::from([(id, RaftNode { address })]))).await
+        self.change(ChangeMembers::AddNodes(BTreeMap::from([(id, RaftNode { address })])), since).await
     }
 
     /// Records a member's new address. The caller must have verified that the member is there.
@@ -48,7 +62,7 @@ impl Sequencer {
         match status.members.address(id) {
             None => Err(MemberFault::Refused(format!("node {id} is not a member"))),
             Some(known) if *known == address => Ok(()),
-            Some(_) => self.change(ChangeMembers::SetNodes(BTreeMap::from([(id, RaftNode { address })]))).await,
+            Some(_) => self.change(ChangeMembers::SetNodes(BTreeMap::from([(id, RaftNode { address })])), None).await,
         }
     }
 
@@ -56,8 +70,16 @@ impl Sequencer {
     ///
     /// # Errors
     /// [`MemberFault`]. Refused while the learner lags behind, because the cluster would have to wait for it.
-    #[compiled_once]
     pub async fn promote(&self, id: NodeId) -> Result<(), MemberFault> {
+        self.promote_since(id, None).await
+    }
+
+    /// Like [`Self::promote`], but only if no other node has led since this one proposed the entry `since`.
+    ///
+    /// # Errors
+    /// [`MemberFault`].
+    #[compiled_once]
+    pub async fn promote_since(&self, id: NodeId, since: Option<EntryId>) -> Result<(), MemberFault> {
         let _one_at_a_time = self.member_changes().lock().await;
         let status = self.committed_members().await?;
         if status.members.voters.contains_key(&id) && !status.members.changing {
@@ -70,17 +92,25 @@ impl Sequencer {
         if is_planted(Flaw::MembersInOneStep) && !status.members.voters.contains_key(&id) {
             let replaced = status.members.voters.keys().find(|voter| **voter != self.id());
             let remaining = status.members.voters.keys().filter(|voter| Some(*voter) != replaced);
-            return self.change(ChangeMembers::ReplaceAllVoters(remaining.copied().chain([id]).collect())).await;
+            return self.change(ChangeMembers::ReplaceAllVoters(remaining.copied().chain([id]).collect()), since).await;
         }
-        self.change(ChangeMembers::AddVoterIds(BTreeSet::from([id]))).await
+        self.change(ChangeMembers::AddVoterIds(BTreeSet::from([id])), since).await
     }
 
     /// Removes a voter or a learner. A leader cannot remove itself; it has to transfer leadership first.
     ///
     /// # Errors
     /// [`MemberFault`]. Refused unless a majority of the remaining voters answers.
-    #[compiled_once]
     pub async fn remove(&self, id: NodeId) -> Result<(), MemberFault> {
+        self.remove_since(id, None).await
+    }
+
+    /// Like [`Self::remove`], but only if no other node has led since this one proposed the entry `since`.
+    ///
+    /// # Errors
+    /// [`MemberFault`].
+    #[compiled_once]
+    pub async fn remove_since(&self, id: NodeId, since: Option<EntryId>) -> Result<(), MemberFault> {
         let _one_at_a_time = self.member_changes().lock().await;
         let status = self.committed_members().await?;
         if id == self.id() {
@@ -88,7 +118,7 @@ impl Sequencer {
         }
         let members = &status.members;
         if members.learners.contains_key(&id) {
-            return self.change(ChangeMembers::RemoveNodes(BTreeSet::from([id]))).await;
+            return self.change(ChangeMembers::RemoveNodes(BTreeSet::from([id])), since).await;
         }
         if !members.voters.contains_key(&id) {
             return self.confirm_leadership().await;
@@ -99,7 +129,7 @@ impl Sequencer {
             let why = format!("only {answering} of the {} voters that would stay answer", remaining.len());
             return Err(MemberFault::Refused(why));
         }
-        self.change(ChangeMembers::RemoveVoters(BTreeSet::from([id]))).await
+        self.change(ChangeMembers::RemoveVoters(BTreeSet::from([id])), since).await
     }
 
     /// Transfers leadership to a voter, and waits until another node leads. Returns the new leader, which may be a
@@ -211,8 +241,10 @@ impl Sequencer {
         last_answer(&metrics, id).is_some_and(|ago| ago <= time)
     }
 
-    async fn change(&self, change: MembershipChange) -> Result<(), MemberFault> {
-        self.raft().change_membership(change, false).await.map(drop).map_err(member_fault)
+    async fn change(&self, change: MembershipChange, since: Option<EntryId>) -> Result<(), MemberFault> {
+        let same_leader =
+            since.map(|id| Precondition::CommittedLeaderId { committed_leader_id: LeaderId::new(id.term, id.node) });
+        self.raft().change_membership_if(change, false, same_leader).await.map(drop).map_err(member_fault)
     }
 }
 
@@ -235,6 +267,9 @@ fn member_fault(error: RaftError<TypeConfig, ClientWriteError<TypeConfig>>) -> M
         ClientWriteError::ForwardToLeader(forward) => MemberFault::NotLeader { leader: leader(&forward) },
         ClientWriteError::ChangeMembershipError(ChangeMembershipError::InProgress(_)) => MemberFault::InProgress,
         ClientWriteError::ChangeMembershipError(error) => MemberFault::Refused(error.to_string()),
+        ClientWriteError::PreconditionFailed(PreconditionFailed::CommittedLeaderIdMismatch { .. }) => {
+            MemberFault::NotLeader { leader: None }
+        }
         ClientWriteError::PreconditionFailed(error) => MemberFault::Refused(error.to_string()),
         ClientWriteError::LogEntryDiscarded(_) => unknown("this node lost leadership"),
     }

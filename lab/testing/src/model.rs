@@ -5,6 +5,7 @@
 use std::collections::BTreeMap;
 
 use ledger::entry::ConfigurationChange;
+use ledger::governance::SignedChange;
 use ledger::history::KeptHistory;
 use ledger::memory::ReferenceMemory;
 use ledger::merkle::empty_root;
@@ -138,17 +139,22 @@ impl Model {
         if self.protocol >= Protocol::REFERENCES {
             self.references.get_or_insert_with(|| ReferenceMemory::of(&self.history, head.batch - 1));
         }
+        let signed = change.and_then(SignedChange::of).map(|signed| signed.change.after);
         let batch = (head.batch, self.batch_start, head.log_time);
         self.history.advance_under(self.protocol, batch, self.batch_expiry, self.keep_history_ms);
         if let Some(references) = &mut self.references {
             references.advance(batch, &self.history);
-            if let Some(Setting::KeepReferences(keep_ms)) = change.and_then(Setting::of) {
+            let setting = signed.as_ref().map(|after| Setting::KeepReferences(after.keep_references_ms));
+            if let Some(Setting::KeepReferences(keep_ms)) = setting.or_else(|| change.and_then(Setting::of)) {
                 *references = references.keeping(keep_ms).unwrap_or_else(|| references.clone());
             }
         }
         (self.batch_start, self.batch_expiry) = (head.size, LogTime::ZERO);
         if head.size > Sequence::default() {
             self.roots.insert(head.size, (head.log_root, head.batch));
+        }
+        if let Some(after) = signed {
+            (self.keep_history_ms, self.protocol) = (after.keep_history_ms, after.protocol);
         }
         match change {
             Some(ConfigurationChange::KeepHistory(keep_ms)) => self.keep_history_ms = *keep_ms,

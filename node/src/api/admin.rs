@@ -265,28 +265,29 @@ async fn step_down(sequencer: &Sequencer) -> Result<ChangeResult, Problem> {
 
 async fn apply_change(api: &Api, replica: &Replica, change: &MemberChange) -> Result<String, MemberFault> {
     let sequencer = replica.sequencer();
-    let _settings_stay = match change {
+    let settings_stay = match change {
         MemberChange::TransferLeader(_) => None,
         MemberChange::AddLearner { .. } | MemberChange::Promote(_) | MemberChange::Remove(_) => {
             Some(replica.hold_settings().await?)
         }
     };
+    let since = settings_stay.as_ref().map(|(_, barrier)| *barrier);
     api.refuse_unsigned_members(change)?;
     match change {
         MemberChange::AddLearner { node, address } => {
             refuse_used(replica, *node)?;
-            sequencer.add_learner(*node, address.clone()).await?;
+            sequencer.add_learner_since(*node, address.clone(), since).await?;
             Ok(format!("node {node} is a member at {address}; it votes once it is promoted"))
         }
         MemberChange::Promote(node) => {
             refuse_unknown(replica, *node)?;
             refuse_lagging(api, sequencer, *node).await?;
-            sequencer.promote(*node).await?;
+            sequencer.promote_since(*node, since).await?;
             Ok(format!("node {node} votes"))
         }
         MemberChange::Remove(node) => {
             let was_member = sequencer.status().members.address(*node).is_some();
-            sequencer.remove(*node).await?;
+            sequencer.remove_since(*node, since).await?;
             if !was_member && !replica.state().configuration().nodes.contains_key(node) {
                 return Ok(format!("nothing was removed: node {node} is not a member, and has never registered a key"));
             }

@@ -11,7 +11,7 @@ use tokio::time::Instant;
 
 use super::admin::{CHANGE_TIMEOUT, MemberChange};
 use super::{Api, faults};
-use crate::gateway::ConfigureFault;
+use crate::gateway::{ConfigureFault, misstates_members};
 
 /// How long a client waits before it asks a restored ledger again.
 const APPROVAL_PAUSE: Duration = Duration::from_secs(1);
@@ -102,11 +102,7 @@ impl Api {
         if submitter != Submitter::Operator {
             return Err(Problem::new(ProblemKind::Forbidden, "only an operator appoints the first governors"));
         }
-        let members = self.replica()?.sequencer().status().members;
-        if members.changing
-            || !members.learners.is_empty()
-            || !members.voters.keys().eq(signed.change.before.voters.keys())
-        {
+        if misstates_members(signed, &self.replica()?.sequencer().status().members) {
             let why = "the change does not name every member as a voter: promote or remove the learners, wait until every \
                        voter has its key in `seriatim admin members`, and prepare it again";
             return Err(Problem::new(ProblemKind::MembershipUnsafe, why));

@@ -13,7 +13,7 @@ use ledger::governance::SignedChange;
 use ledger::identifier::append_canonical_bytes;
 use seams::traces::{Parent, Span, SpanKind};
 use seams::{CallError, Method, Transport};
-use sequencer::{Leader, MemberFault, ProposeFault, Sequencer, Status};
+use sequencer::{EntryId, Leader, MemberFault, Members, ProposeFault, Sequencer, Status};
 use tokio::sync::MutexGuard;
 use tokio::time::{Instant, sleep, timeout_at};
 
@@ -97,11 +97,17 @@ pub(crate) async fn serve(dependencies: &GatewayDependencies, body: &[u8]) -> Re
 
 async fn propose(dependencies: &GatewayDependencies, request: ForwardRequest, deadline: Instant) -> ForwardAnswer {
     let GatewayDependencies { sequencer, clocks, heads, settings_lock, .. } = dependencies;
-    let is_signed = matches!(&request, ForwardRequest::Configure(change) if SignedChange::of(change).is_some());
-    let _members_stay = match OptionFuture::from(is_signed.then(|| timeout_at(deadline, settings_lock.lock()))).await {
+    let signed = if let ForwardRequest::Configure(change) = &request { SignedChange::of(change) } else { None };
+    let locking = signed.as_ref().map(|_| timeout_at(deadline, settings_lock.lock()));
+    let _members_stay = match OptionFuture::from(locking).await {
         Some(Err(_elapsed)) => return ForwardAnswer::Overloaded(0),
         held => held,
     };
+    if signed.is_some_and(|signed| misstates_members(&signed, &sequencer.status().members))
+        && dependencies.state.governed_settings().is_none()
+    {
+        return ForwardAnswer::Refused("the members have changed since the governors were named".to_owned());
+    }
     let stamp = clocks.stamp(&heads.borrow());
     let log_time = match stamp {
         Ok(Some(log_time)) => log_time,
@@ -130,13 +136,23 @@ async fn propose(dependencies: &GatewayDependencies, request: ForwardRequest, de
     }
 }
 
-/// On the leader: waits until all that was proposed so far is applied, and keeps further signed changes out of the order.
-pub(crate) async fn hold_settings(dependencies: &GatewayDependencies) -> Result<MutexGuard<'_, ()>, MemberFault> {
+/// Whether a change appoints the first governors without naming exactly the members, all as voters.
+pub(crate) fn misstates_members(signed: &SignedChange, members: &Members) -> bool {
+    let before = &signed.change.before;
+    !before.has_governors()
+        && (members.changing || !members.learners.is_empty() || !members.voters.keys().eq(before.voters.keys()))
+}
+
+/// On the leader: waits until all that was proposed so far is applied, and keeps further signed changes out of the order. Another
+/// leader is not bound by that, so it holds only in the term of the returned entry.
+pub(crate) async fn hold_settings(
+    dependencies: &GatewayDependencies,
+) -> Result<(MutexGuard<'_, ()>, EntryId), MemberFault> {
     let held = dependencies.settings_lock.lock().await;
     let void = LogPayload::Configure(ConfigurationChange::AddValidators(Vec::new()));
     let barrier = LogEntry { log_time: LogTime::ZERO, payload: void }.encode();
     match dependencies.sequencer.propose(barrier.into(), Instant::now() + BARRIER_TIMEOUT).await {
-        Ok(_) => Ok(held),
+        Ok(barrier) => Ok((held, barrier.id)),
         Err(ProposeFault::NotLeader { leader }) => Err(MemberFault::NotLeader { leader }),
         // nothing was changed, so the caller may try again
         Err(ProposeFault::Overloaded { .. } | ProposeFault::TooLarge { .. } | ProposeFault::Unknown(_)) => {
