@@ -87,6 +87,7 @@ struct ClientInner {
 #[derive(Debug)]
 pub struct ClientBuilder {
     addresses: Vec<String>,
+    fallbacks: Vec<String>,
     nodes: Vec<Arc<dyn LedgerApi>>,
     tls: Option<Identity>,
     policy: RetryPolicy,
@@ -122,6 +123,14 @@ impl ClientBuilder {
     #[must_use]
     pub fn endpoints<A: Into<String>>(mut self, addresses: impl IntoIterator<Item = A>) -> Self {
         self.addresses.extend(addresses.into_iter().map(Into::into));
+        self
+    }
+
+    /// Adds nodes that the client does not start with, but goes on at when another fails. Invalid addresses are left out, so these may
+    /// be the members that a node names.
+    #[must_use]
+    pub fn fallback_endpoints<A: Into<String>>(mut self, addresses: impl IntoIterator<Item = A>) -> Self {
+        self.fallbacks.extend(addresses.into_iter().map(Into::into));
         self
     }
 
@@ -229,7 +238,12 @@ impl ClientBuilder {
             return Err(ConfigurationFault::NoEndpoints);
         }
         // spread clients that have the same list over its nodes
-        let start = usize::try_from(next_u64(&*self.entropy) >> 32).unwrap_or_default();
+        let start = usize::try_from(next_u64(&*self.entropy) >> 32).unwrap_or_default() % endpoints.len();
+        for address in self.fallbacks {
+            if let Ok(node) = GrpcNode::new(&address, self.tls.as_ref(), self.ping_interval) {
+                endpoints.push(Arc::new(node));
+            }
+        }
         let shared = ClientInner {
             endpoints: 0..endpoints.len(),
             endpoint_table: Arc::new(EndpointTable::new(endpoints, self.expected, self.silence_timeout)),
@@ -257,6 +271,7 @@ impl Client {
     pub fn builder() -> ClientBuilder {
         ClientBuilder {
             addresses: Vec::new(),
+            fallbacks: Vec::new(),
             nodes: Vec::new(),
             tls: None,
             policy: RetryPolicy::default(),
@@ -388,6 +403,11 @@ impl Client {
     #[must_use]
     pub fn endpoint_in_use(&self) -> usize {
         self.endpoint() % self.shared.endpoints.len()
+    }
+
+    /// The name of the endpoint in use, for messages.
+    pub(crate) fn endpoint_name(&self) -> String {
+        self.shared.endpoint_table.name(self.table_index(self.endpoint()))
     }
 
     /// The number of endpoints.

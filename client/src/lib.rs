@@ -44,6 +44,7 @@ mod receipts;
 mod heads;
 mod proof;
 mod audit;
+pub mod trust;
 pub mod strategy;
 pub mod testkit;
 

@@ -3,6 +3,8 @@
 mod backup;
 mod proofs;
 mod settlement;
+#[expect(dead_code, reason = "the commands take it one by one")]
+mod trust;
 
 use std::io::Read;
 use std::path::{Path, PathBuf};

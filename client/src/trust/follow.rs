@@ -1,0 +1,246 @@
+//! Follows changes of keys. A node's list of signed changes is only a claim: it may repeat, leave out or reorder changes, and add some
+//! that were signed and never submitted.
+
+use ledger::governance::{GovernedChange, Quorum, SignedChange};
+use ledger::{Hash, Head};
+
+use super::history::Restore;
+use super::keys::{LedgerExtent, RetiredKeys};
+use super::{Fingerprint, FollowedChanges, Trust, TrustFault, TrustedKeys};
+
+/// A list of changes in which each is signed by the governors that the one before it names. Who the first ones are is only its own claim.
+#[derive(Debug)]
+pub(super) struct ChangeChain {
+    changes: Vec<SignedChange>,
+    followed: FollowedChanges,
+}
+
+/// What a node says about the keys.
+#[derive(Debug)]
+pub(super) enum KeysClaim {
+    /// The ledger has no governors, and these keys.
+    Ungoverned(TrustedKeys),
+    /// The last change is the one that was followed last.
+    Unchanged,
+    /// All changes of the governors.
+    Changed(ChangeChain),
+}
+
+/// What the trusted governors have signed since, as far as it explains why heads cannot be connected.
+#[derive(Debug, Default)]
+pub(super) struct Explanations {
+    /// The earliest head to which the ledger was restored.
+    pub(super) restored: Option<Head>,
+    /// The shortest time for which history was kept.
+    pub(super) keep_history_ms: Option<u64>,
+}
+
+impl ChangeChain {
+    /// Checks the changes of the ledger that `head` belongs to.
+    pub(super) fn verify(changes: Vec<SignedChange>, head: &Head) -> Result<Self, TrustFault> {
+        let (mut previous, mut joining): (Option<&GovernedChange>, u64) = (None, 0);
+        for (signed, number) in changes.iter().zip(1..) {
+            let wrong = |why: &str| Err(TrustFault::FalseAnswer(format!("its change {number} of the governors {why}")));
+            let change = &signed.change;
+            if (change.cluster, change.group) != (head.cluster, head.group) {
+                return wrong("is for another ledger");
+            }
+            if let Err(fault) = signed.verify() {
+                return wrong(&format!("is not valid ({fault})"));
+            }
+            if !previous.map_or(!change.before.has_governors(), |previous| previous.after == change.before) {
+                return wrong("does not continue the one before it");
+            }
+            // between two changes, only the nodes that they admit begin epochs
+            let between = previous.map_or(Some(0), |it| change.epoch.checked_sub(it.epoch)?.checked_sub(1));
+            let Some(between) = between else { return wrong("is repeated, or out of order") };
+            let Some(left) = joining.checked_sub(between) else { return wrong("follows one that is withheld") };
+            joining = left.saturating_add(admitted(change));
+            previous = Some(change);
+        }
+        let last = previous.ok_or_else(|| TrustFault::FalseAnswer("it withholds the governors' changes".to_owned()))?;
+        let followed = FollowedChanges {
+            hashes: changes.iter().map(|signed| signed.change.hash()).collect(),
+            prepared_at: last.prepared_at,
+            epoch: last.epoch.saturating_add(1),
+            epoch_max: last.epoch.saturating_add(1).saturating_add(joining),
+            incarnation: last.after.incarnation,
+            keep_history_ms: last.after.keep_history_ms,
+        };
+        Ok(Self { changes, followed })
+    }
+
+    pub(super) fn keys(&self) -> TrustedKeys {
+        self.changes.last().map(|last| TrustedKeys::of(&last.change.after)).unwrap_or_default()
+    }
+
+    /// Whether the ledger had this fingerprint at any time under governors.
+    pub(super) fn passes(&self, fingerprint: Fingerprint) -> bool {
+        self.changes.iter().any(|it| Fingerprint::of(&it.change.cluster, &it.change.after) == fingerprint)
+    }
+}
+
+/// The number of nodes that a change admits.
+fn admitted(change: &GovernedChange) -> u64 {
+    change.after.voters.keys().filter(|node| !change.before.voters.contains_key(node)).map(|_| 1).sum()
+}
+
+impl FollowedChanges {
+    /// Checks that exactly these changes lead to the epoch of a head.
+    pub(super) fn check_epoch(&self, head: &Head) -> Result<(), TrustFault> {
+        let why = if head.epoch < self.epoch {
+            "its last change of the governors has not taken effect"
+        } else if head.epoch > self.epoch_max {
+            "it withholds changes of the governors"
+        } else {
+            return Ok(());
+        };
+        Err(TrustFault::FalseAnswer(format!("{why}: the ledger is in epoch {}", head.epoch)))
+    }
+}
+
+impl Trust {
+    /// Takes the keys that a node claims at `head`, if the trusted governors have signed them, or they have the accepted fingerprint.
+    pub(super) fn follow(
+        &mut self,
+        claim: &KeysClaim,
+        head: &Head,
+        accepted: Option<Fingerprint>,
+    ) -> Result<Explanations, TrustFault> {
+        let keep_history_ms = self.followed.as_ref().and_then(|followed| followed.keep_history_ms);
+        let (keys, approved) = match (claim, &self.followed) {
+            (KeysClaim::Unchanged, _) => return Ok(Explanations { restored: None, keep_history_ms }),
+            (KeysClaim::Ungoverned(keys), None) if *keys == self.keys => return Ok(Explanations::default()),
+            (KeysClaim::Ungoverned(keys), None) => {
+                (keys.clone(), Err("the ledger's keys have changed, and it has no governors who could sign that"))
+            }
+            (KeysClaim::Ungoverned(keys), Some(_)) => {
+                let cause =
+                    "the nodes say that the ledger has no governors: they lie, or it was restored or formed anew";
+                (keys.clone(), Err(cause))
+            }
+            (KeysClaim::Changed(chain), None) => (
+                chain.keys(),
+                Err("the ledger has got its first governors, and nobody whom you trust has signed that"),
+            ),
+            (KeysClaim::Changed(chain), Some(followed)) => (chain.keys(), self.approved_part(followed, chain)),
+        };
+        let found = keys.fingerprint(&self.cluster());
+        let approved = match approved {
+            Ok(approved) => approved,
+            Err(_) if accepted == Some(found) => &[],
+            Err(cause) => {
+                return Err(TrustFault::Unapproved { cause, differences: self.keys.differences(&keys), found });
+            }
+        };
+        let changes = approved.iter().map(|signed| &signed.change);
+        // an approval from before the newest head was not used, or the old cluster has gone on regardless
+        let restores = changes.clone().filter(|change| change.prepared_at >= self.newest.head.log_time);
+        let explanations = Explanations {
+            restored: restores.filter_map(|change| Some(change.restored?.head)).min_by_key(|head| head.batch),
+            keep_history_ms: changes.filter_map(|change| change.after.keep_history_ms).chain(keep_history_ms).min(),
+        };
+        self.take(claim, head);
+        Ok(explanations)
+    }
+
+    /// The changes from the first new one on that the present governors have signed; or why there is none.
+    fn approved_part<'a>(
+        &self,
+        followed: &FollowedChanges,
+        chain: &'a ChangeChain,
+    ) -> Result<&'a [SignedChange], &'static str> {
+        let common = followed.hashes.iter().zip(&chain.followed.hashes).take_while(|(ours, its)| ours == its).count();
+        let others = chain.changes.get(common..).unwrap_or_default();
+        if common == followed.hashes.len() {
+            return Ok(others);
+        }
+        // a restore has taken changes back, or one that was followed was never submitted
+        let supersedes = |signed: &SignedChange| {
+            let (change, governors) = (&signed.change, &self.keys.governors);
+            let is_later = match change.after.incarnation == followed.incarnation {
+                true => change.epoch >= followed.epoch,
+                false => change.restored.is_some(),
+            };
+            is_later
+                && change.prepared_at > followed.prepared_at
+                && signed.signers_among(governors) >= usize::from(governors.required)
+        };
+        match others.iter().position(supersedes) {
+            Some(first) => Ok(others.get(first..).unwrap_or_default()),
+            None if others.is_empty() => Err(
+                "the nodes lack changes that the governors have signed: they withhold them, or the ledger was rolled back",
+            ),
+            None if others.iter().any(|signed| signed.change.restored.is_some()) => Err(
+                "the nodes name a restore that takes changes back, and the governors whom you trust have not signed it since",
+            ),
+            None => Err(
+                "the nodes name other changes than those that were followed: it may be another ledger of the same name",
+            ),
+        }
+    }
+
+    /// Takes the keys that a node claims at `head`, without asking who has signed them.
+    pub(super) fn take(&mut self, claim: &KeysClaim, head: &Head) {
+        let (keys, chain) = match claim {
+            KeysClaim::Unchanged => return,
+            KeysClaim::Ungoverned(keys) => (keys.clone(), None),
+            KeysClaim::Changed(chain) => (chain.keys(), Some(chain)),
+        };
+        let changes = chain.map_or(&[][..], |chain| &chain.changes);
+        let old = std::mem::replace(&mut self.keys, keys);
+        let (mut retired, by_changes): (Vec<_>, Vec<_>) = self.retired.drain(..).partition(|it| it.change.is_none());
+        let next = changes.first().map_or_else(|| self.keys.clone(), |first| TrustedKeys::of(&first.change.before));
+        if self.followed.is_none() && !old.nodes.keys.is_empty() && are_replaced(&old, &next) {
+            // nobody has signed when they were replaced
+            let replaced_by = changes.first().map_or(head.epoch, |first| first.change.epoch);
+            let last_epoch = replaced_by.saturating_sub(1).max(self.newest.head.epoch);
+            let last =
+                Some(LedgerExtent::of(if head.batch < self.newest.head.batch { &self.newest.head } else { head }));
+            retired.push(RetiredKeys { nodes: old.nodes, provers: old.provers, last_epoch, last, change: None });
+        }
+        self.restores.clear();
+        for change in changes.iter().map(|signed| &signed.change) {
+            // new nodes no longer wait to join once their epochs may have been used by another change
+            retired
+                .iter_mut()
+                .filter(|it| it.change.is_some())
+                .for_each(|it| it.last_epoch = it.last_epoch.min(change.epoch));
+            for mut keys in retired_by(change) {
+                let known = by_changes.iter().find(|it| (it.change, &it.nodes) == (keys.change, &keys.nodes));
+                keys.last = known.and_then(|known| known.last);
+                retired.push(keys);
+            }
+            if let Some(kept) = change.restored.map(|point| point.head) {
+                let ended = retired.iter_mut().filter(|it| it.change.is_none() || it.last_epoch <= kept.epoch);
+                ended.for_each(|it| it.end_by(LedgerExtent::of(&kept)));
+                self.restores.push(Restore { batch: kept.batch, epoch: kept.epoch, approved_at: change.prepared_at });
+            }
+        }
+        (self.retired, self.followed) = (retired, chain.map(|chain| chain.followed.clone()));
+    }
+
+    /// Limits the keys of earlier epochs to what came before a head.
+    pub(super) fn end_retired_before(&mut self, head: &Head) {
+        let before = LedgerExtent { batch: head.batch.saturating_sub(1), ..LedgerExtent::of(head) };
+        let ended = self.retired.iter_mut().filter(|retired| retired.last.is_none() && retired.last_epoch < head.epoch);
+        ended.for_each(|retired| retired.end_by(before));
+    }
+}
+
+fn are_replaced(before: &TrustedKeys, after: &TrustedKeys) -> bool {
+    (&before.nodes, &before.provers) != (&after.nodes, &after.provers)
+}
+
+/// The keys that a change replaces. If it raises the majority, also the nodes that stay: they sign alone until the new ones have joined.
+fn retired_by(change: &GovernedChange) -> Vec<RetiredKeys> {
+    let (before, after) = (TrustedKeys::of(&change.before), TrustedKeys::of(&change.after));
+    let hash: Option<Hash> = Some(change.hash());
+    let until = |nodes, provers, last_epoch| RetiredKeys { nodes, provers, last_epoch, last: None, change: hash };
+    let staying = Quorum::new(before.nodes.required, before.nodes.keys.intersection(&after.nodes.keys).copied());
+    let sign_alone = after.nodes.required > staying.required && staying.keys.len() >= usize::from(staying.required);
+    let joining =
+        sign_alone.then(|| until(staying, after.provers.clone(), change.epoch.saturating_add(admitted(change))));
+    let replaced = are_replaced(&before, &after).then(|| until(before.nodes, before.provers, change.epoch));
+    replaced.into_iter().chain(joining).collect()
+}

@@ -1,0 +1,255 @@
+//! Whom a verification trusts: a trust file, or keys that flags name. And the closing lines that say so.
+
+use std::collections::BTreeSet;
+use std::path::PathBuf;
+
+use anyhow::{Context, bail, ensure};
+use checker::Attestation;
+use clap::Args;
+use client::trust::{HeadComparison, Trust, TrustFile, TrustedProvers};
+use client::{TrustedNodes, quoted_text};
+use ledger::{ClusterId, Head, Party, SignedHead};
+use serde_json::Value;
+
+/// Names the trust file for every command. Flags that name keys override it, so the variable is read here and not by the parser.
+const TRUST_VARIABLE: &str = "SERIATIM_TRUST";
+
+/// The trust file of a verification.
+#[derive(Debug, Args)]
+pub(super) struct TrustFileArgument {
+    /// Trust file, from `seriatim trust init`; it replaces the flags that name keys [env: SERIATIM_TRUST]
+    #[arg(long, value_name = "FILE")]
+    trust: Option<PathBuf>,
+}
+
+impl TrustFileArgument {
+    /// The trust file, unless flags name keys or there is none.
+    pub(super) fn open(&self, flags_name_keys: bool) -> anyhow::Result<Option<TrustFile>> {
+        if flags_name_keys {
+            ensure!(self.trust.is_none(), "give either --trust or keys, not both");
+            return Ok(None);
+        }
+        let named = std::env::var_os(TRUST_VARIABLE).filter(|path| !path.is_empty()).map(PathBuf::from);
+        Ok(self.trust.clone().or(named).map(TrustFile::open).transpose()?)
+    }
+}
+
+/// Whom to trust.
+#[derive(Debug, Args)]
+pub(super) struct TrustArguments {
+    #[command(flatten)]
+    file: TrustFileArgument,
+    /// Without a trust file: the ledger's name
+    #[arg(long, value_name = "NAME")]
+    cluster: Option<String>,
+    /// Without a trust file: key of a node that you trust; repeat for several
+    #[arg(long = "node-key", value_name = "KEY", value_delimiter = ',', requires = "cluster")]
+    node_keys: Vec<Party>,
+    /// How many of the nodes must have signed the head [default, and the least with a trust file: a majority]
+    #[arg(long, alias = "require-nodes", value_name = "COUNT")]
+    require: Option<usize>,
+    /// Without a trust file: key of a prover that you trust; repeat for several. Without any, no attestation is checked
+    #[arg(long = "prover-key", value_name = "KEY", value_delimiter = ',', requires = "node_keys")]
+    prover_keys: Vec<Party>,
+    /// How many of the provers must have proved each batch [default: 1; with a trust file, at least what it requires]
+    #[arg(long, value_name = "COUNT")]
+    require_provers: Option<usize>,
+}
+
+/// What a verification trusts, and what it has taken on trust so far.
+#[derive(Debug)]
+pub(super) struct Trusted {
+    source: TrustSource,
+    /// What flags require beyond the source.
+    nodes_required: usize,
+    provers_required: usize,
+    taken: TakenOnTrust,
+}
+
+#[derive(Debug)]
+enum TrustSource {
+    File(Box<TrustFile>),
+    Flags { name: String, nodes: TrustedNodes, provers: TrustedProvers },
+}
+
+impl TrustArguments {
+    pub(super) fn load(&self) -> anyhow::Result<Trusted> {
+        let mut taken = TakenOnTrust::default();
+        let source = match self.file.open(!self.node_keys.is_empty())? {
+            Some(file) => {
+                check_name(file.trust(), self.cluster.as_deref())?;
+                taken.file(&file);
+                TrustSource::File(Box::new(file))
+            }
+            None => {
+                let name = self.cluster.clone().filter(|_| !self.node_keys.is_empty()).context(
+                    "say whom to trust: give --trust FILE (`seriatim trust init` makes one), or --cluster and --node-key",
+                )?;
+                ensure!(
+                    self.require_provers.unwrap_or(0) == 0 || !self.prover_keys.is_empty(),
+                    "--require-provers needs --prover-key"
+                );
+                let keys: Vec<Party> = BTreeSet::from_iter(self.node_keys.iter().copied()).into_iter().collect();
+                let required = self.require.unwrap_or(keys.len() / 2 + 1).max(1);
+                let provers = self.require_provers.unwrap_or(1).max(1) * usize::from(!self.prover_keys.is_empty());
+                taken.add("that the keys on the command line are the ledger's, and are not retired");
+                TrustSource::Flags {
+                    nodes: TrustedNodes { cluster: ClusterId::of_name(&name), keys, required },
+                    provers: TrustedProvers::new(self.prover_keys.iter().copied(), provers),
+                    name,
+                }
+            }
+        };
+        let (nodes_required, provers_required) = (self.require.unwrap_or(0), self.require_provers.unwrap_or(0));
+        Ok(Trusted { source, nodes_required, provers_required, taken })
+    }
+}
+
+/// Checks that `--cluster`, if it is given, names the ledger of the trust file.
+pub(super) fn check_name(trust: &Trust, named: Option<&str>) -> anyhow::Result<()> {
+    match named.filter(|named| *named != trust.name()) {
+        Some(named) => bail!("the trust file is for ledger {}, not {}", quoted_text(trust.name()), quoted_text(named)),
+        None => Ok(()),
+    }
+}
+
+impl Trusted {
+    /// The ledger's name.
+    pub(super) fn name(&self) -> &str {
+        match &self.source {
+            TrustSource::File(file) => file.trust().name(),
+            TrustSource::Flags { name, .. } => name,
+        }
+    }
+
+    pub(super) fn cluster(&self) -> ClusterId {
+        ClusterId::of_name(self.name())
+    }
+
+    pub(super) const fn has_file(&self) -> bool {
+        matches!(self.source, TrustSource::File(_))
+    }
+
+    /// The nodes that count for a head. The caller checks that enough of them have signed.
+    pub(super) fn nodes(&mut self, signed: &SignedHead) -> anyhow::Result<TrustedNodes> {
+        let mut nodes = match &self.source {
+            TrustSource::Flags { nodes, .. } => nodes.clone(),
+            TrustSource::File(file) => {
+                let nodes = file.trust().nodes_for(signed)?;
+                let (present, epoch) = (&file.trust().keys().nodes.keys, signed.head.epoch);
+                if !nodes.keys.iter().eq(present) {
+                    self.taken.add(format!(
+                        "that the head was signed in epoch {epoch}, as it says: other nodes count now, and whoever has the keys of \
+                         that time could sign it today"
+                    ));
+                }
+                if epoch > file.trust().newest().head.epoch {
+                    self.taken.add("that the keys are still the same: the ledger's settings have changed since the trust file was updated");
+                }
+                nodes
+            }
+        };
+        nodes.required = nodes.required.max(self.nodes_required);
+        self.taken.nodes(&nodes);
+        Ok(nodes)
+    }
+
+    /// The provers that count for these attestations, which come with this head.
+    pub(super) fn provers(&mut self, head: &Head, attestations: &[&Attestation]) -> TrustedProvers {
+        let mut provers = match &self.source {
+            TrustSource::Flags { provers, .. } => provers.clone(),
+            TrustSource::File(file) => file.trust().provers_for(head, attestations),
+        };
+        provers.required = provers.required.max(self.provers_required);
+        if provers.required > 0 {
+            self.taken
+                .add(format!("that {} judged truly: no batch was replayed here", one_of(provers.required, "prover")));
+        }
+        provers
+    }
+
+    /// Compares a head, whose signatures hold, with those that were seen. Fails on a fork.
+    pub(super) fn check_head(&mut self, signed: &SignedHead) -> anyhow::Result<()> {
+        let TrustSource::File(file) = &mut self.source else {
+            self.taken
+                .add("that the ledger has not forked or been rolled back: without a trust file, no head was compared");
+            return Ok(());
+        };
+        if file.observe(signed)? == HeadComparison::SameLog {
+            return Ok(());
+        }
+        let (batch, newest) = (signed.head.batch, file.trust().newest().head.batch);
+        let later = match file.is_saved() {
+            true => "The trust file keeps the head, and `seriatim trust update` compares it",
+            false => "The trust file is read-only, so it does not keep the head",
+        };
+        self.taken.add(format!(
+            "that batch {batch} and batch {newest}, the newest in the trust file, are of one history: offline, they cannot be compared. {later}"
+        ));
+        if file.trust().may_be_lost(&signed.head) {
+            self.taken.add(format!("that batch {batch} was kept when the ledger was rolled back since"));
+        }
+        Ok(())
+    }
+
+    /// Adds something that was taken on trust, as a clause that begins with "that".
+    pub(super) fn also(&mut self, clause: impl Into<String>) {
+        self.taken.add(clause);
+    }
+
+    /// Prints the closing lines.
+    pub(super) fn print(&self) {
+        self.taken.print();
+    }
+
+    /// The closing lines, for the field `taken_on_trust`.
+    pub(super) fn view(&self) -> Value {
+        self.taken.view()
+    }
+}
+
+/// What a verification has relied on without checking it.
+#[derive(Debug, Default)]
+pub(super) struct TakenOnTrust(Vec<String>);
+
+impl TakenOnTrust {
+    pub(super) fn add(&mut self, clause: impl Into<String>) {
+        let clause = clause.into();
+        if !self.0.contains(&clause) {
+            self.0.push(clause);
+        }
+    }
+
+    pub(super) fn file(&mut self, file: &TrustFile) {
+        let (path, trust) = (file.path().display().to_string(), file.trust());
+        self.add(format!(
+            "that the trust file {} has the keys of ledger {}: its fingerprint is {}",
+            client::visible_text(&path),
+            quoted_text(trust.name()),
+            trust.fingerprint()
+        ));
+    }
+
+    fn nodes(&mut self, nodes: &TrustedNodes) {
+        self.add(match (nodes.required, nodes.keys.len()) {
+            (1, 1) => "that the only node signs nothing but the ledger's one history".to_owned(),
+            (1, of) => format!("that none of the {of} nodes signs anything but the ledger's one history"),
+            (required, of) => {
+                format!("that no {required} of the {of} nodes sign anything but the ledger's one history")
+            }
+        });
+    }
+
+    pub(super) fn print(&self) {
+        println!("taken on trust:");
+        self.0.iter().for_each(|clause| println!("  {clause}"));
+    }
+
+    pub(super) fn view(&self) -> Value {
+        self.0.iter().map(String::as_str).collect()
+    }
+}
+
+fn one_of(count: usize, what: &str) -> String {
+    if count == 1 { format!("the {what}") } else { format!("at least one of {count} {what}s") }
+}
