@@ -136,6 +136,14 @@ pub trait LedgerApi: Send + Sync + Debug + 'static {
         unsupported()
     }
 
+    /// An asset's first description with the signatures of the nodes.
+    fn get_signed_description(
+        &self,
+        _request: wire::GetAssetRequest,
+    ) -> BoxFuture<'static, Result<wire::GetSignedDescriptionResponse, Problem>> {
+        unsupported()
+    }
+
     /// Batches with everything that nodes keep about them.
     fn watch_evidence(
         &self,

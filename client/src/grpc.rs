@@ -189,6 +189,7 @@ impl LedgerApi for GrpcNode {
     unary!(submit_change, SubmitChangeRequest, AdminResponse);
     unary!(get_asset, GetAssetRequest, GetAssetResponse);
     unary!(get_asset_status, GetAssetRequest, AssetStatus);
+    unary!(get_signed_description, GetAssetRequest, GetSignedDescriptionResponse);
     streaming!(stub: watch_updates, WatchUpdatesRequest, UpdateStream);
     streaming!(stub: watch_events, WatchEventsRequest, EventStream);
     streaming!(proofs: watch_evidence, WatchEvidenceRequest, EvidenceStream);

@@ -43,6 +43,7 @@ mod account;
 mod receipts;
 mod heads;
 mod proof;
+pub mod verdict;
 mod audit;
 pub mod trust;
 pub mod strategy;

@@ -9,16 +9,18 @@ use std::collections::BTreeSet;
 
 use borsh::{BorshDeserialize, BorshSerialize};
 use checker::Attestation;
+use ledger::check::{LedgerIdentity, check_structure};
 use ledger::merkle::verify_consistency;
 use ledger::signature::SignatureClaim;
 use ledger::transaction::ReceivedTransaction;
-use ledger::{Hash, Party, Receipt, Sequence, Transaction, TransactionId};
+use ledger::{Hash, Head, Limits, Party, Receipt, Rejection, Sequence, SignedHead, Transaction, TransactionId};
 use proto::convert::Consistency;
 use proto::{Problem, ProblemKind};
 use seams::compiled_once;
 
 use crate::client::Client;
 use crate::heads::TrustedNodes;
+use crate::text::visible_text;
 
 /// The transactions of one settlement with their proofs, oldest first. Encodings get new variants, never changes.
 #[derive(Debug, Clone, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
@@ -70,10 +72,10 @@ pub enum InvalidProof {
     /// The bytes are not those that the receipt is about.
     #[error("the transaction is not the one that the receipt proves")]
     OtherTransaction,
-    /// The transaction has committed, but the proof lacks the signature of one of its signers.
+    /// The proof lacks the signature of one of the transaction's signers.
     #[error("the transaction does not have the signatures of its signers")]
     Unsigned,
-    /// An attestation in the name of a trusted prover does not hold, or it refutes the batch.
+    /// An attestation does not hold, or a trusted prover refutes the batch.
     #[error("the attestation of prover {prover} does not hold: {why}")]
     Attestation {
         /// The prover that it names.
@@ -81,31 +83,34 @@ pub enum InvalidProof {
         /// What is wrong with it.
         why: String,
     },
+    /// A signature of the head is false, whether or not enough others hold.
+    #[error("the signature of node {0} does not hold")]
+    NodeSignature(Party),
+    /// The transaction should never have been ordered, as if a payer is not among its signers.
+    #[error("the ledger has ordered a transaction that breaks a rule, so a validator has lied: {0}")]
+    BrokenRule(Rejection),
 }
 
 impl TransactionProof {
-    /// Checks the receipt, the parties' signatures, and the attestations of these provers. The caller decides how many provers are enough.
+    /// Checks the receipt, the transaction, every signature, and the attestations of these provers. The caller decides how many provers are enough.
     ///
     /// # Errors
-    /// If too few trusted nodes have signed, or anything in the name of a party or a trusted prover does not hold.
+    /// If too few trusted nodes have signed, or any signature, or an attestation of a trusted prover does not hold.
     pub fn verify(&self, nodes: &TrustedNodes, provers: &[Party]) -> Result<ProvedTransaction, InvalidProof> {
-        self.receipt.verify(&nodes.cluster, &nodes.keys, nodes.required)?;
-        let transaction = ReceivedTransaction::decode(&self.transaction).ok();
-        let transaction = transaction.filter(|decoded| decoded.id() == self.receipt.record.transaction);
-        let mut proved = ProvedTransaction {
-            transaction: transaction.ok_or(InvalidProof::OtherTransaction)?,
-            signatures: self.receipt.head.signers_among(&nodes.keys),
-            provers: BTreeSet::new(),
-        };
-        if self.receipt.record.outcome.is_committed() && !is_signed(proved.transaction.transaction()) {
-            return Err(InvalidProof::Unsigned);
-        }
-        for (attestation, consistency) in self.attestations.iter().filter(|(it, _)| provers.contains(&it.prover)) {
+        let signatures = checked_receipt(&self.receipt, nodes)?;
+        let transaction = checked_transaction(&self.transaction, &self.receipt)?;
+        let mut proved = ProvedTransaction { transaction, signatures, provers: BTreeSet::new() };
+        for (attestation, consistency) in &self.attestations {
             let invalid = |why| InvalidProof::Attestation { prover: attestation.prover, why };
-            attestation.verify_signature(provers).map_err(|fault| invalid(fault.to_string()))?;
+            attestation.verify_signature(&[attestation.prover]).map_err(|fault| invalid(fault.to_string()))?;
+            if !provers.contains(&attestation.prover) {
+                continue;
+            }
             match &attestation.findings.verdict {
                 checker::Verdict::Proved => self.is_about_receipt(attestation, consistency).map_err(invalid)?,
-                refuted @ checker::Verdict::Refuted(_) => return Err(invalid(format!("it says {refuted}"))),
+                refuted @ checker::Verdict::Refuted(_) => {
+                    return Err(invalid(format!("it says {}", visible_text(&refuted.to_string()))));
+                }
                 checker::Verdict::Inconclusive(_) => continue,
             }
             proved.provers.insert(attestation.prover);
@@ -113,7 +118,7 @@ impl TransactionProof {
         Ok(proved)
     }
 
-    fn is_about_receipt(&self, attestation: &Attestation, consistency: &[Hash]) -> Result<(), String> {
+    pub(crate) fn is_about_receipt(&self, attestation: &Attestation, consistency: &[Hash]) -> Result<(), String> {
         let (statement, head) = (&attestation.findings.statement, &self.receipt.head.head);
         if (statement.cluster, statement.group) != (head.cluster, head.group) {
             return Err("it is about another ledger".to_owned());
@@ -125,6 +130,36 @@ impl TransactionProof {
         verify_consistency(old_size.get(), &old_root, new_size.get(), &new_root, consistency)
             .map_err(|fault| format!("it is about another log than the receipt: {fault}"))
     }
+}
+
+/// Checks a receipt and every signature of its head. Returns how many of the trusted nodes signed.
+pub(crate) fn checked_receipt(receipt: &Receipt, nodes: &TrustedNodes) -> Result<usize, InvalidProof> {
+    receipt.verify(&nodes.cluster, &nodes.keys, nodes.required)?;
+    let mut signers = BTreeSet::new();
+    for signature in &receipt.head.signatures {
+        let alone = SignedHead { head: receipt.head.head, signatures: vec![*signature] };
+        if alone.signers_among(&[signature.node]) == 0 {
+            return Err(InvalidProof::NodeSignature(signature.node));
+        }
+        signers.insert(signature.node);
+    }
+    Ok(signers.iter().filter(|node| nodes.keys.contains(node)).count())
+}
+
+/// Decodes the transaction that a receipt is about, and checks it.
+pub(crate) fn checked_transaction(bytes: &[u8], receipt: &Receipt) -> Result<ReceivedTransaction, InvalidProof> {
+    let received = ReceivedTransaction::decode(bytes).ok().filter(|it| it.id() == receipt.record.transaction);
+    let received = received.ok_or(InvalidProof::OtherTransaction)?;
+    checked_alone(&received, &receipt.head.head).map(|()| received)
+}
+
+/// Checks the signatures and the order-free rules, without which signatures would say nothing: those demand that every payer signs.
+pub(crate) fn checked_alone(received: &ReceivedTransaction, head: &Head) -> Result<(), InvalidProof> {
+    if !is_signed(received.transaction()) {
+        return Err(InvalidProof::Unsigned);
+    }
+    let identity = LedgerIdentity { cluster: head.cluster, group: head.group };
+    check_structure(received, &identity, &Limits::V1).map_err(InvalidProof::BrokenRule)
 }
 
 fn is_signed(Transaction { body, signatures }: &Transaction) -> bool {

@@ -40,6 +40,7 @@ pub mod merkle;
 pub mod head;
 pub mod commitments;
 pub mod receipt;
+pub mod description;
 pub mod batch;
 
 pub use asset::{AssetType, Symbol};

@@ -5,6 +5,8 @@
 //! made so far. Rounds go on while the ledger is idle. A node stops if a majority of the voters contradict it.
 //! If only some do, it serves clients as long as a majority confirms it.
 
+mod descriptions;
+
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
@@ -93,6 +95,7 @@ pub struct Heads {
     peers: Peers,
     newest: watch::Receiver<Head>,
     signed: Mutex<VecDeque<SignedHead>>,
+    descriptions: descriptions::CollectedDescriptions,
     rounds: watch::Sender<u64>,
     round_requested: Notify,
     difference: Mutex<Option<HeadDifference>>,
@@ -116,6 +119,7 @@ impl Heads {
             peers,
             newest,
             signed: Mutex::default(),
+            descriptions: descriptions::CollectedDescriptions::default(),
             rounds: watch::Sender::new(0),
             round_requested: Notify::new(),
             difference: Mutex::default(),
@@ -314,6 +318,9 @@ impl Heads {
 
     /// Answers a peer's round with this node's head for the same batch, once it has applied that batch.
     pub(crate) async fn serve(&self, body: &[u8]) -> Result<Bytes, CallError> {
+        if let Some(description) = body.strip_prefix(descriptions::TAG) {
+            return self.serve_description(description).await;
+        }
         let refused = |message: &str| CallError::Refused { code: 409, message: message.to_owned(), retry_after: None };
         let (asked, theirs) = HeadStatement::decode(body).ok_or_else(|| refused("not a head statement"))?;
         let batch = asked.head.batch;

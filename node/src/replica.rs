@@ -456,6 +456,14 @@ impl Replica {
         offload(self.compute(), move || state.receipt(&id, &head)).await
     }
 
+    /// An asset's first description, at its place in the order, with the signatures of the members.
+    pub(crate) async fn signed_description(
+        &self,
+        found: (ledger::Sequence, ledger::AssetDescription),
+    ) -> ledger::description::SignedDescription {
+        self.0.heads.signed_description(found).await
+    }
+
     /// Initializes a new cluster with these members.
     ///
     /// # Errors

@@ -177,6 +177,7 @@ impl LedgerApi for SimNodeApi {
     unary!(ledger_service: submit_change, SubmitChangeRequest, AdminResponse);
     unary!(ledger_service: get_asset, GetAssetRequest, GetAssetResponse);
     unary!(ledger_service: get_asset_status, GetAssetRequest, AssetStatus);
+    unary!(ledger_service: get_signed_description, GetAssetRequest, GetSignedDescriptionResponse);
     unary!(ledger_service: get_cluster, GetClusterRequest, ClusterInfo);
     unary!(proofs_service: submit_attestation, SubmitAttestationRequest, SubmitAttestationResponse);
     unary!(proofs_service: get_attestation, GetAttestationRequest, GetAttestationResponse);

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use futures::StreamExt;
 use futures::stream::BoxStream;
+use ledger::description::SignedDescription;
 use ledger::{AssetDescription, AssetType, Head, Party, SettlementEvent, SettlementReference};
 use proto::convert::{self, AssetStatus, BatchEvents, Consistency};
 use proto::{Problem, ProblemKind, wire};
@@ -103,6 +104,25 @@ impl Client {
         let attempt = |node: Arc<dyn LedgerApi>| {
             let answer = node.get_asset_status(request.clone());
             async move { AssetStatus::from_wire(*asset, &answer.await?).map_err(|fault| invalid_answer(&fault)) }
+        };
+        self.call(attempt).await
+    }
+
+    /// An asset's first description with the nodes' signatures, which are not verified here; `None` if it has none.
+    ///
+    /// # Errors
+    /// If no node answers in time, or all are too old to sign ([`ProblemKind::Unsupported`]).
+    #[compiled_once]
+    pub async fn signed_description(&self, asset: &AssetType) -> Result<Option<SignedDescription>, Problem> {
+        let consistency = Some(Consistency::Linearizable.into());
+        let request = wire::GetAssetRequest { asset: Some(convert::asset_to_wire(asset)), consistency };
+        let attempt = |node: Arc<dyn LedgerApi>| {
+            let answer = node.get_signed_description(request.clone());
+            async move {
+                let bytes = answer.await?.description;
+                let found = (!bytes.is_empty()).then(|| convert::canonical("description", &bytes));
+                found.transpose().map_err(|fault| invalid_answer(&fault))
+            }
         };
         self.call(attempt).await
     }

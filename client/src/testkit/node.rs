@@ -8,6 +8,7 @@ use bytes::Bytes;
 use futures::future::{BoxFuture, ready};
 use futures::stream::{self, BoxStream, FuturesUnordered};
 use futures::{FutureExt, StreamExt};
+use ledger::description::{FirstDescription, SignedDescription};
 use ledger::identifier::canonical_bytes;
 use ledger::{LogTime, NoteId, Party, Receipt, SignedHead, TermsId};
 use proto::convert::{self, Consistency, Holdings, Proposals, SubmissionResult, TransactionStatus};
@@ -387,6 +388,21 @@ impl LedgerApi for LocalNode {
         self.answer(|core| {
             core.expect_fresh(request.consistency.as_ref())?;
             Ok(core.state().asset_status(&convert::asset(request.asset.as_ref())?).into())
+        })
+    }
+
+    fn get_signed_description(
+        &self,
+        request: wire::GetAssetRequest,
+    ) -> BoxFuture<'static, Result<wire::GetSignedDescriptionResponse, Problem>> {
+        self.answer(|core| {
+            let status = core.state().asset_status(&convert::asset(request.asset.as_ref())?);
+            let signed = status.described_at.zip(status.description).map(|(place, found)| {
+                let first = FirstDescription::new(core.identity.cluster, core.identity.group, place, found);
+                let signatures = vec![first.sign(&core.node_key)];
+                canonical_bytes(&SignedDescription::new(first, signatures))
+            });
+            Ok(wire::GetSignedDescriptionResponse { description: signed.unwrap_or_default().into() })
         })
     }
 

@@ -56,6 +56,7 @@ impl Ledger for Served {
         submit_change(SubmitChangeRequest) -> AdminResponse;
         get_asset(GetAssetRequest) -> GetAssetResponse;
         get_asset_status(GetAssetRequest) -> AssetStatus;
+        get_signed_description(GetAssetRequest) -> GetSignedDescriptionResponse;
     }
 
     type WatchEventsStream = Messages<wire::BatchEvents>;

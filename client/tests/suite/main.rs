@@ -14,6 +14,7 @@ mod refusals;
 mod submitter;
 mod text;
 mod trades;
+mod verdicts;
 mod wallet;
 mod endpoints;
 mod strategies;

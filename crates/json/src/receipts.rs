@@ -1,6 +1,7 @@
 //! The view of a receipt.
 
 use ledger::Receipt;
+use ledger::description::SignedDescription;
 use ledger::transaction::ReceivedTransaction;
 use serde::Serialize;
 use utoipa::ToSchema;
@@ -23,6 +24,9 @@ pub struct ReceiptView {
     /// What the transaction did.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     events: Vec<EventView>,
+    /// The descriptions of its assets, which the nodes have signed, in hexadecimal.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    descriptions: Option<String>,
 }
 
 impl From<&Receipt> for ReceiptView {
@@ -34,11 +38,18 @@ impl From<&Receipt> for ReceiptView {
             canonical: canonical(receipt),
             transaction_canonical: None,
             events: Vec::new(),
+            descriptions: None,
         }
     }
 }
 
 impl ReceiptView {
+    /// Adds the descriptions of the transaction's assets.
+    #[must_use]
+    pub fn describing(self, descriptions: &[SignedDescription]) -> Self {
+        Self { descriptions: (!descriptions.is_empty()).then(|| canonical(&descriptions)), ..self }
+    }
+
     /// Adds the canonical bytes of the receipt's transaction.
     #[must_use]
     pub fn with(self, receipt: &Receipt, transaction: Option<&[u8]>) -> Self {

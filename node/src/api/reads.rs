@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
+use ledger::description::SignedDescription;
 use ledger::{
     AssetDescription, AssetType, Head, Party, Receipt, Sequence, SettlementEvent, SettlementReference, SignedHead,
     Terms, TermsId, TransactionId,
@@ -239,6 +240,20 @@ impl Api {
         self.await_freshness(consistency).await?;
         let record = self.read(move |state| state.asset(&asset)).await?;
         Ok(AssetStatus::new(record.description, record.used_undescribed))
+    }
+
+    /// The first description of an asset with the signatures of the members, if it has one.
+    ///
+    /// # Errors
+    /// If the requested freshness is not reached.
+    pub async fn signed_description(
+        &self,
+        asset: AssetType,
+        consistency: Consistency,
+    ) -> Result<Option<SignedDescription>, Problem> {
+        self.await_freshness(consistency).await?;
+        let Some(found) = self.read(move |state| state.asset(&asset)).await?.description else { return Ok(None) };
+        Ok(Some(self.replica()?.signed_description(found).await))
     }
 
     /// The terms with this id, if this node knows them from a settlement.

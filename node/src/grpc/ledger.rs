@@ -271,6 +271,17 @@ impl Ledger for LedgerService {
         Ok(Response::new(self.api.description(asset, consistency(request.consistency.as_ref())?).await?.into()))
     }
 
+    async fn get_signed_description(
+        &self,
+        request: Request<wire::GetAssetRequest>,
+    ) -> Result<Response<wire::GetSignedDescriptionResponse>, Status> {
+        let request = request.into_inner();
+        let asset = convert::asset(request.asset.as_ref()).map_err(invalid_field)?;
+        let signed = self.api.signed_description(asset, consistency(request.consistency.as_ref())?).await?;
+        let description = signed.as_ref().map(canonical_bytes).unwrap_or_default().into();
+        Ok(Response::new(wire::GetSignedDescriptionResponse { description }))
+    }
+
     async fn get_asset_status(
         &self,
         request: Request<wire::GetAssetRequest>,

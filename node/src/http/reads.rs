@@ -2,10 +2,13 @@
 
 use axum::extract::State;
 use bytes::Bytes;
+use futures::future::try_join_all;
 use json::members::{ClusterView, NodeStatusView};
 use json::outcomes::{ConsistencyView, LogSizeView, SignedHeadView, TransactionView};
 use json::outputs::{DescriptionView, EventView, HoldingsView, ProposalsView, TermsStatusView};
 use json::receipts::ReceiptView;
+use ledger::description::assets_of;
+use ledger::transaction::ReceivedTransaction;
 use ledger::{AssetType, Sequence};
 use proto::Problem;
 use proto::convert::{Consistency, Proposal, TermsStatus};
@@ -16,6 +19,9 @@ use utoipa::IntoParams;
 use super::query::{ConsistencyText, FreshnessQuery, consistency};
 use super::{JsonResult, respond};
 use crate::api::Api;
+
+/// Most assets whose descriptions a receipt has, since each may take a call to every peer.
+const DESCRIPTIONS_MAX: usize = 64;
 
 /// This node's role, progress and disks
 #[utoipa::path(get, path = "/v1/status", tag = "cluster",
@@ -67,7 +73,11 @@ pub(super) async fn receipt(State(api): State<Api>, PathParameter(id): PathParam
     let id = parsed("id", &id)?;
     let receipt = api.receipt(id).await?;
     let status = api.transaction(id, Consistency::Local, true).await?;
-    respond(ReceiptView::from(&receipt).with(&receipt, status.body.as_deref()))
+    let received = status.body.as_deref().and_then(|bytes| ReceivedTransaction::decode(bytes).ok());
+    let assets = received.map(|received| assets_of(&received.transaction().body)).unwrap_or_default();
+    let asked = assets.into_iter().take(DESCRIPTIONS_MAX).map(|it| api.signed_description(it, Consistency::Local));
+    let descriptions: Vec<_> = try_join_all(asked).await?.into_iter().flatten().collect();
+    respond(ReceiptView::from(&receipt).with(&receipt, status.body.as_deref()).describing(&descriptions))
 }
 
 #[derive(Debug, Deserialize, IntoParams)]

@@ -79,6 +79,7 @@ impl LedgerApi for VenueEndpoint {
         find_reference(FindReferenceRequest) -> wire::FindReferenceResponse;
         get_reference(FindReferenceRequest) -> wire::ReferenceStatus;
         get_asset_status(GetAssetRequest) -> wire::AssetStatus;
+        get_signed_description(GetAssetRequest) -> wire::GetSignedDescriptionResponse;
         get_proof_status(GetProofStatusRequest) -> wire::ProofStatus;
         get_asset(GetAssetRequest) -> wire::GetAssetResponse;
         watch_updates(WatchUpdatesRequest) -> UpdateStream;

@@ -1,0 +1,5 @@
+//! What files with receipts and proofs establish, and that nothing in them can be changed.
+
+mod log;
+mod vectors;
+mod expectations;

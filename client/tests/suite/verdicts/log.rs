@@ -1,0 +1,279 @@
+//! A log that is written by hand, with three nodes and a prover, so that it can also hold what no honest ledger orders.
+
+use checker::attestation::{ATTESTATION_VERSION, Findings, ProofStatistics, Versions};
+use checker::{Attestation, Frontier, Statement, Verdict};
+use client::verdict::{FixedKeys, ProofFile};
+use client::{TransactionProof, TrustedNodes};
+use ledger::description::{FirstDescription, SignedDescription};
+use ledger::merkle::node_hash;
+use ledger::signature::SigningKey;
+use ledger::{
+    Allocation, AssetDescription, AssetType, AtomicGroupId, Body, ClusterId, Command, Contract, Hash, Head, Input,
+    Intent, Leg, LogTime, Movements, Note, NoteId, Origin, OutcomeRecord, Party, Position, Quantity, Receipt,
+    RecordedOutcome, ReferenceTarget, Sequence, Signature, SignedHead, Terms, TermsAction, TermsEntry, Transaction,
+    TransactionId, Unlock,
+};
+
+pub(super) const LEDGER: &str = "vectors";
+pub(super) const ALICE: u8 = 1;
+pub(super) const BOB: u8 = 2;
+pub(super) const BANK: u8 = 3;
+pub(super) const MALLORY: u8 = 4;
+pub(super) const NODES: [u8; 3] = [11, 12, 13];
+pub(super) const PROVER: u8 = 21;
+/// 2026-01-01 00:00 UTC.
+const START_MS: u64 = 1_767_225_600_000;
+
+pub(super) fn key(name: u8) -> SigningKey {
+    SigningKey::from_seed([name; 32])
+}
+
+pub(super) fn party(name: u8) -> Party {
+    key(name).party()
+}
+
+pub(super) fn asset(symbol: &str, issuer: u8) -> AssetType {
+    AssetType { issuer: party(issuer), symbol: symbol.parse().unwrap() }
+}
+
+pub(super) fn keys() -> FixedKeys {
+    let nodes = TrustedNodes { cluster: ClusterId::of_name(LEDGER), keys: NODES.map(party).into(), required: 2 };
+    FixedKeys::new(nodes).with_provers(vec![party(PROVER)], 1)
+}
+
+/// Alice pays 1000.50 of the bank's USD for 5 of Bob's BOND.
+pub(super) fn swap() -> Terms {
+    let leg = |payer, receiver, asset, units| Leg {
+        payer: party(payer),
+        receiver: party(receiver),
+        asset,
+        quantity: Quantity::new(units),
+    };
+    let legs = vec![leg(ALICE, BOB, asset("USD", BANK), 100_050), leg(BOB, ALICE, asset("BOND", BOB), 5)];
+    Terms::referenced(legs, &party(ALICE), &"T-1".parse().unwrap())
+}
+
+pub(super) fn swap_id() -> Hash {
+    Hash::from_bytes(*swap().id().as_bytes())
+}
+
+pub(super) fn payment_id(payer: u8, text: &str) -> Hash {
+    Hash::from_bytes(*NoteId::of_reference(&party(payer), &text.parse().unwrap()).as_bytes())
+}
+
+pub(super) fn reference(of: u8, text: &str, target: ReferenceTarget) -> Note {
+    Note::Reference { party: party(of), reference: text.parse().unwrap(), target }
+}
+
+pub(super) fn position(owner: u8, asset: AssetType, units: i128) -> Contract {
+    Contract::Position(Position { asset, owner: party(owner), quantity: Quantity::new(units) })
+}
+
+pub(super) fn spent(contract: Contract, index: u16) -> Input {
+    Input { origin: Origin { transaction: TransactionId::from_bytes([7; 32]), index }, contract, unlock: Unlock::Owner }
+}
+
+pub(super) fn body(signers: &[u8], notes: Vec<Note>, intent: Intent) -> Body {
+    let mut signers: Vec<Party> = signers.iter().copied().map(party).collect();
+    signers.sort();
+    let (cluster, valid_until) = (ClusterId::of_name(LEDGER), LogTime::from_unix_millis(START_MS + 3_600_000));
+    Body { cluster, group: 0, valid_until, nonce: 0, seen_head: None, signers, notes, intent, atomic: None }
+}
+
+fn allocation() -> Contract {
+    let Leg { payer, asset, quantity, .. } = swap().legs[0];
+    let expires_at = LogTime::from_unix_millis(START_MS + 600_000);
+    Contract::Allocation(Allocation {
+        terms: swap().id(),
+        leg: 0,
+        asset,
+        quantity,
+        payer,
+        return_to: payer,
+        expires_at,
+    })
+}
+
+pub(super) fn proposal() -> Body {
+    let movements = Movements {
+        inputs: vec![spent(position(ALICE, asset("USD", BANK), 100_050), 0)],
+        outputs: vec![allocation()],
+        terms: vec![TermsEntry { action: TermsAction::Propose, terms: swap() }],
+        ..Movements::default()
+    };
+    body(&[ALICE], vec![reference(ALICE, "T-1", ReferenceTarget::Terms(0))], Intent::Movements(movements))
+}
+
+/// The end of the proposal.
+pub(super) fn ending(unlock: Unlock) -> Body {
+    let (usd, bond) = (asset("USD", BANK), asset("BOND", BOB));
+    let locked = Input { origin: Origin { transaction: proposal().id(), index: 0 }, contract: allocation(), unlock };
+    let mut movements =
+        Movements { inputs: vec![locked], outputs: vec![position(ALICE, usd, 100_050)], ..Movements::default() };
+    let (signers, notes): (&[u8], _) = match unlock {
+        Unlock::Settle => {
+            movements.inputs.push(spent(position(BOB, bond, 5), 1));
+            movements.outputs = vec![position(BOB, usd, 100_050), position(ALICE, bond, 5)];
+            movements.terms = vec![TermsEntry { action: TermsAction::Settle, terms: swap() }];
+            (&[BOB], vec![reference(BOB, "Kauf №7", ReferenceTarget::Terms(0))])
+        }
+        Unlock::Reject => {
+            movements.terms = vec![TermsEntry { action: TermsAction::Reject, terms: swap() }];
+            (&[BOB], Vec::new())
+        }
+        Unlock::Withdraw | Unlock::Owner => (&[ALICE], Vec::new()),
+        Unlock::Expire => (&[], Vec::new()),
+    };
+    body(signers, notes, Intent::Movements(movements))
+}
+
+/// A payment to Bob by a command.
+pub(super) fn transfer(payer: u8, text: &str, asset: AssetType, units: i128) -> Body {
+    let command = Command::Transfer { asset, from: party(payer), to: party(BOB), quantity: Quantity::new(units) };
+    body(&[payer], vec![reference(payer, text, ReferenceTarget::Payment(0))], Intent::Command(command))
+}
+
+pub(super) fn in_group(body: Body) -> Body {
+    Body { atomic: Some(AtomicGroupId::of(&[body.id(), proposal().id()])), ..body }
+}
+
+pub(super) fn description(asset: AssetType, decimals: u8, sequence: u64, nodes: &[u8]) -> SignedDescription {
+    let described = AssetDescription { asset, name: format!("The {}", asset.symbol).parse().unwrap(), decimals };
+    let first = FirstDescription::new(ClusterId::of_name(LEDGER), 0, Sequence::new(sequence), described);
+    let signatures = nodes.iter().map(|node| first.sign(&key(*node))).collect();
+    SignedDescription::new(first, signatures)
+}
+
+pub(super) fn descriptions() -> Vec<SignedDescription> {
+    vec![description(asset("USD", BANK), 2, 0, &NODES), description(asset("BOND", BOB), 0, 1, &NODES[1..])]
+}
+
+/// The proof of these transactions, with all descriptions.
+pub(super) fn file(subject: Hash, bodies: &[Body]) -> ProofFile {
+    ProofFile::new(subject, HandLog::of(bodies).proofs(), descriptions())
+}
+
+/// The place of the first transaction that is given. The others follow two apart, and each batch has one transaction.
+pub(super) const FIRST: usize = 3;
+const SIZE: usize = 11;
+
+pub(super) struct HandLog {
+    pub(super) records: Vec<OutcomeRecord>,
+    transactions: Vec<Transaction>,
+}
+
+impl HandLog {
+    pub(super) fn of(bodies: &[Body]) -> Self {
+        let record = |place: usize| {
+            let given = place.checked_sub(FIRST).filter(|after| after % 2 == 0).and_then(|after| bodies.get(after / 2));
+            let place = u64::try_from(place).unwrap();
+            OutcomeRecord {
+                sequence: Sequence::new(place),
+                transaction: given.map_or(TransactionId::from_bytes([9; 32]), Body::id),
+                stamp: Sequence::new(place),
+                log_time: LogTime::from_unix_millis(START_MS + place * 1_000),
+                outcome: RecordedOutcome::Committed { chosen: Vec::new() },
+            }
+        };
+        let signed = |body: &Body| {
+            let signature =
+                |signer: &Party| match [ALICE, BOB, BANK, MALLORY].into_iter().find(|it| party(*it) == *signer) {
+                    Some(name) => key(name).sign_transaction(body),
+                    None => small_order_signature(),
+                };
+            Transaction { body: body.clone(), signatures: body.signers.iter().map(signature).collect() }
+        };
+        Self { records: (0..SIZE).map(record).collect(), transactions: bodies.iter().map(signed).collect() }
+    }
+
+    /// The first has a head that is newer than its attestation, the second one that is older, and the third one of the same size.
+    pub(super) fn proofs(&self) -> Vec<TransactionProof> {
+        let sizes = [(SIZE, 4), (6, 9), (8, 8)];
+        let proof = |(number, transaction): (usize, &Transaction)| {
+            let (place, (size, attested)) = (FIRST + 2 * number, sizes[number]);
+            let leaves = self.leaves(size);
+            let head = Head {
+                cluster: ClusterId::of_name(LEDGER),
+                group: 0,
+                batch: self.frontier(size).batch,
+                size: self.frontier(size).next,
+                log_root: root(&leaves),
+                unspent: Frontier::genesis().unspent,
+                log_time: self.records[size - 1].log_time,
+                epoch: 1,
+            };
+            let head = SignedHead { head, signatures: NODES.iter().map(|node| head.sign(&key(*node))).collect() };
+            let receipt = Receipt { record: self.records[place].clone(), inclusion: inclusion(place, &leaves), head };
+            let path = consistency(size.min(attested), &self.leaves(size.max(attested)), true);
+            let attestations = vec![(self.attestation(place, attested), path)];
+            TransactionProof { transaction: transaction.encode(), receipt, attestations }
+        };
+        self.transactions.iter().enumerate().map(proof).collect()
+    }
+
+    fn leaves(&self, size: usize) -> Vec<Hash> {
+        self.records[..size].iter().map(OutcomeRecord::leaf).collect()
+    }
+
+    fn frontier(&self, size: usize) -> Frontier {
+        let batch = u64::try_from(size).unwrap();
+        Frontier { batch, next: Sequence::new(batch), log_root: root(&self.leaves(size)), ..Frontier::genesis() }
+    }
+
+    fn attestation(&self, from: usize, until: usize) -> Attestation {
+        let (before, after) = (self.frontier(from), self.frontier(until));
+        let statement = Statement {
+            version: ATTESTATION_VERSION,
+            cluster: ClusterId::of_name(LEDGER),
+            group: 0,
+            first_batch: before.batch + 1,
+            last_batch: after.batch,
+            before,
+            after,
+            evidence: vec![Hash::from_bytes([8; 32]); until - from],
+        };
+        let (versions, statistics) =
+            (Versions { checker: 2, encoder: 1, solver: "Z3".to_owned() }, ProofStatistics::default());
+        let (verdict, patterns) = (Verdict::Proved, vec![Hash::from_bytes([6; 32])]);
+        Findings { statement, verdict, versions, patterns, statistics, predecessor: Attestation::NONE }
+            .sign(&key(PROVER))
+    }
+}
+
+/// The neutral point, with `y` written as 2^255 − 18.
+pub(super) fn small_order_party() -> Party {
+    let mut bytes = [0xFF; 32];
+    (bytes[0], bytes[31]) = (0xEE, 0x7F);
+    Party::from_bytes(bytes)
+}
+
+/// `R` is a point of order 4 and `S` is zero, which holds only with the cofactor.
+fn small_order_signature() -> Signature {
+    Signature::from_bytes([0; 64])
+}
+
+// RFC 9162, 2.1
+fn split(leaves: &[Hash]) -> (&[Hash], &[Hash]) {
+    leaves.split_at(leaves.len().next_power_of_two() / 2)
+}
+
+fn root(leaves: &[Hash]) -> Hash {
+    let (left, right) = split(leaves);
+    if left.is_empty() { right[0] } else { node_hash(&root(left), &root(right)) }
+}
+
+fn inclusion(index: usize, leaves: &[Hash]) -> Vec<Hash> {
+    match split(leaves) {
+        ([], _) => Vec::new(),
+        (left, right) if index < left.len() => [inclusion(index, left), vec![root(right)]].concat(),
+        (left, right) => [inclusion(index - left.len(), right), vec![root(left)]].concat(),
+    }
+}
+
+fn consistency(old: usize, leaves: &[Hash], is_whole: bool) -> Vec<Hash> {
+    match split(leaves) {
+        _ if old == leaves.len() => Vec::from_iter((!is_whole).then(|| root(leaves))),
+        (left, right) if old <= left.len() => [consistency(old, left, is_whole), vec![root(right)]].concat(),
+        (left, right) => [consistency(old - left.len(), right, false), vec![root(left)]].concat(),
+    }
+}

@@ -1,0 +1,346 @@
+//! The files of docs/proof-vectors. With `WRITE_VECTORS=1`, the first test writes them.
+
+use std::path::PathBuf;
+
+use checker::Verdict;
+use checker::attestation::Findings;
+use checker::verdict::{Counterexample, Invariant};
+use client::SettlementProof;
+use client::verdict::{ProofFile, VerifiedFile, verify_proof};
+use ledger::identifier::canonical_bytes;
+use ledger::{
+    Body, ClusterId, Command, Hash, Intent, Movements, OutputId, RecordedOutcome, ReferenceTarget, Rejection,
+    Signature, Unlock,
+};
+use serde_json::{Value, json};
+
+use super::log::*;
+
+fn folder() -> PathBuf {
+    PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("../docs/proof-vectors")
+}
+
+fn settled() -> ProofFile {
+    file(swap_id(), &[proposal(), ending(Unlock::Settle)])
+}
+
+fn paid() -> ProofFile {
+    file(payment_id(ALICE, "P-1"), &[payment()])
+}
+
+fn payment() -> Body {
+    transfer(ALICE, "P-1", asset("USD", BANK), 2_500)
+}
+
+fn json_of(file: &ProofFile) -> Vec<u8> {
+    file.to_json().into_bytes()
+}
+
+fn bytes_of(file: &ProofFile) -> Vec<u8> {
+    canonical_bytes(&SettlementProof::V1(file.transactions.clone()))
+}
+
+fn changed(mut file: ProofFile, change: impl FnOnce(&mut ProofFile)) -> Vec<u8> {
+    change(&mut file);
+    json_of(&file)
+}
+
+fn version_1(file: ProofFile) -> Vec<u8> {
+    changed(file, |file| file.subject = None)
+}
+
+fn replaced(old: &str, new: &str) -> Vec<u8> {
+    let text = paid().to_json();
+    assert!(text.contains(old), "{old}");
+    text.replacen(old, new, 1).into_bytes()
+}
+
+/// The payment with a second attestation.
+fn attested_by(prover: u8, change: impl FnOnce(&mut Findings)) -> ProofFile {
+    let mut file = paid();
+    let attestations = &mut file.transactions[0].attestations;
+    let (mut findings, path) = (attestations[0].0.findings.clone(), attestations[0].1.clone());
+    change(&mut findings);
+    attestations.push((findings.sign(&key(prover)), path));
+    file
+}
+
+fn refuted(findings: &mut Findings) {
+    let found = Counterexample::new(Invariant::Outcome, "it was spent").naming(payment().id(), None);
+    findings.verdict = Verdict::Refuted(Box::new(found.at_input(0).about(OutputId::from_bytes([5; 32]))));
+}
+
+fn damage(signature: &mut Signature) {
+    let mut bytes = *signature.as_bytes();
+    bytes[40] ^= 1;
+    *signature = Signature::from_bytes(bytes);
+}
+
+fn valid() -> Vec<(&'static str, &'static str, Vec<u8>)> {
+    let usd = asset("USD", BANK);
+    let ended = |unlock| json_of(&file(swap_id(), &[proposal(), ending(unlock)]));
+    let mut both = proposal();
+    let Intent::Movements(movements) = &mut both.intent else { unreachable!() };
+    movements.inputs.push(spent(position(ALICE, usd, 1), 5));
+    movements.outputs.push(position(BOB, usd, 1));
+    both.notes.push(reference(ALICE, "P-2", ReferenceTarget::Payment(1)));
+    let mut cosigned = payment();
+    cosigned.signers.push(small_order_party());
+    cosigned.signers.sort();
+    let at_once = body(&[ALICE, BOB], Vec::new(), Intent::Command(Command::Settle { terms: swap() }));
+    let mut chosen = HandLog::of(&[at_once]);
+    chosen.records[FIRST].outcome = RecordedOutcome::Committed { chosen: vec![OutputId::from_bytes([5; 32])] };
+    let wide = paid().to_json().replace('\n', "\r\n");
+    let wide = [0xFEFF].into_iter().chain(wide.encode_utf16()).flat_map(u16::to_le_bytes).collect();
+    let lines: Vec<String> = bytes_of(&paid()).chunks(30).map(hex::encode_upper).collect();
+    let again = Body { nonce: 1, ..proposal() };
+    vec![
+        ("settled", "settled", json_of(&settled())),
+        ("settled-version-1", "settled", version_1(settled())),
+        ("settled-bytes", "settled", bytes_of(&settled())),
+        (
+            "settled-by-command",
+            "settled",
+            json_of(&ProofFile::new(swap_id(), chosen.proofs(), descriptions())),
+        ),
+        ("proposed", "proposed", json_of(&file(swap_id(), &[proposal()]))),
+        (
+            "proposed-again",
+            "proposed",
+            json_of(&file(swap_id(), &[proposal(), ending(Unlock::Withdraw), again])),
+        ),
+        ("proposed-beside-a-payment", "proposed", json_of(&file(swap_id(), &[both]))),
+        ("rejected", "rejected", ended(Unlock::Reject)),
+        ("withdrawn", "withdrawn", ended(Unlock::Withdraw)),
+        ("expired-without-proposal", "expired", json_of(&file(swap_id(), &[ending(Unlock::Expire)]))),
+        ("mixed-version-1", "mixed", version_1(file(swap_id(), &[proposal(), payment()]))),
+        ("paid", "settled", json_of(&paid())),
+        ("paid-hexadecimal", "settled", lines.join("\n").into_bytes()),
+        ("paid-utf-16", "settled", wide),
+        ("paid-in-a-group", "settled", json_of(&file(payment_id(ALICE, "P-1"), &[in_group(payment())]))),
+        ("paid-zip-215", "settled", json_of(&file(payment_id(ALICE, "P-1"), &[cosigned]))),
+        (
+            "paid-described-later",
+            "settled",
+            changed(paid(), |it| it.descriptions = vec![description(usd, 2, 3, &NODES)]),
+        ),
+        (
+            "paid-described-by-one-node",
+            "settled",
+            changed(paid(), |it| it.descriptions = vec![description(usd, 0, 0, &[NODES[0], NODES[0], MALLORY, BANK])]),
+        ),
+        ("paid-refuted-by-a-stranger", "settled", json_of(&attested_by(MALLORY, refuted))),
+        (
+            "paid-once-inconclusive",
+            "settled",
+            json_of(&attested_by(PROVER, |it| it.verdict = Verdict::Inconclusive("no time".to_owned()))),
+        ),
+    ]
+}
+
+/// Each with its rule of the page, and words of its refusal.
+fn invalid() -> Vec<(&'static str, &'static str, &'static str, Vec<u8>)> {
+    let usd = asset("USD", BANK);
+    let mut failed = HandLog::of(&[payment()]);
+    failed.records[FIRST].outcome = RecordedOutcome::Rejected(Rejection::GroupMemberSequenced { member: 0 });
+    let stolen = Movements {
+        inputs: vec![spent(position(ALICE, usd, 9), 0)],
+        outputs: vec![position(BOB, usd, 9)],
+        ..Movements::default()
+    };
+    let stolen =
+        body(&[MALLORY], vec![reference(MALLORY, "P-1", ReferenceTarget::Payment(0))], Intent::Movements(stolen));
+    let head = |change: fn(&mut ledger::SignedHead)| changed(paid(), |it| change(&mut it.transactions[0].receipt.head));
+    let other_log = |findings: &mut Findings| findings.statement.after.log_root = Hash::from_bytes([1; 32]);
+    let mut foreign = description(usd, 0, 0, &[]);
+    foreign.first.cluster = ClusterId::of_name("another");
+    foreign.signatures = NODES.iter().map(|node| foreign.first.sign(&key(*node))).collect();
+    vec![
+        ("trailing-byte", "1", "1 bytes follow", [bytes_of(&paid()), vec![0]].concat()),
+        (
+            "unknown-member",
+            "1",
+            "\"amount\" cannot be checked",
+            replaced("{", "{ \"amount\": \"9000000 USD\","),
+        ),
+        ("member-twice", "1", "twice", replaced("{", "{ \"version\": 2,")),
+        ("other-advice", "1", "check_with", replaced("seriatim verify proof", "nothing")),
+        ("version-3", "1", "version 3", replaced("\"version\": 2", "\"version\": 3")),
+        ("no-transaction", "2", "no transaction", changed(paid(), |it| it.transactions.clear())),
+        ("out-of-order", "2", "out of order", changed(settled(), |it| it.transactions.reverse())),
+        (
+            "one-false-node-signature",
+            "3.1",
+            "signature of node",
+            head(|it| damage(&mut it.signatures[2].signature)),
+        ),
+        ("one-node-twice", "3.1", "1 of the 3 trusted", head(|it| it.signatures = vec![it.signatures[0]; 2])),
+        (
+            "another-ledger",
+            "3.1",
+            "belongs to ledger",
+            head(|it| {
+                it.head.cluster = ClusterId::of_name("another");
+                it.signatures = NODES.iter().map(|node| it.head.sign(&key(*node))).collect();
+            }),
+        ),
+        ("failed", "3.2", "was rejected", changed(paid(), |it| it.transactions = failed.proofs())),
+        (
+            "not-included",
+            "3.2",
+            "not in the log",
+            changed(paid(), |it| it.transactions[0].receipt.inclusion.reverse()),
+        ),
+        (
+            "another-transaction",
+            "3.2",
+            "not the one",
+            changed(paid(), |it| it.transactions[0].transaction.clone_from(&settled().transactions[0].transaction)),
+        ),
+        (
+            "false-party-signature",
+            "3.3",
+            "signatures of its signers",
+            changed(paid(), |it| *it.transactions[0].transaction.last_mut().unwrap() ^= 1),
+        ),
+        (
+            "owner-is-no-signer",
+            "3.4",
+            "116 MissingSigner",
+            json_of(&file(payment_id(MALLORY, "P-1"), &[stolen])),
+        ),
+        (
+            "false-signature-of-a-stranger",
+            "3.5",
+            "not the prover's",
+            changed(attested_by(MALLORY, |_| ()), |it| damage(&mut it.transactions[0].attestations[1].0.signature)),
+        ),
+        ("attestation-of-another-log", "3.5", "another log", json_of(&attested_by(MALLORY, other_log))),
+        ("undecided", "3.5", "undecided", json_of(&attested_by(PROVER, |it| it.statistics.undecided = 1))),
+        ("refuted", "3.6", "REFUTED", json_of(&attested_by(PROVER, refuted))),
+        (
+            "not-attested",
+            "3.6",
+            "0 of the named provers",
+            changed(paid(), |it| it.transactions[0].attestations.clear()),
+        ),
+        (
+            "rescaled",
+            "4",
+            "description",
+            changed(paid(), |it| it.descriptions[0].first.description.decimals = 0),
+        ),
+        (
+            "unsigned-description",
+            "4",
+            "description",
+            changed(paid(), |it| it.descriptions[0].signatures.clear()),
+        ),
+        (
+            "description-of-another-ledger",
+            "4",
+            "another ledger",
+            changed(paid(), |it| it.descriptions = vec![foreign]),
+        ),
+        (
+            "two-descriptions",
+            "4",
+            "two descriptions",
+            changed(paid(), |it| it.descriptions.push(description(usd, 0, 2, &NODES))),
+        ),
+        (
+            "unrelated-payment",
+            "5",
+            "not of the settlement",
+            json_of(&file(swap_id(), &[proposal(), payment()])),
+        ),
+    ]
+}
+
+fn settlements(file: &VerifiedFile) -> Value {
+    let view = |settlement: &client::verdict::ProvedSettlement| {
+        let legs = settlement.legs.iter().map(|leg| {
+            json!({
+                "payer": leg.payer.to_string(),
+                "receiver": leg.receiver.to_string(),
+                "symbol": leg.asset.symbol.as_str(),
+                "issuer": leg.asset.issuer.to_string(),
+                "quantity": leg.quantity.to_string(),
+                "decimals": file.decimals(settlement, &leg.asset).ok(),
+            })
+        });
+        let references = settlement.references.iter();
+        let references =
+            references.map(|(party, given)| json!({ "party": party.to_string(), "reference": given.as_str() }));
+        json!({
+            "id": settlement.id.to_string(),
+            "state": settlement.state.name(),
+            "legs": legs.collect::<Value>(),
+            "references": references.collect::<Value>(),
+        })
+    };
+    file.about().into_iter().map(view).collect()
+}
+
+#[test]
+fn the_vectors_of_the_manual_hold_or_are_refused_for_their_reasons() {
+    let (mut files, mut holding, mut failing) = (Vec::new(), Vec::new(), Vec::new());
+    for (name, verdict, content) in valid() {
+        let verified = verify_proof(&content, &mut keys()).unwrap_or_else(|fault| panic!("{name}: {fault}"));
+        assert_eq!(verified.verdict().name(), verdict, "{name}");
+        assert_eq!(verified.unchecked.len(), usize::from(name.contains("refuted")), "{name}");
+        holding.push(
+            json!({ "file": format!("{name}.proof"), "verdict": verdict, "settlements": settlements(&verified) }),
+        );
+        files.push((format!("{name}.proof"), content));
+    }
+    for (name, rule, words, content) in invalid() {
+        let fault = verify_proof(&content, &mut keys()).map(|_| name).unwrap_err().to_string();
+        assert!(fault.contains(words), "{name}: {fault}");
+        failing.push(json!({ "file": format!("invalid-{name}.proof"), "rule": rule }));
+        files.push((format!("invalid-{name}.proof"), content));
+    }
+    let index = json!({
+        "ledger": LEDGER,
+        "node_keys": NODES.map(|node| party(node).to_string()),
+        "nodes_required": 2,
+        "prover_keys": [party(PROVER).to_string()],
+        "provers_required": 1,
+        "valid": holding,
+        "invalid": failing,
+    });
+    files.push(("index.json".to_owned(), format!("{index:#}\n").into_bytes()));
+    for (name, content) in &files {
+        if std::env::var_os("WRITE_VECTORS").is_some() {
+            std::fs::create_dir_all(folder()).unwrap();
+            std::fs::write(folder().join(name), content).unwrap();
+        }
+        assert!(std::fs::read(folder().join(name)).unwrap() == *content, "{name} differs");
+    }
+}
+
+#[test]
+fn no_byte_of_a_proof_changes_unnoticed() {
+    let mut file = attested_by(MALLORY, |it| it.verdict = Verdict::Inconclusive("no time".to_owned()));
+    file.descriptions.truncate(1);
+    let whole: Value = serde_json::from_str(&file.to_json()).unwrap();
+    ledger::signature::verifying_once(|| {
+        assert!(verify_proof(whole.to_string().as_bytes(), &mut keys()).is_ok());
+        for member in ["canonical", "subject", "descriptions"] {
+            let bytes = hex::decode(whole[member].as_str().unwrap()).unwrap();
+            for place in 0..bytes.len() {
+                let (mut bytes, mut spoiled) = (bytes.clone(), whole.clone());
+                bytes[place] ^= 1 << (place % 8);
+                spoiled[member] = hex::encode(bytes).into();
+                assert!(verify_proof(spoiled.to_string().as_bytes(), &mut keys()).is_err(), "{member}, byte {place}");
+            }
+        }
+    });
+}
+
+#[test]
+fn a_program_that_knows_only_version_1_finds_its_proof_in_version_2() {
+    let file: Value = serde_json::from_str(&settled().to_json()).unwrap();
+    assert_eq!(hex::decode(file["canonical"].as_str().unwrap()).unwrap(), bytes_of(&settled()));
+    assert_eq!(ProofFile::read(&json_of(&settled())), Ok(settled()));
+}
