@@ -182,3 +182,15 @@ tests:
         eval_time: 40m
         exp_samples:
           - {labels: '{alertname="SeriatimBackupOld", part="log"}', value: 1}
+
+  - name: a restore that the governors approve after five minutes
+    interval: 1m
+    input_series:
+      - {series: 'seriatim_restore_awaits_governors{instance="a", cluster="c"}', values: 1x5 0x5}
+    alert_rule_test:
+      - {eval_time: 8m, alertname: SeriatimRestoreAwaitsGovernors}
+    promql_expr_test:
+      - expr: count by (alertname) (ALERTS{alertname="SeriatimRestoreAwaitsGovernors", alertstate="firing"})
+        eval_time: 3m
+        exp_samples:
+          - {labels: '{alertname="SeriatimRestoreAwaitsGovernors"}', value: 1}

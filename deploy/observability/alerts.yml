@@ -76,7 +76,15 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "Node {{ $labels.instance }} has no healthy validator"
-          description: Start validators. Until then, nodes whose keys are validators check transactions themselves, at the cost of throughput. Without such nodes, nothing is accepted.
+          description: Start validators. Until then, nodes whose keys are validators check transactions themselves, at the cost of throughput. Without such nodes, or if two certificates are required, nothing is accepted.
+      - alert: SeriatimRestoreAwaitsGovernors
+        # see: [restore](runbooks/backup-and-restore.md#restore)
+        expr: max by (cluster) (seriatim_restore_awaits_governors) == 1
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: A restored ledger waits for its governors
+          description: Nothing settles until they sign what `seriatim admin approve-restore` prepares. If nobody meant to restore the ledger, find out who did.
       - alert: SeriatimValidatorConvicted
         # see: [key rotation](runbooks/key-rotation.md#replace-a-stolen-key)
         expr: increase(seriatim_pool_convictions_total[10m]) > 0

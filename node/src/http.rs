@@ -4,6 +4,7 @@
 //! Every error is returned as `application/problem+json` (RFC 9457), with the number that `seriatim explain` describes.
 
 mod document;
+mod governance;
 mod health;
 mod proofs;
 mod query;
@@ -38,6 +39,8 @@ pub fn node_router(api: &Api) -> Router {
         .route("/submissions", post(submit::submit))
         .route("/status", get(reads::status))
         .route("/cluster", get(reads::cluster))
+        .route("/governance", get(governance::governance))
+        .route("/governance/changes", get(governance::signed_changes).post(governance::submit_change))
         .route("/transactions/{id}", get(reads::transaction))
         .route("/receipts/{id}", get(reads::receipt))
         .route("/holdings/{party}", get(reads::holdings))

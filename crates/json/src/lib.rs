@@ -10,6 +10,7 @@ pub mod outputs;
 pub mod receipts;
 pub mod proofs;
 pub mod members;
+pub mod governance;
 
 use borsh::BorshSerialize;
 use checker::{Attestation, Verdict};

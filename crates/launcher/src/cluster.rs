@@ -2,6 +2,7 @@
 
 mod arguments;
 mod formation;
+mod governors;
 mod desk;
 
 use std::io::ErrorKind;

@@ -28,6 +28,9 @@ pub enum LocalFault {
     /// An operation did not finish in time.
     #[error("{0} did not happen within {1:?}; the logs in {2} may show why")]
     Timeout(&'static str, Duration, String),
+    /// The cluster cannot be set up as asked; the message says what to do.
+    #[error("{0}")]
+    Refused(String),
     /// The key of a validator or prover could not be read or written.
     #[error(transparent)]
     Key(#[from] client::KeyFault),

@@ -27,7 +27,7 @@ serviceAccount:
   annotations: {}
 
 nodes:
-  # After raising it, run `seriatim admin join`. Before lowering it, run `seriatim admin remove`.
+  # After raising it, run `seriatim admin join`. Before lowering it, run `seriatim admin remove`. Governors sign either first.
   count: 5
   # The numbers of the first members, in the order of their pods. Do not add nodes that join later.
   members: [1, 2, 3, 4, 5]

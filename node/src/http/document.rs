@@ -3,7 +3,7 @@
 use utoipa::OpenApi;
 
 use super::query::ConsistencyText;
-use super::{proofs, reads, submit, updates};
+use super::{governance, proofs, reads, submit, updates};
 
 #[derive(OpenApi)]
 #[openapi(
@@ -16,6 +16,9 @@ use super::{proofs, reads, submit, updates};
         submit::submit,
         reads::status,
         reads::cluster,
+        governance::governance,
+        governance::signed_changes,
+        governance::submit_change,
         reads::transaction,
         reads::receipt,
         reads::holdings,

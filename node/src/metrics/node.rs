@@ -5,6 +5,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use ledger::Head;
+use ledger::governance::GovernanceStatus;
 use seams::meters::{Counter, Distribution};
 use sequencer::{RaftRole, SequencerMetrics, Status};
 use service::metrics::{Labels, Metrics, MetricsWriter, count};
@@ -55,6 +56,7 @@ struct RunningMetrics {
     pool: PoolMetrics,
     validators: Vec<ValidatorStatus>,
     required_certificates: u64,
+    governance: GovernanceStatus,
     head: Head,
     signatures: u64,
     clock_deviation: Duration,
@@ -95,6 +97,7 @@ impl RunningMetrics {
             pool: replica.pool().metrics(),
             validators: replica.pool().status(),
             required_certificates: u64::from(state.configuration().validators.required),
+            governance: state.governance([]),
             head: state.head(),
             clock_deviation: Duration::from_millis(replica.clocks().ahead_ms().unsigned_abs()),
             signatures: count(replica.newest_signed_head().signatures.len()),
@@ -166,6 +169,7 @@ impl RunningMetrics {
                     removed, stale_disk, empty_log or no_envelope";
         writer.counters("peer_refusals", help, &by("reason", self.replica.peers().refusals(), |count| count))?;
         self.write_ledger(writer)?;
+        self.write_governance(writer)?;
         self.write_storage(writer)?;
         self.write_pool(writer)?;
         self.write_validators(writer)?;
@@ -266,6 +270,19 @@ impl RunningMetrics {
         writer.seconds_gauge("clock_deviation", help, self.clock_deviation)?;
         writer.gauge("live_outputs", "Outputs that no transaction has consumed", self.live_outputs)?;
         writer.gauge("earliest_batch", "First batch of the history that is kept", self.earliest_batch)
+    }
+
+    fn write_governance(&self, writer: &mut MetricsWriter<'_>) -> fmt::Result {
+        let status = &self.governance;
+        let help = "Fewest stolen keys with which a thief can move others' funds";
+        writer.gauge("stolen_keys_needed", help, u64::from(status.settings.stolen_keys_needed()))?;
+        writer.gauge(
+            "governed_changes",
+            "Changes that the governors have signed and that took effect",
+            status.changes,
+        )?;
+        let help = "1 while a restored ledger waits for its governors' approval";
+        writer.gauge("restore_awaits_governors", help, u64::from(status.awaits_governors()))
     }
 
     fn write_storage(&self, writer: &mut MetricsWriter<'_>) -> fmt::Result {

@@ -145,7 +145,7 @@ fn today() -> String {
 }
 
 /// The public key of a key file, which is created if it does not exist.
-fn load_or_create_key(file: &Path) -> Result<Party, LocalFault> {
+pub(super) fn load_or_create_key(file: &Path) -> Result<Party, LocalFault> {
     let key = if file.exists() {
         Key::load(file)?
     } else {

@@ -23,6 +23,9 @@ impl LocalCluster {
             let have_leader = views.iter().all(|view| view.status.as_ref().is_some_and(|status| status.leader != 0));
             if have_leader && !admitted && !validators.is_empty() {
                 admitted = self.admit_validators(validators).await;
+                if !admitted {
+                    self.refuse_unadmitted(validators).await?;
+                }
             }
             let known = |status: &wire::NodeStatus| {
                 let have_keys =
@@ -65,6 +68,7 @@ impl LocalCluster {
             {
                 return Ok(());
             }
+            self.refuse_unadmitted(&[]).await?;
             if started.elapsed() > START_TIMEOUT {
                 let directory = self.directory.display().to_string();
                 return Err(LocalFault::Timeout("the provers' admission", START_TIMEOUT, directory));

@@ -1,6 +1,7 @@
 //! `seriatim admin`: shows the state of a cluster and changes it.
 
 mod backup;
+mod governors;
 mod log_level;
 mod status;
 
@@ -13,6 +14,7 @@ use bytes::Bytes;
 use clap::{Args, Subcommand};
 use client::{Key, KeyFault};
 use ledger::Party;
+use ledger::governance::Quorum;
 use proto::problem::Retry;
 use proto::{Problem, ProblemKind, wire};
 use serde_json::json;
@@ -22,6 +24,7 @@ use tokio::time::{Instant, sleep};
 use super::backups;
 use super::endpoints::{AdminConnection, Endpoints, NamedEndpoints, failed};
 use super::text::CommandOutput;
+use governors::{Preparation, SettingsEdit};
 use status::{members, status};
 
 pub(super) use status::status_json;
@@ -35,6 +38,11 @@ Examples:
   seriatim admin transfer-leader 2 && seriatim admin remove 1            moves leadership to node 2 and removes node 1
   seriatim admin backup /backups/monday --endpoint b:7400                backs up the ledger from node b
   seriatim admin add-validator 67dc93… && seriatim admin require-certificates 2
+
+On a ledger with governors (docs/runbooks/governors.md):
+  seriatim admin add-validator 67dc93… --prepare change.txt              writes the change into a file
+  seriatim admin sign change.txt --key-file governor.key                 by each governor, offline
+  seriatim admin submit change.txt                                       by anybody
 
 Send commands to any node: it forwards to the leader what only the leader can do.
 Change members one node at a time. Never reuse a node's number, not even after the node has lost its disk.")]
@@ -69,9 +77,14 @@ enum AdminCommand {
         /// Address at which the other nodes reach it
         #[arg(value_name = "HOST:PORT")]
         address: String,
+        /// With --prepare: the node's public key, in case this machine cannot ask the node for it
+        #[arg(long, value_name = "KEY", requires = "prepare")]
+        node_key: Option<Party>,
+        #[command(flatten)]
+        preparation: Preparation,
     },
     /// Give a vote to a learner that has caught up
-    Promote(NodeNumber),
+    Promote(MemberArguments),
     /// Add a node as a learner, wait until it has caught up, and make it a voter. Safe to repeat, also after a change of leader
     Join {
         /// The new node's number, never used before
@@ -83,9 +96,14 @@ enum AdminCommand {
         /// How long to wait for the node to catch up
         #[arg(long, value_name = "TIME", value_parser = super::typed::duration, default_value = "10min")]
         patience: Duration,
+        /// With --prepare: the node's public key, in case this machine cannot ask the node for it
+        #[arg(long, value_name = "KEY", requires = "prepare")]
+        node_key: Option<Party>,
+        #[command(flatten)]
+        preparation: Preparation,
     },
     /// Remove a node. A leader transfers leadership first
-    Remove(NodeNumber),
+    Remove(MemberArguments),
     /// Transfer leadership to a node
     TransferLeader(NodeNumber),
     /// Make a snapshot on the node that receives this command
@@ -101,6 +119,8 @@ enum AdminCommand {
         /// From 1 to the number of validators
         #[arg(value_parser = clap::value_parser!(u16).range(1..))]
         count: u16,
+        #[command(flatten)]
+        preparation: Preparation,
     },
     /// Add provers to the configuration, so that their attestations count
     AddProver(PublicKeys),
@@ -111,12 +131,17 @@ enum AdminCommand {
         /// From 1 to the number of provers
         #[arg(value_parser = clap::value_parser!(u16).range(1..))]
         count: u16,
+        #[command(flatten)]
+        preparation: Preparation,
     },
     /// Activate the next protocol version, once every member runs a program that supports it
     ///
     /// This cannot be undone: programs that do not support the version can no longer take part. The command is refused while
     /// any member runs such a program.
-    RaiseProtocol,
+    RaiseProtocol {
+        #[command(flatten)]
+        preparation: Preparation,
+    },
     /// Set how long history is kept. Older history is deleted from every node's disk
     ///
     /// History is batches, outcomes, receipts, and which transaction spent an output. Live outputs stay, whatever their age. A
@@ -125,6 +150,8 @@ enum AdminCommand {
         /// A time such as 36h or 30days, or `everything`
         #[arg(value_name = "TIME", value_parser = parse_retention)]
         time: Retention,
+        #[command(flatten)]
+        preparation: Preparation,
     },
     /// Set how long references are remembered: for ever, unless this is used
     ///
@@ -137,7 +164,79 @@ enum AdminCommand {
         /// Confirm a shorter period than before. What is forgotten cannot be brought back
         #[arg(long)]
         allow_repeats: bool,
+        #[command(flatten)]
+        preparation: Preparation,
     },
+    /// Prepare a change that names all governors: the first ones, or those who follow them
+    ///
+    /// From then on, every change of voters, validators, provers, required numbers, what is kept, protocol and governors needs
+    /// their signatures, and so does a restore. This cannot be undone.
+    #[command(mut_arg("prepare", required))]
+    AppointGovernors {
+        #[command(flatten)]
+        keys: KeyList,
+        /// How many of them have to sign
+        #[arg(long, value_name = "COUNT", value_parser = clap::value_parser!(u16).range(1..))]
+        required: u16,
+        #[command(flatten)]
+        preparation: Preparation,
+    },
+    /// Prepare a change that replaces one governor's key
+    #[command(mut_arg("prepare", required))]
+    ReplaceGovernor {
+        /// The public key that no longer counts
+        #[arg(value_name = "OLD-KEY")]
+        old: Party,
+        /// The public key that counts instead
+        #[arg(value_name = "NEW-KEY")]
+        new: Party,
+        #[command(flatten)]
+        preparation: Preparation,
+    },
+    /// Prepare a change that removes one node and admits another, which has to run already
+    #[command(mut_arg("prepare", required))]
+    ReplaceNode {
+        /// The number of the node that goes
+        #[arg(value_name = "OLD")]
+        old: u64,
+        /// The new node's number, never used before
+        #[arg(value_name = "NEW")]
+        node: u64,
+        /// Address of the new node
+        #[arg(value_name = "HOST:PORT")]
+        address: String,
+        /// With --prepare: the node's public key, in case this machine cannot ask the node for it
+        #[arg(long, value_name = "KEY", requires = "prepare")]
+        node_key: Option<Party>,
+        #[command(flatten)]
+        preparation: Preparation,
+    },
+    /// Prepare the change with which governors let a restored ledger continue, on the restored node instead of the lost ones
+    #[command(mut_arg("prepare", required))]
+    ApproveRestore {
+        #[command(flatten)]
+        preparation: Preparation,
+    },
+    /// Prepare a change that only makes all other prepared changes void, signed or not
+    #[command(mut_arg("prepare", required))]
+    VoidChanges {
+        #[command(flatten)]
+        preparation: Preparation,
+    },
+    /// Check a prepared change, and show what it does and who has signed it. Needs no network
+    ShowChange {
+        /// The prepared change
+        #[arg(value_name = "FILE")]
+        file: PathBuf,
+    },
+    /// Show a prepared change, and sign it as a governor. Needs no network
+    Sign(governors::SignArguments),
+    /// Submit a change that enough governors have signed. Only the first needs an operator's certificate. Safe to repeat
+    Submit(governors::SubmitArguments),
+}
+
+fn required(argument: clap::Arg) -> clap::Arg {
+    argument.required(true)
 }
 
 /// Pause between two attempts of a change.
@@ -146,6 +245,12 @@ const RETRY_PAUSE: Duration = Duration::from_secs(1);
 /// How long something is kept; `None` means for ever.
 #[derive(Debug, Clone, Copy)]
 struct Retention(Option<Duration>);
+
+impl Retention {
+    fn millis(self) -> Option<u64> {
+        self.0.map(|time| u64::try_from(time.as_millis()).unwrap_or(u64::MAX))
+    }
+}
 
 fn parse_retention(text: &str) -> Result<Retention, String> {
     if text == "everything" {
@@ -164,24 +269,109 @@ struct NodeNumber {
 }
 
 #[derive(Debug, Args)]
-struct PublicKeys {
+struct MemberArguments {
+    /// The node's number
+    #[arg(value_name = "NUMBER")]
+    node: u64,
+    #[command(flatten)]
+    preparation: Preparation,
+}
+
+#[derive(Debug, Args)]
+struct KeyList {
     /// Public keys, in hexadecimal
     #[arg(value_name = "KEY", required_unless_present = "key_file", value_delimiter = ',')]
     keys: Vec<Party>,
     /// File with a private key, to use its public key; repeat for several
     #[arg(long, value_name = "FILE")]
     key_file: Vec<PathBuf>,
+}
+
+impl KeyList {
+    fn parties(&self) -> Result<Vec<Party>, Problem> {
+        let unreadable = |fault: KeyFault| Problem::bad_request("key_file", fault.to_string());
+        let of_file = |file: &PathBuf| Key::load(file).map(|key| key.party()).map_err(unreadable);
+        self.keys.iter().copied().map(Ok).chain(self.key_file.iter().map(of_file)).collect()
+    }
+}
+
+#[derive(Debug, Args)]
+struct PublicKeys {
+    #[command(flatten)]
+    list: KeyList,
     /// How long to retry while the cluster has no leader or cannot be reached
     #[arg(long, value_name = "TIME", value_parser = super::typed::duration, default_value = "0s")]
     patience: Duration,
+    #[command(flatten)]
+    preparation: Preparation,
 }
 
 impl PublicKeys {
     fn bytes(&self) -> Result<Vec<Bytes>, Problem> {
-        let unreadable = |fault: KeyFault| Problem::bad_request("key_file", fault.to_string());
-        let of_file = |file: &PathBuf| Key::load(file).map(|key| key.party()).map_err(unreadable);
-        let parties = self.keys.iter().copied().map(Ok).chain(self.key_file.iter().map(of_file));
-        parties.map(|party| Ok(Bytes::copy_from_slice(party?.as_bytes()))).collect()
+        Ok(self.list.parties()?.iter().map(|party| Bytes::copy_from_slice(party.as_bytes())).collect())
+    }
+}
+
+impl AdminCommand {
+    /// What the command changes of the settings that governors decide, and where to prepare that.
+    fn settings_edit(&self) -> Result<Option<(&Preparation, SettingsEdit)>, Problem> {
+        use SettingsEdit as Edit;
+        let admit = |node: &u64, address: &String, key: &Option<Party>, replaces| Edit::AdmitNode {
+            node: *node,
+            address: Some(address.clone()),
+            key: *key,
+            replaces,
+        };
+        Ok(Some(match self {
+            Self::AddLearner { node, address, node_key, preparation }
+            | Self::Join { node, address, node_key, preparation, .. } => {
+                (preparation, admit(node, address, node_key, None))
+            }
+            Self::ReplaceNode { old, node, address, node_key, preparation } => {
+                (preparation, admit(node, address, node_key, Some(*old)))
+            }
+            Self::Promote(MemberArguments { node, preparation }) => {
+                (preparation, Edit::AdmitNode { node: *node, address: None, key: None, replaces: None })
+            }
+            Self::Remove(MemberArguments { node, preparation }) => (preparation, Edit::RemoveNode(*node)),
+            Self::AddValidator(keys) => (&keys.preparation, Edit::AddValidators(keys.list.parties()?)),
+            Self::RemoveValidator(keys) => (&keys.preparation, Edit::RemoveValidators(keys.list.parties()?)),
+            Self::RequireCertificates { count, preparation } => (preparation, Edit::RequireCertificates(*count)),
+            Self::AddProver(keys) => (&keys.preparation, Edit::AddProvers(keys.list.parties()?)),
+            Self::RemoveProver(keys) => (&keys.preparation, Edit::RemoveProvers(keys.list.parties()?)),
+            Self::RequireProvers { count, preparation } => (preparation, Edit::RequireProvers(*count)),
+            Self::RaiseProtocol { preparation } => (preparation, Edit::RaiseProtocol),
+            Self::KeepHistory { time, preparation } => (preparation, Edit::KeepHistory(time.millis())),
+            Self::KeepReferences { time, allow_repeats, preparation } => {
+                (preparation, Edit::KeepReferences { keep_ms: time.millis(), allow_repeats: *allow_repeats })
+            }
+            Self::AppointGovernors { keys, required, preparation } => {
+                let keys = keys.parties()?;
+                let governors = Quorum::new(*required, keys.iter().copied());
+                if governors.keys.len() < keys.len() {
+                    return Err(Problem::bad_request(
+                        "keys",
+                        "one is given twice, and every governor needs a key of its own",
+                    ));
+                }
+                (preparation, Edit::AppointGovernors(governors))
+            }
+            Self::ReplaceGovernor { old, new, preparation } => {
+                (preparation, Edit::ReplaceGovernor { old: *old, new: *new })
+            }
+            Self::ApproveRestore { preparation } => (preparation, Edit::ApproveRestore),
+            Self::VoidChanges { preparation } => (preparation, Edit::VoidChanges),
+            Self::Status
+            | Self::Members
+            | Self::Init { .. }
+            | Self::TransferLeader(_)
+            | Self::Snapshot
+            | Self::Backup(_)
+            | Self::LogLevel(_)
+            | Self::ShowChange { .. }
+            | Self::Sign(_)
+            | Self::Submit(_) => return Ok(None),
+        }))
     }
 }
 
@@ -197,6 +387,12 @@ pub(crate) async fn run(arguments: AdminArguments) -> anyhow::Result<ExitCode> {
     let output = match execute(&endpoints.into(), command).await {
         Ok(output) => output,
         Err(AdminFailure::Problem(problem)) => return Err(failed(&problem, as_json)),
+        Err(AdminFailure::Explained(problem)) => {
+            if as_json {
+                println!("{}", json::problem(&problem));
+            }
+            anyhow::bail!("{}", client::visible_text(&problem.message));
+        }
         Err(AdminFailure::Backup(fault)) => return Err(backups::failed(fault, as_json)),
     };
     if as_json {
@@ -210,7 +406,18 @@ pub(crate) async fn run(arguments: AdminArguments) -> anyhow::Result<ExitCode> {
 /// Why a command has no result.
 enum AdminFailure {
     Problem(Problem),
+    /// Its message says what to do, better than the catalogue.
+    Explained(Problem),
     Backup(BackupFault),
+}
+
+/// The refusals of a change file explain themselves.
+fn explained(problem: Problem) -> AdminFailure {
+    if [ProblemKind::MembershipUnsafe, ProblemKind::BadRequest].contains(&problem.kind) {
+        AdminFailure::Explained(problem)
+    } else {
+        AdminFailure::Problem(problem)
+    }
 }
 
 impl From<Problem> for AdminFailure {
@@ -220,7 +427,20 @@ impl From<Problem> for AdminFailure {
 }
 
 async fn execute(endpoints: &Endpoints, command: AdminCommand) -> Result<CommandOutput, AdminFailure> {
+    if let Some((Preparation { prepare: Some(file), allow_stop }, edit)) = command.settings_edit()? {
+        return Box::pin(governors::prepare(endpoints, file, *allow_stop, edit)).await.map_err(explained);
+    }
     let done = match command {
+        AdminCommand::AppointGovernors { .. }
+        | AdminCommand::ReplaceGovernor { .. }
+        | AdminCommand::ReplaceNode { .. }
+        | AdminCommand::ApproveRestore { .. }
+        | AdminCommand::VoidChanges { .. } => unreachable!("these require --prepare"),
+        AdminCommand::ShowChange { file } => return governors::show(&file).map_err(explained),
+        AdminCommand::Sign(arguments) => return governors::sign(&arguments).map_err(explained),
+        AdminCommand::Submit(arguments) => {
+            return Box::pin(governors::submit(endpoints, &arguments)).await.map_err(explained);
+        }
         AdminCommand::Status => return Ok(status(endpoints).await?),
         AdminCommand::Members => return Ok(members(endpoints).await?),
         AdminCommand::LogLevel(arguments) => return Ok(log_level::run(endpoints, arguments).await?),
@@ -240,14 +460,14 @@ async fn execute(endpoints: &Endpoints, command: AdminCommand) -> Result<Command
             };
             endpoints.ask(ask).await
         }
-        AdminCommand::AddLearner { node, address } => add_learner(endpoints, node, &address).await,
-        AdminCommand::Promote(NodeNumber { node }) => promote(endpoints, node).await,
-        AdminCommand::Join { node, address, patience } => {
+        AdminCommand::AddLearner { node, address, .. } => add_learner(endpoints, node, &address).await,
+        AdminCommand::Promote(MemberArguments { node, .. }) => promote(endpoints, node).await,
+        AdminCommand::Join { node, address, patience, .. } => {
             let added = add_learner(endpoints, node, &address).await?;
             eprintln!("{}", added.message);
             with_retries(patience, may_catch_up, async || promote(endpoints, node).await).await
         }
-        AdminCommand::Remove(NodeNumber { node }) => {
+        AdminCommand::Remove(MemberArguments { node, .. }) => {
             endpoints
                 .ask(|mut admin: AdminConnection| async move { admin.remove(wire::NodeRequest { node }).await })
                 .await
@@ -272,7 +492,8 @@ async fn execute(endpoints: &Endpoints, command: AdminCommand) -> Result<Command
             with_retries(keys.patience, may_recover, async || configure_validators(endpoints, request.clone()).await)
                 .await
         }
-        AdminCommand::RequireCertificates { count } => {
+        AdminCommand::RequireCertificates { count, .. } => {
+            governors::check_required_certificates(endpoints, count).await.map_err(explained)?;
             let required = u32::from(count);
             configure_validators(endpoints, wire::ConfigureValidatorsRequest { required, ..Default::default() }).await
         }
@@ -284,24 +505,23 @@ async fn execute(endpoints: &Endpoints, command: AdminCommand) -> Result<Command
             let request = wire::ConfigureProversRequest { remove: keys.bytes()?, ..Default::default() };
             with_retries(keys.patience, may_recover, async || configure_provers(endpoints, request.clone()).await).await
         }
-        AdminCommand::RequireProvers { count } => {
+        AdminCommand::RequireProvers { count, .. } => {
             let required = u32::from(count);
             configure_provers(endpoints, wire::ConfigureProversRequest { required, ..Default::default() }).await
         }
-        AdminCommand::RaiseProtocol => {
+        AdminCommand::RaiseProtocol { .. } => {
             let request = wire::RaiseProtocolRequest {};
             endpoints.ask(|mut admin: AdminConnection| async move { admin.raise_protocol(request).await }).await
         }
-        AdminCommand::KeepHistory { time: Retention(time) } => {
-            let keep_ms = time.map(|time| u64::try_from(time.as_millis()).unwrap_or(u64::MAX));
+        AdminCommand::KeepHistory { time, .. } => {
+            let keep_ms = time.millis();
             let ask = |mut admin: AdminConnection| async move {
                 admin.keep_history(wire::KeepHistoryRequest { keep_ms }).await
             };
             endpoints.ask(ask).await
         }
-        AdminCommand::KeepReferences { time: Retention(time), allow_repeats } => {
-            let keep_ms = time.map(|time| u64::try_from(time.as_millis()).unwrap_or(u64::MAX));
-            let request = wire::KeepReferencesRequest { keep_ms, allow_repeats };
+        AdminCommand::KeepReferences { time, allow_repeats, .. } => {
+            let request = wire::KeepReferencesRequest { keep_ms: time.millis(), allow_repeats };
             endpoints.ask(|mut admin: AdminConnection| async move { admin.keep_references(request).await }).await
         }
     };

@@ -30,7 +30,7 @@ use super::{fresh_run, progress, view};
 /// page. Ctrl-C stops it.
 #[derive(Debug, clap::Args)]
 #[command(
-    after_help = "Examples:\n  seriatim dev\n  seriatim dev --nodes 5 --data-dir ./ledger      keep the data between runs\n  seriatim dev --tls                              with certificates for every role\n  seriatim dev --pairs 32                         with settlements running all the time"
+    after_help = "Examples:\n  seriatim dev\n  seriatim dev --nodes 5 --data-dir ./ledger      keep the data between runs\n  seriatim dev --tls                              with certificates for every role\n  seriatim dev --governors                        with two governors, who sign every change\n  seriatim dev --pairs 32                         with settlements running all the time"
 )]
 pub(crate) struct DevArguments {
     /// Number of voting nodes
@@ -54,12 +54,20 @@ pub(crate) struct DevArguments {
     /// Secure all connections with a CA of the cluster's own, and print the options that commands then need
     #[arg(long)]
     tls: bool,
+    /// Appoint two governors and require two certificates, so that no single stolen key moves funds. The governors' keys are
+    /// written to the cluster's directory
+    #[arg(long)]
+    governors: bool,
     /// Print the addresses as JSON
     #[arg(long)]
     json: bool,
 }
 
 pub(crate) async fn run(arguments: DevArguments) -> anyhow::Result<ExitCode> {
+    anyhow::ensure!(
+        !arguments.governors || arguments.validators > 0,
+        "--governors requires two certificates, and a node gives only one: give --validators 1 or more"
+    );
     let options = LocalOptions {
         nodes: usize::from(arguments.nodes),
         validators: usize::from(arguments.validators),
@@ -75,6 +83,12 @@ pub(crate) async fn run(arguments: DevArguments) -> anyhow::Result<ExitCode> {
         started = LocalCluster::start(&options) => started?,
         _asked = &mut stopping => return Ok(ExitCode::from(INTERRUPTED)),
     };
+    if arguments.governors {
+        tokio::select! {
+            governed = cluster.govern() => governed?,
+            _asked = &mut stopping => return Ok(ExitCode::from(INTERRUPTED)),
+        }
+    }
     let node_keys = node_keys(&cluster).await?;
     // the cluster is of use without it
     let desk = cluster.start_desk().await.inspect_err(|fault| eprintln!("There is no page: {fault}")).ok();
@@ -218,6 +232,9 @@ pub(crate) fn print_addresses(cluster: &LocalCluster) {
     for ((address, key), prover) in cluster.prover_endpoints().iter().zip(cluster.prover_keys()).zip(1..) {
         println!("prover {prover}     HTTP {scheme}://{address}   key {key}");
     }
+    for (file, governor) in governor_key_files(cluster).iter().zip(1..) {
+        println!("governor {governor}   key file {}", file.display());
+    }
     println!("data and logs in {}", cluster.directory().display());
     let more = tls.as_ref().map(|(operator, _)| format!(" {operator}")).unwrap_or_default();
     println!("try: seriatim admin status --endpoint {}{more}", cluster.endpoints().join(" --endpoint "));
@@ -226,6 +243,10 @@ pub(crate) fn print_addresses(cluster: &LocalCluster) {
             "connections are secured: clients need {trust_only}, and may present client.crt from the same directory. A browser has to trust the same CA"
         );
     }
+}
+
+fn governor_key_files(cluster: &LocalCluster) -> Vec<PathBuf> {
+    cluster.governor_key_files().into_iter().filter(|file| file.exists()).collect()
 }
 
 fn addresses(cluster: &LocalCluster, node_keys: &[Party], desk: Option<&LocalDesk>) -> serde_json::Value {
@@ -237,6 +258,7 @@ fn addresses(cluster: &LocalCluster, node_keys: &[Party], desk: Option<&LocalDes
         "validator_http_endpoints": cluster.validator_http_endpoints(),
         "provers": cluster.prover_endpoints(),
         "prover_keys": cluster.prover_keys().iter().map(ToString::to_string).collect::<Vec<_>>(),
+        "governor_key_files": governor_key_files(cluster),
         "page": desk.map(|desk| &desk.page),
         "desk": desk.map(|desk| &desk.http),
         "desk_token_file": desk.map(|desk| &desk.token_file),

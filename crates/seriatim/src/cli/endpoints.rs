@@ -10,6 +10,7 @@ use client::{Access, Addressee, Client, ClientBuilder, TlsFault, TlsFiles, TlsId
 use ledger::ClusterId;
 use proto::problem::Retry;
 use proto::wire::admin_client::AdminClient;
+use proto::wire::ledger_client::LedgerClient;
 use proto::{Problem, ProblemKind};
 use tokio::time::timeout;
 use tonic::service::Interceptor;
@@ -34,6 +35,26 @@ pub(super) const LOCAL_NODES: [&str; 4] = ["127.0.0.1:7400", "127.0.0.1:7401", "
 
 /// A connection for an operator's requests.
 pub(crate) type AdminConnection = AdminClient<InterceptedService<Channel, Addressing>>;
+
+/// A connection for single requests that any client may make.
+pub(crate) type LedgerConnection = LedgerClient<InterceptedService<Channel, Addressing>>;
+
+/// A connection to one of a node's services.
+pub(crate) trait ServiceConnection {
+    fn over(channel: Channel, addressing: Addressing) -> Self;
+}
+
+impl ServiceConnection for AdminConnection {
+    fn over(channel: Channel, addressing: Addressing) -> Self {
+        AdminClient::with_interceptor(channel, addressing).max_decoding_message_size(MESSAGE_BYTES_MAX)
+    }
+}
+
+impl ServiceConnection for LedgerConnection {
+    fn over(channel: Channel, addressing: Addressing) -> Self {
+        LedgerClient::with_interceptor(channel, addressing)
+    }
+}
 
 /// Names the ledger in every request, if it is known.
 #[derive(Debug, Clone, Copy)]
@@ -165,7 +186,7 @@ impl Endpoints {
     }
 
     /// Sends a request to the ledger's nodes in turn, until one answers or reports a problem that the others would have as well.
-    pub(crate) async fn ask<T, F>(&self, ask: impl Fn(AdminConnection) -> F) -> Result<T, Problem>
+    pub(crate) async fn ask<C: ServiceConnection, T, F>(&self, ask: impl Fn(C) -> F) -> Result<T, Problem>
     where
         F: Future<Output = Result<Response<T>, Status>>,
     {
@@ -201,10 +222,10 @@ impl Endpoints {
 }
 
 /// Sends a request to one node.
-pub(crate) async fn ask_one<T, F>(
+pub(crate) async fn ask_one<C: ServiceConnection, T, F>(
     access: &Access,
     address: &str,
-    ask: impl Fn(AdminConnection) -> F,
+    ask: impl Fn(C) -> F,
 ) -> Result<T, Problem>
 where
     F: Future<Output = Result<Response<T>, Status>>,
@@ -212,11 +233,11 @@ where
     ask_addressed(access, address, Addressing(None), ask).await
 }
 
-async fn ask_addressed<T, F>(
+async fn ask_addressed<C: ServiceConnection, T, F>(
     access: &Access,
     address: &str,
     addressing: Addressing,
-    ask: impl Fn(AdminConnection) -> F,
+    ask: impl Fn(C) -> F,
 ) -> Result<T, Problem>
 where
     F: Future<Output = Result<Response<T>, Status>>,
@@ -233,7 +254,7 @@ where
     }
 }
 
-async fn connect(access: &Access, address: &str, addressing: Addressing) -> Result<AdminConnection, Problem> {
+async fn connect<C: ServiceConnection>(access: &Access, address: &str, addressing: Addressing) -> Result<C, Problem> {
     let channel = access.channel(address, CONNECT_TIMEOUT, |endpoint| {
         endpoint
             .http2_keep_alive_interval(KEEP_ALIVE)
@@ -241,7 +262,7 @@ async fn connect(access: &Access, address: &str, addressing: Addressing) -> Resu
             .initial_stream_window_size(WINDOW_BYTES)
             .initial_connection_window_size(2 * WINDOW_BYTES)
     });
-    Ok(AdminClient::with_interceptor(channel.await?, addressing).max_decoding_message_size(MESSAGE_BYTES_MAX))
+    Ok(C::over(channel.await?, addressing))
 }
 
 /// Converts a problem to the error of a command, with advice. With `--json`, also prints it as JSON to standard output.

@@ -9,7 +9,8 @@ use service::own_key;
 /// Print the public key of a key file, and create the file if it does not exist.
 #[derive(Debug, Args)]
 #[command(after_help = "\
-Use it to register a validator or prover before its first start. Safe to repeat: an existing file is never replaced.
+Use it for a governor's key, or to register a validator or prover before its first start.
+Safe to repeat: an existing file is never replaced.
 
 Example:
   seriatim admin add-validator $(seriatim key validator.key)

@@ -15,6 +15,7 @@ use json::verdict_name;
 use ledger::batch::BatchRecord;
 use ledger::dependency::ConflictKind;
 use ledger::entry::ConfigurationChange;
+use ledger::governance::SignedChange;
 use ledger::setting::Setting;
 use ledger::{ClusterId, Hash};
 use prover::graph::Graph;
@@ -195,6 +196,7 @@ fn view(shown: &ProvedBatch) -> Value {
     json!({
         "batch": record.head.batch,
         "head": json::head(&record.head),
+        "configuration": record.change.as_ref().map(describe),
         "transactions": graph.nodes.len(),
         "rejected": graph.nodes.iter().filter(|node| node.rejected.is_some()).count(),
         "conflicts": {
@@ -322,6 +324,10 @@ fn print(shown: &ProvedBatch) {
 }
 
 fn describe(change: &ConfigurationChange) -> String {
+    if let Some(signed) = SignedChange::of(change) {
+        let signers: Vec<String> = signed.signatures.keys().map(ToString::to_string).collect();
+        return format!("{}; signed by {}", json::governance::effects(&signed.change).join("; "), signers.join(", "));
+    }
     if let Some(Setting::KeepReferences(keep_ms)) = Setting::of(change) {
         let period = keep_ms.map(|keep| humantime::format_duration(std::time::Duration::from_millis(keep)).to_string());
         return format!("references are remembered for {}", period.as_deref().unwrap_or("ever"));

@@ -11,6 +11,7 @@ mod roles;
 mod backups;
 mod continuous_backups;
 mod members;
+mod governors;
 mod mistakes;
 mod restarts;
 mod upgrades;

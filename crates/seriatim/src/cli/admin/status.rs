@@ -10,6 +10,7 @@ use proto::convert::ProofStatus;
 use proto::{Problem, ProblemKind, wire};
 use serde_json::{Value, json};
 
+use super::governors::governance_report;
 use crate::cli::endpoints::{AdminConnection, Endpoints, ask_one};
 use crate::cli::text::{CommandOutput, columns, size};
 
@@ -33,12 +34,14 @@ pub(super) async fn status(endpoints: &Endpoints) -> Result<CommandOutput, Probl
             ask_one(access, &member.address, own_status).await.and_then(|it| require_member(member, asked, it)),
         )
     });
-    let found = join_all(others).await;
+    let (found, governance) = tokio::join!(join_all(others), governance_report(endpoints, asked));
     // a node outside any cluster knows no members
     let found = if found.is_empty() { vec![(lone_member(&first), Ok(first.clone()))] } else { found };
     let nodes: Vec<Value> = found.iter().map(|(member, status)| node_json(member, status)).collect();
-    let json = json!({ "nodes": nodes, "validators": first.validators.as_ref().map(json::validators) });
-    Ok(CommandOutput { text: status_text(&found, &first), json })
+    let mut json = governance.json;
+    json["nodes"] = nodes.into();
+    json["validators"] = first.validators.as_ref().map(json::validators).into();
+    Ok(CommandOutput { text: status_text(&found, &first, &governance.text), json })
 }
 
 /// Refuses the status of another node that answers at a member's address.
@@ -87,7 +90,11 @@ fn node_json(member: &wire::Member, status: &Result<wire::NodeStatus, Problem>) 
     }
 }
 
-fn status_text(found: &[(wire::Member, Result<wire::NodeStatus, Problem>)], first: &wire::NodeStatus) -> String {
+fn status_text(
+    found: &[(wire::Member, Result<wire::NodeStatus, Problem>)],
+    first: &wire::NodeStatus,
+    governance: &str,
+) -> String {
     let mut table = vec![
         [
             "NODE",
@@ -118,7 +125,7 @@ fn status_text(found: &[(wire::Member, Result<wire::NodeStatus, Problem>)], firs
         });
     }
     let mut text = columns(&table);
-    text.push_str(&format!("\n\n{}", guards_text(first)));
+    text.push_str(&format!("\n\n{}\n{governance}", guards_text(first)));
     let warnings: BTreeSet<&String> = found.iter().flat_map(|(_, status)| status).flat_map(|it| &it.warnings).collect();
     for warning in warnings {
         text.push_str(&format!("\n\nWARNING: {warning}"));

@@ -9,7 +9,7 @@ use futures::StreamExt;
 use proto::{Problem, ProblemKind, wire};
 use tokio::time::timeout;
 
-use crate::cli::endpoints::ask_one;
+use crate::cli::endpoints::{AdminConnection, ask_one};
 
 /// How long a node may take to report, which includes an election.
 const REPORT_TIMEOUT: Duration = Duration::from_secs(10);
@@ -73,8 +73,9 @@ impl BackupNode for RemoteNode {
 
     async fn snapshot(&self, request: wire::BackupRequest) -> Result<Parts, Problem> {
         let request = &request;
-        let parts =
-            ask_one(&self.access, &self.address, |mut admin| async move { admin.backup(request.clone()).await });
+        let parts = ask_one(&self.access, &self.address, |mut admin: AdminConnection| async move {
+            admin.backup(request.clone()).await
+        });
         Ok(parts.await?.boxed())
     }
 }

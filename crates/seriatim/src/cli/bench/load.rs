@@ -90,6 +90,9 @@ pub(crate) struct LoadArguments {
     /// Prover processes of the temporary cluster; with any, all attestations are verified at the end
     #[arg(long, default_value_t = 0, value_parser = value_parser!(u8).range(..=4))]
     provers: u8,
+    /// Give the temporary cluster two governors, and require two certificates
+    #[arg(long, conflicts_with = "endpoints")]
+    governors: bool,
     /// Skip the audit of every node's history at the end; the report says so
     #[arg(long)]
     no_audit: bool,
@@ -113,9 +116,9 @@ pub(crate) async fn run(arguments: LoadArguments) -> anyhow::Result<ExitCode> {
 
 impl LoadArguments {
     fn target(&self) -> anyhow::Result<TargetCluster> {
-        let Self { nodes, validators, provers, tls, .. } = *self;
+        let Self { nodes, validators, provers, tls, governors, .. } = *self;
         if self.endpoints.is_empty() {
-            return Ok(TargetCluster::Temporary { nodes, validators, provers, tls });
+            return Ok(TargetCluster::Temporary { nodes, validators, provers, tls, governors });
         }
         Ok(TargetCluster::Running(Access {
             addresses: self.endpoints.clone(),
@@ -163,7 +166,8 @@ impl LoadArguments {
             ("live-outputs", self.live_outputs.to_string()),
             ("warm-up", self.warm_up.to_string()),
         ];
-        loop_flag.into_iter().chain(others).map(|(name, value)| (name.to_owned(), value)).collect()
+        let governors = self.governors.then(|| ("governors", true.to_string()));
+        loop_flag.into_iter().chain(others).chain(governors).map(|(name, value)| (name.to_owned(), value)).collect()
     }
 }
 

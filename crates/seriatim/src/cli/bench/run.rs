@@ -29,6 +29,8 @@ pub enum TargetCluster {
         provers: u8,
         /// Whether connections are secured.
         tls: bool,
+        /// Whether it has governors, and requires two certificates.
+        governors: bool,
     },
     /// The nodes of a running cluster.
     Running(Access),
@@ -50,7 +52,7 @@ pub struct RunOptions {
 pub async fn run(target: &TargetCluster, load: Load, run_options: RunOptions) -> anyhow::Result<Report> {
     match target {
         TargetCluster::Running(nodes) => run_against(nodes, &[Watched::load_generator()], load, run_options).await,
-        TargetCluster::Temporary { nodes, validators, provers, tls } => {
+        TargetCluster::Temporary { nodes, validators, provers, tls, governors } => {
             let options = LocalOptions {
                 nodes: usize::from(*nodes),
                 validators: usize::from(*validators),
@@ -61,6 +63,9 @@ pub async fn run(target: &TargetCluster, load: Load, run_options: RunOptions) ->
                 tls: *tls,
             };
             let cluster = LocalCluster::start(&options).await?;
+            if *governors {
+                cluster.govern().await?;
+            }
             let mut watched = cluster.watched();
             watched.push(Watched::load_generator());
             let arrivals = AttestationTimes::default();

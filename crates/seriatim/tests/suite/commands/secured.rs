@@ -121,6 +121,44 @@ async fn check_support_bundle(cluster: &Value, certificates: &Path) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn dev_with_governors_takes_a_signed_change_from_a_client_without_a_certificate() {
+    let directory = tempfile::tempdir().unwrap();
+    let ports = lock_usual_ports();
+    let options = ["--governors", "--tls", "--nodes", "1", "--provers", "0", "--data-dir", path(directory.path())];
+    let dev = AnnouncedProcess::dev(&[&options[..], &["--validators", "1"]].concat()).await;
+    drop(ports);
+    let (endpoint, certificates) = (&strings(&dev.printed["endpoints"])[0], directory.path().join("tls"));
+    let (authority, file) = (certificates.join("ca.crt"), directory.path().join("change.txt"));
+    let anybody = async |command: &[&str]| {
+        let output = run(&[command, &["--endpoint", endpoint, "--tls-ca", path(&authority)]].concat()).await;
+        assert!(output.status.success(), "{command:?}: {}", String::from_utf8_lossy(&output.stderr));
+        String::from_utf8(output.stdout).unwrap()
+    };
+    anybody(&["admin", "keep-history", "30days", "--prepare", path(&file)]).await;
+    for key in strings(&dev.printed["governor_key_files"]) {
+        anybody(&["admin", "sign", path(&file), "--key-file", &key]).await;
+    }
+    assert_eq!(anybody(&["admin", "submit", path(&file)]).await, "change 2 of the governors is in effect\n");
+
+    let flags = tls_flags(&certificates, "operator");
+    let flags: Vec<&str> = flags.iter().map(String::as_str).collect();
+    let status = run(&[&["admin", "status", "--json", "--endpoint", endpoint][..], &flags].concat()).await;
+    let status: Value = serde_json::from_slice(&status.stdout).unwrap();
+    assert_eq!(status["stolen_keys_needed"], 2);
+    let shown = anybody(&["proof", "show", &status["governance"]["head"]["batch"].to_string()]).await;
+    assert!(shown.contains("keeps history for 30 days instead of for ever; signed by "), "{shown}");
+    let trust = TlsIdentity::calling(TlsFiles { authority: authority.clone(), own: None }).unwrap();
+    in_time(settle(&Client::builder().endpoints([endpoint.clone()]).tls(trust).connect().unwrap())).await;
+    assert!(dev.interrupt());
+
+    let _ports = lock_usual_ports();
+    for (validators, why) in [("2", "have not admitted the validator"), ("0", "give --validators 1 or more")] {
+        let refused = run(&[&["dev", "--validators", validators][..], &options].concat()).await;
+        assert!(String::from_utf8_lossy(&refused.stderr).contains(why), "{refused:?}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn dev_with_tls_settles_through_the_sdk_and_lets_only_operators_administer() {
     let directory = tempfile::tempdir().unwrap();
     let ports = lock_usual_ports();

@@ -67,8 +67,13 @@ pub(super) async fn run(arguments: ScaleArguments) -> anyhow::Result<ExitCode> {
     for (number, step) in steps.iter().enumerate() {
         eprintln!("Run {} of {}: {} nodes, {} validators", number + 1, steps.len(), step.nodes, step.validators);
         let load = arguments.load(step.sweep, &scale)?;
-        let target =
-            TargetCluster::Temporary { nodes: step.nodes, validators: step.validators, provers: 0, tls: false };
+        let target = TargetCluster::Temporary {
+            nodes: step.nodes,
+            validators: step.validators,
+            provers: 0,
+            tls: false,
+            governors: false,
+        };
         let mut report = run::run(&target, load, RunOptions { audited: !arguments.no_audit, shown: false }).await?;
         "bench load".clone_into(&mut report.workload);
         scale.push(*step, report);

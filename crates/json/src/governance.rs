@@ -1,0 +1,205 @@
+//! Views of a ledger's settings and of the changes that its governors sign, and what a change does in words.
+
+use ledger::Party;
+use ledger::governance::{GovernanceStatus, GovernedChange, GovernedSettings, Quorum, SignedChange};
+use serde::Serialize;
+use utoipa::ToSchema;
+
+use crate::outcomes::HeadView;
+use crate::{canonical, texts};
+
+/// Keys, and how many of them have to sign.
+#[derive(Debug, Serialize, ToSchema)]
+#[schema(as = Quorum)]
+pub struct QuorumView {
+    required: u16,
+    keys: Vec<String>,
+}
+
+impl From<&Quorum> for QuorumView {
+    fn from(quorum: &Quorum) -> Self {
+        Self { required: quorum.required, keys: texts(&quorum.keys) }
+    }
+}
+
+/// A node that may vote.
+#[derive(Debug, Serialize, ToSchema)]
+#[schema(as = Voter)]
+pub struct VoterView {
+    node: u64,
+    /// The key that signs its heads.
+    key: String,
+}
+
+/// Everything that governors decide.
+#[derive(Debug, Serialize, ToSchema)]
+#[schema(as = GovernedSettings)]
+pub struct GovernedSettingsView {
+    /// The incarnation of the cluster that may continue the ledger.
+    incarnation: String,
+    /// A ledger without governors has no keys here.
+    governors: QuorumView,
+    voters: Vec<VoterView>,
+    validators: QuorumView,
+    provers: QuorumView,
+    /// Absent: for ever.
+    keep_history_ms: Option<u64>,
+    /// How long references are remembered, unless history is kept for longer. Absent: for ever.
+    keep_references_ms: Option<u64>,
+    protocol: u8,
+    /// The fewest keys with which a thief can move funds without their owner's key.
+    stolen_keys_needed: u16,
+}
+
+impl From<&GovernedSettings> for GovernedSettingsView {
+    fn from(settings: &GovernedSettings) -> Self {
+        Self {
+            incarnation: hex::encode(settings.incarnation),
+            governors: (&settings.governors).into(),
+            voters: settings.voters.iter().map(|(node, key)| VoterView { node: *node, key: key.to_string() }).collect(),
+            validators: (&settings.validators).into(),
+            provers: (&settings.provers).into(),
+            keep_history_ms: settings.keep_history_ms,
+            keep_references_ms: settings.keep_references_ms,
+            protocol: settings.protocol.number(),
+            stolen_keys_needed: settings.stolen_keys_needed(),
+        }
+    }
+}
+
+/// A ledger's settings according to one node.
+#[derive(Debug, Serialize, ToSchema)]
+#[schema(as = Governance)]
+pub struct GovernanceView {
+    head: HeadView,
+    settings: GovernedSettingsView,
+    /// The ledger was restored, and orders nothing until its governors approve that.
+    restore_awaits_governors: bool,
+    /// The number of signed changes that have taken effect.
+    changes: u64,
+}
+
+impl From<&GovernanceStatus> for GovernanceView {
+    fn from(status: &GovernanceStatus) -> Self {
+        Self {
+            head: (&status.head).into(),
+            settings: (&status.settings).into(),
+            restore_awaits_governors: status.awaits_governors(),
+            changes: status.changes,
+        }
+    }
+}
+
+/// A change of the settings, with the governors' signatures.
+#[derive(Debug, Serialize, ToSchema)]
+#[schema(as = SignedChange)]
+pub struct SignedChangeView {
+    /// What the governors sign.
+    hash: String,
+    /// The only epoch in which it can take effect.
+    epoch: u64,
+    prepared_at_ms: u64,
+    /// What it does, in words.
+    effects: Vec<String>,
+    before: GovernedSettingsView,
+    after: GovernedSettingsView,
+    /// If it approves a restore: the last head that was restored.
+    restored_head: Option<HeadView>,
+    signers: Vec<String>,
+    /// The change with its signatures, as `POST /v1/governance/changes` takes it.
+    canonical: String,
+}
+
+impl From<&SignedChange> for SignedChangeView {
+    fn from(signed: &SignedChange) -> Self {
+        let change = &signed.change;
+        Self {
+            hash: change.hash().to_string(),
+            epoch: change.epoch,
+            prepared_at_ms: change.prepared_at.unix_millis(),
+            effects: effects(change),
+            before: (&change.before).into(),
+            after: (&change.after).into(),
+            restored_head: change.restored.map(|restored| (&restored.head).into()),
+            signers: texts(signed.signatures.keys()),
+            canonical: canonical(signed),
+        }
+    }
+}
+
+/// Signed changes that have taken effect, in order.
+#[derive(Debug, Serialize, ToSchema)]
+#[schema(as = SignedChanges)]
+pub struct SignedChangesView {
+    /// The number of the page's first change. A ledger's first has number 1.
+    pub first: u64,
+    /// At most 64.
+    pub changes: Vec<SignedChangeView>,
+    /// The first number of the next page; absent after the last.
+    pub next: Option<u64>,
+}
+
+/// The answer to a signed change that has taken effect.
+#[derive(Debug, Serialize, ToSchema)]
+#[schema(as = SubmittedChange)]
+pub struct SubmittedChangeView {
+    /// Whether it took effect now or before, in words.
+    pub done: String,
+}
+
+/// Every difference that a change makes, as phrases such as `adds validator KEY`. Change files contain them, so other wording
+/// needs a new version of those files.
+#[must_use]
+pub fn effects(change: &GovernedChange) -> Vec<String> {
+    let GovernedChange { before, after, restored, .. } = change;
+    let mut effects = Vec::new();
+    if let Some(restored) = restored {
+        let head = &restored.head;
+        effects.push(format!("approves a restore to batch {}, with {} transactions", head.batch, head.size));
+    }
+    effects.extend(quorum_effects("governor", "signatures of governors", &before.governors, &after.governors));
+    for (verb, one, other) in [("removes", before, after), ("admits", after, before)] {
+        let only = one.voters.iter().filter(|(node, key)| other.voters.get(node) != Some(key));
+        effects.extend(only.map(|(node, key)| format!("{verb} node {node} with key {key}")));
+    }
+    effects.extend(quorum_effects("validator", "certificates", &before.validators, &after.validators));
+    effects.extend(quorum_effects("prover", "provers that agree", &before.provers, &after.provers));
+    for (what, old, new) in [
+        ("keeps history", before.keep_history_ms, after.keep_history_ms),
+        ("remembers references", before.keep_references_ms, after.keep_references_ms),
+    ] {
+        effects.extend((old != new).then(|| format!("{what} for {} instead of for {}", period(new), period(old))));
+    }
+    effects.extend((before.protocol != after.protocol).then(|| format!("activates protocol {}", after.protocol)));
+    if effects.is_empty() {
+        effects.push("changes no setting, and makes all other prepared changes void".to_owned());
+    }
+    effects
+}
+
+fn quorum_effects(role: &str, counted: &str, before: &Quorum, after: &Quorum) -> Vec<String> {
+    let named = |verb: &'static str| move |key: &Party| format!("{verb} {role} {key}");
+    let removed = before.keys.difference(&after.keys).map(named("removes"));
+    let added = after.keys.difference(&before.keys).map(named("adds"));
+    let required = (before.required != after.required)
+        .then(|| format!("sets the required {counted} from {} to {}", before.required, after.required));
+    removed.chain(added).chain(required).collect()
+}
+
+/// A period of keeping, exactly, as it follows the word "for": `400 days`, `1 day 12 hours`, `ever`.
+#[must_use]
+pub fn period(keep_ms: Option<u64>) -> String {
+    const UNITS: [(&str, u64); 5] =
+        [("day", 86_400_000), ("hour", 3_600_000), ("minute", 60_000), ("second", 1_000), ("millisecond", 1)];
+    let Some(mut rest) = keep_ms else { return "ever".to_owned() };
+    let mut parts = Vec::new();
+    for (unit, length_ms) in UNITS {
+        match rest / length_ms {
+            0 => {}
+            1 => parts.push(format!("1 {unit}")),
+            count => parts.push(format!("{count} {unit}s")),
+        }
+        rest %= length_ms;
+    }
+    if parts.is_empty() { "0 seconds".to_owned() } else { parts.join(" ") }
+}

@@ -1,0 +1,87 @@
+//! Gives a running cluster two governors, whose keys stay in its directory.
+
+use std::path::PathBuf;
+use std::time::Duration;
+
+use client::{Client, Key};
+use ledger::governance::{GovernedChange, Quorum};
+use ledger::identifier::canonical_bytes;
+use proto::convert::Consistency;
+use proto::{Problem, ProblemKind, wire};
+use tokio::time::{Instant, sleep};
+
+use super::arguments::load_or_create_key;
+use super::{LocalCluster, START_TIMEOUT};
+use crate::fault::LocalFault;
+use crate::status::connect_admin;
+
+/// Signatures of a change, and certificates of a bundle: the fewest with which no single key suffices.
+const REQUIRED: u16 = 2;
+
+impl LocalCluster {
+    /// The files with the governors' keys. They exist once [`Self::govern`] has run on this directory.
+    #[must_use]
+    pub fn governor_key_files(&self) -> Vec<PathBuf> {
+        (1..=REQUIRED).map(|number| self.directory.join(format!("governor-{number}.key"))).collect()
+    }
+
+    /// Appoints two governors, and requires two certificates. A ledger that has governors stays as it is.
+    ///
+    /// # Errors
+    /// If the cluster has no validator process, a key cannot be stored, or the change does not take effect in time.
+    pub async fn govern(&self) -> Result<(), LocalFault> {
+        if self.validators.is_empty() {
+            let why = "two certificates need a validator beside the node itself: give --validators 1 or more";
+            return Err(LocalFault::Refused(why.to_owned()));
+        }
+        let mut keys = Vec::new();
+        for file in self.governor_key_files() {
+            load_or_create_key(&file)?;
+            keys.push(Key::load(&file)?);
+        }
+        let (client, started) = (self.client()?, Instant::now());
+        // a new ledger is still raising its protocol
+        while let Err(problem) = self.appoint(&client, &keys).await {
+            if started.elapsed() > START_TIMEOUT {
+                return Err(LocalFault::Refused(format!("the governors are not appointed: {problem}")));
+            }
+            sleep(Duration::from_millis(100)).await;
+        }
+        Ok(())
+    }
+
+    async fn appoint(&self, client: &Client, keys: &[Key]) -> Result<(), Problem> {
+        let status = client.governance(Consistency::Linearizable).await?;
+        if status.settings.has_governors() {
+            return Ok(());
+        }
+        let mut change = GovernedChange::prepare(&status, client.now());
+        change.after.governors = Quorum::new(REQUIRED, keys.iter().map(Key::party));
+        change.after.validators.required = change.after.validators.required.max(REQUIRED);
+        let mut signed = change.unsigned();
+        keys.iter().for_each(|key| signed.sign(key.signing_key()));
+        let (access, address) = (self.access(), self.endpoints().into_iter().next().unwrap_or_default());
+        let admin = connect_admin(&access, &address).await;
+        let mut admin = admin.ok_or_else(|| Problem::new(ProblemKind::Unreachable, address))?;
+        // a ledger that was started by an older program has to get there first
+        admin.raise_protocol(wire::RaiseProtocolRequest {}).await.map_err(|status| Problem::from(&status))?;
+        let request = wire::SubmitChangeRequest { change: canonical_bytes(&signed).into() };
+        admin.appoint_governors(request).await.map(drop).map_err(|status| Problem::from(&status))
+    }
+
+    /// Refuses to start validators or provers that the ledger's governors have not admitted.
+    pub(super) async fn refuse_unadmitted(&self, validators: &[ledger::Party]) -> Result<(), LocalFault> {
+        let Ok(status) = self.client()?.governance(Consistency::Linearizable).await else { return Ok(()) };
+        let settings = &status.settings;
+        let validators = validators.iter().filter(|key| !settings.validators.keys.contains(key));
+        let provers = self.prover_keys.iter().filter(|key| !settings.provers.keys.contains(key));
+        let mut missing = validators.map(|key| ("validator", key)).chain(provers.map(|key| ("prover", key)));
+        match missing.next().filter(|_| settings.has_governors()) {
+            Some((role, key)) => Err(LocalFault::Refused(format!(
+                "this ledger has governors, who have not admitted the {role} {key}: start it with as many --{role}s as \
+                 before, and have them sign `seriatim admin add-{role} {key} --prepare FILE`"
+            ))),
+            None => Ok(()),
+        }
+    }
+}

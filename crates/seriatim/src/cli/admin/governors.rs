@@ -1,0 +1,29 @@
+//! Changes that governors sign: prepared as a file, signed offline by one governor after another, and submitted by anybody.
+//!
+//! Invariant: every word of a file follows from the bytes that are signed, and a file with other words is refused.
+
+mod edit;
+mod prepare;
+mod nodes;
+mod file;
+mod words;
+mod risks;
+mod sign;
+mod submit;
+mod status;
+#[cfg(test)]
+mod tests;
+
+use proto::{Problem, ProblemKind};
+
+pub(super) use edit::SettingsEdit;
+pub(super) use nodes::check_required_certificates;
+pub(super) use prepare::{Preparation, prepare};
+pub(super) use sign::{SignArguments, show, sign};
+pub(super) use status::governance_report;
+pub(super) use submit::{SubmitArguments, submit};
+
+/// A refusal whose message says what to do.
+fn refusal(why: impl ToString) -> Problem {
+    Problem::new(ProblemKind::MembershipUnsafe, why.to_string())
+}

@@ -1,0 +1,169 @@
+//! What each command does to a change that is being prepared.
+
+use json::governance::period;
+use ledger::Party;
+use ledger::governance::{GovernedChange, GovernedSettings, Quorum};
+use ledger::protocol::Protocol;
+use proto::Problem;
+
+use super::refusal;
+
+/// One command's part of a change.
+#[derive(Debug, Clone)]
+pub(in crate::cli::admin) enum SettingsEdit {
+    AppointGovernors(Quorum),
+    ReplaceGovernor {
+        old: Party,
+        new: Party,
+    },
+    /// Without an address, the node has to be a member already.
+    AdmitNode {
+        node: u64,
+        address: Option<String>,
+        key: Option<Party>,
+        replaces: Option<u64>,
+    },
+    RemoveNode(u64),
+    AddValidators(Vec<Party>),
+    RemoveValidators(Vec<Party>),
+    RequireCertificates(u16),
+    AddProvers(Vec<Party>),
+    RemoveProvers(Vec<Party>),
+    RequireProvers(u16),
+    KeepHistory(Option<u64>),
+    KeepReferences {
+        keep_ms: Option<u64>,
+        allow_repeats: bool,
+    },
+    RaiseProtocol,
+    ApproveRestore,
+    VoidChanges,
+}
+
+impl SettingsEdit {
+    /// Edits the settings after the change. Doing it twice is like doing it once. The caller has asked the running nodes for
+    /// their keys.
+    pub(super) fn apply(&self, change: &mut GovernedChange) -> Result<(), Problem> {
+        let GovernedChange { before, after, .. } = change;
+        match self {
+            Self::AppointGovernors(governors) => after.governors = governors.clone(),
+            Self::ReplaceGovernor { old, new } => {
+                if before.governors.keys.contains(new) {
+                    return Err(refusal(format!("{new} is a governor already: name the old key, and then a new one")));
+                }
+                remove_keys("governor", &[*old], &before.governors, &mut after.governors)?;
+                after.governors.keys.insert(*new);
+            }
+            Self::AdmitNode { node, key, replaces, .. } => {
+                if let Some(old) = replaces {
+                    if before.voters.contains_key(node) {
+                        return Err(refusal(format!("node {node} is a voter: choose a number that was never used")));
+                    }
+                    remove_node(*old, before, after)?;
+                }
+                if let Some(key) = key {
+                    admit_node(*node, *key, before, after)?;
+                }
+            }
+            Self::RemoveNode(node) => remove_node(*node, before, after)?,
+            Self::AddValidators(keys) => after.validators.keys.extend(keys),
+            Self::RemoveValidators(keys) => remove_keys("validator", keys, &before.validators, &mut after.validators)?,
+            Self::RequireCertificates(count) => after.validators.required = *count,
+            Self::AddProvers(keys) => after.provers.keys.extend(keys),
+            Self::RemoveProvers(keys) => remove_keys("prover", keys, &before.provers, &mut after.provers)?,
+            Self::RequireProvers(count) => after.provers.required = *count,
+            Self::KeepHistory(keep_ms) => after.keep_history_ms = *keep_ms,
+            Self::KeepReferences { keep_ms, allow_repeats } => {
+                check_references(*keep_ms, *allow_repeats, before, after)?;
+                after.keep_references_ms = *keep_ms;
+            }
+            Self::RaiseProtocol => {
+                let next = before.protocol.next().filter(|next| *next <= Protocol::NEWEST);
+                after.protocol = next.ok_or_else(|| {
+                    refusal(format!("protocol {} is active, and this program knows no newer one", before.protocol))
+                })?;
+            }
+            Self::ApproveRestore | Self::VoidChanges => {}
+        }
+        Ok(())
+    }
+}
+
+/// The new node certifies bundles if the other nodes do.
+pub(super) fn admit_node(
+    node: u64,
+    key: Party,
+    before: &GovernedSettings,
+    after: &mut GovernedSettings,
+) -> Result<(), Problem> {
+    if node == 0 {
+        return Err(refusal("nodes are numbered from 1"));
+    }
+    // a restored node may have the key of a lost one
+    let is_restore = before.incarnation != after.incarnation;
+    if let Some((other, _)) = before.voters.iter().find(|(other, used)| **other != node && **used == key && !is_restore)
+    {
+        return Err(refusal(format!("{key} is the key of node {other}: start node {node} with a key of its own")));
+    }
+    if before.voters.get(&node).is_some_and(|known| *known != key) {
+        return Err(refusal(format!("node {node} is a voter with another key: choose a number that was never used")));
+    }
+    let is_new = !before.voters.contains_key(&node);
+    // the node was started anew while the change was being prepared
+    if let Some(earlier) = after.voters.insert(node, key).filter(|earlier| *earlier != key) {
+        after.validators.keys.remove(&earlier);
+    }
+    let nodes_certify = before.voters.values().any(|key| before.validators.keys.contains(key));
+    if (is_new && nodes_certify) || before.validators.keys.contains(&key) {
+        after.validators.keys.insert(key);
+    }
+    Ok(())
+}
+
+pub(super) fn remove_node(node: u64, before: &GovernedSettings, after: &mut GovernedSettings) -> Result<(), Problem> {
+    let Some(key) = after.voters.remove(&node).or_else(|| before.voters.get(&node).copied()) else {
+        return Err(refusal(format!(
+            "node {node} is none of the signed voters. If it is still a member, `seriatim admin remove {node}` needs no signatures"
+        )));
+    };
+    after.validators.keys.remove(&key);
+    Ok(())
+}
+
+fn remove_keys(role: &str, keys: &[Party], before: &Quorum, after: &mut Quorum) -> Result<(), Problem> {
+    for key in keys {
+        if !after.keys.remove(key) && !before.keys.contains(key) {
+            return Err(refusal(format!("{key} is no {role} of this ledger: compare it with `seriatim admin status`")));
+        }
+    }
+    Ok(())
+}
+
+/// Whether one period of keeping is shorter than another. `None` is for ever.
+pub(super) fn is_shorter(one: Option<u64>, other: Option<u64>) -> bool {
+    one.is_some_and(|one| other.is_none_or(|other| one < other))
+}
+
+/// The guards that a node has on a ledger without governors.
+fn check_references(
+    keep_ms: Option<u64>,
+    allow_repeats: bool,
+    before: &GovernedSettings,
+    after: &GovernedSettings,
+) -> Result<(), Problem> {
+    let kept = period(keep_ms);
+    if is_shorter(keep_ms, after.keep_history_ms) {
+        let history = period(after.keep_history_ms);
+        return Err(refusal(format!(
+            "{kept} is shorter than history, which is kept for {history}: first prepare `seriatim admin keep-history`"
+        )));
+    }
+    if is_shorter(keep_ms, before.keep_references_ms) && !allow_repeats {
+        return Err(refusal(format!(
+            "references are now remembered for {}: an instruction that is sent again after more than {kept} is PAID AGAIN, \
+             and what is forgotten cannot be brought back. Confirm with --allow-repeats",
+            period(before.keep_references_ms)
+        )));
+    }
+    Ok(())
+}

@@ -1,0 +1,187 @@
+//! The file in which a change travels: its words, and then the canonical bytes of the signed change in hexadecimal.
+//!
+//! The text is ASCII. A reader compares it word by word with what the bytes say, so line breaks, indentation and the quoting of
+//! mail programs do not matter, and nothing else may differ.
+
+use std::io::ErrorKind;
+use std::path::Path;
+
+use borsh::BorshDeserialize;
+use json::governance::SignedChangeView;
+use ledger::ClusterId;
+use ledger::governance::{ChangeFault, Quorum, SignedChange};
+use ledger::identifier::canonical_bytes;
+use proto::{Problem, ProblemKind};
+use serde_json::json;
+
+use super::{risks, words};
+use crate::cli::text::CommandOutput;
+
+/// Ends with the version of the wording. Governors' machines are rarely upgraded, so other words need another version.
+const BEGIN: &str = "-----BEGIN-SERIATIM-CHANGE-1-----";
+const BEGIN_OF_ANY_VERSION: &str = "-----BEGIN-SERIATIM-CHANGE-";
+const DATA: &str = "-----SIGNED-DATA-----";
+const END: &str = "-----END-SERIATIM-CHANGE-----";
+/// Bytes in a line of data: mail programs leave 64 digits alone.
+const LINE_BYTES: usize = 32;
+/// Several times the largest change, in UTF-16.
+const FILE_BYTES_MAX: u64 = 4 * 1024 * 1024;
+/// Words of a difference that a refusal quotes, and the most characters of those.
+const QUOTED_WORDS: usize = 6;
+const QUOTED_CHARACTERS_MAX: usize = 160;
+
+/// A change whose words, form and signatures so far are checked.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) struct ChangeFile {
+    /// The ledger's name. The change has its hash.
+    pub(super) ledger: String,
+    pub(super) signed: SignedChange,
+}
+
+impl ChangeFile {
+    pub(super) fn read(path: &Path) -> Result<Self, Problem> {
+        Self::read_if_any(path)?.ok_or_else(|| unusable(path, "it is empty, or does not exist"))
+    }
+
+    pub(super) fn read_if_any(path: &Path) -> Result<Option<Self>, Problem> {
+        match std::fs::metadata(path) {
+            Err(fault) if fault.kind() == ErrorKind::NotFound => return Ok(None),
+            Err(fault) => return Err(unusable(path, fault)),
+            Ok(found) if !found.is_file() || found.len() > FILE_BYTES_MAX => return Err(unusable(path, NO_CHANGE)),
+            Ok(found) if found.len() == 0 => return Ok(None),
+            Ok(_) => {}
+        }
+        let text = seams::files::read_text(path).map_err(|fault| unusable(path, fault))?;
+        Self::parse(&text).map(Some).map_err(|why| unusable(path, why))
+    }
+
+    pub(super) fn write(&self, path: &Path) -> Result<(), Problem> {
+        seams::files::edit(path, 0o666, |_| Ok(self.text().into_bytes())).map_err(|fault| unusable(path, fault))
+    }
+
+    pub(super) fn text(&self) -> String {
+        let data: Vec<String> = canonical_bytes(&self.signed).chunks(LINE_BYTES).map(hex::encode).collect();
+        format!("{BEGIN}\n{}\n\n{DATA}\n{}\n{END}\n", self.words(), data.join("\n"))
+    }
+
+    pub(super) fn words(&self) -> String {
+        format!("Ledger: {}\n{}", escaped(&self.ledger), words::of(&self.signed))
+    }
+
+    /// The error never quotes a file that is no change, because it may be a key.
+    pub(super) fn parse(text: &str) -> Result<Self, String> {
+        let found = split(text);
+        let Some(begin) = found.iter().position(|(_, word)| word.starts_with(BEGIN_OF_ANY_VERSION)) else {
+            return Err(NO_CHANGE.to_owned());
+        };
+        if found[begin].1 != BEGIN {
+            return Err("it has a version that this program does not read: use the program that prepared it".to_owned());
+        }
+        let place = |marker: &str| found.iter().position(|(_, word)| *word == marker);
+        let Some((data, end)) = place(DATA).zip(place(END)).filter(|(data, end)| begin < *data && data < end) else {
+            return Err(format!("it is cut off, or lacks the line {DATA}: {AGAIN}"));
+        };
+        if let Some((line, _)) = found[..begin].iter().chain(&found[end + 1..]).next() {
+            return Err(format!(
+                "line {line} is no part of the change, and nobody signs it: keep only {BEGIN} to {END}"
+            ));
+        }
+        let digits: String = found[data + 1..end].iter().map(|(_, word)| *word).collect();
+        let signed = hex::decode(digits).ok().and_then(|bytes| SignedChange::try_from_slice(&bytes).ok());
+        let signed = signed.ok_or_else(|| format!("the digits after {DATA} are damaged: {AGAIN}"))?;
+        let said = &found[begin + 1..data];
+        let ledger = said.get(1).and_then(|(_, name)| unescaped(name));
+        let ledger = ledger.filter(|name| ClusterId::of_name(name) == signed.change.cluster);
+        let ledger =
+            ledger.ok_or_else(|| format!("it does not name the ledger that its signed data is for: {ALTERED}"))?;
+        let file = Self { ledger, signed };
+        compare(said, &file.words(), found[data].0)?;
+        file.check_signed_data().map_err(|fault| fault.to_string())?;
+        Ok(file)
+    }
+
+    fn check_signed_data(&self) -> Result<(), ChangeFault> {
+        self.signed.change.check_form()?;
+        let is_false = |key: &&ledger::Party| self.signed.signers_among(&Quorum::new(1, [**key])) == 0;
+        self.signed.signatures.keys().find(is_false).map_or(Ok(()), |key| Err(ChangeFault::FalseSignature(*key)))
+    }
+
+    /// What the file says, and what to do with it next.
+    pub(super) fn output(&self, path: &Path) -> CommandOutput {
+        let (path, missing) = (path.display().to_string(), words::missing_signatures(&self.signed));
+        let next = match missing.as_slice() {
+            [] => format!("seriatim admin submit {path}"),
+            _ => format!("seriatim admin sign {path} --key-file GOVERNOR.key"),
+        };
+        let still_to_sign: Vec<_> = missing
+            .iter()
+            .map(
+                |it| json!({ "count": it.required, "of": it.keys.iter().map(ToString::to_string).collect::<Vec<_>>() }),
+            )
+            .collect();
+        let json = json!({
+            "file": path,
+            "ledger": self.ledger,
+            "fingerprint": words::fingerprint(&self.signed.change),
+            "change": json::value(SignedChangeView::from(&self.signed)),
+            "warnings": risks::of(&self.signed.change),
+            "still_to_sign": still_to_sign,
+            "next": next,
+        });
+        CommandOutput { text: format!("{}\n\nNext: {next}", self.words()), json }
+    }
+}
+
+const NO_CHANGE: &str = "it holds no change of `seriatim admin … --prepare`, and is left as it is";
+const AGAIN: &str = "get the file again from whoever prepared it";
+const ALTERED: &str = "the file was altered. Do not sign it, and find out who did that";
+
+pub(super) fn unusable(path: &Path, why: impl std::fmt::Display) -> Problem {
+    Problem::new(ProblemKind::BadRequest, format!("{}: {why}", path.display()))
+}
+
+/// The words of a text with their lines' numbers, without the signs by which mail programs quote.
+fn split(text: &str) -> Vec<(usize, &str)> {
+    let lines = text.split('\n').flat_map(|line| line.trim_end_matches('\r').split('\r'));
+    let unquoted = lines.map(|line| line.trim_start_matches(|sign: char| sign == '>' || sign.is_whitespace()));
+    (1..).zip(unquoted).flat_map(|(number, line)| line.split_whitespace().map(move |word| (number, word))).collect()
+}
+
+/// Requires the words that the signed data stands for. Keys may be in either case.
+fn compare(said: &[(usize, &str)], words: &str, last_line: usize) -> Result<(), String> {
+    let expected: Vec<&str> = words.split_whitespace().collect();
+    let is_key = |word: &str| word.len() >= 32 && word.bytes().all(|digit| digit.is_ascii_hexdigit());
+    let agree = |((_, said), expected): &(&(usize, &str), &&str)| {
+        said == *expected || (is_key(expected) && said.eq_ignore_ascii_case(expected))
+    };
+    let equal = said.iter().zip(&expected).take_while(agree).count();
+    if equal == said.len() && equal == expected.len() {
+        return Ok(());
+    }
+    let quote = |words: Vec<&str>| match words.join(" ") {
+        nothing if nothing.is_empty() => "nothing".to_owned(),
+        text => client::quoted_text(&text.chars().take(QUOTED_CHARACTERS_MAX).collect::<String>()),
+    };
+    Err(format!(
+        "line {} says {}, where its signed data says {}: {ALTERED}",
+        said.get(equal).map_or(last_line, |(line, _)| *line),
+        quote(said[equal..].iter().take(QUOTED_WORDS).map(|(_, word)| *word).collect()),
+        quote(expected[equal..].iter().take(QUOTED_WORDS).copied().collect()),
+    ))
+}
+
+/// A name as one word of ASCII, with other bytes as in a URL.
+fn escaped(name: &str) -> String {
+    let plain = |byte: u8| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte);
+    name.bytes().map(|byte| if plain(byte) { char::from(byte).to_string() } else { format!("%{byte:02X}") }).collect()
+}
+
+fn unescaped(word: &str) -> Option<String> {
+    let mut pieces = word.split('%');
+    let mut bytes = pieces.next()?.as_bytes().to_vec();
+    for piece in pieces {
+        let (digits, rest) = piece.split_at_checked(2)?;
+        bytes.extend(hex::decode(digits).ok()?.iter().chain(rest.as_bytes()));
+    }
+    String::from_utf8(bytes).ok()
+}

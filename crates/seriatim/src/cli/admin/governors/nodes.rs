@@ -1,0 +1,215 @@
+//! What running nodes say before a change is prepared or submitted: the settings, their keys, and who certifies for them.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use client::{Access, Client};
+use futures::future::join_all;
+use ledger::governance::{GovernanceStatus, GovernedChange, Quorum};
+use ledger::{Party, SignedHead};
+use proto::convert::{self, Cluster, Consistency};
+use proto::{Problem, ProblemKind, wire};
+use tokio::time::{Instant, sleep, timeout};
+
+use super::refusal;
+use crate::cli::endpoints::{Endpoints, LedgerConnection, ask_one};
+
+/// How long a node that was just started may take to answer.
+const START_TIMEOUT: Duration = Duration::from_secs(10);
+const START_PAUSE: Duration = Duration::from_millis(250);
+/// How long a node may take to describe itself. One that is being replaced may be frozen.
+const INFO_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// A ledger as it is now.
+pub(super) struct LedgerView {
+    pub(super) client: Client,
+    pub(super) status: GovernanceStatus,
+    pub(super) cluster: Cluster,
+}
+
+impl LedgerView {
+    pub(super) async fn read(endpoints: &Endpoints) -> Result<Self, Problem> {
+        let client = endpoints.client().and_then(|client| Ok(client.connect()?));
+        let client = client.map_err(|fault| Problem::new(ProblemKind::Unreachable, fault.to_string()))?;
+        let status = client.governance(Consistency::Linearizable).await.map_err(|problem| {
+            let advice =
+                "this node's program knows no governors: upgrade every node, then `seriatim admin raise-protocol`";
+            if problem.kind == ProblemKind::Unsupported { refusal(advice) } else { problem }
+        })?;
+        let cluster = client.fetch_cluster().await?;
+        Ok(Self { client, status, cluster })
+    }
+}
+
+fn access(endpoints: &Endpoints) -> Result<Access, Problem> {
+    endpoints.access().map_err(|fault| Problem::new(ProblemKind::CertificateRefused, fault.to_string()))
+}
+
+async fn info_at(access: &Access, address: &str) -> Result<wire::ClusterInfo, Problem> {
+    let ask = |mut ledger: LedgerConnection| async move { ledger.get_cluster(wire::GetClusterRequest {}).await };
+    let answer = timeout(INFO_TIMEOUT, ask_one(access, address, ask)).await;
+    answer.unwrap_or_else(|_elapsed| Err(Problem::new(ProblemKind::Timeout, format!("{address} did not answer"))))
+}
+
+fn is_ours(cluster: &Cluster, info: &wire::ClusterInfo) -> bool {
+    info.cluster == cluster.identity.cluster.as_bytes().as_slice()
+}
+
+/// The key of a node that is to be admitted, according to the node itself. If it does not answer, `given` is believed.
+pub(super) async fn key_of(
+    endpoints: &Endpoints,
+    cluster: &Cluster,
+    node: u64,
+    address: Option<&str>,
+    given: Option<Party>,
+) -> Result<Party, Problem> {
+    let access = &access(endpoints)?;
+    let member = cluster.members.iter().find(|member| member.node == node);
+    let Some(known_address) = address.or(member.map(|member| member.address.as_str())) else {
+        return Err(refusal(format!("node {node} is no member: prepare `seriatim admin join {node} HOST:PORT`")));
+    };
+    // a member's own address may be one that only other nodes can reach
+    let others = endpoints.addresses.iter().map(String::as_str).filter(|_| address.is_none());
+    let (deadline, mut is_first) = (Instant::now() + START_TIMEOUT, true);
+    let (address, info) = 'found: loop {
+        for other in others.clone() {
+            if let Some(info) = info_at(access, other).await.ok().filter(|info| info.node == node) {
+                break 'found (other, info);
+            }
+        }
+        match (info_at(access, known_address).await, given) {
+            // the node that it replaces may still have the address
+            (Ok(info), Some(given)) if info.node != node && is_ours(cluster, &info) => {
+                eprintln!("WARNING: node {} answers at {known_address}, so --node-key is not compared", info.node);
+                return Ok(given);
+            }
+            (Ok(info), _) => break (known_address, info),
+            (Err(problem), Some(given)) => {
+                eprintln!(
+                    "WARNING: node {node} does not answer, so --node-key is not compared with its key ({problem})"
+                );
+                return Ok(given);
+            }
+            (Err(problem), None) if Instant::now() >= deadline => {
+                return Err(refusal(format!(
+                    "node {node} does not tell its key at {known_address} ({problem}): start it first, or give --node-key \
+                     with what `seriatim key DATA-DIR/node.key` prints on its machine"
+                )));
+            }
+            (Err(_), None) => {
+                if std::mem::take(&mut is_first) {
+                    eprintln!("waiting for node {node} at {known_address}");
+                }
+                sleep(START_PAUSE).await;
+            }
+        }
+    };
+    if info.node != node || !is_ours(cluster, &info) {
+        let (found, ledger) = (info.node, client::quoted_text(&info.cluster_name));
+        return Err(refusal(format!(
+            "node {found} of the ledger {ledger} answers at {address}, not node {node} of this one"
+        )));
+    }
+    if member.is_none() && !info.members.is_empty() {
+        return Err(refusal(format!(
+            "node {node} at {address} is or was a member of a cluster: start one with a new number and an empty directory"
+        )));
+    }
+    let key = signer_at(access, address).await?;
+    match given.filter(|given| *given != key) {
+        Some(given) => Err(refusal(format!("node {node} at {address} has the key {key}, not {given}"))),
+        None => Ok(key),
+    }
+}
+
+/// A node without peers signs its head alone, which shows that it has the key.
+async fn signer_at(access: &Access, address: &str) -> Result<Party, Problem> {
+    let request = wire::GetHeadRequest { consistency: Some(Consistency::Local.into()) };
+    let answer = ask_one(access, address, |mut ledger: LedgerConnection| async move { ledger.get_head(request).await });
+    let signed: SignedHead = convert::canonical("signed_head", &answer.await?.signed_head)?;
+    match signed.signatures.as_slice() {
+        [only] if signed.signers_among(&[only.node]) == 1 => Ok(only.node),
+        _ => Err(refusal(format!("the node at {address} is no new one: choose a number that was never used"))),
+    }
+}
+
+/// What each member that answers says of itself, by number.
+async fn infos(endpoints: &Endpoints, cluster: &Cluster) -> Result<BTreeMap<u64, wire::ClusterInfo>, Problem> {
+    let access = &access(endpoints)?;
+    let members = cluster.members.iter().map(|member| &member.address);
+    let addresses: BTreeSet<&String> = members.chain(&endpoints.addresses).collect();
+    let answers = join_all(addresses.into_iter().map(|address| info_at(access, address))).await;
+    Ok(answers.into_iter().flatten().filter(|info| is_ours(cluster, info)).map(|info| (info.node, info)).collect())
+}
+
+/// How many of these validators certify for a node: the node itself, and those that it reaches.
+pub(super) fn certifiers(own: Option<&Party>, known: &[wire::ValidatorStatus], validators: &Quorum) -> usize {
+    let running = || known.iter().filter(|validator| ["healthy", "unknown key"].contains(&validator.state.as_str()));
+    let is_running =
+        |key: &&Party| own == Some(key) || running().any(|validator| validator.key == key.as_bytes().as_slice());
+    // a node learns the keys of its --validators only from their first answers
+    let unasked = running().filter(|validator| validator.key.is_empty()).count();
+    validators.keys.iter().filter(is_running).count() + unasked
+}
+
+fn known_validators(info: &wire::ClusterInfo) -> &[wire::ValidatorStatus] {
+    info.validators.as_ref().map_or(&[], |set| &set.known)
+}
+
+fn shortage(node: u64, found: usize, required: u16) -> String {
+    format!(
+        "node {node} could get only {found} of {required} certificates, and would settle nothing. First start and add a \
+         validator (`seriatim validator`), or give each node the others' addresses in --validators"
+    )
+}
+
+/// Refuses a change that leaves a node further from the certificates that it needs.
+pub(super) async fn refuse_stop(
+    endpoints: &Endpoints,
+    cluster: &Cluster,
+    change: &GovernedChange,
+) -> Result<(), Problem> {
+    let GovernedChange { before, after, .. } = change;
+    if after.validators.required <= before.validators.required
+        && after.validators.keys.is_superset(&before.validators.keys)
+    {
+        return Ok(());
+    }
+    for (node, info) in infos(endpoints, cluster).await? {
+        let Some(own) = after.voters.get(&node) else { continue };
+        let found = |validators| certifiers(Some(own), known_validators(&info), validators);
+        let lacking = |validators: &Quorum, found: usize| usize::from(validators.required).saturating_sub(found);
+        let (found_before, found_after) = (found(&before.validators), found(&after.validators));
+        if lacking(&after.validators, found_after) > lacking(&before.validators, found_before) {
+            let why = shortage(node, found_after, after.validators.required);
+            return Err(refusal(format!("the ledger would stop: {why}. To go on anyway, give --allow-stop")));
+        }
+    }
+    Ok(())
+}
+
+/// The same for `require-certificates` without governors. If validators are configured and only have to start, it warns.
+pub(in crate::cli::admin) async fn check_required_certificates(
+    endpoints: &Endpoints,
+    required: u16,
+) -> Result<(), Problem> {
+    let info = endpoints
+        .ask(|mut ledger: LedgerConnection| async move { ledger.get_cluster(wire::GetClusterRequest {}).await });
+    let info = info.await?;
+    let Some(set) = &info.validators else { return Ok(()) };
+    let validators = Quorum::new(required, convert::parties("keys", &set.keys)?);
+    let cluster = Cluster::try_from(&info)?;
+    let own = cluster.members.iter().find(|member| member.node == info.node).and_then(|member| member.key);
+    let found = certifiers(own.as_ref(), &set.known, &validators);
+    // the node refuses more than there are keys
+    if found >= usize::from(required) || u32::from(required) <= set.required || usize::from(required) > set.keys.len() {
+        return Ok(());
+    }
+    let why = shortage(info.node, found, required);
+    let is_node = |key: &Party| cluster.members.iter().any(|member| member.key == Some(*key));
+    if set.known.is_empty() && validators.keys.iter().all(is_node) {
+        return Err(refusal(format!("the ledger would stop: {why}")));
+    }
+    eprintln!("WARNING: {why}");
+    Ok(())
+}

@@ -1,0 +1,141 @@
+//! `--prepare FILE`: writes a command's change into a file, or adds it to the unsigned change that is there.
+
+use std::path::{Path, PathBuf};
+use std::time::{SystemTime, UNIX_EPOCH};
+
+use clap::Args;
+use ledger::LogTime;
+use ledger::governance::{GovernanceStatus, GovernedChange};
+use proto::Problem;
+use proto::convert::Cluster;
+
+use super::edit::{SettingsEdit, admit_node, remove_node};
+use super::file::ChangeFile;
+use super::nodes::{LedgerView, key_of, refuse_stop};
+use super::{refusal, risks};
+use crate::cli::endpoints::Endpoints;
+use crate::cli::text::CommandOutput;
+
+/// The options of every command whose change governors have to sign.
+#[derive(Debug, Args)]
+pub(in crate::cli::admin) struct Preparation {
+    /// Write the change into this file for the governors to sign, instead of making it. An unsigned change in the file is added to
+    #[arg(long, value_name = "FILE")]
+    pub(in crate::cli::admin) prepare: Option<PathBuf>,
+    /// Prepare it even if the validators that run could not give the certificates that it requires
+    #[arg(long, requires = "prepare")]
+    pub(in crate::cli::admin) allow_stop: bool,
+}
+
+pub(in crate::cli::admin) async fn prepare(
+    endpoints: &Endpoints,
+    path: &Path,
+    allow_stop: bool,
+    mut edit: SettingsEdit,
+) -> Result<CommandOutput, Problem> {
+    let earlier = ChangeFile::read_if_any(path)?;
+    let LedgerView { status, cluster, .. } = &LedgerView::read(endpoints).await?;
+    let mut change = match &earlier {
+        Some(file) => {
+            file.signed.change.check_binding(status).map_err(|fault| {
+                refusal(format!(
+                    "{} holds an earlier change: delete it, or name another file ({fault})",
+                    path.display()
+                ))
+            })?;
+            file.signed.change.clone()
+        }
+        None if status.awaits_governors() && !matches!(edit, SettingsEdit::ApproveRestore) => {
+            return Err(refusal(
+                "a restore waits for the governors: begin the file with `seriatim admin approve-restore`",
+            ));
+        }
+        None => GovernedChange::prepare(status, now()),
+    };
+    if let SettingsEdit::AdmitNode { node, address, key, .. } = &mut edit {
+        let known = change.before.voters.get(node).copied();
+        *key = Some(match known {
+            Some(known) => key.unwrap_or(known),
+            None => key_of(endpoints, cluster, *node, address.as_deref(), *key).await?,
+        });
+    }
+    if matches!(edit, SettingsEdit::ApproveRestore) {
+        approve_restore(endpoints, status, cluster, &mut change).await?;
+    }
+    edit.apply(&mut change)?;
+    if let Some(file) = earlier {
+        if file.signed.change == change {
+            eprintln!("Nothing was added to {}: the file or the ledger has this already.", path.display());
+            return Ok(file.output(path));
+        }
+        if !file.signed.signatures.is_empty() {
+            let why = "is signed already, and nothing can be added: submit it first, or delete it and begin again";
+            return Err(refusal(format!("{} {why}", path.display())));
+        }
+    }
+    check(cluster, &change, &edit)?;
+    if !allow_stop {
+        refuse_stop(endpoints, cluster, &change).await?;
+    }
+    let file = ChangeFile { ledger: cluster.name.clone(), signed: change.unsigned() };
+    file.write(path)?;
+    Ok(file.output(path))
+}
+
+/// The real time, by which trust files order changes across a restore.
+fn now() -> LogTime {
+    let since_epoch = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
+    LogTime::from_unix_millis(u64::try_from(since_epoch.as_millis()).unwrap_or(u64::MAX))
+}
+
+/// Replaces the lost cluster's nodes by the restored one's.
+async fn approve_restore(
+    endpoints: &Endpoints,
+    status: &GovernanceStatus,
+    cluster: &Cluster,
+    change: &mut GovernedChange,
+) -> Result<(), Problem> {
+    if !status.awaits_governors() {
+        return Err(refusal("no restore waits for governors here: check that --endpoint names the restored node"));
+    }
+    let GovernedChange { before, after, .. } = change;
+    for node in before.voters.keys() {
+        remove_node(*node, before, after)?;
+    }
+    for member in &cluster.members {
+        let key = key_of(endpoints, cluster, member.node, None, None).await?;
+        admit_node(member.node, key, before, after)?;
+    }
+    Ok(())
+}
+
+/// Refuses what the ledger would refuse, or nobody can have meant, before any governor has to look at it.
+fn check(cluster: &Cluster, change: &GovernedChange, edit: &SettingsEdit) -> Result<(), Problem> {
+    let GovernedChange { before, after, .. } = change;
+    if !after.has_governors() {
+        return Err(refusal(
+            "this ledger has no governors: leave --prepare out, or begin the file with `seriatim admin appoint-governors`",
+        ));
+    }
+    if before == after && !matches!(edit, SettingsEdit::VoidChanges) {
+        return Err(refusal(if matches!(edit, SettingsEdit::AdmitNode { .. }) {
+            "the change would change nothing: the governors have admitted this node, so leave --prepare out"
+        } else {
+            "the change would change nothing: the ledger has these settings already"
+        }));
+    }
+    let is_unsettled = |member: &&proto::convert::Member| !member.voter || !before.voters.contains_key(&member.node);
+    if let Some(member) = cluster.members.iter().find(is_unsettled).filter(|_| !before.has_governors()) {
+        return Err(refusal(format!(
+            "node {} does not vote yet, or has no key in `seriatim admin members`: let it join or remove it first",
+            member.node
+        )));
+    }
+    let shared_before = risks::shared_keys(before);
+    if let Some(key) = risks::shared_keys(after).into_iter().find(|key| !shared_before.contains(key)) {
+        return Err(refusal(format!(
+            "{key} would be the key of a governor and of a node, validator or prover: make another with `seriatim key FILE`"
+        )));
+    }
+    change.check_form().map_err(refusal)
+}

@@ -1,0 +1,129 @@
+//! What a governor has to know before signing: how a change weakens the ledger, or cannot be undone. Change files contain these
+//! sentences.
+
+use json::governance::period;
+use ledger::Party;
+use ledger::governance::{GovernedChange, GovernedSettings, Quorum};
+
+use super::edit::is_shorter;
+use super::words::date;
+
+pub(super) fn of(change: &GovernedChange) -> Vec<String> {
+    [of_governors(change), of_processes(change), of_history(change)].into_iter().flatten().collect()
+}
+
+/// How long references are really remembered: at least as long as history.
+pub(super) fn references_ms(settings: &GovernedSettings) -> Option<u64> {
+    settings.keep_references_ms.zip(settings.keep_history_ms).map(|(own, history)| own.max(history))
+}
+
+/// Governors' keys that a running process has too.
+pub(super) fn shared_keys(settings: &GovernedSettings) -> Vec<Party> {
+    let online = settings.voters.values().chain(&settings.validators.keys).chain(&settings.provers.keys);
+    settings.governors.keys.iter().filter(|key| online.clone().any(|other| other == *key)).copied().collect()
+}
+
+fn added(before: &Quorum, after: &Quorum) -> usize {
+    after.keys.difference(&before.keys).count()
+}
+
+fn holding<const N: usize>(risks: [(bool, String); N]) -> Vec<String> {
+    risks.into_iter().filter_map(|(holds, risk)| holds.then_some(risk)).collect()
+}
+
+fn of_governors(change: &GovernedChange) -> Vec<String> {
+    let (is_first, before, after) = (!change.before.has_governors(), &change.before.governors, &change.after.governors);
+    let mut risks = holding([
+        (
+            is_first,
+            "A ledger has governors for ever. Check every key above: you vouch for all of them.".to_owned(),
+        ),
+        (after.required == 1, "One stolen key of a governor is enough to move anybody's funds.".to_owned()),
+        (after.required < before.required, "Fewer governors than before can change everything.".to_owned()),
+        (
+            !is_first && added(before, after) >= usize::from(after.required),
+            "The new governors can change everything without any of the present ones.".to_owned(),
+        ),
+        (
+            before != after && usize::from(after.required) == after.keys.len(),
+            "If one governor's key is lost, no node can be replaced and no backup restored, ever.".to_owned(),
+        ),
+    ]);
+    risks
+        .extend(shared_keys(&change.after).iter().map(|key| format!("A running process has the governor's key {key}")));
+    risks
+}
+
+fn of_processes(change: &GovernedChange) -> Vec<String> {
+    let GovernedChange { before, after, .. } = change;
+    let new_voters = after.voters.iter().filter(|(node, key)| before.voters.get(node) != Some(key)).count();
+    let mut risks = holding([
+        (
+            after.validators.required == 1,
+            "One stolen key of a node or validator is enough to move anybody's funds: require 2 certificates."
+                .to_owned(),
+        ),
+        (
+            after.validators.required < before.validators.required,
+            "Fewer validators than before can have a forged payment applied.".to_owned(),
+        ),
+        (
+            added(&before.validators, &after.validators) >= usize::from(after.validators.required),
+            "The keys that it adds are enough to certify a forged payment. Check who has them.".to_owned(),
+        ),
+        (
+            2 * new_voters > after.voters.len(),
+            "The new nodes are a majority. Check who has their keys.".to_owned(),
+        ),
+        (
+            after.voters.len() < before.voters.len().min(3),
+            "With fewer than three nodes, the loss of one stops the ledger.".to_owned(),
+        ),
+        (
+            after.provers.keys.is_empty() && !before.provers.keys.is_empty(),
+            "No prover is left, so nothing is proved any more.".to_owned(),
+        ),
+        (
+            after.provers.required < before.provers.required,
+            "Fewer provers than before can attest a batch.".to_owned(),
+        ),
+    ]);
+    let left = before
+        .voters
+        .iter()
+        .filter(|(node, key)| !after.voters.contains_key(node) && after.validators.keys.contains(key));
+    risks.extend(left.map(|(node, _)| format!("The key of the removed node {node} still certifies transactions.")));
+    let keys = [&after.governors, &after.validators, &after.provers].into_iter().flat_map(|quorum| &quorum.keys);
+    let unusable = keys.chain(after.voters.values()).filter(|key| key.to_string().parse::<Party>().is_err());
+    risks.extend(unusable.map(|key| format!("Anybody or nobody can sign in the name of {key}")));
+    risks
+}
+
+fn of_history(change: &GovernedChange) -> Vec<String> {
+    let GovernedChange { before, after, restored, .. } = change;
+    let mut risks = holding([
+        (
+            is_shorter(after.keep_history_ms, before.keep_history_ms),
+            format!("History older than {} is deleted from every node, for good.", period(after.keep_history_ms)),
+        ),
+        (
+            is_shorter(references_ms(after), references_ms(before)),
+            format!(
+                "An instruction that is sent again after more than {} is PAID AGAIN. What is forgotten cannot be brought back.",
+                period(references_ms(after))
+            ),
+        ),
+        (
+            after.protocol != before.protocol,
+            format!("Programs that do not know protocol {} can never take part again.", after.protocol),
+        ),
+    ]);
+    risks.extend(restored.map(|restored| {
+        format!(
+            "Whatever was settled after {} is undone, and can be PAID AGAIN. Sign only if the old cluster never runs \
+             again, and `seriatim verify backup` shows you this head and this state.",
+            date(restored.head.log_time)
+        )
+    }));
+    risks
+}

@@ -1,0 +1,78 @@
+//! `seriatim admin show-change` and `sign`. Neither uses the network.
+
+use std::io::{self, IsTerminal};
+use std::path::{Path, PathBuf};
+
+use clap::Args;
+use client::Key;
+use ledger::Party;
+use ledger::governance::{GovernedChange, SIGNATURES_MAX};
+use proto::Problem;
+
+use super::file::{ChangeFile, unusable};
+use super::refusal;
+use crate::cli::text::CommandOutput;
+
+#[derive(Debug, Args)]
+pub(in crate::cli::admin) struct SignArguments {
+    /// The prepared change. The signature is added to this file
+    #[arg(value_name = "FILE")]
+    file: PathBuf,
+    /// File with the governor's private key, as `seriatim key` makes it
+    #[arg(long, value_name = "FILE", alias = "key")]
+    key_file: PathBuf,
+    /// Do not ask. Without a terminal, nothing is asked either
+    #[arg(long)]
+    yes: bool,
+}
+
+pub(in crate::cli::admin) fn show(path: &Path) -> Result<CommandOutput, Problem> {
+    Ok(ChangeFile::read(path)?.output(path))
+}
+
+pub(in crate::cli::admin) fn sign(arguments: &SignArguments) -> Result<CommandOutput, Problem> {
+    let SignArguments { file: path, key_file, yes } = arguments;
+    let mut file = ChangeFile::read(path)?;
+    let key = Key::load(key_file).map_err(|fault| Problem::bad_request("key_file", fault.to_string()))?;
+    let signer = key.party();
+    if file.signed.signatures.contains_key(&signer) {
+        eprintln!("{signer} has signed this change before.");
+        return Ok(file.output(path));
+    }
+    check_signer(&file.signed.change, &signer)?;
+    if file.signed.signatures.len() >= SIGNATURES_MAX {
+        return Err(unusable(path, "it has no room for another signature: have it prepared again"));
+    }
+    if !yes && io::stdin().is_terminal() {
+        confirm(&file, &signer)?;
+    }
+    // another governor may have signed the same file meanwhile
+    let signing = seams::files::edit(path, 0o666, |_| {
+        let newest = ChangeFile::read(path).ok().filter(|newest| newest.signed.change == file.signed.change);
+        file = newest.ok_or_else(|| io::Error::other("it was changed meanwhile, and is not signed: read it again"))?;
+        file.signed.sign(key.signing_key());
+        Ok(file.text().into_bytes())
+    });
+    signing.map_err(|fault| unusable(path, fault))?;
+    Ok(file.output(path))
+}
+
+/// A restore may go back to earlier governors. Trust files follow it only if the newest ones sign too, whom it cannot name.
+pub(super) fn check_signer(change: &GovernedChange, signer: &Party) -> Result<(), Problem> {
+    if [&change.before, &change.after].iter().any(|settings| settings.governors.keys.contains(signer)) {
+        return Ok(());
+    }
+    let why = format!("{signer} is no governor, neither before this change nor after it");
+    if change.restored.is_none() {
+        return Err(refusal(format!("{why}: check --key-file")));
+    }
+    eprintln!("WARNING: {why}. Its signature counts only for trust files that know it as one.");
+    Ok(())
+}
+
+fn confirm(file: &ChangeFile, signer: &Party) -> Result<(), Problem> {
+    eprint!("{}\n\nType yes to sign this as {signer}: ", file.words());
+    let mut typed = String::new();
+    let is_confirmed = io::stdin().read_line(&mut typed).is_ok() && typed.trim().eq_ignore_ascii_case("yes");
+    if is_confirmed { Ok(()) } else { Err(refusal("nothing was signed")) }
+}

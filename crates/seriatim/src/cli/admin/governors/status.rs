@@ -1,0 +1,93 @@
+//! The part of `seriatim admin status` about governors and stolen keys.
+
+use std::collections::BTreeMap;
+
+use json::governance::GovernanceView;
+use ledger::governance::{GovernanceStatus, GovernedSettings};
+use ledger::protocol::Protocol;
+use proto::convert::{self, Consistency};
+use proto::{Problem, wire};
+use serde_json::json;
+
+use crate::cli::endpoints::{Endpoints, LedgerConnection};
+use crate::cli::text::CommandOutput;
+
+const STOLEN_KEYS: &str = "stolen keys that it takes to move others' funds";
+
+/// Its JSON has the fields `stolen_keys_needed`, `governance` and `member_steps`.
+pub(in crate::cli::admin) async fn governance_report(endpoints: &Endpoints, node: &wire::NodeStatus) -> CommandOutput {
+    let without_settings = |text: String, needed: Option<u16>| CommandOutput {
+        text: format!("{STOLEN_KEYS}: {text}"),
+        json: json!({ "stolen_keys_needed": needed, "governance": null, "member_steps": [] }),
+    };
+    if node.protocol < u32::from(Protocol::GOVERNORS.number()) {
+        let advice = "raise the protocol, and appoint governors (docs/runbooks/governors.md)";
+        return without_settings(format!("1. For more, {advice}"), Some(1));
+    }
+    match read(endpoints).await {
+        Ok(status) => report(&status, &node.members.iter().map(|member| (member.node, member.voter)).collect()),
+        Err(problem) => without_settings(format!("NOT KNOWN ({problem})"), None),
+    }
+}
+
+/// As the node has it, so that it works without a leader.
+async fn read(endpoints: &Endpoints) -> Result<GovernanceStatus, Problem> {
+    let request = wire::GetGovernanceRequest { first_change: None, consistency: Some(Consistency::Local.into()) };
+    let answer = endpoints.ask(|mut ledger: LedgerConnection| async move { ledger.get_governance(request).await });
+    Ok(convert::canonical("status", &answer.await?.status)?)
+}
+
+pub(super) fn report(status: &GovernanceStatus, members: &BTreeMap<u64, bool>) -> CommandOutput {
+    let settings = &status.settings;
+    let (needed, governors) = (settings.stolen_keys_needed(), &settings.governors);
+    let advice = match (governors.required, settings.validators.required) {
+        (0, 1) => ". For more, appoint governors and require 2 certificates (docs/runbooks/governors.md)",
+        (0, _) => ". For more, appoint governors (docs/runbooks/governors.md)",
+        (1, 1) => ". For more, prepare `appoint-governors --required 2` and `require-certificates 2`",
+        (1, _) => ". For more, prepare `seriatim admin appoint-governors --required 2`",
+        (_, 1) => ". For more, prepare `seriatim admin require-certificates 2`",
+        _ => "",
+    };
+    let mut text = format!("{STOLEN_KEYS}: {needed}{advice}");
+    if settings.has_governors() {
+        let (count, required, changes) = (governors.keys.len(), governors.required, status.changes);
+        text.push_str(&format!("\ngovernors: {count} keys, {required} must sign; signed changes so far: {changes}"));
+        text.extend(governors.keys.iter().map(|key| format!("\n  {key}")));
+    }
+    let steps = if status.awaits_governors() { Vec::new() } else { member_steps(settings, members) };
+    if status.awaits_governors() {
+        text.push_str(&format!(
+            "\n\nWARNING: the ledger was restored to batch {}, and settles nothing until its governors approve that:\n  \
+             seriatim admin approve-restore --prepare FILE",
+            status.head.batch
+        ));
+    } else if !steps.is_empty() {
+        let what = "the members differ from the voters that the governors have signed";
+        text.push_str(&format!("\n\nWARNING: {what}:\n  {}", steps.join("\n  ")));
+    }
+    let governance = json::value(GovernanceView::from(status));
+    CommandOutput {
+        text,
+        json: json!({ "stolen_keys_needed": needed, "governance": governance, "member_steps": steps }),
+    }
+}
+
+/// The commands that lead from these members, with whether each votes, to the signed voters. Removals come first, because a
+/// lost node counts towards the majority; unless they would leave nobody.
+pub(super) fn member_steps(settings: &GovernedSettings, members: &BTreeMap<u64, bool>) -> Vec<String> {
+    if !settings.has_governors() {
+        return Vec::new();
+    }
+    let gone = members.keys().filter(|node| !settings.voters.contains_key(node));
+    let removals = gone.map(|node| format!("seriatim admin remove {node}"));
+    let admissions = settings.voters.keys().filter_map(|node| match members.get(node) {
+        None => Some(format!("seriatim admin join {node} HOST:PORT")),
+        Some(false) => Some(format!("seriatim admin promote {node}")),
+        Some(true) => None,
+    });
+    if settings.voters.keys().any(|node| members.get(node) == Some(&true)) {
+        removals.chain(admissions).collect()
+    } else {
+        admissions.chain(removals).collect()
+    }
+}

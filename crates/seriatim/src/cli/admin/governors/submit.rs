@@ -1,0 +1,64 @@
+//! `seriatim admin submit`: has a signed change ordered, and says what is left to do.
+
+use std::path::PathBuf;
+
+use clap::Args;
+use ledger::identifier::canonical_bytes;
+use proto::convert::Consistency;
+use proto::{Problem, wire};
+use serde_json::json;
+
+use super::file::ChangeFile;
+use super::nodes::{LedgerView, refuse_stop};
+use super::status::member_steps;
+use super::{refusal, words};
+use crate::cli::endpoints::{AdminConnection, Endpoints};
+use crate::cli::text::CommandOutput;
+
+#[derive(Debug, Args)]
+pub(in crate::cli::admin) struct SubmitArguments {
+    /// The change, with the governors' signatures
+    #[arg(value_name = "FILE")]
+    file: PathBuf,
+    /// Submit it even if the validators that run could not give the certificates that it requires
+    #[arg(long)]
+    allow_stop: bool,
+}
+
+pub(in crate::cli::admin) async fn submit(
+    endpoints: &Endpoints,
+    arguments: &SubmitArguments,
+) -> Result<CommandOutput, Problem> {
+    let signed = ChangeFile::read(&arguments.file)?.signed;
+    if let Err(fault) = signed.verify() {
+        let missing = words::missing_signatures(&signed).into_iter().map(|missing| {
+            let keys: Vec<String> = missing.keys.iter().map(ToString::to_string).collect();
+            format!(". Still to sign: {} of {}", missing.required, keys.join(", "))
+        });
+        return Err(refusal(format!("{fault}{}", missing.collect::<String>())));
+    }
+    let LedgerView { client, status, cluster } = LedgerView::read(endpoints).await?;
+    // of any other, the node says whether it is stale or has taken effect
+    if signed.change.check_binding(&status).is_ok() && !arguments.allow_stop {
+        refuse_stop(endpoints, &cluster, &signed.change).await?;
+    }
+    let done = if status.settings.has_governors() {
+        client.submit_change(&signed).await?
+    } else {
+        let request = wire::SubmitChangeRequest { change: canonical_bytes(&signed).into() };
+        let ask = |mut admin: AdminConnection| {
+            let request = request.clone();
+            async move { admin.appoint_governors(request).await }
+        };
+        endpoints.ask(ask).await?.message
+    };
+    // the change is made, whether or not a node still answers
+    let newest = client.governance(Consistency::Linearizable).await.map(|status| status.settings);
+    let members = cluster.members.iter().map(|member| (member.node, member.voter)).collect();
+    let steps = member_steps(newest.as_ref().unwrap_or(&signed.change.after), &members);
+    let mut text = client::visible_text(&done).into_owned();
+    if !steps.is_empty() {
+        text.push_str(&format!("\nAn operator now brings the members in line:\n  {}", steps.join("\n  ")));
+    }
+    Ok(CommandOutput { text, json: json!({ "done": done, "next": steps }) })
+}

@@ -1,0 +1,270 @@
+//! Change files, their words and the edits of commands, without a cluster.
+
+#![expect(clippy::unwrap_used, reason = "tests")]
+
+use std::collections::BTreeMap;
+
+use ledger::entry::Configuration;
+use ledger::governance::{GovernanceStatus, GovernedChange, GovernedSettings, Quorum, RestorePoint};
+use ledger::protocol::Protocol;
+use ledger::signature::SigningKey;
+use ledger::{ClusterId, Hash, Head, LogTime, Party};
+use proto::wire;
+
+use super::edit::SettingsEdit as Edit;
+use super::file::ChangeFile;
+use super::{nodes, risks, sign, status};
+
+const DAY_MS: u64 = 86_400_000;
+
+/// Keys 1 to 3 are nodes', 11 a validator's, 21 a prover's, and 31 to 33 governors'.
+fn key(number: u8) -> SigningKey {
+    SigningKey::from_seed([number; 32])
+}
+
+fn party(number: u8) -> Party {
+    key(number).party()
+}
+
+fn quorum(required: u16, numbers: &[u8]) -> Quorum {
+    Quorum::new(required, numbers.iter().copied().map(party))
+}
+
+fn governed(name: &str) -> GovernanceStatus {
+    let mut settings = GovernedSettings::ungoverned(&Configuration::genesis(), [7; 16], [], None);
+    settings.governors = quorum(2, &[31, 32, 33]);
+    settings.voters = (1..=3).map(|node| (u64::from(node), party(node))).collect();
+    (settings.validators, settings.provers) = (quorum(2, &[1, 2, 3, 11]), quorum(1, &[21]));
+    (settings.keep_history_ms, settings.protocol) = (Some(30 * DAY_MS), Protocol::GOVERNORS);
+    let head = Head {
+        cluster: ClusterId::of_name(name),
+        batch: 9,
+        epoch: 12,
+        ..borsh::BorshDeserialize::deserialize_reader(&mut std::io::repeat(0)).unwrap()
+    };
+    GovernanceStatus::new(head, settings, [7; 16], 1)
+}
+
+fn edited(edits: &[Edit]) -> Result<GovernedChange, String> {
+    let mut change = GovernedChange::prepare(&governed("venue"), LogTime::from_unix_millis(1_800_000_000_000));
+    edits.iter().try_for_each(|edit| edit.apply(&mut change)).map_err(|problem| problem.message)?;
+    Ok(change)
+}
+
+fn admit(node: u64, key: u8, replaces: Option<u64>) -> Edit {
+    Edit::AdmitNode { node, address: None, key: Some(party(key)), replaces }
+}
+
+fn references(days: u64, allow_repeats: bool) -> Edit {
+    Edit::KeepReferences { keep_ms: Some(days * DAY_MS), allow_repeats }
+}
+
+fn sample() -> ChangeFile {
+    let mut signed = edited(&[admit(4, 4, Some(2)), references(400, true)]).unwrap().unsigned();
+    signed.sign(&key(31));
+    ChangeFile { ledger: "venue".to_owned(), signed }
+}
+
+/// If this fails, the wording needs a new version: governors sign with programs of any age.
+#[test]
+fn a_file_of_the_first_version_is_read_and_written_as_it_was() {
+    let stored = include_str!("change-1.txt");
+    assert_eq!(sample().text(), stored);
+    assert_eq!(ChangeFile::parse(stored), Ok(sample()));
+}
+
+#[test]
+fn a_file_survives_mail_and_editors() {
+    let text = sample().text();
+    let (words, data) = text.split_once("-----SIGNED").unwrap();
+    let forms = [
+        text.replace('\n', "\r\n"),
+        text.replace('\n', "\r"),
+        text.replace('\n', " \n\n"),
+        text.replace('\n', " "),
+        text.replace(' ', "\n"),
+        text.replace("  ", "\t").replace(' ', "\u{a0}"),
+        text.lines().map(|line| format!("> > {line}\n")).collect(),
+        format!(
+            "{}-----SIGNED{}",
+            words.replace(&party(4).to_string(), &party(4).to_string().to_uppercase()),
+            data.to_uppercase()
+        ),
+    ];
+    for form in forms {
+        assert_eq!(ChangeFile::parse(&form), Ok(sample()), "{form}");
+    }
+    let path = tempfile::NamedTempFile::new().unwrap();
+    let utf16: Vec<u8> = format!("\u{feff}{text}").encode_utf16().flat_map(u16::to_le_bytes).collect();
+    for bytes in [utf16, format!("\u{feff}{text}").into_bytes()] {
+        std::fs::write(&path, bytes).unwrap();
+        assert_eq!(ChangeFile::read(path.path()).unwrap(), sample());
+    }
+}
+
+#[test]
+fn a_file_with_any_word_altered_or_left_out_is_refused() {
+    let text = sample().text();
+    let words: Vec<&str> = text.split_whitespace().collect();
+    for (place, word) in words.iter().enumerate() {
+        let other = format!("{}{}", if word.starts_with('1') { '2' } else { '1' }, &word[1..]);
+        for instead in [other.as_str(), "", &format!("{word} not")] {
+            let altered = [&words[..place], &[instead], &words[place + 1..]].concat().join("\n");
+            assert!(ChangeFile::parse(&altered).is_err(), "{word} as {instead}");
+        }
+    }
+}
+
+#[test]
+fn a_refusal_names_what_is_wrong_with_a_file() {
+    let text = sample().text();
+    let mut forged = sample();
+    let signature = forged.signed.signatures[&party(31)];
+    forged.signed.signatures.insert(party(32), signature);
+    let mut impossible = sample();
+    impossible.signed.change.after.governors.required = 4;
+    let table = [
+        (
+            text.replace("400 days instead", "900 days instead"),
+            "says \"900 days instead of for ever\", where its signed data says \"400",
+        ),
+        (text.replace("WARNING", "\u{1b}[2J"), "\"<U+001B>[2J"),
+        (text.replace("Ledger: venue", "Ledger: rehearsal"), "does not name the ledger"),
+        (format!("This only renames a node.\n{text}"), "line 1 is no part of the change"),
+        (format!("{text}{text}"), "is no part of the change"),
+        (text[..text.len() - 60].to_owned(), "cut off"),
+        (text.replace("\n-----END", "00\n-----END"), "are damaged"),
+        (text.replace("CHANGE-1-", "CHANGE-2-"), "a version that this program does not read"),
+        (forged.text(), "is false"),
+        (impossible.text(), "4 of 3 governors"),
+    ];
+    for (text, expected) in table {
+        let why = ChangeFile::parse(&text).unwrap_err();
+        assert!(why.contains(expected) && !why.contains('\u{1b}'), "{expected}: {why}");
+    }
+    let secret = "ab".repeat(32);
+    assert!(!ChangeFile::parse(&secret).unwrap_err().contains("abab"));
+}
+
+#[test]
+fn any_name_and_any_time_stay_plain_text() {
+    let name = "Börse 100%\n\u{1b}[2J";
+    let signed = GovernedChange::prepare(&governed(name), LogTime::from_unix_millis(u64::MAX)).unsigned();
+    let file = ChangeFile { ledger: name.to_owned(), signed };
+    assert!(file.text().bytes().all(|byte| byte == b'\n' || (b' '..=b'~').contains(&byte)));
+    assert_eq!(ChangeFile::parse(&file.text()), Ok(file));
+}
+
+#[test]
+fn a_node_takes_its_key_into_the_validators_and_out_of_them() {
+    let replace = admit(4, 4, Some(2));
+    let change = edited(std::slice::from_ref(&replace)).unwrap();
+    assert_eq!(change.after.voters.keys().copied().collect::<Vec<_>>(), [1, 3, 4]);
+    assert_eq!(change.after.validators, quorum(2, &[1, 3, 4, 11]));
+    assert_eq!(edited(&[replace.clone(), replace.clone()]), Ok(change));
+    assert_eq!(edited(&[replace, admit(4, 5, Some(2))]).unwrap().after.validators, quorum(2, &[1, 3, 5, 11]));
+    assert_eq!(edited(&[Edit::RemoveNode(3)]).unwrap().after.validators, quorum(2, &[1, 2, 11]));
+}
+
+#[test]
+fn edits_that_nobody_can_have_meant_are_refused() {
+    let table = [
+        (Edit::RemoveNode(7), "node 7 is none of the signed voters"),
+        (Edit::RemoveValidators(vec![party(21)]), "is no validator of this ledger"),
+        (Edit::RemoveProvers(vec![party(11)]), "is no prover of this ledger"),
+        (Edit::ReplaceGovernor { old: party(34), new: party(35) }, "is no governor of this ledger"),
+        (Edit::ReplaceGovernor { old: party(31), new: party(32) }, "is a governor already"),
+        (admit(4, 2, Some(2)), "is the key of node 2"),
+        (admit(2, 4, None), "is a voter with another key"),
+        (admit(3, 3, Some(2)), "node 3 is a voter"),
+        (admit(0, 4, None), "numbered from 1"),
+        (references(400, false), "--allow-repeats"),
+        (references(29, true), "shorter than history"),
+    ];
+    for (edit, expected) in table {
+        let why = edited(&[edit]).unwrap_err();
+        assert!(why.contains(expected), "{expected}: {why}");
+    }
+}
+
+#[test]
+fn what_weakens_the_ledger_is_warned_of_and_nothing_else() {
+    let governors = |required, numbers: &[u8]| Edit::AppointGovernors(quorum(required, numbers));
+    let table: [(Vec<Edit>, &[&str]); 14] = [
+        (vec![admit(4, 4, Some(2))], &[]),
+        (vec![Edit::ReplaceGovernor { old: party(31), new: party(34) }], &[]),
+        (vec![Edit::AddValidators(vec![party(12)]), Edit::KeepHistory(None)], &[]),
+        (vec![governors(1, &[31, 32, 33])], &["One stolen key of a governor", "Fewer governors"]),
+        (vec![governors(2, &[31, 34, 35])], &["without any of the present ones"]),
+        (vec![governors(2, &[31, 32])], &["If one governor's key is lost"]),
+        (vec![Edit::AddValidators(vec![party(31)])], &["A running process has the governor's key"]),
+        (vec![Edit::RequireCertificates(1)], &["One stolen key of a node", "Fewer validators"]),
+        (
+            vec![admit(4, 4, Some(2)), admit(5, 5, Some(3))],
+            &["enough to certify a forged payment", "are a majority"],
+        ),
+        (
+            vec![Edit::RemoveNode(2), Edit::AddValidators(vec![party(2)])],
+            &["fewer than three", "removed node 2 still certifies"],
+        ),
+        (vec![Edit::RemoveProvers(vec![party(21)])], &["No prover is left"]),
+        (vec![Edit::AddProvers(vec![Party::from_bytes([0; 32])])], &["Anybody or nobody can sign"]),
+        (vec![Edit::KeepHistory(Some(DAY_MS + DAY_MS / 2))], &["older than 1 day 12 hours is deleted"]),
+        (vec![references(400, true)], &["after more than 400 days is PAID AGAIN"]),
+    ];
+    for (edits, expected) in table {
+        let found = risks::of(&edited(&edits).unwrap());
+        let is_expected =
+            found.len() == expected.len() && found.iter().zip(expected).all(|(it, part)| it.contains(part));
+        assert!(is_expected, "{edits:?}: {found:?}");
+    }
+    // references that outlast their own period only because history does
+    let mut change = edited(&[Edit::KeepHistory(Some(DAY_MS))]).unwrap();
+    (change.before.keep_references_ms, change.after.keep_references_ms) = (Some(DAY_MS), Some(DAY_MS));
+    assert!(risks::of(&change).concat().contains("PAID AGAIN"));
+}
+
+#[test]
+fn only_governors_sign_except_after_a_restore() {
+    let mut change = edited(&[Edit::ReplaceGovernor { old: party(31), new: party(34) }]).unwrap();
+    assert!([31, 32, 34].iter().all(|number| sign::check_signer(&change, &party(*number)).is_ok()));
+    assert!(sign::check_signer(&change, &party(1)).unwrap_err().message.contains("is no governor"));
+    change.restored = Some(RestorePoint::new(governed("venue").head, Hash::from_bytes([5; 32])));
+    sign::check_signer(&change, &party(35)).unwrap();
+    assert!(risks::of(&change).concat().contains("is undone, and can be PAID AGAIN"));
+}
+
+#[test]
+fn a_node_counts_itself_and_each_running_validator_once() {
+    let known = |number: u8, state: &str| wire::ValidatorStatus {
+        key: party(number).as_bytes().to_vec().into(),
+        state: state.to_owned(),
+        ..Default::default()
+    };
+    let running = [known(11, "healthy"), known(11, "healthy"), known(12, "unknown key"), known(13, "faulty: it lied")];
+    for (validators, expected) in [(&[1, 2, 3][..], 1), (&[1, 11], 2), (&[2, 11, 13], 1), (&[1, 11, 12], 3)] {
+        assert_eq!(nodes::certifiers(Some(&party(1)), &running, &quorum(2, validators)), expected, "{validators:?}");
+    }
+}
+
+#[test]
+fn the_status_says_what_is_left_to_do() {
+    let mut ledger = governed("venue");
+    let members = BTreeMap::from([(1, true), (2, false), (7, true)]);
+    let shown = status::report(&ledger, &members);
+    let steps = ["seriatim admin remove 7", "seriatim admin promote 2", "seriatim admin join 3 HOST:PORT"];
+    assert_eq!(shown.json["member_steps"], serde_json::json!(steps));
+    assert!(shown.text.starts_with("stolen keys that it takes to move others' funds: 2\n"), "{}", shown.text);
+    assert_eq!(status::member_steps(&ledger.settings, &[(7, true)].into()).last().unwrap(), steps[0]);
+
+    ledger.settings.validators.required = 1;
+    ledger.incarnation = [8; 16];
+    let shown = status::report(&ledger, &members);
+    assert!(
+        shown.text.contains("funds: 1. For more, prepare `seriatim admin require-certificates 2`"),
+        "{}",
+        shown.text
+    );
+    assert!(shown.text.contains("approve-restore") && !shown.text.contains("admin join"), "{}", shown.text);
+    assert_eq!(shown.json["governance"]["restore_awaits_governors"], true);
+}

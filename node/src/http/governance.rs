@@ -1,0 +1,73 @@
+//! The ledger's settings, and the changes that its governors sign.
+
+use axum::body::{Body, to_bytes};
+use axum::extract::State;
+use json::governance::{GovernanceView, SignedChangesView, SubmittedChangeView};
+use proto::{Problem, convert};
+use rest::{QueryParameters, json_body};
+use serde::Deserialize;
+use utoipa::{IntoParams, ToSchema};
+
+use super::query::{ConsistencyText, FreshnessQuery, consistency};
+use super::{JsonResult, respond};
+use crate::api::Api;
+use crate::api::governance::Submitter;
+use crate::intake::{self, REQUEST_BYTES_MAX};
+
+/// The ledger's settings: governors, voters, validators, provers, and what is kept
+#[utoipa::path(get, path = "/v1/governance", tag = "governance", params(FreshnessQuery),
+    responses((status = 200, description = "The settings", body = GovernanceView)))]
+pub(super) async fn governance(
+    State(api): State<Api>,
+    QueryParameters(query): QueryParameters<FreshnessQuery>,
+) -> JsonResult {
+    respond(GovernanceView::from(&api.governance(None, consistency(query.consistency)?).await?.0))
+}
+
+#[derive(Debug, Deserialize, IntoParams)]
+#[into_params(parameter_in = Query)]
+#[serde(deny_unknown_fields)]
+pub(super) struct ChangesQuery {
+    /// The first change's number, from 1.
+    #[serde(default)]
+    from: u64,
+    consistency: Option<ConsistencyText>,
+}
+
+/// All signed changes that have taken effect, in order
+#[utoipa::path(get, path = "/v1/governance/changes", tag = "governance", params(ChangesQuery),
+    responses((status = 200, description = "A page", body = SignedChangesView)))]
+pub(super) async fn signed_changes(
+    State(api): State<Api>,
+    QueryParameters(query): QueryParameters<ChangesQuery>,
+) -> JsonResult {
+    let first = query.from.max(1);
+    let (status, changes) = api.governance(Some(first), consistency(query.consistency)?).await?;
+    let next = first.saturating_add(u64::try_from(changes.len()).unwrap_or(u64::MAX));
+    let changes = changes.iter().map(Into::into).collect();
+    respond(SignedChangesView { first, changes, next: (next <= status.changes).then_some(next) })
+}
+
+/// A change with enough signatures.
+#[derive(Debug, Deserialize, ToSchema)]
+#[schema(as = ChangeSubmission)]
+#[serde(deny_unknown_fields)]
+struct ChangeBody {
+    /// Its canonical bytes in hexadecimal: `canonical` of `seriatim admin show-change --json`.
+    change: String,
+}
+
+/// Submit a change that the governors have signed
+///
+/// Sending it again is always safe. The first governors are appointed with `seriatim admin submit` instead.
+#[utoipa::path(post, path = "/v1/governance/changes", tag = "governance", request_body = ChangeBody,
+    responses((status = 200, description = "The change has taken effect", body = SubmittedChangeView)))]
+pub(super) async fn submit_change(State(api): State<Api>, body: Body) -> JsonResult {
+    let metered = Body::new(api.intake().whole(body));
+    let body = to_bytes(metered, REQUEST_BYTES_MAX).await.map_err(|fault| intake::problem(&fault))?;
+    let ChangeBody { change } = json_body(&body)?;
+    let bytes = hex::decode(change.split_whitespace().collect::<String>())
+        .map_err(|_no_digits| Problem::bad_request("change", "is not hexadecimal"))?;
+    let signed = convert::canonical("change", &bytes).map_err(Problem::from)?;
+    respond(SubmittedChangeView { done: api.submit_change(&signed, Submitter::Anybody).await? })
+}
