@@ -1,23 +1,30 @@
-//! Verification without trusting any single node: the checker replays the ledger's whole history, the end is compared with
-//! a head that trusted nodes signed, and every attestation with the evidence that it is about. No solver is needed.
+//! Verification without trusting any single node: the checker replays the ledger's whole history with all its signatures, the end
+//! is compared with a head that trusted nodes signed, and every attestation with the evidence that it is about. No solver is needed.
+
+mod attestations;
+mod evidence;
 
 use std::collections::BTreeMap;
+use std::fmt;
 
-use checker::attestation::{BATCHES_MAX, ProofStatistics, agreed};
-use checker::collect::{self, Collected, Testimony, TestimonyFault};
-use checker::{Attestation, Chunk, Finding, Frontier, Replay, Verdict};
-use futures::StreamExt;
+use checker::attestation::ProofStatistics;
+use checker::collect::{Collected, TestimonyFault};
+use checker::signatures::{Screened, screen};
+use checker::{Attestation, Chunk, Finding, Frontier, Replay};
 use ledger::batch::BatchRecord;
 use ledger::entry::ConfigurationChange;
 use ledger::merkle::verify_consistency;
-use ledger::{Hash, LogTime, Party};
+use ledger::{Hash, Head, LogTime, Party, SignedHead};
 use proto::convert::Consistency;
 use proto::problem::Retry;
 use proto::{Problem, ProblemKind};
-use tokio::time::{sleep, timeout};
+use tokio::time::sleep;
 
-use crate::client::{Client, Numbered};
+use crate::client::{Client, ConsistencyProof};
 use crate::heads::TrustedNodes;
+
+use attestations::AttestedRange;
+use evidence::EvidenceReader;
 
 /// The keys that an audit trusts, and the batches that it covers.
 #[derive(Debug, Clone)]
@@ -63,10 +70,58 @@ pub struct Audit {
     pub problems: Vec<String>,
 }
 
+/// Where an audit begins.
+#[derive(Debug)]
+#[non_exhaustive]
+pub enum AuditStart {
+    /// With the first batch.
+    Genesis,
+    /// After the last batch of this replay, as [`Client::audit`] does.
+    Copy(Replay),
+    /// After an audit that ended with this replay, as [`Client::resume_audit`] does.
+    Resume(Replay),
+}
+
+/// All that an audit has found.
+#[derive(Debug)]
+#[non_exhaustive]
+pub struct AuditReport {
+    /// The counts and problems.
+    pub audit: Audit,
+    /// The replay at the audit's end.
+    pub replay: Replay,
+    /// The head, signed by enough trusted nodes, that contains the end of the replay; `None` unless [`Audit::signed`].
+    pub head: Option<SignedHead>,
+    /// The signatures that the audit verified itself: all of the replayed transactions.
+    pub signatures: u64,
+    /// The attested batches for which enough attestations cover signatures.
+    pub batches_attested_with_signatures: u64,
+    /// The first lie of each node that other nodes made good. These are not among the audit's problems.
+    pub lies: Vec<NodeLie>,
+}
+
+/// Something false that a node served.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct NodeLie {
+    /// The node's address.
+    pub endpoint: String,
+    /// The batch concerned.
+    pub batch: u64,
+    /// The lie, in words.
+    pub what: String,
+}
+
+impl fmt::Display for NodeLie {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(formatter, "node {} lied about batch {}: {}", self.endpoint, self.batch, self.what)
+    }
+}
+
 /// Why an audit could not be completed.
 #[derive(Debug, thiserror::Error)]
 pub enum AuditFault {
-    /// No node provided what is needed.
+    /// No node provided what is needed, or a wrong batch may be the doing of the one node that served it.
     #[error(transparent)]
     Problem(#[from] Problem),
     /// A batch's record contradicts itself.
@@ -136,16 +191,40 @@ pub struct Replayed {
     pub transactions: u64,
 }
 
-/// Replays the record of the batch that follows the replay's frontier.
+/// Replays the record of the batch that follows the replay's frontier, and verifies its signatures.
 ///
 /// # Errors
-/// If the record is not the result of a serial execution.
+/// If the record is not the result of a serial execution, or has a false signature.
+#[expect(clippy::missing_panics_doc, reason = "one record has one result")]
 pub fn replay_batch(record: &BatchRecord, replay: &mut Replay) -> Result<Replayed, AuditFault> {
+    replay_screened(record, screen([record]).pop().expect("one record has one result"), replay, Undo::Never)
+}
+
+/// Whether a replay has to be where it was after a batch that is refuted.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Undo {
+    /// It may have passed some chunks of the batch.
+    Never,
+    /// A large batch is collected twice for that.
+    OnFault,
+}
+
+fn replay_screened(
+    record: &BatchRecord,
+    screened: Result<Screened, TestimonyFault>,
+    replay: &mut Replay,
+    undo: Undo,
+) -> Result<Replayed, AuditFault> {
     let batch = record.head.batch;
-    let testimony = Testimony::of_record(record).map_err(|source| AuditFault::Record { batch, source })?;
+    let screened = screened.map_err(|source| AuditFault::Record { batch, source })?;
+    if let Err(found) = screened.verified() {
+        return Err(AuditFault::Refuted { batch, finding: Box::new(found.clone().into()) });
+    }
     let before = *replay.frontier();
-    let chunks = collect::collected(testimony, replay);
-    for chunk in &chunks {
+    let is_split = record.records.len() > checker::collect::CHUNK_TRANSACTIONS_MAX;
+    let whole = (undo == Undo::OnFault && is_split).then(|| screened.clone().whole(replay));
+    let chunks = screened.collected(replay);
+    for chunk in whole.as_ref().unwrap_or(&chunks) {
         replay.accept_collected(chunk).map_err(|finding| match replay.archive_fault() {
             Some(fault) => Problem::new(ProblemKind::StorageFailed, fault).into(),
             None => AuditFault::Refuted { batch, finding: Box::new(finding) },
@@ -189,7 +268,7 @@ impl Client {
     /// Replays the ledger and verifies the attestations of a range of batches. Returns the report, and the replay at its end.
     /// Starts with the first batch, or after the last one that `start` has replayed. A replay that does not know the whole past
     /// takes missing state from the evidence of each batch. Trusted provers vouch for that evidence; without them, it is
-    /// believed. Calls `seen` with every record and the number of the last batch.
+    /// believed. Calls `seen` with every record that was accepted, and the number of the last batch.
     ///
     /// # Errors
     /// If no node provides what is needed, or a batch is refuted. Faults of attestations and signatures are in the report
@@ -200,7 +279,8 @@ impl Client {
         start: Option<Replay>,
         seen: impl FnMut(&BatchRecord, u64),
     ) -> Result<(Audit, Replay), AuditFault> {
-        self.audit_from(None, options, start, seen).await
+        let report = self.audit_report(options, start.map_or(AuditStart::Genesis, AuditStart::Copy), seen).await?;
+        Ok((report.audit, report.replay))
     }
 
     /// Continues an audit that ended with the replay `start`, at a cost that does not grow with history. Unlike [`Self::audit`], it skips
@@ -215,24 +295,32 @@ impl Client {
         start: Replay,
         seen: impl FnMut(&BatchRecord, u64),
     ) -> Result<(Audit, Replay), AuditFault> {
-        // all are read if that batch is pruned, or not attested
-        let last = self.attestations_of(start.frontier().batch).await.unwrap_or_default();
-        let first_attestation = last.iter().map(|found| found.number).min().unwrap_or(1);
-        self.audit_from(Some(first_attestation), options, Some(start), seen).await
+        let report = self.audit_report(options, AuditStart::Resume(start), seen).await?;
+        Ok((report.audit, report.replay))
     }
 
-    /// `resumed_at` is the number of the first attestation that a resumed audit reads.
-    async fn audit_from(
+    /// Like [`Self::audit`] or [`Self::resume_audit`], and also says what is known about signatures, and which nodes lied.
+    ///
+    /// # Errors
+    /// As [`Self::audit`].
+    pub async fn audit_report(
         &self,
-        resumed_at: Option<u64>,
         options: &AuditOptions,
-        start: Option<Replay>,
+        start: AuditStart,
         mut seen: impl FnMut(&BatchRecord, u64),
-    ) -> Result<(Audit, Replay), AuditFault> {
-        let signed = self.head(Consistency::Linearizable).await?;
-        let genesis = || Replay::genesis(signed.head.cluster, signed.head.group, self.nonce());
-        let mut replay = start.unwrap_or_else(genesis);
-        let (first, newest) = (replay.frontier().batch + 1, signed.head.batch);
+    ) -> Result<AuditReport, AuditFault> {
+        let head = self.newest_head(options).await?;
+        // the number of the first attestation that a resumed audit reads
+        let (mut replay, resumed_at) = match start {
+            AuditStart::Genesis => (Replay::genesis(head.cluster, head.group, self.nonce()), None),
+            AuditStart::Copy(replay) => (replay, None),
+            AuditStart::Resume(replay) => {
+                // all are read if that batch is pruned, or not attested
+                let last = self.attestations_of(replay.frontier().batch).await.unwrap_or_default();
+                (replay, Some(last.iter().map(|found| found.number).min().unwrap_or(1)))
+            }
+        };
+        let (first, newest) = (replay.frontier().batch + 1, head.batch);
         let last_batch = options.last_batch.unwrap_or(newest);
         let nothing_is_new =
             resumed_at.is_some() && last_batch == newest && options.first_batch == first && first - 1 == newest;
@@ -243,69 +331,77 @@ impl Client {
             );
             return Err(Problem::bad_request("batches", message).into());
         }
-        let mut audit = Audit::default();
         let mut replayed: BTreeMap<u64, Replayed> = BTreeMap::new();
         let mut dismissed = DismissedProvers::default();
-        let mut take = |record: BatchRecord, replay: &mut Replay| {
-            seen(&record, last_batch);
-            let here = replay_batch(&record, replay)?;
-            dismissed.take(&record);
-            audit.batches += 1;
-            audit.transactions += here.transactions;
-            audit.log_times.insert(record.head.batch, record.head.log_time);
+        let mut accepted = |record: &BatchRecord, here: Replayed| {
+            seen(record, last_batch);
+            dismissed.take(record);
             replayed.insert(record.head.batch, here);
-            Ok(())
         };
-        self.replay_up_to(last_batch, &mut replay, &mut take).await?;
-        audit.signed = self.is_signed(options, replay.frontier(), &mut audit.problems).await?;
-        let attestations = self.attestations(resumed_at.unwrap_or(1)).await?;
-        check_attestations(options, last_batch, &attestations, (&replayed, &dismissed), &mut audit);
-        Ok((audit, replay))
+        let mut reader = EvidenceReader::new(self, options.nodes.keys.len());
+        reader.replay_up_to(last_batch, &mut replay, &mut accepted).await?;
+        let mut problems = Vec::new();
+        let head = self.covering_head(options, replay.frontier(), &mut problems).await?;
+        let range = (resumed_at.unwrap_or(1), last_batch);
+        let AttestedRange { mut audit, with_signatures } =
+            self.audit_attestations(options, range, (&replayed, &dismissed), &mut reader).await?;
+        problems.append(&mut audit.problems);
+        let audit = Audit {
+            batches: u64::try_from(replayed.len()).unwrap_or(u64::MAX),
+            transactions: replayed.values().map(|here| here.transactions).sum(),
+            signed: head.is_some(),
+            log_times: replayed.iter().map(|(batch, here)| (*batch, here.after.log_time)).collect(),
+            problems,
+            ..audit
+        };
+        let EvidenceReader { signatures, lies, .. } = reader;
+        Ok(AuditReport { audit, replay, head, signatures, batches_attested_with_signatures: with_signatures, lies })
     }
 
-    /// Passes every batch up to `last_batch` to `take`. Switches to the next node when one stops sending.
-    async fn replay_up_to(
-        &self,
-        last_batch: u64,
-        replay: &mut Replay,
-        take: &mut impl FnMut(BatchRecord, &mut Replay) -> Result<(), AuditFault>,
-    ) -> Result<(), AuditFault> {
-        let mut failures: u32 = 0;
-        while replay.frontier().batch < last_batch {
-            let resumed_after = replay.frontier().batch;
-            let mut evidence = self.evidence(resumed_after + 1).await?;
-            // the endpoint that answered the call above
-            let endpoint = self.endpoint();
-            let problem = loop {
-                if replay.frontier().batch >= last_batch {
-                    return Ok(());
-                }
-                match timeout(self.silence_max(), evidence.next()).await {
-                    Ok(Some(Ok(record))) => take(record, replay)?,
-                    Ok(Some(Err(problem))) => break problem,
-                    Ok(None) => break Problem::new(ProblemKind::OutcomeUnknown, "the node ended the evidence"),
-                    Err(_elapsed) => break Problem::new(ProblemKind::Timeout, "the node sends no more evidence"),
-                }
-            };
-            failures = if replay.frontier().batch > resumed_after { 1 } else { failures + 1 };
-            if problem.retry() == Retry::Never || failures > self.endpoints() {
-                return Err(problem.into());
-            }
-            self.leave_endpoint(endpoint);
-            sleep(self.backoff(failures, &problem)).await;
+    /// The head up to which the ledger goes: the median of the nodes' answers, so that no single one shortens or stalls the
+    /// audit, or a later head that trusted nodes signed.
+    async fn newest_head(&self, options: &AuditOptions) -> Result<Head, Problem> {
+        let first = self.at_any_node(|| self.head(Consistency::Linearizable), |_| true).await?;
+        let mut heads = self.heads_of_others(self.endpoint_in_use()).await;
+        heads.push(first.clone());
+        heads.retain(|signed| signed.head.cluster == options.nodes.cluster);
+        // among equals, one that trusted nodes signed comes last
+        heads.sort_by_cached_key(|signed| (signed.head.batch, options.nodes.signed(signed)));
+        let later = heads.get(heads.len() / 2..).unwrap_or_default();
+        Ok(later.iter().rfind(|signed| options.nodes.signed(signed)).or(later.first()).unwrap_or(&first).head)
+    }
+
+    /// Asks one node after another until an answer is good. Returns the first answer if none is.
+    async fn at_any_node<T, F>(&self, ask: impl Fn() -> F, is_good: impl Fn(&T) -> bool) -> Result<T, Problem>
+    where
+        F: Future<Output = Result<T, Problem>>,
+    {
+        let first = ask().await;
+        // a call that ends with such a problem has been at the other nodes
+        let is_final = |problem: &Problem| problem.retry() == Retry::Elsewhere;
+        if first.as_ref().map_or_else(is_final, &is_good) {
+            return first;
         }
-        Ok(())
+        for _ in 1..self.endpoints() {
+            self.leave_endpoint(self.endpoint());
+            match ask().await {
+                Ok(answer) if is_good(&answer) => return Ok(answer),
+                Err(problem) if is_final(&problem) => break,
+                Ok(_) | Err(_) => {}
+            }
+        }
+        first
     }
 
-    /// Whether a head that enough trusted nodes signed continues this frontier.
-    async fn is_signed(
+    /// A head that enough trusted nodes signed, if it continues this frontier.
+    async fn covering_head(
         &self,
         options: &AuditOptions,
         end: &Frontier,
         problems: &mut Vec<String>,
-    ) -> Result<bool, Problem> {
+    ) -> Result<Option<SignedHead>, Problem> {
         // a new head gets its signatures a moment later, so this one may still lack some
-        let signed = self.head(Consistency::Local).await?;
+        let signed = self.at_any_node(|| self.head(Consistency::Local), |_| true).await?;
         let signed = if signed.head.batch >= end.batch && options.nodes.signed(&signed) {
             signed
         } else {
@@ -314,108 +410,44 @@ impl Client {
         // an older head proves nothing about later batches, even if its content matches
         if signed.head.batch < end.batch || !options.nodes.signed(&signed) {
             problems.push(format!("no head of batch {} or later is signed by enough trusted nodes", end.batch));
-            return Ok(false);
+            return Ok(None);
         }
         if signed.head.batch == end.batch {
             let agrees = end.agrees_with(&signed.head);
             if !agrees {
                 problems.push(format!("the signed head of batch {} is not where its evidence leads", end.batch));
             }
-            return Ok(agrees);
+            return Ok(agrees.then_some(signed));
         }
         if end.next.get() == 0 || signed.head.size == end.next {
-            return Ok(end.next.get() == 0 || signed.head.log_root == end.log_root);
+            return Ok((end.next.get() == 0 || signed.head.log_root == end.log_root).then_some(signed));
         }
-        let proof = self.consistency(end.next, signed.head.size).await?;
         let (old, new) = (end.next.get(), signed.head.size.get());
-        let proved = verify_consistency(old, &end.log_root, new, &signed.head.log_root, &proof.hashes);
+        let verify = |proof: &ConsistencyProof| {
+            verify_consistency(old, &end.log_root, new, &signed.head.log_root, &proof.hashes)
+        };
+        let proof = self.at_any_node(|| self.consistency(end.next, signed.head.size), |proof| verify(proof).is_ok());
+        let proved = verify(&proof.await?);
         if let Err(fault) = &proved {
             problems.push(format!(
                 "the signed head of batch {} does not continue the evidence: {fault}",
                 signed.head.batch
             ));
         }
-        Ok(proved.is_ok())
+        Ok(proved.is_ok().then_some(signed))
     }
 
     /// Polls for a head of this batch or a later one that has enough signatures.
-    async fn signed_head(&self, options: &AuditOptions, batch: u64) -> Result<ledger::SignedHead, Problem> {
+    async fn signed_head(&self, options: &AuditOptions, batch: u64) -> Result<SignedHead, Problem> {
         let mut last = Err(Problem::new(ProblemKind::Timeout, "no signed head"));
         for _ in 0..20 {
             last = self.head(Consistency::Local).await;
             if last.as_ref().is_ok_and(|signed| signed.head.batch >= batch && options.nodes.signed(signed)) {
                 break;
             }
+            self.leave_endpoint(self.endpoint());
             sleep(std::time::Duration::from_millis(200)).await;
         }
         last
     }
-}
-
-fn check_attestations(
-    options: &AuditOptions,
-    last_batch: u64,
-    attestations: &[Numbered],
-    (replayed, dismissed): (&BTreeMap<u64, Replayed>, &DismissedProvers),
-    audit: &mut Audit,
-) {
-    let mut chains: BTreeMap<Party, Vec<&Attestation>> = BTreeMap::new();
-    for Numbered { number, attestation } in attestations {
-        if !options.provers.contains(&attestation.prover) {
-            continue;
-        }
-        let signed = attestation.verify_signature(&options.provers).map_err(|fault| fault.to_string());
-        if let Err(reason) = signed.and_then(|()| dismissed.permit(attestation)) {
-            audit.problems.push(format!("attestation {number} proves nothing: {reason}"));
-            continue;
-        }
-        audit.attestations += 1;
-        match &attestation.findings.verdict {
-            Verdict::Proved => {}
-            Verdict::Refuted(_) => audit.refuted += 1,
-            Verdict::Inconclusive(_) => audit.inconclusive += 1,
-        }
-        audit.statistics.add(&attestation.findings.statistics);
-        let first_replayed = replayed.first_key_value().map_or(options.first_batch, |(batch, _)| *batch);
-        if (first_replayed..=last_batch).contains(&attestation.findings.statement.last_batch)
-            && let Err(reason) = compare(attestation, replayed)
-        {
-            audit.problems.push(format!("attestation {number} does not hold: {reason}"));
-        }
-        chains.entry(attestation.prover).or_default().push(attestation);
-    }
-    audit.problems.extend(chains.iter().filter_map(|(prover, chain)| chain_problem(prover, chain)));
-    let mut by_end: BTreeMap<u64, Vec<&Attestation>> = BTreeMap::new();
-    for attestation in chains.into_values().flatten() {
-        by_end.entry(attestation.findings.statement.last_batch).or_default().push(attestation);
-    }
-    // no attestation covers more batches than this
-    let span_max = u64::try_from(BATCHES_MAX).unwrap_or(u64::MAX);
-    for batch in options.first_batch..=last_batch {
-        let about = by_end.range(batch..batch.saturating_add(span_max)).flat_map(|(_, found)| found.iter().copied());
-        let (provers, evidence) = agreed(batch, about);
-        match replayed.get(&batch) {
-            Some(here) if provers >= options.required.max(1) && evidence == Some(here.evidence) => {
-                audit.attested_batches += 1;
-                audit.attested_transactions += here.transactions;
-            }
-            Some(_) | None => audit.missing_batches += 1,
-        }
-    }
-}
-
-/// Checks that a prover's attestations form a chain, whatever their verdicts. Returns what is wrong.
-fn chain_problem(prover: &Party, chain: &[&Attestation]) -> Option<String> {
-    let first = &chain.first()?.findings;
-    if first.statement.first_batch == 1 && first.predecessor != Attestation::NONE {
-        return Some(format!("the chain of prover {prover} begins with batch 1 and names a predecessor"));
-    }
-    let (mut before, mut predecessor) = (&first.statement.before, first.predecessor);
-    for attestation in chain {
-        if let Err(fault) = attestation.verify_link(before, predecessor) {
-            return Some(format!("the chain of prover {prover} is broken: {fault}"));
-        }
-        (before, predecessor) = (&attestation.findings.statement.after, attestation.hash());
-    }
-    None
 }

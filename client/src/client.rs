@@ -10,6 +10,7 @@ mod reads;
 mod references;
 mod governance;
 mod submit;
+mod witnesses;
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -37,6 +38,7 @@ pub use probes::NodeProbe;
 pub use proofs::Numbered;
 pub use reads::{ConsistencyProof, Watch};
 pub(crate) use submit::{definite, millis, only, outcomes};
+pub use witnesses::{SecondOpinion, ServedBatch, Witnesses};
 
 /// The default deadline of a call.
 const DEADLINE: Duration = Duration::from_secs(30);
@@ -64,6 +66,8 @@ struct ClientInner {
     endpoint_table: Arc<EndpointTable>,
     /// The endpoints of the endpoint table that this client calls: all, or one.
     endpoints: Range<usize>,
+    /// How many of them were given. The others are fallbacks.
+    given: usize,
     /// The endpoint in use, modulo their number.
     current: AtomicUsize,
     prefers_leader: bool,
@@ -239,6 +243,7 @@ impl ClientBuilder {
         }
         // spread clients that have the same list over its nodes
         let start = usize::try_from(next_u64(&*self.entropy) >> 32).unwrap_or_default() % endpoints.len();
+        let given = endpoints.len();
         for address in self.fallbacks {
             if let Ok(node) = GrpcNode::new(&address, self.tls.as_ref(), self.ping_interval) {
                 endpoints.push(Arc::new(node));
@@ -246,6 +251,7 @@ impl ClientBuilder {
         }
         let shared = ClientInner {
             endpoints: 0..endpoints.len(),
+            given,
             endpoint_table: Arc::new(EndpointTable::new(endpoints, self.expected, self.silence_timeout)),
             current: AtomicUsize::new(start),
             budget: Budget::new(&self.policy),
@@ -295,6 +301,7 @@ impl Client {
         let alone = |endpoint: usize| ClientInner {
             endpoint_table: Arc::clone(&all.endpoint_table),
             endpoints: endpoint..endpoint + 1,
+            given: 1,
             current: AtomicUsize::new(0),
             prefers_leader: false,
             policy: all.policy,

@@ -54,10 +54,15 @@ pub use account::{Account, AccountFault};
 pub use address_book::{AddressBook, AddressBookFault, NameFault};
 pub use amount::{AmountFault, DecimalAmount, with_decimals};
 pub use api::{AttestationStream, BatchStream, EventStream, EvidenceStream, LedgerApi, UpdateStream};
-pub use audit::{Audit, AuditFault, AuditOptions, DismissedProvers, Replayed, compare, replay_batch};
+pub use audit::{
+    Audit, AuditFault, AuditOptions, AuditReport, AuditStart, DismissedProvers, NodeLie, Replayed, compare,
+    replay_batch,
+};
 pub use build_fault::BuildFault;
 pub use builder::TransactionBuilder;
-pub use client::{Client, ClientBuilder, ConsistencyProof, NodeProbe, Numbered, Watch, node_at};
+pub use client::{
+    Client, ClientBuilder, ConsistencyProof, NodeProbe, Numbered, SecondOpinion, ServedBatch, Watch, Witnesses, node_at,
+};
 pub use context::Context;
 pub use heads::{HeadFault, HeadTracker, TrustedNodes};
 pub use key::Key;

@@ -13,12 +13,14 @@ mod fault;
 mod files;
 mod manifest;
 mod restore;
+mod signatures;
 mod verify;
 mod writer;
 
 pub use fault::BackupFault;
 pub use manifest::{BackupManifest, BackupOrigin};
 pub use restore::{RestoreSummary, Successor, continue_ledger, refuse_unfinished, restore};
+pub use signatures::verify_signatures;
 pub use verify::{Backup, BackupSource, Contents};
 pub use writer::{BackupWriter, ReceivedSize};
 

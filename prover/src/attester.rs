@@ -1,7 +1,7 @@
 //! The prover: follows a ledger, proves each batch, and submits attestations to be ordered.
 //!
 //! ```text
-//! nodes ─► evidence (any node) ─► judge (one thread: replay and solver) ─► run of batches ─► attestation ─► ledger
+//! nodes ─► evidence (two nodes) ─► judge (one thread: signatures, replay, solver) ─► run of batches ─► attestation ─► ledger
 //!    └───► heads (every node) ─► compared with what was proved
 //! ```
 //! The ledger keeps the attestations, so after a crash a prover continues after its last one there. On its own disk it keeps
@@ -10,13 +10,14 @@
 //! Invariants:
 //! 1. Each attestation starts where the one before it in the ledger ended: no gap, no overlap.
 //! 2. Only one attestation is being submitted at a time. The next one covers everything proved in the meantime.
-//! 3. Refuted evidence is stored in a file, and the other nodes are asked before the ledger is reported as wrong.
+//! 3. Refuted evidence is stored in a file, and the ledger is reported as wrong only if a second node serves it, too.
 //! 4. Nothing is judged from a copy of the replay until a node has confirmed the copy's last batch: a ledger that was
 //!    restored from a backup is not a wrong one.
 //!
 //! Deliberately absent: the rules (crate `checker`), Z3 (the rest of this crate), Raft, storage.
 
 mod continuity;
+mod disputes;
 mod metrics;
 mod files;
 mod heads;

@@ -13,7 +13,7 @@ use proto::convert::{self, Consistency, ProofStatus};
 use proto::{Problem, ProblemKind, wire};
 
 use super::{Client, invalid_answer};
-use crate::api::LedgerApi;
+use crate::api::{EvidenceStream, LedgerApi};
 
 /// An attestation and its number in the ledger.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -32,20 +32,19 @@ impl Client {
     /// If no node answers in time.
     #[compiled_once]
     pub async fn evidence(&self, from_batch: u64) -> Result<BoxStream<'static, Result<BatchRecord, Problem>>, Problem> {
+        self.evidence_and_source(from_batch).await.map(|(_, records)| records)
+    }
+
+    /// Like [`Self::evidence`], with the endpoint that sends it.
+    pub(crate) async fn evidence_and_source(
+        &self,
+        from_batch: u64,
+    ) -> Result<(usize, BoxStream<'static, Result<BatchRecord, Problem>>), Problem> {
         let attempt = |node: Arc<dyn LedgerApi>| async move {
             node.watch_evidence(wire::WatchEvidenceRequest { from_batch }).await
         };
-        let (_, stream) = self.open(attempt).await?;
-        let read = |message: Result<wire::BatchEvidence, Problem>| {
-            let message = message?;
-            let record: BatchRecord =
-                convert::canonical("record", &message.record).map_err(|fault| invalid_answer(&fault))?;
-            if record.head.batch != message.batch {
-                return Err(Problem::new(ProblemKind::DoubtfulAnswer, "the record is of another batch"));
-            }
-            Ok(record)
-        };
-        Ok(stream.map(read).boxed())
+        let (position, stream) = self.open(attempt).await?;
+        Ok((position % self.shared.endpoints.len(), records(stream, from_batch)))
     }
 
     /// Submits an attestation to be ordered.
@@ -136,6 +135,22 @@ impl Client {
         };
         self.call(attempt).await
     }
+}
+
+/// Decodes the evidence that a node sends from this batch on.
+pub(super) fn records(evidence: EvidenceStream, from_batch: u64) -> BoxStream<'static, Result<BatchRecord, Problem>> {
+    let mut expected = from_batch.max(1);
+    let read = move |message: Result<wire::BatchEvidence, Problem>| {
+        let message = message?;
+        let record: BatchRecord =
+            convert::canonical("record", &message.record).map_err(|fault| invalid_answer(&fault))?;
+        if record.head.batch != message.batch || message.batch != expected {
+            return Err(Problem::new(ProblemKind::DoubtfulAnswer, "the record is of another batch"));
+        }
+        expected = expected.saturating_add(1);
+        Ok(record)
+    };
+    evidence.map(read).boxed()
 }
 
 fn numbered(wire: &wire::NumberedAttestation) -> Result<Numbered, Problem> {

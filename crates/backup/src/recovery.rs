@@ -4,7 +4,7 @@ use std::str::FromStr;
 use std::sync::Arc;
 
 use ledger::Head;
-use node::backup::{Backup, BackupFault, BackupManifest, BackupProgress, BackupSource};
+use node::backup::{Backup, BackupFault, BackupManifest, BackupProgress, BackupSource, verify_signatures};
 use seams::scratch::ScratchDirectory;
 use state::LedgerState;
 use storage::FileEntry;
@@ -185,25 +185,29 @@ impl BackupSource for RecoverySource {
         Ok(self.runtime.block_on(self.recovery.chunk(file, offset))?)
     }
 
-    fn roll_forward(&self, state: &LedgerState, progress: BackupProgress<'_>) -> Result<(), BackupFault> {
+    fn roll_forward(&self, state: &LedgerState, progress: BackupProgress<'_>) -> Result<u64, BackupFault> {
         let is_wanted = |record: &&ledger::batch::BatchRecord| {
             self.target.is_none_or(|target| target.compare(&record.head).is_le())
         };
         let (mut bytes, count) = (0, u64::try_from(self.recovery.objects.len()).unwrap_or(u64::MAX));
+        let mut signatures = 0;
         for (done, (first, last)) in (1..).zip(self.recovery.objects.iter().copied()) {
             let reached = state.head().batch;
             if first > reached + 1 || self.target == Some(RecoveryTarget::Batch(reached)) {
                 break;
             }
             let object = self.runtime.block_on(self.recovery.log_object((first, last)))?;
-            for record in object.batches.iter().filter(|record| record.head.batch > reached).take_while(is_wanted) {
+            let new = object.batches.iter().filter(|record| record.head.batch > reached);
+            let records: Vec<_> = new.take_while(is_wanted).collect();
+            signatures += verify_signatures(&records)?;
+            for record in records {
                 state.redo(record)?;
                 bytes += u64::try_from(record.bundle.len()).unwrap_or_default();
             }
             object.attestations.into_iter().try_for_each(|attestation| state.redo_attestation(attestation))?;
             progress(bytes, bytes.max(bytes / done * count));
         }
-        Ok(())
+        Ok(signatures)
     }
 }
 

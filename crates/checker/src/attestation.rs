@@ -21,6 +21,8 @@ use crate::verdict::{Finding, Verdict};
 pub const ATTESTATION_VERSION: u16 = 1;
 /// Most batches in one attestation, because a verifier holds all their evidence at once.
 pub const BATCHES_MAX: usize = 1_024;
+/// The first version of the checker that verifies the signatures of transactions.
+const SIGNATURES_SINCE: u16 = 2;
 
 /// The subject of an attestation. Two provers that judged the same evidence make the same statement.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, BorshSerialize, BorshDeserialize)]
@@ -256,6 +258,13 @@ impl Attestation {
         Hash::from_bytes(tagged_hash(b"seriatim attest.", &[&canonical_bytes(self)]))
     }
 
+    /// Whether the prover says that it verified every signature of every transaction in these batches. That says nothing of
+    /// earlier batches, and counts only once [`Self::verify_signature`] has passed.
+    #[must_use]
+    pub const fn covers_signatures(&self) -> bool {
+        self.findings.verdict.is_proved() && self.findings.versions.checker >= SIGNATURES_SINCE
+    }
+
     /// Checks the layout and the signature, and that the prover is trusted. Does not judge the verdict.
     ///
     /// # Errors
@@ -308,7 +317,8 @@ impl Attestation {
     ///
     /// # Errors
     /// If the chunks are not the evidence that it names, if they do not begin at the replay's frontier, or if the replay
-    /// finds a wrong claim in them. An attestation whose verdict is not a proof is an error, too.
+    /// finds a wrong claim or a false signature in them, whether or not the attestation covers signatures. An attestation whose
+    /// verdict is not a proof is an error, too.
     pub fn verify_evidence(&self, chunks: &[Chunk], replay: &mut Replay) -> Result<(), AttestationFault> {
         if !self.findings.verdict.is_proved() {
             return Err(AttestationFault::NotProved(self.findings.verdict.clone()));

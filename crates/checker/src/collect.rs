@@ -160,7 +160,7 @@ pub fn collected(testimony: Testimony, replay: &Replay) -> Vec<Collected> {
     collected_of(testimony, replay, CHUNK_TRANSACTIONS_MAX)
 }
 
-fn collected_of(testimony: Testimony, replay: &Replay, transactions_max: usize) -> Vec<Collected> {
+pub(crate) fn collected_of(testimony: Testimony, replay: &Replay, transactions_max: usize) -> Vec<Collected> {
     let ranges = ranges(&testimony.lines, transactions_max);
     let last = ranges.len().saturating_sub(1);
     let Testimony { head, lines, groups, change } = testimony;
@@ -177,7 +177,7 @@ fn collected_of(testimony: Testimony, replay: &Replay, transactions_max: usize) 
     let mut lines = lines.into_iter();
     let chunk = |(position, range): (usize, Range<usize>)| {
         let chunk = collector.chunk(lines.by_ref().take(range.len()).collect(), position == last);
-        Collected { chunk, log_after: collector.log.clone() }
+        Collected { chunk, log_after: collector.log.clone(), is_signed: false }
     };
     ranges.into_iter().enumerate().map(chunk).collect()
 }

@@ -10,6 +10,8 @@ use crate::evidence::Chunk;
 pub struct Collected {
     pub(crate) chunk: Chunk,
     pub(crate) log_after: merkle::MerkleFrontier,
+    /// Whether the replay need not verify its signatures: see [`crate::signatures::Screened`].
+    pub(crate) is_signed: bool,
 }
 
 impl Collected {
@@ -17,10 +19,5 @@ impl Collected {
     #[must_use]
     pub const fn chunk(&self) -> &Chunk {
         &self.chunk
-    }
-
-    /// The right edge of the log after its entries.
-    pub(crate) const fn log_after(&self) -> &merkle::MerkleFrontier {
-        &self.log_after
     }
 }

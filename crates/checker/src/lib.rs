@@ -1,7 +1,7 @@
 //! The independent checker: decides whether a ledger's claimed outcomes are those of one serial execution.
 //!
 //! ```text
-//! records of a node ─► collect (claims, nothing judged) ─► Chunk ─► Replay (rules, serial rule, real time) ─► composed
+//! records of a node ─► collect (claims, nothing judged) ─► Chunk ─► Replay (rules, signatures, serial rule) ─► composed
 //!                                                            └────► prover (the same claims, judged by Z3)
 //! verdict and statistics ─► Attestation (signed, chained) ─► verified with the chunks alone, without Z3
 //! ```
@@ -15,8 +15,7 @@
 //! 2. A chunk that is not accepted changes nothing: the replay stays where it is.
 //! 3. A claim that cannot be decided (about an output from before the snapshot, say) is inconclusive, never accepted.
 //!
-//! Deliberately absent: solvers, I/O, clocks, threads. The signatures of transactions are checked only on request
-//! ([`rules::signatures_hold`]): they cost ten times as much as all the rest, and say nothing about the order.
+//! Deliberately absent: solvers, I/O, clocks, threads.
 #![deny(clippy::arithmetic_side_effects, clippy::indexing_slicing, clippy::float_arithmetic)]
 
 mod hashing;
@@ -28,6 +27,7 @@ pub mod frontier;
 pub mod evidence;
 pub mod collect;
 pub mod rules;
+pub mod signatures;
 pub mod notes;
 pub mod commands;
 pub mod realtime;
@@ -47,5 +47,6 @@ pub use frontier::Frontier;
 pub use replay::Replay;
 pub use verdict::{Counterexample, Finding, Invariant, Verdict};
 
-/// The version of the serial rule and of the evidence's encoding. Attestations contain it.
-pub const CHECKER_VERSION: u16 = 1;
+/// The version of the serial rule and of the evidence's encoding. Attestations contain it. From version 2 on, a replay
+/// verifies the signatures of transactions; the evidence is that of version 1.
+pub const CHECKER_VERSION: u16 = 2;

@@ -25,6 +25,7 @@ use crate::hashing::{NameHashing, NameMap};
 use crate::kept::ReplayedHistory;
 use crate::realtime::{self, Stamped};
 use crate::rules;
+use crate::signatures;
 use crate::state::{History, Located, OutputKnowledge, ReplayState, Snapshot, SnapshotFault};
 use crate::verdict::{Counterexample, Finding, Invariant};
 
@@ -208,7 +209,7 @@ impl Replay {
         &self.state
     }
 
-    /// Judges a chunk, and advances past it if every claim is right.
+    /// Judges a chunk, and advances past it if every claim is right and every signature valid.
     ///
     /// # Errors
     /// The first claim that is wrong or cannot be decided. The replay has not changed then.
@@ -221,11 +222,11 @@ impl Replay {
     /// # Errors
     /// As for [`Self::accept`].
     pub fn accept_collected(&mut self, collected: &Collected) -> Result<Accepted, Finding> {
-        self.accept_with(collected.chunk(), Some(collected.log_after()))
-            .or_else(|finding| self.check_archive().and(Err(finding)))
+        self.accept_with(collected.chunk(), Some(collected)).or_else(|finding| self.check_archive().and(Err(finding)))
     }
 
-    fn accept_with(&mut self, chunk: &Chunk, log_after: Option<&merkle::MerkleFrontier>) -> Result<Accepted, Finding> {
+    fn accept_with(&mut self, chunk: &Chunk, collected: Option<&Collected>) -> Result<Accepted, Finding> {
+        let log_after = collected.map(|collected| &collected.log_after);
         self.check_continuity(chunk)?;
         let placed = self.check_order(chunk)?;
         let real_time = realtime::scan(self.frontier.real_time, chunk.entries.iter().map(stamped));
@@ -243,6 +244,11 @@ impl Replay {
             log
         });
         let after = self.frontier_after(chunk, &log, Frontier { unspent, real_time, ..self.frontier })?;
+        // last, because it costs more than all the rest
+        if !collected.is_some_and(|collected| collected.is_signed) {
+            let transactions = chunk.entries.iter().map(|entry| (entry.sequence, &entry.received));
+            signatures::check(transactions).map_err(Finding::Refuted)?;
+        }
         self.check_archive()?;
         self.advance_past(chunk, &located, &settled, (log, after));
         Ok(Accepted { after, conditional: self.state.history() == History::Claimed })

@@ -6,7 +6,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use ledger::rejection::{Counted, Part};
-use ledger::signature::{SignatureClaim, transaction_message};
 use ledger::transaction::ReceivedTransaction;
 use ledger::{
     Allocation, AssetType, ClusterId, Command, Contract, Input, Intent, Leg, Limits, LogTime, Movements, Note, Party,
@@ -14,7 +13,7 @@ use ledger::{
 };
 
 use crate::counts::{check_count, to_u16, to_u64};
-use crate::{commands, notes};
+use crate::{commands, notes, signatures};
 
 /// The data that the rules need besides the transaction.
 #[derive(Debug, Clone, Copy)]
@@ -89,13 +88,7 @@ pub fn judge_admission(received: &ReceivedTransaction, context: &RuleContext<'_>
 /// Whether every signature of the transaction is valid.
 #[must_use]
 pub fn signatures_hold(received: &ReceivedTransaction) -> bool {
-    let transaction = received.transaction();
-    let message = transaction_message(&received.id(), transaction.body.atomic.as_ref());
-    let claims = transaction.body.signers.iter().zip(&transaction.signatures);
-    transaction.signatures.len() == transaction.body.signers.len()
-        && claims
-            .into_iter()
-            .all(|(signer, signature)| SignatureClaim { signer: *signer, message, signature: *signature }.holds())
+    signatures::hold([received])
 }
 
 fn judge_movements(movements: &Movements, signers: &[Party], notes: &[Note], limits: &Limits) -> Judgement {

@@ -98,6 +98,8 @@ pub struct AttestationView {
     verdict: &'static str,
     #[serde(skip_serializing_if = "Option::is_none")]
     why: Option<String>,
+    /// Whether the prover verified the signatures of all transactions in these batches.
+    covers_signatures: bool,
     first_batch: u64,
     last_batch: u64,
     before: FrontierView,
@@ -121,6 +123,7 @@ impl AttestationView {
             predecessor: findings.predecessor.to_string(),
             verdict: verdict_name(&findings.verdict),
             why: (!findings.verdict.is_proved()).then(|| findings.verdict.to_string()),
+            covers_signatures: attestation.covers_signatures(),
             first_batch: findings.statement.first_batch,
             last_batch: findings.statement.last_batch,
             before: (&findings.statement.before).into(),

@@ -119,6 +119,7 @@ async fn attested(desk: &Desk, batch: u64) -> Result<(Markup, bool), Problem> {
                     strong { @if is_proved { "Proved" } @else { (findings.verdict) } } " by prover " (short(attestation.prover))
                     @let (first, last) = (findings.statement.first_batch, findings.statement.last_batch);
                     @if first < last { ", with batches " (first) " to " (last) } "."
+                    @if attestation.covers_signatures() { " It verified every signature." } @else if is_proved { " It did not verify signatures." }
                 }
             }
             @if provers.is_empty() { li .waiting { "This ledger has no prover." } } @else if !is_final { li .waiting { "Waiting for a prover…" } }

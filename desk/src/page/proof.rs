@@ -137,6 +137,7 @@ fn checks(proofs: &CheckedProofs, proof: &TransactionProof, proved: &ProvedTrans
                 li .passed {
                     strong { "Proved." } " Prover " (prover) " found that its batch follows from one serial order ("
                     (findings.versions.solver) ")."
+                    @if attestation.covers_signatures() { " It verified every signature." } @else { " It did not verify signatures." }
                 }
             } @else {
                 li .failed { strong { "Not proved." } " Prover " (prover) " says " (findings.verdict) }

@@ -138,6 +138,19 @@ pub enum BackupFault {
         /// Its value in the manifest.
         expected: String,
     },
+    /// The signatures of a batch are false, or cannot be read.
+    #[error(
+        "the signatures of batch {batch} in this backup do not hold: {why}. Either the node that it was taken from spoiled them, or \
+         the ledger ordered a forgery: `seriatim verify ledger` with the endpoints of all nodes tells which. Use a backup from another \
+         node, or one that ends earlier (in a repository, --until {before})",
+        before = .batch.saturating_sub(1)
+    )]
+    SignatureFalse {
+        /// The first batch concerned.
+        batch: u64,
+        /// The transaction and the signer.
+        why: String,
+    },
     /// The given head contradicts the ledger in the backup.
     #[error(
         "the given head contradicts this backup: at {size} transactions, the log's root is {found} in the backup and {expected} \
@@ -240,6 +253,7 @@ impl BackupFault {
             Self::OtherLedger { .. } => "OtherLedger",
             Self::StateUnusable(_) => "StateUnusable",
             Self::StateDiffers { .. } => "StateDiffers",
+            Self::SignatureFalse { .. } => "SignatureFalse",
             Self::HeadContradicted { .. } => "HeadContradicted",
             Self::HeadNewer { .. } => "HeadNewer",
             Self::HeadForgotten { .. } => "HeadForgotten",

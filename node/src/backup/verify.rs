@@ -14,6 +14,7 @@ use storage::{FileEntry, KvOptions, KvStore, RocksKv, SnapshotSink};
 
 use super::files::{create, io, names, remove};
 use super::manifest::BackupManifest;
+use super::signatures::verify_history;
 use super::{BackupFault, BackupProgress, FILES, MANIFEST};
 
 /// Bytes that are read at once.
@@ -28,8 +29,8 @@ const SCRATCH_OWNER: &[u8] = b"verification of a backup";
 pub trait BackupSource: std::fmt::Debug + Send + Sync {
     /// The next bytes of a snapshot's file, which is read from its start. Empty at its end.
     fn piece(&self, file: &FileEntry, offset: u64) -> Result<Vec<u8>, BackupFault>;
-    /// Applies what happened after the snapshot.
-    fn roll_forward(&self, state: &LedgerState, progress: BackupProgress<'_>) -> Result<(), BackupFault>;
+    /// Applies what happened after the snapshot, and returns the number of signatures that it verified in it.
+    fn roll_forward(&self, state: &LedgerState, progress: BackupProgress<'_>) -> Result<u64, BackupFault>;
 }
 
 /// The directory `files/` of a plain backup.
@@ -44,8 +45,8 @@ impl BackupSource for PlainFiles {
         Ok(piece)
     }
 
-    fn roll_forward(&self, _: &LedgerState, _: BackupProgress<'_>) -> Result<(), BackupFault> {
-        Ok(())
+    fn roll_forward(&self, _: &LedgerState, _: BackupProgress<'_>) -> Result<u64, BackupFault> {
+        Ok(0)
     }
 }
 
@@ -74,6 +75,8 @@ pub struct Contents {
     pub certificates: u16,
     /// The number of configured provers.
     pub provers: usize,
+    /// The signatures of transactions that were verified: all that the backup holds. A restore does not count them.
+    pub signatures: u64,
 }
 
 impl Backup {
@@ -149,7 +152,7 @@ impl Backup {
         Err(BackupFault::OtherLedger { found: found.to_owned(), expected: cluster.to_owned() })
     }
 
-    /// Verifies everything: the files byte by byte, the state in them, and whether `given`, a head known from elsewhere, belongs
+    /// Verifies everything: the files byte by byte, the state and the signatures in them, and whether `given`, a head known from elsewhere, belongs
     /// to this ledger. Temporarily needs as much disk space as the backup, in `scratch` or beside the backup.
     ///
     /// # Errors
@@ -177,15 +180,28 @@ impl Backup {
         given: Option<&Head>,
         progress: BackupProgress<'_>,
     ) -> Result<Contents, BackupFault> {
-        let state = self.open_copy(target, SCRATCH_OWNER, progress)?;
+        let state = self.open_snapshot(target, SCRATCH_OWNER, progress)?;
+        let kept = verify_history(&state, self.manifest.snapshot().total_bytes(), progress)?;
+        let signatures = kept + self.source.roll_forward(&state, progress)?;
         if let Some(given) = given {
             self.compare(&state, given)?;
         }
-        Ok(contents(&state))
+        Ok(Contents { signatures, ..contents(&state) })
     }
 
     /// Copies the files into a new database in `target`, owned by `identity`, and verifies the files and the state in them.
     pub(super) fn open_copy(
+        &self,
+        target: &Path,
+        identity: &[u8],
+        progress: BackupProgress<'_>,
+    ) -> Result<LedgerState, BackupFault> {
+        let state = self.open_snapshot(target, identity, progress)?;
+        self.source.roll_forward(&state, progress)?;
+        Ok(state)
+    }
+
+    fn open_snapshot(
         &self,
         target: &Path,
         identity: &[u8],
@@ -204,7 +220,6 @@ impl Backup {
         let ledger = LedgerIdentity { cluster: ClusterId::of_name(self.manifest.cluster()), group: 0 };
         let state = LedgerState::open(Arc::new(kv), ledger, Limits::V1).map_err(BackupFault::StateUnusable)?;
         self.check_state(&state)?;
-        self.source.roll_forward(&state, progress)?;
         Ok(state)
     }
 
@@ -300,6 +315,7 @@ pub(super) fn contents(state: &LedgerState) -> Contents {
         validators: configuration.validators.keys.len(),
         certificates: configuration.validators.required,
         provers: configuration.provers.keys.len(),
+        signatures: 0,
     }
 }
 

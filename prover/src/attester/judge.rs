@@ -8,8 +8,9 @@ use std::thread;
 
 use crate::Prover;
 use checker::attestation::ProofStatistics;
-use checker::collect::{self, Collected, Testimony, TestimonyFault};
+use checker::collect::{Collected, Testimony, TestimonyFault};
 use checker::frontier::Standing;
+use checker::signatures::{Screened, screen};
 use checker::{Chunk, Frontier, Replay, Verdict};
 use futures::executor::block_on;
 use ledger::batch::BatchRecord;
@@ -291,11 +292,13 @@ impl Judge {
         self.attested = attested;
         self.forget_attested(attested);
         let mut followed = Vec::with_capacity(batches.len());
+        // the signatures of a whole job are verified at once, but not those of batches that are only replayed
+        let mut screened = screen(batches.iter().filter(|record| record.head.batch > attested)).into_iter();
         for record in batches.into_iter().map(Box::new) {
             followed.push(if record.head.batch <= attested {
                 BatchJudgement::Replayed(self.replay(record))
             } else {
-                let judged = self.judge(record);
+                let judged = self.judge(record, screened.next().expect("every new batch was screened"));
                 self.count(&judged);
                 if judged.refused.is_none() {
                     self.unattested.push_back(judged.clone());
@@ -314,8 +317,8 @@ impl Judge {
         let Some(replay) = self.replay.as_mut() else {
             return Err((Verdict::Inconclusive("there is no replay".to_owned()), record));
         };
-        let chunks = match chunks(&record, replay) {
-            Ok(chunks) => chunks,
+        let chunks = match Testimony::of_record(&record) {
+            Ok(testimony) => Screened::judged_before(testimony).collected(replay),
             Err(fault) => return Err((unreadable(&fault), record)),
         };
         for chunk in &chunks {
@@ -328,7 +331,7 @@ impl Judge {
         Ok(frontier)
     }
 
-    fn judge(&mut self, record: Box<BatchRecord>) -> Judged {
+    fn judge(&mut self, record: Box<BatchRecord>, screened: Result<Screened, TestimonyFault>) -> Judged {
         let before = self.replay.as_ref().map_or_else(Frontier::genesis, |replay| *replay.frontier());
         let mut judged = Judged {
             head: record.head,
@@ -342,8 +345,8 @@ impl Judge {
         };
         let refused = |judged: Judged, record| Judged { refused: Some(record), ..judged };
         let Some(replay) = self.replay.as_mut() else { return refused(judged, record) };
-        let chunks = match chunks(&record, replay) {
-            Ok(chunks) => chunks,
+        let chunks = match screened {
+            Ok(screened) => screened.collected(replay),
             Err(fault) => {
                 judged.verdict = unreadable(&fault);
                 return refused(judged, record);
@@ -428,10 +431,6 @@ impl Judge {
 const fn is_stale(copied_batch: u64, retained: &Range<u64>, forgets: bool) -> bool {
     let age = retained.end.saturating_sub(copied_batch);
     (forgets || retained.start > 1) && age > retained.end.saturating_sub(retained.start) / COPIES_PER_HISTORY
-}
-
-fn chunks(record: &BatchRecord, replay: &Replay) -> Result<Vec<Collected>, TestimonyFault> {
-    Ok(collect::collected(Testimony::of_record(record)?, replay))
 }
 
 fn unreadable(fault: &TestimonyFault) -> Verdict {

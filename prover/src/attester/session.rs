@@ -6,7 +6,7 @@ use std::time::Duration;
 use checker::{Attestation, Frontier, Verdict};
 use client::{Client, Consistency, LedgerMismatch};
 use futures::future::{BoxFuture, FutureExt, OptionFuture};
-use futures::stream::{self, BoxStream, FuturesUnordered, StreamExt};
+use futures::stream::{self, BoxStream, StreamExt};
 use ledger::batch::BatchRecord;
 use ledger::bundle::unpacked_bytes;
 use ledger::{Hash, Party};
@@ -14,9 +14,10 @@ use proto::convert::{ProofStatus, ProverStatus};
 use proto::{Problem, ProblemKind};
 use seams::Clock;
 use tokio::sync::{mpsc, watch};
-use tokio::time::{Instant, sleep, sleep_until, timeout};
+use tokio::time::{Instant, sleep, sleep_until};
 
 use super::continuity::{self, Continuity};
+use super::disputes::{Blame, Disputes};
 use super::files::ProverDirectory;
 use super::judge::{BatchJudgement, JudgeReply, JudgeRequest, Judged};
 use super::metrics::ProverState;
@@ -44,8 +45,6 @@ const PAUSE: Duration = Duration::from_secs(1);
 const LAG_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// How long the followed node may send nothing while others have newer batches.
 const LAG_TIMEOUT: Duration = Duration::from_secs(5);
-/// How long another node may take to send a batch that was refuted as this node sent it.
-const CROSS_CHECK_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long a stop waits until everything proved is ordered. Has to be shorter than supervisors wait for a process to end.
 const STOP_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -92,6 +91,7 @@ struct LedgerFollower {
     clock: Arc<dyn Clock>,
     jobs: mpsc::Sender<JudgeRequest>,
     files: ProverDirectory,
+    disputes: Disputes,
     shared: Arc<ProverState>,
     /// The batch after which the first session started. Later ones start there, too, until the ledger has an attestation.
     first_start_batch: Option<u64>,
@@ -111,8 +111,20 @@ pub(crate) async fn follow(
 ) {
     let files = ProverDirectory::new(options.data_dir.clone(), options.cluster);
     let (first_start_batch, unconfirmed) = (None, Vec::new());
-    let mut follower =
-        LedgerFollower { options, all, nodes, current: 0, clock, jobs, files, shared, first_start_batch, unconfirmed };
+    let disputes = Disputes::new(&all, &nodes, files.clone(), Arc::clone(&shared));
+    let mut follower = LedgerFollower {
+        options,
+        all,
+        nodes,
+        current: 0,
+        clock,
+        jobs,
+        files,
+        disputes,
+        shared,
+        first_start_batch,
+        unconfirmed,
+    };
     let stop_signal = stopped.clone();
     let stop_timeout = async {
         stop_requested(&mut stopped).await;
@@ -278,7 +290,7 @@ impl LedgerFollower {
             judged = since.len(),
             "following the ledger through this node"
         );
-        let evidence = node.client.evidence(start.batch + 1).await?;
+        let evidence = self.disputes.witnessed(self.current, node.client.evidence(start.batch + 1).await?);
         let mut session = Session {
             node,
             attested,
@@ -462,7 +474,7 @@ impl LedgerFollower {
     ) -> Result<(), SessionEnd> {
         let frontier = match replayed {
             Ok(frontier) => frontier,
-            Err((verdict, record)) => return Err(self.cross_check(&session.node, &verdict, &record).await),
+            Err((verdict, record)) => return Err(self.cross_check(session, &verdict, &record).await),
         };
         let attested = session.attested_after.filter(|after| after.batch == frontier.batch);
         if attested.is_none_or(|after| after == frontier) {
@@ -481,7 +493,7 @@ impl LedgerFollower {
             return Ok(());
         }
         if let Some(record) = &judged.refused {
-            let end = self.cross_check(&session.node, &judged.verdict, record).await;
+            let end = self.cross_check(session, &judged.verdict, record).await;
             if matches!(end, SessionEnd::Retry(_)) {
                 return Err(end);
             }
@@ -506,36 +518,15 @@ impl LedgerFollower {
         });
     }
 
-    /// Handles evidence that was not accepted. If any other node sends the batch differently, this node is at fault, and is no
-    /// longer followed. If all send the same, the ledger itself is at fault.
-    async fn cross_check(&mut self, node: &NodeClient, verdict: &Verdict, record: &BatchRecord) -> SessionEnd {
-        let batch = record.head.batch;
+    /// Handles evidence that was not accepted. The prover is stuck only if the ledger itself is at fault.
+    async fn cross_check(&self, session: &mut Session, verdict: &Verdict, record: &BatchRecord) -> SessionEnd {
         let why = verdict.to_string();
-        match self.files.save_refuted(&node.address, record, &why) {
-            Ok(path) => {
-                tracing::error!(node = node.address, batch, why, evidence = %path.display(), "evidence was rejected and saved")
-            }
-            Err(fault) => {
-                tracing::error!(node = node.address, batch, why, %fault, "evidence was rejected and could not be saved")
-            }
+        match self.disputes.blame(self.current, record, &why).await {
+            Blame::Node(what) => SessionEnd::Retry(what),
+            Blame::Ledger => SessionEnd::Stuck(why),
+            // this may last, so the batches before it are attested meanwhile
+            Blame::Unknown(what) => self.submit_all(session).await.err().unwrap_or(SessionEnd::Retry(what)),
         }
-        // ask all nodes at once, so that a dead one does not delay the others
-        let others = self.nodes.iter().filter(|other| other.address != node.address);
-        let asked = others.map(|other| async move {
-            let read = async { other.client.evidence(batch).await.ok()?.next().await };
-            (other, timeout(CROSS_CHECK_TIMEOUT, read).await)
-        });
-        let mut answers: FuturesUnordered<_> = asked.collect();
-        while let Some((other, answer)) = answers.next().await {
-            let Ok(Some(Ok(theirs))) = answer else { continue };
-            if theirs != *record && !self.shared.is_faulty(&other.address) {
-                let what = format!("it sent another batch {batch} than node {}; its evidence: {why}", other.address);
-                tracing::error!(node = node.address, what, "ALARM: a node's evidence differs from another node's");
-                self.shared.mark_faulty(&node.address, what.clone());
-                return self.end_after_faulty_node(&what);
-            }
-        }
-        SessionEnd::Stuck(why)
     }
 
     /// Switches to the next node, because this one is gone or has sent something wrong. Skips nodes that have sent something

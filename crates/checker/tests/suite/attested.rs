@@ -257,10 +257,15 @@ fn a_change_of_the_configuration_is_a_batch_without_transactions_and_begins_one_
 fn encodings_match_their_golden_hashes() {
     let scene = Scene::new();
     let chunks = scene.honest();
-    let (chain, _) = chain(&scene, "one");
+    // the golden chain is of the first version of the checker
+    let last = (0..3).fold(Attestation::NONE, |predecessor, batch| {
+        let mut findings = findings(&batch_chunks(&scene, batch), predecessor);
+        findings.versions.checker = 1;
+        findings.sign(&key("one")).hash()
+    });
     let golden = [
         (Chunk::digest(&chunks), "5e8360cb05248b1e64d6c5cf2c3170af1223d33d65cd25a1646bb8f9bb8c0b56"),
-        (chain[2].hash(), "9e7b5417214bda9e067fddd56f1460beca77a80eadbfe6789a86cad9679a5f8f"),
+        (last, "9e7b5417214bda9e067fddd56f1460beca77a80eadbfe6789a86cad9679a5f8f"),
         (
             Hash::from_bytes(ledger::identifier::tagged_hash(
                 b"seriatim golden.",
@@ -288,4 +293,21 @@ fn a_full_log_is_refused_without_a_panic() {
         let found = Replay::claimed(&chunk).accept(&chunk);
         assert!(matches!(found, Err(Finding::Refuted(_))), "{found:?}");
     }
+}
+
+#[test]
+fn only_a_proof_by_a_checker_that_verifies_signatures_covers_them() {
+    let mut chunks = batch_chunks(&Scene::new(), 0);
+    let new = findings(&chunks, Attestation::NONE);
+    let undecided = Findings { verdict: Verdict::Inconclusive("too hard".to_owned()), ..new.clone() };
+    // an earlier prover has attested a forgery
+    let mut forged = chunks[0].entries[0].received.transaction().clone();
+    forged.signatures[0] = key("thief").sign_transaction(&forged.body);
+    chunks[0].entries[0].received = forged.into();
+    let old =
+        Findings { versions: Versions { checker: 1, ..new.versions.clone() }, ..findings(&chunks, Attestation::NONE) };
+    let [new, undecided, old] = [new, undecided, old].map(|findings| findings.sign(&key("one")));
+    assert_eq!([&new, &undecided, &old].map(Attestation::covers_signatures), [true, false, false]);
+    let found = old.verify(&trusted(), &chunks, &mut fixture::genesis()).unwrap_err().to_string();
+    assert!(found.contains("is false") && found.contains(&chunks[0].entries[0].id().to_string()), "{found}");
 }

@@ -39,7 +39,7 @@ fn ten_thousand_honest_batches_are_accepted() {
     let claims = (prop_oneof![histories(), histories_with_commands()], 1_usize..30);
     while batches < BATCHES {
         let (history, transactions_max) = claims.new_tree(&mut runner).unwrap().current();
-        is_accepted(&history, transactions_max).unwrap();
+        ledger::signature::verifying_once(|| is_accepted(&history, transactions_max)).unwrap();
         batches += history.len();
     }
     assert!(batches >= BATCHES);

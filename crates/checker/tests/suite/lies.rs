@@ -36,12 +36,14 @@ fn the_checker_refutes_ten_thousand_lies_and_no_harmless_change() {
     while lies < LIES {
         let (history, changes, victim, transactions_max) = claims.new_tree(&mut runner).unwrap().current();
         let honest = FalsifiedHistory::honest(&history, victim);
-        for changes in changes {
-            match agrees_with_the_model(&honest.with(&changes), transactions_max).unwrap() {
-                true => truths += 1,
-                false => lies += 1,
+        ledger::signature::verifying_once(|| {
+            for changes in changes {
+                match agrees_with_the_model(&honest.with(&changes), transactions_max).unwrap() {
+                    true => truths += 1,
+                    false => lies += 1,
+                }
             }
-        }
+        });
     }
     assert!(lies >= LIES && truths > LIES / 100, "{lies} lies, {truths} truths");
     println!("{lies} lies refuted, {truths} truths accepted");

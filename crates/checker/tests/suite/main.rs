@@ -7,4 +7,5 @@ mod attested;
 mod honest;
 mod lies;
 mod rules;
+mod signatures;
 mod table;

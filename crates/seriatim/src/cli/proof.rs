@@ -10,7 +10,6 @@ use checker::collect::{self, Testimony};
 use checker::{Chunk, Replay, Verdict};
 use clap::{Args, Subcommand};
 use client::{Client, Numbered};
-use futures::StreamExt;
 use json::verdict_name;
 use ledger::batch::BatchRecord;
 use ledger::dependency::ConflictKind;
@@ -122,16 +121,12 @@ async fn replayed_before(client: &Client, mut replay: Replay, batch: u64) -> any
     if !(first..=newest).contains(&batch) {
         bail!("batch {batch} cannot be shown: choose one from {first} to {newest}");
     }
-    let mut evidence = client.evidence(first).await?;
     let progress = progress::proofs();
-    loop {
-        let record = evidence.next().await.context("the evidence ended too early")??;
-        progress(record.head.batch, batch);
-        if record.head.batch == batch {
-            return Ok((record, replay));
-        }
-        client::replay_batch(&record, &mut replay)?;
-    }
+    let earlier = client.replay_up_to(batch - 1, &mut replay, |record| progress(record.head.batch, batch)).await?;
+    let (record, lies) = client.compared_batch(batch).await?;
+    progress(batch, batch);
+    earlier.iter().chain(&lies).for_each(|lie| eprintln!("warning: {lie}"));
+    Ok((record, replay))
 }
 
 fn write_obligations(directory: &Path, obligations: &BTreeMap<Hash, String>) -> anyhow::Result<()> {
@@ -309,12 +304,13 @@ fn print(shown: &ProvedBatch) {
         line(
             "attested",
             format!(
-                "number {number}: {}, batches {} to {}, by {} ({})",
+                "number {number}: {}, batches {} to {}, by {} ({}; signatures {})",
                 verdict_name(&message.verdict),
                 message.statement.first_batch,
                 message.statement.last_batch,
                 attestation.prover,
-                message.versions.solver
+                message.versions.solver,
+                if attestation.covers_signatures() { "covered" } else { "not covered" }
             ),
         );
     }

@@ -9,10 +9,13 @@ use checker::evidence::Fate;
 use checker::frontier::Standing;
 use checker::{Chunk, Invariant};
 use ledger::transaction::ReceivedTransaction;
-use ledger::{ClusterId, Limits, LogTime, RecordedOutcome, Rejection, Sequence, TermsAction, Unlock};
+use ledger::{
+    ClusterId, Limits, LogTime, RecordedOutcome, Rejection, Sequence, Signature, TermsAction, Transaction, Unlock,
+};
 
 use super::{Scene, SceneDraft, output, sign, terms};
 use crate::liar;
+use crate::support::key;
 
 /// A lie: the false chunks, the property that they violate, the transactions that the finding has to name, and whether the
 /// solver has to find it, too.
@@ -30,6 +33,7 @@ pub fn lies() -> Vec<Lie> {
         about_races(),
         about_observations(),
         about_rules(),
+        about_signatures(),
         about_order(),
         about_chunks(),
         about_states(),
@@ -174,6 +178,45 @@ fn about_rules() -> Vec<Lie> {
             scene.replaced_by("last", draft.pay("carol", 50, "EUR").sign(34))
         }),
     ]
+}
+
+/// Transactions in the order that a signer has not signed. Heads and outcomes are the true ones.
+fn about_signatures() -> Vec<Lie> {
+    vec![
+        lie("a payment signed by another key than the owner's", Admission, &["winner"], false, |scene| {
+            resigned(scene, "winner", |transaction| key("carol").sign_transaction(&transaction.body))
+        }),
+        lie("a signature with one bit changed", Admission, &["last"], false, |scene| {
+            resigned(scene, "last", |transaction| {
+                let mut bytes = *transaction.signatures[0].as_bytes();
+                bytes[40] ^= 1;
+                Signature::from_bytes(bytes)
+            })
+        }),
+        lie("the owner's signature of another transaction", Admission, &["proposal"], false, |scene| {
+            resigned(scene, "proposal", |_| scene.names["winner"].signatures[0])
+        }),
+        lie("a forged signature on a rejected transaction", Admission, &["loser"], false, |scene| {
+            resigned(scene, "loser", |_| Signature::from_bytes([0; 64]))
+        }),
+        lie("a member of a group that was signed outside of it", Admission, &["whole two"], false, |scene| {
+            resigned(scene, "whole two", |transaction| {
+                key("bob").sign_transaction(&ledger::Body { atomic: None, ..transaction.body.clone() })
+            })
+        }),
+        lie("a forged signature in a group that failed", Admission, &["failed one"], false, |scene| {
+            resigned(scene, "failed one", |transaction| key("bob").sign_transaction(&transaction.body))
+        }),
+    ]
+}
+
+/// The true history, except for the first signature of one transaction.
+fn resigned(scene: &Scene, name: &str, signature: impl FnOnce(&Transaction) -> Signature) -> Vec<Chunk> {
+    scene.chunk_with(name, |chunk, entry| {
+        let mut transaction = scene.names[name].clone();
+        transaction.signatures[0] = signature(&transaction);
+        chunk.entries[entry].received = ReceivedTransaction::from(transaction);
+    })
 }
 
 /// Transactions that are missing from the order, or do not belong in it.

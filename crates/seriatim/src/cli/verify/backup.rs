@@ -14,9 +14,9 @@ use crate::cli::progress;
 
 /// Check that a backup is complete and its ledger consistent
 ///
-/// The command checks every byte of the files against the manifest, the manifest against the ledger in the backup, and the
-/// ledger's live outputs against its head. It needs no node. While it runs, it needs as much disk space as the backup
-/// itself.
+/// The command checks every byte of the files against the manifest, the manifest against the ledger in the backup, the
+/// ledger's live outputs against its head, and the signatures of all transactions that it keeps. It needs no node. While it
+/// runs, it needs as much disk space as the backup itself.
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Examples:
@@ -64,6 +64,7 @@ pub(super) async fn run(arguments: VerifyBackupArguments) -> anyhow::Result<Exit
             "head": json::head(head),
             "live_outputs": contents.live_outputs,
             "earliest_batch": contents.earliest_batch,
+            "signatures": contents.signatures,
             "numbers_used": contents.nodes,
             "validators": contents.validators,
             "certificates_required": contents.certificates,
@@ -96,7 +97,7 @@ fn summary(backup: &Backup, contents: &Contents) -> String {
     let used: Vec<String> = contents.nodes.iter().map(ToString::to_string).collect();
     format!(
         "complete: a backup of ledger \"{}\", from node {} ({}), at {}\n  {} transactions, batch {}, head {}\n  {} live \
-         outputs, which add up to the head; history from batch {}\n  {} validators, {} required; {} provers\n  numbers of \
+         outputs, which add up to the head; history from batch {}, with {} valid signatures\n  {} validators, {} required; {} provers\n  numbers of \
          nodes used so far: {}",
         manifest.cluster(),
         origin.node,
@@ -107,6 +108,7 @@ fn summary(backup: &Backup, contents: &Contents) -> String {
         head.hash(),
         contents.live_outputs,
         contents.earliest_batch,
+        contents.signatures,
         contents.validators,
         contents.certificates,
         contents.provers,

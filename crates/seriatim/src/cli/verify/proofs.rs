@@ -21,8 +21,8 @@ use crate::cli::progress;
 
 /// Check a prover's attestation of a run of batches
 ///
-/// With --evidence, the command replays the batches and compares the result with the attestation. Without it, only the
-/// signature is checked. Needs no network.
+/// With --evidence, the command replays the batches, verifies their signatures, and compares the result with the attestation.
+/// Without it, only the prover's signature is checked. Needs no network.
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Examples:
@@ -80,10 +80,17 @@ pub(super) fn attestation(arguments: &AttestationArguments) -> anyhow::Result<Ex
             attestation.findings.versions.solver,
             attestation.findings.versions.checker,
         );
+        if attestation.covers_signatures() {
+            println!("  it covers the signatures of these transactions");
+        } else if verdict.is_proved() {
+            println!(
+                "  it does not cover the signatures of these transactions: its prover's program did not verify them"
+            );
+        }
         println!(
             "{}",
             if replayed {
-                "proved: replaying the evidence gives exactly this result"
+                "proved: replaying the evidence gives exactly this result, and every signature in it is valid"
             } else {
                 "not checked: whether the verdict is right. To check it, give the evidence with --evidence"
             }
@@ -110,7 +117,12 @@ fn replay(file: &Path, copy: Option<&Path>, attestation: &Attestation) -> anyhow
         let Some(record) = evidence.next()? else {
             bail!("{} ends with batch {}, before the attestation does", file.display(), replay.frontier().batch);
         };
-        let here = client::replay_batch(&record, &mut replay)?;
+        let here = client::replay_batch(&record, &mut replay).with_context(|| {
+            format!(
+                "{} is wrong, or the ledger is (`verify ledger` with the endpoints of all nodes tells which)",
+                file.display()
+            )
+        })?;
         dismissed.take(&record);
         if record.head.batch >= statement.first_batch {
             replayed.insert(record.head.batch, here);

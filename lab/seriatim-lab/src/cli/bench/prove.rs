@@ -16,7 +16,7 @@ use seriatim::cli::{drawing, output, progress};
 const EXAMPLES: &str = "\
 Five ways of proving the same obligations are measured: a fresh solver for every chunk (the baseline, on the first 2,000 \
 transactions), one incremental solver without a cache, one with a cold cache of patterns, one with a warm cache, and the \
-linear checker alone. Times are processor time of one thread, so other work on the machine does not count.
+linear checker alone, which includes the signatures. Times are processor time of one thread, so other work on the machine does not count.
 
 Without --size, --contention, --depth and --workload, the sizes are 10 to 100,000, followed by 10,000 transactions of each \
 workload, each contention and each depth.

@@ -1,17 +1,16 @@
-//! Generated workloads for provers: swaps, payments, splits, merges and nets over many parties, with races and chains. The
-//! signatures are placeholders, because neither the replay nor the solver checks them.
+//! Generated workloads for provers: swaps, payments, splits, merges and nets over many parties, with races and chains.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 
 use crate::prove::ProveWorkload;
 use checker::collect::{Line, Testimony};
 use ledger::digest::UnspentDigest;
+use ledger::signature::SigningKey;
 use ledger::transaction::ReceivedTransaction;
 use ledger::view::Place;
 use ledger::{
     AssetType, Body, ClusterId, Contract, Head, Input, Intent, LogTime, Movements, Origin, OutcomeRecord, Party,
-    Position, Quantity, RecordedOutcome, Rejection, Sequence, Signature, SupplyChange, Transaction, TransactionId,
-    Unlock, merkle,
+    Position, Quantity, RecordedOutcome, Rejection, Sequence, SupplyChange, Transaction, TransactionId, Unlock, merkle,
 };
 
 /// SplitMix64: the workload depends only on the seed.
@@ -51,6 +50,7 @@ pub(super) struct WorkloadGenerator {
     spent: VecDeque<(GeneratedPosition, TransactionId)>,
     chain: Option<(GeneratedPosition, usize)>,
     parties: Vec<Party>,
+    keys: BTreeMap<Party, SigningKey>,
     assets: Vec<AssetType>,
     nonce: u64,
     next: Sequence,
@@ -65,8 +65,12 @@ pub(super) fn cluster() -> ClusterId {
 
 impl WorkloadGenerator {
     pub(super) fn new() -> Self {
-        let party = |number: u64| Party::from_bytes(*merkle::leaf_hash(&number.to_le_bytes()).as_bytes());
-        let parties: Vec<Party> = (0..1_000).map(party).collect();
+        let mut keys = BTreeMap::new();
+        let mut party = |number: u64| {
+            let key = SigningKey::from_seed(*merkle::leaf_hash(&number.to_le_bytes()).as_bytes());
+            keys.entry(key.party()).or_insert(key).party()
+        };
+        let parties: Vec<Party> = (0..1_000).map(&mut party).collect();
         let symbols = ["USD", "EUR", "GBP", "CHF", "JPY", "GOLD", "OIL", "BOND"];
         let issuer = party(9_999);
         let assets = symbols.iter().filter_map(|symbol| Some(AssetType { issuer, symbol: symbol.parse().ok()? }));
@@ -77,6 +81,7 @@ impl WorkloadGenerator {
             chain: None,
             assets: assets.collect(),
             parties,
+            keys,
             nonce: 0,
             next: Sequence::default(),
             log: merkle::MerkleFrontier::new(),
@@ -114,7 +119,7 @@ impl WorkloadGenerator {
         let total: i128 = outputs.iter().filter_map(Contract::value).map(|(_, quantity)| quantity.minor_units()).sum();
         let supply = vec![SupplyChange { asset, quantity: Quantity::new(total) }];
         let body = self.body(vec![asset.issuer], Movements { outputs, supply, ..Movements::default() });
-        (signed(body), Vec::new(), None)
+        (self.signed(body), Vec::new(), None)
     }
 
     fn take(&mut self) -> GeneratedPosition {
@@ -152,7 +157,13 @@ impl WorkloadGenerator {
         });
         let movements = Movements { inputs: named.collect(), outputs, ..Movements::default() };
         let signers = inputs.iter().map(|held| held.position.owner).collect();
-        signed(self.body(signers, movements))
+        let body = self.body(signers, movements);
+        self.signed(body)
+    }
+
+    fn signed(&self, body: Body) -> Transaction {
+        let signatures = body.signers.iter().map(|signer| self.keys[signer].sign_transaction(&body)).collect();
+        Transaction { body, signatures }
     }
 
     pub(super) fn transaction(
@@ -305,9 +316,4 @@ impl WorkloadGenerator {
             }
         }
     }
-}
-
-fn signed(body: Body) -> Transaction {
-    let signatures = body.signers.iter().map(|_| Signature::from_bytes([0; 64])).collect();
-    Transaction { body, signatures }
 }

@@ -2,7 +2,8 @@
 
 use crate::prove::{ProverStep, RecordedCosts};
 use anyhow::Context as _;
-use checker::collect::{self, Collected, Testimony};
+use checker::collect::Collected;
+use checker::signatures::screen;
 use checker::{Chunk, Replay};
 use ledger::batch::BatchRecord;
 use prover::{Prover, ProverSettings};
@@ -11,6 +12,8 @@ use super::{SolverTotals, ThreadCpuTime, count, of_count};
 
 /// Number of rounds with a warm cache. One round before them fills it.
 const WARM_ROUNDS: u32 = 3;
+/// Number of batches whose signatures are verified together. A prover that is behind takes up to 64 small ones, or two large ones.
+const JOB_BATCHES: usize = 16;
 
 /// Measures a ledger's batches from the first one on, each encoded as nodes send it.
 pub(super) fn measure(batches: &[Vec<u8>], totals: &mut SolverTotals) -> anyhow::Result<RecordedCosts> {
@@ -37,7 +40,7 @@ pub(super) fn measure(batches: &[Vec<u8>], totals: &mut SolverTotals) -> anyhow:
 
 const STEPS: [&str; 6] = [
     "read the record of the batch",
-    "decode its transactions",
+    "decode it, verify signatures",
     "make the evidence of it",
     "hash the evidence",
     "replay it",
@@ -55,7 +58,7 @@ impl StepTimes {
     fn over(batches: &[Vec<u8>], prover: &mut Prover, totals: &mut SolverTotals) -> anyhow::Result<Self> {
         let mut round = Self::default();
         let mut replay: Option<Replay> = None;
-        for bytes in batches {
+        for job in batches.chunks(JOB_BATCHES) {
             let mut clock = ThreadCpuTime::now();
             let mut lap = |step: usize| {
                 let now = ThreadCpuTime::now();
@@ -64,24 +67,27 @@ impl StepTimes {
                 }
                 clock = now;
             };
-            let record: BatchRecord = borsh::from_slice(bytes).context("a batch of the evidence does not read")?;
+            let records = job.iter().map(|bytes| borsh::from_slice(bytes)).collect::<Result<Vec<BatchRecord>, _>>();
+            let records = records.context("a batch of the evidence does not read")?;
             lap(0);
-            let testimony = Testimony::of_record(&record).with_context(|| format!("batch {}", record.head.batch))?;
+            let screened = screen(&records);
             lap(1);
-            let head = record.head;
-            round.transactions += testimony.lines.len();
-            let replay = replay.get_or_insert_with(|| Replay::genesis(head.cluster, head.group, 42));
-            let chunks = collect::collected(testimony, replay);
-            lap(2);
-            std::hint::black_box(Chunk::digest(chunks.iter().map(Collected::chunk)));
-            lap(3);
-            for chunk in &chunks {
-                let accepted = replay.accept_collected(chunk);
-                lap(4);
-                let report = prover.judge_by_solver(chunk.chunk(), accepted.is_ok());
-                lap(5);
-                count(&report.verdict, totals);
-                accepted.map_err(|finding| anyhow::anyhow!("batch {}: {finding}", head.batch))?;
+            for (record, screened) in records.iter().zip(screened) {
+                let head = record.head;
+                round.transactions += record.records.len();
+                let replay = replay.get_or_insert_with(|| Replay::genesis(head.cluster, head.group, 42));
+                let chunks = screened.with_context(|| format!("batch {}", head.batch))?.collected(replay);
+                lap(2);
+                std::hint::black_box(Chunk::digest(chunks.iter().map(Collected::chunk)));
+                lap(3);
+                for chunk in &chunks {
+                    let accepted = replay.accept_collected(chunk);
+                    lap(4);
+                    let report = prover.judge_by_solver(chunk.chunk(), accepted.is_ok());
+                    lap(5);
+                    count(&report.verdict, totals);
+                    accepted.map_err(|finding| anyhow::anyhow!("batch {}: {finding}", head.batch))?;
+                }
             }
         }
         Ok(round)

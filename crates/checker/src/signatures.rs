@@ -1,0 +1,119 @@
+//! The signatures of transactions, verified in batches by the ledger's one rule (ZIP-215).
+//!
+//! They depend on no state, so those of many batches can be verified together before any is replayed ([`screen`]). Heads do
+//! not cover them: a false one in a single node's record shows that this node or the ledger is wrong, but not which.
+
+use ledger::Sequence;
+use ledger::batch::BatchRecord;
+use ledger::signature::{SignatureClaim, all_hold, transaction_message};
+use ledger::transaction::ReceivedTransaction;
+
+use crate::collect::{self, Collected, Testimony, TestimonyFault};
+use crate::counts::to_u64;
+use crate::replay::Replay;
+use crate::verdict::{Counterexample, Invariant};
+
+/// Most signatures in one equation. A larger one saves next to nothing, and takes more memory.
+const CLAIMS_MAX: usize = 4_096;
+
+/// A testimony whose signatures were judged, so that a replay does not verify them again. Nothing else in it was judged.
+#[derive(Debug, Clone)]
+pub struct Screened {
+    testimony: Testimony,
+    verified: Result<u64, Box<Counterexample>>,
+}
+
+/// Reads records, and verifies the signatures of all their transactions together, also of the rejected ones.
+pub fn screen<'a>(records: impl IntoIterator<Item = &'a BatchRecord>) -> Vec<Result<Screened, TestimonyFault>> {
+    let testimonies: Vec<_> = records.into_iter().map(Testimony::of_record).collect();
+    let all_are_valid = hold(testimonies.iter().flatten().flat_map(placed).map(|(_, received)| received));
+    let screened = |testimony: Testimony| {
+        let checked = if all_are_valid { Ok(()) } else { check(placed(&testimony)) };
+        let count = placed(&testimony).map(|(_, received)| received.transaction().signatures.len()).sum();
+        Screened { verified: checked.map(|()| to_u64(count)), testimony }
+    };
+    testimonies.into_iter().map(|testimony| testimony.map(screened)).collect()
+}
+
+impl Screened {
+    /// Takes the signatures as valid without verifying them. Only for a batch of which the caller says nothing, because it
+    /// was judged before and is replayed for its state alone.
+    #[must_use]
+    pub const fn judged_before(testimony: Testimony) -> Self {
+        Self { testimony, verified: Ok(0) }
+    }
+
+    /// The number of signatures that were verified.
+    ///
+    /// # Errors
+    /// The first transaction with a false signature.
+    pub fn verified(&self) -> Result<u64, &Counterexample> {
+        self.verified.as_ref().copied().map_err(|found| &**found)
+    }
+
+    /// The batch's chunks, as [`collect::collected`] makes them.
+    #[must_use]
+    pub fn collected(self, replay: &Replay) -> Vec<Collected> {
+        self.collected_of(replay, collect::CHUNK_TRANSACTIONS_MAX)
+    }
+
+    /// The batch as a single chunk, which a replay accepts as a whole or not at all. Attestations do not name such chunks.
+    #[must_use]
+    pub fn whole(self, replay: &Replay) -> Vec<Collected> {
+        self.collected_of(replay, usize::MAX)
+    }
+
+    fn collected_of(self, replay: &Replay, transactions_max: usize) -> Vec<Collected> {
+        let mut chunks = collect::collected_of(self.testimony, replay, transactions_max);
+        chunks.iter_mut().for_each(|chunk| chunk.is_signed = self.verified.is_ok());
+        chunks
+    }
+}
+
+/// Finds the first transaction that one of its signers has not signed.
+pub(crate) fn check<'a>(
+    mut transactions: impl Iterator<Item = (Sequence, &'a ReceivedTransaction)> + Clone,
+) -> Result<(), Box<Counterexample>> {
+    if hold(transactions.clone().map(|(_, received)| received)) {
+        return Ok(());
+    }
+    transactions.try_for_each(|(sequence, received)| {
+        let why = match claims(received).find(|claim| !claim.holds()) {
+            Some(claim) => format!("the signature of {} is false", claim.signer),
+            None if is_complete(received) => return Ok(()),
+            None => "it has not one signature for each signer".to_owned(),
+        };
+        let words = format!("the transaction has a place in the order, and must not: {why}");
+        Err(Box::new(Counterexample::new(Invariant::Admission, words).naming(received.id(), Some(sequence))))
+    })
+}
+
+/// Whether every signer of every transaction has signed it.
+pub(crate) fn hold<'a>(transactions: impl IntoIterator<Item = &'a ReceivedTransaction>) -> bool {
+    let mut pending = Vec::new();
+    for received in transactions {
+        if !is_complete(received) {
+            return false;
+        }
+        pending.extend(claims(received));
+        if pending.len() >= CLAIMS_MAX && !all_hold(&std::mem::take(&mut pending)) {
+            return false;
+        }
+    }
+    all_hold(&pending)
+}
+
+fn placed(testimony: &Testimony) -> impl Iterator<Item = (Sequence, &ReceivedTransaction)> + Clone {
+    testimony.lines.iter().map(|line| (line.record.sequence, &line.received))
+}
+
+fn is_complete(received: &ReceivedTransaction) -> bool {
+    received.transaction().signatures.len() == received.transaction().body.signers.len()
+}
+
+fn claims(received: &ReceivedTransaction) -> impl Iterator<Item = SignatureClaim> {
+    let transaction = received.transaction();
+    let message = transaction_message(&received.id(), transaction.body.atomic.as_ref());
+    let signed = transaction.body.signers.iter().zip(&transaction.signatures);
+    signed.map(move |(&signer, &signature)| SignatureClaim { signer, message, signature })
+}

@@ -1,0 +1,128 @@
+//! Every signature of every transaction in the order is verified, however the evidence reaches the replay.
+
+use checker::collect::{self, CHUNK_TRANSACTIONS_MAX};
+use checker::signatures::screen;
+use checker::{Finding, Invariant, Replay};
+use ledger::batch::BatchRecord;
+use ledger::bundle::BundleBuilder;
+use ledger::parallel::Serial;
+use ledger::transaction::ReceivedTransaction;
+use ledger::{
+    Body, Contract, Head, Intent, LogTime, Movements, Position, Quantity, RecordedOutcome, Rejection, Signature,
+    SupplyChange, Transaction, TransactionId,
+};
+use proptest::prelude::*;
+use proptest::sample::Index;
+
+use crate::fixture;
+use crate::history::histories_with_commands;
+use crate::honest::cases;
+use crate::support::{Submitted, TestLedger, asset, identity, key, party};
+
+fn issue(nonce: u64, signer: &str) -> Transaction {
+    let (asset, quantity) = (asset("USD"), Quantity::new(1));
+    let outputs = vec![Contract::Position(Position { asset, owner: party("alice"), quantity })];
+    let body = Body {
+        cluster: identity().cluster,
+        group: 0,
+        valid_until: LogTime::from_unix_millis(100_000),
+        nonce,
+        seen_head: None,
+        signers: vec![party("bank")],
+        intent: Intent::Movements(Movements {
+            outputs,
+            supply: vec![SupplyChange { asset, quantity }],
+            ..Movements::default()
+        }),
+        notes: Vec::new(),
+        atomic: None,
+    };
+    Transaction { signatures: vec![key(signer).sign_transaction(&body)], body }
+}
+
+/// The records of a ledger whose validator certifies everything.
+fn records(transactions: &[Transaction], batch_size: usize) -> Vec<BatchRecord> {
+    let mut ledger = TestLedger::new();
+    let record = |batch: &[Transaction]| {
+        let submissions: Vec<_> = batch.iter().map(|it| Submitted::new(vec![it.clone()])).collect();
+        let effects =
+            ledger.batch_certified(&Serial, LogTime::from_unix_millis(1), &submissions, &vec![true; batch.len()]);
+        let mut bundle = BundleBuilder::new();
+        batch.iter().for_each(|it| bundle.push(ledger::Sequence::default(), &[it.encode()]));
+        BatchRecord::of_bundle(Head { epoch: 0, ..*ledger.commitments.head() }, bundle.finish(), effects).0
+    };
+    transactions.chunks(batch_size).map(record).collect()
+}
+
+fn named(found: Option<Finding>) -> Option<TransactionId> {
+    let Finding::Refuted(found) = found? else { return None };
+    (found.invariant == Invariant::Admission && found.words.contains("signature")).then(|| found.transactions[0].id)
+}
+
+#[test]
+fn one_forgery_among_thousands_is_found_in_its_own_batch_only() {
+    let honest: Vec<Transaction> = (0..4_200).map(|nonce| issue(nonce, "bank")).collect();
+    // in the first and in the last equation
+    for place in [1, 4_199] {
+        let mut transactions = honest.clone();
+        transactions[place] = issue(place.try_into().unwrap(), "thief");
+        let screened: Vec<_> = screen(&records(&transactions, 300)).into_iter().map(Result::unwrap).collect();
+        for (batch, screened) in screened.iter().enumerate() {
+            let expected = if batch == place / 300 { Err(transactions[place].id()) } else { Ok(300) };
+            assert_eq!(screened.verified().map_err(|found| found.transactions[0].id), expected);
+        }
+        let mut replay = fixture::genesis();
+        let found = screened.into_iter().find_map(|screened| {
+            screened.collected(&replay).iter().find_map(|chunk| replay.accept_collected(chunk).err())
+        });
+        assert_eq!(
+            named(found),
+            Some(transactions[place].id()),
+            "a replay does not take a failed screening for a passed one"
+        );
+    }
+}
+
+#[test]
+fn a_whole_batch_is_accepted_like_its_chunks_or_changes_nothing() {
+    let size = CHUNK_TRANSACTIONS_MAX + 1;
+    let transactions: Vec<Transaction> = (0..).take(size).map(|nonce| issue(nonce, "bank")).collect();
+    let honest = records(&transactions, size).remove(0);
+    let mut wrong = honest.clone();
+    wrong.records[size - 1].outcome = RecordedOutcome::Rejected(Rejection::Expired { log_time: wrong.head.log_time });
+    let accepts = |record: &BatchRecord, replay: &mut Replay| {
+        let whole = screen([record]).remove(0).unwrap().whole(replay);
+        whole.iter().all(|chunk| replay.accept_collected(chunk).is_ok())
+    };
+    let mut replay = fixture::genesis();
+    let chunks = screen([&honest]).remove(0).unwrap().collected(&replay);
+    assert!(!accepts(&wrong, &mut replay) && accepts(&honest, &mut replay));
+    assert_eq!((chunks.len(), replay.frontier()), (2, &chunks[1].chunk().after));
+}
+
+proptest! {
+    #![proptest_config(cases(100))]
+
+    #[test]
+    fn any_changed_bit_of_any_signature_is_refuted_with_its_transaction(
+        history in histories_with_commands(),
+        (victim, signer, bit) in (any::<Index>(), any::<Index>(), 0_usize..512),
+    ) {
+        let mut testimonies = fixture::testimonies(&history);
+        let lines = testimonies.iter_mut().flat_map(|testimony| &mut testimony.lines);
+        let mut signed: Vec<_> = lines.filter(|line| !line.received.transaction().signatures.is_empty()).collect();
+        prop_assume!(!signed.is_empty());
+        let line = signed.swap_remove(victim.index(signed.len()));
+        let mut transaction = line.received.transaction().clone();
+        let signature = signer.get_mut(&mut transaction.signatures);
+        let mut bytes = *signature.as_bytes();
+        bytes[bit / 8] ^= 1 << (bit % 8);
+        *signature = Signature::from_bytes(bytes);
+        line.received = ReceivedTransaction::from(transaction);
+        let (id, mut replay) = (line.record.transaction, fixture::genesis());
+        let found = testimonies.into_iter().find_map(|testimony| {
+            collect::collected(testimony, &replay).iter().find_map(|chunk| replay.accept_collected(chunk).err())
+        });
+        prop_assert_eq!(named(found), Some(id));
+    }
+}

@@ -1,0 +1,64 @@
+//! The signatures of the transactions in a backup. No head covers them, so only verifying them shows that they are intact.
+
+use checker::signatures::screen;
+use ledger::batch::BatchRecord;
+use ledger::bundle::unpacked_bytes;
+use state::LedgerState;
+
+use super::{BackupFault, BackupProgress};
+
+/// Batches are verified together until they have about this many bytes.
+const GROUP_BYTES: usize = 1024 * 1024;
+/// What a record counts in addition to its bundle.
+const RECORD_BYTES: usize = 1024;
+
+/// Verifies the signatures of all transactions in these batches, and returns their number.
+///
+/// # Errors
+/// The first batch with a false one.
+pub fn verify_signatures(records: &[&BatchRecord]) -> Result<u64, BackupFault> {
+    let (mut signatures, mut rest) = (0, records);
+    while !rest.is_empty() {
+        let mut taken = 0;
+        let fits = |record: &&&BatchRecord| {
+            let has_room = taken < GROUP_BYTES;
+            taken += bytes(record);
+            has_room
+        };
+        let (group, later) = rest.split_at(rest.iter().take_while(fits).count());
+        for (record, screened) in group.iter().zip(screen(group.iter().copied())) {
+            let verified = screened.map_err(|fault| fault.to_string());
+            let verified = verified.and_then(|screened| screened.verified().map_err(ToString::to_string));
+            signatures += verified.map_err(|why| BackupFault::SignatureFalse { batch: record.head.batch, why })?;
+        }
+        rest = later;
+    }
+    Ok(signatures)
+}
+
+/// Verifies the signatures in all the history that a state keeps. Progress is counted in parts of `total_bytes`.
+pub(super) fn verify_history(
+    state: &LedgerState,
+    total_bytes: u64,
+    progress: BackupProgress<'_>,
+) -> Result<u64, BackupFault> {
+    let (first, last) = (state.earliest_batch().max(1), state.head().batch);
+    let (mut signatures, mut group, mut taken) = (0, Vec::new(), 0);
+    for batch in first..=last {
+        let missing = || BackupFault::SignatureFalse { batch, why: "its record is missing".to_owned() };
+        let record = state.batch(batch)?.ok_or_else(missing)?;
+        taken += bytes(&record);
+        group.push(record);
+        if taken >= GROUP_BYTES || batch == last {
+            signatures += verify_signatures(&group.iter().map(|record| &**record).collect::<Vec<_>>())?;
+            (group, taken) = (Vec::new(), 0);
+            let done = u128::from(total_bytes) * u128::from(batch + 1 - first) / u128::from(last + 1 - first);
+            progress(u64::try_from(done).unwrap_or(total_bytes), total_bytes);
+        }
+    }
+    Ok(signatures)
+}
+
+fn bytes(record: &BatchRecord) -> usize {
+    unpacked_bytes(&record.bundle).saturating_add(RECORD_BYTES)
+}

@@ -1,0 +1,154 @@
+//! Tells a lying node from a wrong ledger, by what the other nodes serve. Nodes are counted from 0, in the order given.
+
+use std::sync::Arc;
+
+use client::{Client, SecondOpinion, ServedBatch, Witnesses};
+use futures::stream::{self, BoxStream, StreamExt};
+use ledger::batch::BatchRecord;
+use proto::{Problem, ProblemKind};
+
+use super::NodeClient;
+use super::files::ProverDirectory;
+use super::metrics::ProverState;
+
+type Evidence = BoxStream<'static, Result<BatchRecord, Problem>>;
+
+/// Who is at fault for evidence that was not accepted.
+pub(crate) enum Blame {
+    /// The node that sent it, which is no longer followed.
+    Node(String),
+    /// The ledger: several nodes serve it, and fewer serve anything better.
+    Ledger,
+    /// Too few nodes have answered. That is neither a proof nor a refutation.
+    Unknown(String),
+}
+
+/// Asks the nodes about each other's evidence.
+#[derive(Clone)]
+pub(crate) struct Disputes {
+    all: Client,
+    addresses: Arc<[String]>,
+    files: ProverDirectory,
+    shared: Arc<ProverState>,
+}
+
+impl Disputes {
+    pub(crate) fn new(all: &Client, nodes: &[NodeClient], files: ProverDirectory, shared: Arc<ProverState>) -> Self {
+        Self { all: all.clone(), addresses: nodes.iter().map(|node| node.address.clone()).collect(), files, shared }
+    }
+
+    /// A node's evidence, each batch compared with a second node's if one answers. It ends with a problem where most nodes serve
+    /// another batch. Without this, a node could make honest provers disagree, with another valid signature of one transaction.
+    pub(crate) fn witnessed(&self, source: usize, evidence: Evidence) -> Evidence {
+        let next = move |(disputes, mut witnesses, mut evidence): (Self, Witnesses, Evidence)| async move {
+            let mut next = evidence.next().await?;
+            if let Ok(record) = &next
+                && witnesses.compare(source, record).await == SecondOpinion::Differs
+                && let Some(what) = disputes.outvote(source, record).await
+            {
+                next = Err(Problem::new(ProblemKind::DoubtfulAnswer, what));
+            }
+            Some((next, (disputes, witnesses, evidence)))
+        };
+        stream::unfold((self.clone(), Witnesses::new(&self.all), evidence), next).fuse().boxed()
+    }
+
+    /// Names the nodes that serve another batch than the majority. Returns the lie of `source`, if it is one of them.
+    async fn outvote(&self, source: usize, record: &BatchRecord) -> Option<String> {
+        let versions = self.all.versions_of_batch(source, record).await;
+        let Some(agreed) = versions.iter().find(|version| version.endpoints.len() > 1 && prevails(version, &versions))
+        else {
+            let batch = record.head.batch;
+            tracing::warn!(
+                node = self.address(source),
+                batch,
+                "nodes serve different evidence, and none has a majority"
+            );
+            return None;
+        };
+        let mut own = None;
+        for version in versions.iter().filter(|version| version.record != agreed.record) {
+            let why = version.fault().unwrap_or_else(|| "it differs from that of most nodes".to_owned());
+            for node in &version.endpoints {
+                self.save(*node, &version.record, &why);
+                let what = self.name_liar(*node, agreed, &why);
+                own = own.or((*node == source).then_some(what));
+            }
+        }
+        own
+    }
+
+    /// Finds who is at fault for a record that `source` sent, and that was not accepted for this reason.
+    pub(crate) async fn blame(&self, source: usize, record: &BatchRecord, why: &str) -> Blame {
+        self.save(source, record, why);
+        let versions = self.all.versions_of_batch(source, record).await;
+        let Some(own) = versions.iter().find(|version| version.record == *record) else {
+            return Blame::Unknown(why.to_owned());
+        };
+        let may_be_right = |other: &&ServedBatch| {
+            other.record != *record
+                && other.endpoints.iter().any(|node| !self.is_faulty(*node))
+                && other.fault().is_none()
+        };
+        match versions.iter().find(may_be_right) {
+            Some(other) if other.endpoints.len() >= own.endpoints.len() => {
+                return Blame::Node(self.name_liar(source, other, why));
+            }
+            Some(_) | None if own.endpoints.len() > 1 || self.is_only_source(source, own).await => {
+                return Blame::Ledger;
+            }
+            Some(_) | None => {}
+        }
+        let what = format!(
+            "batch {} cannot be checked: node {} serves a wrong one, and too few other nodes confirm or correct it. Give the \
+             prover the addresses of all nodes, and see that they run. In that node's evidence: {why}",
+            record.head.batch,
+            self.address(source)
+        );
+        tracing::error!(what, "ALARM: a node lies, or the ledger is wrong");
+        Blame::Unknown(what)
+    }
+
+    fn address(&self, node: usize) -> &str {
+        self.addresses.get(node).map_or("", String::as_str)
+    }
+
+    fn is_faulty(&self, node: usize) -> bool {
+        self.shared.is_faulty(self.address(node))
+    }
+
+    /// Whether there is nobody else to ask. Signatures are under no head, so for a false one the ledger must have no other node.
+    async fn is_only_source(&self, source: usize, version: &ServedBatch) -> bool {
+        (0..self.addresses.len()).all(|node| self.address(node) == self.address(source) || self.is_faulty(node))
+            && (version.fault().is_none() || !self.all.has_several_voters().await)
+    }
+
+    fn name_liar(&self, liar: usize, other: &ServedBatch, why: &str) -> String {
+        let others: Vec<&str> = other.endpoints.iter().map(|node| self.address(*node)).collect();
+        let (batch, others) = (other.record.head.batch, others.join(" and "));
+        let what = format!("it sent another batch {batch} than node {others}; its evidence: {why}");
+        if self.shared.mark_faulty(self.address(liar), what.clone()) {
+            tracing::error!(node = self.address(liar), what, "ALARM: a node's evidence differs from another node's");
+        }
+        what
+    }
+
+    /// Keeps a record that was not accepted. Of a known liar none is kept, because it could fill the disk.
+    fn save(&self, node: usize, record: &BatchRecord, why: &str) {
+        let (node, batch) = (self.address(node), record.head.batch);
+        if self.shared.is_faulty(node) {
+            return;
+        }
+        match self.files.save_refuted(node, record, why) {
+            Ok(path) => {
+                tracing::error!(node, batch, why, evidence = %path.display(), "evidence was rejected and saved")
+            }
+            Err(fault) => tracing::error!(node, batch, why, %fault, "evidence was rejected and could not be saved"),
+        }
+    }
+}
+
+/// Whether more nodes serve this version than any other.
+fn prevails(version: &ServedBatch, all: &[ServedBatch]) -> bool {
+    all.iter().filter(|other| other.endpoints.len() >= version.endpoints.len()).count() == 1
+}
