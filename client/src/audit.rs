@@ -22,6 +22,7 @@ use tokio::time::sleep;
 
 use crate::client::{Client, ConsistencyProof};
 use crate::heads::TrustedNodes;
+use crate::trust::Trust;
 
 use attestations::AttestedRange;
 use evidence::EvidenceReader;
@@ -307,9 +308,23 @@ impl Client {
         &self,
         options: &AuditOptions,
         start: AuditStart,
+        seen: impl FnMut(&BatchRecord, u64),
+    ) -> Result<AuditReport, AuditFault> {
+        self.audit_trusting(None, options, start, seen).await
+    }
+
+    /// With a trust, the ledger ends with its newest head, and provers count as it says.
+    pub(crate) async fn audit_trusting(
+        &self,
+        trust: Option<&Trust>,
+        options: &AuditOptions,
+        start: AuditStart,
         mut seen: impl FnMut(&BatchRecord, u64),
     ) -> Result<AuditReport, AuditFault> {
-        let head = self.newest_head(options).await?;
+        let head = match trust {
+            Some(trust) => trust.newest().head,
+            None => self.newest_head(options).await?,
+        };
         // the number of the first attestation that a resumed audit reads
         let (mut replay, resumed_at) = match start {
             AuditStart::Genesis => (Replay::genesis(head.cluster, head.group, self.nonce()), None),
@@ -341,10 +356,10 @@ impl Client {
         let mut reader = EvidenceReader::new(self, options.nodes.keys.len());
         reader.replay_up_to(last_batch, &mut replay, &mut accepted).await?;
         let mut problems = Vec::new();
-        let head = self.covering_head(options, replay.frontier(), &mut problems).await?;
+        let head = self.covering_head(options, trust.map(Trust::newest), replay.frontier(), &mut problems).await?;
         let range = (resumed_at.unwrap_or(1), last_batch);
         let AttestedRange { mut audit, with_signatures } =
-            self.audit_attestations(options, range, (&replayed, &dismissed), &mut reader).await?;
+            self.audit_attestations(options, range, (&replayed, &dismissed, trust), &mut reader).await?;
         problems.append(&mut audit.problems);
         let audit = Audit {
             batches: u64::try_from(replayed.len()).unwrap_or(u64::MAX),
@@ -397,11 +412,15 @@ impl Client {
     async fn covering_head(
         &self,
         options: &AuditOptions,
+        known: Option<&SignedHead>,
         end: &Frontier,
         problems: &mut Vec<String>,
     ) -> Result<Option<SignedHead>, Problem> {
         // a new head gets its signatures a moment later, so this one may still lack some
-        let signed = self.at_any_node(|| self.head(Consistency::Local), |_| true).await?;
+        let signed = match known {
+            Some(known) => known.clone(),
+            None => self.at_any_node(|| self.head(Consistency::Local), |_| true).await?,
+        };
         let signed = if signed.head.batch >= end.batch && options.nodes.signed(&signed) {
             signed
         } else {

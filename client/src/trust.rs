@@ -15,6 +15,7 @@ mod fault;
 mod history;
 mod follow;
 mod update;
+mod audit;
 mod text;
 mod file;
 
@@ -27,8 +28,8 @@ use crate::heads::TrustedNodes;
 
 pub use fault::TrustFault;
 pub use file::TrustFile;
-pub use history::{Conflict, ConflictKind, HeadComparison, UNCOMPARED_MAX};
-pub use keys::{Fingerprint, FingerprintSyntax, TrustedKeys, TrustedProvers};
+pub use history::{HeadComparison, HeadConflict, HeadConflictKind, UNCOMPARED_MAX};
+pub use keys::{Fingerprint, FingerprintSyntax, LedgerKeys, TrustedProvers};
 pub use update::{Acceptance, Continuity, TrustUpdate};
 
 use history::Restore;
@@ -38,7 +39,7 @@ use keys::RetiredKeys;
 #[derive(Debug, Clone, PartialEq, Eq, BorshSerialize)]
 pub struct Trust {
     name: String,
-    keys: TrustedKeys,
+    keys: LedgerKeys,
     /// Oldest first.
     retired: Vec<RetiredKeys>,
     /// `None` on a ledger without governors.
@@ -47,9 +48,9 @@ pub struct Trust {
     newest: SignedHead,
     /// Heads that were seen offline, and that no proof connects with the newest yet. In the order in which they were seen.
     uncompared: Vec<SignedHead>,
-    conflict: Option<Conflict>,
+    conflict: Option<HeadConflict>,
     /// Conflicts that a restore or an acceptance has ended. They are kept as evidence.
-    past_conflicts: Vec<Conflict>,
+    past_conflicts: Vec<HeadConflict>,
 }
 
 /// The governors' changes so far, and what the last one says.
@@ -80,7 +81,7 @@ impl Trust {
 
     /// The present keys.
     #[must_use]
-    pub const fn keys(&self) -> &TrustedKeys {
+    pub const fn keys(&self) -> &LedgerKeys {
         &self.keys
     }
 
@@ -174,10 +175,10 @@ impl Trust {
         self.retired.iter().find(|retired| epoch <= retired.last_epoch).map_or(&self.keys.provers, |it| &it.provers)
     }
 
-    /// How many provers have to prove a batch of this epoch; 0 if the ledger had none.
+    /// How many provers have to prove a batch of this epoch: as many as then or as now, whichever is less. 0 if there were or are none.
     #[must_use]
     pub fn provers_required(&self, epoch: u64) -> usize {
-        self.provers_in(epoch).required.into()
+        self.provers_in(epoch).required.min(self.keys.provers.required).into()
     }
 
     /// The provers that count for a proof with this head and these attestations.

@@ -1,10 +1,11 @@
 //! What the API and the page share: the engine, and the state of their callers.
 
 use std::path::PathBuf;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use client::Client;
+use client::trust::TrustFile;
 use desk_engine::{DeskFault, Engine, EngineOptions, KeyService, LocalDisk, StrategyChoice};
 use proto::{Problem, ProblemKind};
 use rest::{HttpFailure, IdempotencyKeys};
@@ -13,6 +14,7 @@ use crate::access_log::AccessLog;
 use crate::races::Races;
 use crate::sessions::Sessions;
 use crate::tokens::Tokens;
+use crate::trust::TrustWatch;
 use crate::uploads::Uploads;
 
 const LAST_PROOFS_TIMEOUT: Duration = Duration::from_secs(3);
@@ -44,6 +46,7 @@ pub struct Desk {
     pub(crate) idempotency_keys: IdempotencyKeys,
     pub(crate) uploads: Uploads,
     pub(crate) races: Races,
+    pub(crate) trust: OnceLock<TrustWatch>,
 }
 
 impl Desk {
@@ -67,6 +70,7 @@ impl Desk {
             idempotency_keys: IdempotencyKeys::default(),
             uploads: Uploads::default(),
             races: Races::new(&engine),
+            trust: OnceLock::new(),
             engine,
         }))
     }
@@ -75,9 +79,30 @@ impl Desk {
     /// down. Returns only if the desk cannot go on.
     pub async fn run(self: Arc<Self>) -> DeskFault {
         tokio::select! {
-            fault = Arc::clone(&self.engine).run() => fault,
+            fault = Box::pin(self.run_engine()) => fault,
             never = self.access_log.summarise_for_ever() => never,
         }
+    }
+
+    async fn run_engine(&self) -> DeskFault {
+        let Some(trust) = self.trust.get() else { return Arc::clone(&self.engine).run().await };
+        // before the engine sends what an earlier process has left
+        if let Err(fault) = trust.until_trusted(&self.engine).await {
+            return fault;
+        }
+        tokio::select! {
+            fault = Arc::clone(&self.engine).run() => fault,
+            fault = trust.watch(&self.engine) => {
+                self.engine.distrust_journal();
+                fault
+            }
+        }
+    }
+
+    /// Checks the ledger against a trust file: [`Self::run`] returns after a fork, a rollback, or on another ledger. Call it once, before
+    /// that.
+    pub fn trust(&self, file: TrustFile) {
+        self.trust.get_or_init(|| TrustWatch::new(file));
     }
 
     /// Takes the operator's word that the ledger has all events of the journal, if it has pruned what would tell. Call it before

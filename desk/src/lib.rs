@@ -16,6 +16,7 @@ mod access_log;
 mod principal;
 mod races;
 mod uploads;
+mod trust;
 mod desk;
 mod http;
 mod page;

@@ -10,6 +10,7 @@ use proto::Problem;
 use super::evidence::EvidenceReader;
 use super::{Audit, AuditOptions, DismissedProvers, Replayed, compare};
 use crate::client::{Client, Numbered};
+use crate::trust::Trust;
 
 /// What one node's attestations say about the range of an audit.
 pub(super) struct AttestedRange {
@@ -32,7 +33,7 @@ impl Client {
         &self,
         options: &AuditOptions,
         (from, last_batch): (u64, u64),
-        batches: (&BTreeMap<u64, Replayed>, &DismissedProvers),
+        batches: (&BTreeMap<u64, Replayed>, &DismissedProvers, Option<&Trust>),
         reader: &mut EvidenceReader<'_>,
     ) -> Result<AttestedRange, Problem> {
         let first = self.at_any_node(|| self.attestations(from), |_| true).await?;
@@ -70,7 +71,7 @@ fn check_attestations(
     options: &AuditOptions,
     last_batch: u64,
     attestations: &[Numbered],
-    (replayed, dismissed): (&BTreeMap<u64, Replayed>, &DismissedProvers),
+    (replayed, dismissed, trust): (&BTreeMap<u64, Replayed>, &DismissedProvers, Option<&Trust>),
 ) -> AttestedRange {
     let (mut audit, mut with_signatures) = (Audit::default(), 0);
     let mut chains: BTreeMap<Party, Vec<&Attestation>> = BTreeMap::new();
@@ -81,6 +82,12 @@ fn check_attestations(
         let signed = attestation.verify_signature(&options.provers).map_err(|fault| fault.to_string());
         if let Err(reason) = signed.and_then(|()| dismissed.permit(attestation)) {
             audit.problems.push(format!("attestation {number} proves nothing: {reason}"));
+            continue;
+        }
+        if trust.is_some_and(|trust| !trust.trusts_prover(&attestation.prover, &attestation.findings.statement.after)) {
+            audit
+                .problems
+                .push(format!("attestation {number} proves nothing: its prover was retired before its last batch"));
             continue;
         }
         audit.attestations += 1;
@@ -108,13 +115,16 @@ fn check_attestations(
     for batch in options.first_batch..=last_batch {
         let about = by_end.range(batch..batch.saturating_add(span_max)).flat_map(|(_, found)| found.iter().copied());
         let (provers, evidence) = agreed(batch, about.clone());
+        let of_epoch = trust.zip(replayed.get(&batch)).map(|(trust, here)| trust.provers_required(here.after.epoch));
+        let required = options.required.max(of_epoch.unwrap_or(1));
         match replayed.get(&batch) {
-            Some(here) if provers >= options.required.max(1) && evidence == Some(here.evidence) => {
+            Some(here) if provers >= required && evidence == Some(here.evidence) => {
                 audit.attested_batches += 1;
                 audit.attested_transactions += here.transactions;
                 let (provers, evidence) = agreed(batch, about.filter(|it| it.covers_signatures()));
-                with_signatures += u64::from(provers >= options.required.max(1) && evidence == Some(here.evidence));
+                with_signatures += u64::from(provers >= required && evidence == Some(here.evidence));
             }
+            Some(_) if required == 0 => {}
             Some(_) | None => audit.missing_batches += 1,
         }
     }

@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use ledger::receipt::ReceiptFault;
 use proto::Problem;
 
-use super::{Conflict, Fingerprint};
+use super::{Fingerprint, HeadConflict};
 
 /// Why something is not trusted. The message says what to do.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -111,7 +111,7 @@ pub enum TrustFault {
         "{0}. The trust file keeps both signed heads as evidence, unless it is read-only: take it to the ledger's governors or operator. \
          To go on with the history that the ledger has now, run `seriatim trust update --accept-history`"
     )]
-    Conflict(Box<Conflict>),
+    Conflict(Box<HeadConflict>),
 }
 
 impl TrustFault {

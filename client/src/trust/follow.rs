@@ -6,7 +6,7 @@ use ledger::{Hash, Head};
 
 use super::history::Restore;
 use super::keys::{LedgerExtent, RetiredKeys};
-use super::{Fingerprint, FollowedChanges, Trust, TrustFault, TrustedKeys};
+use super::{Fingerprint, FollowedChanges, LedgerKeys, Trust, TrustFault};
 
 /// A list of changes in which each is signed by the governors that the one before it names. Who the first ones are is only its own claim.
 #[derive(Debug)]
@@ -19,7 +19,7 @@ pub(super) struct ChangeChain {
 #[derive(Debug)]
 pub(super) enum KeysClaim {
     /// The ledger has no governors, and these keys.
-    Ungoverned(TrustedKeys),
+    Ungoverned(LedgerKeys),
     /// The last change is the one that was followed last.
     Unchanged,
     /// All changes of the governors.
@@ -70,8 +70,8 @@ impl ChangeChain {
         Ok(Self { changes, followed })
     }
 
-    pub(super) fn keys(&self) -> TrustedKeys {
-        self.changes.last().map(|last| TrustedKeys::of(&last.change.after)).unwrap_or_default()
+    pub(super) fn keys(&self) -> LedgerKeys {
+        self.changes.last().map(|last| LedgerKeys::of(&last.change.after)).unwrap_or_default()
     }
 
     /// Whether the ledger had this fingerprint at any time under governors.
@@ -190,7 +190,7 @@ impl Trust {
         let changes = chain.map_or(&[][..], |chain| &chain.changes);
         let old = std::mem::replace(&mut self.keys, keys);
         let (mut retired, by_changes): (Vec<_>, Vec<_>) = self.retired.drain(..).partition(|it| it.change.is_none());
-        let next = changes.first().map_or_else(|| self.keys.clone(), |first| TrustedKeys::of(&first.change.before));
+        let next = changes.first().map_or_else(|| self.keys.clone(), |first| LedgerKeys::of(&first.change.before));
         if self.followed.is_none() && !old.nodes.keys.is_empty() && are_replaced(&old, &next) {
             // nobody has signed when they were replaced
             let replaced_by = changes.first().map_or(head.epoch, |first| first.change.epoch);
@@ -228,13 +228,13 @@ impl Trust {
     }
 }
 
-fn are_replaced(before: &TrustedKeys, after: &TrustedKeys) -> bool {
+fn are_replaced(before: &LedgerKeys, after: &LedgerKeys) -> bool {
     (&before.nodes, &before.provers) != (&after.nodes, &after.provers)
 }
 
 /// The keys that a change replaces. If it raises the majority, also the nodes that stay: they sign alone until the new ones have joined.
 fn retired_by(change: &GovernedChange) -> Vec<RetiredKeys> {
-    let (before, after) = (TrustedKeys::of(&change.before), TrustedKeys::of(&change.after));
+    let (before, after) = (LedgerKeys::of(&change.before), LedgerKeys::of(&change.after));
     let hash: Option<Hash> = Some(change.hash());
     let until = |nodes, provers, last_epoch| RetiredKeys { nodes, provers, last_epoch, last: None, change: hash };
     let staying = Quorum::new(before.nodes.required, before.nodes.keys.intersection(&after.nodes.keys).copied());

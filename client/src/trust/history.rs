@@ -13,9 +13,9 @@ pub const UNCOMPARED_MAX: usize = 64;
 /// Two signed heads that one history does not explain.
 #[derive(Debug, Clone, PartialEq, Eq, BorshSerialize)]
 #[non_exhaustive]
-pub struct Conflict {
+pub struct HeadConflict {
     /// How they conflict.
-    pub kind: ConflictKind,
+    pub kind: HeadConflictKind,
     /// The head that was seen first.
     pub known: SignedHead,
     /// The one that was found then.
@@ -25,22 +25,22 @@ pub struct Conflict {
 /// How two heads conflict.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, BorshSerialize)]
 #[non_exhaustive]
-pub enum ConflictKind {
+pub enum HeadConflictKind {
     /// It is proved that no log has both.
     Fork,
     /// The ledger ends before a head that was seen. The conflict ends by itself if the ledger shows that head after all.
     Rollback,
 }
 
-impl fmt::Display for Conflict {
+impl fmt::Display for HeadConflict {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         let (known, found) = (self.known.head.batch, self.found.head.batch);
         match self.kind {
-            ConflictKind::Fork => write!(
+            HeadConflictKind::Fork => write!(
                 formatter,
                 "THE LEDGER HAS FORKED: its nodes have signed a head of batch {known} and one of batch {found}, and no history has both"
             ),
-            ConflictKind::Rollback => write!(
+            HeadConflictKind::Rollback => write!(
                 formatter,
                 "THE LEDGER WAS ROLLED BACK, or its nodes hide its end: it ends with batch {found}, and batch {known} was seen before"
             ),
@@ -93,13 +93,13 @@ impl Trust {
 
     /// The conflict that stands.
     #[must_use]
-    pub const fn conflict(&self) -> Option<&Conflict> {
+    pub const fn conflict(&self) -> Option<&HeadConflict> {
         self.conflict.as_ref()
     }
 
     /// The conflicts that a restore or an acceptance has ended.
     #[must_use]
-    pub fn past_conflicts(&self) -> &[Conflict] {
+    pub fn past_conflicts(&self) -> &[HeadConflict] {
         &self.past_conflicts
     }
 
@@ -123,7 +123,7 @@ impl Trust {
             if !present.signed(&found) && found.head.epoch < self.newest.head.epoch {
                 return Err(TrustFault::RetiredKeys { batch, last_epoch: found.head.epoch });
             }
-            self.conflict = Some(Conflict { kind: ConflictKind::Fork, known, found });
+            self.conflict = Some(HeadConflict { kind: HeadConflictKind::Fork, known, found });
             return self.refuse_conflict().map(|()| HeadComparison::Uncompared);
         }
         if found.head.size == self.newest.head.size && found.head.batch <= self.newest.head.batch {
@@ -168,11 +168,13 @@ impl Trust {
         if is_lost && head != newest { Err(TrustFault::Lost { batch: head.batch }) } else { Ok(()) }
     }
 
-    /// Whether a head is from before the ledger last left a history. Then nothing but a proof tells which one it belongs to.
+    /// Whether a head is from before the ledger left a history, other than by a restore that governors signed. Then nothing but a proof tells which one it belongs to.
     #[must_use]
     pub fn may_be_lost(&self, head: &Head) -> bool {
-        let is_explained = |past: &Conflict| {
-            self.restores.iter().any(|it| head.batch <= it.batch && past.known.head.log_time <= it.approved_at)
+        let is_explained = |past: &HeadConflict| {
+            self.restores
+                .iter()
+                .any(|it| past.known.head.batch > it.batch && past.known.head.log_time <= it.approved_at)
         };
         self.past_conflicts
             .iter()

@@ -18,7 +18,7 @@ const GROUP_VALUES: u32 = 100_000;
 /// A ledger's governors, nodes and provers, each with the number that has to sign. Where there are no keys, that is 0.
 #[derive(Debug, Clone, Default, PartialEq, Eq, BorshSerialize)]
 #[non_exhaustive]
-pub struct TrustedKeys {
+pub struct LedgerKeys {
     /// Those who sign changes of keys.
     pub governors: Quorum,
     /// Those who sign heads. A majority has to.
@@ -27,7 +27,7 @@ pub struct TrustedKeys {
     pub provers: Quorum,
 }
 
-impl TrustedKeys {
+impl LedgerKeys {
     /// The keys of these settings.
     #[must_use]
     pub fn of(settings: &GovernedSettings) -> Self {
@@ -150,7 +150,7 @@ impl Fingerprint {
     /// The fingerprint of a ledger with these settings.
     #[must_use]
     pub fn of(cluster: &ClusterId, settings: &GovernedSettings) -> Self {
-        TrustedKeys::of(settings).fingerprint(cluster)
+        LedgerKeys::of(settings).fingerprint(cluster)
     }
 }
 

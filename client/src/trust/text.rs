@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 
 use super::history::Restore;
 use super::keys::{LedgerExtent, RetiredKeys};
-use super::{Conflict, ConflictKind, FollowedChanges, Trust, TrustedKeys};
+use super::{FollowedChanges, HeadConflict, HeadConflictKind, LedgerKeys, Trust};
 
 const FORMAT: u32 = 1;
 const HEADING: &str = "# Whom you trust on a Seriatim ledger. Do not edit it: `seriatim trust show` explains it, and `seriatim trust update` changes it.\n";
@@ -187,7 +187,7 @@ impl TrustText {
         };
         Ok(Trust {
             name: self.ledger.clone(),
-            keys: TrustedKeys {
+            keys: LedgerKeys {
                 governors: self.governors.read()?,
                 nodes: self.nodes.read()?,
                 provers: self.provers.read()?,
@@ -229,13 +229,13 @@ impl HeadText {
 }
 
 impl ConflictText {
-    fn of(Conflict { kind, known, found }: &Conflict) -> Self {
-        Self { is_fork: *kind == ConflictKind::Fork, known: HeadText::of(known), found: HeadText::of(found) }
+    fn of(HeadConflict { kind, known, found }: &HeadConflict) -> Self {
+        Self { is_fork: *kind == HeadConflictKind::Fork, known: HeadText::of(known), found: HeadText::of(found) }
     }
 
-    fn read(&self) -> Result<Conflict, String> {
-        let kind = if self.is_fork { ConflictKind::Fork } else { ConflictKind::Rollback };
-        Ok(Conflict { kind, known: self.known.read()?, found: self.found.read()? })
+    fn read(&self) -> Result<HeadConflict, String> {
+        let kind = if self.is_fork { HeadConflictKind::Fork } else { HeadConflictKind::Rollback };
+        Ok(HeadConflict { kind, known: self.known.read()?, found: self.found.read()? })
     }
 }
 

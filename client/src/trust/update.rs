@@ -3,8 +3,7 @@
 use std::time::Duration;
 
 use futures::StreamExt;
-use futures::stream::FuturesOrdered;
-use futures::stream::FuturesUnordered;
+use futures::stream::{FuturesOrdered, FuturesUnordered};
 use ledger::governance::Quorum;
 use ledger::merkle::verify_consistency;
 use ledger::{Head, SignedHead};
@@ -15,7 +14,7 @@ use tokio::time::{Instant, sleep, timeout_at};
 
 use super::follow::{ChangeChain, Explanations, KeysClaim};
 use super::history::contradict;
-use super::{Conflict, ConflictKind, Fingerprint, Trust, TrustFault, TrustedKeys};
+use super::{Fingerprint, HeadConflict, HeadConflictKind, LedgerKeys, Trust, TrustFault};
 use crate::client::Client;
 
 /// The deadline of each call to a node.
@@ -36,6 +35,9 @@ pub struct Acceptance {
     pub keys: Option<Fingerprint>,
     /// The history that the ledger has now, although it is not proved to continue what was seen.
     pub history: bool,
+    /// To go on with the trusted keys if those of a ledger without governors have changed, for as long as enough of them sign. The change
+    /// is then a warning.
+    pub old_keys: bool,
 }
 
 /// How the ledger's head relates to the one that was seen before.
@@ -77,7 +79,7 @@ pub struct TrustUpdate {
 enum Connection {
     Proved,
     Pruned,
-    Broken(ConflictKind),
+    Broken(HeadConflictKind),
 }
 
 /// A trust as one node would have it.
@@ -102,7 +104,7 @@ impl Trust {
         }
         let mut trust = Self {
             name: cluster.name,
-            keys: TrustedKeys::default(),
+            keys: LedgerKeys::default(),
             retired: Vec::new(),
             followed: None,
             restores: Vec::new(),
@@ -118,6 +120,7 @@ impl Trust {
             return Err(TrustFault::OtherFingerprint { found, expected });
         }
         let newest = trust.signed_head(&node, &head).await?;
+        trust.followed.as_ref().map_or(Ok(()), |followed| followed.check_epoch(&newest.head))?;
         trust.end_retired_before(&newest.head);
         Ok((Self { newest, ..trust }, ()))
     }
@@ -129,12 +132,13 @@ impl Trust {
     #[compiled_once]
     pub async fn update(&mut self, client: &Client, acceptance: Acceptance) -> Result<TrustUpdate, TrustFault> {
         match best_of(client, |node| self.update_at(node, acceptance)).await {
-            Ok((updated, update, warnings)) => {
+            Ok((updated, mut update, warnings)) => {
                 *self = updated;
-                Ok(TrustUpdate { warnings, ..update })
+                update.warnings.extend(warnings);
+                Ok(update)
             }
             Err(TrustFault::Conflict(conflict)) => {
-                if self.conflict.as_ref().is_none_or(|standing| standing.kind != ConflictKind::Fork) {
+                if self.conflict.as_ref().is_none_or(|standing| standing.kind != HeadConflictKind::Fork) {
                     self.conflict = Some(*conflict.clone());
                 }
                 Err(TrustFault::Conflict(conflict))
@@ -146,8 +150,24 @@ impl Trust {
     async fn update_at(&self, node: Client, acceptance: Acceptance) -> Candidate<TrustUpdate> {
         let (claim, head) = claim_of(&node, Some(self)).await?;
         let mut next = self.clone();
-        let explanations = next.follow(&claim, &head, acceptance.keys)?;
-        let found = next.signed_head(&node, &head).await?;
+        let mut warnings = Vec::new();
+        let (explanations, found) = match next.follow(&claim, &head, acceptance.keys) {
+            Ok(explanations) => (explanations, next.signed_head(&node, &head).await?),
+            Err(unapproved) if acceptance.old_keys && self.followed.is_none() => {
+                match next.signed_head(&node, &head).await {
+                    Ok(found) => {
+                        warnings.push(unapproved.to_string());
+                        (Explanations::default(), found)
+                    }
+                    Err(TrustFault::Problem(problem)) => return Err(problem.into()),
+                    Err(_) => return Err(unapproved),
+                }
+            }
+            Err(unapproved) => return Err(unapproved),
+        };
+        if !acceptance.history {
+            self.refuse_lost(&found.head)?;
+        }
         let continuity = next.advance(&node, &found, &explanations, acceptance).await?;
         if let Some(followed) = &next.followed {
             followed.check_epoch(&found.head)?;
@@ -160,7 +180,7 @@ impl Trust {
             compared: 0,
             lost: Vec::new(),
             pruned: Vec::new(),
-            warnings: Vec::new(),
+            warnings,
         };
         next.settle_uncompared(&node, acceptance, &mut update).await?;
         Ok((next, update))
@@ -199,10 +219,10 @@ impl Trust {
         let restored = explanations.restored.filter(|kept| kept.batch < known.head.batch);
         let age_ms = found.head.log_time.unix_millis().saturating_sub(known.head.log_time.unix_millis());
         let may_be_pruned = explanations.keep_history_ms.is_some_and(|keep_ms| age_ms >= keep_ms);
-        let conflict = |kind, known| Conflict { kind, known, found: found.clone() };
+        let conflict = |kind, known| HeadConflict { kind, known, found: found.clone() };
         let continuity = match (connect(node, restored.as_ref().unwrap_or(&known.head), &found.head).await?, restored) {
             (Connection::Proved | Connection::Pruned, Some(kept)) => {
-                self.past_conflicts.push(conflict(ConflictKind::Rollback, known));
+                self.past_conflicts.push(conflict(HeadConflictKind::Rollback, known));
                 Continuity::Restored(kept.batch)
             }
             (Connection::Proved, None) => Continuity::Proved,
@@ -216,7 +236,7 @@ impl Trust {
             (Connection::Broken(kind), _) => return Err(TrustFault::Conflict(Box::new(conflict(kind, known)))),
         };
         // a rollback is found again for as long as it lasts, and a fork is not
-        if let Some(fork) = self.conflict.take().filter(|standing| standing.kind == ConflictKind::Fork) {
+        if let Some(fork) = self.conflict.take().filter(|standing| standing.kind == HeadConflictKind::Fork) {
             let is_undone =
                 explanations.restored.is_some_and(|kept| kept.batch < fork.known.head.batch.min(fork.found.head.batch));
             if !is_undone && !acceptance.history {
@@ -225,7 +245,7 @@ impl Trust {
             // `known` is the head that was left
             let is_kept = connect(node, &fork.known.head, &found.head).await? == Connection::Proved;
             self.past_conflicts.push(if is_kept {
-                Conflict { known: fork.found, found: fork.known, ..fork }
+                HeadConflict { known: fork.found, found: fork.known, ..fork }
             } else {
                 fork
             });
@@ -250,7 +270,7 @@ impl Trust {
                 Connection::Pruned => update.pruned.push(known.head),
                 Connection::Broken(kind) => {
                     if self.refuse_lost(&known.head).is_ok() {
-                        let conflict = Conflict { kind, known: known.clone(), found: newest.clone() };
+                        let conflict = HeadConflict { kind, known: known.clone(), found: newest.clone() };
                         if !acceptance.history && !self.may_be_lost(&known.head) {
                             return Err(TrustFault::Conflict(Box::new(conflict)));
                         }
@@ -289,7 +309,7 @@ async fn claim_of(node: &Client, trust: Option<&Trust>) -> Result<(KeysClaim, He
         return Err(TrustFault::AwaitsGovernors);
     }
     if !status.settings.has_governors() {
-        return Ok((KeysClaim::Ungoverned(TrustedKeys::of(&status.settings)), status.head));
+        return Ok((KeysClaim::Ungoverned(LedgerKeys::of(&status.settings)), status.head));
     }
     if matches!(changes.as_slice(), [last] if known.last() == Some(&last.change.hash())) {
         return Ok((KeysClaim::Unchanged, status.head));
@@ -312,16 +332,16 @@ async fn claim_before_governors(node: &Client, trust: Option<&Trust>) -> Result<
     };
     let members = node.fetch_cluster().await?.members;
     let voters = members.iter().filter(|member| member.voter).filter_map(|member| member.key);
-    Ok((KeysClaim::Ungoverned(TrustedKeys::new(Quorum::default(), voters, provers)), head))
+    Ok((KeysClaim::Ungoverned(LedgerKeys::new(Quorum::default(), voters, provers)), head))
 }
 
 /// Whether the ledger, whose newest head is `newest`, has the head `known`.
 async fn connect(node: &Client, known: &Head, newest: &Head) -> Result<Connection, TrustFault> {
     if contradict(known, newest) {
-        return Ok(Connection::Broken(ConflictKind::Fork));
+        return Ok(Connection::Broken(HeadConflictKind::Fork));
     }
     if known.batch > newest.batch {
-        return Ok(Connection::Broken(ConflictKind::Rollback));
+        return Ok(Connection::Broken(HeadConflictKind::Rollback));
     }
     if known.size == newest.size || known.size.get() == 0 {
         return Ok(Connection::Proved);
@@ -333,7 +353,7 @@ async fn connect(node: &Client, known: &Head, newest: &Head) -> Result<Connectio
     // a valid proof from another root shows that the newest log began differently
     match verify_consistency(known.size.get(), &proof.old_root, newest.size.get(), &newest.log_root, &proof.hashes) {
         Ok(()) if proof.old_root == known.log_root => Ok(Connection::Proved),
-        Ok(()) => Ok(Connection::Broken(ConflictKind::Fork)),
+        Ok(()) => Ok(Connection::Broken(HeadConflictKind::Fork)),
         Err(fault) => Err(TrustFault::FalseAnswer(format!(
             "its proof does not connect the heads of batches {} and {} ({fault})",
             known.batch, newest.batch
@@ -385,11 +405,12 @@ async fn with_heads_of(
     mut trust: Trust,
     others: impl Iterator<Item = SignedHead>,
 ) -> Result<Trust, TrustFault> {
+    let others: Vec<_> = others.filter(|other| trust.refuse_lost(&other.head).is_ok()).collect();
     for other in others {
         match connect(client, &other.head, &trust.newest.head).await {
             Ok(Connection::Proved) => {}
             Ok(Connection::Broken(kind)) => {
-                return Err(TrustFault::Conflict(Box::new(Conflict { kind, known: other, found: trust.newest })));
+                return Err(TrustFault::Conflict(Box::new(HeadConflict { kind, known: other, found: trust.newest })));
             }
             Ok(Connection::Pruned) | Err(_) => trust.keep_uncompared(other),
         }
@@ -416,7 +437,7 @@ const FORK_WEIGHT: u8 = 4;
 /// Of several nodes' faults, the heaviest is reported.
 fn weight(fault: &TrustFault) -> u8 {
     if let TrustFault::Conflict(conflict) = fault {
-        return if conflict.kind == ConflictKind::Fork { FORK_WEIGHT } else { 3 };
+        return if conflict.kind == HeadConflictKind::Fork { FORK_WEIGHT } else { 3 };
     }
     u8::from(!matches!(fault, TrustFault::Problem(_))) + u8::from(!fault.is_temporary())
 }

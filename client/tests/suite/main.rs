@@ -15,6 +15,7 @@ mod submitter;
 mod text;
 mod trades;
 mod verdicts;
+mod trust;
 mod wallet;
 mod endpoints;
 mod strategies;

@@ -199,6 +199,11 @@ impl Replay {
         self.kept.governed()
     }
 
+    /// The contracts of all live outputs. None of them is ever archived.
+    pub fn live_contracts(&self) -> impl Iterator<Item = ledger::Contract> {
+        self.state.live_contracts()
+    }
+
     /// The numbers of live outputs and of transactions in memory.
     #[must_use]
     pub fn counts(&self) -> (usize, usize) {

@@ -353,6 +353,14 @@ impl ReplayState {
         snapshot
     }
 
+    pub(crate) fn live_contracts(&self) -> impl Iterator<Item = Contract> {
+        let rows = self.names.iter().filter_map(|name| self.transactions.get(name));
+        rows.flat_map(|row| self.outputs.range(row.places())).filter_map(|output| match output.fate {
+            RowFate::Live(place) => self.contracts.get(place),
+            RowFate::Void | RowFate::Unknown | RowFate::Spent(_) => None,
+        })
+    }
+
     /// Whether the ledger still reports the consumer of an output. It does if it remembers the creator, or if the consumer is
     /// in the current batch.
     fn is_remembered(&self, creator: &TransactionRow, by: u32) -> bool {

@@ -16,6 +16,7 @@ mod support;
 mod key;
 mod cert;
 pub(crate) mod explain;
+mod trust;
 mod verify;
 mod proof;
 pub mod completions;
@@ -86,6 +87,8 @@ enum CliCommand {
     SupportBundle(support::SupportArguments),
     /// Print the public key of a key file, and create the file if it does not exist
     Key(key::KeyArguments),
+    /// Say once whom you trust on a ledger, in a file that every verification takes
+    Trust(trust::TrustCommandArguments),
     /// Check proofs and backups without trusting any node
     #[command(subcommand)]
     Verify(verify::VerifyCommand),
@@ -161,6 +164,7 @@ impl Cli {
             CliCommand::SupportBundle(arguments) => support::run(arguments).await,
             CliCommand::Key(arguments) => key::run(&arguments),
             CliCommand::Cert(command) => cert::run(command),
+            CliCommand::Trust(arguments) => Box::pin(trust::run(arguments)).await,
             CliCommand::Verify(command) => verify::run(command).await,
             CliCommand::Proof(command) => proof::run(command).await,
             CliCommand::Replay(_) | CliCommand::Chaos(_) => laboratory::run_there(),

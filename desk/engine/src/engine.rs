@@ -171,9 +171,13 @@ impl Engine {
             fault = start => fault,
             fault = self.follower.run() => fault,
         };
-        // what the journal has may have been undone
-        self.journal.set_verified(false);
+        self.distrust_journal();
         fault
+    }
+
+    /// Ends all answers from the journal, because what it has may have been undone.
+    pub fn distrust_journal(&self) {
+        self.journal.set_verified(false);
     }
 
     /// Waits until it has caught up with the ledger for the first time.

@@ -213,6 +213,9 @@ pub enum DeskFault {
         .0.message
     )]
     OtherIncarnation(Problem),
+    /// The ledger fails the check against the desk's trust file.
+    #[error("the desk does not trust its ledger: {0}")]
+    Untrusted(String),
     /// The journal cannot be read or written.
     #[error("{}", .0.message)]
     Journal(Problem),

@@ -17,8 +17,8 @@ pub struct Pulse(Mutex<PulseSeconds>);
 
 #[derive(Debug, Default)]
 struct PulseSeconds {
-    /// The size of the log at the last head that was seen.
-    size: Option<u64>,
+    /// The last head that was seen.
+    head: Option<Head>,
     seconds: BTreeMap<u64, PulseSecond>,
 }
 
@@ -36,7 +36,7 @@ pub struct PulseSecond {
 impl Pulse {
     pub(crate) fn record_head(&self, head: &Head) {
         let mut all = self.lock();
-        let before = all.size.replace(head.size.get()).unwrap_or(u64::MAX);
+        let before = all.head.replace(*head).map_or(u64::MAX, |before| before.size.get());
         all.at(head.log_time).transactions += head.size.get().saturating_sub(before);
     }
 
@@ -52,7 +52,12 @@ impl Pulse {
 
     /// The size of the ledger's log, as far as the desk has followed it.
     pub fn size(&self) -> Sequence {
-        Sequence::new(self.lock().size.unwrap_or_default())
+        self.head().map(|head| head.size).unwrap_or_default()
+    }
+
+    /// The head up to which the desk has followed the ledger, according to the node that it follows.
+    pub fn head(&self) -> Option<Head> {
+        self.lock().head
     }
 
     /// The whole seconds before now, oldest first.

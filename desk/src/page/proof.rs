@@ -1,7 +1,10 @@
 //! A settlement's receipts and attestations: checked by the desk for the screen, and as one file to check elsewhere.
 
+use std::sync::Arc;
+
 use axum::http::header;
 use axum::response::{IntoResponse, Response};
+use client::trust::{TrustFile, TrustedProvers};
 use client::{Consistency, InvalidProof, ProvedTransaction, SettlementProof, TransactionProof, TrustedNodes};
 use desk_engine::SettlementRecord;
 use ledger::identifier::canonical_bytes;
@@ -16,65 +19,120 @@ use super::parts::{counted, file_stem, missing, number, path_of, sentence, short
 use super::visit::Visit;
 use crate::desk::Desk;
 
-/// The proofs of a settlement's transactions, checked against the keys that the ledger names.
+/// The proofs of a settlement's transactions, checked against the desk's trust file, or else against the keys that the ledger names.
 #[derive(Debug)]
 pub(super) struct CheckedProofs {
-    ledger: String,
-    nodes: TrustedNodes,
-    provers: Vec<Party>,
-    provers_required: usize,
-    transactions: Vec<(TransactionProof, Result<ProvedTransaction, InvalidProof>)>,
+    source: KeySource,
+    transactions: Vec<CheckedTransaction>,
     /// The events whose proofs were pruned before the desk had them.
     missed: Vec<SettlementRecord>,
 }
 
-impl CheckedProofs {
-    pub(super) async fn of(desk: &Desk, events: &[SettlementRecord]) -> Result<Self, Problem> {
-        let (cluster, status, proofs) = tokio::try_join!(
-            desk.engine.client().fetch_cluster(),
-            desk.engine.client().proof_status(Consistency::Local),
-            desk.engine.proofs().of_settlement(events)
-        )?;
+#[derive(Debug)]
+enum KeySource {
+    Trusted(Arc<TrustFile>),
+    Named { ledger: String, nodes: TrustedNodes, provers: TrustedProvers },
+}
+
+#[derive(Debug)]
+struct CheckedTransaction {
+    proof: TransactionProof,
+    proved: Result<ProvedTransaction, InvalidProof>,
+    /// How many nodes count for its head.
+    nodes: usize,
+    provers: TrustedProvers,
+}
+
+impl KeySource {
+    async fn of(desk: &Desk) -> Result<Self, Problem> {
+        if let Some(trust) = desk.trust.get() {
+            return Ok(Self::Trusted(trust.file()));
+        }
+        let client = desk.engine.client();
+        let (cluster, status) = tokio::try_join!(client.fetch_cluster(), client.proof_status(Consistency::Local))?;
         let keys: Vec<Party> =
             cluster.members.iter().filter(|member| member.voter).filter_map(|member| member.key).collect();
-        let nodes = TrustedNodes { cluster: cluster.identity.cluster, required: keys.len() / 2 + 1, keys };
-        let provers: Vec<Party> = status.provers.iter().map(|prover| prover.key).collect();
-        let checked = proofs.transactions.into_iter().map(|proof| {
-            let verdict = proof.verify(&nodes, &provers);
-            (proof, verdict)
-        });
-        let provers_required = usize::from(status.required).max(1).min(provers.len());
-        Ok(Self {
-            transactions: checked.collect(),
-            missed: proofs.missed,
+        let required = usize::from(status.required).max(1).min(status.provers.len());
+        Ok(Self::Named {
+            nodes: TrustedNodes { cluster: cluster.identity.cluster, required: keys.len() / 2 + 1, keys },
+            provers: TrustedProvers::new(status.provers.iter().map(|prover| prover.key), required),
             ledger: cluster.name,
-            nodes,
-            provers,
-            provers_required,
         })
     }
 
+    fn check(&self, proof: TransactionProof) -> Result<CheckedTransaction, Problem> {
+        let (nodes, provers) = match self {
+            Self::Named { nodes, provers, .. } => (nodes.clone(), provers.clone()),
+            Self::Trusted(file) => {
+                let (trust, signed) = (file.trust(), &proof.receipt.head);
+                let attestations: Vec<_> = proof.attestations.iter().map(|(attestation, _)| attestation).collect();
+                let refused =
+                    |fault| Problem::new(ProblemKind::NotFound, format!("the trust file refuses its proof: {fault}"));
+                (trust.nodes_for(signed).map_err(refused)?, trust.provers_for(&signed.head, &attestations))
+            }
+        };
+        Ok(CheckedTransaction { proved: proof.verify(&nodes, &provers.keys), proof, nodes: nodes.keys.len(), provers })
+    }
+
+    /// The flags of a command that trusts the same.
+    fn flags(&self) -> String {
+        match self {
+            Self::Trusted(file) => {
+                format!("--trust {}", quoted(&file.path().file_name().unwrap_or_default().to_string_lossy()))
+            }
+            Self::Named { ledger, nodes, provers } => {
+                let nodes = nodes.keys.iter().map(|key| format!(" \\\n  --node-key {key}"));
+                let keys: String =
+                    nodes.chain(provers.keys.iter().map(|key| format!(" \\\n  --prover-key {key}"))).collect();
+                format!("--cluster {}{keys}", quoted(ledger))
+            }
+        }
+    }
+
+    fn hint(&self) -> String {
+        match self {
+            Self::Trusted(file) => format!(
+                "The desk has checked with its trust file, whose fingerprint is {}. Use your own: `seriatim trust init` makes one.",
+                file.trust().fingerprint()
+            ),
+            Self::Named { .. } => {
+                "The desk has checked with these keys, which the ledger names. To trust no node, use a trust file instead.".to_owned()
+            }
+        }
+    }
+}
+
+fn quoted(text: &str) -> String {
+    format!("'{}'", text.replace('\'', r"'\''"))
+}
+
+impl CheckedProofs {
+    pub(super) async fn of(desk: &Desk, events: &[SettlementRecord]) -> Result<Self, Problem> {
+        let (source, proofs) = tokio::try_join!(KeySource::of(desk), desk.engine.proofs().of_settlement(events))?;
+        let transactions =
+            proofs.transactions.into_iter().map(|proof| source.check(proof)).collect::<Result<_, _>>()?;
+        Ok(Self { source, transactions, missed: proofs.missed })
+    }
+
     pub(super) fn body_of(&self, id: &TransactionId) -> Option<&Body> {
-        let mut proved = self.transactions.iter().filter_map(|(_, proved)| proved.as_ref().ok());
+        let mut proved = self.transactions.iter().filter_map(|checked| checked.proved.as_ref().ok());
         proved.find(|proved| proved.transaction.id() == *id).map(|proved| &proved.transaction.transaction().body)
     }
 
     /// Whether enough nodes and enough provers vouch for every transaction.
     pub(super) fn are_complete(&self) -> bool {
-        let is_enough = |proved: &ProvedTransaction| proved.provers.len() >= self.provers_required;
-        self.transactions.iter().all(|(_, proved)| proved.as_ref().is_ok_and(is_enough))
+        self.transactions
+            .iter()
+            .all(|it| it.proved.as_ref().is_ok_and(|proved| proved.provers.len() >= it.provers.required))
     }
 
     fn command(&self, record: &SettlementRecord) -> String {
-        let quoted = |text: &str| format!("'{}'", text.replace('\'', r"'\''"));
         let is_in_proof = |kind: &EventKind| self.missed.iter().all(|missed| missed.event != *kind);
         let reference = record.references.iter().find(|(.., kind)| is_in_proof(kind)).map(|(_, it, _)| it.as_str());
         // the command takes the plain form too, and what is copied from the page should hide nothing
         let plain = reference.map(client::plain_text).filter(|it| !it.is_empty() && client::visible_text(it) == *it);
         let reference = plain.map(|it| format!(" --reference {}", quoted(&it))).unwrap_or_default();
-        let nodes = self.nodes.keys.iter().map(|key| format!(" \\\n  --node-key {key}"));
-        let keys: String = nodes.chain(self.provers.iter().map(|key| format!(" \\\n  --prover-key {key}"))).collect();
-        format!("seriatim verify proof {}{reference} --cluster {}{keys}", file_name(record), quoted(&self.ledger))
+        format!("seriatim verify proof {}{reference} {}", file_name(record), self.source.flags())
     }
 }
 
@@ -93,11 +151,11 @@ pub(super) fn section(record: &SettlementRecord, proofs: &Result<CheckedProofs, 
             h3 { "Transaction " (short(missed.transaction)) }
             p .empty { "Its proof was missed: the ledger pruned it before this desk had fetched it. The proof below holds without it." }
         }
-        @for (proof, proved) in &proofs.transactions {
-            h3 { "Transaction " (short(proof.receipt.record.transaction)) }
+        @for checked in &proofs.transactions {
+            h3 { "Transaction " (short(checked.proof.receipt.record.transaction)) }
             ul .checks {
-                @match proved {
-                    Ok(proved) => (checks(proofs, proof, proved)),
+                @match &checked.proved {
+                    Ok(proved) => (checks(checked, proved)),
                     Err(invalid) if has_other_signers(invalid) => li .waiting {
                         (sentence(&invalid.to_string())) " If nodes or their keys have changed since, check it offline with the keys of its time."
                     },
@@ -105,7 +163,7 @@ pub(super) fn section(record: &SettlementRecord, proofs: &Result<CheckedProofs, 
                 }
             }
         }
-        @if proofs.transactions.iter().all(|(_, proved)| proved.as_ref().err().is_none_or(has_other_signers)) {
+        @if proofs.transactions.iter().all(|checked| checked.proved.as_ref().err().is_none_or(has_other_signers)) {
             .actions {
                 a #download .button.primary[proofs.are_complete()] href={ (path_of(record)) "/proof" } download { "Download the proof" }
                 span .hint { @if proofs.are_complete() { "Anybody can check this file offline." } @else { "So far it has only the receipts." } }
@@ -113,7 +171,7 @@ pub(super) fn section(record: &SettlementRecord, proofs: &Result<CheckedProofs, 
             details #offline {
                 summary { "Check it offline" }
                 pre #command { (proofs.command(record)) }
-                p .hint { "The desk has checked with these keys, which the ledger names. To trust no node, get the keys from their operators." }
+                p .hint { (proofs.source.hint()) }
             }
         }
     }
@@ -124,14 +182,14 @@ const fn has_other_signers(invalid: &InvalidProof) -> bool {
     matches!(invalid, InvalidProof::Receipt(ReceiptFault::TooFewSignatures { .. }))
 }
 
-fn checks(proofs: &CheckedProofs, proof: &TransactionProof, proved: &ProvedTransaction) -> Markup {
+fn checks(CheckedTransaction { proof, nodes, provers, .. }: &CheckedTransaction, proved: &ProvedTransaction) -> Markup {
     let receipt = &proof.receipt;
     html! {
         li .passed {
             strong { "Receipt." } " It is number " (number(receipt.record.sequence)) " of the ledger's log, which "
-            (proved.signatures) " of " (counted(proofs.nodes.keys.len(), "node", "nodes")) " signed."
+            (proved.signatures) " of " (counted(*nodes, "node", "nodes")) " signed."
         }
-        @for (attestation, _) in proof.attestations.iter().filter(|(attestation, _)| proofs.provers.contains(&attestation.prover)) {
+        @for (attestation, _) in proof.attestations.iter().filter(|(attestation, _)| provers.keys.contains(&attestation.prover)) {
             @let (findings, prover) = (&attestation.findings, short(attestation.prover));
             @if proved.provers.contains(&attestation.prover) {
                 li .passed {
@@ -143,10 +201,10 @@ fn checks(proofs: &CheckedProofs, proof: &TransactionProof, proved: &ProvedTrans
                 li .failed { strong { "Not proved." } " Prover " (prover) " says " (findings.verdict) }
             }
         }
-        @if proofs.provers.is_empty() {
+        @if provers.keys.is_empty() {
             li .waiting { "This ledger has no prover." }
-        } @else if proved.provers.len() < proofs.provers_required {
-            li .waiting { "Waiting for " (counted(proofs.provers_required - proved.provers.len(), "prover", "provers")) "…" }
+        } @else if proved.provers.len() < provers.required {
+            li .waiting { "Waiting for " (counted(provers.required - proved.provers.len(), "prover", "provers")) "…" }
         }
     }
 }

@@ -75,6 +75,11 @@ impl TestDesk {
         desk
     }
 
+    /// Sends further calls to another desk of the same folder.
+    pub(crate) fn call_at(&mut self, desk: &Arc<Desk>) {
+        (self.router, self.desk) = (desk.router(), Arc::clone(desk));
+    }
+
     pub(crate) fn as_token(&self, token: &Value) -> Self {
         Self { token: token.as_str().unwrap().to_owned(), ..self.clone() }
     }

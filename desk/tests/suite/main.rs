@@ -20,3 +20,4 @@ mod references;
 mod requests;
 mod rights;
 mod signing;
+mod trust;

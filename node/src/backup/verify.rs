@@ -163,13 +163,27 @@ impl Backup {
         given: Option<&Head>,
         progress: BackupProgress<'_>,
     ) -> Result<Contents, BackupFault> {
+        Ok(self.verify_with(scratch, given, None, progress)?.0)
+    }
+
+    /// As [`Self::verify`], and also returns whether the backup has the head `seen`. Unlike `given`, it may be too new or too old.
+    ///
+    /// # Errors
+    /// The first fault found.
+    pub fn verify_with(
+        &self,
+        scratch: Option<&Path>,
+        given: Option<&Head>,
+        seen: Option<&Head>,
+        progress: BackupProgress<'_>,
+    ) -> Result<(Contents, bool), BackupFault> {
         let parent = scratch.unwrap_or(&self.directory);
         create(parent)?;
         let _lock = lock(parent)?;
         let target = parent.join(SCRATCH);
         remove(&target)?;
         create(&target)?;
-        let verified = self.verify_in(&target, given, progress);
+        let verified = self.verify_in(&target, given, seen, progress);
         remove(&target)?;
         verified
     }
@@ -178,15 +192,20 @@ impl Backup {
         &self,
         target: &Path,
         given: Option<&Head>,
+        seen: Option<&Head>,
         progress: BackupProgress<'_>,
-    ) -> Result<Contents, BackupFault> {
+    ) -> Result<(Contents, bool), BackupFault> {
         let state = self.open_snapshot(target, SCRATCH_OWNER, progress)?;
         let kept = verify_history(&state, self.manifest.snapshot().total_bytes(), progress)?;
         let signatures = kept + self.source.roll_forward(&state, progress)?;
         if let Some(given) = given {
             self.compare(&state, given)?;
         }
-        Ok(Contents { signatures, ..contents(&state) })
+        let has_seen = match seen.map(|seen| self.compare(&state, seen)) {
+            None | Some(Err(BackupFault::HeadNewer { .. } | BackupFault::HeadForgotten { .. })) => false,
+            Some(compared) => compared.map(|()| seen.is_some_and(|seen| seen.batch <= state.head().batch))?,
+        };
+        Ok((Contents { signatures, ..contents(&state) }, has_seen))
     }
 
     /// Copies the files into a new database in `target`, owned by `identity`, and verifies the files and the state in them.

@@ -11,6 +11,7 @@ use ::bench::meter::Meter;
 use ::bench::proofs::{AttestationTimes, audit_proofs};
 use ::bench::report::Report;
 use ::bench::trade::{Market, TradeOptions, Traded};
+use client::trust::{Acceptance, TrustFile};
 use client::{Access, Client};
 use launcher::{LocalCluster, LocalOptions, healthy_validators};
 use tokio::time::sleep;
@@ -58,7 +59,7 @@ pub(crate) struct DemoArguments {
 
 pub(crate) async fn run(arguments: DemoArguments) -> anyhow::Result<ExitCode> {
     let mut stopping = std::pin::pin!(super::signals::asked_to_stop(false));
-    let (cluster, report) = tokio::select! {
+    let (cluster, trust, report) = tokio::select! {
         finished = Box::pin(demonstrate(&arguments)) => finished?,
         // dropping the run removes its cluster
         () = &mut stopping => return Ok(super::signals::interrupted()),
@@ -66,6 +67,7 @@ pub(crate) async fn run(arguments: DemoArguments) -> anyhow::Result<ExitCode> {
     output::report(&report, arguments.report.as_deref(), arguments.json)?;
     if arguments.keep {
         super::dev::print_addresses(&cluster);
+        super::dev::print_verification(&cluster, &trust);
         stopping.await;
     }
     cluster.stop().await?;
@@ -75,7 +77,7 @@ pub(crate) async fn run(arguments: DemoArguments) -> anyhow::Result<ExitCode> {
     Ok(if report.is_good() { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }
 
-async fn demonstrate(arguments: &DemoArguments) -> anyhow::Result<(LocalCluster, Report)> {
+async fn demonstrate(arguments: &DemoArguments) -> anyhow::Result<(LocalCluster, TrustFile, Report)> {
     eprintln!(
         "Starting a cluster (nodes: {}, validators: {}, provers: {})",
         arguments.nodes, arguments.validators, arguments.provers
@@ -102,6 +104,7 @@ async fn demonstrate(arguments: &DemoArguments) -> anyhow::Result<(LocalCluster,
     let timing = tokio::spawn(arrivals.clone().watch(cluster.client()?));
     eprintln!("Issuing cash and bonds to {} parties", 2 * arguments.pairs);
     let market = Market::open(&client, trade).await?;
+    let mut trust = super::dev::write_trust(&cluster).await?;
     let length = Duration::from_secs(arguments.seconds);
     let drawing = tokio::spawn(view::draw(cluster.access(), Arc::clone(&meter), Some(length)));
     let (traded, faults) = trade_through_crash(&mut cluster, market, Arc::clone(&meter), length).await?;
@@ -116,7 +119,14 @@ async fn demonstrate(arguments: &DemoArguments) -> anyhow::Result<(LocalCluster,
         audit_proofs(&client, cluster.prover_keys(), None, &arrivals, progress::proofs(), &mut report).await;
     }
     timing.abort();
-    Ok((cluster, report))
+    match trust.update(&client, Acceptance::default()).await {
+        Ok(update) => eprintln!(
+            "The ledger continues batch {}, which a trust file has kept from before the crash",
+            update.previous.batch
+        ),
+        Err(fault) => report.problems.push(format!("the check against the trust file failed: {fault}")),
+    }
+    Ok((cluster, trust, report))
 }
 
 /// Prints further commands, with the program's path as the user typed it.
@@ -126,7 +136,7 @@ fn print_next() {
     println!("\nTry next:");
     for (command, what) in [
         ("dev", "a cluster that keeps running, for the first steps in the README"),
-        ("demo --keep", "this demo again, after which the cluster keeps running"),
+        ("demo --keep", "this demo again; the cluster keeps running, with a trust file to verify it"),
         ("bench load", "how many settlements per second this machine can do"),
         ("--help", "all commands"),
     ] {

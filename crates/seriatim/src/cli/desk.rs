@@ -12,6 +12,7 @@ use std::time::Duration;
 use ::desk::{Desk, DeskOptions, KeyFolder, StrategyChoice};
 use clap::{Args, Subcommand};
 use client::strategy::StrategyConfig;
+use client::trust::TrustFile;
 use client::{Access, AddressBook};
 use desk_engine::DeskLocations;
 use ledger::ClusterId;
@@ -74,6 +75,9 @@ service::settings! {
         /// Addresses of nodes [default: a node on this machine, or those of `seriatim dev` and Compose]
         #[arg(long, aliases = ["endpoint", "nodes"], env = "SERIATIM_ENDPOINTS", value_name = "HOST:PORT,…")]
         endpoints: AddressList,
+        /// Trust file, from `seriatim trust init`. The desk keeps it up to date, and stops after a fork or on another ledger
+        #[arg(long, env = "SERIATIM_TRUST", value_name = "FILE")]
+        trust: PathBuf,
         /// Address to serve HTTP on; port 0 picks a free port [default: 127.0.0.1:7800]
         #[arg(long, alias = "listen", env = "SERIATIM_HTTP_LISTEN", value_name = "ADDRESS")]
         http_listen: SocketAddr,
@@ -115,6 +119,7 @@ service::settings! {
 struct DeskConfig {
     cluster: Option<String>,
     endpoints: Vec<String>,
+    trust: Option<PathBuf>,
     http_listen: SocketAddr,
     tls: Option<Files>,
     log_format: LogFormat,
@@ -144,6 +149,7 @@ impl TryFrom<DeskSettings> for DeskConfig {
         };
         Ok(Self {
             cluster: settings.cluster,
+            trust: settings.trust,
             endpoints: if given.is_empty() { LOCAL_NODES.map(str::to_owned).into() } else { given },
             http_listen: settings.http_listen.unwrap_or((Ipv4Addr::LOCALHOST, PORT).into()),
             tls: tls_files(settings.tls_ca, settings.tls_certificate, settings.tls_key)?,
@@ -196,9 +202,17 @@ impl DeskArgs {
         if let Some(name) = &config.cluster {
             client = client.ledger(ClusterId::of_name(name.trim()));
         }
+        let trust = config.trust.map(TrustFile::open).transpose()?;
+        if let Some(file) = &trust {
+            super::trust::check_name(file.trust(), config.cluster.as_deref().map(str::trim))?;
+            client = client.ledger(file.trust().cluster());
+        }
         let (token_file, data_dir) = (config.options.token_file.clone(), config.options.data_dir.clone());
         let desk = Desk::open(client.connect()?, DeskOptions { new_journal: self.new_journal, ..config.options })?;
         config.locations.note_in(&data_dir)?;
+        if let Some(file) = trust {
+            desk.trust(file);
+        }
         if self.same_ledger {
             desk.vouch_for_ledger();
         }

@@ -13,6 +13,7 @@ use ::bench::trade::{Market, TradeOptions};
 use anyhow::Context as _;
 use checker::{Replay, ReplayCopy};
 use client::Client;
+use client::trust::{Trust, TrustFile};
 use launcher::{LocalCluster, LocalDesk, LocalOptions};
 use ledger::Party;
 use proto::ProblemKind;
@@ -21,6 +22,7 @@ use serde_json::json;
 use super::endpoints::LOCAL_NODES;
 use super::http::{ServerTrust, get};
 use super::signals::INTERRUPTED;
+use super::trust::TRUST_FILE;
 use super::{fresh_run, progress, view};
 
 /// Run a whole cluster on this machine, for development
@@ -90,15 +92,16 @@ pub(crate) async fn run(arguments: DevArguments) -> anyhow::Result<ExitCode> {
         }
     }
     let node_keys = node_keys(&cluster).await?;
+    let trust = write_trust(&cluster).await?;
     // the cluster is of use without it
     let desk = cluster.start_desk().await.inspect_err(|fault| eprintln!("There is no page: {fault}")).ok();
     let mut footer = String::new();
     if arguments.json {
-        println!("{}", addresses(&cluster, &node_keys, desk.as_ref()));
+        println!("{}", addresses(&cluster, &node_keys, &trust, desk.as_ref()));
     } else {
         print_addresses(&cluster);
         print_endpoint_advice(&cluster);
-        print_verification(&cluster, &options.name, &node_keys);
+        print_verification(&cluster, &trust);
         if let Some(desk) = &desk {
             footer = format!("open {}\n", desk.page);
         }
@@ -207,14 +210,25 @@ fn print_endpoint_advice(cluster: &LocalCluster) {
     }
 }
 
-fn print_verification(cluster: &LocalCluster, name: &str, node_keys: &[Party]) {
-    let trusted: Vec<String> = node_keys.iter().map(|key| format!("--node-key {key}")).collect();
-    let provers = cluster.prover_keys().iter().map(|key| format!(" --prover-key {key}"));
-    let endpoint = cluster.endpoints().into_iter().next().unwrap_or_default();
+/// Writes a new trust file into the cluster's directory. Whoever starts the nodes knows their keys, so an earlier one is replaced.
+pub(super) async fn write_trust(cluster: &LocalCluster) -> anyhow::Result<TrustFile> {
+    let trust = Trust::fetch(&cluster.client()?, None).await.context("making the trust file")?;
+    let path = cluster.directory().join(TRUST_FILE);
+    seams::files::remove(&path).with_context(|| path.display().to_string())?;
+    Ok(TrustFile::create(path, trust)?)
+}
+
+pub(super) fn print_verification(cluster: &LocalCluster, file: &TrustFile) {
+    let path = file.path().display().to_string();
+    let is_plain = path.chars().all(|sign| sign.is_alphanumeric() || "/._-".contains(sign));
+    let path = if is_plain { path } else { format!("'{}'", path.replace('\'', r"'\''")) };
     println!(
-        "try: seriatim verify ledger --cluster {name} --endpoint {endpoint} {}{}{}",
-        trusted.join(" "),
-        provers.collect::<String>(),
+        "trust file with fingerprint {}. For every `verify`: export SERIATIM_TRUST={path}",
+        file.trust().fingerprint()
+    );
+    println!(
+        "try: seriatim verify ledger --trust {path} --endpoint {}{}",
+        cluster.endpoints().join(","),
         cluster.tls_flags().map(|(_, trust_only)| format!(" {trust_only}")).unwrap_or_default()
     );
 }
@@ -249,7 +263,12 @@ fn governor_key_files(cluster: &LocalCluster) -> Vec<PathBuf> {
     cluster.governor_key_files().into_iter().filter(|file| file.exists()).collect()
 }
 
-fn addresses(cluster: &LocalCluster, node_keys: &[Party], desk: Option<&LocalDesk>) -> serde_json::Value {
+fn addresses(
+    cluster: &LocalCluster,
+    node_keys: &[Party],
+    trust: &TrustFile,
+    desk: Option<&LocalDesk>,
+) -> serde_json::Value {
     json!({
         "endpoints": cluster.endpoints(),
         "http_endpoints": cluster.http_endpoints(),
@@ -259,6 +278,8 @@ fn addresses(cluster: &LocalCluster, node_keys: &[Party], desk: Option<&LocalDes
         "provers": cluster.prover_endpoints(),
         "prover_keys": cluster.prover_keys().iter().map(ToString::to_string).collect::<Vec<_>>(),
         "governor_key_files": governor_key_files(cluster),
+        "trust_file": trust.path(),
+        "fingerprint": trust.trust().fingerprint().to_string(),
         "page": desk.map(|desk| &desk.page),
         "desk": desk.map(|desk| &desk.http),
         "desk_token_file": desk.map(|desk| &desk.token_file),

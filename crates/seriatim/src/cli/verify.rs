@@ -1,8 +1,10 @@
 //! `seriatim verify`: checks proofs and backups offline.
 
+mod audit;
 mod backup;
 mod proofs;
 mod settlement;
+mod supply;
 #[expect(dead_code, reason = "the commands take it one by one")]
 mod trust;
 
@@ -25,7 +27,7 @@ pub(crate) enum VerifyCommand {
     Receipt(ReceiptArguments),
     Proof(settlement::SettlementProofArguments),
     Attestation(proofs::AttestationArguments),
-    Ledger(proofs::LedgerArguments),
+    Ledger(audit::LedgerArguments),
     Backup(backup::VerifyBackupArguments),
 }
 
@@ -70,7 +72,7 @@ pub(crate) async fn run(command: VerifyCommand) -> anyhow::Result<ExitCode> {
         VerifyCommand::Receipt(arguments) => receipt(&arguments),
         VerifyCommand::Proof(arguments) => settlement::run(&arguments),
         VerifyCommand::Attestation(arguments) => proofs::attestation(&arguments),
-        VerifyCommand::Ledger(arguments) => proofs::ledger(arguments).await,
+        VerifyCommand::Ledger(arguments) => audit::run(arguments).await,
         VerifyCommand::Backup(arguments) => backup::run(arguments).await,
     }
 }

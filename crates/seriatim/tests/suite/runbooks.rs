@@ -17,4 +17,5 @@ mod restarts;
 mod upgrades;
 mod rotation;
 mod pruning;
+mod trust;
 mod pages;

@@ -4,13 +4,17 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 
 use ::node::backup::{Backup, BackupFault, Contents};
+use anyhow::bail;
 use clap::Args;
+use client::trust::{HeadComparison, TrustFile};
 use ledger::{Head, SignedHead};
 use serde_json::json;
 
 use super::read;
+use super::trust::{TakenOnTrust, TrustFileArgument};
 use crate::cli::backups::{RecoveryArguments, failed, time_of};
 use crate::cli::progress;
+use crate::cli::trust::{check_name, print_fault};
 
 /// Check that a backup is complete and its ledger consistent
 ///
@@ -21,8 +25,7 @@ use crate::cli::progress;
 #[command(after_help = "\
 Examples:
   seriatim verify backup /backups/monday
-  curl -s http://a:7480/v1/heads/latest >head.json          (before the backup is taken)
-  seriatim verify backup /backups/monday --head head.json
+  seriatim verify backup /backups/monday --trust trust.toml      also that it has the newest head in the trust file
 
 Exit code 0: the backup is complete and consistent. 1: it is not; --json names the reason in one word.")]
 pub(crate) struct VerifyBackupArguments {
@@ -31,6 +34,8 @@ pub(crate) struct VerifyBackupArguments {
     directory: PathBuf,
     #[command(flatten)]
     recovery: RecoveryArguments,
+    #[command(flatten)]
+    trust: TrustFileArgument,
     /// The ledger's name, to check that the backup is of this ledger
     #[arg(long, value_name = "NAME")]
     cluster: Option<String>,
@@ -49,13 +54,18 @@ pub(crate) struct VerifyBackupArguments {
 pub(super) async fn run(arguments: VerifyBackupArguments) -> anyhow::Result<ExitCode> {
     let as_json = arguments.json;
     let known_head = arguments.head.as_deref().map(|file| read::<SignedHead>(file, "signed head")).transpose()?;
+    let known_head = known_head.map(|signed| signed.head);
+    let file = arguments.trust.open(false).inspect_err(|fault| print_fault(fault, as_json))?;
+    file.iter().try_for_each(|file| check_name(file.trust(), arguments.cluster.as_deref()))?;
+    let trusted = file.as_ref().map(|file| (file.trust().name().to_owned(), file.trust().newest().head));
     let (backup, pin) = arguments.recovery.open(&arguments.directory).await.map_err(|fault| failed(fault, as_json))?;
-    let verified =
-        tokio::task::spawn_blocking(move || verify(backup, &arguments, known_head.map(|signed| signed.head))).await?;
-    let (backup, contents) = verified.map_err(|fault| failed(fault, as_json))?;
+    let verified = tokio::task::spawn_blocking(move || verify(backup, &arguments, known_head, trusted)).await?;
+    let (backup, contents, has_head) = verified.map_err(|fault| failed(fault, as_json))?;
     pin.release().await;
     let manifest = backup.manifest();
     let head = &contents.head;
+    let taken =
+        taken_on_trust(file.as_ref(), known_head, head, has_head).inspect_err(|fault| print_fault(fault, as_json))?;
     if as_json {
         let view = json!({
             "valid": true,
@@ -69,26 +79,75 @@ pub(super) async fn run(arguments: VerifyBackupArguments) -> anyhow::Result<Exit
             "validators": contents.validators,
             "certificates_required": contents.certificates,
             "provers": contents.provers,
+            "has_trusted_head": has_head,
+            "taken_on_trust": taken.view(),
         });
         println!("{view:#}");
     } else {
         eprintln!("The last batch is of {}", time_of(head));
         println!("{}", summary(&backup, &contents));
+        if let Some(file) = file.filter(|_| has_head) {
+            println!("  it has batch {}, the newest in the trust file", file.trust().newest().head.batch);
+        }
+        taken.print();
     }
     Ok(ExitCode::SUCCESS)
 }
 
+/// `trusted` are the name and the newest head in a trust file. Also returns whether the backup was found to have that head.
 fn verify(
     backup: Backup,
     arguments: &VerifyBackupArguments,
     known_head: Option<Head>,
-) -> Result<(Backup, Contents), BackupFault> {
-    if let Some(cluster) = &arguments.cluster {
+    trusted: Option<(String, Head)>,
+) -> Result<(Backup, Contents, bool), BackupFault> {
+    let (name, newest) = trusted.unzip();
+    if let Some(cluster) = name.as_ref().or(arguments.cluster.as_ref()) {
         backup.require_ledger(cluster)?;
     }
     let progress = progress::backup("Verifying a backup");
-    let contents = backup.verify(arguments.scratch.as_deref(), known_head.as_ref(), &progress)?;
-    Ok((backup, contents))
+    let scratch = arguments.scratch.as_deref();
+    let (contents, has_head) = backup.verify_with(scratch, known_head.as_ref(), newest.as_ref(), &progress)?;
+    Ok((backup, contents, has_head))
+}
+
+/// Fails if the trust file refuses the backup's head.
+fn taken_on_trust(
+    file: Option<&TrustFile>,
+    given: Option<Head>,
+    head: &Head,
+    has_head: bool,
+) -> anyhow::Result<TakenOnTrust> {
+    let mut taken = TakenOnTrust::default();
+    let mut compared = given.map(|given| given.batch);
+    if given.is_some() {
+        taken.add("that the head of --head is the ledger's: its signatures were not checked");
+    }
+    if let Some(file) = file {
+        let newest = file.trust().newest().head.batch;
+        let Some(comparison) = file.trust().compare_unsigned(head)? else {
+            bail!(
+                "the backup is of another history than batch {newest} in the trust file, which the nodes have signed"
+            );
+        };
+        taken.file(file);
+        if has_head || comparison == HeadComparison::SameLog {
+            compared = compared.max(Some(newest));
+        } else {
+            taken.add(format!(
+                "that it is of one history with batch {newest} in the trust file, which it does not hold"
+            ));
+        }
+    }
+    match compared {
+        None => taken.add("that its history is the ledger's: it was compared with no head that nodes have signed"),
+        Some(batch) if batch < head.batch => {
+            taken.add(format!("that its batches after batch {batch} are the ledger's"))
+        }
+        Some(_) => {}
+    }
+    taken.add("that its state and settings follow from its history: it was not replayed, as `verify ledger` does");
+    Ok(taken)
 }
 
 fn summary(backup: &Backup, contents: &Contents) -> String {

@@ -3,13 +3,15 @@
 use std::collections::BTreeSet;
 use std::path::PathBuf;
 
-use anyhow::{Context, bail, ensure};
+use anyhow::{Context, ensure};
 use checker::Attestation;
 use clap::Args;
-use client::trust::{HeadComparison, Trust, TrustFile, TrustedProvers};
-use client::{TrustedNodes, quoted_text};
+use client::trust::{Acceptance, HeadComparison, TrustFile, TrustUpdate, TrustedProvers};
+use client::{AuditOptions, Client, TrustedNodes, quoted_text};
 use ledger::{ClusterId, Head, Party, SignedHead};
 use serde_json::Value;
+
+use crate::cli::trust::check_name;
 
 /// Names the trust file for every command. Flags that name keys override it, so the variable is read here and not by the parser.
 const TRUST_VARIABLE: &str = "SERIATIM_TRUST";
@@ -105,14 +107,6 @@ impl TrustArguments {
     }
 }
 
-/// Checks that `--cluster`, if it is given, names the ledger of the trust file.
-pub(super) fn check_name(trust: &Trust, named: Option<&str>) -> anyhow::Result<()> {
-    match named.filter(|named| *named != trust.name()) {
-        Some(named) => bail!("the trust file is for ledger {}, not {}", quoted_text(trust.name()), quoted_text(named)),
-        None => Ok(()),
-    }
-}
-
 impl Trusted {
     /// The ledger's name.
     pub(super) fn name(&self) -> &str {
@@ -128,6 +122,55 @@ impl Trusted {
 
     pub(super) const fn has_file(&self) -> bool {
         matches!(self.source, TrustSource::File(_))
+    }
+
+    pub(super) fn file(&self) -> Option<&TrustFile> {
+        if let TrustSource::File(file) = &self.source { Some(file) } else { None }
+    }
+
+    /// Updates the trust file, if there is one.
+    pub(super) async fn update(&mut self, client: &Client) -> anyhow::Result<Option<TrustUpdate>> {
+        let TrustSource::File(file) = &mut self.source else { return Ok(None) };
+        let before = file.trust().fingerprint();
+        let update = file.update(client, Acceptance::default()).await?;
+        if file.trust().fingerprint() != before {
+            self.taken.add(format!(
+                "that its governors meant the changes which lead to the fingerprint {}",
+                file.trust().fingerprint()
+            ));
+        }
+        if !file.is_saved() {
+            eprintln!("The trust file is read-only: it does not keep the newest head");
+        }
+        Ok(Some(update))
+    }
+
+    /// Whom an audit from this batch on trusts.
+    pub(super) async fn audit_options(&self, client: &Client, first_batch: u64) -> anyhow::Result<AuditOptions> {
+        let mut options = match &self.source {
+            TrustSource::File(file) => file.trust().audit_options(client, first_batch).await?,
+            TrustSource::Flags { nodes, provers, .. } => AuditOptions {
+                nodes: nodes.clone(),
+                provers: provers.keys.clone(),
+                required: provers.required,
+                first_batch,
+                last_batch: None,
+            },
+        };
+        options.nodes.required = options.nodes.required.max(self.nodes_required);
+        options.required = options.required.max(self.provers_required);
+        Ok(options)
+    }
+
+    /// Notes that a head was believed because these nodes signed it.
+    pub(super) fn rely_on(&mut self, nodes: &TrustedNodes) {
+        self.taken.nodes(nodes);
+    }
+
+    /// Notes that no head was compared.
+    pub(super) fn also_no_fork(&mut self) {
+        self.taken
+            .add("that the ledger has not forked or been rolled back: without a trust file, no head was compared");
     }
 
     /// The nodes that count for a head. The caller checks that enough of them have signed.
@@ -171,8 +214,7 @@ impl Trusted {
     /// Compares a head, whose signatures hold, with those that were seen. Fails on a fork.
     pub(super) fn check_head(&mut self, signed: &SignedHead) -> anyhow::Result<()> {
         let TrustSource::File(file) = &mut self.source else {
-            self.taken
-                .add("that the ledger has not forked or been rolled back: without a trust file, no head was compared");
+            self.also_no_fork();
             return Ok(());
         };
         if file.observe(signed)? == HeadComparison::SameLog {

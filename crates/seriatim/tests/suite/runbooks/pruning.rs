@@ -140,12 +140,15 @@ async fn verify_from_replay_copy(stage: &mut Stage, node_keys: &str, prover_key:
     let refused = run(&[&without[..], &["--prover-key", prover_key]].concat()).await;
     let why = errors(&refused);
     assert!(why.contains("has forgotten its first batches") && why.contains("--replay-copy FILE"), "{why}");
+    let trust = stage.path("trust.toml").display().to_string();
+    stage.replacements.push(("trust.toml", trust.clone()));
     // a copy is usable only until the ledger prunes the batches after it
     in_time(async {
         loop {
             stage.download("curl -s http://prover:7680/v1/replay-copy >replay.copy").await;
-            let line = "seriatim verify ledger --cluster venue --endpoint a:7400 --node-key NODE-KEYS --prover-key \
-                        PROVER-KEY --replay-copy replay.copy";
+            drop(fs::remove_file(&trust));
+            run_ok(&["trust", "init", "--trust", &trust, "--endpoint", stage.grpc('a')]).await;
+            let line = "seriatim verify ledger --trust trust.toml --endpoint a:7400 --replay-copy replay.copy";
             let verified = stage.run_on('d', line).await;
             if verified.status.success() {
                 let printed = String::from_utf8(verified.stdout).unwrap();
@@ -167,12 +170,7 @@ async fn history_is_pruned_under_load_while_nodes_are_killed() {
     let node_keys = wait_for_node_keys(&stage).await.join(",");
     let (prover_file, prover_key) = key_file(&stage, "prover.key").await;
     let proving_at = stage.hosts[&'f'].http.clone();
-    stage.replacements.extend([
-        ("30days", KEPT.to_owned()),
-        ("prover:7680", proving_at.clone()),
-        ("NODE-KEYS", node_keys.clone()),
-        ("PROVER-KEY", prover_key.clone()),
-    ]);
+    stage.replacements.extend([("30days", KEPT.to_owned()), ("prover:7680", proving_at.clone())]);
     run_ok(&["admin", "add-prover", &prover_key, "--endpoint", stage.grpc('a')]).await;
     let _prover = prover(&stage, "prover", &prover_file, stage.path("proving").to_str().unwrap(), &proving_at);
     let issuing = IssueLoad::start(stage.client_of(FIRST, VALIDITY));

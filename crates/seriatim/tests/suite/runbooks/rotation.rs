@@ -148,15 +148,14 @@ async fn check_old_validator_gets_no_bundles(stage: &Stage, submitting: &Submitt
 }
 
 /// Rotates the prover's key. The old process is killed before the new one continues.
-async fn rotate_prover_key(stage: &mut Stage, submitting: &Submitting, old: Running, node_keys: &[String]) -> Running {
+async fn rotate_prover_key(stage: &mut Stage, submitting: &Submitting, old: Running) -> Running {
     let (_, old_key) = key_file(stage, "prover-1.key").await;
     let new_key = stage.run_ok("seriatim key /etc/seriatim/prover-2.key").await.trim().to_owned();
     assert_eq!(stage.run_ok("seriatim key /etc/seriatim/prover-1.key").await.trim(), old_key);
-    stage.replacements.extend([
-        ("OLD-PROVER-KEY", old_key.clone()),
-        ("NEW-PROVER-KEY", new_key.clone()),
-        ("NODE-KEYS", node_keys.join(",")),
-    ]);
+    stage.replacements.extend([("OLD-PROVER-KEY", old_key.clone()), ("NEW-PROVER-KEY", new_key.clone())]);
+    let trust = stage.path("trust.toml").display().to_string();
+    super::roles::run_ok(&["trust", "init", "--trust", &trust, "--endpoint", stage.grpc('a')]).await;
+    stage.environment.push(("SERIATIM_TRUST", trust));
     assert_eq!(stage.run_ok("seriatim admin add-prover NEW-PROVER-KEY --endpoint a:7400").await, "1 added\n");
     eventually(|| async { attested(&stage.status('a').await, &old_key).filter(|batch| *batch > 0) }).await;
     // killed with proofs that are not attested yet
@@ -203,16 +202,22 @@ async fn check_old_attestations(stage: &mut Stage, client: &Client, node_keys: &
     assert_eq!(refused.kind, ProblemKind::AttestationRefused, "{refused}");
     assert!(refused.message.contains("is not a trusted prover"), "{refused}");
 
-    let line = "seriatim verify ledger --cluster venue --endpoint a:7400 --node-key NODE-KEYS --prover-key \
-                OLD-PROVER-KEY,NEW-PROVER-KEY";
-    let verified = stage.run_ok(line).await;
-    assert!(verified.contains("by 1 or more of the 2 provers"), "{verified}");
     let (endpoint, node_keys) = (stage.grpc('a').to_owned(), node_keys.join(","));
+    let status = super::stage::run(&["admin", "status", "--json", "--endpoint", &endpoint]).await;
+    let status: serde_json::Value = serde_json::from_slice(&status.stdout).unwrap();
+    stage.replacements.push(("FINGERPRINT", status["fingerprint"].as_str().unwrap().to_owned()));
+    let accepted = stage.run_ok("seriatim trust update --accept FINGERPRINT --endpoint a:7400").await;
+    assert!(accepted.contains(&format!("prover {old_key} is removed")), "{accepted}");
+    let trust = stage.path("trust.toml").display().to_string();
+    super::roles::run_ok(&["verify", "ledger", "--trust", &trust, "--endpoint", &endpoint]).await;
     let verify = |key: String, to: Option<u64>| {
         let own = ["verify", "ledger", "--cluster", LEDGER, "--endpoint", &endpoint, "--node-key", &node_keys];
         let to = to.map(|to| ["--to".to_owned(), to.to_string()]);
         [owned(&own), owned(&["--prover-key", &key]), to.into_iter().flatten().collect()].concat()
     };
+    let both = super::stage::seriatim(verify(format!("{old_key},{}", first.prover), None)).await;
+    let verified = String::from_utf8_lossy(&both.stdout);
+    assert!(both.status.success() && verified.contains("by 1 or more of the 2 provers"), "{verified}");
     let last_batch = last.findings.statement.last_batch;
     let within_range = super::stage::seriatim(verify(old_key.clone(), Some(last_batch))).await;
     assert!(within_range.status.success(), "{}", errors(&within_range));
@@ -255,7 +260,7 @@ async fn the_commands_of_the_page_exchange_keys_under_load() {
     let node = first.pop().unwrap();
     let _validators = rotate_validator_key(&mut stage, &submitting, validating, node).await;
     let _returned = check_old_validator_gets_no_bundles(&stage, &submitting).await;
-    let _prover = rotate_prover_key(&mut stage, &submitting, proving, &node_keys).await;
+    let _prover = rotate_prover_key(&mut stage, &submitting, proving).await;
     check_old_attestations(&mut stage, &client, &node_keys).await;
 
     // the old prover returns and waits, because its key is no longer configured

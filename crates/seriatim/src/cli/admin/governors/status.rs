@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use client::trust::Fingerprint;
 use json::governance::GovernanceView;
 use ledger::governance::{GovernanceStatus, GovernedSettings};
 use ledger::protocol::Protocol;
@@ -14,11 +15,11 @@ use crate::cli::text::CommandOutput;
 
 const STOLEN_KEYS: &str = "stolen keys that it takes to move others' funds";
 
-/// Its JSON has the fields `stolen_keys_needed`, `governance` and `member_steps`.
+/// Its JSON has the fields `stolen_keys_needed`, `governance`, `fingerprint` and `member_steps`.
 pub(in crate::cli::admin) async fn governance_report(endpoints: &Endpoints, node: &wire::NodeStatus) -> CommandOutput {
     let without_settings = |text: String, needed: Option<u16>| CommandOutput {
         text: format!("{STOLEN_KEYS}: {text}"),
-        json: json!({ "stolen_keys_needed": needed, "governance": null, "member_steps": [] }),
+        json: json!({ "stolen_keys_needed": needed, "governance": null, "fingerprint": null, "member_steps": [] }),
     };
     if node.protocol < u32::from(Protocol::GOVERNORS.number()) {
         let advice = "raise the protocol, and appoint governors (docs/runbooks/governors.md)";
@@ -54,6 +55,8 @@ pub(super) fn report(status: &GovernanceStatus, members: &BTreeMap<u64, bool>) -
         text.push_str(&format!("\ngovernors: {count} keys, {required} must sign; signed changes so far: {changes}"));
         text.extend(governors.keys.iter().map(|key| format!("\n  {key}")));
     }
+    let fingerprint = Fingerprint::of(&status.head.cluster, settings).to_string();
+    text.push_str(&format!("\nfingerprint for trust files, according to this node: {fingerprint}"));
     let steps = if status.awaits_governors() { Vec::new() } else { member_steps(settings, members) };
     if status.awaits_governors() {
         text.push_str(&format!(
@@ -68,7 +71,7 @@ pub(super) fn report(status: &GovernanceStatus, members: &BTreeMap<u64, bool>) -
     let governance = json::value(GovernanceView::from(status));
     CommandOutput {
         text,
-        json: json!({ "stolen_keys_needed": needed, "governance": governance, "member_steps": steps }),
+        json: json!({ "stolen_keys_needed": needed, "governance": governance, "fingerprint": fingerprint, "member_steps": steps }),
     }
 }
 

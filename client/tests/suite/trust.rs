@@ -1,0 +1,254 @@
+//! A member's trust, against scripted nodes that change their keys, fork, are restored, and lie.
+
+mod scripted;
+mod file;
+mod model;
+
+use client::trust::{Acceptance, Continuity, Fingerprint, HeadComparison, HeadConflictKind, Trust, TrustFault};
+use ledger::governance::Quorum;
+use ledger::{Head, SignedHead};
+
+use super::support::ClientFixture;
+use scripted::{NAME, ScriptedLedger, client_of};
+
+fn accepting(keys: Option<Fingerprint>, history: bool) -> Acceptance {
+    let mut acceptance = Acceptance::default();
+    (acceptance.keys, acceptance.history) = (keys, history);
+    acceptance
+}
+
+fn counts(trust: &Trust, signed: &SignedHead) -> bool {
+    trust.nodes_for(signed).is_ok_and(|nodes| nodes.signed(signed))
+}
+
+async fn trust_of(ledger: &ScriptedLedger) -> Trust {
+    Trust::fetch(&ledger.client(), None).await.unwrap()
+}
+
+async fn update(trust: &mut Trust, ledger: &ScriptedLedger) -> Result<Continuity, TrustFault> {
+    trust.update(&ledger.client(), Acceptance::default()).await.map(|update| update.continuity)
+}
+
+fn conflict_in<T: std::fmt::Debug>(result: Result<T, TrustFault>) -> HeadConflictKind {
+    let Err(TrustFault::Conflict(conflict)) = result else { panic!("no conflict: {result:?}") };
+    conflict.kind
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_fingerprint_is_read_as_people_write_it_and_differs_with_every_key() {
+    let mut ledger = ScriptedLedger::governed();
+    let first = trust_of(&ledger).await.fingerprint();
+    let text = first.to_string();
+    for written in
+        [text.clone(), text.replace('-', " "), text.replace('-', ""), format!(" {}\r", text.replace('-', "–"))]
+    {
+        assert_eq!(written.parse(), Ok(first));
+    }
+    for wrong in [&text[1..], &text[..23], &format!("{text}0"), &format!("O{}", &text[1..]), ""] {
+        assert!(wrong.parse::<Fingerprint>().is_err(), "{wrong}");
+    }
+    ledger.transact(2);
+    assert_eq!(trust_of(&ledger).await.fingerprint(), first);
+    let mut all = vec![first, Fingerprint::of(&ledger::ClusterId::of_name("other"), &ledger.settings)];
+    for change in [
+        ScriptedLedger::replace_node,
+        ScriptedLedger::replace_prover,
+        ScriptedLedger::replace_governors,
+        |it: &mut ScriptedLedger| {
+            it.change(|_, change| change.after.governors.required = 3);
+        },
+    ] {
+        change(&mut ledger);
+        let next = trust_of(&ledger).await.fingerprint();
+        assert!(!all.contains(&next));
+        all.push(next);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_earlier_fingerprint_does_only_if_governors_have_signed_every_change_since() {
+    let mut ledger = ScriptedLedger::new(NAME, 0);
+    let ungoverned = trust_of(&ledger).await.fingerprint();
+    ledger.replace_governors();
+    let governed = trust_of(&ledger).await.fingerprint();
+    ledger.replace_governors();
+    assert_eq!(Trust::fetch(&ledger.client(), Some(governed)).await.unwrap(), trust_of(&ledger).await);
+    for (node, expected) in [(&ledger, ungoverned), (&ScriptedLedger::new(NAME, 500), governed)] {
+        let refused = Trust::fetch(&node.client(), Some(expected)).await;
+        assert!(matches!(refused, Err(TrustFault::OtherFingerprint { .. })), "{refused:?}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn keys_that_no_governor_has_signed_are_named_and_need_their_fingerprint() {
+    let mut ledger = ScriptedLedger::new(NAME, 0);
+    let (mut trust, old) = (trust_of(&ledger).await, ledger.clone());
+    let replace_all: fn(&mut ScriptedLedger) = |it| {
+        it.settings.voters = (0..3).map(|_| it.new_node()).collect();
+        it.running = it.settings.voters.values().copied().collect();
+        it.add_batch(1);
+    };
+    for (change, kind) in [(replace_all, "node"), (ScriptedLedger::replace_governors, "governor")] {
+        change(&mut ledger);
+        let before = trust.clone();
+        let refused = trust.update(&ledger.client(), accepting(Some(before.fingerprint()), true)).await.unwrap_err();
+        let TrustFault::Unapproved { found, differences, .. } = refused else { panic!("{refused}") };
+        assert_eq!(differences.iter().filter(|line| line.starts_with(kind) && line.ends_with("is added")).count(), 3);
+        assert_eq!(trust, before);
+        trust.update(&ledger.client(), accepting(Some(found), false)).await.unwrap();
+        assert!(counts(&trust, old.head()) && counts(&trust, ledger.head()));
+    }
+    let newer = Head { batch: 100, ..old.head().head };
+    assert!(matches!(trust.observe(&old.signed_by(newer, &old.running)), Err(TrustFault::RetiredKeys { .. })));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_service_may_go_on_with_its_old_keys_while_they_sign() {
+    let mut ledger = ScriptedLedger::new(NAME, 0);
+    let (mut trust, mut acceptance) = (trust_of(&ledger).await, Acceptance::default());
+    let before = trust.fingerprint();
+    acceptance.old_keys = true;
+    ledger.replace_governors();
+    let update = trust.update(&ledger.client(), acceptance).await.unwrap();
+    assert!(update.warnings[0].contains("first governors"), "{update:?}");
+    assert_eq!((trust.fingerprint(), trust.newest().head), (before, ledger.head().head));
+    let refused = trust.update(&ScriptedLedger::new(NAME, 500).client(), acceptance).await;
+    assert!(matches!(refused, Err(TrustFault::Unapproved { .. })), "{refused:?}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_nodes_that_stay_sign_alone_until_the_new_ones_have_joined() {
+    let mut ledger = ScriptedLedger::governed();
+    let mut trust = trust_of(&ledger).await;
+    ledger.running.pop();
+    let growth = ledger.prepare(|it, change| change.after.voters.extend([it.new_node()]));
+    ledger.submit(growth);
+    assert_eq!(update(&mut trust, &ledger).await, Ok(Continuity::Proved));
+    let (two, meanwhile) = (ledger.running.clone(), ledger.head().clone());
+    ledger.join();
+    update(&mut trust, &ledger).await.unwrap();
+    ledger.transact(1);
+    assert!(counts(&trust, &meanwhile) && counts(&trust, ledger.head()));
+    for epoch in [ledger.head().head.epoch, meanwhile.head.epoch] {
+        assert!(!counts(&trust, &ledger.signed_by(Head { epoch, ..ledger.head().head }, &two)));
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_change_that_was_never_submitted_is_left_once_the_governors_sign_a_later_one() {
+    let mut ledger = ScriptedLedger::governed();
+    let mut trust = trust_of(&ledger).await;
+    let shelved = ledger.prepare(|it, change| change.after.provers = Quorum::new(1, [it.new_key()]));
+    ledger.replace_prover();
+    let mut liar = ledger.clone();
+    liar.changes[1] = shelved;
+    let disagreement = trust.update(&client_of(&[&liar, &ledger]), Acceptance::default()).await.unwrap_err();
+    assert!(disagreement.to_string().contains("one of them lies"), "{disagreement}");
+    // heads do not say which change began their epoch
+    update(&mut trust, &liar).await.unwrap();
+    assert!(matches!(update(&mut trust, &ledger).await, Err(TrustFault::Unapproved { .. })));
+    ledger.change(|_, _| {});
+    update(&mut trust, &ledger).await.unwrap();
+    assert_eq!(trust.all_provers(), trust_of(&ledger).await.all_provers());
+    assert!(matches!(update(&mut trust, &liar).await, Err(TrustFault::Unapproved { .. })));
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_approval_of_a_restore_explains_no_rollback_of_what_came_after_it() {
+    let mut ledger = ScriptedLedger::governed();
+    let (backup, mut drill) = (ledger.clone(), ledger.clone());
+    drill.restore(&backup, None);
+    ledger.clock = drill.clock;
+    ledger.transact(2);
+    let mut trust = trust_of(&ledger).await;
+    let before = trust.fingerprint();
+    conflict_in(update(&mut trust, &drill).await);
+    assert_eq!(trust.fingerprint(), before);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_fork_stands_with_both_heads_until_it_is_accepted() {
+    // the proof from a full tree does not contain its root
+    for count in [1, 2] {
+        let mut ledger = ScriptedLedger::governed();
+        let mut fork = ledger.forked();
+        ledger.transact(count);
+        let mut trust = trust_of(&ledger).await;
+        (0..3).for_each(|_| fork.transact(2));
+        let at_both = trust.update(&client_of(&[&ledger, &fork]), Acceptance::default()).await;
+        assert_eq!(conflict_in(at_both), HeadConflictKind::Fork);
+        let conflict = trust.conflict().unwrap().clone();
+        assert_eq!((conflict.known.head, conflict.found.head), (ledger.head().head, fork.head().head));
+        assert!(conflict.found.signers_among(&fork.running) >= 2);
+        conflict_in(update(&mut trust, &ledger).await);
+        conflict_in(trust.observe(ledger.head()));
+        trust.update(&ledger.client(), accepting(None, true)).await.unwrap();
+        assert_eq!(trust.observe(ledger.head()), Ok(HeadComparison::SameLog));
+        assert!(matches!(trust.observe(fork.head()), Err(TrustFault::Lost { .. })));
+        assert_eq!(trust.past_conflicts().len(), 1);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_head_that_cannot_be_compared_offline_is_compared_at_the_next_update() {
+    let mut ledger = ScriptedLedger::governed();
+    let mut fork = ledger.forked();
+    let mut trust = trust_of(&ledger).await;
+    fork.transact(1);
+    fork.clock += 1;
+    ledger.transact(2);
+    assert_eq!(trust.observe(fork.head()), Ok(HeadComparison::Uncompared));
+    assert_eq!(conflict_in(trust.clone().observe(ledger.head())), HeadConflictKind::Fork);
+    ledger.clock = fork.clock;
+    ledger.transact(2);
+    assert_eq!(conflict_in(update(&mut trust, &ledger).await), HeadConflictKind::Fork);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_node_that_hides_the_end_or_spoils_a_proof_is_named_and_stops_nothing() {
+    let mut ledger = ScriptedLedger::governed();
+    let behind = ledger.clone();
+    ledger.transact(2);
+    let mut trust = trust_of(&ledger).await;
+    ledger.transact(2);
+    let mut spoiler = ledger.clone();
+    spoiler.leaves.reverse();
+    assert!(matches!(update(&mut trust, &spoiler).await, Err(TrustFault::FalseAnswer(_))));
+    assert_eq!(conflict_in(update(&mut trust, &behind).await), HeadConflictKind::Rollback);
+    let update = trust.update(&client_of(&[&behind, &spoiler, &ledger]), Acceptance::default()).await.unwrap();
+    assert_eq!((update.continuity, trust.conflict()), (Continuity::Proved, None));
+    for named in ["endpoint 0, unlike other nodes: it ends with batch", "endpoint 1: its proof does not connect"] {
+        assert!(update.warnings.iter().any(|warning| warning.starts_with(named)), "{update:?}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_pruned_proof_is_excused_only_by_a_period_that_governors_have_signed() {
+    let mut ledger = ScriptedLedger::governed();
+    ledger.change(|_, change| change.after.keep_history_ms = Some(60_000));
+    let mut trust = trust_of(&ledger).await;
+    ledger.transact(2);
+    ledger.pruned_before = 5;
+    assert!(matches!(update(&mut trust, &ledger).await, Err(TrustFault::Pruned { .. })));
+    let accepted = trust.clone().update(&ledger.client(), accepting(None, true)).await.unwrap();
+    assert_eq!(accepted.continuity, Continuity::Accepted);
+    ledger.clock += 60;
+    ledger.transact(1);
+    assert_eq!(update(&mut trust, &ledger).await, Ok(Continuity::Pruned));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_trust_is_made_and_verifies_receipts_at_nodes_that_know_no_governors() {
+    let fixture = ClientFixture::new().await;
+    let mut trust = Trust::fetch(&fixture.client, None).await.unwrap();
+    let issued = fixture.bank.issue("USD".parse().unwrap(), fixture.alice.party(), super::support::quantity(5)).await;
+    let client::Outcome::Committed { record, .. } = issued.unwrap() else { panic!("not committed") };
+    let mut receipt = fixture.client.receipt(&record.transaction).await.unwrap();
+    assert_eq!(trust.verify_receipt(&receipt), Ok(HeadComparison::Uncompared));
+    assert_eq!(trust.update(&fixture.client, Acceptance::default()).await.unwrap().compared, 1);
+    assert_eq!(trust.verify_receipt(&receipt), Ok(HeadComparison::SameLog));
+    let mut stranger = trust_of(&ScriptedLedger::governed()).await;
+    assert!(matches!(stranger.verify_receipt(&receipt), Err(TrustFault::OtherLedger { .. })));
+    receipt.record.log_time = ledger::LogTime::ZERO;
+    assert!(matches!(trust.verify_receipt(&receipt), Err(TrustFault::Receipt(_))));
+}

@@ -1,0 +1,290 @@
+//! A ledger that consists of heads and signed changes only. Each copy of it is a node, and a copy that was altered is a lying one.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use client::{BatchStream, Client, LedgerApi, UpdateStream};
+use futures::FutureExt;
+use futures::future::{BoxFuture, ready};
+use ledger::digest::UnspentDigest;
+use ledger::entry::Configuration;
+use ledger::governance::{GovernanceStatus, GovernedChange, GovernedSettings, Quorum, RestorePoint, SignedChange};
+use ledger::identifier::canonical_bytes;
+use ledger::merkle::{empty_root, leaf_hash, node_hash};
+use ledger::protocol::Protocol;
+use ledger::signature::SigningKey;
+use ledger::{ClusterId, Hash, Head, LogTime, Party, Sequence, SignedHead};
+use proto::{Problem, ProblemKind, convert, wire};
+
+pub(super) const NAME: &str = "venue";
+
+#[derive(Debug, Clone)]
+pub(super) struct ScriptedLedger {
+    pub(super) name: &'static str,
+    pub(super) settings: GovernedSettings,
+    pub(super) changes: Vec<SignedChange>,
+    /// Each signed by the nodes of its time.
+    pub(super) heads: Vec<SignedHead>,
+    pub(super) leaves: Vec<Hash>,
+    /// No proof begins before this size.
+    pub(super) pruned_before: u64,
+    /// The voters that run and sign.
+    pub(super) running: Vec<Party>,
+    /// Every key that was ever made.
+    keys: BTreeMap<Party, u64>,
+    /// The time in seconds. It also numbers keys, leaves and incarnations.
+    pub(super) clock: u64,
+}
+
+fn key(number: u64) -> SigningKey {
+    SigningKey::from_seed(*leaf_hash(&number.to_le_bytes()).as_bytes())
+}
+
+impl ScriptedLedger {
+    /// Three nodes and a prover, without governors. Ledgers of the same `clock` have the same keys.
+    pub(super) fn new(name: &'static str, clock: u64) -> Self {
+        let configuration = Configuration { protocol: Protocol::GOVERNORS, ..Configuration::genesis() };
+        let settings = GovernedSettings::ungoverned(&configuration, [1; 16], [], None);
+        let (changes, heads, leaves, running) = Default::default();
+        let mut ledger =
+            Self { name, settings, changes, heads, leaves, pruned_before: 0, running, keys: BTreeMap::new(), clock };
+        ledger.settings.voters = (0..3).map(|_| ledger.new_node()).collect();
+        ledger.settings.validators = Quorum::new(1, [ledger.new_key()]);
+        ledger.settings.provers = Quorum::new(1, [ledger.new_key()]);
+        ledger.running = ledger.settings.voters.values().copied().collect();
+        ledger.add_batch(1);
+        ledger.transact(3);
+        ledger
+    }
+
+    /// The same with two of three governors.
+    pub(super) fn governed() -> Self {
+        let mut ledger = Self::new(NAME, 0);
+        ledger.replace_governors();
+        ledger
+    }
+
+    fn tick(&mut self) -> u64 {
+        self.clock += 1;
+        self.clock
+    }
+
+    pub(super) fn new_key(&mut self) -> Party {
+        let number = self.tick();
+        self.keys.insert(key(number).party(), number);
+        key(number).party()
+    }
+
+    pub(super) fn new_node(&mut self) -> (u64, Party) {
+        (self.clock, self.new_key())
+    }
+
+    pub(super) fn head(&self) -> &SignedHead {
+        self.heads.last().unwrap()
+    }
+
+    pub(super) fn signed_by<'a>(&self, head: Head, nodes: impl IntoIterator<Item = &'a Party>) -> SignedHead {
+        SignedHead { head, signatures: nodes.into_iter().map(|node| head.sign(&key(self.keys[node]))).collect() }
+    }
+
+    /// `epochs` is 1 for a change of the configuration.
+    pub(super) fn add_batch(&mut self, epochs: u64) {
+        let (batch, epoch) = self.heads.last().map_or((0, 0), |last| (last.head.batch, last.head.epoch));
+        let head = Head {
+            cluster: ClusterId::of_name(self.name),
+            group: 0,
+            batch: batch + 1,
+            size: Sequence::new(self.leaves.len().try_into().unwrap()),
+            log_root: root(&self.leaves),
+            unspent: UnspentDigest::default(),
+            log_time: LogTime::from_unix_millis(1_000 * self.tick()),
+            epoch: epoch + epochs,
+        };
+        self.heads.push(self.signed_by(head, &self.running));
+    }
+
+    pub(super) fn transact(&mut self, count: usize) {
+        for _ in 0..count {
+            let leaf = leaf_hash(&self.tick().to_le_bytes());
+            self.leaves.push(leaf);
+        }
+        self.add_batch(0);
+    }
+
+    fn status(&self) -> GovernanceStatus {
+        let count = self.changes.len().try_into().unwrap();
+        GovernanceStatus::new(self.head().head, self.settings.clone(), self.settings.incarnation, count)
+    }
+
+    /// A change that the governors before and after it have signed.
+    pub(super) fn prepare(&mut self, edit: impl FnOnce(&mut Self, &mut GovernedChange)) -> SignedChange {
+        let mut change = GovernedChange::prepare(&self.status(), LogTime::from_unix_millis(1_000 * self.tick()));
+        edit(self, &mut change);
+        let signers = [change.before.governors.clone(), change.after.governors.clone()];
+        let mut signed = change.unsigned();
+        signers.iter().for_each(|governors| self.sign(&mut signed, governors));
+        signed
+    }
+
+    pub(super) fn sign(&self, signed: &mut SignedChange, governors: &Quorum) {
+        governors.keys.iter().take(governors.required.into()).for_each(|it| signed.sign(&key(self.keys[it])));
+    }
+
+    /// The change takes effect. The nodes that it admits have yet to [join](Self::join).
+    pub(super) fn submit(&mut self, signed: SignedChange) {
+        self.settings = signed.change.after.clone();
+        self.changes.push(signed);
+        self.running.retain(|node| self.settings.voters.values().any(|voter| voter == node));
+        if self.running.is_empty() {
+            self.running = self.settings.voters.values().copied().collect();
+        }
+        self.add_batch(1);
+    }
+
+    pub(super) fn join(&mut self) {
+        let last = self.changes.last().unwrap().change.clone();
+        for (_, node) in last.after.voters.iter().filter(|(node, _)| !last.before.voters.contains_key(node)) {
+            self.running.push(*node);
+            self.add_batch(1);
+        }
+    }
+
+    pub(super) fn change(&mut self, edit: impl FnOnce(&mut Self, &mut GovernedChange)) {
+        let signed = self.prepare(edit);
+        self.submit(signed);
+        self.join();
+    }
+
+    pub(super) fn replace_governors(&mut self) {
+        self.change(|it, change| change.after.governors = Quorum::new(2, [it.new_key(), it.new_key(), it.new_key()]));
+    }
+
+    pub(super) fn replace_node(&mut self) {
+        self.change(|it, change| {
+            change.after.voters.pop_first();
+            change.after.voters.extend([it.new_node()]);
+        });
+    }
+
+    pub(super) fn replace_prover(&mut self) {
+        self.change(|it, change| change.after.provers = Quorum::new(1, [it.new_key()]));
+    }
+
+    /// Goes back to a backup, with new nodes. The governors of its time sign, and those of `also`.
+    pub(super) fn restore(&mut self, backup: &Self, also: Option<&Quorum>) {
+        *self = Self { clock: self.clock, keys: std::mem::take(&mut self.keys), ..backup.clone() };
+        let mut signed = self.prepare(|it, change| {
+            change.after.incarnation = u128::from(it.tick()).to_le_bytes();
+            change.after.voters = (0..3).map(|_| it.new_node()).collect();
+            change.restored = Some(RestorePoint::new(it.head().head, empty_root()));
+        });
+        also.into_iter().for_each(|governors| self.sign(&mut signed, governors));
+        self.submit(signed);
+        self.join();
+    }
+
+    /// A copy that makes other transactions from now on.
+    pub(super) fn forked(&self) -> Self {
+        Self { clock: self.clock + 1_000, ..self.clone() }
+    }
+
+    pub(super) fn client(&self) -> Client {
+        client_of(&[self])
+    }
+}
+
+pub(super) fn client_of(nodes: &[&ScriptedLedger]) -> Client {
+    nodes.iter().fold(Client::builder(), |builder, node| builder.node(Arc::new((*node).clone()))).connect().unwrap()
+}
+
+/// RFC 6962, section 2.1.
+fn root(leaves: &[Hash]) -> Hash {
+    match leaves {
+        [] => empty_root(),
+        [leaf] => *leaf,
+        _ => {
+            let (left, right) = leaves.split_at(leaves.len().next_power_of_two() / 2);
+            node_hash(&root(left), &root(right))
+        }
+    }
+}
+
+/// RFC 6962, section 2.1.2.
+fn subproof(old: usize, leaves: &[Hash], is_known: bool) -> Vec<Hash> {
+    if old == leaves.len() {
+        return if is_known { Vec::new() } else { vec![root(leaves)] };
+    }
+    let (left, right) = leaves.split_at(leaves.len().next_power_of_two() / 2);
+    match old <= left.len() {
+        true => [subproof(old, left, is_known), vec![root(right)]].concat(),
+        false => [subproof(old - left.len(), right, false), vec![root(left)]].concat(),
+    }
+}
+
+type Answer<T> = BoxFuture<'static, Result<T, Problem>>;
+
+fn refused<T: Send + 'static>(kind: ProblemKind) -> Answer<T> {
+    ready(Err(Problem::new(kind, "not here"))).boxed()
+}
+
+fn bytes(hash: &Hash) -> Bytes {
+    Bytes::copy_from_slice(hash.as_bytes())
+}
+
+impl LedgerApi for ScriptedLedger {
+    fn get_cluster(&self, _request: wire::GetClusterRequest) -> Answer<wire::ClusterInfo> {
+        let info = wire::ClusterInfo {
+            cluster: Bytes::copy_from_slice(ClusterId::of_name(self.name).as_bytes()),
+            cluster_name: self.name.to_owned(),
+            limits: Some(convert::limits_to_wire(&ledger::Limits::V1)),
+            ..wire::ClusterInfo::default()
+        };
+        ready(Ok(info)).boxed()
+    }
+
+    fn get_head(&self, _request: wire::GetHeadRequest) -> Answer<wire::GetHeadResponse> {
+        ready(Ok(wire::GetHeadResponse { signed_head: canonical_bytes(self.head()).into() })).boxed()
+    }
+
+    fn get_governance(&self, request: wire::GetGovernanceRequest) -> Answer<wire::GetGovernanceResponse> {
+        let skipped = request.first_change.map_or(usize::MAX, |first| usize::try_from(first - 1).unwrap());
+        let changes = self.changes.iter().skip(skipped).take(4).map(|change| canonical_bytes(change).into()).collect();
+        ready(Ok(wire::GetGovernanceResponse { status: canonical_bytes(&self.status()).into(), changes })).boxed()
+    }
+
+    fn get_consistency(&self, request: wire::GetConsistencyRequest) -> Answer<wire::GetConsistencyResponse> {
+        let [old, new] = [request.old_size, request.new_size].map(|size| usize::try_from(size).unwrap());
+        let Some(leaves) = self.leaves.get(..new) else { return refused(ProblemKind::NotFound) };
+        if request.old_size < self.pruned_before {
+            return refused(ProblemKind::PositionUnavailable);
+        }
+        let proof = subproof(old, leaves, true).iter().map(bytes).collect();
+        let (old_root, new_root) = (bytes(&root(&leaves[..old])), bytes(&root(leaves)));
+        ready(Ok(wire::GetConsistencyResponse { proof, old_root, new_root })).boxed()
+    }
+
+    fn submit(&self, _request: wire::SubmitRequest) -> Answer<wire::SubmitResponse> {
+        refused(ProblemKind::Unsupported)
+    }
+
+    fn submit_batches(&self) -> Answer<BatchStream> {
+        refused(ProblemKind::Unsupported)
+    }
+
+    fn get_transaction(&self, _request: wire::GetTransactionRequest) -> Answer<wire::TransactionStatus> {
+        refused(ProblemKind::Unsupported)
+    }
+
+    fn get_receipt(&self, _request: wire::GetReceiptRequest) -> Answer<wire::GetReceiptResponse> {
+        refused(ProblemKind::Unsupported)
+    }
+
+    fn list_holdings(&self, _request: wire::ListHoldingsRequest) -> Answer<wire::ListHoldingsResponse> {
+        refused(ProblemKind::Unsupported)
+    }
+
+    fn watch_updates(&self, _request: wire::WatchUpdatesRequest) -> Answer<UpdateStream> {
+        refused(ProblemKind::Unsupported)
+    }
+}

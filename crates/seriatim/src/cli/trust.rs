@@ -1,0 +1,327 @@
+//! `seriatim trust`: makes, shows and updates a trust file.
+
+use std::path::PathBuf;
+use std::process::ExitCode;
+
+use clap::{Args, Subcommand};
+use client::trust::{Acceptance, Continuity, Fingerprint, HeadConflict, Trust, TrustFault, TrustFile, TrustUpdate};
+use client::{quoted_text, visible_text};
+use ledger::governance::Quorum;
+use ledger::identifier::canonical_bytes;
+use ledger::{Head, SignedHead};
+use serde_json::{Value, json};
+
+use super::backups::time_of;
+use super::endpoints::{Endpoints, NamedEndpoints};
+
+/// The usual name of a trust file.
+pub(super) const TRUST_FILE: &str = "trust.toml";
+
+#[derive(Debug, Args)]
+#[command(after_help = "\
+Examples:
+  seriatim trust init --endpoint a:7400 --fingerprint 48210-77315-…      with the digits that another member has read to you
+  seriatim trust update --endpoint a:7400,b:7400,c:7400
+  seriatim verify proof T-1.proof --trust trust.toml
+
+The manual is docs/trust.md.")]
+pub(crate) struct TrustCommandArguments {
+    /// The trust file
+    #[arg(long, env = "SERIATIM_TRUST", value_name = "FILE", default_value = TRUST_FILE, global = true)]
+    trust: PathBuf,
+    /// Print JSON instead of text
+    #[arg(long, global = true)]
+    json: bool,
+    #[command(subcommand)]
+    command: TrustCommand,
+}
+
+#[derive(Debug, Subcommand)]
+enum TrustCommand {
+    /// Make a trust file from the keys that the nodes name
+    Init {
+        #[command(flatten)]
+        endpoints: NamedEndpoints,
+        /// Refuse a ledger with another fingerprint. An earlier one will do if governors have signed every change since
+        #[arg(long, value_name = "DIGITS")]
+        fingerprint: Option<Fingerprint>,
+    },
+    /// Show the fingerprint, the keys and the newest head that was seen. Needs no network
+    Show {
+        /// Fail unless the file has this fingerprint
+        #[arg(long, value_name = "DIGITS")]
+        fingerprint: Option<Fingerprint>,
+    },
+    /// Follow the changes that governors have signed, and check that the ledger has every head that was seen
+    Update {
+        #[command(flatten)]
+        endpoints: Endpoints,
+        /// Accept keys that no trusted governor has signed, if they have this fingerprint. Get it from a person, not from the nodes
+        #[arg(long, value_name = "FINGERPRINT")]
+        accept: Option<Fingerprint>,
+        /// Go on with the ledger's present history after a fork, a rollback or pruning. The file keeps the evidence
+        #[arg(long)]
+        accept_history: bool,
+    },
+}
+
+pub(crate) async fn run(arguments: TrustCommandArguments) -> anyhow::Result<ExitCode> {
+    let TrustCommandArguments { trust: path, json, command } = arguments;
+    let done = match command {
+        TrustCommand::Init { endpoints, fingerprint } => init(path, &endpoints.into(), fingerprint, json).await,
+        TrustCommand::Show { fingerprint } => return show(path, fingerprint, json),
+        TrustCommand::Update { endpoints, accept, accept_history } => {
+            let mut acceptance = Acceptance::default();
+            (acceptance.keys, acceptance.history) = (accept, accept_history);
+            update(path, &endpoints, acceptance, json).await
+        }
+    };
+    done.map(|()| ExitCode::SUCCESS).inspect_err(|fault| print_fault(fault, json))
+}
+
+/// Checks that `--cluster`, if it is given, names the ledger of the trust file.
+pub(super) fn check_name(trust: &Trust, named: Option<&str>) -> anyhow::Result<()> {
+    match named.filter(|named| *named != trust.name()) {
+        Some(named) => {
+            anyhow::bail!("the trust file is for ledger {}, not {}", quoted_text(trust.name()), quoted_text(named))
+        }
+        None => Ok(()),
+    }
+}
+
+/// With `--json`, prints why a command has no result.
+pub(super) fn print_fault(fault: &anyhow::Error, as_json: bool) {
+    if !as_json {
+        return;
+    }
+    let mut view = json!({ "valid": false, "fault": format!("{fault:#}") });
+    if let Some(TrustFault::Unapproved { differences, found, .. }) = fault.downcast_ref() {
+        (view["differences"], view["found_fingerprint"]) = (json!(differences), json!(found.to_string()));
+    }
+    if let Some(TrustFault::Conflict(conflict)) = fault.downcast_ref() {
+        view["conflict"] = conflict_view(conflict);
+    }
+    println!("{view:#}");
+}
+
+async fn init(
+    path: PathBuf,
+    endpoints: &Endpoints,
+    expected: Option<Fingerprint>,
+    as_json: bool,
+) -> anyhow::Result<()> {
+    let trust = Trust::fetch(&endpoints.client()?.connect()?, expected).await?;
+    let file = TrustFile::create(path, trust)?;
+    if as_json {
+        let mut view = view(&file);
+        view["fingerprint_checked"] = json!(expected.is_some());
+        println!("{view:#}");
+        return Ok(());
+    }
+    println!("Wrote {}\n{}", visible_text(&file.path().to_string_lossy()), description(file.trust()));
+    match expected {
+        Some(expected) if expected == file.trust().fingerprint() => {
+            println!("The fingerprint is the one that you gave.")
+        }
+        Some(_) => {
+            println!("The ledger had the fingerprint that you gave, and its governors have signed every change since.")
+        }
+        None => println!(
+            "These keys are only what the nodes say. Before you rely on them, compare the fingerprint with a governor or another \
+             member, by telephone."
+        ),
+    }
+    Ok(())
+}
+
+fn show(path: PathBuf, expected: Option<Fingerprint>, as_json: bool) -> anyhow::Result<ExitCode> {
+    let file = TrustFile::open(path).map_err(anyhow::Error::from).inspect_err(|fault| print_fault(fault, as_json))?;
+    let trust = file.trust();
+    let conflict = trust.conflict().map(|conflict| TrustFault::Conflict(Box::new(conflict.clone())).to_string());
+    let fault = conflict.or_else(|| {
+        let other = expected.filter(|expected| *expected != trust.fingerprint())?;
+        Some(format!(
+            "the fingerprint is not {other}. If it still differs after both of you have run `seriatim trust update`, you do not trust the \
+             same keys"
+        ))
+    });
+    if as_json {
+        let mut view = view(&file);
+        (view["valid"], view["fault"]) = (json!(fault.is_none()), json!(fault));
+        println!("{view:#}");
+    } else {
+        println!("{}", description(trust));
+    }
+    fault.map_or(Ok(ExitCode::SUCCESS), |fault| Err(anyhow::anyhow!(fault)))
+}
+
+async fn update(path: PathBuf, endpoints: &Endpoints, acceptance: Acceptance, as_json: bool) -> anyhow::Result<()> {
+    let mut file = TrustFile::open(path)?;
+    let client = endpoints.client()?.ledger(file.trust().cluster()).connect()?;
+    let before = file.trust().fingerprint();
+    let update = file.update(&client, acceptance).await?;
+    update.warnings.iter().for_each(|warning| eprintln!("warning: {}", visible_text(warning)));
+    if as_json {
+        let mut view = view(&file);
+        view["update"] = update_view(&update);
+        println!("{view:#}");
+        return Ok(());
+    }
+    let trust = file.trust();
+    update_lines(&update, trust).iter().for_each(|line| println!("{line}"));
+    println!(
+        "fingerprint: {}{}",
+        trust.fingerprint(),
+        if before == trust.fingerprint() { ", as before" } else { ", which is new" }
+    );
+    if !file.is_saved() {
+        println!("not saved: the trust file is read-only");
+    }
+    Ok(())
+}
+
+/// What an update has found.
+pub(super) fn update_lines(update: &TrustUpdate, trust: &Trust) -> Vec<String> {
+    let (previous, newest) = (update.previous.batch, trust.newest().head.batch);
+    let mut lines = vec![match update.continuity {
+        Continuity::Proved => {
+            format!("continues: the ledger is at batch {newest}, and has batch {previous}, which was seen last")
+        }
+        Continuity::Restored(kept) => format!(
+            "RESTORED: the governors have signed a restore to batch {kept}. What came after it is lost, at least up to batch {previous}, \
+             which was seen last. The ledger is at batch {newest}"
+        ),
+        Continuity::Pruned => format!(
+            "not compared: the ledger is at batch {newest}, and has pruned batch {previous}, which was seen last, as its governors decided"
+        ),
+        Continuity::Accepted | _ => {
+            format!(
+                "accepted: the ledger at batch {newest}, although it is not shown to continue batch {previous}, which was seen last"
+            )
+        }
+    }];
+    if update.compared > 0 {
+        lines.push(format!("compared: the ledger has {} of the heads that were seen offline", update.compared));
+    }
+    let seen = |head: &Head| format!("the head of batch {} ({}), which was seen offline", head.batch, time_of(head));
+    lines.extend(
+        update
+            .lost
+            .iter()
+            .map(|head| format!("LOST: the ledger does not have {}: check its transactions again", seen(head))),
+    );
+    lines.extend(update.pruned.iter().map(|head| format!("not compared: the ledger has pruned {}", seen(head))));
+    lines.extend(update.differences.iter().map(|difference| format!("keys: {difference}")));
+    lines
+}
+
+pub(super) fn update_view(update: &TrustUpdate) -> Value {
+    let (continuity, restored_to) = match update.continuity {
+        Continuity::Proved => ("proved", None),
+        Continuity::Restored(batch) => ("restored", Some(batch)),
+        Continuity::Pruned => ("pruned", None),
+        Continuity::Accepted | _ => ("accepted", None),
+    };
+    json!({
+        "previous_head": json::head(&update.previous),
+        "continuity": continuity,
+        "restored_to_batch": restored_to,
+        "differences": update.differences,
+        "compared_heads": update.compared,
+        "lost_heads": update.lost.iter().map(json::head).collect::<Value>(),
+        "pruned_heads": update.pruned.iter().map(json::head).collect::<Value>(),
+        "warnings": update.warnings,
+    })
+}
+
+fn description(trust: &Trust) -> String {
+    let keys = |quorum: &Quorum, what: &str, none: &str| match quorum.keys.len() {
+        0 => none.to_owned(),
+        count => {
+            let lines = quorum.keys.iter().map(|key| format!("\n             {key}"));
+            format!("{} of {count} {what}{}", quorum.required, lines.collect::<String>())
+        }
+    };
+    let (present, head) = (trust.keys(), &trust.newest().head);
+    let mut rows = vec![
+        ("ledger", quoted_text(trust.name())),
+        ("fingerprint", trust.fingerprint().to_string()),
+        (
+            "governors",
+            keys(
+                &present.governors,
+                "sign a change of keys",
+                "none, so you have to accept each change of keys yourself",
+            ),
+        ),
+        ("nodes", keys(&present.nodes, "sign a head", "none")),
+        ("provers", keys(&present.provers, "prove a batch", "none")),
+        (
+            "newest head",
+            format!(
+                "batch {} of {}, after {} transactions, in epoch {}",
+                head.batch,
+                time_of(head),
+                head.size,
+                head.epoch
+            ),
+        ),
+    ];
+    rows.extend(trust.retired().map(|(nodes, provers, epoch)| {
+        let (nodes, of, provers) = (nodes.required, nodes.keys.len(), provers.keys.len());
+        ("earlier", format!("up to epoch {epoch}: {nodes} of {of} nodes; provers: {provers}"))
+    }));
+    if !trust.uncompared().is_empty() {
+        rows.push((
+            "uncompared",
+            format!(
+                "heads that were seen offline: {}. `seriatim trust update` compares them",
+                trust.uncompared().len()
+            ),
+        ));
+    }
+    rows.extend(trust.past_conflicts().iter().map(|past| {
+        let (left, found) = (&past.known.head, past.found.head.batch);
+        (
+            "left",
+            format!(
+                "the history with batch {} of {}, for that with batch {found}; both heads are kept",
+                left.batch,
+                time_of(left)
+            ),
+        )
+    }));
+    rows.iter().map(|(name, text)| format!("{name:<12} {text}")).collect::<Vec<_>>().join("\n")
+}
+
+fn view(file: &TrustFile) -> Value {
+    let trust = file.trust();
+    let quorum = |it: &Quorum| json!({ "required": it.required, "keys": it.keys.iter().map(ToString::to_string).collect::<Value>() });
+    let retired =
+        |(nodes, provers, epoch)| json!({ "last_epoch": epoch, "nodes": quorum(nodes), "provers": quorum(provers) });
+    json!({
+        "valid": true,
+        "file": file.path().to_string_lossy(),
+        "saved": file.is_saved(),
+        "ledger": trust.name(),
+        "fingerprint": trust.fingerprint().to_string(),
+        "governors": quorum(&trust.keys().governors),
+        "nodes": quorum(&trust.keys().nodes),
+        "provers": quorum(&trust.keys().provers),
+        "changes": trust.changes(),
+        "retired": trust.retired().map(retired).collect::<Value>(),
+        "newest_head": head_view(trust.newest()),
+        "uncompared_heads": trust.uncompared().iter().map(head_view).collect::<Value>(),
+        "conflict": trust.conflict().map(conflict_view),
+        "past_conflicts": trust.past_conflicts().iter().map(conflict_view).collect::<Value>(),
+    })
+}
+
+fn head_view(signed: &SignedHead) -> Value {
+    let signers: Value = signed.signatures.iter().map(|signature| signature.node.to_string()).collect();
+    json!({ "head": json::head(&signed.head), "signers": signers, "canonical": hex::encode(canonical_bytes(signed)) })
+}
+
+fn conflict_view(conflict: &HeadConflict) -> Value {
+    json!({ "summary": conflict.to_string(), "known": head_view(&conflict.known), "found": head_view(&conflict.found) })
+}

@@ -1,0 +1,170 @@
+//! `seriatim verify ledger`: replays a ledger, without a solver and without trusting a node.
+
+mod summary;
+
+use std::path::PathBuf;
+use std::process::ExitCode;
+
+use anyhow::{Context, bail};
+use clap::Args;
+use client::{AuditFault, AuditOptions, AuditReport, AuditStart, Client, Consistency};
+use ledger::ClusterId;
+use ledger::batch::BatchRecord;
+use proto::ProblemKind;
+
+use super::supply::supplies;
+use super::trust::{TrustArguments, Trusted};
+use crate::cli::endpoints::Endpoints;
+use crate::cli::evidence::{EvidenceWriter, save_replay, start_replay};
+use crate::cli::progress;
+use crate::cli::trust::print_fault;
+
+use summary::Summary;
+
+/// Fetch a ledger's evidence, replay all of it, and verify the provers' attestations
+///
+/// The command replays one transaction after another, and verifies every signature. The result must match a head that the trusted
+/// nodes signed, and the trusted provers must have proved every batch of the range from exactly this evidence. If a node is down or
+/// lies, it goes on at another member. A trust file is updated first, as by `seriatim trust update`.
+#[derive(Debug, Args)]
+#[command(after_help = "\
+Examples:
+  seriatim verify ledger --trust trust.toml --endpoint a:7400
+  seriatim verify ledger … --from 100 --to 200
+  seriatim verify ledger … --save-replay today.copy                              and tomorrow, only the new batches:
+  seriatim verify ledger … --replay-copy today.copy --resume --save-replay tomorrow.copy
+
+By default, the replay starts with the first batch. If the ledger has forgotten its first batches, start from a copy of a replay:
+your own, or any prover's (`curl -o replay.copy http://prover:7680/v1/replay-copy`). What later batches take from the copy is part
+of the evidence that provers attest. For the rest of it, and without provers, you trust the copy.
+
+Exit code 0: everything holds. 1: a check failed, or could not be made.")]
+pub(crate) struct LedgerArguments {
+    #[command(flatten)]
+    endpoints: Endpoints,
+    #[command(flatten)]
+    trust: TrustArguments,
+    /// The first batch whose attestations are verified [default: the first one that is replayed]
+    #[arg(long, value_name = "BATCH", value_parser = clap::value_parser!(u64).range(1..))]
+    from: Option<u64>,
+    /// The last batch that is verified [default: the newest, or the last that enough provers spoke of]
+    #[arg(long, value_name = "BATCH")]
+    to: Option<u64>,
+    /// Start from this copy of a replay instead of the first batch
+    #[arg(long, value_name = "FILE")]
+    replay_copy: Option<PathBuf>,
+    /// Skip the attestations from before the copy, which the run that saved it has verified
+    #[arg(long, requires = "replay_copy")]
+    resume: bool,
+    /// Save a copy of the replay to this file when it ends, to start from it another time
+    #[arg(long, value_name = "FILE")]
+    save_replay: Option<PathBuf>,
+    /// Save the evidence to this file, for `verify attestation`
+    #[arg(long, value_name = "FILE")]
+    save_evidence: Option<PathBuf>,
+    /// Print JSON instead of text
+    #[arg(long)]
+    json: bool,
+}
+
+pub(super) async fn run(arguments: LedgerArguments) -> anyhow::Result<ExitCode> {
+    let summary = Box::pin(arguments.audit()).await.inspect_err(|fault| print_fault(fault, arguments.json))?;
+    summary.warnings().for_each(|warning| eprintln!("warning: {}", client::visible_text(&warning)));
+    if arguments.json {
+        println!("{:#}", summary.view());
+    } else {
+        summary.print();
+    }
+    let problems = summary.problems();
+    if !problems.is_empty() {
+        bail!("the verification failed: {}", problems.join("; "));
+    }
+    if let Some(file) = &arguments.save_replay {
+        let end = &summary.report.replay;
+        save_replay(file, end)?;
+        eprintln!("Wrote {}: a copy of the replay up to batch {}", file.display(), end.frontier().batch);
+    }
+    Ok(ExitCode::SUCCESS)
+}
+
+impl LedgerArguments {
+    async fn audit(&self) -> anyhow::Result<Summary> {
+        let mut trusted = self.trust.load()?;
+        let client = self.client(trusted.cluster()).await?;
+        let start = start_replay(self.replay_copy.as_deref(), trusted.cluster())?;
+        let start_batch = start.frontier().batch;
+        let update = trusted.update(&client).await?;
+        let options = self.options(&trusted, start_batch, &client).await?;
+        let start = if self.resume { AuditStart::Resume(start) } else { AuditStart::Copy(start) };
+        let report = self.replay(&client, &trusted, &options, (start, start_batch)).await?;
+        let supplies =
+            if report.audit.signed { supplies(&report.replay, &client, &options.nodes).await } else { Vec::new() };
+        Ok(Summary::new(trusted, update, options, start_batch, report, supplies))
+    }
+
+    /// A client of the endpoints, which goes on at the other members that they name.
+    async fn client(&self, cluster: ClusterId) -> anyhow::Result<Client> {
+        let members = self.endpoints.client()?.ledger(cluster).connect()?.fetch_cluster().await?.members;
+        let is_given =
+            |address: &String| self.endpoints.addresses.iter().any(|given| given.rsplit("://").next() == Some(address));
+        let others = members.into_iter().map(|member| member.address).filter(|address| !is_given(address));
+        Ok(self.endpoints.client()?.ledger(cluster).fallback_endpoints(others.take(MEMBERS_MAX)).connect()?)
+    }
+
+    /// The range to verify: by default from the end of the copy to the newest batch. With provers, it ends at the last batch that
+    /// attestations of enough provers cover, because newer ones may not be attested yet.
+    async fn options(&self, trusted: &Trusted, start_batch: u64, client: &Client) -> anyhow::Result<AuditOptions> {
+        let first_batch = self.from.unwrap_or(start_batch + 1);
+        let mut options = trusted.audit_options(client, first_batch).await?;
+        if self.to.is_some() {
+            options.last_batch = self.to;
+        } else if !trusted.has_file() && !options.provers.is_empty() {
+            let spoken_of =
+                client.proof_status(Consistency::Linearizable).await?.spoken_of(&options.provers, options.required);
+            options.last_batch = Some(spoken_of).filter(|batch| *batch >= first_batch);
+        }
+        Ok(options)
+    }
+
+    async fn replay(
+        &self,
+        client: &Client,
+        trusted: &Trusted,
+        options: &AuditOptions,
+        (start, start_batch): (AuditStart, u64),
+    ) -> anyhow::Result<AuditReport> {
+        let mut file = self.save_evidence.as_deref().map(EvidenceWriter::create).transpose()?;
+        let mut written = Ok(());
+        let (progress, mut done) = (progress::proofs(), 0);
+        let on_record = |record: &BatchRecord, of: u64| {
+            done += 1;
+            progress(done, of.saturating_sub(start_batch));
+            if let (Some(file), Ok(())) = (&mut file, &written) {
+                written = file.write(record);
+            }
+        };
+        let audited = match trusted.file() {
+            Some(file) => file.trust().audit(client, options, start, on_record).await,
+            None => client.audit_report(options, start, on_record).await,
+        };
+        let report = audited.map_err(with_advice)?;
+        written.and_then(|()| file.map_or(Ok(()), EvidenceWriter::finish)).context("writing the evidence")?;
+        Ok(report)
+    }
+}
+
+/// Most members that are taken from a node's word. Each may cost a timeout.
+const MEMBERS_MAX: usize = 16;
+
+/// Adds advice if the first batches have been pruned.
+fn with_advice(fault: AuditFault) -> anyhow::Error {
+    let is_pruned = matches!(&fault, AuditFault::Problem(problem) if problem.kind == ProblemKind::PositionUnavailable);
+    let fault = anyhow::Error::from(fault);
+    if !is_pruned {
+        return fault;
+    }
+    fault.context(
+        "the ledger has forgotten its first batches: start from a copy of a replay, with --replay-copy FILE. Use one that an \
+         earlier run saved with --save-replay, or get one from any prover (`curl -o FILE http://PROVER:7680/v1/replay-copy`)",
+    )
+}

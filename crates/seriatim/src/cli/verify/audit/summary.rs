@@ -1,0 +1,203 @@
+//! What `verify ledger` has established, and what it has not.
+
+use client::trust::{Continuity, Trust, TrustUpdate};
+use client::{AuditOptions, AuditReport, quoted_text};
+use serde_json::{Value, json};
+
+use crate::cli::trust::{update_lines, update_view};
+use crate::cli::verify::supply::AssetSupply;
+use crate::cli::verify::trust::Trusted;
+
+/// The result of an audit that came to its end.
+#[derive(Debug)]
+pub(super) struct Summary {
+    trusted: Trusted,
+    update: Option<TrustUpdate>,
+    options: AuditOptions,
+    /// The last batch of the copy; 0 without one.
+    start_batch: u64,
+    pub(super) report: AuditReport,
+    supplies: Vec<AssetSupply>,
+}
+
+impl Summary {
+    pub(super) fn new(
+        mut trusted: Trusted,
+        update: Option<TrustUpdate>,
+        options: AuditOptions,
+        start_batch: u64,
+        report: AuditReport,
+        supplies: Vec<AssetSupply>,
+    ) -> Self {
+        trusted.rely_on(&options.nodes);
+        match &update {
+            None => trusted.also_no_fork(),
+            Some(update) if update.continuity == Continuity::Pruned => {
+                trusted.also(format!(
+                    "that the ledger continues batch {}, which was seen last and is pruned",
+                    update.previous.batch
+                ));
+            }
+            Some(_) => {}
+        }
+        if start_batch > 0 {
+            trusted.also(match report.audit.attested_batches {
+                0 => format!("that the copy is the state after batch {start_batch}: nothing before it was replayed"),
+                _ => format!(
+                    "that the copy is the state after batch {start_batch}: nothing before it was replayed, and provers vouch only for \
+                     what later batches take from it"
+                ),
+            });
+        }
+        if report.replay.governed_settings().is_none() {
+            trusted
+                .also("that the operator was entitled to each change of the settings: no governors had to sign them");
+        } else if !trusted.has_file() {
+            trusted.also("that the governors in the evidence are the ledger's: only a trust file names them");
+        }
+        if supplies.iter().any(AssetSupply::has_claimed_decimals) {
+            trusted.also(
+                "that a node tells the truth about the decimals of assets: too few trusted nodes have signed them",
+            );
+        }
+        Self { trusted, update, options, start_batch, report, supplies }
+    }
+
+    fn trust(&self) -> Option<&Trust> {
+        self.trusted.file().map(client::trust::TrustFile::trust)
+    }
+
+    pub(super) fn problems(&self) -> Vec<String> {
+        let audit = &self.report.audit;
+        let mut problems = audit.problems.clone();
+        let needs_provers = !self.options.provers.is_empty() || self.options.required > 0;
+        if needs_provers && audit.missing_batches > 0 {
+            problems.push(format!(
+                "{} batches are not attested by the trusted provers (if earlier provers attested them, start later with --from)",
+                audit.missing_batches
+            ));
+        }
+        if !audit.signed {
+            problems.push("the end is not signed".to_owned());
+        }
+        problems
+    }
+
+    /// What nodes did wrong, and others made up for.
+    pub(super) fn warnings(&self) -> impl Iterator<Item = String> {
+        let of_update = self.update.iter().flat_map(|update| update.warnings.iter().cloned());
+        of_update.chain(self.report.lies.iter().map(ToString::to_string))
+    }
+
+    const fn last_batch(&self) -> u64 {
+        self.report.replay.frontier().batch
+    }
+
+    /// Whether the governors at the end of the replay were found to be those of the trust file.
+    fn has_trusted_governors(&self) -> bool {
+        let replay = &self.report.replay;
+        let pair = self.trust().zip(replay.governed_settings());
+        pair.is_some_and(|(trust, settings)| settings.governors == trust.keys().governors)
+    }
+
+    pub(super) fn view(&self) -> Value {
+        let (report, audit, problems) = (&self.report, &self.report.audit, self.problems());
+        json!({
+            "valid": problems.is_empty(),
+            "ledger": self.trusted.name(),
+            "begins_behind": self.start_batch,
+            "last_batch": self.last_batch(),
+            "head": report.head.as_ref().map(|signed| json::head(&signed.head)),
+            "batches": audit.batches,
+            "transactions": audit.transactions,
+            "signatures": report.signatures,
+            "signed": audit.signed,
+            "attestations": audit.attestations,
+            "attested_batches": audit.attested_batches,
+            "attested_batches_with_signatures": report.batches_attested_with_signatures,
+            "attested_transactions": audit.attested_transactions,
+            "missing_batches": audit.missing_batches,
+            "refuted": audit.refuted,
+            "inconclusive": audit.inconclusive,
+            "governed": report.replay.governed_settings().is_some(),
+            "governors_trusted": self.has_trusted_governors(),
+            "supply": problems.is_empty().then(|| self.supplies.iter().map(AssetSupply::view).collect::<Value>()),
+            "trust_update": self.update.as_ref().map(update_view),
+            "warnings": self.warnings().collect::<Value>(),
+            "problems": problems,
+            "taken_on_trust": self.trusted.view(),
+        })
+    }
+
+    pub(super) fn print(&self) {
+        let (name, last) = (quoted_text(self.trusted.name()), self.last_batch());
+        let holds = self.problems().is_empty();
+        println!("{}: ledger {name} up to batch {last}", if holds { "verified" } else { "NOT VERIFIED" });
+        if let Some((update, trust)) = self.update.as_ref().zip(self.trust()) {
+            update_lines(update, trust).iter().for_each(|line| println!("{line}"));
+        }
+        self.print_replay();
+        self.print_attestations();
+        self.print_governors();
+        if holds {
+            println!("supply after batch {last}:{}", if self.supplies.is_empty() { " no asset" } else { "" });
+            self.supplies.iter().for_each(|supply| println!("  {}", supply.line()));
+        }
+        self.trusted.print();
+    }
+
+    fn print_replay(&self) {
+        let (audit, nodes, last) = (&self.report.audit, &self.options.nodes, self.last_batch());
+        if self.start_batch > 0 {
+            println!("started: after batch {}, from a copy", self.start_batch);
+        }
+        println!(
+            "replayed: {} transactions in {} batches; every outcome is correct, and all {} signatures are valid",
+            audit.transactions, audit.batches, self.report.signatures
+        );
+        let Some(signed) = &self.report.head else { return };
+        println!(
+            "signed: the end of the replay is in a head that {} or more of the {} nodes signed",
+            nodes.required,
+            nodes.keys.len()
+        );
+        if signed.head.batch > last {
+            println!("not replayed: batches {} to {} of that head", last + 1, signed.head.batch);
+        }
+    }
+
+    fn print_attestations(&self) {
+        let (audit, options) = (&self.report.audit, &self.options);
+        if options.provers.is_empty() {
+            return println!("not checked: attestations, because no prover is trusted. The replay needs none");
+        }
+        let by = match self.trust() {
+            Some(_) if options.required == 0 => "as many trusted provers as each needs".to_owned(),
+            Some(_) | None => format!("{} or more of the {} provers", options.required, options.provers.len()),
+        };
+        println!(
+            "attested: {} batches of the range, with {} transactions, by {by}",
+            audit.attested_batches, audit.attested_transactions
+        );
+        let without = audit.attested_batches.saturating_sub(self.report.batches_attested_with_signatures);
+        if without > 0 {
+            println!("  for {without} of them the provers did not verify signatures; this replay did");
+        }
+    }
+
+    fn print_governors(&self) {
+        let Some(settings) = self.report.replay.governed_settings() else { return };
+        let whose = match self.trust() {
+            Some(_) if self.has_trusted_governors() => "they are those of the trust file",
+            Some(trust) if !trust.has_present_keys_in(self.report.replay.frontier().epoch) => {
+                "the trust file has later ones"
+            }
+            Some(_) => "THEY ARE NOT THOSE OF THE TRUST FILE",
+            None => "they were compared with nothing",
+        };
+        let (required, of) = (settings.governors.required, settings.governors.keys.len());
+        println!(
+            "governed: governors signed every replayed change since their appointment; in the end {required} of {of}, and {whose}"
+        );
+    }
+}

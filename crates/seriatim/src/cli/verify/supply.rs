@@ -1,0 +1,93 @@
+//! The supply of each asset at the end of a replay.
+
+use std::collections::BTreeMap;
+
+use checker::Replay;
+use client::{Client, Consistency, Total, TrustedNodes, with_decimals};
+use futures::{StreamExt, stream};
+use ledger::AssetType;
+use serde_json::{Value, json};
+
+/// Descriptions that are asked for at a time.
+const LOOKUPS_MAX: usize = 16;
+
+/// How much there is of an asset: the sum of its live positions and allocations.
+#[derive(Debug)]
+pub(super) struct AssetSupply {
+    asset: AssetType,
+    minor_units: Total,
+    decimals: Decimals,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Decimals {
+    /// Enough trusted nodes have signed the asset's description.
+    Signed(u8),
+    /// One node says so.
+    Claimed(u8),
+    /// A node knows no description, or none answers.
+    Unknown,
+}
+
+pub(super) async fn supplies(replay: &Replay, client: &Client, nodes: &TrustedNodes) -> Vec<AssetSupply> {
+    let mut sums: BTreeMap<AssetType, Total> = BTreeMap::new();
+    for (asset, quantity) in replay.live_contracts().filter_map(|contract| contract.value()) {
+        sums.entry(asset).or_default().add(quantity);
+    }
+    let described = stream::iter(sums).map(async |(asset, minor_units)| AssetSupply {
+        asset,
+        minor_units,
+        decimals: decimals_of(&asset, client, nodes).await,
+    });
+    let mut supplies: Vec<_> = described.buffered(LOOKUPS_MAX).collect().await;
+    supplies.sort_by_key(|supply| (supply.asset.symbol.to_string(), supply.asset.issuer));
+    supplies
+}
+
+async fn decimals_of(asset: &AssetType, client: &Client, nodes: &TrustedNodes) -> Decimals {
+    match client.signed_description(asset).await {
+        Ok(None) => Decimals::Unknown,
+        Ok(Some(signed)) if (signed.first.cluster, signed.first.description.asset) == (nodes.cluster, *asset) => {
+            let decimals = signed.first.description.decimals;
+            let is_signed = signed.signers_among(&nodes.keys) >= nodes.required.max(1);
+            if is_signed { Decimals::Signed(decimals) } else { Decimals::Claimed(decimals) }
+        }
+        // earlier programs sign no description
+        Ok(Some(_)) | Err(_) => match client.description(asset, Consistency::Linearizable).await {
+            Ok(Some(description)) => Decimals::Claimed(description.decimals),
+            Ok(None) | Err(_) => Decimals::Unknown,
+        },
+    }
+}
+
+impl AssetSupply {
+    pub(super) const fn has_claimed_decimals(&self) -> bool {
+        matches!(self.decimals, Decimals::Claimed(_))
+    }
+
+    const fn decimals(&self) -> Option<u8> {
+        match self.decimals {
+            Decimals::Signed(decimals) | Decimals::Claimed(decimals) => Some(decimals),
+            Decimals::Unknown => None,
+        }
+    }
+
+    pub(super) fn line(&self) -> String {
+        let (symbol, issuer) = (self.asset.symbol, self.asset.issuer.address());
+        match self.decimals() {
+            Some(decimals) => format!("{} {symbol}, issued by {issuer}", with_decimals(&self.minor_units, decimals)),
+            None => format!("{} minor units of {symbol}, issued by {issuer}", self.minor_units),
+        }
+    }
+
+    pub(super) fn view(&self) -> Value {
+        json!({
+            "symbol": self.asset.symbol.to_string(),
+            "issuer": self.asset.issuer.to_string(),
+            "minor_units": self.minor_units.to_string(),
+            "decimals": self.decimals(),
+            "decimals_signed": matches!(self.decimals, Decimals::Signed(_)),
+            "amount": self.decimals().map(|decimals| with_decimals(&self.minor_units, decimals)),
+        })
+    }
+}

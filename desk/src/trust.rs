@@ -1,0 +1,125 @@
+//! Checks the ledger that the desk follows against a trust file, and stops the desk if it is not the trusted one.
+//!
+//! Deliberately absent: proofs of single events. The journal's head is checked, and a settlement's page checks its receipts.
+
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
+
+use client::LedgerMismatch;
+use client::trust::{Acceptance, Continuity, Trust, TrustFault, TrustFile};
+use desk_engine::{DeskFault, Engine};
+use ledger::Head;
+use tokio::time::sleep;
+
+/// The pause between two checks. It is shorter than any period of history, so the proof of a check is never pruned.
+const CHECK_INTERVAL: Duration = Duration::from_secs(3);
+/// How many checks in a row may fail while the journal grows. An election or the restart of a node costs one or two.
+const FAILURES_MAX: u32 = 10;
+
+/// The desk's trust file.
+#[derive(Debug)]
+pub(crate) struct TrustWatch {
+    newest: Mutex<Arc<TrustFile>>,
+    /// What was logged last, so that a lasting warning is logged once.
+    warnings: Mutex<Vec<String>>,
+}
+
+impl TrustWatch {
+    pub(crate) fn new(file: TrustFile) -> Self {
+        Self { newest: Mutex::new(Arc::new(file)), warnings: Mutex::default() }
+    }
+
+    /// The file as of the last check.
+    pub(crate) fn file(&self) -> Arc<TrustFile> {
+        Arc::clone(&self.newest.lock().unwrap_or_else(PoisonError::into_inner))
+    }
+
+    /// Waits until a first check has succeeded.
+    pub(crate) async fn until_trusted(&self, engine: &Engine) -> Result<(), DeskFault> {
+        while !self.check(engine, None).await? {
+            sleep(CHECK_INTERVAL).await;
+        }
+        tracing::info!(fingerprint = %self.file().trust().fingerprint(), "the ledger is that of the trust file");
+        Ok(())
+    }
+
+    /// Returns only if the desk must not go on.
+    pub(crate) async fn watch(&self, engine: &Engine) -> DeskFault {
+        let (mut previous, mut failures) = (None, 0);
+        loop {
+            sleep(CHECK_INTERVAL).await;
+            let followed = engine.pulse().head();
+            match self.check(engine, followed).await {
+                Err(fault) => return fault,
+                Ok(true) => failures = 0,
+                // during an outage the desk reports nothing new, and may wait for ever
+                Ok(false) => failures += u32::from(followed != previous),
+            }
+            previous = followed;
+            if failures > FAILURES_MAX {
+                let why = self.warnings.lock().unwrap_or_else(PoisonError::into_inner).join("; ");
+                return DeskFault::Untrusted(format!("it goes on, and has failed {failures} checks in a row: {why}"));
+            }
+        }
+    }
+
+    /// Whether the ledger, and the head up to which the journal has followed it, were found to be trusted.
+    async fn check(&self, engine: &Engine, followed: Option<Head>) -> Result<bool, DeskFault> {
+        let mut file = TrustFile::clone(&self.file());
+        let mut acceptance = Acceptance::default();
+        acceptance.old_keys = true;
+        let updated = file.update(engine.client(), acceptance).await;
+        *self.newest.lock().unwrap_or_else(PoisonError::into_inner) = Arc::new(file.clone());
+        let checked = match updated {
+            Ok(update) => {
+                update
+                    .differences
+                    .iter()
+                    .for_each(|difference| tracing::info!("the governors have signed: {difference}"));
+                if update.continuity != Continuity::Proved || !update.lost.is_empty() {
+                    tracing::warn!(how = ?update.continuity, "the ledger is not shown to have every head that was seen");
+                }
+                has_journal(file.trust(), engine, followed).await.map(|has| (has, update.warnings))
+            }
+            Err(fault) => Err(fault),
+        };
+        match checked {
+            Ok((Some(false), _)) => Err(DeskFault::Untrusted(
+                "a node has served events of another history than the trusted nodes have signed. Settlements that this desk has \
+                 reported may be false. Start once with --new-journal, at other nodes"
+                    .to_owned(),
+            )),
+            Ok((Some(true), warnings)) => {
+                self.warn(warnings);
+                Ok(true)
+            }
+            Ok((None, _)) => {
+                self.warn(vec!["the journal's head cannot be connected with the signed one yet".to_owned()]);
+                Ok(false)
+            }
+            Err(TrustFault::Problem(problem)) if !engine.has_started() && LedgerMismatch::of(&problem).is_some() => {
+                Err(DeskFault::Untrusted(problem.message))
+            }
+            Err(fault) if fault.is_temporary() => {
+                self.warn(vec![format!("the ledger cannot be checked against the trust file: {fault}")]);
+                Ok(false)
+            }
+            Err(fault) => Err(DeskFault::Untrusted(fault.to_string())),
+        }
+    }
+
+    fn warn(&self, warnings: Vec<String>) {
+        let mut logged = self.warnings.lock().unwrap_or_else(PoisonError::into_inner);
+        warnings.iter().filter(|warning| !logged.contains(warning)).for_each(|warning| tracing::warn!("{warning}"));
+        *logged = warnings;
+    }
+}
+
+/// `None` if that cannot be told.
+async fn has_journal(trust: &Trust, engine: &Engine, followed: Option<Head>) -> Result<Option<bool>, TrustFault> {
+    match followed {
+        None => Ok(Some(true)),
+        Some(head) if head.batch > trust.newest().head.batch => Ok(None),
+        Some(head) => trust.has_log_of(engine.client(), &head).await,
+    }
+}

@@ -1,0 +1,57 @@
+//! A desk with a trust file.
+
+use std::path::Path;
+use std::sync::Arc;
+
+use client::testkit::LocalLedger;
+use client::trust::{Acceptance, Trust, TrustFile};
+use client::{Account, Key};
+use desk::{Desk, DeskFault};
+use http_body_util::BodyExt;
+use ledger::Quantity;
+use tokio::task::JoinHandle;
+
+use crate::fixture::{TestDesk, options, pay, run_process};
+use crate::page::{cookie, visit};
+
+fn start(ledger: &LocalLedger, folder: &Path, name: &str, trust: &Path) -> (Arc<Desk>, JoinHandle<DeskFault>) {
+    let desk = Desk::open(ledger.client(), options(folder, name)).unwrap();
+    desk.trust(TrustFile::open(trust).unwrap());
+    (Arc::clone(&desk), tokio::spawn(desk.run()))
+}
+
+#[test]
+fn a_desk_checks_proofs_against_its_trust_file_and_stops_after_a_fork() {
+    let (ledger, folder) = (LocalLedger::new("desk"), tempfile::tempdir().unwrap());
+    let (folder, path) = (folder.path(), folder.path().join("our trust.toml"));
+    run_process(async {
+        let mut plain = TestDesk::funded(&ledger, folder).await;
+        let mut file = TrustFile::create(&path, Trust::fetch(&ledger.client(), None).await.unwrap()).unwrap();
+        let (desk, running) = start(&ledger, folder, "second", &path);
+        desk.until_started().await;
+        plain.call_at(&desk);
+        let paid = plain.settle(pay("P-1", "1 USD")).await;
+        let (address, cookie) =
+            (format!("/settlements/{}", paid["position"].as_str().unwrap()), cookie(&plain, &plain.token).await);
+        let page = visit(&plain, &address, &[("cookie", &cookie)], None).await.into_body().collect().await.unwrap();
+        let page = String::from_utf8(page.to_bytes().into()).unwrap();
+        for part in ["--trust 'our trust.toml'", &file.trust().fingerprint().to_string(), "1 of 1 node signed"] {
+            assert!(page.contains(part) && !page.contains("--node-key"), "{part}: {page}");
+        }
+
+        // the same name and key, and another history
+        let fork = LocalLedger::new("desk");
+        let bank = Account::open(&fork.client(), Key::from_seed([1; 32])).await.unwrap();
+        for _ in 0..12 {
+            bank.issue("EUR".parse().unwrap(), bank.party(), Quantity::new(1)).await.unwrap();
+        }
+        let elsewhere = start(&LocalLedger::new("other"), folder, "third", &path).1.await.unwrap().to_string();
+        assert!(elsewhere.contains("not from the ledger \"desk\""), "{elsewhere}");
+        let (at_fork, refusing) = start(&fork, folder, "fourth", &path);
+        for fault in [refusing.await.unwrap(), running.await.unwrap()] {
+            assert!(fault.to_string().contains("does not trust its ledger: THE LEDGER HAS FORKED"), "{fault}");
+        }
+        assert!(futures::FutureExt::now_or_never(at_fork.until_started()).is_none());
+        file.update(&ledger.client(), Acceptance::default()).await.unwrap_err();
+    });
+}
