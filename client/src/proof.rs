@@ -10,6 +10,7 @@ use std::collections::BTreeSet;
 use borsh::{BorshDeserialize, BorshSerialize};
 use checker::Attestation;
 use ledger::check::{LedgerIdentity, check_structure};
+use ledger::head::HeadSignature;
 use ledger::merkle::verify_consistency;
 use ledger::signature::SignatureClaim;
 use ledger::transaction::ReceivedTransaction;
@@ -135,15 +136,17 @@ impl TransactionProof {
 /// Checks a receipt and every signature of its head. Returns how many of the trusted nodes signed.
 pub(crate) fn checked_receipt(receipt: &Receipt, nodes: &TrustedNodes) -> Result<usize, InvalidProof> {
     receipt.verify(&nodes.cluster, &nodes.keys, nodes.required)?;
-    let mut signers = BTreeSet::new();
-    for signature in &receipt.head.signatures {
-        let alone = SignedHead { head: receipt.head.head, signatures: vec![*signature] };
-        if alone.signers_among(&[signature.node]) == 0 {
-            return Err(InvalidProof::NodeSignature(signature.node));
-        }
-        signers.insert(signature.node);
-    }
-    Ok(signers.iter().filter(|node| nodes.keys.contains(node)).count())
+    Ok(checked_signers(&receipt.head)?.iter().filter(|node| nodes.keys.contains(node)).count())
+}
+
+/// The nodes that signed a head, if every one of its signatures holds.
+pub(crate) fn checked_signers(signed: &SignedHead) -> Result<BTreeSet<Party>, InvalidProof> {
+    let signer = |signature: &HeadSignature| {
+        let alone = SignedHead { head: signed.head, signatures: vec![*signature] };
+        let holds = alone.signers_among(&[signature.node]) == 1;
+        holds.then_some(signature.node).ok_or(InvalidProof::NodeSignature(signature.node))
+    };
+    signed.signatures.iter().map(signer).collect()
 }
 
 /// Decodes the transaction that a receipt is about, and checks it.

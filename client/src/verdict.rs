@@ -22,11 +22,13 @@ mod proof_file;
 mod receipt_file;
 mod desk_receipt;
 mod attestation_file;
+mod head_file;
 mod collect;
 
 pub use attestation_file::AttestationFile;
 pub use expectation::{Expectation, ExpectedAmount, UnmetExpectation};
 pub use fault::InvalidFile;
+pub use head_file::read_signed_head;
 pub use keys::{FixedKeys, KeySource};
 pub use proof_file::{ProofFile, verify_proof};
 pub use receipt_file::ReceiptFile;

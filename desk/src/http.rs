@@ -33,6 +33,7 @@ pub(crate) fn router(desk: &Arc<Desk>) -> Router<Arc<Desk>> {
         .route("/v1/settlements", post(instructions::settle).get(settlements::list_settlements))
         .route("/v1/settlements/{reference}", get(settlements::get_settlement))
         .route("/v1/settlements/{reference}/receipt", get(settlements::get_receipt))
+        .route("/v1/settlements/{reference}/proof", get(settlements::get_proof))
         .route("/v1/files", post(files::settle_file))
         .route("/v1/mappings", get(mappings::list_mappings).post(mappings::save_mapping))
         .route("/v1/mappings/{name}", get(mappings::get_mapping).delete(mappings::remove_mapping))

@@ -125,8 +125,7 @@ fn verified(
         return Err(InvalidFile::TooFewProvers { transaction, found: proved.provers.len(), required });
     }
     keys.accept_head(&receipt.head).map_err(InvalidFile::Untrusted)?;
-    let covering =
-        attestations.iter().filter(|it| readable::covers_signatures(it) && proved.provers.contains(&it.prover));
+    let covering = attestations.iter().filter(|it| it.covers_signatures() && proved.provers.contains(&it.prover));
     Ok(VerifiedTransaction {
         receipt: receipt.clone(),
         events: receipt.record.events(&proved.transaction),

@@ -4,7 +4,7 @@
 
 use checker::{Attestation, Frontier, Verdict};
 use ledger::identifier::canonical_bytes;
-use ledger::{Head, OutcomeRecord, Receipt, RecordedOutcome, Rejection, SettlementEvent};
+use ledger::{Head, OutcomeRecord, Receipt, RecordedOutcome, Rejection, SettlementEvent, SignedHead};
 use serde_json::{Value, json};
 
 use super::InvalidFile;
@@ -63,18 +63,22 @@ pub(super) fn cut(text: &str) -> String {
 
 /// `claimed` only chooses among the wordings of a reason.
 pub(super) fn receipt(receipt: &Receipt, events: &[SettlementEvent], claimed: &Value) -> Value {
-    let signatures = receipt.head.signatures.iter();
-    let signatures =
-        signatures.map(|it| json!({ "node": it.node.to_string(), "signature": hex::encode(it.signature.as_bytes()) }));
     json!({
         "record": record(&receipt.record, &claimed["record"]["reason"]),
         "inclusion": texts(&receipt.inclusion),
-        "signed_head": {
-            "head": head(&receipt.head.head),
-            "signatures": signatures.collect::<Value>(),
-            "canonical": hex::encode(canonical_bytes(&receipt.head)),
-        },
+        "signed_head": signed_head(&receipt.head),
         "events": events.iter().map(event).collect::<Value>(),
+    })
+}
+
+pub(super) fn signed_head(signed: &SignedHead) -> Value {
+    let signatures = signed.signatures.iter();
+    let signatures =
+        signatures.map(|it| json!({ "node": it.node.to_string(), "signature": hex::encode(it.signature.as_bytes()) }));
+    json!({
+        "head": head(&signed.head),
+        "signatures": signatures.collect::<Value>(),
+        "canonical": hex::encode(canonical_bytes(signed)),
     })
 }
 
@@ -164,7 +168,7 @@ pub(super) fn attestation(attestation: &Attestation) -> Value {
             Verdict::Inconclusive(_) => "INCONCLUSIVE",
         },
         "why": (!findings.verdict.is_proved()).then(|| findings.verdict.to_string()),
-        "covers_signatures": covers_signatures(attestation),
+        "covers_signatures": attestation.covers_signatures(),
         "first_batch": statement.first_batch,
         "last_batch": statement.last_batch,
         "before": frontier(&statement.before),
@@ -198,8 +202,4 @@ fn frontier(frontier: &Frontier) -> Value {
         "log_time_ms": frontier.log_time.unix_millis(),
         "epoch": frontier.epoch,
     })
-}
-
-pub(super) const fn covers_signatures(attestation: &Attestation) -> bool {
-    attestation.findings.verdict.is_proved() && attestation.findings.versions.checker >= 2
 }

@@ -111,6 +111,14 @@ impl Assets {
         Ok(self.recent(asset).await?.status.description)
     }
 
+    /// Learns of the description that an asset has by now.
+    ///
+    /// # Errors
+    /// As [`Self::description`].
+    pub async fn learn(&self, asset: &AssetType) -> Result<(), Problem> {
+        self.current_status(asset).await.map(drop)
+    }
+
     /// Whether [`Self::amount`] refuses a number of this asset that has no decimal point.
     ///
     /// # Errors

@@ -6,9 +6,11 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use client::verdict::ProofFile;
 use client::{Client, Consistency, TransactionProof};
 use futures::{StreamExt, TryStreamExt, stream};
-use ledger::Limits;
+use ledger::description::SignedDescription;
+use ledger::{Hash, Limits, NoteId};
 use proto::{Problem, ProblemKind};
 use tokio::time::{Instant, sleep, timeout};
 
@@ -101,6 +103,31 @@ impl ProofKeeper {
             }
         }
         Ok(proofs)
+    }
+
+    /// The file with the proof of a settlement, whose events these are, oldest first.
+    ///
+    /// # Errors
+    /// As [`Self::of_settlement`].
+    pub async fn file(&self, events: &[SettlementRecord]) -> Result<ProofFile, Problem> {
+        let absent = || Problem::new(ProblemKind::NotFound, "the settlement has no event");
+        let last = events.last().ok_or_else(absent)?;
+        let payment =
+            last.references.first().map(|(party, reference, _)| *NoteId::of_reference(party, reference).as_bytes());
+        let subject = last.terms.map(|terms| *terms.as_bytes()).or(payment).ok_or_else(absent)?;
+        let (proofs, descriptions) = futures::join!(self.of_settlement(events), self.descriptions(last));
+        Ok(ProofFile::collected(Hash::from_bytes(subject), proofs?.transactions, descriptions))
+    }
+
+    /// The signed descriptions of a settlement's assets. There are none while no node answers: a kept proof holds without them.
+    pub async fn descriptions(&self, record: &SettlementRecord) -> Vec<SignedDescription> {
+        if self.follower.outage().is_some() {
+            return Vec::new();
+        }
+        let found = self.client.signed_descriptions(record.legs.iter().map(|leg| leg.asset).collect()).await;
+        found
+            .inspect_err(|problem| tracing::warn!(%problem, "a proof lacks the descriptions of its assets"))
+            .unwrap_or_default()
     }
 
     /// Keeps the proofs that are still missing, without a rest: for a desk that is about to stop.

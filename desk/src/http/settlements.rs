@@ -1,16 +1,20 @@
-//! Reads of settlements: by reference, in pages, and their receipts.
+//! Reads of settlements: by reference, in pages, and their receipts and proofs.
 
 use axum::Json;
 use axum::extract::State;
-use desk_engine::{GapView, ReadPage, ReadRequest, SettlementFilter, SettlementStatus, SettlementView};
+use desk_engine::{
+    GapView, ReadPage, ReadRequest, ReaderPosition, SettlementFilter, SettlementRecord, SettlementStatus,
+    SettlementView,
+};
 use ledger::identifier::canonical_bytes;
-use proto::Problem;
+use proto::{Problem, ProblemKind};
 use rest::{PathParameter, QueryParameters, parsed, parsed_time};
 use serde::{Deserialize, Serialize};
 use utoipa::{IntoParams, ToSchema};
 
 use super::guard::MaySee;
 use super::{Answered, DeskState};
+use crate::desk::Desk;
 
 const PAGE_DEFAULT: usize = 100;
 const PAGE_MAX: usize = 1_000;
@@ -123,6 +127,10 @@ pub(super) struct SettlementReceipt {
     canonical: String,
     /// The transaction, with its references, in hexadecimal.
     transaction_canonical: String,
+    /// The settlement's earlier transactions, which have its other references, in hexadecimal.
+    earlier_transactions: Vec<String>,
+    /// The descriptions of its assets, which the nodes have signed, in hexadecimal.
+    descriptions: String,
 }
 
 /// The receipt of a settlement
@@ -136,10 +144,59 @@ pub(super) async fn get_receipt(
     QueryParameters(asked): QueryParameters<OwnerQuery>,
 ) -> Answered<SettlementReceipt> {
     let found = desk.engine.lookup().by_reference(&reference, asked.party).await?;
-    let proof = desk.engine.proofs().of_event(&found.record).await?;
+    let (proofs, events) = (desk.engine.proofs(), events_until(&desk, &found.record).await?);
+    let (held, descriptions) = tokio::join!(proofs.of_settlement(&events), proofs.descriptions(&found.record));
+    let mut earlier = held?.transactions;
+    let last = earlier.pop().expect("the proof of the last event is there");
+    // the amounts must have the decimals that the receipt proves
+    for signed in &descriptions {
+        desk.engine.assets().learn(&signed.first.description.asset).await?;
+    }
     Ok(Json(SettlementReceipt {
         settlement: desk.engine.presenter().view_of_found(&found).await?,
-        canonical: hex::encode(canonical_bytes(&proof.receipt)),
-        transaction_canonical: hex::encode(proof.transaction),
+        canonical: hex::encode(canonical_bytes(&last.receipt)),
+        transaction_canonical: hex::encode(last.transaction),
+        earlier_transactions: earlier.iter().map(|proof| hex::encode(&proof.transaction)).collect(),
+        descriptions: hex::encode(canonical_bytes(&descriptions)),
     }))
+}
+
+/// The proof of a settlement, as docs/encoding.md defines it. `seriatim verify proof` takes it as it is, and checks it offline.
+#[derive(Debug, Serialize, Deserialize, ToSchema)]
+#[schema(as = Proof)]
+pub(super) struct ProofView {
+    check_with: String,
+    version: u8,
+    /// The id of the terms, or of the payment's reference.
+    subject: String,
+    /// Its transactions with their receipts and attestations, in hexadecimal.
+    canonical: String,
+    /// The descriptions of its assets, which the nodes have signed, in hexadecimal.
+    descriptions: String,
+}
+
+/// The proof of a settlement
+#[utoipa::path(get, path = "/v1/settlements/{reference}/proof", tag = "settlements",
+    params(("reference" = String, Path), OwnerQuery),
+    responses((status = 200, description = "The proof, with the attestations that exist so far", body = ProofView)))]
+pub(super) async fn get_proof(
+    State(desk): DeskState,
+    _: MaySee,
+    PathParameter(reference): PathParameter,
+    QueryParameters(asked): QueryParameters<OwnerQuery>,
+) -> Answered<ProofView> {
+    let found = desk.engine.lookup().by_reference(&reference, asked.party).await?;
+    let file = desk.engine.proofs().file(&events_until(&desk, &found.record).await?).await?;
+    Ok(Json(serde_json::from_str(&file.to_json()).expect("a file with a subject has these members")))
+}
+
+/// The events of a settlement up to this one, oldest first. The journal lacks those of other desks' parties.
+async fn events_until(desk: &Desk, last: &SettlementRecord) -> Result<Vec<SettlementRecord>, Problem> {
+    let mut events = match desk.engine.reader().life_of(ReaderPosition::of(last)).await {
+        Err(absent) if absent.kind == ProblemKind::NotFound => Vec::new(),
+        events => events?,
+    };
+    events.retain(|event| event.position < last.position);
+    events.push(last.clone());
+    Ok(events)
 }

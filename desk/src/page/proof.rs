@@ -5,15 +5,13 @@ use std::sync::Arc;
 use axum::http::header;
 use axum::response::{IntoResponse, Response};
 use client::trust::{TrustFile, TrustedProvers};
-use client::{Consistency, InvalidProof, ProvedTransaction, SettlementProof, TransactionProof, TrustedNodes};
+use client::{Consistency, InvalidProof, ProvedTransaction, TransactionProof, TrustedNodes};
 use desk_engine::SettlementRecord;
-use ledger::identifier::canonical_bytes;
 use ledger::receipt::ReceiptFault;
 use ledger::{Body, EventKind, Party, TransactionId};
 use maud::{Markup, html};
 use proto::{Problem, ProblemKind};
 use rest::{HttpFailure, PathParameter, parsed};
-use serde_json::json;
 
 use super::parts::{counted, file_stem, missing, number, path_of, sentence, short};
 use super::visit::Visit;
@@ -219,13 +217,11 @@ fn file_name(record: &SettlementRecord) -> String {
 
 pub(super) async fn download(visit: Visit, PathParameter(position): PathParameter) -> Result<Response, HttpFailure> {
     let events = visit.desk.engine.reader().life_of(parsed("position", &position)?).await?;
-    let proof = SettlementProof::V1(visit.desk.engine.proofs().of_settlement(&events).await?.transactions);
-    // nothing readable beside the bytes, because nothing would vouch for it
-    let file = json!({ "check_with": "seriatim verify proof", "canonical": hex::encode(canonical_bytes(&proof)) });
+    let file = visit.desk.engine.proofs().file(&events).await?;
     let name = file_name(events.last().expect("there is an event"));
     let headers = [
         (header::CONTENT_TYPE, "application/octet-stream".to_owned()),
         (header::CONTENT_DISPOSITION, format!("attachment; filename=\"{name}\"")),
     ];
-    Ok((headers, format!("{file:#}\n")).into_response())
+    Ok((headers, file.to_json()).into_response())
 }

@@ -16,6 +16,7 @@ mod once;
 mod order;
 mod page;
 mod reads;
+mod receipts;
 mod references;
 mod requests;
 mod rights;

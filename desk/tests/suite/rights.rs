@@ -12,7 +12,7 @@ fn every_route_needs_its_right() {
             (
                 "see",
                 "GET",
-                "settlements settlements/x settlements/x/receipt events?after=x parties parties/x/balances assets assets/x",
+                "settlements settlements/x settlements/x/receipt settlements/x/proof events?after=x parties parties/x/balances assets assets/x",
             ),
             ("settle", "POST", "settlements prepare prepare/description submit"),
             ("administer", "POST", "parties assets tokens"),

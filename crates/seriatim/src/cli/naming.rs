@@ -17,8 +17,9 @@ pub(crate) struct Naming {
 }
 
 impl Naming {
-    pub(crate) fn with_addresses() -> Self {
-        Self { has_addresses: true, ..Self::default() }
+    /// Names from the book, or else addresses.
+    pub(super) fn with_book(book: &AddressBook) -> Self {
+        Self { book: book.clone(), has_addresses: true, ..Self::default() }
     }
 
     pub(super) async fn of(

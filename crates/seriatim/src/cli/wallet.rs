@@ -3,6 +3,7 @@
 mod arguments;
 mod session;
 mod lookups;
+mod proof;
 mod history;
 mod proposals;
 mod address_book;
@@ -86,6 +87,17 @@ async fn dispatch(arguments: WalletArguments) -> anyhow::Result<ExitCode> {
     }
     if let WalletCommand::Transaction { id } = &command {
         return lookups::transaction(&endpoints.client()?.connect()?, id).await;
+    }
+    if let WalletCommand::Proof { reference, of, terms, output } = &command {
+        let client = endpoints.client()?.connect()?;
+        let found = match (reference, of) {
+            (Some(reference), Some(of)) => {
+                proof::of_reference(&client, &AddressBook::load(&book)?.party(of)?, reference).await
+            }
+            (Some(reference), None) => proof::of_reference(&client, &load(&key)?.party(), reference).await,
+            (None, _) => proof::of_terms(&client, terms.as_ref().context("give a reference, or --terms")?).await,
+        };
+        return proof::write(&found?, output, json);
     }
     if let WalletCommand::Receipt { id, output, with_transaction } = &command {
         return lookups::receipt(&endpoints.client()?.connect()?, id, output, *with_transaction, json).await;

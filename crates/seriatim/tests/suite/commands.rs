@@ -14,3 +14,4 @@ mod references;
 mod proofs;
 mod secured;
 mod support_bundle;
+mod verdicts;

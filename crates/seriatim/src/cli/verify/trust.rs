@@ -75,6 +75,12 @@ enum TrustSource {
 }
 
 impl TrustArguments {
+    /// For a command that has no use for provers, so that nobody believes that they were checked.
+    pub(super) fn refuse_provers(&self, why: &str) -> anyhow::Result<()> {
+        ensure!(self.prover_keys.is_empty() && self.require_provers.is_none(), "{why}");
+        Ok(())
+    }
+
     pub(super) fn load(&self) -> anyhow::Result<Trusted> {
         let mut taken = TakenOnTrust::default();
         let source = match self.file.open(!self.node_keys.is_empty())? {
@@ -195,6 +201,13 @@ impl Trusted {
         nodes.required = nodes.required.max(self.nodes_required);
         self.taken.nodes(&nodes);
         Ok(nodes)
+    }
+
+    /// The nodes that count now by the trust file, if there is one.
+    pub(super) fn nodes_of_file(&self) -> Option<TrustedNodes> {
+        let TrustSource::File(file) = &self.source else { return None };
+        let nodes = client::verdict::KeySource::present_nodes(&**file)?;
+        Some(TrustedNodes { required: nodes.required.max(self.nodes_required), ..nodes })
     }
 
     /// The provers that count for these attestations, which come with this head.

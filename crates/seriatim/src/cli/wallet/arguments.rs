@@ -189,6 +189,21 @@ pub(super) enum WalletCommand {
         /// Id of the transaction
         id: TransactionId,
     },
+    /// Fetch the proof of a settlement as it stands, for `seriatim verify proof`
+    Proof {
+        /// The settlement's reference
+        #[arg(required_unless_present = "terms")]
+        reference: Option<ReferenceForms>,
+        /// The party whose reference it is [default: this party]
+        #[arg(long, value_name = "PARTY", requires = "reference")]
+        of: Option<String>,
+        /// Id of the terms, instead of a reference
+        #[arg(long, value_name = "ID", conflicts_with = "reference")]
+        terms: Option<TermsId>,
+        /// File to write the proof to
+        #[arg(long, short)]
+        output: PathBuf,
+    },
     /// Fetch a transaction's receipt, for `seriatim verify receipt`
     Receipt {
         /// Id of the transaction

@@ -5,7 +5,10 @@ use std::process::ExitCode;
 
 use anyhow::Context;
 use client::{AddressBook, Client, Consistency, ReferenceForms, TermsStatus, visible_text};
+use json::receipts::ReceiptView;
+use ledger::description::assets_of;
 use ledger::identifier::canonical_bytes;
+use ledger::transaction::ReceivedTransaction;
 use ledger::{Party, TermsId, TransactionId};
 use proto::Problem;
 use serde_json::json;
@@ -90,7 +93,10 @@ pub(super) async fn receipt(
     let receipt = client.receipt(id).await?;
     let content = if with_transaction {
         let transaction = client.transaction(id, Consistency::Linearizable, true).await?.body;
-        format!("{:#}\n", json::receipt_with(&receipt, transaction.as_deref())).into_bytes()
+        let received = transaction.as_deref().and_then(|bytes| ReceivedTransaction::decode(bytes).ok());
+        let assets = received.map(|received| assets_of(&received.transaction().body)).unwrap_or_default();
+        let view = ReceiptView::from(&receipt).with(&receipt, transaction.as_deref());
+        format!("{:#}\n", json::value(view.describing(&client.signed_descriptions(assets).await?))).into_bytes()
     } else {
         canonical_bytes(&receipt)
     };

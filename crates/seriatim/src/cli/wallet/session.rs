@@ -41,6 +41,7 @@ impl WalletSession {
             | WalletCommand::Transaction { .. }
             | WalletCommand::Terms { .. }
             | WalletCommand::Settle(_)
+            | WalletCommand::Proof { .. }
             | WalletCommand::Receipt { .. } => Ok(ExitCode::SUCCESS),
             WalletCommand::Balance => self.balance().await,
             WalletCommand::Issue { symbol, quantity, to, given } => {

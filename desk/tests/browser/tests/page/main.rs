@@ -80,7 +80,7 @@ async fn two_parties_swap_by_hand_and_the_proof_holds_offline() {
     let said = String::from_utf8_lossy(&verified.stdout);
     assert!(verified.status.success(), "{verified:?}");
     assert_eq!(
-        (said.matches("1 of the 1 named provers proved").count(), said.contains("100050")),
+        (said.matches("1 of the 1 named provers proved").count(), said.starts_with("settled: ") && said.contains("1000.50 USD")),
         (2, true),
         "{said}"
     );

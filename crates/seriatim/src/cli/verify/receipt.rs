@@ -1,0 +1,78 @@
+//! `seriatim verify receipt`: checks a receipt of a node, a wallet or a desk.
+
+use std::path::PathBuf;
+use std::process::ExitCode;
+
+use clap::Args;
+use client::verdict::ReceiptFile;
+use ledger::Receipt;
+use serde_json::{Value, json};
+
+use super::content_of;
+use super::expectation::ExpectationArguments;
+use super::trust::{TrustArguments, Trusted};
+use super::verdict::{FileReport, refusal};
+
+/// Check a receipt, and say what it proves
+///
+/// The outcome must be in a log whose head the trusted nodes have signed. Every signature in the file must hold, and every readable
+/// part must agree with what is signed. Needs no network.
+#[derive(Debug, Args)]
+#[command(after_help = "\
+Examples:
+  seriatim wallet receipt TRANSACTION --with-transaction --output r.receipt
+  seriatim verify receipt r.receipt --trust venue.trust --expect settled --leg alice bob 1000.50 USD
+  seriatim verify receipt r.receipt --cluster venue --node-key 6ace85… --node-key da6de5… --node-key 0229e0… --require 2
+  curl -s http://a:7480/v1/receipts/TRANSACTION | seriatim verify receipt - --trust venue.trust
+
+Get the keys from the ledger's operators, not from the party that gives you the receipt.
+Exit code 0: the receipt proves what is printed, which may be that nothing was paid: use --expect. 1: it is not valid, or not as expected.")]
+pub(crate) struct ReceiptArguments {
+    /// File with the receipt, as bytes, in hexadecimal or as JSON; - reads standard input
+    #[arg(value_name = "FILE")]
+    file: PathBuf,
+    #[command(flatten)]
+    expected: ExpectationArguments,
+    #[command(flatten)]
+    trust: TrustArguments,
+    /// Print JSON instead of text
+    #[arg(long)]
+    json: bool,
+}
+
+pub(super) fn run(arguments: &ReceiptArguments) -> anyhow::Result<ExitCode> {
+    let mut view = json!({ "valid": false, "verdict": "invalid", "events": [] });
+    checked(arguments, &mut view).unwrap_or_else(|fault| {
+        if arguments.json {
+            view["fault"] = format!("{fault:#}").into();
+            println!("{view:#}");
+        }
+        Err(fault)
+    })
+}
+
+/// The inner result is that of a valid receipt, which has been printed.
+fn checked(arguments: &ReceiptArguments, view: &mut Value) -> anyhow::Result<anyhow::Result<ExitCode>> {
+    arguments.trust.refuse_provers("a receipt has no attestations: use `seriatim verify proof`")?;
+    let (mut trusted, book) = (arguments.trust.load()?, arguments.expected.book()?);
+    let expectation = arguments.expected.expectation(&book)?;
+    let file =
+        ReceiptFile::read(&content_of(&arguments.file)?).map_err(|fault| refusal("receipt", &fault, &trusted))?;
+    describe(view, file.receipt(), &mut trusted);
+    let verified = file.verify(&mut trusted, &book).map_err(|fault| refusal("receipt", &fault, &trusted))?;
+    let report = FileReport::of(&verified, &arguments.expected, &book, &expectation)?;
+    (view["valid"], view["fault"]) = (true.into(), Value::Null);
+    view["events"] = report.events(&verified.transactions[0]);
+    Ok(report.finish(&mut trusted, arguments.json.then(|| view.take())))
+}
+
+/// What JSON says of a receipt whether it is valid or not.
+fn describe(view: &mut Value, receipt: &Receipt, trusted: &mut Trusted) {
+    view["record"] = json::record(&receipt.record);
+    view["head"] = json::head(&receipt.head.head);
+    if let Ok(nodes) = trusted.nodes(&receipt.head) {
+        view["signatures"] = receipt.head.signers_among(&nodes.keys).into();
+        view["trusted"] = nodes.keys.len().into();
+        view["required"] = nodes.required.into();
+    }
+}

@@ -1,0 +1,58 @@
+//! `seriatim wallet proof`: saves the proof of a settlement.
+
+use std::path::Path;
+use std::process::ExitCode;
+
+use anyhow::Context;
+use client::verdict::ProofFile;
+use client::{Client, ReferenceForms, visible_text};
+use ledger::{Party, TermsId};
+use proto::Problem;
+use serde_json::json;
+
+use super::lookups::forgotten_warning;
+use crate::cli::output::refuse_key_file;
+
+pub(super) async fn of_reference(
+    client: &Client,
+    party: &Party,
+    reference: &ReferenceForms,
+) -> Result<ProofFile, Problem> {
+    for form in reference.all() {
+        if let Some(file) = client.reference_proof(party, form).await? {
+            return Ok(file);
+        }
+    }
+    let mut absent = Problem::not_found("settlement with the reference", visible_text(reference.as_written().as_str()));
+    absent.message = match forgotten_warning(client).await? {
+        Some(warning) => format!("{} is known, but {warning}", absent.message),
+        None => format!("{}. If it is another party's reference, name that party with --of", absent.message),
+    };
+    Err(absent)
+}
+
+pub(super) async fn of_terms(client: &Client, terms: &TermsId) -> Result<ProofFile, Problem> {
+    client.terms_proof(terms).await?.ok_or_else(|| Problem::not_found("terms", terms.to_string()))
+}
+
+pub(super) fn write(file: &ProofFile, output: &Path, as_json: bool) -> anyhow::Result<ExitCode> {
+    refuse_key_file(output)?;
+    std::fs::write(output, file.to_json()).with_context(|| format!("writing the proof to {}", output.display()))?;
+    let is_attested = file.transactions.iter().all(|proof| !proof.attestations.is_empty());
+    if as_json {
+        let transactions: Vec<_> =
+            file.transactions.iter().map(|it| it.receipt.record.transaction.to_string()).collect();
+        println!(
+            "{}",
+            json!({ "file": output.to_string_lossy(), "transactions": transactions, "attested": is_attested })
+        );
+    } else {
+        let waiting = if is_attested {
+            ""
+        } else {
+            ". Provers have not attested it yet: if the ledger has any, fetch it again later"
+        };
+        eprintln!("proof written to {}{waiting}", output.display());
+    }
+    Ok(ExitCode::SUCCESS)
+}

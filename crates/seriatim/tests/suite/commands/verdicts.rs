@@ -1,0 +1,205 @@
+//! Receipts and proofs as their holders verify them: the verdict, expectations, and files that were changed.
+
+use std::path::Path;
+
+use serde_json::{Value, json};
+
+use super::basics::{errors, run, text};
+use super::first_day::Wallets;
+use super::support::{CLUSTER, TestCluster, eventually};
+
+/// Whether `verify` succeeds, and all that it prints.
+async fn verify(kind: &str, file: &str, trust: &[&str], more: &str) -> (bool, String) {
+    let done = run(&[&["verify", kind, file], trust, &more.split_whitespace().collect::<Vec<_>>()].concat()).await;
+    (done.status.success(), text(&done) + &errors(&done))
+}
+
+/// Two parties with described assets, and the flags that trust all nodes and name the address book.
+async fn funded(cluster: &TestCluster) -> (Wallets, [String; 3]) {
+    let wallets = Wallets::at(cluster.address(1));
+    for (name, symbol, decimals, amount) in [("alice", "USD", "2", "5000.00"), ("bob", "BOND", "0", "50")] {
+        let party = wallets.run_ok(name, &["keygen"]).await;
+        wallets.run_ok(name, &["name", name, &party]).await;
+        wallets.run_ok(name, &["describe", symbol, symbol, "--decimals", decimals]).await;
+        wallets.run_ok(name, &["issue", symbol, amount]).await;
+    }
+    let keys: Vec<String> = cluster.node_keys().iter().map(ToString::to_string).collect();
+    let book = format!("--address-book={}", wallets.key("address-book.toml"));
+    (wallets, [format!("--cluster={CLUSTER}"), format!("--node-key={}", keys.join(",")), book])
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_first_line_is_the_verdict_and_an_expectation_is_the_exit_code() {
+    let cluster = TestCluster::start(3).await;
+    cluster.wait_for_keys(3).await;
+    let (wallets, trust) = funded(&cluster).await;
+    let (trust, file) = (trust.each_ref().map(String::as_str), wallets.key("file"));
+    // a busy node may miss one round of signatures
+    let proof = async |reference: &str, start: &str| {
+        eventually(|| async {
+            wallets.run_ok("bob", &["proof", reference, "--of", "alice", "-o", &file]).await;
+            let (holds, said) = verify("proof", &file, &trust, "").await;
+            assert!(holds || said.contains("trusted nodes signed"), "{said}");
+            (holds && !said.contains("signed its description")).then(|| assert!(said.starts_with(start), "{said}"))
+        })
+        .await;
+    };
+    let expect = async |what: &str| verify("proof", &file, &trust, &format!("--expect {what}")).await;
+    let legs = "--leg bob alice 5 BOND@bob --leg alice bob 1000.50 USD@alice";
+    for (reference, end, verdict) in
+        [("T-1", "reject", "rejected: alice would have paid"), ("T-2", "accept", "settled: alice pays")]
+    {
+        let proposed = wallets
+            .json("alice", &["propose", "bob", "1000.50", "USD", "5", "BOND@bob", "--reference", reference])
+            .await;
+        proof(reference, "only proposed: alice would pay bob 1000.50 USD").await;
+        let (holds, said) = expect(&format!("settled {legs}")).await;
+        assert!(!holds && said.contains("cannot tell what became of") && said.contains("NOT as expected"), "{said}");
+        wallets.run_ok("bob", &[end, proposed["terms"]["id"].as_str().unwrap()]).await;
+        proof(reference, &format!("{verdict} bob 1000.50 USD")).await;
+        assert_eq!(expect(&format!("settled --reference {reference} --of alice {legs}")).await.0, end == "accept");
+    }
+    for (wrong, why) in [
+        (legs.replace("1000.50", "1000.51"), "the amount is another"),
+        (legs.replace("1000.50", "100050"), "decimal point"),
+        (legs.replace("1000.50", "1.000,50"), "commas"),
+        (legs.replace("USD@alice", "USD@bob"), "another issuer"),
+        (legs.replace("alice bob", "alice carol"), "nobody is called"),
+        ("--leg alice bob 1000.50 USD@alice".to_owned(), "state them all"),
+        (format!("{legs} --reference T-1"), "no settlement with the reference"),
+    ] {
+        let (holds, said) = expect(&format!("settled {wrong}")).await;
+        assert!(!holds && said.contains(why), "{wrong}: {said}");
+    }
+    let (holds, said) = expect(&format!("settled {} --minor-units --json", legs.replace('.', ""))).await;
+    let view: Value = serde_json::from_str(&said).unwrap();
+    assert!(holds && view["as_expected"] == true && view["taken_on_trust"][0].is_string(), "{said}");
+    assert_eq!((&view["verdict"], &view["settlements"][0]["legs"][0]["decimals"]), (&json!("settled"), &json!(2)));
+    assert_eq!(view["transactions"][1]["events"][0]["kind"], "settled");
+
+    let paid = wallets.json("alice", &["transfer", "bob", "7.25", "USD"]).await;
+    let (paid, expected) =
+        (paid["transaction"].as_str().unwrap(), "--require 1 --expect settled --leg alice bob 7.25 USD@alice");
+    wallets.run_ok("bob", &["receipt", paid, "--with-transaction", "-o", &file]).await;
+    let (holds, said) = verify("receipt", &file, &trust, expected).await;
+    assert!(holds && said.starts_with("settled: alice pays bob 7.25 USD"), "{said}");
+    wallets.run_ok("bob", &["receipt", paid, "-o", &file]).await;
+    let (holds, said) = verify("receipt", &file, &trust, expected).await;
+    assert!(!holds && said.starts_with("committed: ") && said.contains("--with-transaction"), "{said}");
+}
+
+/// A file that release 84683be wrote.
+fn released(name: &str) -> String {
+    Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/verdicts").join(name).to_str().unwrap().to_owned()
+}
+
+fn released_json(name: &str) -> Value {
+    serde_json::from_slice(&std::fs::read(released(name)).unwrap()).unwrap()
+}
+
+fn released_nodes() -> String {
+    format!("--node-key={}", std::fs::read_to_string(released("node-keys.txt")).unwrap().trim())
+}
+
+#[tokio::test]
+async fn files_of_the_last_release_verify_and_get_their_verdicts() {
+    let (nodes, prover) = (
+        released_nodes(),
+        format!("--prover-key {}", released_json("attestation.json")["prover"].as_str().unwrap()),
+    );
+    for (name, verdict) in [
+        ("node-settled.receipt", "settled"),
+        ("desk-settled.receipt", "settled"),
+        ("desk-paid.receipt", "settled"),
+        ("desk-proposed.receipt", "only proposed"),
+        ("desk-rejected.receipt", "rejected"),
+        ("desk-withdrawn.receipt", "withdrawn"),
+        ("settled.proof", "settled"),
+        ("proposed.proof", "only proposed"),
+    ] {
+        let (kind, more) = if name.ends_with("proof") { ("proof", prover.as_str()) } else { ("receipt", "") };
+        let (holds, said) = verify(kind, &released(name), &["--cluster=dev", &nodes], more).await;
+        assert!(holds && said.starts_with(&format!("{verdict}: ")), "{name}: {said}");
+        assert!(
+            said.contains(" minor units of USD@party1") && said.contains("\ntaken on trust:\n"),
+            "{name}: {said}"
+        );
+    }
+    assert!(verify("attestation", &released("attestation.json"), &[], &prover).await.0);
+}
+
+#[tokio::test]
+async fn a_file_whose_readable_part_was_changed_is_refused() {
+    let (folder, nodes) = (tempfile::tempdir().unwrap(), released_nodes());
+    let path = folder.path().join("forged").to_str().unwrap().to_owned();
+    let prover = format!("--prover-key={}", released_json("attestation.json")["prover"].as_str().unwrap());
+    let false_signature = |name: &str, member: &str| {
+        let text = released_json(name)[member].as_str().unwrap().to_owned();
+        let (start, end) = text.split_at(text.len() - 8);
+        json!(format!("{start}{}{}", if end.starts_with('0') { '1' } else { '0' }, &end[1..]))
+    };
+    let (node, desk) = ("node-settled.receipt", "desk-settled.receipt");
+    for (name, pointer, value, why) in [
+        (node, "/events/0/legs/0/quantity", json!("900000000"), "events[0].legs[0].quantity is \"900000000\""),
+        (node, "/events/0/references/0/reference", json!("B-2\u{1b}[2J\u{202e}"), "B-2\\u001b[2J<U+202E>"),
+        (node, "/events", json!([]), "a list of 0"),
+        (node, "/record/outcome", json!("rejected"), "record.outcome"),
+        (node, "/record", json!({ "amount": "9000000 USD" }), "\"record.amount\" cannot be checked"),
+        (node, "/signed_head/head/size", json!(1), "signed_head.head.size"),
+        (node, "/transaction_canonical", Value::Null, "lacks the transaction"),
+        (
+            node,
+            "/transaction_canonical",
+            false_signature(node, "transaction_canonical"),
+            "signatures of its signers",
+        ),
+        (desk, "/canonical", false_signature(desk, "canonical"), "the signature of node"),
+        (desk, "/settlement/legs/0/amount", json!("9000000.00 USD"), "100050 minor units"),
+        (desk, "/settlement/reference", json!("T-9"), "\"T-9\" (settlement.reference) cannot be checked"),
+        (desk, "/settlement/legs/0/payer", json!("mallory"), "settlement.legs[1].receiver"),
+        ("desk-proposed.receipt", "/settlement/status", json!("settled"), "settlement.status"),
+        ("attestation.json", "/last_batch", json!(9_000), "last_batch is 9000"),
+    ] {
+        let mut forged = released_json(name);
+        *forged.pointer_mut(pointer).unwrap() = value;
+        std::fs::write(&path, forged.to_string()).unwrap();
+        let (holds, said) = match name.ends_with("receipt") {
+            true => verify("receipt", &path, &["--cluster=dev", &nodes], "").await,
+            false => verify("attestation", &path, &[&prover], "").await,
+        };
+        assert!(!holds && said.contains(why), "{name}, {pointer}: {said}");
+    }
+}
+
+/// The SDK knows every member that nodes write today.
+#[tokio::test]
+async fn what_nodes_write_is_what_the_verifier_expects() {
+    use client::verdict::{AttestationFile, FixedKeys, ProofVerdict, ReceiptFile, read_signed_head};
+
+    let attestation = AttestationFile::read(&std::fs::read(released("attestation.json")).unwrap()).unwrap().attestation;
+    let written = json::attestation(7, &attestation).to_string();
+    assert_eq!(AttestationFile::read(written.as_bytes()).unwrap().number, Some(7));
+    let mut head = released_json("head.json");
+    assert!(read_signed_head(head.to_string().as_bytes()).is_ok());
+    head["head"]["batch"] = json!(9_000);
+    assert!(read_signed_head(head.to_string().as_bytes()).is_err());
+
+    let ledger = client::testkit::LocalLedger::new("verdicts");
+    let (client, key) = (ledger.client(), client::Key::from_seed([1; 32]));
+    let (asset, to) = (super::support::asset(&key), client::Key::from_seed([2; 32]).party());
+    let unfunded = ledger::Command::Transfer { asset, from: key.party(), to, quantity: ledger::Quantity::new(1) };
+    let unfunded = client::Prepared::command(&client.context().await.unwrap(), unfunded).unwrap();
+    let unfunded = unfunded.sign(&key).unwrap().finish().unwrap();
+    assert!(!client.submit(&unfunded).await.is_committed());
+    let mut receipt = json::receipt_with(&client.receipt(&unfunded.id()).await.unwrap(), Some(unfunded.bytes()));
+    let verdict = |receipt: &Value| {
+        let file = ReceiptFile::read(receipt.to_string().as_bytes()).unwrap();
+        file.verify(&mut FixedKeys::new(ledger.trusted()), &client::AddressBook::default()).map(|it| it.verdict()).ok()
+    };
+    assert_eq!(verdict(&receipt), Some(ProofVerdict::Failed));
+    // as the first release worded it
+    receipt["record"]["reason"]["meaning"] = json!("A command found less than it needs in the payer's positions.");
+    assert_eq!(verdict(&receipt), Some(ProofVerdict::Failed));
+    receipt["record"]["reason"]["meaning"] = json!("It was paid all the same.");
+    assert_eq!(verdict(&receipt), None);
+}

@@ -1,0 +1,93 @@
+//! What a desk hands out verifies offline, and stops verifying once any statement of it is changed.
+
+use client::testkit::LocalLedger;
+use client::verdict::{FixedKeys, InvalidFile, ProofVerdict, ReceiptFile, VerifiedFile, verify_proof};
+use client::{AddressBook, Key};
+use serde_json::{Value, json};
+
+use crate::fixture::{TestDesk, accept, changed, pay, propose, with_desk};
+
+fn verified(ledger: &LocalLedger, receipt: &Value, book: &AddressBook) -> Result<VerifiedFile, InvalidFile> {
+    ReceiptFile::read(receipt.to_string().as_bytes())?.verify(&mut FixedKeys::new(ledger.trusted()), book)
+}
+
+async fn settle_in_every_way(desk: &TestDesk) -> [(&'static str, ProofVerdict); 6] {
+    desk.settle(pay("P", "7.25 USD")).await;
+    for reference in ["T", "O", "W", "R"] {
+        desk.settle(propose(reference)).await;
+    }
+    desk.settle(changed(&accept("B"), json!({ "counterparty_reference": "T" }))).await;
+    desk.settle(json!({ "action": "withdraw", "reference": "W", "party": "alice" })).await;
+    desk.settle(json!({ "action": "reject", "reference": "R", "party": "bob", "counterparty": "alice" })).await;
+    [
+        ("USD", ProofVerdict::Settled),
+        ("P", ProofVerdict::Settled),
+        ("T", ProofVerdict::Settled),
+        ("O", ProofVerdict::Proposed),
+        ("W", ProofVerdict::Withdrawn),
+        ("R", ProofVerdict::Rejected),
+    ]
+}
+
+/// The pointers to all texts and numbers.
+fn leaves(value: &Value, at: &str) -> Vec<String> {
+    match value {
+        Value::Object(members) => members.iter().flat_map(|(name, it)| leaves(it, &format!("{at}/{name}"))).collect(),
+        Value::Array(items) => (0..).zip(items).flat_map(|(index, it)| leaves(it, &format!("{at}/{index}"))).collect(),
+        Value::Null | Value::Bool(_) | Value::Number(_) | Value::String(_) => vec![at.to_owned()],
+    }
+}
+
+#[test]
+fn proofs_and_receipts_give_the_state_the_reference_and_the_decimals() {
+    with_desk(async |desk, ledger, _| {
+        for (reference, state) in settle_in_every_way(&desk).await {
+            let proof = desk.get(&format!("settlements/{reference}/proof")).await.to_string();
+            let proof = verify_proof(proof.as_bytes(), &mut FixedKeys::new(ledger.trusted())).unwrap();
+            let receipt = desk.get(&format!("settlements/{reference}/receipt")).await;
+            for file in [proof, verified(ledger, &receipt, &AddressBook::default()).unwrap()] {
+                let [settlement] = file.about()[..] else { panic!("{file:?}") };
+                assert_eq!((file.verdict(), settlement.references[0].1.as_str()), (state, reference));
+                assert_eq!(file.decimals(settlement, &settlement.legs[0].asset), Ok(2));
+            }
+        }
+    });
+}
+
+#[test]
+fn a_changed_statement_of_a_receipt_is_refused_or_named_as_unchecked() {
+    with_desk(async |desk, ledger, _| {
+        let book = AddressBook::default();
+        for (reference, _) in settle_in_every_way(&desk).await {
+            let receipt = desk.get(&format!("settlements/{reference}/receipt")).await;
+            for pointer in leaves(&receipt, "") {
+                let mut forged = receipt.clone();
+                let value = forged.pointer_mut(&pointer).unwrap();
+                *value = value
+                    .as_str()
+                    .map_or(json!(9_000_000), |text| json!(format!("9{}", &text[1..]).replace(text, "8")));
+                let text = value.as_str().unwrap_or("no text").to_owned();
+                if let Ok(file) = verified(ledger, &forged, &book) {
+                    // a name that occurs once, and the position
+                    let is_the_desks_word = ["/position", "/receiver"].iter().any(|end| pointer.ends_with(end));
+                    assert!(is_the_desks_word && file.unchecked.concat().contains(&text), "{reference}: {pointer}");
+                }
+            }
+        }
+        let receipt = desk.get("settlements/T/receipt").await;
+        let refusal = |pointer: &str, value: Value| {
+            let mut forged = receipt.clone();
+            *forged.pointer_mut(pointer).unwrap() = value;
+            verified(ledger, &forged, &book).map(drop).unwrap_err().to_string()
+        };
+        assert!(refusal("/settlement/legs/0/amount", json!("10050 USD")).contains("has \"100.50 USD\""));
+        assert!(refusal("/settlement/references/1/party", json!("alice")).contains("references[1]"));
+        assert!(refusal("/transaction_canonical", Value::Null).contains("lacks the transaction"));
+        let other = desk.get("settlements/W/receipt").await["earlier_transactions"].clone();
+        assert!(refusal("/earlier_transactions", other).contains("another settlement"));
+
+        let mut mine = AddressBook::default();
+        mine.name_party("Bob", Key::from_seed([8; 32]).party()).unwrap();
+        assert!(verified(ledger, &receipt, &mine).unwrap_err().to_string().contains("your address book"));
+    });
+}
