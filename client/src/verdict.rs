@@ -15,6 +15,7 @@ mod fault;
 mod content;
 mod readable;
 mod keys;
+mod backing;
 mod settlement;
 mod verified;
 mod expectation;

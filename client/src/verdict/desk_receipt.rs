@@ -42,7 +42,8 @@ pub(super) fn check(
         match claims.check(claimed) {
             Ok(()) => {
                 let unchecked = claims.notes.into_sentences();
-                (file.subject, file.unchecked) = (Some(settlement.id), unchecked);
+                file.subject = Some(settlement.id);
+                file.unchecked.extend(unchecked);
                 file.settlements[place] = settlement;
                 return Ok(());
             }

@@ -94,7 +94,8 @@ impl ProofFile {
         if self.subject.is_some() && !file.transactions.iter().all(is_about) {
             return inconsistent("one of its transactions is not of the settlement that it names");
         }
-        (file.subject, file.unchecked) = (self.subject, unchecked);
+        file.subject = self.subject;
+        file.unchecked.extend(unchecked);
         Ok(file)
     }
 }

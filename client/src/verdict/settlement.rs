@@ -8,6 +8,8 @@ use ledger::{
 };
 
 use super::VerifiedTransaction;
+use super::backing::short_signers;
+use crate::text::quoted_text;
 
 /// What a file establishes. Only `Settled` is final: a file cannot show what came after it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -166,11 +168,21 @@ pub(super) fn id_of(event: &SettlementEvent) -> Hash {
     })
 }
 
-/// The settlements of transactions that are in the ledger's order, by their ids.
-pub(super) fn settlements_of(transactions: &[VerifiedTransaction]) -> Vec<ProvedSettlement> {
-    let mut found = BTreeMap::new();
-    for VerifiedTransaction { receipt, events, .. } in transactions {
+/// The settlements of transactions that are in the ledger's order, by their ids. And a sentence for each payment that is only claimed.
+pub(super) fn settlements_of(transactions: &[VerifiedTransaction]) -> (Vec<ProvedSettlement>, Vec<String>) {
+    let (mut found, mut claimed) = (BTreeMap::new(), Vec::new());
+    for VerifiedTransaction { receipt, events, transaction, .. } in transactions {
+        let short = transaction.as_ref().map(|it| short_signers(&it.transaction().body, events)).unwrap_or_default();
         for event in events {
+            if let (None, [leg], [(_, reference)]) = (event.terms, &event.legs[..], &event.references[..])
+                && short.contains(&(leg.receiver, leg.asset))
+            {
+                let reference = quoted_text(reference.as_str());
+                claimed.push(format!(
+                    "the payment {reference}, which is left out: its receiver gains less than the transaction claims"
+                ));
+                continue;
+            }
             let id = id_of(event);
             // a reference that the ledger has forgotten can name a second payment, which is not the first one again
             let payment = event.terms.is_none().then_some(event.sequence);
@@ -178,5 +190,5 @@ pub(super) fn settlements_of(transactions: &[VerifiedTransaction]) -> Vec<Proved
             found.entry((id, payment)).or_insert_with(blank).add(event, &receipt.record);
         }
     }
-    found.into_values().collect()
+    (found.into_values().collect(), claimed)
 }

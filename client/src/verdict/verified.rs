@@ -96,8 +96,8 @@ impl VerifiedFile {
                 return Err(inconsistent(format!("it has two descriptions of {asset}")));
             }
         }
-        let settlements = settlements_of(&transactions);
-        Ok(Self { transactions, settlements, subject: None, unchecked: Vec::new(), descriptions })
+        let (settlements, unchecked) = settlements_of(&transactions);
+        Ok(Self { transactions, settlements, subject: None, unchecked, descriptions })
     }
 
     /// The settlements that the file is about: its subject, or else all.

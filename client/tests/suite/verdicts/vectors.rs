@@ -93,6 +93,15 @@ fn valid() -> Vec<(&'static str, &'static str, Vec<u8>)> {
     let wide = paid().to_json().replace('\n', "\r\n");
     let wide = [0xFEFF].into_iter().chain(wide.encode_utf16()).flat_map(u16::to_le_bytes).collect();
     let lines: Vec<String> = bytes_of(&paid()).chunks(30).map(hex::encode_upper).collect();
+    // Mallory calls Bob's change her payment; or each really pays the other
+    let between = |spent_by_mallory: i128, notes| {
+        let inputs = vec![spent(position(BOB, usd, 1_000), 0), spent(position(MALLORY, usd, spent_by_mallory), 1)];
+        let outputs = vec![position(BOB, usd, 990), position(MALLORY, usd, 10 + spent_by_mallory)];
+        let movements = Movements { inputs, outputs, ..Movements::default() };
+        json_of(&file(payment_id(MALLORY, "P-1"), &[body(&[BOB, MALLORY], notes, Intent::Movements(movements))]))
+    };
+    let [to_bob, to_mallory] =
+        [(MALLORY, 0), (BOB, 1)].map(|(of, output)| reference(of, "P-1", ReferenceTarget::Payment(output)));
     let again = Body { nonce: 1, ..proposal() };
     vec![
         ("settled", "settled", json_of(&settled())),
@@ -115,6 +124,8 @@ fn valid() -> Vec<(&'static str, &'static str, Vec<u8>)> {
         ("expired-without-proposal", "expired", json_of(&file(swap_id(), &[ending(Unlock::Expire)]))),
         ("mixed-version-1", "mixed", version_1(file(swap_id(), &[proposal(), payment()]))),
         ("paid", "settled", json_of(&paid())),
+        ("paid-both-ways", "settled", between(990, vec![to_bob.clone(), to_mallory])),
+        ("only-claimed", "committed", between(1, vec![to_bob])),
         ("paid-hexadecimal", "settled", lines.join("\n").into_bytes()),
         ("paid-utf-16", "settled", wide),
         ("paid-in-a-group", "settled", json_of(&file(payment_id(ALICE, "P-1"), &[in_group(payment())]))),
@@ -288,7 +299,11 @@ fn the_vectors_of_the_manual_hold_or_are_refused_for_their_reasons() {
     for (name, verdict, content) in valid() {
         let verified = verify_proof(&content, &mut keys()).unwrap_or_else(|fault| panic!("{name}: {fault}"));
         assert_eq!(verified.verdict().name(), verdict, "{name}");
-        assert_eq!(verified.unchecked.len(), usize::from(name.contains("refuted")), "{name}");
+        assert_eq!(
+            verified.unchecked.len(),
+            usize::from(name.contains("refuted") || name.contains("claimed")),
+            "{name}"
+        );
         holding.push(
             json!({ "file": format!("{name}.proof"), "verdict": verdict, "settlements": settlements(&verified) }),
         );

@@ -15,10 +15,8 @@ use std::path::Path;
 use std::process::ExitCode;
 
 use anyhow::Context;
-use checker::Attestation;
 use clap::Subcommand;
-use client::verdict::{AttestationFile, InvalidFile, read_signed_head};
-use ledger::SignedHead;
+use client::verdict::InvalidFile;
 
 /// Check proofs and backups without trusting any node.
 #[derive(Debug, Subcommand)]
@@ -40,25 +38,9 @@ pub(crate) async fn run(command: VerifyCommand) -> anyhow::Result<ExitCode> {
     }
 }
 
-/// What has a file of its own, as bytes, in hexadecimal or as JSON whose readable parts are checked.
-trait FileContent: Sized {
-    fn of(content: &[u8]) -> Result<Self, InvalidFile>;
-}
-
-impl FileContent for Attestation {
-    fn of(content: &[u8]) -> Result<Self, InvalidFile> {
-        AttestationFile::read(content).map(|file| file.attestation)
-    }
-}
-
-impl FileContent for SignedHead {
-    fn of(content: &[u8]) -> Result<Self, InvalidFile> {
-        read_signed_head(content)
-    }
-}
-
-fn read<T: FileContent>(file: &Path, what: &str) -> anyhow::Result<T> {
-    T::of(&content_of(file)?).with_context(|| format!("{} has no valid {what}", file.display()))
+/// Reads a file with one of the SDK's readers, which check its readable parts.
+fn read<T>(file: &Path, what: &str, reader: fn(&[u8]) -> Result<T, InvalidFile>) -> anyhow::Result<T> {
+    reader(&content_of(file)?).with_context(|| format!("{} has no valid {what}", file.display()))
 }
 
 /// Reads a file, or standard input for `-`.

@@ -53,7 +53,11 @@ pub(crate) struct VerifyBackupArguments {
 
 pub(super) async fn run(arguments: VerifyBackupArguments) -> anyhow::Result<ExitCode> {
     let as_json = arguments.json;
-    let known_head = arguments.head.as_deref().map(|file| read::<SignedHead>(file, "signed head")).transpose()?;
+    let known_head = arguments
+        .head
+        .as_deref()
+        .map(|file| read(file, "signed head", client::verdict::read_signed_head))
+        .transpose()?;
     let known_head = known_head.map(|signed| signed.head);
     let file = arguments.trust.open(false).inspect_err(|fault| print_fault(fault, as_json))?;
     file.iter().try_for_each(|file| check_name(file.trust(), arguments.cluster.as_deref()))?;

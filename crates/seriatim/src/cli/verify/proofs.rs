@@ -9,6 +9,7 @@ use checker::{Attestation, Frontier};
 use clap::Args;
 use client::DismissedProvers;
 use client::trust::{HeadComparison, TrustFile};
+use client::verdict::AttestationFile;
 use json::verdict_name;
 use ledger::{Head, Party};
 use serde_json::json;
@@ -50,8 +51,11 @@ pub(crate) struct AttestationArguments {
 }
 
 pub(super) fn attestation(arguments: &AttestationArguments) -> anyhow::Result<ExitCode> {
-    let attestation: Attestation = read(&arguments.file, "attestation")?;
+    let AttestationFile { attestation, number, .. } = read(&arguments.file, "attestation", AttestationFile::read)?;
     let mut taken = TakenOnTrust::default();
+    if let Some(number) = number {
+        taken.add(format!("that it is attestation number {number} of the ledger, as the file says: nobody signs that"));
+    }
     let provers = match arguments.trust.open(!arguments.prover_keys.is_empty())? {
         Some(file) => {
             check_against(&file, &attestation, &mut taken).context("the attestation is not valid")?;

@@ -179,7 +179,7 @@ async fn what_nodes_write_is_what_the_verifier_expects() {
     let attestation = AttestationFile::read(&std::fs::read(released("attestation.json")).unwrap()).unwrap().attestation;
     let written = json::attestation(7, &attestation).to_string();
     assert_eq!(AttestationFile::read(written.as_bytes()).unwrap().number, Some(7));
-    let mut head = released_json("head.json");
+    let mut head = released_json("node-settled.receipt")["signed_head"].take();
     assert!(read_signed_head(head.to_string().as_bytes()).is_ok());
     head["head"]["batch"] = json!(9_000);
     assert!(read_signed_head(head.to_string().as_bytes()).is_err());

@@ -1,0 +1,36 @@
+//! Finds payments that a transaction only claims.
+//!
+//! A reference may name any output. The ledger sees to it that a receiver who does not sign really gains each payment. Of one who signs,
+//! the output could be its own change, or count twice.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use ledger::{AssetType, Body, EventKind, Intent, Party, SettlementEvent};
+
+/// The signers that gain less of an asset than the transaction's events and supply changes give them, net.
+pub(super) fn short_signers(body: &Body, events: &[SettlementEvent]) -> BTreeSet<(Party, AssetType)> {
+    let Intent::Movements(movements) = &body.intent else { return BTreeSet::new() };
+    // the high and the low half, so that no sum overflows
+    let mut surplus = BTreeMap::<(Party, AssetType), (i128, i128)>::new();
+    let mut add = |party: Party, asset: AssetType, quantity: ledger::Quantity, sign: i128| {
+        let (high, low) = surplus.entry((party, asset)).or_default();
+        *high += sign * (quantity.minor_units() >> 64);
+        *low += sign * (quantity.minor_units() & i128::from(u64::MAX));
+    };
+    let spent = movements.inputs.iter().map(|input| (&input.contract, -1));
+    for (contract, sign) in spent.chain(movements.outputs.iter().map(|output| (output, 1))) {
+        if let Some((asset, quantity)) = contract.value() {
+            add(contract.holder(), asset, quantity, sign);
+        }
+    }
+    for change in &movements.supply {
+        add(change.asset.issuer, change.asset, change.quantity, -1);
+    }
+    let paid = events.iter().filter(|it| matches!(it.kind, EventKind::Paid | EventKind::Issued | EventKind::Settled));
+    for leg in paid.flat_map(|event| &event.legs) {
+        add(leg.receiver, leg.asset, leg.quantity, -1);
+        add(leg.payer, leg.asset, leg.quantity, 1);
+    }
+    surplus.retain(|(party, _), (high, low)| body.signers.contains(party) && *high + (*low >> 64) < 0);
+    surplus.into_keys().collect()
+}
