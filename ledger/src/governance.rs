@@ -27,13 +27,15 @@ pub struct GovernanceStatus {
     pub incarnation: [u8; 16],
     /// The number of signed changes that have taken effect.
     pub changes: u64,
+    /// What was restored, while that waits for the governors' approval.
+    pub restored: Option<RestorePoint>,
 }
 
 impl GovernanceStatus {
     /// The status with these parts.
     #[must_use]
     pub const fn new(head: Head, settings: GovernedSettings, incarnation: [u8; 16], changes: u64) -> Self {
-        Self { head, settings, incarnation, changes }
+        Self { head, settings, incarnation, changes, restored: None }
     }
 
     /// Whether the ledger was restored, and orders no transaction until its governors have approved that.

@@ -97,6 +97,14 @@ service::settings! {
         /// 28 days after the last batch [default: such a node orders nothing]
         #[arg(long, env = "SERIATIM_ACCEPT_CLOCK", value_name = "YYYY-MM-DD")]
         accept_clock: String,
+        /// The ledger has governors, whatever its members say. For a node that joins: it then takes no state on one member's word, even
+        /// if it cannot reach the others [default: true if any of --members says so]
+        #[arg(long, env = "SERIATIM_GOVERNED", value_name = "BOOL", num_args = 0..=1, default_missing_value = "true")]
+        governed: bool,
+        /// The hash of a state that this node takes from the leader alone, as `verify backup` prints it. A ledger with governors needs it
+        /// for its second node [default: two members have to vouch for a state]
+        #[arg(long, env = "SERIATIM_ACCEPT_STATE", value_name = "HASH")]
+        accept_state: String,
         /// Shift this node's clock. Only for tests of wrong clocks
         #[arg(long, env = "SERIATIM_CLOCK_OFFSET_MS", value_name = "MILLISECONDS", allow_hyphen_values = true, hide = true)]
         clock_offset_ms: i64,
@@ -201,6 +209,10 @@ pub struct NodeConfig {
     pub compute_threads: usize,
     /// The day, as its first millisecond, to which the clock of a lone voter may leap.
     pub accepted_day_ms: Option<u64>,
+    /// Whether the operator says that the ledger has governors.
+    pub expects_governors: bool,
+    /// The hash of a state that the operator vouches for.
+    pub accepted_state: Option<ledger::Hash>,
     /// Milliseconds added to this node's clock, for tests; 0 in production.
     pub clock_offset_ms: i64,
     /// The newest protocol version that the node supports; older than the program's own only in tests of upgrades.
@@ -279,12 +291,21 @@ impl TryFrom<NodeSettings> for NodeConfig {
             client_rate: client_rate(settings.client_rate_max, settings.client_burst_max)?,
             compute_threads: settings.compute_threads.unwrap_or(0),
             accepted_day_ms: settings.accept_clock.as_deref().map(day_ms).transpose()?,
+            expects_governors: settings.governed.unwrap_or(false),
+            accepted_state: settings.accept_state.as_deref().map(state_hash).transpose()?,
             clock_offset_ms: settings.clock_offset_ms.unwrap_or(0),
             protocol_newest: settings.protocol_newest.and_then(Protocol::new).unwrap_or(Protocol::NEWEST),
             cost_model: settings.cost_model,
             log_format: settings.log_format.unwrap_or_default(),
         })
     }
+}
+
+fn state_hash(text: &str) -> Result<ledger::Hash, ConfigFault> {
+    text.trim().to_ascii_lowercase().parse().map_err(|_reason| {
+        let advice = "give the 64 hexadecimal digits that `seriatim verify backup` prints as the state";
+        ConfigFault::Settings(format!("--accept-state {text:?} is no hash: {advice}"))
+    })
 }
 
 /// The first millisecond of a day in UTC.

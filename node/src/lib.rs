@@ -12,6 +12,7 @@ pub mod peers;
 pub mod clocks;
 pub mod gateway;
 pub mod heads;
+mod vouching;
 pub mod replica;
 mod access;
 pub mod network;

@@ -213,12 +213,13 @@ impl LedgerMachine {
         if self.state.memory_percent() >= FILL_PERCENT_MAX {
             return self.state.flush().map_err(machine_fault);
         }
-        if fill >= self.flush.threshold.load(Ordering::Relaxed) && !self.flush.running.swap(true, Ordering::AcqRel) {
+        let is_due = fill >= self.flush.threshold.load(Ordering::Relaxed) || self.state.is_sealed();
+        if is_due && !self.flush.running.swap(true, Ordering::AcqRel) {
             self.flush.threshold.store(draw_threshold(&*self.entropy), Ordering::Relaxed);
             let (state, flush) = (Arc::clone(&self.state), Arc::clone(&self.flush));
             self.compute.execute(Box::new(move || {
                 // the order or a snapshot may have flushed since
-                let is_due = state.fill_percent() >= FLUSH_THRESHOLD.start;
+                let is_due = state.fill_percent() >= FLUSH_THRESHOLD.start || state.is_sealed();
                 if is_due && let Err(fault) = state.flush_paced() {
                     *flush.fault.lock().expect("no holder panics") = Some(fault.to_string());
                 }

@@ -226,7 +226,7 @@ impl Peers {
         self.0.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn applied(&self) -> Arc<AppliedCluster> {
+    pub(crate) fn applied(&self) -> Arc<AppliedCluster> {
         Arc::clone(&self.0.dependencies.applied.borrow())
     }
 
@@ -244,7 +244,7 @@ impl Peers {
     }
 
     /// The index after the last entry of this node's log.
-    fn log_end(&self) -> u64 {
+    pub(crate) fn log_end(&self) -> u64 {
         self.status().last_log.map_or(self.0.disk.log_end, |last| last + 1)
     }
 

@@ -11,7 +11,7 @@ use ledger::check::LedgerIdentity;
 use ledger::entry::ConfigurationChange;
 use ledger::protocol::Protocol;
 use ledger::signature::SigningKey;
-use ledger::{Head, Limits, Receipt, Sequence, SignedHead, TransactionId};
+use ledger::{Hash, Head, Limits, Receipt, Sequence, SignedHead, TransactionId};
 use seams::{
     Address, BoxFuture, CallError, Clock, Compute, Duplex, Entropy, Method, Service, TaskGroup, Transport,
     compiled_once, offload,
@@ -29,6 +29,7 @@ use crate::heads::{HeadDifference, Heads};
 use crate::machine::LedgerMachine;
 use crate::peers::{Exclusion, PeerOptions, Peers, PeersDependencies};
 use crate::transaction_metrics::TransactionMetrics;
+use crate::vouching::{self, Vouching, VouchingDependencies};
 
 /// How long a stopping leader waits for its successor.
 pub(crate) const LEADER_TRANSFER_TIMEOUT: Duration = Duration::from_secs(2);
@@ -56,6 +57,10 @@ pub struct ReplicaOptions {
     pub protocol_newest: Protocol,
     /// The day, as its first millisecond, to which an operator lets the clock of a lone voter leap.
     pub accepted_day_ms: Option<u64>,
+    /// The hash of a state that the operator vouches for, where no two members can.
+    pub accepted_state: Option<Hash>,
+    /// Whether the operator says that the ledger has governors, whatever the members report.
+    pub expects_governors: bool,
 }
 
 /// A replica's dependencies.
@@ -140,6 +145,7 @@ struct ReplicaInner {
     peers: Peers,
     gateway: Gateway,
     heads: Arc<Heads>,
+    vouching: Arc<Vouching>,
     attestations: watch::Receiver<u64>,
     service: ValidatorService,
     compute: Arc<dyn Compute>,
@@ -172,6 +178,8 @@ impl Replica {
             flush_size,
             protocol_newest,
             accepted_day_ms,
+            accepted_state,
+            expects_governors,
         } = options;
         let state = offload(&*compute, move || LedgerState::open(kv, identity, Limits::V1)).await;
         let state = Arc::new(state?.with_flush_size(flush_size).with_protocol_newest(protocol_newest)?);
@@ -188,6 +196,7 @@ impl Replica {
         let machine = Arc::new(machine?);
         let (heads, attestations) = (machine.heads(), machine.attestations());
         let applied_end = machine.applied()?.map_or(0, |applied| applied.last.index + 1);
+        let (listed, bare_transport) = (peers.listed.clone(), Arc::clone(&transport));
         let peers_dependencies = PeersDependencies {
             node: sequencer.id,
             identity,
@@ -231,6 +240,17 @@ impl Replica {
             settings_lock: Arc::default(),
         };
         let gateway = Gateway::start(gateway, dependencies.clone(), waiting);
+        let vouching = Vouching::start(VouchingDependencies {
+            listed,
+            accepted_state,
+            expects_governors,
+            key: key.clone(),
+            sequencer: sequencer.clone(),
+            state: Arc::clone(&state),
+            peers: peers.clone(),
+            transport: bare_transport,
+            compute: Arc::clone(&compute),
+        });
         let heads = Heads::start(key.clone(), sequencer, state, peers.clone(), heads);
         let service = ValidatorService::new(validation, identity, Limits::V1, key.clone(), Arc::clone(&compute));
         let tasks = TaskGroup::current().unwrap_or_default();
@@ -240,12 +260,14 @@ impl Replica {
             peers,
             gateway,
             heads,
+            vouching,
             attestations,
             service,
             compute,
             key,
             tasks,
         }));
+        replica.warnings().iter().for_each(|warning| tracing::warn!("{warning}"));
         drop(seams::tasks::spawn(replica.clone().register()));
         drop(seams::tasks::spawn(replica.clone().publish_validator_set()));
         Ok(replica)
@@ -409,6 +431,19 @@ impl Replica {
         self.0.heads.difference()
     }
 
+    /// What this node waits for that only an operator or the governors can bring about.
+    #[must_use]
+    pub fn warnings(&self) -> Vec<String> {
+        let unapproved = self.state().governance([]).restored.map(|restored| {
+            format!(
+                "the ledger was restored to batch {} with the state {}, and orders nothing until its governors have approved \
+                 that: `seriatim admin approve-restore`",
+                restored.head.batch, restored.state
+            )
+        });
+        unapproved.into_iter().chain(self.0.vouching.warning()).collect()
+    }
+
     /// The newest head, possibly signed by this node alone.
     #[must_use]
     pub fn signed_current_head(&self) -> SignedHead {
@@ -462,6 +497,11 @@ impl Replica {
         found: (ledger::Sequence, ledger::AssetDescription),
     ) -> ledger::description::SignedDescription {
         self.0.heads.signed_description(found).await
+    }
+
+    /// Whether this node is empty, and knows that its ledger has governors.
+    pub(crate) async fn joins_governed_ledger(&self) -> bool {
+        self.0.vouching.awaits_first_state().await
     }
 
     /// Initializes a new cluster with these members.
@@ -547,6 +587,9 @@ impl Replica {
         if matches!(method, Method::Validate | Method::AnnounceValidator) {
             return self.answer(method, body).await;
         }
+        if method == Method::Status && body == vouching::GOVERNED_QUESTION {
+            return Ok(self.0.vouching.answer_governed());
+        }
         self.0.peers.serve(method, body, |body| self.answer(method, body)).await
     }
 
@@ -558,6 +601,7 @@ impl Replica {
             | Method::RaftSnapshotChunk
             | Method::RaftTransferLeader
             | Method::ReadIndex => {
+                self.0.vouching.admit(method, &body).await?;
                 let answer = dependencies.sequencer.handle(method, body).await?;
                 Ok(if clocks::carries_time(method) { dependencies.clocks.add_time(&answer) } else { answer })
             }
@@ -568,6 +612,7 @@ impl Replica {
                 Ok(reception) => Ok(reception.encode()),
                 Err(fault) => Err(CallError::Refused { code: 400, message: fault.to_string(), retry_after: None }),
             },
+            Method::Status if vouching::is_vouching(&body) => Ok(self.0.vouching.answer(&body).await),
             Method::Status => Ok(self.0.peers.answer_probe()),
         }
     }
@@ -583,7 +628,9 @@ impl Service for Replica {
     fn accept(&self, method: Method, duplex: Duplex) {
         let replica = self.clone();
         drop(self.0.tasks.spawn(async move {
-            if let Some(admitted) = replica.0.peers.accept(method, duplex).await {
+            if let Some(admitted) = replica.0.peers.accept(method, duplex).await
+                && let Some(admitted) = replica.0.vouching.admit_stream(admitted).await
+            {
                 replica.0.dependencies.sequencer.accept(method, admitted);
             }
         }));

@@ -15,10 +15,11 @@
 //!
 //! Reading order: [`machine`] (the state machine's interface), `config` (openraft with our types), `encoding`,
 //! `log_store`, `state_machine`, `network` and `snapshot_transfer` (the four adapters), `compaction` and `transfers`,
-//! [`sequencer`], [`succession`].
+//! [`sequencer`], [`offer`], [`succession`].
 
 pub mod fault;
 pub mod machine;
+pub mod offer;
 pub mod options;
 pub mod sequencer;
 pub mod status;
@@ -43,6 +44,7 @@ pub use encoding::{any_bytes, sender};
 pub use fault::{InitializeFault, MemberFault, ProposeFault, ReadFault, StartFault};
 pub use log_store::LogExtent;
 pub use machine::{Applied, CommittedEntry, EntryId, EntryKind, Machine, MachineFault};
+pub use offer::StateOffer;
 pub use options::SequencerOptions;
 pub use sequencer::{ProposeResult, Sequencer, SequencerDependencies, SequencerMetrics};
 pub use status::{Leader, Members, RaftRole, Status};

@@ -328,6 +328,10 @@ impl Sequencer {
         &self.0.raft
     }
 
+    pub(crate) fn state_machine(&self) -> &StateMachine {
+        &self.0.state_machine
+    }
+
     pub(crate) fn options(&self) -> &SequencerOptions {
         &self.0.options
     }

@@ -6,6 +6,7 @@
 //! at a time, and its present state stays in use. The machine verifies every byte and replaces the state.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use futures::future::{OptionFuture, join};
@@ -26,6 +27,10 @@ use crate::state_machine::{self, Raft, RaftSnapshot, SnapshotData, StateMachine}
 const UNKNOWN_TRANSFER: u16 = 16;
 /// [`CallError::Refused`]: the receiver's disk failed.
 const NOT_STORED: u16 = 17;
+/// [`CallError::Refused`]: the receiver gets its state elsewhere ([`crate::offer`]). Offer the same snapshot again.
+pub(crate) const DEFERRED: u16 = 18;
+/// Pause before a deferred snapshot is offered again.
+const DEFERRED_PAUSE: Duration = Duration::from_millis(250);
 
 // ---- sender ----
 
@@ -40,9 +45,12 @@ pub(crate) async fn send(
     let index = snapshot.meta.last_log_id.map_or(0, |id| id.index);
     let bytes = source.manifest().files().iter().map(storage::FileEntry::length).sum();
     let _transfer = peer.transfers.begin(peer.id, index, bytes);
-    match send_pieces(peer, vote, &source).await {
-        Ok(vote) => Ok(SnapshotResponse::new(vote)),
-        Err(error) => Err(failed(&error)),
+    loop {
+        match send_pieces(peer, vote, &source).await {
+            Ok(vote) => return Ok(SnapshotResponse::new(vote)),
+            Err(CallError::Refused { code: DEFERRED, .. }) => tokio::time::sleep(DEFERRED_PAUSE).await,
+            Err(error) => return Err(failed(&error)),
+        }
     }
 }
 

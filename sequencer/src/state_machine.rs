@@ -191,6 +191,30 @@ impl StateMachine {
         Ok(made)
     }
 
+    /// The newest snapshot, which includes all that was purged. `None` if there is none, and nothing was purged.
+    async fn usable_snapshot(&self) -> io::Result<Option<Arc<dyn SnapshotSource>>> {
+        let installed = *self.0.installed.lock().unwrap_or_else(PoisonError::into_inner);
+        let needed = self.0.log.purged().map(|id| id.index).max(installed);
+        let usable = match self.newest() {
+            Some(newest) => Some(self.position(&*newest)?.last.index) >= needed,
+            None => needed.is_none(),
+        };
+        if !usable {
+            // the newest snapshot may be from before a restore, and then it lacks entries that are purged from the
+            // log
+            self.make_snapshot().await?;
+        }
+        Ok(self.newest())
+    }
+
+    /// The same, or else a new one. An entry must have been applied.
+    pub(crate) async fn offered(&self) -> io::Result<Arc<dyn SnapshotSource>> {
+        match self.usable_snapshot().await? {
+            Some(newest) => Ok(newest),
+            None => self.make_snapshot().await,
+        }
+    }
+
     fn position(&self, source: &dyn SnapshotSource) -> io::Result<Applied> {
         Applied::decode(source.manifest().label()).ok_or_else(|| self.fatal("a snapshot without its position"))
     }
@@ -324,18 +348,7 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
     }
 
     async fn get_current_snapshot(&mut self) -> io::Result<Option<RaftSnapshot>> {
-        let installed = *self.0.installed.lock().unwrap_or_else(PoisonError::into_inner);
-        let needed = self.0.log.purged().map(|id| id.index).max(installed);
-        let usable = match self.newest() {
-            Some(newest) => Some(self.position(&*newest)?.last.index) >= needed,
-            None => needed.is_none(),
-        };
-        if !usable {
-            // the newest snapshot may be from before a restore, and then it lacks entries that are purged from the
-            // log
-            self.make_snapshot().await?;
-        }
-        self.newest().map(|newest| self.describe(newest)).transpose()
+        self.usable_snapshot().await?.map(|newest| self.describe(newest)).transpose()
     }
 }
 

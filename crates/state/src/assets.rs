@@ -14,6 +14,8 @@ use storage::Table;
 use super::tables::View;
 use super::{LedgerState, StateFault, first_use};
 
+const ASSET: &[u8] = b"asset";
+
 /// What the ledger knows about an asset at one moment.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct AssetRecord {
@@ -25,11 +27,16 @@ pub struct AssetRecord {
 }
 
 fn prefix(asset: &AssetType) -> Vec<u8> {
-    [b"asset".as_slice(), asset.issuer.as_bytes(), asset.symbol.padded()].concat()
+    [ASSET, asset.issuer.as_bytes(), asset.symbol.padded()].concat()
 }
 
 pub(super) fn key(asset: &AssetType, sequence: Sequence) -> Vec<u8> {
     [prefix(asset).as_slice(), &sequence.get().to_be_bytes()].concat()
+}
+
+/// If a key of `Meta` is that of a description: the beginning that it shares with the others of its asset.
+pub(super) fn prefix_of(key: &[u8]) -> Option<&[u8]> {
+    key.split_last_chunk::<8>().map(|(prefix, _place)| prefix).filter(|prefix| prefix.starts_with(ASSET))
 }
 
 impl LedgerState {

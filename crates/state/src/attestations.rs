@@ -462,3 +462,9 @@ impl LedgerState {
         })
     }
 }
+
+/// The last batch that the attestation of a row covers.
+pub(super) fn last_batch_of(key: &[u8], value: &[u8]) -> Result<u64, StateFault> {
+    let in_value = || Some(Attestation::try_from_slice(value).ok()?.findings.statement.last_batch);
+    read_batch_key(key).map(|(last_batch, _)| last_batch).or_else(in_value).ok_or(StateFault::Row("attestations"))
+}

@@ -75,6 +75,11 @@ fn key(asset: &AssetType) -> Vec<u8> {
     [USED, asset.issuer.as_bytes(), asset.symbol.padded()].concat()
 }
 
+/// Whether a key of `Meta` is one of this module's.
+pub(super) fn owns(key: &[u8]) -> bool {
+    key.starts_with(USED) || key == REFLECTED || key == GAP
+}
+
 fn decode<T: BorshDeserialize>(row: &[u8]) -> Result<T, StateFault> {
     T::try_from_slice(row).map_err(|_reason| StateFault::Row("meta/used"))
 }

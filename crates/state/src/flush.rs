@@ -7,12 +7,13 @@ use std::time::{Duration, Instant};
 
 use flaws::{Flaw, is_planted};
 use ledger::Head;
-use storage::{KvChanges, SnapshotSource, WriteOptions, WrittenPart};
+use storage::{DetachedContent, KvChanges, SnapshotSource, WriteOptions, WrittenPart};
 
 use super::overlay::Overlay;
 use super::remnants::Remnants;
 use super::{
-    DurableState, FlushSize, Flushed, LedgerState, OverlayMetrics, StateFault, lock, percent, proposals, prune, tables,
+    DurableState, FlushSize, Flushed, LedgerState, OverlayMetrics, Sealed, StateFault, lock, percent, proposals, prune,
+    tables,
 };
 
 /// Pace of a background flush: it should end when the new overlay reaches this percentage of the next flush's size.
@@ -80,24 +81,33 @@ impl LedgerState {
     }
 
     pub(super) fn flush_locked(&self, _flushing: MutexGuard<'_, ()>, paced: bool) -> Result<(), StateFault> {
+        if self.flush_oldest(paced)? {
+            self.flush_oldest(paced)?;
+        }
+        Ok(())
+    }
+
+    /// Writes the sealed changes and copies the store, or else the current ones. Returns whether they were sealed.
+    fn flush_oldest(&self, paced: bool) -> Result<bool, StateFault> {
         if self.read().flushed.as_ref().is_some_and(|flushed| !flushed.stored) {
             // the last flush failed, and its changes exist only in memory, so they stay there; the store returns the
             // cause
-            return Ok(self.kv.sync()?);
+            return Ok(self.kv.sync().map(|()| false)?);
         }
         let began = Instant::now();
         // deletions come first, because their reads may fail and be retried; once the overlay is taken below, it has
         // to be written
-        let beginning = self.read().core.history.beginning();
+        let beginning = self.read().next_flushed().history.beginning();
         let deletions = prune::Deletions::find(&*self.kv, beginning)?;
         let remnants = Remnants::find(self)?;
-        let (overlay, core, before) = {
+        let (overlay, core, before, is_sealed) = {
             let mut memory = self.write();
-            let successor = memory.current.successor(&memory.core.history);
-            let overlay = Arc::new(std::mem::replace(&mut memory.current, successor));
+            let is_sealed = memory.sealed.is_some();
+            let Sealed { changes, core } = memory.sealed.take().unwrap_or_else(|| memory.cut());
+            let overlay = Arc::new(changes);
             let flushed = Flushed { changes: Arc::clone(&overlay), stored: false };
             let before = memory.flushed.replace(flushed);
-            (overlay, memory.core.clone(), before)
+            (overlay, core, before, is_sealed)
         };
         assert!(
             before.as_ref().is_none_or(|before| before.stored),
@@ -108,6 +118,8 @@ impl LedgerState {
             overlay.batches.keys().copied().eq(batches),
             "a flush writes exactly the batches between the durable head and its own"
         );
+        // they were found in a view that is ahead of sealed changes
+        let remnants = if is_sealed { remnants.postponed() } else { remnants };
         // dropped outside the lock, because it is large
         drop(before);
         let proposals = proposals::ProposalChanges::of(&*self.kv, &overlay, &self.limits)?;
@@ -125,7 +137,7 @@ impl LedgerState {
         };
         let bytes_about = deletions.bytes() + proposals.bytes() + remnants.bytes() + overlay.written_bytes_about();
         let pause = |part: WrittenPart| {
-            if paced {
+            if paced && !is_sealed {
                 self.pause(&part, percent(part.written_bytes, bytes_about).min(100));
             }
         };
@@ -138,7 +150,11 @@ impl LedgerState {
         }
         *lock(&self.durable) = DurableState::of(&core);
         self.flush_times.record(began.elapsed());
-        prune::expire_before(&*self.kv, remnants.first_whole(remembered), remembered.sequence)
+        prune::expire_before(&*self.kv, remnants.first_whole(remembered), remembered.sequence)?;
+        if is_sealed {
+            self.keep_copy(self.copy(DetachedContent::Present)?);
+        }
+        Ok(is_sealed)
     }
 
     /// Pauses while the flush is ahead of the new changes and nobody waits for it.

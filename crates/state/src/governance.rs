@@ -3,6 +3,7 @@
 //! | Key in `Meta` | Value |
 //! |---|---|
 //! | `governance` | the settings that the governors signed last, and the number of their changes |
+//! | `restored` | the head and the hash of the state that was restored last |
 //! | `change`, its number from 1 | a signed change. These outlast history, because trust files follow them |
 //!
 //! Invariant: under governors, configuration and memory of references are those of the signed settings.
@@ -74,14 +75,16 @@ impl CoreRow {
                 GovernedSettings::ungoverned(&self.configuration, incarnation, voters, self.keep_references_ms());
             return GovernanceStatus::new(head, settings, incarnation, 0);
         };
-        GovernanceStatus::new(head, settings, incarnation, changes)
+        let mut status = GovernanceStatus::new(head, settings, incarnation, changes);
+        status.restored = self.restored.filter(|_| status.awaits_governors());
+        status
     }
 
     fn check_signed(&self, signed: &SignedChange, source: ChangeSource) -> Result<(), ChangeFault> {
         let GovernedChange { before, after, .. } = &signed.change;
         let mut status = self.governance_status(before.voters.keys().copied());
         if source == ChangeSource::Record {
-            status.incarnation = after.incarnation;
+            (status.incarnation, status.restored) = (after.incarnation, None);
             if self.governance.is_none() {
                 status.settings.incarnation = after.incarnation;
             }
@@ -119,7 +122,12 @@ impl CoreRow {
             }
             // a voter whom the governors have admitted reports that it has taken part
             (None, Some(governance), ConfigurationChange::RegisterNode { node, key }) => {
-                if governance.settings.voters.get(node) != Some(key) || next.nodes.insert(*node, *key).is_some() {
+                // governors approve a restore at the head at which it ended
+                let is_early = source == ChangeSource::Log && self.awaits_governors();
+                if is_early
+                    || governance.settings.voters.get(node) != Some(key)
+                    || next.nodes.insert(*node, *key).is_some()
+                {
                     return None;
                 }
             }

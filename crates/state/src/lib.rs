@@ -15,13 +15,16 @@ mod archive;
 mod assets;
 mod attestations;
 mod codec;
+mod export;
 mod first_use;
 mod flush;
 mod governance;
 mod history;
+mod import;
 mod live;
 mod overlay;
 mod owners;
+mod parts;
 mod proposals;
 mod proposed;
 mod prune;
@@ -29,9 +32,11 @@ mod redo;
 mod references;
 mod registry;
 mod remnants;
+mod seal;
 mod tables;
 mod verified;
 
+use std::collections::VecDeque;
 use std::sync::atomic::AtomicUsize;
 use std::sync::{Arc, Mutex, MutexGuard, RwLock, RwLockReadGuard, RwLockWriteGuard};
 
@@ -44,6 +49,7 @@ use ledger::bundle;
 use ledger::check::LedgerIdentity;
 use ledger::commitments::Commitments;
 use ledger::entry::{CertifiedBundle, Configuration, ConfigurationChange, LogEntry, LogPayload};
+use ledger::governance::RestorePoint;
 use ledger::history::{KeptHistory, Mark};
 use ledger::identifier::append_canonical_bytes;
 use ledger::memory::ReferenceMemory;
@@ -61,13 +67,18 @@ use attestations::Proofs;
 pub use attestations::{
     ATTESTATION_BYTES_MAX, Alarm, AttestationRefusal, PAGE_MAX as ATTESTATIONS_MAX, ProofProgress, ProverProgress,
 };
+pub use export::{ChunkEntry, ChunkList, StateCopy, StateHashes, part_hash};
 pub use governance::PAGE_MAX as SIGNED_CHANGES_MAX;
 use governance::{ChangeSource, Governance};
 pub use history::{HoldingsCursor, HoldingsPage, LogConsistency};
+pub use import::StateImport;
 pub use ledger::batch::{BatchRecord, BatchUpdate};
 use overlay::Overlay;
+pub use parts::StatePart;
 pub use proposals::{OpenProposal, OpenProposals, PAGE_MAX as PROPOSALS_MAX};
 pub use registry::{DiskLineage, DiskRecord, Incarnation, Registry, RegistryUpdate, StaleDisk, Start};
+pub use seal::SEAL_ENTRY;
+use seal::Sealed;
 use verified::VerifiedCertificates;
 
 /// Size at which a flush is due: whichever of these limits is reached first.
@@ -155,6 +166,9 @@ pub enum StateFault {
     /// The snapshot belongs to another ledger.
     #[error("the snapshot belongs to another ledger")]
     OtherLedger,
+    /// Rows that another node has sent cannot become this node's state.
+    #[error("the state that was sent is refused: {0}")]
+    ImportRefused(&'static str),
 }
 
 impl From<BatchFault> for StateFault {
@@ -195,7 +209,7 @@ pub enum EntryResult {
     Attested(Result<Option<Alarm>, AttestationRefusal>),
     /// The registry was updated.
     RegistryUpdated,
-    /// The entry was empty, or a bundle while a restore waits for the governors.
+    /// The entry was empty, or [`SEAL_ENTRY`], or a bundle while a restore waits for the governors.
     Nothing,
 }
 
@@ -215,6 +229,8 @@ pub struct LedgerState {
     protocol_newest: Protocol,
     flush_times: Durations,
     verified: VerifiedCertificates,
+    /// Copies for other nodes, oldest first.
+    copies: Mutex<VecDeque<Arc<StateCopy>>>,
 }
 
 /// The size of the overlay, and the duration of flushes.
@@ -249,6 +265,8 @@ struct Memory {
     core: CoreRow,
     /// Changes since the last flush began.
     current: Overlay,
+    /// Changes before those, after which a copy is due. The next flush writes them alone.
+    sealed: Option<Sealed>,
     /// Changes that the last flush wrote, or is writing. They stay in memory until the next flush begins: the newest
     /// rows are read most often, and would otherwise be read from disk.
     flushed: Option<Flushed>,
@@ -288,6 +306,9 @@ struct CoreRow {
     /// Once there are governors. Has a row of its own too.
     #[borsh(skip)]
     governance: Option<Governance>,
+    /// The last restore under governors. Has a row of its own too.
+    #[borsh(skip)]
+    restored: Option<RestorePoint>,
 }
 
 impl CoreRow {
@@ -304,6 +325,7 @@ impl CoreRow {
             registry: None,
             references: None,
             governance: None,
+            restored: None,
         }
     }
 
@@ -376,7 +398,7 @@ impl LedgerState {
             kv,
             identity,
             limits,
-            memory: RwLock::new(Memory { current: Overlay::after(&core.history), core, flushed: None }),
+            memory: RwLock::new(Memory { current: Overlay::after(&core.history), core, sealed: None, flushed: None }),
             flushing: Mutex::default(),
             flush_waiters: AtomicUsize::new(0),
             durable: Mutex::new(durable),
@@ -384,6 +406,7 @@ impl LedgerState {
             protocol_newest: Protocol::NEWEST,
             flush_times: Durations::default(),
             verified: VerifiedCertificates::default(),
+            copies: Mutex::default(),
         })
     }
 
@@ -486,6 +509,11 @@ impl LedgerState {
             let head = self.write_position(position);
             return Ok(AppliedEntry { bundle: None, result: EntryResult::Nothing, head });
         };
+        if bytes == SEAL_ENTRY && self.protocol_newest >= Protocol::GOVERNORS {
+            let head = self.write_position(position);
+            self.seal();
+            return Ok(AppliedEntry { bundle: None, result: EntryResult::Nothing, head });
+        }
         let unreadable = |source| StateFault::Entry { index, source };
         if let Some(update) = RegistryUpdate::decode(bytes).filter(|_| self.protocol_newest >= Protocol::REGISTRY) {
             return Ok(self.update_registry(&update.map_err(unreadable)?, &position));
@@ -691,7 +719,7 @@ impl LedgerState {
         first_use::catch_up(&*self.kv, &core, &self.limits)?;
         let position = core.position.clone().map(Bytes::from);
         *lock(&self.durable) = DurableState::of(&core);
-        *memory = Memory { current: Overlay::after(&core.history), core, flushed: None };
+        *memory = Memory { current: Overlay::after(&core.history), core, sealed: None, flushed: None };
         Ok(position)
     }
 

@@ -74,6 +74,11 @@ fn keys(output: &OutputId, terms: &Terms) -> (Vec<u8>, Vec<Vec<u8>>) {
     )
 }
 
+/// Whether a key of `Meta` is one of this module's.
+pub(super) fn owns(key: &[u8]) -> bool {
+    key.starts_with(TERMS) || key.starts_with(PARTY) || key == REFLECTED
+}
+
 fn read_terms(row: &[u8]) -> Result<Terms, StateFault> {
     Terms::try_from_slice(row).map_err(|_reason| StateFault::Row("meta/terms"))
 }

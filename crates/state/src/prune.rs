@@ -18,7 +18,7 @@ use super::remnants::{self, FirstWhole};
 use super::{StateFault, attestations};
 
 /// Key in `Meta` of the batch with which release 0.1.0 continues to prune, after a downgrade.
-const FIRST_STORED: &[u8] = b"first-stored-batch";
+pub(super) const FIRST_STORED: &[u8] = b"first-stored-batch";
 /// Rows of attestations that one flush deletes: several times what it can add, so that pruning catches up.
 const ROWS_MAX: usize = 40_000;
 
@@ -54,15 +54,7 @@ pub(super) fn expire_before(kv: &dyn KvStore, first: FirstWhole, remembered: Seq
     if batch == 1 {
         return Ok(());
     }
-    // proofs about kept entries need only the roots of the tiles to their left, and those are in the tiles above
-    let tile = TileId { level: 0, index: sequence.get() >> TILE_HEIGHT };
-    let first_keys = [
-        (Table::Batches, batch.to_be_bytes().to_vec()),
-        (Table::Heads, codec::head_key(sequence, batch).to_vec()),
-        (Table::Tiles, tile.key().to_vec()),
-        (Table::Spent, SpentKey::first_of(sequence).encode().to_vec()),
-    ];
-    for (table, first) in first_keys {
+    for (table, first) in first_keys(first) {
         kv.expire(table, RowExpiry::Before(first))?;
     }
     let is_old = move |key: &[u8], value: &[u8]| {
@@ -75,4 +67,16 @@ pub(super) fn expire_before(kv: &dyn KvStore, first: FirstWhole, remembered: Seq
         }
     };
     Ok(kv.expire(Table::Transactions, RowExpiry::Where(Box::new(is_old)))?)
+}
+
+/// The smallest key that a history with this beginning needs, in each table that is sorted by age.
+pub(super) fn first_keys(FirstWhole { batch, sequence }: FirstWhole) -> [(Table, Vec<u8>); 4] {
+    // proofs about kept entries need only the roots of the tiles to their left, and those are in the tiles above
+    let tile = TileId { level: 0, index: sequence.get() >> TILE_HEIGHT };
+    [
+        (Table::Batches, batch.to_be_bytes().to_vec()),
+        (Table::Heads, codec::head_key(sequence, batch).to_vec()),
+        (Table::Tiles, tile.key().to_vec()),
+        (Table::Spent, SpentKey::first_of(sequence).encode().to_vec()),
+    ]
 }

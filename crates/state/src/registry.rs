@@ -168,13 +168,29 @@ impl LedgerState {
         self.read().core.registry.clone()
     }
 
-    /// Makes a restored state that of a new cluster. Before protocol 6, it gets its incarnation with that version.
+    /// Makes a restored state that of a new cluster. Before protocol 6, it gets its incarnation with that version. Under
+    /// governors, this reads the whole state for the hash that they have to sign.
     ///
     /// # Errors
     /// If the store fails.
     pub fn reincarnate(&self, incarnation: Incarnation, position: Bytes) -> Result<(), StateFault> {
+        self.reincarnate_reporting(incarnation, position, &|_| {})
+    }
+
+    /// The same, with the progress of [`Self::restore_point`].
+    ///
+    /// # Errors
+    /// If the store fails.
+    pub fn reincarnate_reporting(
+        &self,
+        incarnation: Incarnation,
+        position: Bytes,
+        progress: &dyn Fn(u64),
+    ) -> Result<(), StateFault> {
+        let restored = self.governed_settings().map(|_| self.restore_point(progress)).transpose()?;
         let mut memory = self.write();
         memory.move_to(&position);
+        memory.core.restored = restored;
         if memory.core.configuration.protocol >= Protocol::REGISTRY && !is_planted(Flaw::IncarnationKept) {
             memory.core.registry = Some(Registry::new(incarnation, memory.core.commitments.head().batch));
         }

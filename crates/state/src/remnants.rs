@@ -15,9 +15,10 @@
 use borsh::{BorshDeserialize, BorshSerialize};
 use ledger::history::Mark;
 use ledger::identifier::{append_canonical_bytes, canonical_bytes};
+use ledger::memory::ReferenceMemory;
 use ledger::protocol::Protocol;
 use ledger::{
-    Allocation, EventKind, Head, Leg, Origin, Party, Sequence, SettlementEvent, SettlementReference, TermsId,
+    Allocation, EventKind, Head, Leg, Limits, Origin, Party, Sequence, SettlementEvent, SettlementReference, TermsId,
     TransactionId,
 };
 use storage::{KvChanges, KvStore, Table};
@@ -25,7 +26,7 @@ use storage::{KvChanges, KvStore, Table};
 use super::{BatchRecord, LedgerState, StateFault, codec};
 
 /// Key in `Meta` of the [`FirstWhole`].
-const FIRST_WHOLE: &[u8] = b"first-whole-batch";
+pub(super) const FIRST_WHOLE: &[u8] = b"first-whole-batch";
 /// Prefixes of keys, too long for a hash to begin with them.
 const EVENT: &[u8; 16] = b"seriatim event..";
 const HEAD: &[u8; 16] = b"seriatim head...";
@@ -82,7 +83,8 @@ impl From<Mark> for FirstWhole {
 pub(super) struct Remnants {
     /// Place in the order, key and value.
     rows: Vec<(Sequence, Vec<u8>, Vec<u8>)>,
-    /// The batch after those of the rows.
+    /// The first batch of the rows, and the one after them.
+    first: FirstWhole,
     next: FirstWhole,
 }
 
@@ -92,35 +94,53 @@ impl Remnants {
     pub(super) fn find(state: &LedgerState) -> Result<Self, StateFault> {
         let (remembered, kept, written_bytes) = {
             let memory = state.read();
-            (memory.core.remembered_from(), memory.core.history.beginning(), memory.current.bytes())
+            let core = memory.next_flushed();
+            (core.remembered_from(), core.history.beginning(), memory.current.bytes())
         };
-        let stored = state.kv.get(Table::Meta, FIRST_WHOLE)?.map(|row| FirstWhole::try_from_slice(&row));
-        let stored = stored.transpose().map_err(|_reason| StateFault::Row("meta/first-whole-batch"))?;
-        let mut remnants = Self { rows: Vec::new(), next: stored.unwrap_or(remembered.into()).max(remembered.into()) };
+        let mut remnants = Self::after(state.kv.get(Table::Meta, FIRST_WHOLE)?.as_deref(), remembered)?;
         let (mut bytes, bytes_max) = (0, 2 * written_bytes + state.flush_size.bytes / 2);
         while remnants.next.batch < kept.batch && bytes <= bytes_max {
             let batch = state.view(|view| view.unpruned_batch(remnants.next.batch))?;
             let batch = batch.ok_or(StateFault::Row("batches (missing)"))?;
-            remnants.add(&batch, state)?;
+            let references = state.read().core.references.clone();
+            let claimed_at = |key: &TermsId| Ok(state.view(|view| view.claim(key))?.map(|claim| claim.sequence));
+            remnants.add(&batch, references.as_ref(), &claimed_at, &state.limits)?;
             bytes += batch.bundle.len();
         }
         Ok(remnants)
     }
 
-    fn add(&mut self, batch: &BatchRecord, state: &LedgerState) -> Result<(), StateFault> {
+    /// No rows yet, for a store with this row [`FIRST_WHOLE`].
+    pub(super) fn after(stored: Option<&[u8]>, remembered: Mark) -> Result<Self, StateFault> {
+        let stored = stored.map(FirstWhole::try_from_slice).transpose();
+        let stored = stored.map_err(|_reason| StateFault::Row("meta/first-whole-batch"))?;
+        let first = stored.unwrap_or(remembered.into()).max(remembered.into());
+        Ok(Self { rows: Vec::new(), first, next: first })
+    }
+
+    /// Leaves the rows to a later flush.
+    pub(super) fn postponed(self) -> Self {
+        Self { rows: Vec::new(), next: self.first, ..self }
+    }
+
+    /// Adds the rows of the next batch. `claimed_at` gives the place that the row of some terms names.
+    pub(super) fn add(
+        &mut self,
+        batch: &BatchRecord,
+        references: Option<&ReferenceMemory>,
+        claimed_at: &dyn Fn(&TermsId) -> Result<Option<Sequence>, StateFault>,
+        limits: &Limits,
+    ) -> Result<(), StateFault> {
         let (head, rows_before) = (&batch.head, self.rows.len());
         // terms that settled before protocol 4 have no row, and must not get one
-        let is_recent = state.read().core.references.as_ref().is_some_and(|it| head.batch > it.made_after_batch());
-        let is_claimed = |key: &TermsId, sequence| {
-            state.view(|view| view.claim(key)).map(|claim| claim.is_some_and(|claim| claim.sequence == sequence))
-        };
-        let transactions = batch.records.iter().zip(batch.transactions(&state.limits)?);
+        let is_recent = references.is_some_and(|it| head.batch > it.made_after_batch());
+        let transactions = batch.records.iter().zip(batch.transactions(limits)?);
         for (record, received) in transactions.filter(|(record, _)| record.outcome.is_committed()) {
             let (sequence, events) = (record.sequence, record.events(&received));
             let notes = received.transaction().body.notes.iter().map(|note| (note.id().index_key(), None));
             let settled = events.iter().filter(|event| event.kind == EventKind::Settled);
             for (key, settled_event) in notes.chain(settled.filter_map(|it| Some((it.terms?, Some(it.number))))) {
-                if settled_event.is_some() && !is_recent && !is_claimed(&key, sequence)? {
+                if settled_event.is_some() && !is_recent && claimed_at(&key)? != Some(sequence) {
                     continue;
                 }
                 let mut row = [codec::places(sequence, head.batch).as_slice(), &[FORMAT]].concat();

@@ -25,26 +25,37 @@ use super::references::Claim;
 use super::{BatchRecord, CoreRow, Flushed, Governance, Memory, Registry, StateFault, assets, governance};
 
 /// Key in `Meta` of the core: all values besides rows.
-const CORE: &[u8] = b"core";
+pub(super) const CORE: &[u8] = b"core";
 /// Key in `Meta` of the registry.
-const REGISTRY: &[u8] = b"registry";
+pub(super) const REGISTRY: &[u8] = b"registry";
 /// Key in `Meta` of the memory of references.
 const REFERENCES: &[u8] = b"references";
 /// Key in `Meta` of what the governors have signed last.
 const GOVERNANCE: &[u8] = b"governance";
+/// Key in `Meta` of the last restore under governors.
+pub(super) const RESTORED: &[u8] = b"restored";
 
 pub(super) fn read_core(kv: &dyn KvStore, identity: &LedgerIdentity) -> Result<CoreRow, StateFault> {
-    let Some(row) = kv.get(Table::Meta, CORE)? else {
+    read_core_from(&|key| kv.get(Table::Meta, key), identity)
+}
+
+/// Reads a row of `Meta`.
+pub(super) type ReadMeta<'a> = dyn Fn(&[u8]) -> Result<Option<Bytes>, StorageFault> + 'a;
+
+pub(super) fn read_core_from(meta: &ReadMeta<'_>, identity: &LedgerIdentity) -> Result<CoreRow, StateFault> {
+    let Some(row) = meta(CORE)? else {
         return Ok(CoreRow::genesis(identity));
     };
     let mut core = CoreRow::read(&row).ok_or(StateFault::Row("meta/core"))?;
-    let registry = kv.get(Table::Meta, REGISTRY)?.map(|row| Registry::try_from_slice(&row));
+    let registry = meta(REGISTRY)?.map(|row| Registry::try_from_slice(&row));
     core.registry = registry.transpose().map_err(|_reason| StateFault::Row("meta/registry"))?;
     if (Protocol::REFERENCES..=Protocol::NEWEST).contains(&core.configuration.protocol) {
-        let references = kv.get(Table::Meta, REFERENCES)?.and_then(|row| ReferenceMemory::try_from_slice(&row).ok());
+        let references = meta(REFERENCES)?.and_then(|row| ReferenceMemory::try_from_slice(&row).ok());
         core.references = Some(references.ok_or(StateFault::Row("meta/references"))?);
-        let governance = kv.get(Table::Meta, GOVERNANCE)?.map(|row| Governance::try_from_slice(&row));
+        let governance = meta(GOVERNANCE)?.map(|row| Governance::try_from_slice(&row));
         core.governance = governance.transpose().map_err(|_reason| StateFault::Row("meta/governance"))?;
+        let restored = meta(RESTORED)?.map(|row| borsh::from_slice(&row));
+        core.restored = restored.transpose().map_err(|_reason| StateFault::Row("meta/restored"))?;
     }
     let head = core.commitments.head();
     if (head.cluster, head.group) != (identity.cluster, identity.group) {
@@ -153,6 +164,9 @@ pub(super) fn emit(overlay: &Overlay, core: &CoreRow, changes: &mut dyn KvChange
     if let Some(governance) = &core.governance {
         encode(&|row| append_canonical_bytes(row, governance), changes, Table::Meta, GOVERNANCE);
     }
+    if let Some(restored) = &core.restored {
+        encode(&|row| append_canonical_bytes(row, restored), changes, Table::Meta, RESTORED);
+    }
     for (number, signed) in &overlay.signed_changes {
         encode(&|row| append_canonical_bytes(row, signed), changes, Table::Meta, &governance::key(*number));
     }
@@ -179,13 +193,17 @@ pub(super) struct View<'a> {
 impl View<'_> {
     /// The overlays, newest first.
     pub(super) fn overlays(&self) -> impl Iterator<Item = &Overlay> {
-        std::iter::once(&self.memory.current).chain(self.flushed().map(|flushed| &*flushed.changes))
+        self.unflushed().chain(self.flushed().map(|flushed| &*flushed.changes))
     }
 
     /// The overlays whose changes are not in the store yet, newest first.
     pub(super) fn unstored(&self) -> impl Iterator<Item = &Overlay> {
         let unstored = self.flushed().filter(|flushed| !flushed.stored).map(|flushed| &*flushed.changes);
-        std::iter::once(&self.memory.current).chain(unstored)
+        self.unflushed().chain(unstored)
+    }
+
+    fn unflushed(&self) -> impl DoubleEndedIterator<Item = &Overlay> {
+        std::iter::once(&self.memory.current).chain(self.memory.sealed.as_ref().map(|sealed| &sealed.changes))
     }
 
     fn flushed(&self) -> Option<&Flushed> {
@@ -298,7 +316,7 @@ impl View<'_> {
             let found = codec::read_head_key(key).zip(root.as_ref().try_into().ok());
             return found.map(|((size, batch), root)| Some((size, batch, root))).ok_or(StateFault::Row("heads"));
         }
-        let older = self.flushed().map(|flushed| &*flushed.changes).into_iter().chain([&self.memory.current]);
+        let older = self.flushed().map(|flushed| &*flushed.changes).into_iter().chain(self.unflushed().rev());
         let mut found = older.filter_map(|overlay| overlay.heads.range((size, beginning.batch)..).next());
         Ok(found.next().map(|((size, batch), root)| (*size, *batch, *root)))
     }

@@ -11,8 +11,8 @@ use bytes::Bytes;
 use futures::future::try_join_all;
 
 use crate::{
-    KvChanges, KvStore, LogBatch, LogEngine, Manifest, MetaKey, SnapshotSource, StorageFault, Table, WriteOptions,
-    snapshot::FileEntry,
+    DetachedContent, KvChanges, KvStore, LogBatch, LogEngine, Manifest, MetaKey, SnapshotSource, StorageFault, Table,
+    WriteOptions, snapshot::FileEntry,
 };
 
 /// Opens the log with this name.
@@ -44,6 +44,7 @@ pub fn kv_store(open: OpenKv<'_>) {
     kv_round_trips_a_snapshot(open);
     kv_refuses_a_wrong_snapshot(open);
     kv_forgets_an_unfinished_restore(open);
+    kv_detaches_tables(open);
 }
 
 async fn append(log: &Arc<dyn LogEngine>, batch: LogBatch) {
@@ -321,6 +322,28 @@ pub fn kv_snapshot_is_frozen(open: OpenKv<'_>) {
     restore(&copy, snapshot.as_ref());
     assert_eq!(value(&copy, Table::Live, "before"), some("1"));
     assert_eq!(value(&copy, Table::Live, "after"), None);
+}
+
+/// Detached tables and their store do not see each other's writes, until the tables are installed.
+pub fn kv_detaches_tables(open: OpenKv<'_>) {
+    let kv = open("kv-detached");
+    let put = |key: &'static str| write(&kv, |batch| _ = batch.put(Table::Live, key, "1"));
+    put("a");
+    let snapshot = checkpoint(&kv, "a");
+    put("b");
+    let contents = [DetachedContent::Empty, DetachedContent::Checkpoint(&*snapshot), DetachedContent::Present];
+    let [empty, earlier, present] = contents.map(|content| kv.detach(content).expect("the medium is sound"));
+    put("c");
+    for (tables, expected) in [(&empty, "x"), (&earlier, "a x"), (&present, "a b x")] {
+        tables.write(&|changes| changes.put(Table::Live, b"x", b"1")).expect("the medium is sound");
+        assert_eq!(keys(tables.scan(Table::Live, &[], &[], 9).expect("they are readable")).join(" "), expected);
+    }
+    let own = |kv: &Arc<dyn KvStore>| keys(kv.scan(Table::Live, &[], &[], 9).expect("it is readable")).join(" ");
+    assert_eq!(own(&kv), "a b c");
+    empty.install().expect("the medium is sound");
+    assert_eq!(own(&kv), "x");
+    drop((earlier, present, snapshot, kv));
+    assert_eq!(own(&open("kv-detached")), "x");
 }
 
 /// The newest checkpoint is found with its label, even after reopening. One that is in use stays readable.

@@ -85,6 +85,12 @@ pub trait KvStore: Send + Sync + Debug + 'static {
     /// Faults of the disk.
     fn begin_restore(&self, manifest: Manifest) -> Result<Box<dyn SnapshotSink>, StorageFault>;
 
+    /// Makes tables beside the store's own. Do not ask for [`DetachedContent::Present`] during a write.
+    ///
+    /// # Errors
+    /// Faults of the disk.
+    fn detach(&self, content: DetachedContent<'_>) -> Result<Box<dyn DetachedTables>, StorageFault>;
+
     /// Bytes that the store and its snapshots occupy on disk.
     ///
     /// # Errors
@@ -98,6 +104,34 @@ pub trait KvStore: Send + Sync + Debug + 'static {
     fn table_bytes(&self) -> Result<Vec<(Table, u64)>, StorageFault> {
         Ok(Vec::new())
     }
+}
+
+/// What [`DetachedTables`] begin with.
+#[derive(Debug, Clone, Copy)]
+pub enum DetachedContent<'a> {
+    /// No rows.
+    Empty,
+    /// The store's rows at this moment.
+    Present,
+    /// The rows of one of the store's own checkpoints.
+    Checkpoint(&'a dyn SnapshotSource),
+}
+
+/// Tables that change apart from their store. Unless they are installed, they are gone once dropped, and after a crash.
+#[expect(clippy::missing_errors_doc, reason = "all methods fail by faults of the disk")]
+pub trait DetachedTables: Send + Sync + Debug {
+    /// As [`KvStore::scan`].
+    fn scan(&self, table: Table, prefix: &[u8], from: &[u8], limit: usize)
+    -> Result<Vec<(Bytes, Bytes)>, StorageFault>;
+
+    /// As [`KvStore::write`].
+    fn write(&self, emit: &dyn Fn(&mut dyn KvChanges)) -> Result<(), StorageFault>;
+
+    /// Does the part of [`Self::install`] that grows with the rows.
+    fn prepare(&self) -> Result<(), StorageFault>;
+
+    /// Replaces the store's whole content by these rows, atomically and durably.
+    fn install(self: Box<Self>) -> Result<(), StorageFault>;
 }
 
 /// The tables. Their names are part of the disk format.

@@ -22,7 +22,10 @@ mod uncached;
 
 pub use directory::is_created;
 pub use fault::StorageFault;
-pub use kv::{KvChanges, KvOptions, KvStore, RocksKv, RowExpiry, Table, WriteOptions, WrittenPart};
+pub use kv::{
+    DetachedContent, DetachedTables, KvChanges, KvOptions, KvStore, RocksKv, RowExpiry, Table, WriteOptions,
+    WrittenPart,
+};
 pub use log::{LogBatch, LogEngine, LogMetrics, LogOp, LogOptions, MetaKey, SegmentLog};
 pub use scratch_table::ScratchTable;
 pub use snapshot::{FileEntry, Manifest, SnapshotSink, SnapshotSource};

@@ -4,7 +4,7 @@
 //! The manifest carries an opaque label from its creator: the position in the log that the content reflects. So the
 //! data and the position of a snapshot always become durable together.
 
-use std::fmt::Debug;
+use std::{fmt::Debug, path::Path};
 
 use blake3::Hash;
 use bytes::Bytes;
@@ -26,6 +26,11 @@ pub trait SnapshotSource: Send + Sync + Debug + 'static {
     /// # Errors
     /// The file cannot be read, or is not in the manifest.
     fn read(&self, file: &str, offset: u64, length: usize) -> Result<Bytes, StorageFault>;
+
+    /// The directory of its files, if they are on this machine's disk.
+    fn directory(&self) -> Option<&Path> {
+        None
+    }
 }
 
 /// Receives a snapshot. Dropping it before [`SnapshotSink::finish`] leaves the old content untouched.

@@ -84,12 +84,19 @@ impl TestCluster {
 
     /// Starts a node for the first time, or again.
     pub async fn start_node(&mut self, node: NodeId) {
+        self.start_node_with(node, |_| {}).await;
+    }
+
+    /// The same, with other settings for this start.
+    pub async fn start_node_with(&mut self, node: NodeId, edit: impl Fn(&mut NodeConfig)) {
         // while the node was stopped, an outgoing connection may have taken its port, and a thread of this process may still be
         // closing its disks
         let is_transient =
             |fault: &str| ["cannot be listened on", "is in use by process"].iter().any(|it| fault.contains(it));
         let started = eventually(|| async {
-            match RunningNode::start(self.config(node)).await {
+            let mut config = self.config(node);
+            edit(&mut config);
+            match RunningNode::start(config).await {
                 Err(fault) if is_transient(&format!("{fault:#}")) => None,
                 started => Some(started),
             }

@@ -41,7 +41,7 @@ pub struct GovernedChange {
 pub struct RestorePoint {
     /// The last head that was restored.
     pub head: Head,
-    /// The hash of the whole state at that head.
+    /// The hash of all that decides outcomes at that head, as `seriatim verify backup` prints it.
     pub state: Hash,
 }
 
@@ -119,12 +119,12 @@ pub enum ChangeFault {
 }
 
 impl GovernedChange {
-    /// A change that alters nothing yet, for the caller to edit [`Self::after`]. After a restore it also needs [`Self::restored`].
+    /// A change that alters nothing yet, for the caller to edit [`Self::after`]. After a restore, it approves that.
     #[must_use]
     pub fn prepare(status: &GovernanceStatus, prepared_at: LogTime) -> Self {
         let Head { cluster, group, epoch, .. } = status.head;
         let after = GovernedSettings { incarnation: status.incarnation, ..status.settings.clone() };
-        Self { cluster, group, epoch, prepared_at, before: status.settings.clone(), after, restored: None }
+        Self { cluster, group, epoch, prepared_at, before: status.settings.clone(), after, restored: status.restored }
     }
 
     /// The hash that governors sign, and by which they name the change to each other.
@@ -183,7 +183,9 @@ impl GovernedChange {
             Err(ChangeFault::OtherEpoch { found: self.epoch, current: epoch })
         } else if self.before != status.settings {
             Err(ChangeFault::OtherSettings)
-        } else if self.restored.is_some_and(|restored| restored.head != status.head) {
+        } else if self.restored.is_some_and(|restored| restored.head != status.head)
+            || (status.restored.is_some() && self.restored != status.restored)
+        {
             Err(ChangeFault::OtherRestore)
         } else {
             Ok(())

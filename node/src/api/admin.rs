@@ -77,6 +77,10 @@ impl Api {
         if members.is_empty() {
             return Err(Problem::bad_request("members", "missing"));
         }
+        if self.replica()?.joins_governed_ledger().await {
+            let why = "this node's ledger exists, and has governors: let the node join it (`seriatim admin join`)";
+            return Err(Problem::new(ProblemKind::AlreadyInitialized, why));
+        }
         let count = members.len();
         self.replica()?.initialize(members).await.map_err(|fault| faults::initialize(&fault))?;
         self.spawn(self.clone().activate_newest_protocol());

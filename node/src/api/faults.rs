@@ -37,6 +37,7 @@ pub(super) fn state(fault: StateFault) -> Problem {
         | StateFault::Inconsistent { .. }
         | StateFault::NewerProtocol { .. }
         | StateFault::NotRedone { .. }
+        | StateFault::ImportRefused(_)
         | StateFault::OtherLedger => Problem::new(ProblemKind::StorageFailed, fault.to_string()),
     }
 }

@@ -11,6 +11,7 @@ use super::Api;
 use crate::greeting::{GREETING_TIMEOUT, Greeting, StartupStage};
 use crate::peers::Peers;
 use crate::replica::{Freshness, Replica};
+use crate::vouching::GOVERNED_QUESTION;
 
 /// How long a greeting waits for a majority to confirm its content.
 const CONFIRM_TIMEOUT: Duration = Duration::from_secs(1);
@@ -50,6 +51,7 @@ async fn stage(replica: &Replica) -> StartupStage {
 impl Service for Api {
     fn handle(&self, method: Method, body: Bytes) -> BoxFuture<'static, Result<Bytes, CallError>> {
         let refused = match (method, self.replica()) {
+            (Method::Status, Ok(replica)) if body == GOVERNED_QUESTION => return replica.handle(method, body),
             (Method::Status, replica) if !Peers::is_sealed(&body) => {
                 if let Ok(replica) = replica {
                     replica.peers().handle_introduction(&body);

@@ -39,6 +39,8 @@ pub enum Health {
     ClockLeap(ClockLeap),
     /// A voter's ledger differs from this node's, and no majority says which is right.
     Disputed,
+    /// The ledger was restored, and its governors have not approved that.
+    Unapproved,
     /// The node does not vote yet.
     Learner,
     /// The node serves clients and is up to date.
@@ -59,6 +61,7 @@ impl fmt::Display for Health {
             Self::Registering => formatter.write_str("registering its start"),
             Self::ClockLeap(leap) => leap.fmt(formatter),
             Self::Disputed => formatter.write_str("its ledger is disputed"),
+            Self::Unapproved => formatter.write_str("awaiting the governors"),
             Self::Learner => formatter.write_str("learner"),
             Self::Ready => formatter.write_str("ready"),
             Self::Stopping => formatter.write_str("stopping"),
@@ -111,6 +114,8 @@ impl Api {
         if health == Health::Ready && !replica.peers().is_registered() {
             return Health::Registering;
         }
+        let health =
+            if health == Health::Ready && replica.state().awaits_governors() { Health::Unapproved } else { health };
         replica.clock_leap().map_or(health, Health::ClockLeap)
     }
 
@@ -123,6 +128,7 @@ impl Api {
                  name, and the two accept each other's transactions. Start it with --members and without --initialize"
             ));
         }
+        warnings.extend(replica.warnings());
         warnings.extend(replica.difference().map(|difference| difference.message));
         warnings
     }

@@ -106,8 +106,10 @@ fn restore_in(
         return Err(used(successor.node, &contents.nodes));
     }
     let log = SegmentLog::open(&successor.data_dir.join(LOG), &identity, LogOptions::default())?;
-    let continued = continue_ledger(&state, &log, successor.node, successor.address.clone(), &OsEntropy);
-    Ok(RestoreSummary { contents, index: futures::executor::block_on(continued)? })
+    let begun = futures::executor::block_on(begin_order(&state, &log, successor.node, successor.address.clone()))?;
+    let index = reincarnate(&state, &begun, &OsEntropy, &backup.hashing(progress))?;
+    let restored = state.governance([]).restored;
+    Ok(RestoreSummary { contents: Contents { state: restored.map(|restored| restored.state), ..contents }, index })
 }
 
 /// Makes a restored state and an empty log those of a new cluster, with a new incarnation and `node` as its only voter. Returns
@@ -122,15 +124,37 @@ pub async fn continue_ledger(
     address: Address,
     entropy: &dyn Entropy,
 ) -> Result<u64, BackupFault> {
+    let begun = begin_order(state, log, node, address).await?;
+    reincarnate(state, &begun, entropy, &|_| {})
+}
+
+async fn begin_order(
+    state: &LedgerState,
+    log: &dyn LogEngine,
+    node: NodeId,
+    address: Address,
+) -> Result<Applied, BackupFault> {
     let reached = state.position().and_then(|position| Applied::decode(&position));
     let reached = reached.ok_or(BackupFault::Succession(SuccessionFault::Unreadable))?;
-    let begun = bootstrap_after(log, &reached, node, address).await.map_err(|fault| match fault {
+    bootstrap_after(log, &reached, node, address).await.map_err(|fault| match fault {
         SuccessionFault::NumberUsed(node) => used(node, &contents(state).nodes),
         fault @ (SuccessionFault::LogInUse | SuccessionFault::Unreadable | SuccessionFault::Storage(_)) => {
             BackupFault::Succession(fault)
         }
-    })?;
-    state.reincarnate(Incarnation::draw(entropy), begun.encode())?;
+    })
+}
+
+fn reincarnate(
+    state: &LedgerState,
+    begun: &Applied,
+    entropy: &dyn Entropy,
+    progress: &dyn Fn(u64),
+) -> Result<u64, BackupFault> {
+    state.reincarnate_reporting(Incarnation::draw(entropy), begun.encode(), progress)?;
+    if state.governed_settings().is_some() {
+        // the second node gets this one, whose hash the governors sign
+        state.snapshot()?;
+    }
     Ok(begun.last.index)
 }
 

@@ -77,6 +77,8 @@ pub struct Contents {
     pub provers: usize,
     /// The signatures of transactions that were verified: all that the backup holds. A restore does not count them.
     pub signatures: u64,
+    /// Under governors: the hash of all that decides outcomes, which they sign to approve a restore.
+    pub state: Option<ledger::Hash>,
 }
 
 impl Backup {
@@ -205,7 +207,14 @@ impl Backup {
             None | Some(Err(BackupFault::HeadNewer { .. } | BackupFault::HeadForgotten { .. })) => false,
             Some(compared) => compared.map(|()| seen.is_some_and(|seen| seen.batch <= state.head().batch))?,
         };
-        Ok((Contents { signatures, ..contents(&state) }, has_seen))
+        let point = state.governed_settings().map(|_| state.restore_point(&self.hashing(progress))).transpose()?;
+        Ok((Contents { signatures, state: point.map(|point| point.state), ..contents(&state) }, has_seen))
+    }
+
+    /// Reports the bytes of the state that are hashed, which are about as many as its files have.
+    pub(super) fn hashing<'a>(&self, progress: BackupProgress<'a>) -> impl Fn(u64) + 'a {
+        let total = self.manifest.snapshot().total_bytes();
+        move |done| progress(done, total.max(done))
     }
 
     /// Copies the files into a new database in `target`, owned by `identity`, and verifies the files and the state in them.
@@ -335,6 +344,7 @@ pub(super) fn contents(state: &LedgerState) -> Contents {
         certificates: configuration.validators.required,
         provers: configuration.provers.keys.len(),
         signatures: 0,
+        state: None,
     }
 }
 

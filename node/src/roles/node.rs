@@ -265,6 +265,8 @@ async fn start_replica(
         flush_size: FlushSize::default(),
         protocol_newest: config.protocol_newest,
         accepted_day_ms: config.accepted_day_ms,
+        accepted_state: config.accepted_state,
+        expects_governors: config.expects_governors,
     };
     let message_bytes_max = sequencer::Sequencer::message_bytes_max(&options.sequencer);
     assert!(message_bytes_max < MESSAGE_BYTES_MAX, "what the order sends passes the network");

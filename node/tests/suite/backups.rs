@@ -27,7 +27,7 @@ const TAKEN_AT: &str = "2026-11-23T10:00:00Z";
 fn no_progress(_done: u64, _of: u64) {}
 
 /// All parts of a node's backup.
-async fn parts(cluster: &TestCluster, node: NodeId) -> Vec<wire::BackupPart> {
+pub(crate) async fn parts(cluster: &TestCluster, node: NodeId) -> Vec<wire::BackupPart> {
     let mut admin = cluster.admin_stub(node).await;
     let mut stream = in_time(admin.backup(wire::BackupRequest::default())).await.unwrap().into_inner();
     let mut parts = Vec::new();
@@ -37,7 +37,7 @@ async fn parts(cluster: &TestCluster, node: NodeId) -> Vec<wire::BackupPart> {
     parts
 }
 
-fn write(directory: &Path, parts: Vec<wire::BackupPart>) -> Result<BackupManifest, BackupFault> {
+pub(crate) fn write(directory: &Path, parts: Vec<wire::BackupPart>) -> Result<BackupManifest, BackupFault> {
     let mut writer = BackupWriter::into_empty(directory)?;
     for part in parts {
         writer.take(part)?;

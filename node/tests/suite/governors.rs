@@ -9,7 +9,7 @@ use proto::{Problem, ProblemKind, wire};
 
 use crate::support::{TestCluster, commit_something, eventually, in_time, key};
 
-async fn signed(client: &Client, edit: impl Fn(&mut GovernedChange), signers: &[u8]) -> SignedChange {
+pub(crate) async fn signed(client: &Client, edit: impl Fn(&mut GovernedChange), signers: &[u8]) -> SignedChange {
     let status = client.governance(Consistency::Linearizable).await.unwrap();
     let mut change = GovernedChange::prepare(&status, LogTime::ZERO);
     edit(&mut change);
@@ -33,13 +33,13 @@ async fn before_appointment() -> (TestCluster, SignedChange) {
     (cluster, appointment)
 }
 
-async fn governed() -> TestCluster {
+pub(crate) async fn governed() -> TestCluster {
     let (cluster, appointment) = before_appointment().await;
     cluster.node(1).api().submit_change(&appointment, Submitter::Operator).await.unwrap();
     cluster
 }
 
-fn learner(cluster: &TestCluster, node: u64) -> wire::MemberRequest {
+pub(crate) fn learner(cluster: &TestCluster, node: u64) -> wire::MemberRequest {
     let member = wire::Member { node, address: cluster.address(node).as_str().to_owned(), ..Default::default() };
     wire::MemberRequest { member: Some(member) }
 }

@@ -12,6 +12,7 @@ mod bad_input;
 mod any_bytes;
 mod admin;
 mod governors;
+mod vouching;
 mod pruning;
 mod proofs;
 mod proving;

@@ -165,6 +165,8 @@ impl SimCluster {
             flush_size,
             protocol_newest,
             accepted_day_ms: None,
+            accepted_state: None,
+            expects_governors: false,
         }
     }
 

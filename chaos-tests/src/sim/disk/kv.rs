@@ -7,7 +7,8 @@ use borsh::BorshDeserialize;
 use bytes::Bytes;
 use storage::kv::SNAPSHOTS_KEPT;
 use storage::{
-    FileEntry, KvChanges, KvStore, Manifest, RowExpiry, SnapshotSink, SnapshotSource, StorageFault, Table, WriteOptions,
+    DetachedContent, DetachedTables, FileEntry, KvChanges, KvStore, Manifest, RowExpiry, SnapshotSink, SnapshotSource,
+    StorageFault, Table, WriteOptions,
 };
 
 use super::{DiskConditions, DiskPart, survivors};
@@ -251,9 +252,66 @@ impl KvStore for SimKvStore {
         Ok(Box::new(SimSnapshotSink { medium: self.medium.clone(), life: self.life, manifest, files }))
     }
 
+    fn detach(&self, content: DetachedContent<'_>) -> Result<Box<dyn DetachedTables>, StorageFault> {
+        let state = self.lock_for_write()?;
+        let rows = match content {
+            DetachedContent::Empty => KvRows::new(),
+            DetachedContent::Present => state.written.clone(),
+            DetachedContent::Checkpoint(source) => {
+                rows(&source.read(CONTENT, 0, usize::MAX)?).ok_or_else(|| self.medium.mismatch("unreadable content"))?
+            }
+        };
+        Ok(Box::new(SimDetached { medium: self.medium.clone(), life: self.life, rows: Mutex::new(rows) }))
+    }
+
     fn bytes_on_disk(&self) -> Result<u64, StorageFault> {
         let bytes: usize = self.lock_if_alive()?.written.iter().map(|((_, key), value)| key.len() + value.len()).sum();
         Ok(u64::try_from(bytes).expect("lengths fit in 64 bits"))
+    }
+}
+
+/// Tables beside those of a store, which end with its life.
+#[derive(Debug)]
+struct SimDetached {
+    medium: KvMedium,
+    life: u64,
+    rows: Mutex<KvRows>,
+}
+
+impl DetachedTables for SimDetached {
+    fn scan(
+        &self,
+        table: Table,
+        prefix: &[u8],
+        from: &[u8],
+        limit: usize,
+    ) -> Result<Vec<(Bytes, Bytes)>, StorageFault> {
+        drop(lock_if_alive(&self.medium, self.life)?);
+        let rows = lock(&self.rows);
+        let rows = rows.range((table, Bytes::copy_from_slice(from.max(prefix)))..);
+        let rows = rows.take_while(|((found, key), _)| *found == table && key.starts_with(prefix));
+        Ok(rows.take(limit).map(|((_, key), value)| (key.clone(), value.clone())).collect())
+    }
+
+    fn write(&self, emit: &dyn Fn(&mut dyn KvChanges)) -> Result<(), StorageFault> {
+        self.prepare()?;
+        let mut batch = KvBatch::default();
+        emit(&mut batch);
+        write(&mut lock(&self.rows), &batch);
+        Ok(())
+    }
+
+    fn prepare(&self) -> Result<(), StorageFault> {
+        self.medium.conditions.check_write(&self.medium.name)?;
+        lock_if_alive(&self.medium, self.life).map(drop)
+    }
+
+    fn install(self: Box<Self>) -> Result<(), StorageFault> {
+        self.prepare()?;
+        let (mut state, rows) = (self.medium.state(), std::mem::take(&mut *lock(&self.rows)));
+        state.unsynced.clear();
+        (state.durable, state.written) = (rows.clone(), rows);
+        Ok(())
     }
 }
 

@@ -66,6 +66,7 @@ pub(super) async fn run(arguments: RestoreArguments) -> anyhow::Result<ExitCode>
             "cluster": backup.manifest().cluster(),
             "head": json::head(head),
             "live_outputs": restored.contents.live_outputs,
+            "state": restored.contents.state.map(|state| state.to_string()),
             "log_index": restored.index,
         });
         println!("{view:#}");
@@ -85,6 +86,15 @@ pub(super) async fn run(arguments: RestoreArguments) -> anyhow::Result<ExitCode>
         live = restored.contents.live_outputs,
         address = successor.address,
     );
+    if let Some(state) = restored.contents.state {
+        println!(
+            "the ledger has governors, and orders nothing until they have approved its state {state}:\n  seriatim admin \
+             approve-restore --prepare FILE --endpoint {address}\nstart the second node with that hash; all later ones list two \
+             members instead:\n  --members {node}={address} --accept-state {state}",
+            node = successor.node,
+            address = successor.address,
+        );
+    }
     Ok(ExitCode::SUCCESS)
 }
 

@@ -12,6 +12,7 @@ mod backups;
 mod continuous_backups;
 mod members;
 mod governors;
+mod governed_restore;
 mod mistakes;
 mod restarts;
 mod upgrades;

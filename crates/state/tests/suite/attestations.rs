@@ -16,14 +16,14 @@ use storage::Table;
 use crate::support::{TestReplica, identity, issue, key, restored, until};
 
 /// A prover of a replica's ledger, without a solver.
-struct TestProver {
+pub(crate) struct TestProver {
     key: SigningKey,
     replay: Replay,
     last: ledger::Hash,
 }
 
 impl TestProver {
-    fn new(number: u8) -> Self {
+    pub(crate) fn new(number: u8) -> Self {
         let replay = Replay::genesis(identity().cluster, identity().group, 1);
         Self { key: key(number), replay, last: Attestation::NONE }
     }
@@ -58,7 +58,7 @@ impl TestProver {
         canonical_bytes(&attestation)
     }
 
-    fn attest(&mut self, state: &LedgerState) -> Vec<u8> {
+    pub(crate) fn attest(&mut self, state: &LedgerState) -> Vec<u8> {
         let findings = self.findings(state, Verdict::Proved);
         self.sign(findings)
     }

@@ -106,6 +106,10 @@ impl KvStore for FaultyKv {
         Ok(copy)
     }
 
+    fn detach(&self, content: storage::DetachedContent<'_>) -> Result<Box<dyn storage::DetachedTables>, StorageFault> {
+        self.kv.detach(content)
+    }
+
     fn newest_checkpoint(&self) -> Result<Option<Arc<dyn SnapshotSource>>, StorageFault> {
         self.kv.newest_checkpoint()
     }

@@ -24,12 +24,12 @@ fn party(number: u8) -> Party {
     key(number).party()
 }
 
-fn reincarnate(replica: &TestReplica, byte: u8) {
+pub(crate) fn reincarnate(replica: &TestReplica, byte: u8) {
     let incarnation: Incarnation = borsh::from_slice(&[byte; 16]).unwrap();
     replica.state().reincarnate(incarnation, replica.state().position().unwrap()).unwrap();
 }
 
-fn signed(replica: &TestReplica, edit: impl Fn(&mut GovernedChange), signers: &[u8]) -> SignedChange {
+pub(crate) fn signed(replica: &TestReplica, edit: impl Fn(&mut GovernedChange), signers: &[u8]) -> SignedChange {
     let mut change = GovernedChange::prepare(&replica.state().governance([1, 2]), replica.now());
     edit(&mut change);
     let mut signed = change.unsigned();
@@ -37,16 +37,16 @@ fn signed(replica: &TestReplica, edit: impl Fn(&mut GovernedChange), signers: &[
     signed
 }
 
-fn takes(replica: &mut TestReplica, change: ConfigurationChange) -> bool {
+pub(crate) fn takes(replica: &mut TestReplica, change: ConfigurationChange) -> bool {
     matches!(replica.apply(LogPayload::Configure(change)), EntryResult::Configured { changed: true })
 }
 
-fn appoint(change: &mut GovernedChange) {
+pub(crate) fn appoint(change: &mut GovernedChange) {
     change.after.governors = Quorum::new(2, [71, 72, 73].map(party));
 }
 
 /// Nodes 1 and 2 have keys 51 and 52. Node 3, with key 53, was removed.
-fn ungoverned(protocol: Protocol) -> TestReplica {
+pub(crate) fn ungoverned(protocol: Protocol) -> TestReplica {
     let mut replica = TestReplica::new();
     replica.raise_protocol_to(protocol);
     for node in 1..=3 {
@@ -57,7 +57,7 @@ fn ungoverned(protocol: Protocol) -> TestReplica {
 }
 
 /// Two of the keys 71 to 73 govern.
-fn governed() -> TestReplica {
+pub(crate) fn governed() -> TestReplica {
     let mut replica = ungoverned(Protocol::GOVERNORS);
     let appointment = signed(&replica, appoint, &[71, 73]);
     assert!(takes(&mut replica, appointment.carrier()));
@@ -188,17 +188,16 @@ fn a_restored_ledger_applies_nothing_until_the_governors_approve_that_very_place
     assert!(replica.state().awaits_governors());
     let bundle = crate::support::bundle_of(replica.state(), &[issue(1, 1, 5)]);
     assert!(matches!(replica.apply(LogPayload::Bundle(bundle)), EntryResult::Nothing));
-    let approval = |head| {
-        move |change: &mut GovernedChange| change.restored = Some(RestorePoint::new(head, Hash::from_bytes([0; 32])))
-    };
-    let elsewhere = signed(&replica, approval(Head { batch: 1, ..head }), &[71, 72]);
-    for change in
-        [prepared_before, signed(&replica, |_| {}, &[71, 72]), elsewhere, signed(&replica, approval(head), &[71])]
-    {
+    let point = older.restore_point(&|_| {}).unwrap();
+    assert_eq!((point.head, replica.state().governance([]).restored), (head, Some(point)));
+    let approval = |point, signers: &[u8]| signed(&replica, |change| change.restored = point, signers);
+    let elsewhere = approval(Some(RestorePoint::new(Head { batch: 1, ..head }, point.state)), &[71, 72]);
+    let other_state = approval(Some(RestorePoint::new(head, Hash::from_bytes([0; 32]))), &[71, 72]);
+    for change in [prepared_before, approval(None, &[71, 72]), elsewhere, other_state, approval(Some(point), &[71])] {
         assert!(!takes(&mut replica, change.carrier()));
     }
     assert_eq!(replica.state().head(), head);
-    let approval = signed(&replica, approval(head), &[71, 72]);
+    let approval = signed(&replica, |_| {}, &[71, 72]);
     assert!(takes(&mut replica, approval.carrier()));
     assert!(replica.submit(&[issue(1, 1, 5)])[0].is_committed());
     replay_of(&replica);

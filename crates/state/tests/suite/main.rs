@@ -3,6 +3,7 @@
 
 mod assets;
 mod attestations;
+mod copies;
 mod flushes;
 mod governance;
 mod notes;

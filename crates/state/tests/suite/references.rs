@@ -23,16 +23,16 @@ use crate::support::{
     TestReplica, archiving, asset, follow, identity, issue, issuer_terms, key, restored, settle_by_issue, until,
 };
 
-fn reference(party: u8, number: u64, target: ReferenceTarget) -> Note {
+pub(crate) fn reference(party: u8, number: u64, target: ReferenceTarget) -> Note {
     Note::Reference { party: key(party).party(), reference: format!("INV-{number}").parse().unwrap(), target }
 }
 
-fn status(replica: &TestReplica, party: u8, number: u64) -> ReferenceStatus {
+pub(crate) fn status(replica: &TestReplica, party: u8, number: u64) -> ReferenceStatus {
     replica.state().reference_status(&key(party).party(), &format!("INV-{number}").parse().unwrap()).unwrap()
 }
 
 /// The transaction with these notes, valid for a short time and unlike any other.
-fn noted(replica: &TestReplica, transaction: &Transaction, signer: u8, notes: Vec<Note>) -> Transaction {
+pub(crate) fn noted(replica: &TestReplica, transaction: &Transaction, signer: u8, notes: Vec<Note>) -> Transaction {
     let body = until(replica.now().plus_millis(5_000), transaction, signer).body;
     let body = Body { notes, ..body };
     Transaction { signatures: vec![key(signer).sign_transaction(&body)], body }
@@ -293,7 +293,7 @@ fn programs_that_would_forget_references_can_read_neither_the_raise_nor_a_later_
 }
 
 #[derive(Debug, Clone)]
-enum MemoryStep {
+pub(crate) enum MemoryStep {
     Pay(u64),
     /// Settles terms, with the reference of the same number or without.
     Settle(u8, bool),
@@ -306,7 +306,7 @@ enum MemoryStep {
     Crash,
 }
 
-fn memory_step() -> impl Strategy<Value = MemoryStep> {
+pub(crate) fn memory_step() -> impl Strategy<Value = MemoryStep> {
     prop_oneof![
         6 => (0..8_u64).prop_map(MemoryStep::Pay),
         4 => (0..8_u8, any::<bool>()).prop_map(|(terms, is_named)| MemoryStep::Settle(terms, is_named)),
@@ -320,7 +320,7 @@ fn memory_step() -> impl Strategy<Value = MemoryStep> {
     ]
 }
 
-fn take(replica: &mut TestReplica, step: &MemoryStep) -> Option<RecordedOutcome> {
+pub(crate) fn take(replica: &mut TestReplica, step: &MemoryStep) -> Option<RecordedOutcome> {
     let mut configure = |change| drop(replica.apply(LogPayload::Configure(change)));
     let (transaction, notes) = match *step {
         MemoryStep::Pay(number) => (issue(0, 1, 100), vec![reference(0, number, ReferenceTarget::Payment(0))]),

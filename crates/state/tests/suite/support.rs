@@ -96,6 +96,12 @@ impl TestReplica {
         self.replay(self.log.len() - 1)
     }
 
+    /// Applies the entry at which replicas copy their states.
+    pub(crate) fn seal(&mut self) {
+        self.log.push(state::SEAL_ENTRY.to_vec());
+        self.replay(self.log.len() - 1);
+    }
+
     fn replay(&self, index: usize) -> EntryResult {
         let index64 = u64::try_from(index).unwrap();
         let position = Bytes::copy_from_slice(&index64.to_le_bytes());

@@ -4,6 +4,7 @@
 //! replaces that one small file. `snapshots/<n>/` are checkpoints. Any other `ledger-*` and every `*.partial` is
 //! unfinished work, which is removed at open.
 
+mod detached;
 mod expiry;
 mod restore;
 mod snapshots;
@@ -25,8 +26,8 @@ use rocksdb::{
     DBCompressionType, Direction, FlushOptions, IteratorMode, Options, PrefixRange, ReadOptions, WriteBatch,
 };
 
-use self::{expiry::Expiries, restore::Restore, snapshots::Snapshots};
-use super::{KvChanges, KvStore, RowExpiry, Table, WriteOptions, WrittenPart};
+use self::{detached::RocksDetached, expiry::Expiries, restore::Restore, snapshots::Snapshots};
+use super::{DetachedContent, DetachedTables, KvChanges, KvStore, RowExpiry, Table, WriteOptions, WrittenPart};
 use crate::{
     StorageFault,
     directory::{self, Directory},
@@ -189,17 +190,7 @@ impl KvStore for RocksKv {
         from: &[u8],
         limit: usize,
     ) -> Result<Vec<(Bytes, Bytes)>, StorageFault> {
-        let content = self.shared.content();
-        let start = IteratorMode::From(prefix.max(from), Direction::Forward);
-        let mut rows = Vec::new();
-        // without an end, RocksDB would pass over all deleted rows after the prefix, to find one that is not wanted
-        let mut bounded = ReadOptions::default();
-        bounded.set_iterate_range(PrefixRange(prefix));
-        for row in content.iterator_cf_opt(content.family(table), bounded, start).take(limit) {
-            let (key, value) = row.map_err(content.failed("scanning a table"))?;
-            rows.push((key.into(), value.into()));
-        }
-        Ok(rows)
+        self.shared.content().scan(table, prefix, from, limit)
     }
 
     fn write(&self, write_options: WriteOptions<'_>, emit: &dyn Fn(&mut dyn KvChanges)) -> Result<(), StorageFault> {
@@ -219,11 +210,7 @@ impl KvStore for RocksKv {
 
     fn sync(&self) -> Result<(), StorageFault> {
         self.shared.poison.check()?;
-        let content = self.shared.content();
-        let families = Table::ALL.map(|table| content.family(table));
-        let outcome =
-            content.flush_cfs_opt(&families, &FlushOptions::default()).map_err(content.failed("syncing the ledger"));
-        self.shared.poison.guard(outcome)
+        self.shared.poison.guard(self.shared.content().sync())
     }
 
     fn expire(&self, table: Table, expiry: RowExpiry) -> Result<(), StorageFault> {
@@ -232,11 +219,7 @@ impl KvStore for RocksKv {
 
     fn checkpoint(&self, label: Bytes, taken: Box<dyn FnOnce() + '_>) -> Result<Arc<dyn SnapshotSource>, StorageFault> {
         let snapshot = self.shared.snapshots.create(label, |path| {
-            let content = self.shared.content();
-            rocksdb::checkpoint::Checkpoint::new(&content)
-                .and_then(|checkpoint| checkpoint.create_checkpoint(path))
-                .map_err(content.failed("writing a snapshot"))?;
-            drop(content);
+            self.shared.content().copy_to(path)?;
             taken();
             Ok(())
         })?;
@@ -249,6 +232,10 @@ impl KvStore for RocksKv {
 
     fn begin_restore(&self, manifest: Manifest) -> Result<Box<dyn SnapshotSink>, StorageFault> {
         Ok(Box::new(Restore::begin(Arc::clone(&self.shared), manifest)?))
+    }
+
+    fn detach(&self, content: DetachedContent<'_>) -> Result<Box<dyn DetachedTables>, StorageFault> {
+        Ok(Box::new(RocksDetached::open(Arc::clone(&self.shared), content)?))
     }
 
     fn bytes_on_disk(&self) -> Result<u64, StorageFault> {
@@ -426,6 +413,37 @@ impl Generation {
             ));
         }
         Ok(opened)
+    }
+
+    fn scan(
+        &self,
+        table: Table,
+        prefix: &[u8],
+        from: &[u8],
+        limit: usize,
+    ) -> Result<Vec<(Bytes, Bytes)>, StorageFault> {
+        let start = IteratorMode::From(prefix.max(from), Direction::Forward);
+        let mut rows = Vec::new();
+        // without an end, RocksDB would pass over all deleted rows after the prefix, to find one that is not wanted
+        let mut bounded = ReadOptions::default();
+        bounded.set_iterate_range(PrefixRange(prefix));
+        for row in self.iterator_cf_opt(self.family(table), bounded, start).take(limit) {
+            let (key, value) = row.map_err(self.failed("scanning a table"))?;
+            rows.push((key.into(), value.into()));
+        }
+        Ok(rows)
+    }
+
+    fn sync(&self) -> Result<(), StorageFault> {
+        let families = Table::ALL.map(|table| self.family(table));
+        self.flush_cfs_opt(&families, &FlushOptions::default()).map_err(self.failed("syncing the ledger"))
+    }
+
+    /// Makes a directory with the same rows, which shares the files of tables.
+    fn copy_to(&self, path: &Path) -> Result<(), StorageFault> {
+        rocksdb::checkpoint::Checkpoint::new(self)
+            .and_then(|checkpoint| checkpoint.create_checkpoint(path))
+            .map_err(self.failed("writing a snapshot"))
     }
 
     fn family(&self, table: Table) -> &ColumnFamily {

@@ -85,6 +85,7 @@ pub(super) async fn run(arguments: VerifyBackupArguments) -> anyhow::Result<Exit
             "provers": contents.provers,
             "has_trusted_head": has_head,
             "taken_on_trust": taken.view(),
+            "state": contents.state.map(|state| state.to_string()),
         });
         println!("{view:#}");
     } else {
@@ -92,6 +93,9 @@ pub(super) async fn run(arguments: VerifyBackupArguments) -> anyhow::Result<Exit
         println!("{}", summary(&backup, &contents));
         if let Some(file) = file.filter(|_| has_head) {
             println!("  it has batch {}, the newest in the trust file", file.trust().newest().head.batch);
+        }
+        if let Some(state) = contents.state {
+            println!("  state {state}, which governors sign to approve its restore");
         }
         taken.print();
     }

@@ -22,7 +22,7 @@ async fn admin(stage: &Stage, line: &str) -> Output {
     seriatim(format!("admin {line} --endpoint {}", stage.grpc('a')).split(' ').map(word).collect()).await
 }
 
-async fn done(stage: &Stage, line: &str) -> String {
+pub(super) async fn done(stage: &Stage, line: &str) -> String {
     let output = admin(stage, line).await;
     assert!(output.status.success(), "{line}: {}", errors(&output));
     String::from_utf8(output.stdout).unwrap()
@@ -37,13 +37,13 @@ async fn shown(stage: &Stage, line: &str) -> Value {
     serde_json::from_str(&done(stage, &format!("{line} --json")).await).unwrap()
 }
 
-async fn sign(stage: &Stage, file: &str, governors: &[&str]) {
+pub(super) async fn sign(stage: &Stage, file: &str, governors: &[&str]) {
     for governor in governors {
         done(stage, &format!("sign {file} --key-file {governor}.key")).await;
     }
 }
 
-async fn public_key(stage: &Stage, file: &str) -> String {
+pub(super) async fn public_key(stage: &Stage, file: &str) -> String {
     let printed = run(&["key", stage.path(file).to_str().unwrap()]).await;
     String::from_utf8(printed.stdout).unwrap().trim().to_owned()
 }
@@ -63,7 +63,7 @@ async fn post(stage: &Stage, file: &str) -> String {
     answer
 }
 
-async fn wait_until_formed(stage: &Stage) {
+pub(super) async fn wait_until_formed(stage: &Stage) {
     stage.wait_for_leader("abc").await;
     eventually(|| async { admin(stage, "raise-protocol").await.status.success().then_some(()) }).await;
     let has_keys = || get(stage, "/v1/governance")["settings"]["voters"].as_array().unwrap().len() == 3;

@@ -128,6 +128,10 @@ impl SnapshotSource for StoredSnapshot {
         let path = self.path.join(entry.name());
         uncached::read(&path, offset, length).map_err(|error| StorageFault::from_io(error, "reading a snapshot", &path))
     }
+
+    fn directory(&self) -> Option<&Path> {
+        Some(&self.path)
+    }
 }
 
 impl Drop for StoredSnapshot {

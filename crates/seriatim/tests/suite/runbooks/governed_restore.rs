@@ -1,0 +1,84 @@
+//! Tests the restore of a ledger with governors, as the runbook of backups describes it.
+
+use serde_json::Value;
+
+use super::clients::{commit_something, eventually};
+use super::governors::{done, public_key, sign, wait_until_formed};
+use super::load::assert_same_ledger;
+use super::stage::{LEDGER, Stage, errors, http_get, seriatim};
+
+const PAGE: &str = include_str!("../../../../../docs/runbooks/backup-and-restore.md");
+const SECTIONS: &[&str] = &["Restore a ledger with governors"];
+
+async fn printed(line: String) -> String {
+    let output = seriatim(line.split(' ').map(str::to_owned).collect()).await;
+    assert!(output.status.success(), "{line}: {}", errors(&output));
+    String::from_utf8(output.stdout).unwrap()
+}
+
+/// Backs a governed cluster up into a directory, and from another node into a repository. Returns both.
+async fn back_up_and_lose(stage: &Stage) -> [String; 2] {
+    let _old = [1, 2, 3].map(|number| stage.start_first(number, &[]));
+    wait_until_formed(stage).await;
+    let governors = [public_key(stage, "ann.key").await, public_key(stage, "bob.key").await].join(",");
+    done(stage, &format!("appoint-governors {governors} --required 2 --prepare appoint.txt")).await;
+    sign(stage, "appoint.txt", &["ann", "bob"]).await;
+    done(stage, "submit appoint.txt").await;
+    commit_something(&stage.client("abc")).await;
+    assert_same_ledger(stage, "abc").await;
+    let [plain, repository] = ["plain", "repository"].map(|name| stage.path(name).display().to_string());
+    printed(format!("admin backup {plain} --endpoint {}", stage.grpc('b'))).await;
+    printed(format!("backups run {repository} --once --endpoint {}", stage.grpc('c'))).await;
+    [plain, repository]
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_commands_of_the_page_bring_a_ledger_with_governors_back() {
+    let mut stage = Stage::new(PAGE);
+    for file in ["ann.key", "bob.key", "restore.txt"] {
+        stage.replacements.push((file, stage.path(file).display().to_string()));
+    }
+    let [plain, repository] = back_up_and_lose(&stage).await;
+    let verified: Value = serde_json::from_str(&printed(format!("verify backup {plain} --json")).await).unwrap();
+    let state = verified["state"].as_str().unwrap().to_owned();
+    assert!(printed(format!("verify backup {repository}")).await.contains(&state));
+
+    let d = stage.hosts[&'d'].clone();
+    let node = format!("--cluster {LEDGER} --id 4 --advertise {} --data-dir {}", d.grpc, d.data.display());
+    assert!(printed(format!("restore {repository} {node}")).await.contains(&format!("--accept-state {state}")));
+    let line = format!("node {node} --listen {} --http-listen {}", d.grpc, d.http);
+    let _d = stage.spawn("d", line.split(' ').map(str::to_owned).collect());
+    eventually(|| async { (stage.own_status('d').await["health"] == "awaiting the governors").then_some(()) }).await;
+    assert!(http_get(&d.http, "/health/ready").is_none());
+
+    stage.replacements.push(("STATE", state.to_uppercase()));
+    let _others = [('e', "5 --members 4=d:7400 --accept-state STATE"), ('f', "6 --members 4=d:7400,5=e:7400 --governed")].map(
+        |(host, settings)| {
+            let line = format!(
+                "seriatim node --cluster venue --id {settings} --data-dir /var/lib/seriatim --listen 0.0.0.0:7400 --http-listen \
+                 0.0.0.0:7480 --advertise {host}:7400"
+            );
+            stage.start(host, &line)
+        },
+    );
+    for host in ['e', 'f'] {
+        stage.own_status(host).await;
+    }
+    let words = stage.run_ok("seriatim admin approve-restore --prepare restore.txt --endpoint d:7400").await;
+    assert!(words.contains(&state), "{words}");
+    for line in [
+        "join 5 e:7400 --prepare restore.txt --endpoint d:7400",
+        "join 6 f:7400 --prepare restore.txt --endpoint d:7400",
+        "sign restore.txt --key-file ann.key",
+        "sign restore.txt --key-file bob.key",
+        "submit restore.txt --endpoint d:7400",
+        "join 5 e:7400 --endpoint d:7400",
+        "join 6 f:7400 --endpoint d:7400",
+    ] {
+        stage.run_ok(&format!("seriatim admin {line}")).await;
+    }
+    stage.wait_for_leader("def").await;
+    commit_something(&stage.client("ef")).await;
+    assert_same_ledger(&stage, "def").await;
+    stage.all_ran_in(SECTIONS);
+}

@@ -1,0 +1,228 @@
+//! A copy of the state as chunks of rows, which are byte for byte the same on every honest replica.
+//!
+//! A chunk is the borsh of a table's name, and of the keys and values of some of its rows, in order. A part's hash covers the lengths
+//! and hashes of its chunks. This is a format: governors sign the hash of [`StatePart::Ledger`], and nodes compare all of them.
+
+use std::collections::BTreeMap;
+use std::sync::{Mutex, OnceLock};
+
+use borsh::{BorshDeserialize, BorshSerialize};
+use bytes::Bytes;
+use ledger::check::LedgerIdentity;
+use ledger::identifier::{canonical_bytes, tagged_hash};
+use ledger::{Hash, Head, Limits, TermsId};
+use storage::{DetachedTables, Table};
+
+use super::remnants::{FIRST_WHOLE, Remnants};
+use super::{CoreRow, Proofs, StateFault, StatePart, assets, codec, lock, parts, tables};
+
+/// A chunk ends with the row that brings its keys and values to this many bytes. Part of the format.
+const CHUNK_BYTES: usize = 2 << 20;
+/// A chunk whose rows lie among more bytes than this is kept, so that serving one is always quick.
+const SCANNED_BYTES_MAX: usize = 16 * CHUNK_BYTES;
+
+/// The hash of each part.
+pub type StateHashes = BTreeMap<StatePart, Hash>;
+/// The chunks of one part, in order.
+pub type ChunkList = Vec<ChunkEntry>;
+
+/// What identifies a chunk.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
+pub struct ChunkEntry {
+    /// Its length in bytes.
+    pub length: u64,
+    hash: Hash,
+}
+
+impl ChunkEntry {
+    /// The entry of these bytes.
+    #[must_use]
+    pub fn of(chunk: &[u8]) -> Self {
+        let hash = Hash::from_bytes(tagged_hash(b"seriatim chunk 1", &[chunk]));
+        Self { length: u64::try_from(chunk.len()).unwrap_or(u64::MAX), hash }
+    }
+}
+
+/// The hash of a part with these chunks.
+#[must_use]
+pub fn part_hash(part: StatePart, chunks: &[ChunkEntry]) -> Hash {
+    Hash::from_bytes(tagged_hash(b"seriatim state 1", &[&canonical_bytes(&(part, chunks))]))
+}
+
+#[derive(BorshSerialize, BorshDeserialize)]
+pub(super) struct RowChunk {
+    pub(super) table: String,
+    pub(super) rows: Vec<(Vec<u8>, Vec<u8>)>,
+}
+
+/// The state at one position. It is hashed in short steps, and can be read once that is done.
+#[derive(Debug)]
+pub struct StateCopy {
+    tables: Box<dyn DetachedTables>,
+    core: CoreRow,
+    limits: Limits,
+    progress: Mutex<ExportProgress>,
+    chunks: OnceLock<Vec<(ChunkStart, ChunkEntry)>>,
+}
+
+#[derive(Debug, Clone)]
+struct ChunkStart {
+    part: StatePart,
+    table: Table,
+    key: Vec<u8>,
+}
+
+#[derive(Debug, Default)]
+struct ExportProgress {
+    /// Whether the rows are in their logical form.
+    is_normalized: bool,
+    /// Where the remaining tables begin, the next one last.
+    due: Vec<ChunkStart>,
+    done: Vec<(ChunkStart, ChunkEntry)>,
+}
+
+struct ScannedChunk {
+    bytes: Vec<u8>,
+    next: Option<Vec<u8>>,
+    scanned_bytes: usize,
+}
+
+impl StateCopy {
+    pub(super) fn open(
+        tables: Box<dyn DetachedTables>,
+        identity: &LedgerIdentity,
+        limits: Limits,
+    ) -> Result<Self, StateFault> {
+        let core = tables::read_core_from(&|key| parts::get(&*tables, Table::Meta, key), identity)?;
+        let starts = StatePart::ALL.into_iter().flat_map(|part| part.tables().iter().map(move |table| (part, *table)));
+        let due = starts.rev().map(|(part, table)| ChunkStart { part, table, key: parts::first_key(&core, table) });
+        let progress = Mutex::new(ExportProgress { due: due.collect(), ..ExportProgress::default() });
+        Ok(Self { tables, core, limits, progress, chunks: OnceLock::new() })
+    }
+
+    /// The caller's marker of the last entry in it.
+    #[must_use]
+    pub fn position(&self) -> Option<Bytes> {
+        self.core.position.clone().map(Bytes::from)
+    }
+
+    /// The head at which it ends.
+    #[must_use]
+    pub const fn head(&self) -> Head {
+        *self.core.commitments.head()
+    }
+
+    /// Takes the next step towards [`Self::hashes`]. Returns the bytes that it has hashed.
+    ///
+    /// # Errors
+    /// The store fails.
+    pub fn advance(&self) -> Result<u64, StateFault> {
+        let mut progress = lock(&self.progress);
+        if !progress.is_normalized {
+            progress.is_normalized = self.normalize()?;
+            return Ok(0);
+        }
+        let Some(start) = progress.due.last().cloned() else {
+            self.chunks.get_or_init(|| std::mem::take(&mut progress.done));
+            return Ok(0);
+        };
+        let ScannedChunk { bytes, next, scanned_bytes } = self.scan(&start)?;
+        if scanned_bytes > SCANNED_BYTES_MAX {
+            self.tables.write(&|changes| changes.put(Table::Meta, &scratch_key(progress.done.len()), &bytes))?;
+        }
+        progress.due.pop();
+        progress.due.extend(next.map(|key| ChunkStart { key, ..start }));
+        let entry = ChunkEntry::of(&bytes);
+        progress.done.push((start, entry));
+        Ok(entry.length)
+    }
+
+    /// The hash of every part, once enough steps are taken.
+    #[must_use]
+    pub fn hashes(&self) -> Option<StateHashes> {
+        StatePart::ALL.into_iter().map(|part| Some((part, part_hash(part, &self.chunks(part)?)))).collect()
+    }
+
+    /// The chunks of a part, likewise.
+    #[must_use]
+    pub fn chunks(&self, part: StatePart) -> Option<ChunkList> {
+        Some(self.chunks.get()?.iter().filter(|(start, _)| start.part == part).map(|(_, entry)| *entry).collect())
+    }
+
+    /// The bytes of one of those chunks.
+    ///
+    /// # Errors
+    /// The store fails.
+    pub fn chunk(&self, part: StatePart, number: usize) -> Result<Option<Bytes>, StateFault> {
+        let all = self.chunks.get().into_iter().flatten().enumerate();
+        let Some((place, (start, _))) = all.filter(|(_, (start, _))| start.part == part).nth(number) else {
+            return Ok(None);
+        };
+        let kept = parts::get(&*self.tables, Table::Meta, &scratch_key(place))?;
+        kept.map_or_else(|| Ok(self.scan(start)?.bytes.into()), Ok).map(Some)
+    }
+
+    /// Writes the next remnants that the store still owed. After the last ones it splits the core, and returns true.
+    fn normalize(&self) -> Result<bool, StateFault> {
+        let get = |table, key: &[u8]| parts::get(&*self.tables, table, key);
+        let claimed_at = |terms: &TermsId| {
+            let row = get(Table::Transactions, terms.as_bytes())?;
+            Ok(row.and_then(|row| codec::read_transaction(&row)).map(|(place, _)| place))
+        };
+        let (remembered, kept) = (self.core.remembered_from(), self.core.history.beginning());
+        let mut remnants = Remnants::after(get(Table::Meta, FIRST_WHOLE)?.as_deref(), remembered)?;
+        let mut bytes = 0;
+        while remnants.first_whole(remembered).batch < kept.batch && bytes < CHUNK_BYTES {
+            let row = get(Table::Batches, &remnants.first_whole(remembered).batch.to_be_bytes())?;
+            let row = row.ok_or(StateFault::Row("batches (missing)"))?;
+            remnants.add(&tables::read_batch(&row)?, self.core.references.as_ref(), &claimed_at, &self.limits)?;
+            bytes += row.len();
+        }
+        let is_last = remnants.first_whole(remembered).batch >= kept.batch;
+        self.tables.write(&|changes| {
+            remnants.emit(remembered, changes);
+            if is_last {
+                let mut row = Vec::new();
+                CoreRow { position: None, proofs: Proofs::default(), ..self.core.clone() }.append(&mut row);
+                changes.put(Table::Meta, tables::CORE, &row);
+                changes.put(Table::Meta, parts::POSITION, &canonical_bytes(&self.core.position));
+                changes.put(Table::Meta, parts::PROOFS, &canonical_bytes(&self.core.proofs));
+            }
+        })?;
+        Ok(is_last)
+    }
+
+    fn scan(&self, ChunkStart { part, table, key }: &ChunkStart) -> Result<ScannedChunk, StateFault> {
+        let page = if matches!(table, Table::Batches | Table::Attestations) { 16 } else { 1_024 };
+        let mut chunk = RowChunk { table: table.name().to_owned(), rows: Vec::new() };
+        let (mut next, mut bytes, mut scanned_bytes) = (Some(key.clone()), 0, 0);
+        while let Some(from) = next.take_if(|_| bytes < CHUNK_BYTES) {
+            let rows = self.tables.scan(*table, &[], &from, page)?;
+            let mut last = None;
+            for (key, value) in &rows {
+                (last, scanned_bytes) = (Some(key), scanned_bytes + key.len() + value.len());
+                if StatePart::of(*table, key) == Some(*part) && self.is_read(*table, key, value)? {
+                    bytes += key.len() + value.len();
+                    chunk.rows.push((key.to_vec(), value.to_vec()));
+                }
+                if bytes >= CHUNK_BYTES {
+                    break;
+                }
+            }
+            next = last.map(|last| [last.as_ref(), &[0]].concat());
+        }
+        Ok(ScannedChunk { bytes: canonical_bytes(&chunk), next, scanned_bytes })
+    }
+
+    fn is_read(&self, table: Table, key: &[u8], value: &[u8]) -> Result<bool, StateFault> {
+        match assets::prefix_of(key).filter(|_| table == Table::Meta) {
+            // whether a later description has a row depends on the flushes
+            Some(asset) => Ok(self.tables.scan(table, asset, &[], 1)?.first().is_some_and(|(first, _)| first == key)),
+            None => parts::is_kept(&self.core, table, key, value),
+        }
+    }
+}
+
+fn scratch_key(place: usize) -> Vec<u8> {
+    [parts::SCRATCH, &place.to_be_bytes()].concat()
+}

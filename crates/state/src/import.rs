@@ -1,0 +1,87 @@
+//! Builds a state from the chunks of another node's copy.
+//!
+//! The rows go into new tables, so that this node holds what was hashed and nothing else: another node's files could hide a row from
+//! look-ups by a false filter.
+
+use borsh::BorshDeserialize;
+use bytes::Bytes;
+use ledger::identifier::canonical_bytes;
+use storage::{DetachedContent, DetachedTables, SnapshotSink, StorageFault, Table};
+
+use super::export::RowChunk;
+use super::remnants::{FIRST_WHOLE, FirstWhole};
+use super::{LedgerState, StateFault, StatePart, parts, tables};
+
+/// A state that is being received. Dropping it leaves the present one untouched.
+#[derive(Debug)]
+pub struct StateImport(Box<dyn DetachedTables>);
+
+impl StateImport {
+    /// Adds the rows of a chunk, whose hash the caller has checked.
+    ///
+    /// # Errors
+    /// It is no chunk of this part, or the store fails.
+    pub fn add(&self, part: StatePart, chunk: &[u8]) -> Result<(), StateFault> {
+        let foreign = || StateFault::ImportRefused("a chunk does not belong to its part");
+        let RowChunk { table, rows } = RowChunk::try_from_slice(chunk).map_err(|_reason| foreign())?;
+        let table = Table::ALL.into_iter().find(|known| known.name() == table).ok_or_else(foreign)?;
+        if rows.iter().any(|(key, _)| StatePart::of(table, key) != Some(part)) {
+            return Err(foreign());
+        }
+        Ok(self.0.write(&|changes| rows.iter().for_each(|(key, value)| changes.put(table, key, value)))?)
+    }
+
+    fn field<T: BorshDeserialize>(&self, key: &[u8]) -> Result<T, StateFault> {
+        let field = parts::get(&*self.0, Table::Meta, key)?.and_then(|row| T::try_from_slice(&row).ok());
+        field.ok_or(StateFault::ImportRefused("a part is incomplete"))
+    }
+}
+
+impl SnapshotSink for StateImport {
+    fn write(&mut self, file: &str, _offset: u64, _bytes: &[u8]) -> Result<(), StorageFault> {
+        Err(StorageFault::SnapshotMismatch { detail: format!("it is made of rows, and has no file \"{file}\"") })
+    }
+
+    fn prepare(&mut self) -> Result<(), StorageFault> {
+        self.0.prepare()
+    }
+
+    fn finish(self: Box<Self>) -> Result<(), StorageFault> {
+        self.0.install()
+    }
+}
+
+impl LedgerState {
+    /// Starts to receive another node's copy. The present state stays in use.
+    ///
+    /// # Errors
+    /// The store fails.
+    pub fn begin_import(&self) -> Result<StateImport, StateFault> {
+        Ok(StateImport(self.kv.detach(DetachedContent::Empty)?))
+    }
+
+    /// Makes the rows ready for [`Self::finish_restore`], which rebuilds what it can of an index that was left out. Returns their
+    /// position.
+    ///
+    /// # Errors
+    /// They are no state from which this node can continue, or the store fails.
+    pub fn complete_import(&self, import: &StateImport) -> Result<Bytes, StateFault> {
+        let mut core = tables::read_core_from(&|key| parts::get(&*import.0, Table::Meta, key), &self.identity)?;
+        core.check_protocol(self.protocol_newest)?;
+        if core.commitments.head().batch < self.head().batch.max(1) {
+            return Err(StateFault::ImportRefused("it is older than this node's"));
+        }
+        (core.position, core.proofs) = (import.field(parts::POSITION)?, import.field(parts::PROOFS)?);
+        let position = core.position.clone().ok_or(StateFault::ImportRefused("it has no position"))?;
+        import.0.write(&|changes| {
+            let mut row = Vec::new();
+            core.append(&mut row);
+            changes.put(Table::Meta, tables::CORE, &row);
+            changes.put(Table::Meta, FIRST_WHOLE, &canonical_bytes(&FirstWhole::from(core.history.beginning())));
+            changes.delete(Table::Meta, parts::POSITION);
+            changes.delete(Table::Meta, parts::PROOFS);
+        })?;
+        import.0.prepare()?;
+        Ok(position.into())
+    }
+}

@@ -1,0 +1,126 @@
+//! What nodes ask each other about states, under [`Method::Status`]. Older programs answer as to any probe, without the mark.
+
+use std::time::Duration;
+
+use borsh::{BorshDeserialize, BorshSerialize};
+use bytes::Bytes;
+use ledger::governance::SignedChange;
+use ledger::identifier::{append_canonical_bytes, canonical_bytes, tagged_hash};
+use ledger::signature::{Signature, SignatureClaim, SigningKey, message};
+use ledger::{ClusterId, Party};
+use seams::{Address, Method, Transport};
+use sequencer::NodeId;
+use state::{ChunkList, StateHashes, StatePart};
+
+use super::Vouching;
+
+/// Begins every request and answer. The last byte is the version.
+const MARK: &[u8; 8] = b"\xffvouch\xff\x01";
+/// Asks whether a node's state has governors. It has no envelope: a false leader could spoil that of an empty node.
+pub(crate) const GOVERNED_QUESTION: &[u8] = b"\xffgoverned?\x01";
+
+#[derive(Debug, Clone, Copy, BorshSerialize, BorshDeserialize)]
+pub(super) enum VouchRequest {
+    /// The members, and the signed changes from this number on.
+    Members {
+        first_change: u64,
+    },
+    /// To the leader: a copy that all members make, from this entry on.
+    CommonCopy {
+        index_min: u64,
+    },
+    /// To the leader: a copy of the snapshot that it offers.
+    OwnCopy,
+    Voucher {
+        index: u64,
+    },
+    Chunks {
+        index: u64,
+        part: StatePart,
+    },
+    Chunk {
+        index: u64,
+        part: StatePart,
+        number: u64,
+        offset: u64,
+    },
+}
+
+#[derive(Debug, Clone, BorshSerialize, BorshDeserialize)]
+pub(super) enum VouchAnswer {
+    /// The ledger that the node's state has governors of.
+    Governed(ClusterId),
+    Members {
+        addresses: Vec<(NodeId, String)>,
+        changes: Vec<SignedChange>,
+    },
+    Copy {
+        index: u64,
+    },
+    Voucher(Voucher),
+    /// The node has not applied that entry yet.
+    Behind,
+    Hashing,
+    Chunks(ChunkList),
+    Piece(Vec<u8>),
+    /// The node has no such thing.
+    Absent,
+}
+
+/// A member's signed word on its state after one entry.
+#[derive(Debug, Clone, BorshSerialize, BorshDeserialize)]
+pub(super) struct Voucher {
+    pub(super) hashes: StateHashes,
+    pub(super) key: Party,
+    signature: Signature,
+}
+
+impl Voucher {
+    pub(super) fn sign(subject: (ClusterId, NodeId, u64), hashes: StateHashes, key: &SigningKey) -> Self {
+        Self { signature: key.sign(&statement(subject, &hashes)), key: key.party(), hashes }
+    }
+
+    /// Whether its key has signed it for this ledger, node and entry.
+    pub(super) fn holds(&self, subject: (ClusterId, NodeId, u64)) -> bool {
+        SignatureClaim { signer: self.key, message: statement(subject, &self.hashes), signature: self.signature }
+            .holds()
+    }
+}
+
+fn statement(subject: (ClusterId, NodeId, u64), hashes: &StateHashes) -> [u8; 48] {
+    message(b"seriatim sign vo", &tagged_hash(b"seriatim voucher", &[&canonical_bytes(&(subject, hashes))]))
+}
+
+/// Whether a probe is one of these requests.
+pub(crate) fn is_vouching(body: &[u8]) -> bool {
+    body.starts_with(MARK)
+}
+
+pub(super) fn encode(message: &impl BorshSerialize) -> Bytes {
+    let mut bytes = MARK.to_vec();
+    append_canonical_bytes(&mut bytes, message);
+    bytes.into()
+}
+
+pub(super) fn decode<T: BorshDeserialize>(bytes: &[u8]) -> Option<T> {
+    T::try_from_slice(bytes.strip_prefix(MARK)?).ok()
+}
+
+impl VouchRequest {
+    const fn timeout(self) -> Duration {
+        match self {
+            Self::Members { .. } | Self::Voucher { .. } => crate::greeting::GREETING_TIMEOUT,
+            Self::CommonCopy { .. } | Self::OwnCopy | Self::Chunks { .. } | Self::Chunk { .. } => {
+                Duration::from_secs(30)
+            }
+        }
+    }
+}
+
+impl Vouching {
+    /// `None` without an answer that can be read.
+    pub(super) async fn ask(&self, node: NodeId, at: &Address, request: VouchRequest) -> Option<VouchAnswer> {
+        let call = self.dependencies.peers.call_node(node, at, Method::Status, encode(&request), request.timeout());
+        decode(&call.await.ok()?)
+    }
+}

@@ -1,0 +1,157 @@
+//! Answers a node that needs a state. A copy is hashed only when somebody asks for its voucher.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use seams::offload;
+use sequencer::{Applied, RaftRole};
+use state::{LedgerState, SEAL_ENTRY, SIGNED_CHANGES_MAX, StateCopy, StateFault, StatePart};
+use tokio::time::{Instant, sleep, sleep_until};
+
+use super::messages::{self, VouchAnswer, VouchRequest, Voucher};
+use super::{Vouching, lock};
+
+/// How long the leader waits for the entry that makes the members copy their states.
+const SEAL_TIMEOUT: Duration = Duration::from_secs(2);
+/// Shortest time between two such entries, each of which costs every member a flush.
+const SEAL_INTERVAL_MIN: Duration = Duration::from_secs(1);
+/// Copies are removed when nobody has asked about one for between once and twice this time.
+const UNUSED_FOR: Duration = Duration::from_secs(120);
+/// Most bytes of a chunk in one answer.
+const PIECE_BYTES: usize = 4 << 20;
+
+impl Vouching {
+    /// Answers a request of another node of this cluster.
+    pub(crate) async fn answer(self: &Arc<Self>, body: &[u8]) -> Bytes {
+        let Some(request) = messages::decode(body).filter(|_| self.has_governors()) else {
+            return messages::encode(&VouchAnswer::Absent);
+        };
+        *lock(&self.asked) = Instant::now();
+        let answer = match request {
+            VouchRequest::Members { first_change } => self.members(first_change).await,
+            VouchRequest::CommonCopy { index_min } => self.common_copy(index_min).await,
+            VouchRequest::OwnCopy => self.own_copy().await,
+            VouchRequest::Voucher { index } => self.voucher(index).await,
+            VouchRequest::Chunks { index, part } => {
+                Ok(self.copy_at(index).and_then(|copy| copy.chunks(part)).map(VouchAnswer::Chunks))
+            }
+            VouchRequest::Chunk { index, part, number, offset } => self.piece(index, part, number, offset).await,
+        };
+        let answer = answer.inspect_err(|fault| tracing::warn!(%fault, "this node cannot give its state to another"));
+        messages::encode(&answer.ok().flatten().unwrap_or(VouchAnswer::Absent))
+    }
+
+    /// Never returns.
+    pub(super) async fn drop_unused_copies(self: Arc<Self>) {
+        loop {
+            sleep(UNUSED_FOR).await;
+            if lock(&self.asked).elapsed() >= UNUSED_FOR && !self.dependencies.state.copies().is_empty() {
+                self.with_state(LedgerState::drop_copies).await;
+            }
+        }
+    }
+
+    async fn members(&self, first_change: u64) -> Result<Option<VouchAnswer>, StateFault> {
+        let members = self.dependencies.sequencer.status().members;
+        let found =
+            members.all().filter_map(|(node, _)| Some((node, self.dependencies.peers.address_of(node)?.to_string())));
+        let addresses = found.collect();
+        let changes = self.with_state(move |state| state.signed_changes(first_change, SIGNED_CHANGES_MAX)).await?;
+        Ok(Some(VouchAnswer::Members { addresses, changes }))
+    }
+
+    /// The newest copy that the log continues, or else a new one.
+    async fn common_copy(&self, index_min: u64) -> Result<Option<VouchAnswer>, StateFault> {
+        let (sequencer, state) = (&self.dependencies.sequencer, &self.dependencies.state);
+        let mut prepared = self.prepared.lock().await;
+        let usable = || {
+            let newest = state.copies().iter().filter_map(|copy| index_of(copy.position())).max();
+            newest.filter(|index| *index >= index_min && Some(*index) >= sequencer.status().purged)
+        };
+        self.with_state(LedgerState::await_copy).await?;
+        if usable().is_none() && sequencer.status().role == RaftRole::Leader {
+            if let Some(last) = *prepared {
+                sleep_until(last + SEAL_INTERVAL_MIN).await;
+            }
+            *prepared = Some(Instant::now());
+            if sequencer.propose(Bytes::from_static(SEAL_ENTRY), Instant::now() + SEAL_TIMEOUT).await.is_err() {
+                // if the order stands still for want of the node that asks, the members stand at the same entry
+                self.with_state(LedgerState::seal).await;
+            }
+            self.with_state(LedgerState::await_copy).await?;
+        }
+        Ok(usable().map(|index| VouchAnswer::Copy { index }))
+    }
+
+    async fn own_copy(&self) -> Result<Option<VouchAnswer>, StateFault> {
+        let _preparing = self.prepared.lock().await;
+        let Ok(snapshot) = self.dependencies.sequencer.offered_snapshot().await else { return Ok(None) };
+        let Some(index) = index_of(Some(snapshot.manifest().label().clone())) else { return Ok(None) };
+        if self.copy_at(index).is_none() {
+            self.with_state(move |state| state.copy_snapshot(&*snapshot)).await?;
+        }
+        Ok(Some(VouchAnswer::Copy { index }))
+    }
+
+    async fn voucher(self: &Arc<Self>, index: u64) -> Result<Option<VouchAnswer>, StateFault> {
+        let state = &self.dependencies.state;
+        let applied = index_of(state.position());
+        if applied < Some(index) {
+            return Ok(Some(VouchAnswer::Behind));
+        }
+        if self.copy_at(index).is_none() {
+            self.with_state(LedgerState::await_copy).await?;
+        }
+        if self.copy_at(index).is_none() && applied == Some(index) {
+            self.with_state(LedgerState::seal).await;
+            self.with_state(LedgerState::await_copy).await?;
+        }
+        let Some(copy) = self.copy_at(index) else { return Ok(None) };
+        let Some(hashes) = copy.hashes() else {
+            if lock(&self.hashing).insert(index) {
+                drop(seams::tasks::spawn(Arc::clone(self).hash(index)));
+            }
+            return Ok(Some(VouchAnswer::Hashing));
+        };
+        let subject = (state.identity().cluster, self.dependencies.sequencer.id(), index);
+        Ok(Some(VouchAnswer::Voucher(Voucher::sign(subject, hashes, &self.dependencies.key))))
+    }
+
+    /// In short steps, between which the threads do other work. Ends early if the copy is removed.
+    async fn hash(self: Arc<Self>, index: u64) {
+        tracing::info!(index, "hashing a copy of the state for another node");
+        while let Some(copy) = self.copy_at(index).filter(|copy| copy.hashes().is_none()) {
+            if let Err(fault) = offload(&*self.dependencies.compute, move || copy.advance()).await {
+                tracing::warn!(%fault, "this node cannot vouch for its state");
+                break;
+            }
+        }
+        lock(&self.hashing).remove(&index);
+    }
+
+    async fn piece(
+        &self,
+        index: u64,
+        part: StatePart,
+        number: u64,
+        offset: u64,
+    ) -> Result<Option<VouchAnswer>, StateFault> {
+        let (Some(copy), Ok(number), Ok(offset)) =
+            (self.copy_at(index), usize::try_from(number), usize::try_from(offset))
+        else {
+            return Ok(None);
+        };
+        let chunk = offload(&*self.dependencies.compute, move || copy.chunk(part, number)).await?;
+        let piece = chunk.as_ref().and_then(|chunk| chunk.get(offset..)?.chunks(PIECE_BYTES).next());
+        Ok(piece.map(|piece| VouchAnswer::Piece(piece.to_vec())))
+    }
+
+    fn copy_at(&self, index: u64) -> Option<Arc<StateCopy>> {
+        self.dependencies.state.copies().into_iter().find(|copy| index_of(copy.position()) == Some(index))
+    }
+}
+
+fn index_of(position: Option<Bytes>) -> Option<u64> {
+    Some(Applied::decode(&position?)?.last.index)
+}

@@ -1,0 +1,101 @@
+//! The members whose word counts, and where they answer.
+//!
+//! Under governors they are the voters that were signed last. A node that lags learns of later ones from the signed changes. A node
+//! whose state has no governors has only its applied members and `--members`, whom their certificates identify.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use futures::future::join_all;
+use ledger::Party;
+use ledger::governance::{GovernanceStatus, SignedChange};
+use seams::Address;
+use sequencer::{NodeId, StateOffer};
+
+use super::Vouching;
+use super::messages::{VouchAnswer, VouchRequest};
+
+/// Rounds in which addresses that others have named are tried.
+const HINT_ROUNDS_MAX: usize = 3;
+
+pub(super) struct Witnesses {
+    /// The other nodes that may vouch, with their keys if those are known.
+    pub(super) trusted: BTreeMap<NodeId, Option<Party>>,
+    /// The nodes that have answered with a state that has governors, trusted or not.
+    pub(super) reached: BTreeMap<NodeId, Address>,
+}
+
+impl Witnesses {
+    pub(super) fn trusted_and_reached(&self) -> usize {
+        self.reached.keys().filter(|node| self.trusted.contains_key(node)).count()
+    }
+}
+
+impl Vouching {
+    /// The other members of this node's state, and those that it was started with.
+    pub(super) fn known_addresses(&self) -> BTreeSet<(NodeId, Address)> {
+        let (peers, own) = (&self.dependencies.peers, self.dependencies.sequencer.id());
+        let members = peers.applied().members.clone();
+        let applied = members.all().map(|(node, at)| (node, peers.address_of(node).unwrap_or_else(|| at.clone())));
+        applied.chain(self.dependencies.listed.clone()).filter(|(node, _)| *node != own).collect()
+    }
+
+    pub(super) async fn find_witnesses(&self, offer: &StateOffer) -> Witnesses {
+        let own = self.dependencies.sequencer.id();
+        let mut status = self.dependencies.state.governance([]);
+        let mut untried = self.known_addresses();
+        untried.extend(offer.members.all().filter(|(node, _)| *node != own).map(|(node, at)| (node, at.clone())));
+        let (mut tried, mut reached, mut hint_rounds) = (BTreeSet::new(), BTreeMap::new(), 0);
+        loop {
+            tried.extend(untried.iter().cloned());
+            untried.extend(reached.clone());
+            let request = VouchRequest::Members { first_change: status.changes + 1 };
+            let answers = join_all(untried.iter().map(|(node, at)| self.ask(*node, at, request))).await;
+            let (before, mut hints) = (status.clone(), BTreeSet::new());
+            for ((node, at), answer) in untried.into_iter().zip(answers) {
+                let Some(VouchAnswer::Members { addresses, changes }) = answer else { continue };
+                reached.insert(node, at);
+                hints.extend(BTreeMap::from_iter(addresses).into_iter().map(|(node, at)| (node, Address::new(at))));
+                status = std::cmp::max_by_key(status, followed(before.clone(), &changes), |it| it.head.epoch);
+            }
+            let trusted = self.trusted(&status);
+            let is_sought =
+                |node: &NodeId| (trusted.contains_key(node) || *node == offer.leader()) && !reached.contains_key(node);
+            untried = hints.into_iter().filter(|hint| is_sought(&hint.0) && !tried.contains(hint)).collect();
+            if status.changes == before.changes {
+                hint_rounds += 1;
+                if untried.is_empty() || hint_rounds > HINT_ROUNDS_MAX {
+                    return Witnesses { trusted, reached };
+                }
+            }
+        }
+    }
+
+    fn trusted(&self, status: &GovernanceStatus) -> BTreeMap<NodeId, Option<Party>> {
+        let mut trusted: BTreeMap<_, _> = if status.settings.has_governors() {
+            status.settings.voters.iter().map(|(node, key)| (*node, Some(*key))).collect()
+        } else {
+            let keys = self.dependencies.state.configuration().nodes;
+            self.known_addresses().into_iter().map(|(node, _)| (node, keys.get(&node).copied())).collect()
+        };
+        trusted.remove(&self.dependencies.sequencer.id());
+        trusted
+    }
+}
+
+/// The settings after as many of these changes as continue them. Anybody can sign the appointment of the first governors, so
+/// without governors there is nothing to continue.
+fn followed(mut status: GovernanceStatus, changes: &[SignedChange]) -> GovernanceStatus {
+    for signed in changes {
+        let change = &signed.change;
+        let continues = status.settings.has_governors()
+            && (change.cluster, change.group) == (status.head.cluster, status.head.group)
+            && change.epoch >= status.head.epoch
+            && change.before == status.settings;
+        if !continues || signed.verify().is_err() {
+            break;
+        }
+        (status.settings, status.head.epoch) = (change.after.clone(), change.epoch.saturating_add(1));
+        status.changes += 1;
+    }
+    status
+}

@@ -1,0 +1,269 @@
+//! Under governors, a node that lags or joins takes a state only from two members, or by the hash that its operator names.
+
+use client::Consistency;
+use ledger::governance::{GovernedChange, RestorePoint};
+use ledger::{Hash, Party};
+use node::api::status::Health;
+use node::backup::{Backup, Successor, restore};
+use node::config::NodeConfig;
+use proto::wire;
+use sequencer::NodeId;
+use storage::{KvOptions, KvStore, RocksKv, Table, WriteOptions};
+
+use crate::backups::{parts, write};
+use crate::governors::{governed, learner, signed};
+use crate::support::{CLUSTER, TestCluster, commit_something, eventually, in_time, key};
+
+async fn govern(cluster: &TestCluster, through: NodeId, edit: impl Fn(&mut GovernedChange)) {
+    let client = cluster.client_of(through);
+    eventually(|| async { client.governance(Consistency::Linearizable).await.ok() }).await;
+    eventually(|| async { client.submit_change(&signed(&client, &edit, &[71, 72]).await).await.ok() }).await;
+}
+
+/// Starts an empty node that lists these members, and has the governors admit it as a learner.
+async fn join(cluster: &mut TestCluster, node: NodeId, listed: &[NodeId], edit: impl Fn(&mut NodeConfig)) {
+    let members: Vec<_> = listed.iter().map(|member| (*member, cluster.address(*member))).collect();
+    let edit = |config: &mut NodeConfig| {
+        config.members = members.iter().cloned().collect();
+        edit(config);
+    };
+    cluster.start_node_with(node, edit).await;
+    let newcomer = cluster.node(node).replica().party();
+    govern(cluster, listed[0], |change| {
+        change.after.voters.insert(node, newcomer);
+        change.after.validators.keys.insert(newcomer);
+    })
+    .await;
+    let (mut admin, request) = (cluster.admin_stub(listed[0]).await, learner(cluster, node));
+    in_time(admin.add_learner(request)).await.unwrap();
+}
+
+async fn promote(cluster: &TestCluster, node: NodeId, through: NodeId) {
+    let admin = cluster.admin_stub(through).await;
+    eventually(|| async { admin.clone().promote(wire::NodeRequest { node }).await.ok() }).await;
+}
+
+/// Starts the nodes again with short logs, and orders transactions until none has the entries after this node's.
+async fn leave_behind(cluster: &mut TestCluster, lagging: NodeId, others: &[NodeId]) {
+    let last = cluster.node(lagging).replica().sequencer().status().last_log.unwrap();
+    cluster.stop_node(lagging).await;
+    for node in others {
+        cluster.stop_node(*node).await;
+        cluster.start_node_with(*node, short_log).await;
+    }
+    purge_beyond(cluster, last + 10, others).await;
+}
+
+fn short_log(config: &mut NodeConfig) {
+    config.log_bytes_max = Some(4_000);
+}
+
+async fn purge_beyond(cluster: &TestCluster, index: u64, nodes: &[NodeId]) {
+    let client = cluster.client_of(nodes[0]);
+    eventually(|| async {
+        client.head(Consistency::Linearizable).await.ok()?;
+        commit_something(&client).await;
+        nodes.iter().all(|node| cluster.node(*node).replica().sequencer().status().purged > Some(index)).then_some(())
+    })
+    .await;
+}
+
+async fn lead(cluster: &TestCluster, node: NodeId) {
+    let admin = cluster.admin_stub(node).await;
+    eventually(|| async { admin.clone().transfer_leader(wire::NodeRequest { node }).await.ok() }).await;
+}
+
+fn point(cluster: &TestCluster, node: NodeId) -> RestorePoint {
+    cluster.node(node).replica().state().restore_point(&|_| {}).unwrap()
+}
+
+/// Waits until the node has the same state as another.
+async fn catches_up(cluster: &TestCluster, node: NodeId, with: NodeId) {
+    let head = |node| cluster.node(node).replica().state().head();
+    eventually(|| async { (head(node) == head(with) && point(cluster, node) == point(cluster, with)).then_some(()) })
+        .await;
+    assert_eq!(cluster.node(node).replica().warnings(), [""; 0]);
+}
+
+/// Waits until the node says this about its wait, and checks that it runs.
+async fn waits(cluster: &TestCluster, node: NodeId, words: &str) -> String {
+    let api = cluster.node(node).api();
+    let warnings =
+        || async { api.node_status().await.ok()?.warnings.into_iter().find(|warning| warning.contains(words)) };
+    let warning = eventually(warnings).await;
+    assert!(!matches!(api.health(), Health::Stopped(_) | Health::Ready));
+    warning
+}
+
+/// Starts a node again with other rows, as a thief would who has its key and certificate.
+async fn forge(cluster: &mut TestCluster, node: NodeId, forgery: Forgery) {
+    cluster.node(node).replica().state().flush().unwrap();
+    cluster.stop_node(node).await;
+    let (path, identity) = (cluster.config(node).data_dir.join("ledger"), format!("{CLUSTER} node {node}"));
+    let kv = eventually(|| async { RocksKv::open(&path, identity.as_bytes(), KvOptions::default()).ok() }).await;
+    let (table, prefix, edit) = forgery;
+    let rows = kv.scan(table, prefix, &[], usize::MAX).unwrap();
+    let forged: Vec<_> = rows.iter().map(|(key, value)| (key, edit(value))).collect();
+    assert!(rows.iter().zip(&forged).any(|((_, value), (_, forged))| Some(&value[..]) != forged.as_deref()));
+    let emit = |changes: &mut dyn storage::KvChanges| {
+        for (key, value) in &forged {
+            match value {
+                Some(value) => changes.put(table, key, value),
+                None => changes.delete(table, key),
+            }
+        }
+    };
+    kv.write(WriteOptions::default(), &emit).and_then(|()| kv.sync()).unwrap();
+    drop(kv);
+    cluster.start_node_with(node, short_log).await;
+    lead(cluster, node).await;
+}
+
+/// The rows of a table with a prefix, and what becomes of each value.
+type Forgery = (Table, &'static [u8], fn(&[u8]) -> Option<Vec<u8>>);
+
+fn replacing(value: &[u8], old: Party) -> Vec<u8> {
+    let mut value = value.to_vec();
+    if let Some(at) = value.windows(32).position(|window| window == old.as_bytes()) {
+        value[at..at + 32].copy_from_slice(key(66).party().as_bytes());
+    }
+    value
+}
+
+const OTHER_OWNER: Forgery = (Table::Live, b"", |value| Some(replacing(value, key(2).party())));
+const FORGOTTEN_TRANSACTIONS: Forgery = (Table::Transactions, b"", |_| None);
+/// The number of required signatures follows the incarnation.
+const ONE_GOVERNOR: Forgery = (Table::Meta, b"governance", |value| Some([&value[..16], &[1], &value[17..]].concat()));
+const NO_GOVERNORS: Forgery = (Table::Meta, b"governance", |_| None);
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_lagging_member_gets_a_state_from_voters_that_were_signed_while_it_was_away() {
+    let mut cluster = governed().await;
+    join(&mut cluster, 4, &[1, 2], |_| {}).await;
+    promote(&cluster, 4, 1).await;
+    leave_behind(&mut cluster, 3, &[1, 2, 4]).await;
+    // of the voters that node 3 knows, only node 1 is left
+    for (old, new) in [(2, 5), (4, 6)] {
+        join(&mut cluster, new, &[1, old], short_log).await;
+        promote(&cluster, new, 1).await;
+        govern(&cluster, 1, |change| _ = change.after.voters.remove(&old)).await;
+        let admin = cluster.admin_stub(1).await;
+        eventually(|| async { admin.clone().remove(wire::NodeRequest { node: old }).await.ok() }).await;
+        cluster.stop_node(old).await;
+    }
+    cluster.start_node(3).await;
+    catches_up(&cluster, 3, 1).await;
+    commit_something(&cluster.client_of(3)).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_lagging_member_refuses_a_forged_state_and_goes_on_running() {
+    for (forgery, words) in [
+        (OTHER_OWNER, "vouch for different states"),
+        (FORGOTTEN_TRANSACTIONS, "vouch for different states"),
+        (ONE_GOVERNOR, "vouch for different states"),
+        (NO_GOVERNORS, "does not answer with a ledger that has governors"),
+    ] {
+        let mut cluster = governed().await;
+        let before = commit_something(&cluster.client()).await;
+        leave_behind(&mut cluster, 3, &[1, 2]).await;
+        forge(&mut cluster, 1, forgery).await;
+        cluster.start_node(3).await;
+        waits(&cluster, 3, words).await;
+        assert!(cluster.node(3).replica().state().head().batch <= before);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_empty_node_takes_the_state_of_two_honest_members_and_not_the_leaders() {
+    let mut cluster = governed().await;
+    commit_something(&cluster.client()).await;
+    catches_up(&cluster, 1, cluster.leader().await).await;
+    forge(&mut cluster, 1, OTHER_OWNER).await;
+    join(&mut cluster, 4, &[1, 2, 3], |_| {}).await;
+    catches_up(&cluster, 4, 2).await;
+    assert_ne!(point(&cluster, 4).state, point(&cluster, 1).state);
+}
+
+/// The leader's log begins without governors, so a false one could go on without them.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_empty_node_takes_no_log_from_a_leader_that_denies_the_governors() {
+    let mut cluster = governed().await;
+    join(&mut cluster, 4, &[2], |_| {}).await;
+    waits(&cluster, 4, "of those that it trusts, [2], only").await;
+    let alone = [(4, cluster.address(4))].into();
+    assert!(cluster.node(4).api().initialize(alone).await.unwrap_err().message.contains("has governors"));
+    forge(&mut cluster, 1, NO_GOVERNORS).await;
+    // the first hears of governors from node 2, and the second from its operator
+    for (listed, expects_governors) in [(&[1, 2][..], false), (&[1], true)] {
+        cluster.stop_node(4).await;
+        let members: Vec<_> = listed.iter().map(|member| (*member, cluster.address(*member))).collect();
+        let edit = |config: &mut NodeConfig| {
+            (config.members, config.expects_governors) = (members.iter().cloned().collect(), expects_governors);
+        };
+        cluster.start_node_with(4, edit).await;
+        waits(&cluster, 4, "does not answer with a ledger that has governors").await;
+        assert_eq!(cluster.node(4).replica().sequencer().status().last_log, None);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_member_that_the_majority_needs_gets_the_leaders_state_by_its_hash() {
+    let mut cluster = governed().await;
+    leave_behind(&mut cluster, 3, &[1, 2]).await;
+    lead(&cluster, 1).await;
+    cluster.stop_node(2).await;
+    cluster.start_node(3).await;
+    let warning = waits(&cluster, 3, "--accept-state").await;
+    let hash: Hash = warning.split([' ', '.']).find_map(|word| word.parse().ok()).unwrap();
+    cluster.stop_node(3).await;
+    cluster.start_node_with(3, |config| config.accepted_state = Some(hash)).await;
+    catches_up(&cluster, 3, 1).await;
+    commit_something(&cluster.client_of(3)).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_restored_ledger_grows_from_the_state_that_its_governors_have_signed() {
+    let (directory, mut cluster) = (tempfile::tempdir().unwrap(), governed().await);
+    commit_something(&cluster.client()).await;
+    let mut backups = Vec::new();
+    for node in [1, 2] {
+        catches_up(&cluster, node, cluster.leader().await).await;
+        write(&directory.path().join(node.to_string()), parts(&cluster, node).await).unwrap();
+        backups.push(Backup::open(&directory.path().join(node.to_string())).unwrap());
+    }
+    cluster.start_node(4).await;
+    let party = cluster.node(4).replica().party();
+    for node in 1..=4 {
+        cluster.stop_node(node).await;
+    }
+    let data_dir = directory.path().join("restored");
+    let successor = Successor { node: 4, address: cluster.address(4), data_dir: data_dir.clone() };
+    let state = restore(&backups[0], &successor, &|_, _| {}).unwrap().contents.state;
+    let governors_own = backups[1].verify(None, None, &|_, _| {}).unwrap().state.unwrap();
+    assert_eq!(state, Some(governors_own));
+
+    cluster.start_node_with(4, |config| config.data_dir.clone_from(&data_dir)).await;
+    waits(&cluster, 4, &governors_own.to_string()).await;
+    eventually(|| async { (cluster.node(4).api().health() == Health::Unapproved).then_some(()) }).await;
+    govern(&cluster, 4, |change| {
+        assert_eq!(change.restored.map(|restored| restored.state), state);
+        change.after.voters = [(4, party)].into();
+        change.after.validators.keys.insert(party);
+    })
+    .await;
+    commit_something(&cluster.client_of(4)).await;
+
+    join(&mut cluster, 5, &[4], |config| config.accepted_state = Some(Hash::from_bytes([1; 32]))).await;
+    waits(&cluster, 5, &format!("node 4 offers the state {governors_own}")).await;
+    cluster.stop_node(5).await;
+    let first = [(4, cluster.address(4))];
+    let edit =
+        |config: &mut NodeConfig| (config.members, config.accepted_state) = (first.iter().cloned().collect(), state);
+    cluster.start_node_with(5, edit).await;
+    promote(&cluster, 5, 4).await;
+    join(&mut cluster, 6, &[4, 5], |_| {}).await;
+    promote(&cluster, 6, 4).await;
+    commit_something(&cluster.client_of(6)).await;
+    catches_up(&cluster, 6, 4).await;
+}

@@ -1,0 +1,115 @@
+//! For a node that does not take its state on the leader's word: it defers the leader's offer, and installs a state from elsewhere.
+//!
+//! The leader repeats a deferred offer, and keeps its log meanwhile. Once the node has a state at least as new, the offer is
+//! answered like any snapshot that is not needed.
+
+use std::cmp::Ordering;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use openraft::async_runtime::WatchReceiver;
+use seams::{CallError, compiled_once};
+use storage::{Manifest, SnapshotSink, SnapshotSource};
+
+use crate::config::Vote;
+use crate::encoding::{self, TransferRequest};
+use crate::network::refused;
+use crate::snapshot_transfer::DEFERRED;
+use crate::state_machine::{self, RaftSnapshot, SnapshotData};
+use crate::{Applied, Members, NodeId, Sequencer};
+
+/// A leader's message that would give this node its state: the beginning of a snapshot, or of the log.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct StateOffer {
+    vote: Vote,
+    /// A state that takes its place has to reach this entry.
+    pub index: u64,
+    /// The members that the snapshot claims.
+    pub members: Members,
+}
+
+impl StateOffer {
+    /// The node that has made it.
+    #[must_use]
+    pub const fn leader(&self) -> NodeId {
+        self.vote.leader_id.node_id
+    }
+
+    /// The answer that defers an offer.
+    #[must_use]
+    pub fn deferral() -> CallError {
+        refused(DEFERRED, "this node fetches a state that other members vouch for")
+    }
+
+    /// Whether a message of [`seams::Method::RaftSnapshotChunk`] belongs to a transfer that has begun.
+    #[must_use]
+    pub fn is_under_way(body: &Bytes) -> bool {
+        matches!(
+            encoding::decode_transfer(body.clone()),
+            Ok(TransferRequest::Piece { .. } | TransferRequest::Finish { .. })
+        )
+    }
+
+    /// The offer of an append, which is one only to a node without a log. Also returns whether it has entries.
+    #[must_use]
+    pub fn of_append(body: &Bytes) -> Option<(Self, bool)> {
+        let request = encoding::decode_append(body.clone()).ok()?;
+        Some((Self { vote: request.vote, index: 0, members: Members::default() }, !request.entries.is_empty()))
+    }
+
+    /// The offer of a message of [`seams::Method::RaftSnapshotChunk`] that begins a transfer.
+    #[must_use]
+    pub fn of_snapshot(body: &Bytes) -> Option<Self> {
+        let Ok(TransferRequest::Begin { vote, manifest }) = encoding::decode_transfer(body.clone()) else {
+            return None;
+        };
+        let position = Applied::decode(Manifest::decode(&manifest)?.label())?;
+        Some(Self { vote, index: position.last.index, members: position.members().unwrap_or_default() })
+    }
+}
+
+impl Sequencer {
+    /// Whether this node would take the offer. If not, it never will.
+    #[must_use]
+    pub fn needs(&self, offer: &StateOffer) -> bool {
+        let own = self.raft().metrics().borrow_watched().vote;
+        offer.vote.partial_cmp(&own).is_some_and(Ordering::is_ge) && *self.watch_applied().borrow() < Some(offer.index)
+    }
+
+    /// Replaces the machine's state by a committed one at this position, in place of an offer.
+    ///
+    /// # Errors
+    /// Why it is not installed.
+    #[compiled_once]
+    pub async fn install(
+        &self,
+        offer: &StateOffer,
+        position: &Applied,
+        sink: Box<dyn SnapshotSink>,
+    ) -> Result<(), String> {
+        let metrics = self.raft().metrics().borrow_watched().clone();
+        let vote = if metrics.vote.committed && metrics.vote > offer.vote { metrics.vote } else { offer.vote };
+        let (last, committed) = (position.last, self.status().committed);
+        // openraft asserts these
+        let is_led = vote.committed && (last.term, last.node) <= (vote.leader_id.term, vote.leader_id.node_id);
+        if !is_led || committed.is_some_and(|committed| last.index <= committed.index) {
+            return Err(format!("entry {last} does not continue this node's log under its leader"));
+        }
+        let meta = state_machine::meta(position).ok_or("its members cannot be read")?;
+        let snapshot = RaftSnapshot { meta, snapshot: SnapshotData::Received(sink) };
+        self.raft().install_full_snapshot(vote, snapshot).await.map_err(|_stopped| self.stop_reason())?;
+        let is_installed = *self.watch_applied().borrow() >= Some(last.index);
+        if is_installed { Ok(()) } else { Err("the leader has changed".to_owned()) }
+    }
+
+    /// The snapshot that this node offers to others. It is made if there is none.
+    ///
+    /// # Errors
+    /// The reason why the node has stopped.
+    #[compiled_once]
+    pub async fn offered_snapshot(&self) -> Result<Arc<dyn SnapshotSource>, String> {
+        let machine = self.state_machine().clone();
+        let offered = seams::tasks::spawn(async move { machine.offered().await }).await;
+        offered.ok().and_then(Result::ok).ok_or_else(|| self.stop_reason())
+    }
+}
