@@ -19,7 +19,7 @@ use crate::status::connect_admin;
 const REQUIRED: u16 = 2;
 
 impl LocalCluster {
-    /// The files with the governors' keys. They exist once [`Self::govern`] has run on this directory.
+    /// The files with the governors' keys. They exist if [`Self::govern`] has appointed them in this directory.
     #[must_use]
     pub fn governor_key_files(&self) -> Vec<PathBuf> {
         (1..=REQUIRED).map(|number| self.directory.join(format!("governor-{number}.key"))).collect()
@@ -34,12 +34,15 @@ impl LocalCluster {
             let why = "two certificates need a validator beside the node itself: give --validators 1 or more";
             return Err(LocalFault::Refused(why.to_owned()));
         }
+        let (client, started) = (self.client()?, Instant::now());
+        if client.governance(Consistency::Linearizable).await.is_ok_and(|status| status.settings.has_governors()) {
+            return Ok(());
+        }
         let mut keys = Vec::new();
         for file in self.governor_key_files() {
             load_or_create_key(&file)?;
             keys.push(Key::load(&file)?);
         }
-        let (client, started) = (self.client()?, Instant::now());
         // a new ledger is still raising its protocol
         while let Err(problem) = self.appoint(&client, &keys).await {
             if started.elapsed() > START_TIMEOUT {

@@ -17,7 +17,7 @@ mod tests;
 use proto::{Problem, ProblemKind};
 
 pub(super) use edit::SettingsEdit;
-pub(super) use nodes::check_required_certificates;
+pub(super) use nodes::{certificate_warning, check_required_certificates};
 pub(super) use prepare::{Preparation, prepare};
 pub(super) use sign::{SignArguments, show, sign};
 pub(super) use status::governance_report;

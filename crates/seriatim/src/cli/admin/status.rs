@@ -10,7 +10,7 @@ use proto::convert::ProofStatus;
 use proto::{Problem, ProblemKind, wire};
 use serde_json::{Value, json};
 
-use super::governors::governance_report;
+use super::governors::{certificate_warning, governance_report};
 use crate::cli::endpoints::{AdminConnection, Endpoints, ask_one};
 use crate::cli::text::{CommandOutput, columns, size};
 
@@ -127,7 +127,8 @@ fn status_text(
     let mut text = columns(&table);
     text.push_str(&format!("\n\n{}\n{governance}", guards_text(first)));
     let warnings: BTreeSet<&String> = found.iter().flat_map(|(_, status)| status).flat_map(|it| &it.warnings).collect();
-    for warning in warnings {
+    let shortages: Vec<String> = found.iter().flat_map(|(_, status)| status).filter_map(certificate_warning).collect();
+    for warning in warnings.into_iter().chain(&shortages) {
         text.push_str(&format!("\n\nWARNING: {warning}"));
     }
     let kept = first.keep_history_ms.map(|keep| humantime::format_duration(Duration::from_millis(keep)).to_string());

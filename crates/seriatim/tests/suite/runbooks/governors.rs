@@ -97,8 +97,8 @@ async fn the_commands_of_the_page_appoint_governors_who_then_sign_every_change()
     let [_a, b, _c] = [1, 2, 3].map(|number| stage.start_first(number, &[]));
     wait_until_formed(&stage).await;
     assert!(done(&stage, "status").await.contains("to move others' funds: 1. For more, appoint governors"));
-    refused(&stage, "require-certificates 2", "the ledger would stop: node 1 could get only 1 of 2").await;
-    let (_validator, validator_key) = start_validator(&stage).await;
+    refused(&stage, "require-certificates 2", "the ledger would stop: node 1 gets only 1 of 2").await;
+    let (validator, validator_key) = start_validator(&stage).await;
     let load = BackgroundLoad::start(stage.client("abc"));
     load.wait_for_progress().await;
 
@@ -113,6 +113,10 @@ async fn the_commands_of_the_page_appoint_governors_who_then_sign_every_change()
     let outcomes = load.stop().await;
     assert_outcomes_unchanged(&stage.client("abc"), &outcomes).await;
     assert_same_ledger(&stage, "abc").await;
+    assert!(!done(&stage, "status").await.contains("certificates, with which"));
+    drop(validator);
+    let warning = "WARNING: node 1 gets only 1 of 2 certificates";
+    eventually(|| async { done(&stage, "status").await.contains(warning).then_some(()) }).await;
     stage.all_ran();
 }
 

@@ -106,13 +106,16 @@ impl ChangeFile {
         self.signed.signatures.keys().find(is_false).map_or(Ok(()), |key| Err(ChangeFault::FalseSignature(*key)))
     }
 
+    pub(super) fn next_command(&self, path: &Path) -> String {
+        match words::missing_signatures(&self.signed).as_slice() {
+            [] => format!("seriatim admin submit {}", path.display()),
+            _ => format!("seriatim admin sign {} --key-file GOVERNOR.key", path.display()),
+        }
+    }
+
     /// What the file says, and what to do with it next.
     pub(super) fn output(&self, path: &Path) -> CommandOutput {
-        let (path, missing) = (path.display().to_string(), words::missing_signatures(&self.signed));
-        let next = match missing.as_slice() {
-            [] => format!("seriatim admin submit {path}"),
-            _ => format!("seriatim admin sign {path} --key-file GOVERNOR.key"),
-        };
+        let (next, missing) = (self.next_command(path), words::missing_signatures(&self.signed));
         let still_to_sign: Vec<_> = missing
             .iter()
             .map(
@@ -120,7 +123,7 @@ impl ChangeFile {
             )
             .collect();
         let json = json!({
-            "file": path,
+            "file": path.display().to_string(),
             "ledger": self.ledger,
             "fingerprint": words::fingerprint(&self.signed.change),
             "change": json::value(SignedChangeView::from(&self.signed)),

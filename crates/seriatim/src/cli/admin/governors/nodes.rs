@@ -19,6 +19,8 @@ const START_TIMEOUT: Duration = Duration::from_secs(10);
 const START_PAUSE: Duration = Duration::from_millis(250);
 /// How long a node may take to describe itself. One that is being replaced may be frozen.
 const INFO_TIMEOUT: Duration = Duration::from_secs(2);
+/// Longer than a node pauses between two attempts to reach one of its `--validators`.
+const PROBE_TIMEOUT: Duration = Duration::from_secs(35);
 
 /// A ledger as it is now.
 pub(super) struct LedgerView {
@@ -147,9 +149,7 @@ pub(super) fn certifiers(own: Option<&Party>, known: &[wire::ValidatorStatus], v
     let running = || known.iter().filter(|validator| ["healthy", "unknown key"].contains(&validator.state.as_str()));
     let is_running =
         |key: &&Party| own == Some(key) || running().any(|validator| validator.key == key.as_bytes().as_slice());
-    // a node learns the keys of its --validators only from their first answers
-    let unasked = running().filter(|validator| validator.key.is_empty()).count();
-    validators.keys.iter().filter(is_running).count() + unasked
+    validators.keys.iter().filter(is_running).count()
 }
 
 fn known_validators(info: &wire::ClusterInfo) -> &[wire::ValidatorStatus] {
@@ -158,7 +158,7 @@ fn known_validators(info: &wire::ClusterInfo) -> &[wire::ValidatorStatus] {
 
 fn shortage(node: u64, found: usize, required: u16) -> String {
     format!(
-        "node {node} could get only {found} of {required} certificates, and would settle nothing. First start and add a \
+        "node {node} gets only {found} of {required} certificates, with which nothing settles. Start and add a \
          validator (`seriatim validator`), or give each node the others' addresses in --validators"
     )
 }
@@ -175,17 +175,51 @@ pub(super) async fn refuse_stop(
     {
         return Ok(());
     }
-    for (node, info) in infos(endpoints, cluster).await? {
-        let Some(own) = after.voters.get(&node) else { continue };
-        let found = |validators| certifiers(Some(own), known_validators(&info), validators);
-        let lacking = |validators: &Quorum, found: usize| usize::from(validators.required).saturating_sub(found);
-        let (found_before, found_after) = (found(&before.validators), found(&after.validators));
-        if lacking(&after.validators, found_after) > lacking(&before.validators, found_before) {
-            let why = shortage(node, found_after, after.validators.required);
+    let (deadline, mut is_first) = (Instant::now() + PROBE_TIMEOUT, true);
+    loop {
+        let infos = infos(endpoints, cluster).await?;
+        let Some((info, found)) = infos.values().find_map(|info| Some((info, worsened(info, change)?))) else {
+            if infos.is_empty() {
+                return Err(refusal("no node says which validators run: try again, or give --allow-stop"));
+            }
+            let staying =
+                cluster.members.iter().map(|member| member.node).filter(|node| after.voters.contains_key(node));
+            for node in staying.filter(|node| !infos.contains_key(node)) {
+                eprintln!("node {node} does not answer this machine, so its validators are not checked");
+            }
+            return Ok(());
+        };
+        let Some(silent) = known_validators(info).iter().find(|it| it.key.is_empty() && Instant::now() < deadline)
+        else {
+            let why = shortage(info.node, found, after.validators.required);
             return Err(refusal(format!("the ledger would stop: {why}. To go on anyway, give --allow-stop")));
+        };
+        if std::mem::take(&mut is_first) {
+            eprintln!(
+                "waiting for node {} to reach the validator at {}",
+                info.node,
+                client::visible_text(&silent.address)
+            );
         }
+        sleep(START_PAUSE).await;
     }
-    Ok(())
+}
+
+/// The certificates that a node could get after the change, if it would lack more of them than now.
+fn worsened(info: &wire::ClusterInfo, change: &GovernedChange) -> Option<usize> {
+    let own = change.after.voters.get(&info.node)?;
+    let found = |validators: &Quorum| certifiers(Some(own), known_validators(info), validators);
+    let lacking = |validators: &Quorum| usize::from(validators.required).saturating_sub(found(validators));
+    (lacking(&change.after.validators) > lacking(&change.before.validators)).then(|| found(&change.after.validators))
+}
+
+/// Says so if a voter cannot get the certificates that are required now.
+pub(in crate::cli::admin) fn certificate_warning(status: &wire::NodeStatus) -> Option<String> {
+    let own = status.members.iter().find(|member| member.node == status.node && member.voter)?;
+    let (set, own) = (status.validators.as_ref()?, convert::parties("key", std::slice::from_ref(&own.key)).ok()?);
+    let validators = Quorum::new(u16::try_from(set.required).ok()?, convert::parties("keys", &set.keys).ok()?);
+    let found = certifiers(own.first(), &set.known, &validators);
+    (found < usize::from(validators.required)).then(|| shortage(status.node, found, validators.required))
 }
 
 /// The same for `require-certificates` without governors. If validators are configured and only have to start, it warns.

@@ -10,7 +10,7 @@ use ledger::governance::{GovernedChange, SIGNATURES_MAX};
 use proto::Problem;
 
 use super::file::{ChangeFile, unusable};
-use super::refusal;
+use super::{refusal, words};
 use crate::cli::text::CommandOutput;
 
 #[derive(Debug, Args)]
@@ -43,7 +43,8 @@ pub(in crate::cli::admin) fn sign(arguments: &SignArguments) -> Result<CommandOu
     if file.signed.signatures.len() >= SIGNATURES_MAX {
         return Err(unusable(path, "it has no room for another signature: have it prepared again"));
     }
-    if !yes && io::stdin().is_terminal() {
+    let asks = !yes && io::stdin().is_terminal();
+    if asks {
         confirm(&file, &signer)?;
     }
     // another governor may have signed the same file meanwhile
@@ -54,7 +55,11 @@ pub(in crate::cli::admin) fn sign(arguments: &SignArguments) -> Result<CommandOu
         Ok(file.text().into_bytes())
     });
     signing.map_err(|fault| unusable(path, fault))?;
-    Ok(file.output(path))
+    let mut output = file.output(path);
+    if asks {
+        output.text = format!("{}\n\nNext: {}", words::signers(&file.signed).join("\n"), file.next_command(path));
+    }
+    Ok(output)
 }
 
 /// A restore may go back to earlier governors. Trust files follow it only if the newest ones sign too, whom it cannot name.

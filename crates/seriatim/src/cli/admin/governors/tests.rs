@@ -241,7 +241,9 @@ fn a_node_counts_itself_and_each_running_validator_once() {
         state: state.to_owned(),
         ..Default::default()
     };
-    let running = [known(11, "healthy"), known(11, "healthy"), known(12, "unknown key"), known(13, "faulty: it lied")];
+    let silent = wire::ValidatorStatus { state: "unknown key".to_owned(), ..Default::default() };
+    let running =
+        [known(11, "healthy"), known(11, "healthy"), known(12, "unknown key"), known(13, "faulty: it lied"), silent];
     for (validators, expected) in [(&[1, 2, 3][..], 1), (&[1, 11], 2), (&[2, 11, 13], 1), (&[1, 11, 12], 3)] {
         assert_eq!(nodes::certifiers(Some(&party(1)), &running, &quorum(2, validators)), expected, "{validators:?}");
     }

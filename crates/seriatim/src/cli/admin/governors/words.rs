@@ -87,7 +87,7 @@ pub(super) fn missing_signatures(signed: &SignedChange) -> Vec<Quorum> {
     missing
 }
 
-fn signers(signed: &SignedChange) -> Vec<String> {
+pub(super) fn signers(signed: &SignedChange) -> Vec<String> {
     let (before, after) = (&signed.change.before.governors.keys, &signed.change.after.governors.keys);
     let mut lines = vec![if signed.signatures.is_empty() { "\nNobody has signed." } else { "\nSigned by:" }.to_owned()];
     for key in signed.signatures.keys() {
