@@ -97,7 +97,7 @@ enum InstanceHealth {
     Probation { until: Instant, probing: bool, reason: String },
 }
 
-/// A configured address. It is probed while no instance is known there.
+/// A configured address. It is probed while no instance is known there, or only one whose key does not count.
 #[derive(Debug)]
 struct ConfiguredAddress {
     due: Instant,
@@ -403,7 +403,11 @@ impl Roster {
                 probes.push(Probe { address: address.clone(), validator: Some(*validator) });
             }
         }
-        let occupied: BTreeSet<&Address> = self.members.keys().map(|instance| &instance.address).collect();
+        // An instance whose key does not count gets no bundles, so only a probe shows that another has taken its address.
+        let is_watched = |(instance, member): &(&Instance, &InstanceState)| {
+            self.keys.contains(&instance.validator) || !matches!(member.lease, Lease::Configured)
+        };
+        let occupied: BTreeSet<&Address> = self.members.iter().filter(is_watched).map(|(it, _)| &it.address).collect();
         for (address, configured_address) in &mut self.configured {
             if configured_address.due <= now && !configured_address.probing && !occupied.contains(address) {
                 configured_address.probing = true;
@@ -457,10 +461,14 @@ impl Roster {
     ) {
         let Some(configured_address) = self.configured.get_mut(address) else { return };
         configured_address.probing = false;
-        configured_address.failures = if found.is_some() { 0 } else { configured_address.failures.saturating_add(1) };
+        let counts = found.is_some_and(|validator| self.keys.contains(&validator));
+        configured_address.failures = if counts { 0 } else { configured_address.failures.saturating_add(1) };
         // probed again after this time if the validator there is forgotten
         configured_address.due = now + probation(options, configured_address.failures.max(1), draw);
         let Some(validator) = found else { return };
+        self.members.retain(|other, member| {
+            other.address != *address || other.validator == validator || !matches!(member.lease, Lease::Configured)
+        });
         let instance = Instance { validator, address: address.clone() };
         self.members.entry(instance).or_insert_with(|| {
             tracing::info!(%validator, %address, "validator found at a configured address");

@@ -374,6 +374,22 @@ async fn a_probe_finds_the_key_at_a_configured_address() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn the_successor_of_a_removed_key_is_found_at_a_configured_address() {
+    let network = network(&[1, 2]);
+    let pool = pool_with(PoolOptions { addresses: vec![address(1), address(2)], ..options() }, &network);
+    pool.observe(&set(1, 2, &[1, 2]));
+    sleep(Duration::from_secs(1)).await;
+    assert_eq!(state(&pool, 2), ValidatorState::Healthy);
+    // no bundle goes to the address in between
+    let replaced = set(2, 2, &[1, 3]);
+    pool.observe(&replaced);
+    network.place(&address(2), Arc::new(service(3)));
+    sleep(Duration::from_secs(2)).await;
+    assert!(pool.status().iter().all(|status| status.key != Some(party(2))));
+    assert_eq!(certify(&pool, &replaced).await.unwrap().certificates.len(), 2);
+}
+
+#[tokio::test(start_paused = true)]
 async fn an_overloaded_validator_is_not_called_before_its_retry_time() {
     let network = Arc::new(MemoryNetwork::default());
     let options_of_service =
