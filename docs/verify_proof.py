@@ -11,60 +11,43 @@ from decimal import Decimal
 from itertools import pairwise
 from pathlib import Path
 from types import SimpleNamespace as Value
-from typing import Any, NamedTuple
+from typing import Any
 
 from blake3 import blake3
 from nacl import bindings as sodium
-from nacl.exceptions import CryptoError
 
-# The page's tables. `|` separates kinds, in the order of their tags. An Id also stands for a Party: both are 32 bytes.
-TYPES = {
-    "Transaction": "body:Body atomic:Id? signatures:[Signature]",
-    "Body": "cluster:Id group:u16 valid_until:u64 nonce:u64 seen_head:SeenHead? signers:[Id] notes:Notes intent:Intent",
-    "SeenHead": "size:u64 log_root:Id",
-    "Asset": "issuer:Id symbol:Symbol",
-    "Input": "transaction:Id index:u16 contract:Contract unlock:Unlock",
-    "GrantReference": "transaction:Id index:u16 contract:Contract",
-    "SupplyChange": "asset:Asset quantity:Quantity",
-    "TermsEntry": "action:Action terms:Terms",
-    "Terms": "legs:[Leg] nonce:u64",
-    "Leg": "payer:Id receiver:Id asset:Asset quantity:Quantity",
-    "Intent": "movements inputs:[Input] references:[GrantReference] outputs:[Contract] supply:[SupplyChange] terms:[TermsEntry] | command command:Command",
-    "Command": "transfer asset:Asset payer:Id owner:Id quantity:Quantity | settle terms:Terms",
-    "Contract": "position asset:Asset owner:Id quantity:Quantity | grant asset:Asset owner:Id"
-    " | allocation terms:Id leg:u16 asset:Asset quantity:Quantity payer:Id return_to:Id expires_at:u64",
-    "Note": "reference party:Id reference:Text140 target:Target | description asset:Asset name:Text64 decimals:Decimals",
-    "Target": "payment index:u16 | terms index:u16",
-    "Unlock": "owner | settle | withdrawn | reject | expired",
-    "Action": "proposed | settled | rejected",
-    "Record": "sequence:u64 transaction:Id stamp:u64 log_time:u64 outcome:u8 chosen:[Id]",
-    "Head": "cluster:Id group:u16 batch:u64 size:u64 log_root:Id unspent:Id log_time:u64 epoch:u64",
-    "Signed": "key:Id signature:Signature",
-    "SignedDescription": "description:FirstDescription signatures:[Signed]",
-    "FirstDescription": "cluster:Id group:u16 sequence:u64 asset:Asset name:Text64 decimals:Decimals",
-    "Findings": "statement:Statement verdict:Verdict checker:u16 encoder:u16 solver:String patterns:[Id] "
-    + "_:u64 " * 9
-    + "undecided:u64 _:u64 _:u64 predecessor:Id",
-    "Statement": "version:u16 cluster:Id group:u16 first_batch:u64 last_batch:u64 before:Frontier after:Frontier evidence:[Id]",
-    "Frontier": "batch:u64 standing:Flag size:u64 log_root:Id unspent:Id real_time:u64 log_time:u64 epoch:u64",
-    "Named": "sequence:u64? transaction:Id",
-    "Verdict": "proved | refuted invariant:Invariant transactions:[Named] input:u16? output:Id? words:String | inconclusive why:String",
-    "TransactionProof": "transaction:Bytes record:Record inclusion:[Id] head:Head signatures:[Signed] attestations:[Attested]",
-    "Attested": "findings:Findings prover:Signed consistency:[Id]",
-}
-NUMBERS = {"u8": 1, "u16": 2, "u32": 4, "u64": 8, "Quantity": 16}
-LARGEST = {"Flag": 1, "Invariant": 12, "Decimals": 38}
+# The page's tables. `|` begins a kind, in the order of the tags. Id also stands for Party, and u64 for Time.
+LAYOUT = """
+Transaction body:Body atomic:Id? signatures:[Signature];  Asset issuer:Id symbol:Symbol;  SeenHead size:u64 log_root:Id;
+Body cluster:Id group:u16 valid_until:u64 nonce:u64 seen_head:SeenHead? signers:[Id] notes:Notes intent:Intent;
+Intent | movements inputs:[Input] references:[Output] outputs:[Contract] supply:[SupplyChange] terms:[TermsEntry]
+    | command command:Command;  Command | transfer asset:Asset payer:Id owner:Id quantity:Quantity | settle terms:Terms;
+Input output:Output unlock:Unlock;  Output transaction:Id index:u16 contract:Contract;  Terms legs:[Leg] nonce:u64;
+Contract | position asset:Asset owner:Id quantity:Quantity | grant asset:Asset owner:Id
+    | allocation terms:Id leg:u16 asset:Asset quantity:Quantity payer:Id return_to:Id expires_at:u64;
+Leg payer:Id receiver:Id asset:Asset quantity:Quantity;  SupplyChange asset:Asset quantity:Quantity;
+TermsEntry action:Action terms:Terms;  Action | proposed | settled | rejected;
+Note | reference party:Id reference:Text140 target:Target | description asset:Asset name:Text64 decimals:Decimals;
+Target | payment index:u16 | terms index:u16;  Unlock | owner | settle | withdrawn | reject | expired;
+TransactionProof transaction:Bytes record:Record inclusion:[Id] head:Head signatures:[Signed] attestations:[Attested];
+Record sequence:u64 transaction:Id stamp:u64 log_time:u64 outcome:Outcome;  Outcome | committed chosen:[Id];
+Head cluster:Id group:u16 batch:u64 size:u64 log_root:Id unspent:Id log_time:u64 epoch:u64;
+Attested findings:Findings prover:Signed consistency:[Id];  Signed key:Id signature:Signature;
+Findings statement:Statement verdict:Verdict checker:u16 encoder:u16 solver:String patterns:[Id]
+    _:u64 _:u64 _:u64 _:u64 _:u64 _:u64 _:u64 _:u64 _:u64 undecided:u64 _:u64 _:u64 predecessor:Id;
+Statement version:u16 cluster:Id group:u16 first:u64 last:u64 before:Frontier after:Frontier evidence:[Id];
+Frontier batch:u64 standing:Flag size:u64 log_root:Id unspent:Id real_time:u64 log_time:u64 epoch:u64;
+Verdict | proved | refuted invariant:Invariant transactions:[Named] input:u16? output:Id? words:String
+    | inconclusive why:String;  Named sequence:u64? transaction:Id;
+SignedDescription description:FirstDescription signatures:[Signed];
+FirstDescription cluster:Id group:u16 sequence:u64 asset:Asset name:Text64 decimals:Decimals
+"""
+TYPES = {each.split()[0]: [kind.split() for kind in each.split("|")] for each in LAYOUT.split(";")}
+SIZES = {"u8": 1, "u16": 2, "u32": 4, "u64": 8, "Quantity": 16, "Id": 32, "Signature": 64}
+LARGEST = {"Flag": 1, "Invariant": 12, "Decimals": 38, "Symbol": 16, "Text64": 64, "Text140": 140}
 ORDER = 2**252 + 27742317777372353535851937790883648493
 NEUTRAL = (1).to_bytes(32, "little")
 STATES = ["settled", "proposed", "rejected", "withdrawn", "expired"]
-
-
-class Trust(NamedTuple):
-    ledger: str
-    nodes: set[bytes]
-    nodes_required: int
-    provers: set[bytes]
-    provers_required: int
 
 
 def require(holds: object, otherwise: str) -> None:
@@ -79,48 +62,44 @@ def take(source: io.BytesIO, size: int) -> bytes:
 
 def read(source: io.BytesIO, name: str) -> Any:
     """The next value of the type `name`. One that has fields keeps its bytes as `raw`."""
-    start = source.tell()
-    if name in NUMBERS:
-        return int.from_bytes(take(source, NUMBERS[name]), "little", signed=name == "Quantity")
+    if size := SIZES.get(name):
+        return take(source, size) if size > 16 else int.from_bytes(take(source, size), "little", signed=size == 16)
     if name in LARGEST:
-        require((number := read(source, "u8")) <= LARGEST[name], f"{name} is too large")
-        return number
-    if name in ("Id", "Signature"):
-        return take(source, 32 if name == "Id" else 64)
+        require((number := read(source, "u8")) <= LARGEST[name], f"{name} is out of range")
+        if not name.startswith(("Symbol", "Text")):
+            return number
+        form = r"[A-Za-z0-9._-]+" if name == "Symbol" else r"(?! )[^\x00-\x1f\x7f-\x9f]+(?<! )"
+        require(re.fullmatch(form, text := take(source, number).decode()), "a text is malformed")
+        return text
     if name in ("Bytes", "String"):
         content = take(source, read(source, "u32"))
         return content if name == "Bytes" else content.decode()
-    if name in ("Symbol", "Text64", "Text140"):
-        text = take(source, read(source, "u8")).decode()
-        form = r"[A-Za-z0-9._-]{1,16}" if name == "Symbol" else r"(?! )[^\x00-\x1f\x7f-\x9f]+(?<! )"
-        require(re.fullmatch(form, text) and len(text.encode()) <= (140 if name == "Text140" else 64), f"malformed {name}")
-        return text
-    if name == "Notes":
-        if take(source, 1) != b"\2":
-            source.seek(start)
-            return []
-        require(notes := read(source, "[Note]"), "an empty list of notes")
-        return notes
     if name.endswith("?"):
         return read(source, name[:-1]) if read(source, "Flag") else None
     if name.startswith("["):
         return [read(source, name[1:-1]) for _ in range(read(source, "u32"))]
-    kinds = TYPES[name].split("|")
-    require((tag := read(source, "u8") if kinds[1:] else 0) < len(kinds), f"unknown kind of {name}")
-    kind, *fields = kinds[tag].split() if kinds[1:] else [name, *kinds[0].split()]
+    start = source.tell()
+    if name == "Notes":
+        if not source.getvalue().startswith(b"\2", start):
+            return []
+        require(take(source, 1) and (notes := read(source, "[Note]")), "an empty list of notes")
+        return notes
+    plain, *kinds = TYPES[name]
+    require(not kinds or (tag := read(source, "u8")) < len(kinds), f"a kind of {name} that no proof has")
+    kind, *fields = kinds[tag] if kinds else plain
     values = {field: read(source, its_type) for field, its_type in (each.split(":") for each in fields)}
     return Value(kind=kind, raw=source.getvalue()[start : source.tell()], **values)
 
 
 def decode(content: bytes, name: str) -> Any:
     value = read(source := io.BytesIO(content), name)
-    require(not source.read(), f"bytes after {name}")
+    require(not source.read(), "bytes follow the end")
     return value
 
 
-def unhex(text: object) -> bytes:
+def unhex(text: Any) -> bytes:
     require(isinstance(text, str) and re.fullmatch("[0-9a-fA-F]*", text), "not hexadecimal")
-    return bytes.fromhex(str(text))
+    return bytes.fromhex(text)
 
 
 def unpack(file: bytes) -> tuple[bytes, bytes | None, list[Value]]:
@@ -130,13 +109,14 @@ def unpack(file: bytes) -> tuple[bytes, bytes | None, list[Value]]:
     text = file.decode("utf-16" if file[:2] in (b"\xff\xfe", b"\xfe\xff") else "utf-8-sig")
     if not text.lstrip(" \t\r\n").startswith("{"):
         return unhex(re.sub("[ \t\r\n]", "", text)), None, []
-    members = dict(pairs := json.loads(text, object_pairs_hook=tuple))
+    members = dict(pairs := json.loads(text, object_pairs_hook=tuple, parse_float=str))
     require(len(members) == len(pairs), "a member is there twice")
     require(members.pop("check_with", "seriatim verify proof") == "seriatim verify proof", "another check_with")
-    if set(members) == {"canonical"}:
-        return unhex(members["canonical"]), None, []
-    require(set(members) == {"canonical", "version", "subject", "descriptions"} and members["version"] == 2, "neither version 1 nor 2")
-    return unhex(members["canonical"]), decode(unhex(members["subject"]), "Id"), decode(unhex(members["descriptions"]), "[SignedDescription]")
+    canonical = unhex(members.pop("canonical", None))
+    if not members:
+        return canonical, None, []
+    require(members.pop("version", 1) == 2 and set(members) == {"subject", "descriptions"}, "neither version 1 nor 2")
+    return canonical, unhex(members["subject"]), decode(unhex(members["descriptions"]), "[SignedDescription]")
 
 
 def digest(*parts: bytes) -> bytes:
@@ -150,15 +130,15 @@ def signature_holds(key: bytes, message: bytes, signature: bytes) -> bool:
     try:
         for _ in range(3):
             r, key = add(r, r), add(key, key)
-    except CryptoError:
+    except RuntimeError:  # no point of the curve
         return False
-    left = sodium.crypto_scalarmult_ed25519_base_noclamp((8 * s % ORDER).to_bytes(32, "little")) if s % ORDER else NEUTRAL
-    right = sodium.crypto_scalarmult_ed25519_noclamp(k.to_bytes(32, "little"), key) if k and key != NEUTRAL else NEUTRAL
-    return s < ORDER and left == add(r, right)
+    times, base = sodium.crypto_scalarmult_ed25519_noclamp, sodium.crypto_scalarmult_ed25519_base_noclamp
+    left = base((8 * s % ORDER).to_bytes(32, "little")) if s % ORDER else NEUTRAL
+    return s < ORDER and left == add(r, times(k.to_bytes(32, "little"), key) if k and key != NEUTRAL else NEUTRAL)
 
 
-def signers(signatures: list[Value], message: bytes) -> set[bytes]:
-    require(signatures and all(signature_holds(each.key, message, each.signature) for each in signatures), "a signature is missing or does not hold")
+def signers(signatures: list[Value], message: bytes, what: str) -> set[bytes]:
+    require(signatures and all(signature_holds(it.key, message, it.signature) for it in signatures), f"{what} is false")
     return {each.key for each in signatures}
 
 
@@ -179,116 +159,117 @@ def walk(start: bytes, index: int, last: int, path: list[bytes]) -> tuple[bytes,
 
 def consistent(one: Value, other: Value, path: list[bytes]) -> bool:
     small, large = sorted((one, other), key=lambda log: log.size)
-    if small.size == large.size:
-        return not path and small.log_root == large.log_root
-    start, *rest = [small.log_root, *path] if small.size.bit_count() == 1 else path or [b""]
+    if small.size == large.size or not path:
+        return not path and (small.size, small.log_root) == (large.size, large.log_root)
+    start, *rest = [small.log_root, *path] if small.size.bit_count() == 1 else path
     index, last = small.size - 1, large.size - 1
     while index % 2:
         index, last = index // 2, last // 2
     return walk(start, index, last, rest) == (small.log_root, large.log_root)
 
 
-def check_transaction(proof: Value, trust: Trust) -> Any:
-    """Rules 3.1 to 3.3. Returns the body."""
+def checked_body(proof: Value, trust: Value) -> Any:
+    """Rules 3.1 to 3.4."""
     head, record, transaction = proof.head, proof.record, decode(proof.transaction, "Transaction")
-    require(head.cluster == digest(b"seriatim cluster", trust.ledger.encode()), "the proof is of another ledger")
-    nodes = signers(proof.signatures, b"seriatim sign hd" + digest(b"seriatim head...", head.raw))
-    require(len(nodes & trust.nodes) >= trust.nodes_required, "too few trusted nodes signed")
-    require(record.outcome == 0 and record.sequence < head.size, "not committed under this head")
-    require(walk(digest(b"\0", record.raw), record.sequence, head.size - 1, proof.inclusion)[1] == head.log_root, "the record is not in the log")
-    body, group = transaction.body, transaction.atomic
-    require(record.transaction == digest(b"seriatim body...", body.raw), "the record is of another transaction")
-    message = b"seriatim sign gm" + digest(b"seriatim member.", group, record.transaction) if group else b"seriatim sign tx" + record.transaction
-    require(body.signers == sorted(set(body.signers)) and len(body.signers) == len(transaction.signatures), "not one signature for each signer")
-    require(all(signature_holds(key, message, each) for key, each in zip(body.signers, transaction.signatures)), "a party's signature does not hold")
+    require(head.cluster == digest(b"seriatim cluster", trust.cluster.encode()), "the head is of another ledger")
+    nodes = signers(proof.signatures, b"seriatim sign hd" + digest(b"seriatim head...", head.raw), "a head")
+    require(len(nodes & set(trust.node_key)) >= trust.require, "too few trusted nodes signed")
+    root = walk(digest(b"\0", record.raw), record.sequence, head.size - 1, proof.inclusion)[1]
+    require(record.sequence < head.size and root == head.log_root, "the record is not in the log")
+    body, group, its_id = transaction.body, transaction.atomic, record.transaction
+    require(its_id == digest(b"seriatim body...", body.raw), "the record is of another transaction")
+    signed = b"seriatim sign gm" + digest(b"seriatim member.", group, its_id) if group else b"seriatim sign tx" + its_id
+    holding = [signature_holds(key, signed, each) for key, each in zip(body.signers, transaction.signatures)]
+    require(all(holding) and len(body.signers) == len(transaction.signatures), "a party's signature is false")
+    require((body.cluster, body.group) == (head.cluster, head.group), "the transaction is for another ledger")
+    payers = [note.party for note in body.notes if note.kind == "reference"]
+    if command := getattr(body.intent, "command", None):
+        payers += [leg.payer for leg in (command.terms.legs if command.kind == "settle" else [command])]
+    else:
+        payers += [it.output.contract.owner for it in body.intent.inputs if it.output.contract.kind == "position"]
+    require(body.signers == sorted({*body.signers, *payers}), "a payer is not among the signers, or they are unsorted")
     return body
 
 
-def check_attestations(proof: Value, trust: Trust) -> None:
+def check_attestations(proof: Value, trust: Value) -> None:
     """Rules 3.5 and 3.6."""
-    proved: set[bytes] = set()
+    verdicts, head = set(), proof.head
     for attested in proof.attestations:
-        findings, said, verdict = attested.findings, attested.findings.statement, attested.findings.verdict.kind
-        prover = signers([attested.prover], b"seriatim sign at" + digest(b"seriatim finding", findings.raw)) & trust.provers
-        require((said.version, said.cluster, said.group) == (1, proof.head.cluster, proof.head.group), "an attestation of another version or ledger")
-        require(said.before.batch + 1 == said.first_batch <= said.last_batch == said.after.batch, "an attestation's batches do not fit")
-        require(len(said.evidence) == said.last_batch - said.before.batch <= 1024, "an attestation's evidence does not fit")
-        require(not (verdict == "proved" and findings.undecided), "proved, yet undecided")
-        require(said.before.size <= proof.record.sequence < said.after.size, "an attestation of other transactions")
-        require(consistent(said.after, proof.head, attested.consistency), "an attestation of another log")
-        require(not (prover and verdict == "refuted"), "a trusted prover refutes it")
-        proved |= prover if verdict == "proved" else set()
-    require(len(proved) >= trust.provers_required, "too few trusted provers proved it")
+        found, said = attested.findings, attested.findings.statement
+        signers([attested.prover], b"seriatim sign at" + digest(b"seriatim finding", found.raw), "an attestation")
+        require((said.version, said.cluster, said.group) == (1, head.cluster, head.group), "a foreign attestation")
+        require(said.before.batch + 1 == said.first <= said.last == said.after.batch, "batches do not fit")
+        require(len(said.evidence) == said.last - said.first + 1 <= 1024, "evidence does not fit")
+        require(not (found.verdict.kind == "proved" and found.undecided), "proved, yet undecided")
+        require(said.before.size <= proof.record.sequence < said.after.size, "other transactions are attested")
+        require(consistent(said.after, head, attested.consistency), "another log is attested")
+        verdicts.add((attested.prover.key, found.verdict.kind))
+    trusted = [verdict for prover, verdict in verdicts if prover in trust.prover_key]
+    require("refuted" not in trusted, "a trusted prover refutes it")
+    require(trusted.count("proved") >= trust.require_provers, "too few trusted provers proved it")
 
 
 def events(body: Value) -> Iterator[tuple[bytes, str, list[Value], bool]]:
-    """The id, the event and the legs of each event, and whether it is a payment."""
-    command = body.intent.command if body.intent.kind == "command" else None
+    """The id, the name and the legs of each event, and whether it is a payment."""
+    command = getattr(body.intent, "command", None)
     if command and command.kind == "settle":
         yield digest(b"seriatim terms..", command.terms.raw), "settled", command.terms.legs, False
     for entry in [] if command else body.intent.terms:
         yield digest(b"seriatim terms..", entry.terms.raw), entry.action.kind, entry.terms.legs, False
     for spent in [] if command else body.intent.inputs:
-        if spent.contract.kind == "allocation" and spent.unlock.kind in STATES:
-            yield spent.contract.terms, spent.unlock.kind, [], False
+        if spent.output.contract.kind == "allocation" and spent.unlock.kind in ("withdrawn", "expired"):
+            yield spent.output.contract.terms, spent.unlock.kind, [], False
     for note in body.notes:
         if note.kind == "reference" and note.target.kind == "payment":
-            paid = dict(enumerate([command] if command else body.intent.outputs)).get(note.target.index, note)
-            require(paid.kind in ("position", "transfer"), "a reference to no payment")
+            paid: Any = dict(enumerate([command] if command else body.intent.outputs)).get(note.target.index)
+            require(paid and paid.kind in ("position", "transfer"), "a reference to no payment")
             leg = Value(payer=note.party, receiver=paid.owner, asset=paid.asset, quantity=paid.quantity)
             yield digest(b"seriatim ref....", note.raw[1 : -len(note.target.raw)]), "settled", [leg], True
 
 
-def verify(file: bytes, trust: Trust) -> tuple[str, list[Value]]:
-    """The verdict, and the settlements that it is about. Raises ValueError if the file is refused."""
+def verify(file: bytes, trust: Value) -> list[str]:
+    """The verdict, then each settlement that it is about, with its legs. Raises ValueError if the file is refused."""
     canonical, subject, descriptions = unpack(file)
-    require(canonical[:1] == b"\0" and (proofs := decode(canonical[1:], "[TransactionProof]")), "no proof of a transaction")
-    require(all(a.record.sequence < b.record.sequence for a, b in pairwise(proofs)), "the transactions are out of order")
-    found: dict[tuple[bytes, int], Value] = {}
+    require(canonical[:1] == b"\0" and (proofs := decode(canonical[1:], "[TransactionProof]")), "no transaction")
+    require(all(a.record.sequence < b.record.sequence for a, b in pairwise(proofs)), "transactions are out of order")
+    found: dict[tuple[bytes, int], list[Value]] = {}
     for proof in proofs:
-        happened, sequence = list(events(check_transaction(proof, trust))), proof.record.sequence
+        happened, sequence = list(events(checked_body(proof, trust))), proof.record.sequence
         check_attestations(proof, trust)
-        require(subject is None or any(event[0] == subject for event in happened), "a transaction is not about the subject")
-        for its_id, event, legs, is_payment in happened:
-            settlement = found.setdefault((its_id, sequence if is_payment else 0), Value(id=its_id, first=sequence, legs=[], events=[]))
-            settlement.legs = settlement.legs or legs
-            settlement.events.append((event != "settled", -sequence, STATES.index(event)))
-            settlement.state = STATES[min(settlement.events)[2]]
-    described: dict[bytes, Value | None] = {}
-    for signed in descriptions:
-        first, head = signed.description, proofs[-1].head
-        nodes = signers(signed.signatures, b"seriatim sign ds" + digest(b"seriatim first..", first.raw))
-        require((first.cluster, first.group) == (head.cluster, head.group) and first.asset.raw not in described, "a stray description")
-        described[first.asset.raw] = first if len(nodes & trust.nodes) >= trust.nodes_required else None
-    settlements = [found[key] for key in sorted(found) if subject in (None, key[0])]
-    for settlement in settlements:
-        for leg in settlement.legs:
-            first = described.get(leg.asset.raw)
-            leg.decimals = first.decimals if first and first.sequence < settlement.first else None
-    states = {settlement.state for settlement in settlements} or {"committed"}
-    return "mixed" if len(states) > 1 else states.pop(), settlements
-
-
-def main() -> None:
-    parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("file", type=Path)
-    parser.add_argument("--cluster", required=True, help="the ledger's name")
-    parser.add_argument("--node-key", required=True, action="append", type=unhex, help="a node that you trust; more than half have to sign")
-    parser.add_argument("--prover-key", default=[], action="append", type=unhex, help="a prover that you trust; more than half have to prove")
-    given = parser.parse_args()
-    nodes, provers = set(given.node_key), set(given.prover_key)
-    try:
-        verdict, settlements = verify(given.file.read_bytes(), Trust(given.cluster, nodes, len(nodes) // 2 + 1, provers, len(provers) // 2 + bool(provers)))
-    except (OSError, ValueError, RecursionError) as problem:
-        sys.exit(f"refused: {problem}")
-    print(verdict)
-    for settlement in settlements:
-        print(f"{settlement.id.hex()}: {settlement.state}")
-        for leg in settlement.legs:
-            amount = f"{leg.quantity} minor units of" if leg.decimals is None else f"{Decimal(f'{leg.quantity}e-{leg.decimals}'):f}"
-            print(f"  {amount} {leg.asset.symbol}@{leg.asset.issuer.hex()} from {leg.payer.hex()} to {leg.receiver.hex()}")
-    print("taken on trust: the keys that you gave, and that the transactions keep the rules that need no order (rule 3.4)")
+        require(subject in [None, *(event[0] for event in happened)], "a transaction is not about the subject")
+        for its_id, name, legs, paid in (event for event in happened if subject in (None, event[0])):
+            found.setdefault((its_id, sequence * paid), []).append(Value(name=name, legs=legs, sequence=sequence))
+    described, head = {}, proofs[-1].head
+    for first, signatures in ((each.description, each.signatures) for each in descriptions):
+        nodes = signers(signatures, b"seriatim sign ds" + digest(b"seriatim first..", first.raw), "a description")
+        require((first.cluster, first.group) == (head.cluster, head.group), "a description is of another ledger")
+        require(first.asset.raw not in described, "an asset is described twice")
+        described[first.asset.raw] = len(nodes & set(trust.node_key)) >= trust.require and first
+    states, lines = set(), []
+    for (its_id, _), history in sorted(found.items()):
+        decisive = [it.name for it in history if it.name == "settled" or it.sequence == history[-1].sequence]
+        states.add(state := min(decisive, key=STATES.index))
+        lines.append(f"{its_id.hex()}: {state}")
+        for leg in max((it.legs for it in history), key=len):
+            amount = f"{leg.quantity} minor units of"
+            if (first := described.get(leg.asset.raw)) and first.sequence < history[0].sequence:
+                amount = format(Decimal(f"{leg.quantity}e-{first.decimals}"), "f")
+            asset = f"{leg.asset.symbol}@{leg.asset.issuer.hex()}"
+            lines.append(f"  {amount} {asset} from {leg.payer.hex()} to {leg.receiver.hex()}")
+    return ["mixed" if len(states) > 1 else min(states, default="committed"), *lines]
 
 
 if __name__ == "__main__":
-    main()
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("file", type=Path)
+    parser.add_argument("--cluster", required=True, help="the ledger's name")
+    parser.add_argument("--node-key", required=True, action="append", type=unhex, help="more than half have to sign")
+    parser.add_argument("--prover-key", default=[], action="append", type=unhex, help="more than half have to prove")
+    given = parser.parse_args(namespace=Value())
+    given.require = len(set(given.node_key)) // 2 + 1
+    given.require_provers = len(set(given.prover_key)) // 2 + 1 if given.prover_key else 0
+    try:
+        print(*verify(given.file.read_bytes(), given), sep="\n")
+    except (OSError, ValueError, RecursionError) as problem:
+        sys.exit(f"refused: {problem}")
+    print("taken on trust: these keys, and that validators checked the other rules that need no order")
