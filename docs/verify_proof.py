@@ -227,6 +227,19 @@ def events(body: Value) -> Iterator[tuple[bytes, str, list[Value], bool]]:
             yield digest(b"seriatim ref....", note.raw[1 : -len(note.target.raw)]), "settled", [leg], True
 
 
+def is_backed(payment: Value, body: Value) -> bool:
+    """Whether the receiver's surplus lets a payment count."""
+    if body.intent.kind == "command" or payment.receiver not in body.signers:
+        return True
+    settled = [leg for _, name, legs, _ in events(body) if name == "settled" for leg in legs]
+    moves = [(it.asset.issuer, it, -1) for it in body.intent.supply]
+    moves += [(leg.payer, leg, 1) for leg in settled] + [(leg.receiver, leg, -1) for leg in settled]
+    for sign, contracts in ((1, body.intent.outputs), (-1, [it.output.contract for it in body.intent.inputs])):
+        moves += [(getattr(it, "return_to", None) or it.owner, it, sign) for it in contracts if it.kind != "grant"]
+    own = [sign * it.quantity for party, it, sign in moves if (party, it.asset) == (payment.receiver, payment.asset)]
+    return bool(sum(own) >= 0)
+
+
 def verify(file: bytes, trust: Value) -> list[str]:
     """The verdict, then each settlement that it is about, with its legs. Raises ValueError if the file is refused."""
     canonical, subject, descriptions = unpack(file)
@@ -234,11 +247,12 @@ def verify(file: bytes, trust: Value) -> list[str]:
     require(all(a.record.sequence < b.record.sequence for a, b in pairwise(proofs)), "transactions are out of order")
     found: dict[tuple[bytes, int], list[Value]] = {}
     for proof in proofs:
-        happened, sequence = list(events(checked_body(proof, trust))), proof.record.sequence
+        happened, sequence = list(events(body := checked_body(proof, trust))), proof.record.sequence
         check_attestations(proof, trust)
         require(subject in [None, *(event[0] for event in happened)], "a transaction is not about the subject")
-        for its_id, name, legs, paid in (event for event in happened if subject in (None, event[0])):
-            found.setdefault((its_id, sequence * paid), []).append(Value(name=name, legs=legs, sequence=sequence))
+        for its_id, name, legs, paid in happened:
+            if subject in (None, its_id) and (not paid or is_backed(legs[0], body)):
+                found.setdefault((its_id, sequence * paid), []).append(Value(name=name, legs=legs, sequence=sequence))
     described, head = {}, proofs[-1].head
     for first, signatures in ((each.description, each.signatures) for each in descriptions):
         nodes = signers(signatures, b"seriatim sign ds" + digest(b"seriatim first..", first.raw), "a description")
@@ -264,10 +278,9 @@ if __name__ == "__main__":
     parser.add_argument("file", type=Path)
     parser.add_argument("--cluster", required=True, help="the ledger's name")
     parser.add_argument("--node-key", required=True, action="append", type=unhex, help="more than half have to sign")
-    parser.add_argument("--prover-key", default=[], action="append", type=unhex, help="more than half have to prove")
+    parser.add_argument("--prover-key", default=[], action="append", type=unhex, help="one of them has to prove it")
     given = parser.parse_args(namespace=Value())
-    given.require = len(set(given.node_key)) // 2 + 1
-    given.require_provers = len(set(given.prover_key)) // 2 + 1 if given.prover_key else 0
+    given.require, given.require_provers = len(set(given.node_key)) // 2 + 1, min(len(given.prover_key), 1)
     try:
         print(*verify(given.file.read_bytes(), given), sep="\n")
     except (OSError, ValueError, RecursionError) as problem:

@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use ledger::description::{FirstDescription, SignedDescription};
+use ledger::note::DECIMALS_MAX;
 use ledger::transaction::ReceivedTransaction;
 use ledger::{AssetType, Hash, Party, Receipt, SettlementEvent};
 
@@ -88,6 +89,9 @@ impl VerifiedFile {
             }
             if (first.cluster, first.group) != (head.cluster, head.group) {
                 return Err(inconsistent(format!("the description of {asset} is from another ledger")));
+            }
+            if first.description.decimals > DECIMALS_MAX {
+                return Err(inconsistent(format!("the description of {asset} has more than {DECIMALS_MAX} decimals")));
             }
             let found = signed.signers_among(&last.nodes.keys);
             let is_enough = |nodes: &TrustedNodes| signed.signers_among(&nodes.keys) >= nodes.required.max(1);

@@ -3,3 +3,4 @@
 mod log;
 mod vectors;
 mod expectations;
+mod python;
