@@ -380,6 +380,14 @@ impl Client {
         let mut heads = self.heads_of_others(self.endpoint_in_use()).await;
         heads.push(first.clone());
         heads.retain(|signed| signed.head.cluster == options.nodes.cluster);
+        let votes = |signed: &&SignedHead| heads.iter().filter(|other| other.head.group == signed.head.group).count();
+        let group = heads.iter().max_by_key(votes).map(|signed| signed.head.group);
+        heads.retain(|signed| Some(signed.head.group) == group);
+        // a range with a given end needs no more than a node that has it
+        let is_covered = |last: u64| (options.first_batch..=first.head.batch).contains(&last);
+        if options.last_batch.is_some_and(is_covered) && heads.contains(&first) {
+            return Ok(first.head);
+        }
         // among equals, one that trusted nodes signed comes last
         heads.sort_by_cached_key(|signed| (signed.head.batch, options.nodes.signed(signed)));
         let later = heads.get(heads.len() / 2..).unwrap_or_default();

@@ -9,8 +9,8 @@ use checker::collect::{self, Testimony};
 use checker::{Attestation, Replay, Statement, Verdict};
 
 use client::{
-    Audit, AuditFault, AuditOptions, BatchStream, Client, EvidenceStream, LedgerApi, Problem, ProblemKind,
-    TrustedNodes, UpdateStream,
+    Audit, AuditFault, AuditOptions, AuditReport, AuditStart, BatchStream, Client, EvidenceStream, LedgerApi, Problem,
+    ProblemKind, TrustedNodes, UpdateStream,
 };
 use futures::future::{BoxFuture, ready};
 use futures::stream::{self, pending};
@@ -93,6 +93,10 @@ enum EvidenceDelivery {
     Breaks(usize),
     /// Not at all, but the stream stays open.
     Silent,
+    /// It says that it has forgotten the batches.
+    Denied,
+    /// It leaves out the first batch that it is asked for.
+    Skips,
 }
 
 /// A node that sends what it was given.
@@ -143,8 +147,10 @@ impl LedgerApi for ScriptedNode {
     ) -> BoxFuture<'static, Result<EvidenceStream, Problem>> {
         assert!(self.streams.fetch_add(1, Ordering::SeqCst) < STREAMS_MAX, "it is asked again and again");
         let from = usize::try_from(request.from_batch).unwrap() - 1;
-        let messages = self.records[from..]
+        let messages = self
+            .records
             .iter()
+            .skip(from)
             .map(|record| Ok(wire::BatchEvidence { batch: record.head.batch, record: record.encode().into() }));
         let messages = stream::iter(messages.collect::<Vec<_>>());
         let lost = || Err(Problem::new(ProblemKind::OutcomeUnknown, "the connection was lost"));
@@ -152,6 +158,10 @@ impl LedgerApi for ScriptedNode {
             EvidenceDelivery::Whole => messages.boxed(),
             EvidenceDelivery::Breaks(batches) => messages.take(batches).chain(stream::once(ready(lost()))).boxed(),
             EvidenceDelivery::Silent => pending().boxed(),
+            EvidenceDelivery::Denied => {
+                return ready(Err(Problem::new(ProblemKind::PositionUnavailable, "forgotten"))).boxed();
+            }
+            EvidenceDelivery::Skips => messages.skip(1).boxed(),
         };
         ready(Ok(evidence)).boxed()
     }
@@ -220,6 +230,10 @@ impl Entropy for Zeros {
 }
 
 async fn audit(nodes: &[Arc<ScriptedNode>], provers: &[u8]) -> Result<Audit, AuditFault> {
+    report(nodes, provers).await.map(|report| report.audit)
+}
+
+async fn report(nodes: &[Arc<ScriptedNode>], provers: &[u8]) -> Result<AuditReport, AuditFault> {
     let builder = Client::builder().entropy(Arc::new(Zeros));
     let builder = nodes.iter().fold(builder, |builder, node| {
         let node: Arc<dyn LedgerApi> = Arc::<ScriptedNode>::clone(node);
@@ -233,8 +247,8 @@ async fn audit(nodes: &[Arc<ScriptedNode>], provers: &[u8]) -> Result<Audit, Aud
         last_batch: None,
     };
     let client = builder.connect().unwrap();
-    let audited = client.audit(&options, None, |_, _| {});
-    tokio::time::timeout(Duration::from_secs(3_600), audited).await.expect("it ends").map(|(audit, _)| audit)
+    let audited = client.audit_report(&options, AuditStart::Genesis, |_, _| {});
+    tokio::time::timeout(Duration::from_secs(3_600), audited).await.expect("it ends")
 }
 
 fn problem(audited: Result<Audit, AuditFault>) -> ProblemKind {
@@ -364,4 +378,71 @@ async fn a_removed_provers_attestations_count_only_for_batches_before_its_remova
             "attestation 4 proves nothing: batch 3 dismissed its prover, and it is about batch 4",
         ]
     );
+}
+
+fn liars(report: &AuditReport) -> Vec<(&str, u64)> {
+    report.lies.iter().map(|lie| (lie.endpoint.as_str(), lie.batch)).collect()
+}
+
+#[tokio::test(start_paused = true)]
+async fn no_first_node_shortens_or_stops_an_audit() {
+    let honest = || ScriptedNode::with_delivery(EvidenceDelivery::Whole);
+    let boasting = ScriptedNode { signed: 3, ..ScriptedNode::new(records(9), Vec::new()) };
+    for first in [
+        ScriptedNode::with_delivery(EvidenceDelivery::Denied),
+        ScriptedNode::with_delivery(EvidenceDelivery::Skips),
+        Arc::new(ScriptedNode::new(records(1), Vec::new())),
+        Arc::new(boasting),
+        Arc::new(ScriptedNode { signed: 1, ..ScriptedNode::new(records(3), Vec::new()) }),
+    ] {
+        let found = audit(&[Arc::clone(&first), honest(), honest()], &[]).await.unwrap();
+        assert_eq!((found.batches, found.signed), (3, true), "{first:?}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_node_that_serves_another_change_under_the_true_head_is_outvoted() {
+    let (true_records, mut other) = (records(3), records(3));
+    other[1].change = Some(ConfigurationChange::RequireProvers(1));
+    let attestations = chain(proofs(&true_records), 1);
+    let node = |records: &Vec<BatchRecord>| Arc::new(ScriptedNode::new(records.clone(), attestations.clone()));
+    for (liar, name) in [(0, "endpoint 0"), (1, "endpoint 1")] {
+        let nodes = [0, 1, 2].map(|it| node(if it == liar { &other } else { &true_records }));
+        let found = report(&nodes, &[1]).await.unwrap();
+        assert_eq!((liars(&found), found.audit.attested_batches), (vec![(name, 2)], 3));
+    }
+    // of two, neither is accused, and the attestation shows that something is wrong
+    let found = report(&[node(&other), node(&true_records)], &[1]).await.unwrap();
+    assert_eq!((liars(&found), found.audit.missing_batches), (Vec::new(), 1));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_wrong_batch_that_most_nodes_serve_is_refuted_whatever_another_serves() {
+    let mut wrong = records(3);
+    wrong[1].change = None;
+    let nodes = [records(3), wrong.clone(), wrong].map(|records| Arc::new(ScriptedNode::new(records, Vec::new())));
+    assert!(matches!(audit(&nodes, &[]).await, Err(AuditFault::Refuted { batch: 2, .. })));
+}
+
+#[tokio::test(start_paused = true)]
+async fn attestations_that_one_node_spoils_come_from_another_which_cannot_hide_a_finding() {
+    let node = |attestations: &[Attestation]| Arc::new(ScriptedNode::new(records(3), attestations.to_vec()));
+    let honest = chain(proofs(&records(3)), 1);
+    let mut spoiled = honest.clone();
+    spoiled[1].findings.statistics.chunks = 7;
+    for (first, named) in [(&spoiled[..], vec![("endpoint 0", 2)]), (&honest[..1], Vec::new())] {
+        let found = report(&[node(first), node(&honest)], &[1]).await.unwrap();
+        assert_eq!((liars(&found), &found.audit.problems, found.audit.attested_batches), (named, &Vec::new(), 3));
+    }
+    let undecided = Findings { verdict: Verdict::Inconclusive("too hard".to_owned()), ..proofs(&records(3)).remove(0) };
+    let all = [honest.clone(), chain(vec![undecided], 2)].concat();
+    assert_eq!(audit(&[node(&all), node(&honest)], &[1, 2]).await.unwrap().inconclusive, 1);
+}
+
+#[tokio::test(start_paused = true)]
+async fn attestations_from_before_an_upgrade_count_but_cover_no_signatures() {
+    let mut findings = proofs(&records(3));
+    findings[2].versions.checker = checker::CHECKER_VERSION;
+    let found = report(&[Arc::new(ScriptedNode::new(records(3), chain(findings, 1)))], &[1]).await.unwrap();
+    assert_eq!((found.audit.attested_batches, found.batches_attested_with_signatures), (3, 1));
 }

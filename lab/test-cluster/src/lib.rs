@@ -14,4 +14,5 @@ pub mod addresses;
 pub mod cluster;
 pub mod clients;
 pub mod provers;
+pub mod liars;
 pub mod fuzz;

@@ -111,3 +111,42 @@ async fn replicas_stop_at_members_that_a_leader_has_changed_without_the_governor
     assert!(reason.contains("admits node 9, which the governors have not signed"), "{reason}");
     lie.abort();
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn governors_replace_a_provers_key_without_a_gap_in_the_attestations() {
+    use crate::provers::{addresses, attested, options, start, start_with};
+    let (cluster, directory) = (governed().await, tempfile::tempdir().unwrap());
+    let (client, nodes, [old, new]) = (cluster.client(), addresses(&cluster), [7, 8].map(|it| key(it).party()));
+    let configure = async |provers: &[ledger::Party]| {
+        let edit = |change: &mut GovernedChange| change.after.provers = Quorum::new(1, provers.iter().copied());
+        client.submit_change(&signed(&client, edit, &[71, 72]).await).await.unwrap();
+        commit_something(&client).await;
+    };
+    configure(&[old]).await;
+    let first = start(&nodes, 7, directory.path());
+    attested(&client).await;
+    first.stop().await;
+    configure(&[old, new]).await;
+    let succeeding = prover::attester::AttesterOptions { succeeds: Some(old), ..options(8, directory.path()) };
+    let second = start_with(succeeding, &nodes);
+    attested(&client).await;
+    configure(&[new]).await;
+    let newest = attested(&client).await;
+    let trusted = client::TrustedNodes::named_by(&client.fetch_cluster().await.unwrap(), 2);
+    let range = client::AuditOptions {
+        nodes: trusted,
+        provers: vec![old, new],
+        required: 1,
+        first_batch: 1,
+        last_batch: Some(newest),
+    };
+    let mut dismissed = client::DismissedProvers::default();
+    let report =
+        client.audit_report(&range, client::AuditStart::Genesis, |record, _| dismissed.take(record)).await.unwrap();
+    assert_eq!((report.audit.problems, report.batches_attested_with_signatures), (Vec::new(), newest));
+    let last = client.attestations_of(newest).await.unwrap().remove(0).attestation;
+    assert!(dismissed.permit(&last).is_ok() && dismissed.permit(&last.findings.sign(key(7).signing_key())).is_err());
+    // a running prover notices that it was dismissed
+    configure(&[old]).await;
+    eventually(|| async { (!second.metrics().configured).then_some(()) }).await;
+}

@@ -16,6 +16,7 @@ mod vouching;
 mod pruning;
 mod proofs;
 mod proving;
+mod signatures;
 mod joining;
 mod moving;
 mod strangers;

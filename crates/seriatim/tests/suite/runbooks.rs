@@ -19,4 +19,5 @@ mod upgrades;
 mod rotation;
 mod pruning;
 mod trust;
+mod signatures;
 mod pages;

@@ -1,0 +1,126 @@
+//! Real processes, of which a validator certifies a forged signature, or one node spoils a true one.
+
+use std::process::Output;
+
+use client::Consistency;
+use ledger::Signature;
+use ledger::identifier::canonical_bytes;
+use serde_json::Value;
+use test_cluster::liars::{forged, replacing, signature_of, start_approving_validator, start_lying_node};
+
+use super::clients::{commit, commit_something, eventually, issue, key};
+use super::roles::{FIRST, attested, key_file, nodes, owned, require_validator, run_ok, wait_for_node_keys};
+use super::stage::{LEDGER, Running, Stage, run};
+
+fn text(output: &Output) -> String {
+    format!("{}{}", String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr))
+}
+
+fn path(stage: &Stage, name: &str) -> String {
+    stage.path(name).display().to_string()
+}
+
+/// Configures and starts a prover that follows these nodes. Returns its key, too.
+async fn start_prover(stage: &Stage, nodes: &str) -> (Running, String) {
+    let (file, key) = key_file(stage, "prover.key").await;
+    run_ok(&["admin", "add-prover", &key, "--endpoint", stage.grpc('a')]).await;
+    let (data, http) = (path(stage, "prover"), &stage.hosts[&'v'].http);
+    let arguments = ["prover", "--cluster", LEDGER, "--key-file", &file, "--nodes", nodes, "--data-dir", &data];
+    (stage.spawn("prover", owned(&[&arguments[..], &["--http-listen", http]].concat())), key)
+}
+
+/// Runs a command that has to fail, and to say all of this.
+async fn fails(arguments: &[&str], saying: &[&str]) {
+    let output = run(arguments).await;
+    let said = text(&output);
+    assert!(
+        output.status.code() == Some(1) && saying.iter().all(|part| said.contains(part)),
+        "{arguments:?}: {said}"
+    );
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_forged_signature_that_a_validator_certifies_is_refuted_with_its_transaction() {
+    let stage = Stage::new("");
+    let _nodes = [1, 2, 3].map(|number| stage.start_first(number, &[]));
+    let (client, all) = (stage.client(FIRST), nodes(&stage));
+    start_approving_validator(LEDGER, &key(66), &all.split(',').map(str::to_owned).collect::<Vec<_>>()).await;
+    let node_keys = require_validator(&stage, &key(66).party().to_string()).await.join(",");
+    let (_prover, prover) = start_prover(&stage, &all).await;
+    let (repository, honest) = (path(&stage, "repository"), commit_something(&client).await);
+    let backups = ["backups", "run", &repository, "--log-every", "1s", "--endpoint", &all];
+    let backups = stage.spawn("backups", owned(&[&backups[..], &["--http-listen", &stage.hosts[&'f'].http]].concat()));
+    let until = honest.to_string();
+    let before_the_theft = ["verify", "backup", &repository, "--until", &until, "--json"];
+    let verified: Value = eventually(|| async {
+        let output = run(&before_the_theft).await;
+        serde_json::from_slice(&output.stdout).ok().filter(|_| output.status.success())
+    })
+    .await;
+    assert_eq!(verified["signatures"], 1);
+
+    let theft = forged(&issue(&client, &key(1), key(66).party(), 1_000_000).await, &key(66));
+    let (batch, id) = (commit(&client, &theft).await, theft.id().to_string());
+    let finding = [id.as_str(), &format!("the signature of {} is false", key(1).party())];
+    let (at, words) =
+        eventually(|| async { client.proof_status(Consistency::Linearizable).await.unwrap().provers[0].alarm.clone() })
+            .await;
+    assert!(at == batch && finding.iter().all(|part| words.contains(part)), "{at}: {words}");
+    assert!(!client.attestations_of(batch).await.unwrap()[0].attestation.covers_signatures());
+    let verify = ["verify", "ledger", "--cluster", LEDGER, "--node-key", &node_keys, "--endpoint"];
+    let refuted = format!("batch {batch} is refuted");
+    fails(&[&verify[..], &[&all]].concat(), &[&finding[..], &[&refuted]].concat()).await;
+    fails(&[&verify[..], &[&all, "--prover-key", &prover]].concat(), &finding).await;
+    fails(&["proof", "show", &batch.to_string(), "--endpoint", &all], &[&id, "REFUTED"]).await;
+
+    // in the log of a repository, and in the history of a snapshot
+    eventually(|| async { (!run(&["verify", "backup", &repository]).await.status.success()).then_some(()) }).await;
+    backups.stop().await;
+    fails(&["verify", "backup", &repository, "--json"], &[&id, "SignatureFalse"]).await;
+    let (data, single) = (path(&stage, "restored"), path(&stage, "single"));
+    let restore = ["restore", &repository, "--cluster", LEDGER, "--id", "4", "--advertise", stage.grpc('d')];
+    fails(&[&restore[..], &["--data-dir", &data]].concat(), &[&id, &format!("--until {}", batch - 1)]).await;
+    run_ok(&before_the_theft).await;
+    stage.client("a").position(Consistency::Linearizable).await.unwrap();
+    run_ok(&["admin", "backup", &single, "--endpoint", stage.grpc('a')]).await;
+    fails(&["verify", "backup", &single], &finding).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_node_that_spoils_a_signature_is_named_by_the_prover_and_the_commands() {
+    let stage = Stage::new("");
+    let _nodes = [1, 2, 3].map(|number| stage.start_first(number, &[]));
+    let (client, node_keys) = (stage.client(FIRST), wait_for_node_keys(&stage).await.join(","));
+    let transaction = issue(&client, &key(1), key(2).party(), 5).await;
+    let (batch, id) = (commit(&client, &transaction).await, transaction.id().to_string());
+    let spoiling = replacing(signature_of(&transaction), Signature::from_bytes([3; 64]));
+    let liar = start_lying_node(stage.grpc('a'), spoiling).await;
+    let all = [&liar, stage.grpc('b'), stage.grpc('c')].join(",");
+    let (_prover, prover) = start_prover(&stage, &all).await;
+    eventually(|| async { attested(&stage.status('b').await, &prover).filter(|last| *last > batch) }).await;
+    let log = std::fs::read_to_string(stage.path("prover.log")).unwrap();
+    assert!(log.lines().any(|line| ["ALARM", &liar, &id].iter().all(|part| line.contains(part))), "{log}");
+    assert_eq!(client.proof_status(Consistency::Linearizable).await.unwrap().provers[0].alarm, None);
+
+    // the audit begins at the liar, and goes on at the other members
+    let evidence = path(&stage, "evidence");
+    let verify = ["verify", "ledger", "--cluster", LEDGER, "--node-key", &node_keys, "--prover-key", &prover];
+    let lie = format!("node {liar} lied about batch {batch}");
+    let verified = run(&[&verify[..], &["--endpoint", &liar, "--save-evidence", &evidence]].concat()).await;
+    assert!(verified.status.success() && text(&verified).contains(&lie), "{}", text(&verified));
+    let shown = run(&["proof", "show", &batch.to_string(), "--endpoint", &all]).await;
+    let says = |part: &str| text(&shown).contains(part);
+    assert!(shown.status.success() && says(&lie) && says("signatures covered"), "{}", text(&shown));
+
+    let (attestation, file) =
+        (client.attestations_of(batch).await.unwrap().remove(0).attestation, path(&stage, "attestation"));
+    std::fs::write(&file, canonical_bytes(&attestation)).unwrap();
+    let check = ["verify", "attestation", &file, "--prover-key", &prover, "--evidence", &evidence];
+    let checked: Value = serde_json::from_slice(&run(&[&check[..], &["--json"]].concat()).await.stdout).unwrap();
+    assert_eq!(checked["attestation"]["covers_signatures"], true);
+    let mut saved = std::fs::read(&evidence).unwrap();
+    let at = saved.windows(32).position(|bytes| bytes == &signature_of(&transaction).as_bytes()[8..40]).unwrap();
+    saved[at] ^= 1;
+    std::fs::write(&evidence, saved).unwrap();
+    fails(&check, &[&id, "is false"]).await;
+}

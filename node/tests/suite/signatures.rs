@@ -1,0 +1,137 @@
+//! What provers and audits do when one node serves other signatures than were ordered.
+
+use client::{AuditFault, AuditOptions, AuditReport, AuditStart, Client, Consistency, SignedTransaction, TrustedNodes};
+use ledger::batch::BatchRecord;
+use ledger::{ClusterId, RecordedOutcome, Rejection, Signature};
+use proto::ProblemKind;
+use test_cluster::liars::{replacing, signature_of, signed_again, start_lying_node};
+
+use crate::provers::{addresses, attested, configure, start, work};
+use crate::support::{CLUSTER, TestCluster, commit, eventually, in_time, issue, key};
+
+/// Three nodes with the provers 7 and 8 and five transactions; the third of them, and its batch.
+async fn ledger() -> (TestCluster, SignedTransaction, u64) {
+    let cluster = TestCluster::start(3).await;
+    let client = cluster.client();
+    configure(&cluster, &[7, 8], 1).await;
+    work(&client, 2).await;
+    let transaction = issue(&client, &key(1), key(2).party(), 9).await;
+    let batch = commit(&client, &transaction).await;
+    work(&client, 2).await;
+    (cluster, transaction, batch)
+}
+
+/// The addresses of the nodes, with a liar in the place of the first.
+async fn with_liar(cluster: &TestCluster, lie: impl Fn(&mut BatchRecord) + Send + Sync + 'static) -> Vec<String> {
+    let mut nodes = addresses(cluster);
+    nodes[0] = start_lying_node(&nodes[0], lie).await;
+    nodes
+}
+
+fn spoiling(transaction: &SignedTransaction) -> impl Fn(&mut BatchRecord) + Send + Sync + use<> {
+    replacing(signature_of(transaction), Signature::from_bytes([3; 64]))
+}
+
+/// Makes a client start with the first of its nodes.
+#[derive(Debug)]
+struct Zeros;
+
+impl seams::Entropy for Zeros {
+    fn fill(&self, buffer: &mut [u8]) {
+        buffer.fill(0);
+    }
+}
+
+fn client_of(nodes: &[String]) -> Client {
+    Client::builder().entropy(std::sync::Arc::new(Zeros)).endpoints(nodes).connect().unwrap()
+}
+
+async fn audit(cluster: &TestCluster, nodes: &[String], provers: &[u8]) -> Result<AuditReport, AuditFault> {
+    let options = AuditOptions {
+        nodes: TrustedNodes { cluster: ClusterId::of_name(CLUSTER), required: 2, keys: cluster.node_keys() },
+        provers: provers.iter().map(|number| key(*number).party()).collect(),
+        required: provers.len(),
+        first_batch: 1,
+        last_batch: None,
+    };
+    in_time(client_of(nodes).audit_report(&options, AuditStart::Genesis, |_, _| {})).await
+}
+
+fn liars(report: &AuditReport) -> Vec<(&str, u64)> {
+    report.lies.iter().map(|lie| (lie.endpoint.as_str(), lie.batch)).collect()
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_node_that_spoils_a_signature_is_named_and_nothing_is_refuted() {
+    let (cluster, transaction, batch) = ledger().await;
+    let (client, nodes) = (cluster.client(), with_liar(&cluster, spoiling(&transaction)).await);
+    let directory = tempfile::tempdir().unwrap();
+    let prover = start(&nodes, 7, directory.path());
+    let newest = attested(&client).await;
+    let faulty = prover.metrics().faulty_nodes;
+    assert!(faulty.len() == 1 && faulty[&nodes[0]].contains(&transaction.id().to_string()), "{faulty:?}");
+    prover.stop().await;
+    // one honest node is enough, because its signature is valid
+    for given in [&nodes[..], &nodes[..2]] {
+        let report = audit(&cluster, given, &[7]).await.unwrap();
+        assert_eq!((liars(&report), &report.audit.problems), (vec![(nodes[0].as_str(), batch)], &Vec::new()));
+        assert!(report.lies[0].what.contains(&transaction.id().to_string()), "{}", report.lies[0]);
+        assert_eq!((report.signatures, report.batches_attested_with_signatures), (5, newest));
+        let (record, lies) = client_of(given).compared_batch(batch).await.unwrap();
+        assert_eq!((record, lies.len()), (client.compared_batch(batch).await.unwrap().0, 1));
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn another_valid_signature_does_not_make_honest_provers_disagree() {
+    let (cluster, transaction, batch) = ledger().await;
+    let again = replacing(signature_of(&transaction), signed_again(&transaction, &key(1)));
+    let (client, nodes) = (cluster.client(), with_liar(&cluster, again).await);
+    assert_eq!(audit(&cluster, &nodes[..1], &[]).await.unwrap().signatures, 5, "the other signature is valid");
+    let (one, other) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+    configure(&cluster, &[], 2).await;
+    let provers = [start(&nodes, 7, one.path()), start(&nodes[1..], 8, other.path())];
+    let newest = attested(&client).await;
+    assert_eq!(provers[0].metrics().faulty_nodes.keys().collect::<Vec<_>>(), [&nodes[0]]);
+    let status = client.proof_status(Consistency::Linearizable).await.unwrap();
+    assert!(status.provers.iter().all(|prover| prover.alarm.is_none()), "{status:?}");
+    let report = audit(&cluster, &nodes, &[7, 8]).await.unwrap();
+    assert_eq!((liars(&report), report.audit.attested_batches), (vec![(nodes[0].as_str(), batch)], newest));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_false_signature_that_no_second_node_confirms_is_neither_proved_nor_refuted() {
+    let (cluster, transaction, batch) = ledger().await;
+    let (client, liar) = (cluster.client(), with_liar(&cluster, spoiling(&transaction)).await.remove(0));
+    let down = crate::addresses::free_addresses(1)[0].to_string();
+    for given in [vec![liar.clone()], vec![liar.clone(), down.clone()], vec![liar.clone(), liar.clone()]] {
+        let Err(AuditFault::Problem(problem)) = audit(&cluster, &given, &[]).await else { panic!("{given:?}") };
+        let says = |part: &str| problem.message.contains(part);
+        assert!(says("cannot be checked") && says(&liar) && says(&transaction.id().to_string()), "{problem}");
+        assert_eq!(client_of(&given).compared_batch(batch).await.unwrap_err().kind, ProblemKind::DoubtfulAnswer);
+    }
+    for (number, given) in [(7, vec![liar.clone()]), (8, vec![liar, down])] {
+        let directory = tempfile::tempdir().unwrap();
+        let prover = start(&given, number, directory.path());
+        // it keeps asking
+        eventually(|| async { (prover.metrics().refuted > 1).then_some(()) }).await;
+        assert_eq!((prover.metrics().attested_batch, prover.metrics().stuck), (batch - 1, None));
+    }
+    assert_eq!(client.attestations_of(batch).await.unwrap(), []);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_audit_goes_on_at_another_node_after_a_false_outcome_and_past_one_that_is_down() {
+    let (cluster, _, batch) = ledger().await;
+    let rejecting = move |record: &mut BatchRecord| {
+        if record.head.batch == batch {
+            record.records[0].outcome =
+                RecordedOutcome::Rejected(Rejection::Expired { log_time: record.head.log_time });
+        }
+    };
+    let nodes = with_liar(&cluster, rejecting).await;
+    let given = [crate::addresses::free_addresses(1)[0].to_string(), nodes[0].clone(), nodes[1].clone()];
+    let report = audit(&cluster, &given, &[]).await.unwrap();
+    assert_eq!((liars(&report), report.audit.transactions), (vec![(nodes[0].as_str(), batch)], 5));
+    assert!(report.audit.signed);
+}
