@@ -7,7 +7,7 @@ use ::node::backup::{Backup, BackupFault, Contents};
 use anyhow::bail;
 use clap::Args;
 use client::trust::{HeadComparison, TrustFile};
-use ledger::{Head, SignedHead};
+use ledger::Head;
 use serde_json::json;
 
 use super::read;

@@ -203,3 +203,21 @@ async fn what_nodes_write_is_what_the_verifier_expects() {
     receipt["record"]["reason"]["meaning"] = json!("It was paid all the same.");
     assert_eq!(verdict(&receipt), None);
 }
+
+#[tokio::test]
+async fn a_proof_has_the_first_description_even_if_that_is_pruned_and_a_second_has_committed() {
+    let ledger = client::testkit::LocalLedger::new("verdicts");
+    let client = ledger.client();
+    let bank = client::Account::open(&client, client::Key::from_seed([1; 32])).await.unwrap();
+    let (usd, reference) = ("USD".parse().unwrap(), "I-1".parse::<ledger::SettlementReference>().unwrap());
+    let issue =
+        async |bank: &client::Account| bank.issue(usd, bank.party(), ledger::Quantity::new(1_000)).await.unwrap();
+    assert!(bank.describe(usd, "first".parse().unwrap(), 2).await.unwrap().is_committed());
+    assert!(issue(&bank).await.is_committed());
+    ledger.prune_history();
+    assert!(bank.describe(usd, "second".parse().unwrap(), 0).await.unwrap().is_committed());
+    assert!(issue(&bank.with_reference(reference.clone())).await.is_committed());
+    let file = client.reference_proof(&bank.party(), &reference).await.unwrap().unwrap();
+    let verified = file.verify(&mut client::verdict::FixedKeys::new(ledger.trusted())).unwrap();
+    assert_eq!(verified.decimals(verified.about()[0], &bank.asset(usd)), Ok(2));
+}
