@@ -27,7 +27,7 @@ mod head_file;
 mod collect;
 
 pub use attestation_file::AttestationFile;
-pub use expectation::{Expectation, ExpectedAmount, UnmetExpectation};
+pub use expectation::{ExpectedAmount, SettlementExpectation, UnmetExpectation};
 pub use fault::InvalidFile;
 pub use head_file::read_signed_head;
 pub use keys::{FixedKeys, KeySource};

@@ -27,7 +27,7 @@ struct ExpectedLeg {
 
 /// Selects settlements of a file, and says which state they must have.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Expectation {
+pub struct SettlementExpectation {
     state: Option<ProofVerdict>,
     reference: Option<(String, Option<Party>)>,
     legs: Vec<ExpectedLeg>,
@@ -61,7 +61,7 @@ pub enum UnmetExpectation {
     },
 }
 
-impl Expectation {
+impl SettlementExpectation {
     /// Expects that every leg was paid.
     #[must_use]
     pub fn settled() -> Self {
@@ -93,7 +93,7 @@ impl VerifiedFile {
     ///
     /// # Errors
     /// The first part of the expectation that the file does not prove.
-    pub fn expect(&self, expectation: &Expectation) -> Result<Vec<&ProvedSettlement>, UnmetExpectation> {
+    pub fn expect(&self, expectation: &SettlementExpectation) -> Result<Vec<&ProvedSettlement>, UnmetExpectation> {
         let selected = self.with_legs(self.with_reference(expectation)?, expectation)?;
         let found = self.verdict_on(&selected);
         match expectation.state {
@@ -107,12 +107,12 @@ impl VerifiedFile {
     ///
     /// # Errors
     /// If none has the reference.
-    pub fn select(&self, expectation: &Expectation) -> Result<Vec<&ProvedSettlement>, UnmetExpectation> {
+    pub fn select(&self, expectation: &SettlementExpectation) -> Result<Vec<&ProvedSettlement>, UnmetExpectation> {
         let named = self.with_reference(expectation)?;
         Ok(self.with_legs(named.clone(), expectation).unwrap_or(named))
     }
 
-    fn with_reference(&self, expectation: &Expectation) -> Result<Vec<&ProvedSettlement>, UnmetExpectation> {
+    fn with_reference(&self, expectation: &SettlementExpectation) -> Result<Vec<&ProvedSettlement>, UnmetExpectation> {
         let Some((written, of)) = &expectation.reference else { return Ok(self.about()) };
         let has_it = |settlement: &&ProvedSettlement| {
             let mut given = settlement.references.iter();
@@ -125,7 +125,7 @@ impl VerifiedFile {
     fn with_legs<'a>(
         &self,
         settlements: Vec<&'a ProvedSettlement>,
-        expectation: &Expectation,
+        expectation: &SettlementExpectation,
     ) -> Result<Vec<&'a ProvedSettlement>, UnmetExpectation> {
         if expectation.legs.is_empty() {
             return Ok(settlements);

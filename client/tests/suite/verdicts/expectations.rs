@@ -1,6 +1,6 @@
 //! An expectation is met by exactly what was expected, whatever the author of the file has put into it.
 
-use client::verdict::{Expectation, ExpectedAmount, ProofFile, ProofVerdict};
+use client::verdict::{ExpectedAmount, ProofFile, ProofVerdict, SettlementExpectation};
 use ledger::{Quantity, Unlock};
 
 use super::log::*;
@@ -9,18 +9,18 @@ fn whole(text: &str) -> ExpectedAmount {
     ExpectedAmount::Whole(text.parse().unwrap())
 }
 
-fn price(amount: ExpectedAmount) -> Expectation {
-    Expectation::settled().leg(party(ALICE), party(BOB), amount, asset("USD", BANK))
+fn price(amount: ExpectedAmount) -> SettlementExpectation {
+    SettlementExpectation::settled().leg(party(ALICE), party(BOB), amount, asset("USD", BANK))
 }
 
-fn swapped(amount: ExpectedAmount) -> Expectation {
-    let bonds = Expectation::settled().leg(party(BOB), party(ALICE), whole("5"), asset("BOND", BOB));
+fn swapped(amount: ExpectedAmount) -> SettlementExpectation {
+    let bonds = SettlementExpectation::settled().leg(party(BOB), party(ALICE), whole("5"), asset("BOND", BOB));
     bonds.leg(party(ALICE), party(BOB), amount, asset("USD", BANK))
 }
 
 /// `unmet` are words of the reason; none if it is met.
 #[track_caller]
-fn check(file: &ProofFile, expectation: &Expectation, unmet: &str) {
+fn check(file: &ProofFile, expectation: &SettlementExpectation, unmet: &str) {
     match file.verify(&mut keys()).unwrap().expect(expectation) {
         Ok(_) => assert_eq!(unmet, ""),
         Err(why) => assert!(!unmet.is_empty() && why.to_string().contains(unmet), "{why}"),
@@ -39,10 +39,14 @@ fn the_legs_are_exactly_those_that_were_expected() {
     check(&settled, &price(whole("1000.50")), "has 2 legs, not 1");
     let twice = price(whole("1000.50")).leg(party(ALICE), party(BOB), whole("1000.50"), asset("USD", BANK));
     check(&settled, &twice, "leg 2 is not in it");
-    let reversed = Expectation::settled().leg(party(BOB), party(ALICE), whole("1000.50"), asset("USD", BANK));
+    let reversed = SettlementExpectation::settled().leg(party(BOB), party(ALICE), whole("1000.50"), asset("USD", BANK));
     check(&settled, &reversed, "another asset");
-    check(&settled, &Expectation::settled().reference("T-1", Some(party(BOB))), "of that party");
-    check(&settled, &Expectation::settled().reference("t-1", None), "no settlement with the reference");
+    check(&settled, &SettlementExpectation::settled().reference("T-1", Some(party(BOB))), "of that party");
+    check(
+        &settled,
+        &SettlementExpectation::settled().reference("t-1", None),
+        "no settlement with the reference",
+    );
 
     let counterfeit = file(payment_id(ALICE, "P-1"), &[transfer(ALICE, "P-1", asset("USD", MALLORY), 100_050)]);
     check(&counterfeit, &price(whole("1000.50")), "of another issuer");
@@ -63,7 +67,7 @@ fn only_a_settlement_is_settled() {
     // funds that were locked twice return after the settlement
     check(
         &file(swap_id(), &[proposal(), ending(Unlock::Settle), ending(Unlock::Expire)]),
-        &Expectation::settled(),
+        &SettlementExpectation::settled(),
         "",
     );
 }
@@ -72,9 +76,9 @@ fn only_a_settlement_is_settled() {
 fn a_payment_under_the_same_reference_does_not_settle_a_proposal() {
     let mut mixed = file(swap_id(), &[proposal(), transfer(MALLORY, "T-1", asset("USD", BANK), 1)]);
     mixed.subject = None;
-    check(&mixed, &Expectation::settled(), "mixed");
-    check(&mixed, &Expectation::settled().reference("T-1", None), "mixed");
-    check(&mixed, &Expectation::settled().reference("T-1", Some(party(ALICE))), "proposed");
+    check(&mixed, &SettlementExpectation::settled(), "mixed");
+    check(&mixed, &SettlementExpectation::settled().reference("T-1", None), "mixed");
+    check(&mixed, &SettlementExpectation::settled().reference("T-1", Some(party(ALICE))), "proposed");
     check(&mixed, &price(ExpectedAmount::Minor(Quantity::new(100_050))), "none of its 2");
 }
 

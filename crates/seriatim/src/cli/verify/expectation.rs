@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context, ensure};
 use clap::{Args, ValueEnum};
-use client::verdict::{Expectation, ExpectedAmount, ProofVerdict};
+use client::verdict::{ExpectedAmount, ProofVerdict, SettlementExpectation};
 use client::{AddressBook, DecimalAmount, ReferenceForms, quoted_text};
 
 #[derive(Debug, Clone, Copy, ValueEnum)]
@@ -64,8 +64,8 @@ impl ExpectationArguments {
         Ok(AddressBook::load(path)?)
     }
 
-    pub(super) fn expectation(&self, book: &AddressBook) -> anyhow::Result<Expectation> {
-        let mut expectation = Expectation::default();
+    pub(super) fn expectation(&self, book: &AddressBook) -> anyhow::Result<SettlementExpectation> {
+        let mut expectation = SettlementExpectation::default();
         if let Some(state) = self.expect {
             expectation = expectation.state(match state {
                 ExpectedState::Settled => ProofVerdict::Settled,

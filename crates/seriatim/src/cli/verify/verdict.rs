@@ -6,8 +6,8 @@ use std::process::ExitCode;
 use anyhow::anyhow;
 use checker::Attestation;
 use client::verdict::{
-    Expectation, InvalidFile, KeySource, MinorUnits, ProofVerdict, ProvedSettlement, UnmetExpectation, VerifiedFile,
-    VerifiedTransaction,
+    InvalidFile, KeySource, MinorUnits, ProofVerdict, ProvedSettlement, SettlementExpectation, UnmetExpectation,
+    VerifiedFile, VerifiedTransaction,
 };
 use client::{AddressBook, InvalidProof, TrustedNodes, quoted_text, visible_text, with_decimals};
 use desk_engine::time_text;
@@ -70,7 +70,7 @@ impl<'a> FileReport<'a> {
         file: &'a VerifiedFile,
         arguments: &'a ExpectationArguments,
         book: &'a AddressBook,
-        expectation: &Expectation,
+        expectation: &SettlementExpectation,
     ) -> anyhow::Result<Self> {
         let lacks_transaction = file.transactions.iter().any(|it| it.transaction.is_none());
         let shown = file.select(expectation).map_err(|why| unexpected(&why, lacks_transaction))?;
