@@ -19,12 +19,13 @@ use flaws::{Flaw, is_planted};
 
 use crate::bundle::{self, BundleFault, BundleLayout};
 use crate::certificate::{Certificate, CertificateFault, ValidatorSet, VerdictBitmap};
+use crate::check::LedgerIdentity;
 use crate::contract::Contract;
 use crate::effects::{Refund, refunds};
 use crate::entry::CertifiedBundle;
 use crate::history::KeptHistory;
 use crate::id_map::SeededIds;
-use crate::identifier::{Hash, OutputId, TermsId, TransactionId};
+use crate::identifier::{Hash, OutputId, TermsId, TransactionId, canonical_bytes};
 use crate::limits::Limits;
 use crate::note::{AssetDescription, Note};
 use crate::outcome::{OutcomeRecord, RecordedOutcome};
@@ -104,6 +105,23 @@ impl<'a> AdmittedBundle<'a> {
         });
         let verdicts = Cow::Owned(VerdictBitmap::of(&passed.collect::<Vec<_>>()));
         Ok(Self { bytes, layout, verdicts })
+    }
+
+    /// Checks that no transaction of another ledger has passed. A certificate does not name its ledger, so a validator whose key
+    /// also serves another one would otherwise certify for both.
+    ///
+    /// # Errors
+    /// If one has.
+    pub fn of_ledger(self, identity: &LedgerIdentity) -> Result<Self, AdmissionFault> {
+        let beginning = canonical_bytes(&(identity.cluster, identity.group));
+        let is_own =
+            |range: &Range<usize>| self.bytes.get(range.clone()).is_some_and(|bytes| bytes.starts_with(&beginning));
+        let mut members = self.layout.members().iter().enumerate();
+        if members.all(|(member, range)| self.verdicts.passed(member) != Some(true) || is_own(range)) {
+            Ok(self)
+        } else {
+            Err(CertificateFault::OtherBundle.into())
+        }
     }
 
     /// The positions of submissions and transactions in the bundle.

@@ -14,7 +14,7 @@
 //! | 5 | transactions carry notes: references and descriptions of assets |
 //! | 6 | the cluster has an incarnation and a registry of its members' starts; a leap of log time prunes nothing |
 //! | 7 | references, descriptions and settled terms are remembered apart from history |
-//! | 8 | a ledger can have governors, who sign every change of its settings |
+//! | 8 | a ledger can have governors, who sign every change of its settings; replicas check which ledger a transaction names |
 
 use std::fmt;
 

@@ -539,7 +539,11 @@ impl LedgerState {
         let verified = self.verified.take(&certified.certificates);
         let memory = self.read();
         let validators = &memory.core.configuration.validators;
-        let admitted = match AdmittedBundle::admit_knowing(&certified, validators, &self.limits, &verified) {
+        let mut admitted = AdmittedBundle::admit_knowing(&certified, validators, &self.limits, &verified);
+        if memory.core.configuration.protocol >= Protocol::GOVERNORS {
+            admitted = admitted.and_then(|bundle| bundle.of_ledger(&self.identity));
+        }
+        let admitted = match admitted {
             Ok(admitted) => admitted,
             Err(fault) => {
                 drop(memory);

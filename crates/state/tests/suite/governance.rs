@@ -221,6 +221,17 @@ fn a_program_stops_before_a_signed_protocol_that_it_does_not_know() {
     assert!(matches!(finding(&replay, head, raise), Some(Finding::Inconclusive(_))));
 }
 
+#[test]
+fn a_certificate_for_a_transaction_of_another_ledger_admits_nothing() {
+    let mut replica = governed();
+    let mut foreign = issue(1, 1, 5);
+    foreign.body.cluster = ClusterId::of_name("other");
+    foreign.signatures = vec![key(0).sign_transaction(&foreign.body)];
+    let bundle = crate::support::bundle_of(replica.state(), &[issue(2, 1, 5), foreign]);
+    assert!(matches!(replica.apply(LogPayload::Bundle(bundle)), EntryResult::PassedOver(_)));
+    assert_eq!(replica.state().live_outputs(), 0);
+}
+
 #[derive(Debug, Clone)]
 enum GovernanceStep {
     /// Prepares a change to these governors and this period of history, in seconds, and has these keys sign it.
