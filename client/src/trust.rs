@@ -170,28 +170,28 @@ impl Trust {
         self.keys.provers.keys.contains(prover) || self.retired.iter().any(counts)
     }
 
-    /// The provers of an epoch.
-    fn provers_in(&self, epoch: u64) -> &Quorum {
-        self.retired.iter().find(|retired| epoch <= retired.last_epoch).map_or(&self.keys.provers, |it| &it.provers)
-    }
-
     /// How many provers have to prove a batch of this epoch: as many as then or as now, whichever is less. 0 if there were or are none.
     #[must_use]
     pub fn provers_required(&self, epoch: u64) -> usize {
-        self.provers_in(epoch).required.min(self.keys.provers.required).into()
+        let then =
+            self.retired.iter().find(|retired| epoch <= retired.last_epoch).map(|retired| retired.provers.required);
+        then.unwrap_or(u16::MAX).min(self.keys.provers.required).into()
     }
 
     /// The provers that count for a proof with this head and these attestations.
     #[must_use]
     pub fn provers_for(&self, head: &Head, attestations: &[&Attestation]) -> TrustedProvers {
-        let mut keys = self.provers_in(head.epoch).keys.clone();
+        // the epoch is the signers' claim, and must not excuse a newer head from the provers of its time
+        let of_its_time =
+            self.retired.iter().find(|it| it.count_for(head)).map_or(&self.keys.provers, |it| &it.provers);
+        let mut keys = of_its_time.keys.clone();
         keys.extend(attestations.iter().map(|attestation| attestation.prover));
         for attestation in attestations {
             if !self.trusts_prover(&attestation.prover, &attestation.findings.statement.after) {
                 keys.remove(&attestation.prover);
             }
         }
-        TrustedProvers::new(keys, self.provers_required(head.epoch))
+        TrustedProvers::new(keys, of_its_time.required.min(self.keys.provers.required).into())
     }
 
     /// Every prover that counts for some epoch.

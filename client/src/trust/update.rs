@@ -26,6 +26,9 @@ const OTHERS_TIMEOUT: Duration = Duration::from_secs(2);
 /// A new head gets its signatures within a round of 200 ms. It is asked for this often, with this pause.
 const SIGNATURE_POLLS: u32 = 50;
 const SIGNATURE_PAUSE: Duration = Duration::from_millis(100);
+/// How often a node is asked again because an epoch began meanwhile. A new ledger begins one for each protocol version.
+const CHANGES_MEANWHILE_MAX: u32 = 10;
+const CHANGING: &str = "the ledger's settings are changing";
 
 /// What a person has decided to accept although no trusted governor has signed it.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -194,7 +197,7 @@ impl Trust {
             let signed = node.head(Consistency::Local).await?;
             self.check_ledger(&signed.head)?;
             if signed.head.epoch > claimed.epoch {
-                return Err(Problem::new(ProblemKind::StaleRead, "the ledger's settings are changing").into());
+                return Err(Problem::new(ProblemKind::StaleRead, CHANGING).into());
             }
             if signed.head.batch >= claimed.batch {
                 match self.with_counted_signatures(&signed) {
@@ -291,7 +294,7 @@ impl Trust {
     #[compiled_once]
     pub async fn has_log_of(&self, client: &Client, head: &Head) -> Result<Option<bool>, TrustFault> {
         self.check_ledger(head)?;
-        let connection = connect(client, head, &self.newest.head).await?;
+        let connection = connect_logs(client, head, &self.newest.head).await?;
         Ok((connection != Connection::Pruned).then_some(connection == Connection::Proved))
     }
 }
@@ -342,6 +345,17 @@ async fn connect(node: &Client, known: &Head, newest: &Head) -> Result<Connectio
     }
     if known.batch > newest.batch {
         return Ok(Connection::Broken(HeadConflictKind::Rollback));
+    }
+    connect_logs(node, known, newest).await
+}
+
+/// The same for their logs alone.
+async fn connect_logs(node: &Client, known: &Head, newest: &Head) -> Result<Connection, TrustFault> {
+    if known.size > newest.size {
+        return Ok(Connection::Broken(HeadConflictKind::Rollback));
+    }
+    if known.size == newest.size && known.log_root != newest.log_root {
+        return Ok(Connection::Broken(HeadConflictKind::Fork));
     }
     if known.size == newest.size || known.size.get() == 0 {
         return Ok(Connection::Proved);
@@ -451,14 +465,17 @@ where
     client.fetch_cluster().await?;
     let nodes = client.each(CALL_TIMEOUT).into_iter().zip(client.survey().await?);
     let ask = &ask;
-    let ask_twice = |(node, _): (Client, _)| async move {
-        let answer = match ask(node.clone()).await {
-            Err(TrustFault::Problem(changing)) if changing.kind == ProblemKind::StaleRead => ask(node.clone()).await,
-            answer => answer,
-        };
+    let ask_while_changing = |(node, _): (Client, _)| async move {
+        let mut answer = ask(node.clone()).await;
+        for _ in 0..CHANGES_MEANWHILE_MAX {
+            if !matches!(&answer, Err(TrustFault::Problem(problem)) if problem.message == CHANGING) {
+                break;
+            }
+            answer = ask(node.clone()).await;
+        }
         (node.endpoint_name(), answer)
     };
-    let mut asked: FuturesUnordered<_> = nodes.filter(|(_, found)| found.is_ok()).map(ask_twice).collect();
+    let mut asked: FuturesUnordered<_> = nodes.filter(|(_, found)| found.is_ok()).map(ask_while_changing).collect();
     let (mut answers, mut deadline) = (Vec::new(), Instant::now() + NODE_TIMEOUT);
     while let Ok(Some((name, answer))) = timeout_at(deadline, asked.next()).await {
         if answer.is_ok() {

@@ -135,6 +135,17 @@ async fn the_nodes_that_stay_sign_alone_until_the_new_ones_have_joined() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_head_needs_the_provers_of_its_time_whatever_epoch_it_claims() {
+    let mut ledger = ScriptedLedger::governed();
+    let old = ledger.head().head;
+    ledger.change(|it, change| change.after.provers = Quorum::new(2, [it.new_key(), it.new_key()]));
+    let trust = trust_of(&ledger).await;
+    let new = ledger.head().head;
+    let required = [old, new, Head { epoch: old.epoch, ..new }].map(|head| trust.provers_for(&head, &[]).required);
+    assert_eq!(required, [1, 2, 2]);
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_change_that_was_never_submitted_is_left_once_the_governors_sign_a_later_one() {
     let mut ledger = ScriptedLedger::governed();
     let mut trust = trust_of(&ledger).await;

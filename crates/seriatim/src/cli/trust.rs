@@ -2,6 +2,7 @@
 
 use std::path::PathBuf;
 use std::process::ExitCode;
+use std::time::Duration;
 
 use clap::{Args, Subcommand};
 use client::trust::{Acceptance, Continuity, Fingerprint, HeadConflict, Trust, TrustFault, TrustFile, TrustUpdate};
@@ -16,6 +17,7 @@ use super::endpoints::{Endpoints, NamedEndpoints};
 
 /// The usual name of a trust file.
 pub(super) const TRUST_FILE: &str = "trust.toml";
+const NOTICE_AFTER: Duration = Duration::from_secs(2);
 
 #[derive(Debug, Args)]
 #[command(after_help = "\
@@ -89,6 +91,16 @@ pub(super) fn check_name(trust: &Trust, named: Option<&str>) -> anyhow::Result<(
     }
 }
 
+/// Says what the command is waiting for, if it takes long.
+pub(super) async fn awaiting_nodes<T>(work: impl Future<Output = T>) -> T {
+    let mut work = Box::pin(work);
+    if let Ok(done) = tokio::time::timeout(NOTICE_AFTER, &mut work).await {
+        return done;
+    }
+    eprintln!("Waiting for the nodes, and for a head that enough of them have signed");
+    work.await
+}
+
 /// With `--json`, prints why a command has no result.
 pub(super) fn print_fault(fault: &anyhow::Error, as_json: bool) {
     if !as_json {
@@ -110,7 +122,7 @@ async fn init(
     expected: Option<Fingerprint>,
     as_json: bool,
 ) -> anyhow::Result<()> {
-    let trust = Trust::fetch(&endpoints.client()?.connect()?, expected).await?;
+    let trust = awaiting_nodes(Trust::fetch(&endpoints.client()?.connect()?, expected)).await?;
     let file = TrustFile::create(path, trust)?;
     if as_json {
         let mut view = view(&file);
@@ -159,7 +171,7 @@ async fn update(path: PathBuf, endpoints: &Endpoints, acceptance: Acceptance, as
     let mut file = TrustFile::open(path)?;
     let client = endpoints.client()?.ledger(file.trust().cluster()).connect()?;
     let before = file.trust().fingerprint();
-    let update = file.update(&client, acceptance).await?;
+    let update = awaiting_nodes(file.update(&client, acceptance)).await?;
     update.warnings.iter().for_each(|warning| eprintln!("warning: {}", visible_text(warning)));
     if as_json {
         let mut view = view(&file);

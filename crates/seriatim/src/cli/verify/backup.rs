@@ -59,8 +59,7 @@ pub(super) async fn run(arguments: VerifyBackupArguments) -> anyhow::Result<Exit
         .map(|file| read(file, "signed head", client::verdict::read_signed_head))
         .transpose()?;
     let known_head = known_head.map(|signed| signed.head);
-    let file = arguments.trust.open(false).inspect_err(|fault| print_fault(fault, as_json))?;
-    file.iter().try_for_each(|file| check_name(file.trust(), arguments.cluster.as_deref()))?;
+    let file = trust_file(&arguments).inspect_err(|fault| print_fault(fault, as_json))?;
     let trusted = file.as_ref().map(|file| (file.trust().name().to_owned(), file.trust().newest().head));
     let (backup, pin) = arguments.recovery.open(&arguments.directory).await.map_err(|fault| failed(fault, as_json))?;
     let verified = tokio::task::spawn_blocking(move || verify(backup, &arguments, known_head, trusted)).await?;
@@ -100,6 +99,16 @@ pub(super) async fn run(arguments: VerifyBackupArguments) -> anyhow::Result<Exit
         taken.print();
     }
     Ok(ExitCode::SUCCESS)
+}
+
+/// Fails at once if nothing can verify against the file, because the verification may take hours.
+fn trust_file(arguments: &VerifyBackupArguments) -> anyhow::Result<Option<TrustFile>> {
+    let file = arguments.trust.open(false)?;
+    if let Some(trust) = file.as_ref().map(TrustFile::trust) {
+        check_name(trust, arguments.cluster.as_deref())?;
+        trust.nodes_for(trust.newest())?;
+    }
+    Ok(file)
 }
 
 /// `trusted` are the name and the newest head in a trust file. Also returns whether the backup was found to have that head.

@@ -11,7 +11,7 @@ use client::{AuditOptions, Client, TrustedNodes, quoted_text};
 use ledger::{ClusterId, Head, Party, SignedHead};
 use serde_json::Value;
 
-use crate::cli::trust::check_name;
+use crate::cli::trust::{awaiting_nodes, check_name};
 
 /// Names the trust file for every command. Flags that name keys override it, so the variable is read here and not by the parser.
 const TRUST_VARIABLE: &str = "SERIATIM_TRUST";
@@ -138,7 +138,7 @@ impl Trusted {
     pub(super) async fn update(&mut self, client: &Client) -> anyhow::Result<Option<TrustUpdate>> {
         let TrustSource::File(file) = &mut self.source else { return Ok(None) };
         let before = file.trust().fingerprint();
-        let update = file.update(client, Acceptance::default()).await?;
+        let update = awaiting_nodes(file.update(client, Acceptance::default())).await?;
         if file.trust().fingerprint() != before {
             self.taken.add(format!(
                 "that its governors meant the changes which lead to the fingerprint {}",
@@ -217,6 +217,18 @@ impl Trusted {
             TrustSource::File(file) => file.trust().provers_for(head, attestations),
         };
         provers.required = provers.required.max(self.provers_required);
+        if let Some(present) = self.file().map(|file| file.trust().keys().provers.clone()) {
+            if provers.required < usize::from(present.required) {
+                self.taken.add(format!(
+                    "that the head is of epoch {}, as it says: fewer provers were required then",
+                    head.epoch
+                ));
+            }
+            if attestations.iter().any(|it| provers.keys.contains(&it.prover) && !present.keys.contains(&it.prover)) {
+                self.taken
+                    .add("that a retired prover signed before its retirement: whoever has that key could sign today");
+            }
+        }
         if provers.required > 0 {
             self.taken
                 .add(format!("that {} judged truly: no batch was replayed here", one_of(provers.required, "prover")));
