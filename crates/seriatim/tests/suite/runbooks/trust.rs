@@ -194,3 +194,40 @@ async fn a_disk_that_was_put_back_is_noticed_by_verifications_and_by_a_desk() {
     assert_eq!(shown(&stage, "trust show").await["past_conflicts"][0]["known"], seen);
     done(&stage, "verify ledger").await;
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_restore_is_followed_once_the_governors_have_approved_it() {
+    let stage = new_stage();
+    let node = start_alone(&stage).await;
+    done(&stage, "key governor.key").await;
+    eventually(|| async { run(&stage, "admin raise-protocol").await.status.success().then_some(()) }).await;
+    done(&stage, "admin appoint-governors --key-file governor.key --required 1 --prepare appoint.txt").await;
+    sign_and_submit(&stage, "appoint.txt").await;
+    commit_something(&stage.client("a")).await;
+    done(&stage, "admin backup backup").await;
+    // the restore takes this change back
+    done(&stage, "admin void-changes --prepare void.txt").await;
+    sign_and_submit(&stage, "void.txt").await;
+    commit_something(&stage.client("a")).await;
+    done(&stage, "trust init").await;
+    let kept = shown(&stage, "verify backup backup").await;
+    assert_eq!(kept["has_trusted_head"], false);
+    node.stop().await;
+
+    let host = &stage.hosts[&'a'];
+    let place = format!("--cluster {LEDGER} --id 4 --advertise {} --data-dir", host.grpc);
+    done(&stage, &format!("restore backup {place} restored")).await;
+    let line = format!("node --listen {} --http-listen {} {place}", host.grpc, host.http);
+    let data = stage.path("restored").display().to_string();
+    let _node = stage.spawn("restored", line.split(' ').map(str::to_owned).chain([data]).collect());
+    let is_waiting =
+        || async { errors(&run(&stage, "trust update").await).contains("have not approved").then_some(()) };
+    eventually(is_waiting).await;
+    done(&stage, "admin approve-restore --prepare restore.txt").await;
+    sign_and_submit(&stage, "restore.txt").await;
+    commit_something(&stage.client("a")).await;
+    let verified = shown(&stage, "verify ledger").await;
+    let update = &verified["trust_update"];
+    assert_eq!((&update["continuity"], &update["restored_to_batch"]), (&json!("restored"), &kept["head"]["batch"]));
+    assert_eq!((&verified["transactions"], &verified["governors_trusted"]), (&json!(2), &json!(true)));
+}
