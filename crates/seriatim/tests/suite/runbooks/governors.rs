@@ -215,7 +215,7 @@ async fn replace_a_node(stage: &mut Stage) -> Running {
     fs::remove_dir_all(&stage.hosts[&'b'].data).unwrap();
     let node = stage.start(
         'b',
-        "seriatim node --cluster venue --id 4 --members 1=a:7400,2=b:7400,3=c:7400 --advertise b:7400 --data-dir \
+        "seriatim node --governed --cluster venue --id 4 --members 1=a:7400,2=b:7400,3=c:7400 --advertise b:7400 --data-dir \
          /var/lib/seriatim --listen 0.0.0.0:7400 --http-listen 0.0.0.0:7480",
     );
     let words =
