@@ -78,7 +78,7 @@ groups:
           summary: "Node {{ $labels.instance }} has no healthy validator"
           description: Start validators. Until then, nodes whose keys are validators check transactions themselves, at the cost of throughput. Without such nodes, or if two certificates are required, nothing is accepted.
       - alert: SeriatimRestoreAwaitsGovernors
-        # see: [restore](runbooks/backup-and-restore.md#restore)
+        # see: [restore](runbooks/backup-and-restore.md#restore-a-ledger-with-governors)
         expr: max by (cluster) (seriatim_restore_awaits_governors) == 1
         for: 1m
         labels: {severity: critical}
