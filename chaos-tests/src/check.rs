@@ -16,6 +16,7 @@ pub mod linearizability;
 pub mod registers;
 mod registers_edn;
 pub mod attestations;
+pub mod governance;
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -54,6 +55,8 @@ pub enum Property {
     Outcomes,
     /// The order contains only transactions that were submitted and correctly signed.
     Authority,
+    /// Settings and members are those that enough governors have signed, for that epoch and incarnation.
+    Governors,
     /// Reads keep the promise of their consistency level.
     Reads,
     /// Each register by itself is linearizable, whatever order the nodes report.
@@ -122,6 +125,7 @@ impl Property {
             Self::Attestations => "every batch is attested, and attestations hold of the batches they name",
             Self::Outcomes => "every outcome is the one that its place demands",
             Self::Authority => "only what was submitted and rightly signed happens",
+            Self::Governors => "settings and members are those that the governors signed",
             Self::Reads => "reads return what their level promises",
             Self::Registers => "registers are linearizable",
             Self::LogTime => "log time keeps to most clocks",
@@ -153,6 +157,7 @@ impl Property {
             Self::Attestations => "invariant 11",
             Self::Outcomes => "outcomes",
             Self::Authority => "authority",
+            Self::Governors => "governors",
             Self::Reads => "reads",
             Self::Registers => "registers",
             Self::LogTime => "log time",
@@ -244,7 +249,7 @@ impl CheckResults {
 
     /// Every property that was checked or violated, with the number of checks and the violations.
     pub fn verdicts(&self) -> impl Iterator<Item = (Property, u64, Vec<&PropertyViolation>)> {
-        Property::ALL.into_iter().chain(Property::OF_DESKS).filter_map(|property| {
+        Property::ALL.into_iter().chain([Property::Governors]).chain(Property::OF_DESKS).filter_map(|property| {
             let violations: Vec<&PropertyViolation> =
                 self.violations.iter().filter(|violation| violation.property == property).collect();
             let checked = self.checked.get(&property).copied();

@@ -20,6 +20,8 @@ pub mod network;
 pub mod disk;
 pub mod liars;
 mod intruder;
+pub mod governors;
+pub mod thief;
 mod delay;
 pub mod cluster;
 mod access;

@@ -3,6 +3,7 @@
 mod bootstrap;
 mod nodes;
 mod members;
+mod governed;
 mod restore;
 mod validators;
 
@@ -28,11 +29,13 @@ use crate::sim::bugs::PlantedBug;
 use crate::sim::clock::NodeClock;
 use crate::sim::delay::ResponseDelay;
 use crate::sim::disk::SimDisk;
+use crate::sim::governors::{Appointment, Governors};
 use crate::sim::liars::ValidatorLie;
 use crate::sim::network::SimNetwork;
 use crate::sim::observations::Observations;
 use crate::sim::recorder::Recorder;
 use crate::sim::strays::Strays;
+use crate::sim::thief::StolenKey;
 use crate::sim::world::Simulation;
 use crate::workload::decoded;
 
@@ -88,8 +91,14 @@ pub struct ClusterOptions {
     pub keep_history_ms: Option<u64>,
     /// The protocol's version at the beginning.
     pub protocol: Protocol,
-    /// How the first validator lies, if it does; two certificates are required then.
+    /// How the first validator lies, if it does.
     pub lie: Option<ValidatorLie>,
+    /// How many certificates a bundle needs.
+    pub certificates: u16,
+    /// When governors are appointed, if ever.
+    pub appointment: Option<Appointment>,
+    /// The keys that a thief has.
+    pub stolen: Vec<StolenKey>,
     /// A bug planted in the simulated environment, to test the checks.
     pub bug: Option<PlantedBug>,
 }
@@ -116,6 +125,11 @@ struct SimClusterInner {
     replacing: AtomicBool,
     /// The last node whose removal was asked for.
     leaving: Mutex<Option<NodeId>>,
+    governors: Option<Governors>,
+    /// Set once a leader has ordered members that the governors have not signed.
+    has_unsigned_members: AtomicBool,
+    /// How long a node takes to tell another its status.
+    status_delay: Mutex<Duration>,
 }
 
 /// A node's machine: what outlives the process, and the process itself.
@@ -137,6 +151,8 @@ struct SimNodeProcess {
     api: Option<Api>,
     /// Whether its state was changed on purpose.
     is_diverged: bool,
+    /// The `--accept-state` of its starts.
+    accepted_state: Option<ledger::Hash>,
 }
 
 #[derive(Debug)]
@@ -182,6 +198,9 @@ impl SimCluster {
             spare: Mutex::new((options.nodes + 1..=options.nodes + SPARES).rev().collect()),
             replacing: AtomicBool::new(false),
             leaving: Mutex::default(),
+            governors: options.appointment.map(|_| Governors::new(world.branch())),
+            has_unsigned_members: AtomicBool::new(false),
+            status_delay: Mutex::default(),
             validators: (1..=options.validators).map(validator).collect(),
             observations: observations.clone(),
             stopped: Mutex::default(),
@@ -212,6 +231,21 @@ impl SimCluster {
     #[must_use]
     pub fn keys(&self) -> Vec<Party> {
         self.0.nodes.values().map(|machine| machine.key.party()).collect()
+    }
+
+    /// The key of a node.
+    pub(super) fn node_key(&self, id: NodeId) -> &SigningKey {
+        &self.machine(id).key
+    }
+
+    /// The keys that a thief has.
+    pub(super) fn stolen(&self) -> &[StolenKey] {
+        &self.0.options.stolen
+    }
+
+    /// What the replicas have applied.
+    pub(super) fn observations(&self) -> &Observations {
+        &self.0.observations
     }
 
     fn machine(&self, id: NodeId) -> &NodeHost {

@@ -3,12 +3,12 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use ledger::Transaction;
 use ledger::bundle::{BundleBuilder, BundleLayout};
 use ledger::certificate::{Attested, VerdictBitmap};
 use ledger::entry::CertifiedBundle;
 use ledger::signature::SigningKey;
-use node::gateway::ForwardRequest;
+use ledger::{BundleDigest, Sequence, Transaction};
+use node::gateway::{ForwardAnswer, ForwardRequest};
 use seams::{Address, Method};
 use sequencer::NodeId;
 
@@ -33,27 +33,39 @@ impl Intruder {
     pub(super) async fn smuggle(&self, node: NodeId, transaction: &Transaction) {
         let Some((_, replica)) = self.cluster.replica(node) else { return };
         let (configuration, stamp) = (replica.state().configuration(), replica.state().head().size);
+        drop(replica);
+        let Some((bundle, digest)) = bundle_of(transaction, stamp) else { return };
+        let key = SigningKey::from_seed(self.world.key_seed());
+        let forged = passed(digest, configuration.validators.epoch).certify(&key);
+        let in_the_name_of = |validator| ledger::certificate::Certificate { validator, ..forged.clone() };
+        let certificates = configuration.validators.keys.into_iter().map(in_the_name_of).collect();
+        // the answer does not matter: the checks show whether the transaction took effect
+        self.forward(node, &ForwardRequest::Bundle(CertifiedBundle { bundle, certificates })).await;
+    }
+
+    /// Asks a node to order something, as a member would. Returns whether it is known to be in the order.
+    pub(super) async fn forward(&self, node: NodeId, request: &ForwardRequest) -> bool {
         // it has overheard a member's envelope, and sends its own message in it
         let overheard = self.cluster.replicas().into_iter().find(|(id, _)| *id != node);
         let envelope = overheard.map(|(_, member)| member.peers().seal(node, &[])).unwrap_or_default();
-        drop(replica);
-        let mut bundle = BundleBuilder::new();
-        bundle.push(stamp, &[Bytes::from(transaction.encode())]);
-        let bundle = bundle.finish();
-        let Ok(layout) = BundleLayout::read(&bundle, &ledger::Limits::V1) else { return };
-        let key = SigningKey::from_seed(self.world.key_seed());
-        let attested = Attested {
-            bundle: layout.digest(),
-            verdicts: VerdictBitmap::of(&[true]),
-            epoch: configuration.validators.epoch,
-        };
-        let forged = attested.certify(&key);
-        let in_the_name_of = |validator| ledger::certificate::Certificate { validator, ..forged.clone() };
-        let certificates = configuration.validators.keys.into_iter().map(in_the_name_of).collect();
-        let request = ForwardRequest::Bundle(CertifiedBundle { bundle, certificates }).encode();
-        let request = [envelope, request].concat().into();
+        let request = [envelope, request.encode()].concat().into();
         let transport = self.network.endpoint(self.address.clone());
-        // the answer does not matter: the checks show whether the transaction took effect
-        drop(transport.call(&self.cluster.address(node), Method::Forward, request, CALL_TIMEOUT).await);
+        let answer = transport.call(&self.cluster.address(node), Method::Forward, request, CALL_TIMEOUT).await;
+        let answer = answer.map(node::peers::unsealed).unwrap_or_default();
+        matches!(answer.get(1..).map(borsh::from_slice), Some(Ok(ForwardAnswer::Ordered(_))))
     }
+}
+
+/// A bundle of one transaction, and its digest.
+pub(super) fn bundle_of(transaction: &Transaction, stamp: Sequence) -> Option<(Vec<u8>, BundleDigest)> {
+    let mut bundle = BundleBuilder::new();
+    bundle.push(stamp, &[Bytes::from(transaction.encode())]);
+    let bundle = bundle.finish();
+    let digest = BundleLayout::read(&bundle, &ledger::Limits::V1).ok()?.digest();
+    Some((bundle, digest))
+}
+
+/// The statement that the only transaction of a bundle keeps the rules.
+pub(super) fn passed(bundle: BundleDigest, epoch: u64) -> Attested {
+    Attested { bundle, verdicts: VerdictBitmap::of(&[true]), epoch }
 }

@@ -35,6 +35,8 @@ const PAUSE_MAX: RangeInclusive<u64> = 350..=1_000;
 const SHARE: RangeInclusive<u64> = 1..=5;
 /// How long replacing a node may take when no other fault is active.
 const REPLACEMENT_TIMEOUT: Duration = Duration::from_secs(30);
+/// How often an operator looks why a replacement does not end.
+const LOOK_INTERVAL: Duration = Duration::from_secs(6);
 /// How long the cluster tries to make a change of the configuration.
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long a crash waits for its moment at most, in milliseconds.
@@ -188,7 +190,12 @@ impl SimNemesis {
     /// Waits until no node is being replaced.
     async fn await_replacement(&self) {
         let deadline = self.world.now() + REPLACEMENT_TIMEOUT;
+        let mut look_due = self.world.now() + LOOK_INTERVAL;
         while self.cluster.is_replacing() {
+            if self.world.now() > look_due {
+                look_due += LOOK_INTERVAL;
+                self.cluster.accept_offered_states().await;
+            }
             if self.world.now() > deadline {
                 return self.world.violation(Property::Recovery, "a node is not replaced after the last fault");
             }
@@ -219,6 +226,7 @@ impl SimNemesis {
             SimFault::CorruptDisk => self.later(|nemesis| nemesis.damage_disk(DiskPart::Tables)),
             SimFault::CorruptLog => self.later(|nemesis| nemesis.damage_disk(DiskPart::Log)),
             SimFault::Snapshot => self.later(Self::snapshot),
+            SimFault::ChangeConfiguration if self.cluster.has_governors() => self.operate(Operator::change_validators),
             SimFault::ChangeConfiguration => self.later(Self::change_configuration),
             SimFault::SlowValidator => self.slow_validator(),
             SimFault::Partition => self.for_a_while(self.partition(&[])),

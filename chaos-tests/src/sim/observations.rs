@@ -2,14 +2,16 @@
 //! same one after a restart. Batches stay available here after the ledger has pruned them. A naive model replays each
 //! batch as soon as it is seen, so a broken rule shows up where it happens.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex};
 
 use ledger::Limits;
+use ledger::governance::GovernedChange;
 use node::replica::Replica;
-use sequencer::NodeId;
+use sequencer::{Applied, NodeId};
 use state::{BatchRecord, StateFault};
 
+use crate::check::governance::GovernanceModel;
 use crate::check::replay::OrderReplay;
 use crate::check::{OrderedBatch, Property, PropertyViolation};
 use crate::dice::lock;
@@ -26,12 +28,15 @@ pub struct Observations {
     history: Recorder,
     batches: Arc<Mutex<ObservedBatches>>,
     replay: Arc<Mutex<ReplayProgress>>,
+    /// Nodes whose state a thief has forged.
+    ignored: Arc<Mutex<BTreeSet<NodeId>>>,
 }
 
-/// The replay of the order, up to the first gap; `model` is `None` after a batch that it could not explain.
+/// The replay of the order, up to the first gap; a model is `None` after a batch that it could not explain.
 #[derive(Debug)]
 struct ReplayProgress {
     model: Option<OrderReplay>,
+    governance: Option<GovernanceModel>,
     next: u64,
 }
 
@@ -39,12 +44,17 @@ impl Observations {
     /// No batches yet.
     #[must_use]
     pub fn new(world: &Simulation, history: &Recorder) -> Self {
-        let replay = ReplayProgress { model: Some(OrderReplay::default()), next: 1 };
+        let replay = ReplayProgress {
+            model: Some(OrderReplay::default()),
+            governance: Some(GovernanceModel::default()),
+            next: 1,
+        };
         Self {
             world: world.clone(),
             history: history.clone(),
             batches: Arc::default(),
             replay: Arc::new(Mutex::new(replay)),
+            ignored: Arc::default(),
         }
     }
 
@@ -60,12 +70,13 @@ impl Observations {
     pub async fn follow(self, id: NodeId, replica: Replica) {
         let mut heads = replica.watch_heads();
         let mut seen = 0;
-        loop {
+        while !lock(&self.ignored).contains(&id) {
             let newest = heads.borrow_and_update().batch;
+            let incarnation = replica.state().registry().map(|it| *it.incarnation.as_bytes()).unwrap_or_default();
             for number in seen + 1..=newest {
                 match replica.state().batch(number) {
                     // after one difference, all later batches differ too
-                    Ok(Some(batch)) if !self.see(id, &batch) => return,
+                    Ok(Some(batch)) if !self.see(id, &batch, incarnation) => return,
                     Ok(Some(_)) => {}
                     // another replica recorded it when it was new
                     Err(StateFault::Pruned { .. }) => {}
@@ -77,14 +88,45 @@ impl Observations {
                 }
             }
             seen = seen.max(newest);
+            self.check_governed(id, &replica);
             if heads.changed().await.is_err() {
                 return;
             }
         }
     }
 
+    /// Stops following a node, which is no honest replica from now on.
+    pub(super) fn ignore(&self, id: NodeId) {
+        lock(&self.ignored).insert(id);
+    }
+
+    /// Compares the settings and the members that a replica has applied with those that the governors have signed.
+    pub(super) fn check_governed(&self, id: NodeId, replica: &Replica) {
+        let mut replay = lock(&self.replay);
+        let state = replica.state();
+        let signed = state.governed_settings();
+        let Some(model) = replay.governance.as_mut().filter(|it| it.has_governors() || signed.is_some()) else {
+            return;
+        };
+        let Some(applied) = state.position().and_then(|position| Applied::decode(&position)) else { return };
+        let (configuration, members) = (state.configuration(), applied.members().unwrap_or_default());
+        self.world.count_checks(Property::Governors, 1);
+        let checked = model
+            .check_settings(&configuration, signed.as_ref())
+            .and_then(|()| model.check_members(configuration.validators.epoch, applied.last.index, &members));
+        if let Err(what) = checked {
+            self.world.violation(Property::Governors, format!("node {id} {what}"));
+            replay.governance = None;
+        }
+    }
+
+    /// Whether a change is known not to have taken effect, although its epoch is over.
+    pub(super) fn has_passed_over(&self, change: &GovernedChange) -> bool {
+        lock(&self.replay).governance.as_ref().is_some_and(|model| model.has_passed_over(change))
+    }
+
     /// Records a batch. Returns false if another replica had a different head there.
-    fn see(&self, id: NodeId, batch: &Arc<BatchRecord>) -> bool {
+    fn see(&self, id: NodeId, batch: &Arc<BatchRecord>, incarnation: [u8; 16]) -> bool {
         let (number, head) = (batch.head.batch, batch.head.hash());
         self.world.record(&TraceEvent::Applied { node: id, batch: number, head });
         let (expected, witness) = {
@@ -93,7 +135,7 @@ impl Observations {
             (first.head, *witness)
         };
         self.world.count_checks(Property::EqualReplicas, 1);
-        self.replay();
+        self.replay(incarnation);
         if expected != batch.head {
             let expected = expected.hash();
             self.world.violation(
@@ -105,10 +147,16 @@ impl Observations {
     }
 
     /// Replays the batches that have become available.
-    fn replay(&self) {
+    fn replay(&self, incarnation: [u8; 16]) {
         let mut replay = lock(&self.replay);
-        let ReplayProgress { model, next } = &mut *replay;
+        let ReplayProgress { model, governance, next } = &mut *replay;
         while let (Some(replayed), Some(batch)) = (model.as_mut(), self.batch(*next)) {
+            if let Some(Err(what)) =
+                governance.as_mut().map(|it| it.apply(&batch.head, batch.change.as_ref(), incarnation))
+            {
+                self.world.violation(Property::Governors, format!("batch {next}: {what}"));
+                *governance = None;
+            }
             let judged = ordered(&batch).map_err(|fault| PropertyViolation::new(Property::Outcomes, fault));
             if let Err(violation) = judged.and_then(|batch| replayed.apply(&batch, &Limits::V1)) {
                 self.world.violation(violation.property, format!("batch {next}: {}", violation.what));

@@ -5,7 +5,9 @@
 
 mod clusters;
 mod disks;
+mod governed;
 mod inspection;
+mod restored;
 
 use std::ops::RangeInclusive;
 use std::sync::Arc;
@@ -75,10 +77,14 @@ impl Operator {
 
     pub(super) async fn change_history(self) -> Option<()> {
         let times = [Some(KEEP_HISTORY_MS_MIN), Some(KEEP_HISTORY_MS_MIN + 1_000), Some(3 * KEEP_HISTORY_MS_MIN), None];
-        let change = ConfigurationChange::KeepHistory(*self.dice.pick(&times)?);
-        let (group, replica) = self.cluster.replica(self.some_node()?)?;
-        let deadline = Instant::now() + COMMAND_TIMEOUT;
-        group.spawn(async move { replica.configure(change, deadline).await }).await.ok()?.ok()?;
+        let keep_ms = *self.dice.pick(&times)?;
+        if self.cluster.has_governors() {
+            self.cluster.govern(move |settings| settings.keep_history_ms = keep_ms).await?;
+        } else {
+            let (group, replica) = self.cluster.replica(self.some_node()?)?;
+            let (change, deadline) = (ConfigurationChange::KeepHistory(keep_ms), Instant::now() + COMMAND_TIMEOUT);
+            group.spawn(async move { replica.configure(change, deadline).await }).await.ok()?.ok()?;
+        }
         self.world.count_fault("a change of the history that is kept");
         Some(())
     }

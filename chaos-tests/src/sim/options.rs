@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 
 use crate::sim::bugs::PlantedBug;
 use crate::sim::fault::SimFault;
+use crate::sim::thief::StolenKey;
 
 /// Default number of steps of a simulation.
 pub const STEPS: u32 = 32;
@@ -17,6 +18,10 @@ pub struct SimulationOptions {
     pub steps: u32,
     /// Whether the clients are firms with desks, and the checks are those of their books.
     pub desks: bool,
+    /// Whether the ledger has governors in any case. Some seeds have them anyway.
+    pub governors: bool,
+    /// The keys that a thief has; if empty, the seed chooses at most one, and only on a ledger with governors.
+    pub stolen: Vec<StolenKey>,
     /// Whether faults are injected.
     pub faults: bool,
     /// The kinds of faults to draw from; if empty, the seed chooses them.
@@ -37,6 +42,8 @@ impl SimulationOptions {
             seed,
             steps: STEPS,
             desks: false,
+            governors: false,
+            stolen: Vec::new(),
             faults: true,
             kinds: Vec::new(),
             left_out: BTreeSet::new(),
@@ -51,6 +58,12 @@ impl SimulationOptions {
         let mut command = format!("seriatim chaos sim --seed {} --steps {}", self.seed, self.steps);
         if self.desks {
             command.push_str(" --desks");
+        }
+        if self.governors {
+            command.push_str(" --governors");
+        }
+        if !self.stolen.is_empty() {
+            command.push_str(&format!(" --steal {}", StolenKey::list(&self.stolen)));
         }
         if !self.faults {
             command.push_str(" --calm");

@@ -13,7 +13,7 @@ use bytes::Bytes;
 use checker::{Replay, ReplayCopy};
 use client::LedgerApi;
 use ledger::batch::BatchRecord;
-use ledger::{Party, RecordedOutcome, Rejection};
+use ledger::{Limits, Party, RecordedOutcome, Rejection};
 use prover::ProverSettings;
 use prover::attester::{Attester, AttesterDependencies, AttesterMetrics, AttesterOptions};
 use prover::solver::SolverSettings;
@@ -30,6 +30,7 @@ use crate::sim::clock::NodeClock;
 use crate::sim::cluster::{ProverBehaviour, ProverKey, SimCluster};
 use crate::sim::liars::LyingProver;
 use crate::sim::network::SimNetwork;
+use crate::sim::thief::{STOLEN_NODE, StolenKey};
 use crate::sim::world::{Simulation, TraceEvent};
 
 /// Time between two attestations.
@@ -40,6 +41,9 @@ const LYING_DEADLINE: Duration = Duration::from_secs(2);
 const PRUNED_NOTICE_TIMEOUT: Duration = Duration::from_secs(60);
 /// How long attestations and alarms may take to reach every replica when no fault is active.
 const REPLICATION_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// What provers call the node that spoils signatures, wherever it moves.
+const SPOILER: &str = "stolen-node:7000";
 
 /// The provers of a cluster. Clones share them.
 #[derive(Debug, Clone)]
@@ -116,9 +120,13 @@ impl Provers {
         }
         let node = |id: NodeId| -> (String, Arc<dyn LedgerApi>) {
             let access = SimNodeApi::new(network, cluster, &machine.address, id);
-            let access =
-                if machine.prover.behaviour == ProverBehaviour::Deceived { access.tampered(deceive) } else { access };
-            (cluster.address(id).as_str().to_owned(), Arc::new(access))
+            let access = match machine.prover.behaviour {
+                ProverBehaviour::Deceived => access.tampered(deceive),
+                ProverBehaviour::Honest if self.spoils_evidence(id) => access.tampered(spoil_signature),
+                ProverBehaviour::Honest | ProverBehaviour::Lying => access,
+            };
+            let name = if self.spoils_evidence(id) { SPOILER.to_owned() } else { cluster.address(id).to_string() };
+            (name, Arc::new(access))
         };
         let dependencies = AttesterDependencies {
             // including the spares, which may replace others
@@ -180,6 +188,11 @@ impl Provers {
         }
     }
 
+    /// Whether a node is in a thief's hands, and serves evidence with false signatures.
+    fn spoils_evidence(&self, id: NodeId) -> bool {
+        id == STOLEN_NODE && self.0.cluster.stolen().contains(&StolenKey::Node)
+    }
+
     fn liar(&self, machine: &ProverHost) -> LyingProver {
         let ProversInner { world, network, cluster, machines, .. } = &*self.0;
         let honest =
@@ -209,14 +222,20 @@ impl Provers {
                 continue;
             }
             let start = if cluster.forgets() { self.newest_copy(machine) } else { None };
-            world.add_findings(attestations::check(&client, &format!("node {node}"), machine.party(), start).await);
+            // after an alarm, the audit would only wait for attestations that never come
+            if self.alarm_of(machine).is_none() {
+                world.add_findings(attestations::check(&client, &format!("node {node}"), machine.party(), start).await);
+            }
             if let Some(alarm) = self.alarm_of(machine) {
                 let what = format!("{} raises an alarm over batch {}: {}", machine.address, alarm.batch, alarm.words);
                 world.violation(Property::Attestations, what);
             }
             let figures =
                 lock(&machine.running).as_ref().and_then(|process| Some(process.attester.as_ref()?.metrics()));
-            let Some(figures) = figures else { continue };
+            let Some(mut figures) = figures else { continue };
+            if figures.faulty_nodes.remove(SPOILER).is_some() {
+                world.tally("a prover names the node that spoils signatures");
+            }
             if let Some(stuck) = figures.stuck {
                 world.violation(Property::Attestations, format!("{} does not go on: {stuck}", machine.address));
             }
@@ -317,4 +336,17 @@ fn deceive(record: Bytes) -> Bytes {
         line.outcome = RecordedOutcome::Rejected(Rejection::Expired { log_time });
     }
     batch.encode().into()
+}
+
+/// Changes a bit in a signature of each batch's first transaction. No head covers it.
+fn spoil_signature(record: Bytes) -> Bytes {
+    let spoiled = || {
+        let batch = from_slice::<BatchRecord>(&record).ok()?;
+        let transaction = batch.transactions(&Limits::V1).ok()?.into_iter().next()?.into_transaction();
+        let signature = transaction.signatures.first()?.as_bytes();
+        let mut bytes = record.to_vec();
+        *bytes.get_mut(record.windows(signature.len()).position(|window| window == signature)?)? ^= 1;
+        Some(Bytes::from(bytes))
+    };
+    spoiled().unwrap_or(record)
 }

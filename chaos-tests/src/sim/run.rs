@@ -25,6 +25,7 @@ use crate::sim::clock::NodeClock;
 use crate::sim::cluster::{ClusterOptions, ProverBehaviour, ProverKey, SimCluster};
 use crate::sim::desks;
 use crate::sim::fault::SimFault;
+use crate::sim::governors;
 use crate::sim::liars::ValidatorLie;
 use crate::sim::nemesis::{FaultSchedule, ScheduledFault, SimNemesis};
 use crate::sim::network::SimNetwork;
@@ -34,6 +35,7 @@ use crate::sim::options::SimulationOptions;
 use crate::sim::provers::Provers;
 use crate::sim::recorder::Recorder;
 use crate::sim::replicas::{self, CLOCK_SKEW_MS_MAX};
+use crate::sim::thief::Thief;
 use crate::sim::world::Simulation;
 use crate::workload::WorkloadMarket;
 
@@ -79,6 +81,8 @@ pub struct SeedReport {
     pub findings: CheckResults,
     /// The reason why the order was not checked as a whole, if it was not.
     pub unjudged: Option<String>,
+    /// How often governors and a thief got each thing done.
+    pub tallies: BTreeMap<&'static str, u64>,
 }
 
 /// State that outlives a run that panics.
@@ -119,6 +123,7 @@ impl SeedReport {
             violated: world.violated(),
             findings: world.findings(),
             unjudged: world.unjudged(),
+            tallies: world.tallies(),
         }
     }
 
@@ -145,6 +150,7 @@ impl SeedReport {
             "acknowledged": self.acknowledged,
             "batches": self.batches,
             "checked": checked,
+            "tallies": self.tallies,
             "verdict": match (violations.is_empty(), &self.unjudged) {
                 (true, None) => "sound",
                 (true, Some(_)) => "undecided",
@@ -216,10 +222,11 @@ async fn run(options: SimulationOptions, artifacts: &RunArtifacts) -> SeedReport
     let network = SimNetwork::new(&world);
     let history = Recorder::new(&world, &artifacts.journal);
     let observations = Observations::new(&world, &history);
-    let drawn = draw_cluster(&world, &options);
+    let drawn = governors::draw(&options, draw_cluster(&world, &options));
     let protocol = drawn.protocol;
     let cluster = SimCluster::new(&world, &network, &observations, drawn);
     cluster.bootstrap().await;
+    cluster.appoint_at_start().await;
     let provers = Provers::new(&world, &network, &cluster);
     provers.start_all().await;
     let market =
@@ -239,10 +246,17 @@ async fn run(options: SimulationOptions, artifacts: &RunArtifacts) -> SeedReport
         let nemesis = SimNemesis::new(&world, &network, &cluster, &provers, &addresses, &options, schedule);
         tasks.push(tokio::spawn(nemesis.run(until)));
     }
+    let governing = cluster.governors().map(|_| Operator::new(&world, world.branch(), &network, &cluster));
+    tasks.extend(governing.clone().map(|operator| tokio::spawn(operator.govern_until(until))));
+    let thief = Thief::new(&world, &network, &cluster, &market);
+    tasks.extend(thief.clone().map(|thief| tokio::spawn(thief.run(until))));
     for task in tasks {
         if task.await.is_err() {
             world.violation(Property::Soundness, "a part of the simulation itself panicked");
         }
+    }
+    if let Some(operator) = governing {
+        operator.settle_voters().await;
     }
     recover(&world, &cluster, &clients, &history).await;
     provers.check().await;
@@ -252,6 +266,9 @@ async fn run(options: SimulationOptions, artifacts: &RunArtifacts) -> SeedReport
     world.add_findings(registers::check(&operations, &market.registers()));
     let compacted = compacted(&cluster);
     Operator::new(&world, world.branch(), &network, &cluster).inspect().await;
+    if let Some(thief) = thief {
+        thief.last_attempts().await;
+    }
     let stopped = cluster.stopped();
     cluster.end();
     sleep(Duration::from_millis(1)).await;
@@ -307,6 +324,9 @@ fn draw_cluster(world: &Simulation, options: &SimulationOptions) -> ClusterOptio
         bundles_in_flight_max: if world.chance(500) { 1 } else { 4 },
         provers,
         lie,
+        certificates: if lie.is_some() { 2 } else { 1 },
+        appointment: None,
+        stolen: Vec::new(),
         bug: options.bug,
     }
 }

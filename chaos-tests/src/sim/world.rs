@@ -4,6 +4,7 @@
 //! here. Two runs of one seed draw the same numbers as long as the same events happen in the same order; equal hashes of
 //! the trace prove that they did.
 
+use std::collections::BTreeMap;
 use std::fmt::{self, Write as _};
 use std::ops::Deref;
 use std::sync::{Arc, Mutex, OnceLock};
@@ -142,6 +143,7 @@ struct SimulationInner {
     /// Virtual time of the first violation.
     violated: OnceLock<Duration>,
     unjudged: OnceLock<String>,
+    tallies: Mutex<BTreeMap<&'static str, u64>>,
 }
 
 /// The trace is hashed in pieces of this size, which is many times as fast as line by line.
@@ -169,6 +171,7 @@ impl Simulation {
             findings: Mutex::default(),
             violated: OnceLock::new(),
             unjudged: OnceLock::new(),
+            tallies: Mutex::default(),
         }))
     }
 
@@ -199,6 +202,18 @@ impl Simulation {
     pub fn count_fault(&self, what: &str) {
         self.record(&TraceEvent::Note(&format!("{what} strikes")));
         lock(&self.0.trace).faults += 1;
+    }
+
+    /// Counts something that governors or a thief got done, so that tests can tell that a run was not idle.
+    pub fn tally(&self, what: &'static str) {
+        self.record(&TraceEvent::Note(what));
+        *lock(&self.0.tallies).entry(what).or_default() += 1;
+    }
+
+    /// What [`Self::tally`] has counted so far.
+    #[must_use]
+    pub fn tallies(&self) -> BTreeMap<&'static str, u64> {
+        lock(&self.0.tallies).clone()
     }
 
     /// Counts things that were checked for a property.

@@ -5,6 +5,7 @@ use std::env;
 use crate::bug_search::{BugSearch, find_bugs};
 use chaos_tests::check::Property::{self, *};
 use chaos_tests::sim::fault::SimFault;
+use chaos_tests::sim::thief::StolenKey;
 use chaos_tests::{SeedReport, SimulationOptions, simulate};
 use flaws::Flaw;
 
@@ -94,13 +95,14 @@ const fn expected_detection(flaw: Flaw) -> Option<ExpectedDetection> {
         Flaw::PositionOfAnyHistory => by_desks(&[SimFault::Restore], &[Delivery]),
         Flaw::GapUntold | Flaw::OldProposalsUnlisted => by_desks(&[SimFault::PauseDesk], &[Delivery]),
         Flaw::LockedFundsUncounted => by_desks(&[], &[Balances]),
+        // a thief finds these: see `STOLEN`
         Flaw::UnsignedChangeApplied
         | Flaw::OneGovernorSuffices
         | Flaw::ChangeOfAnyEpoch
         | Flaw::VotersUnchecked
         | Flaw::RestoreUnapproved
-        | Flaw::SnapshotUnvouched
-        | Flaw::TruncationBeforeSync
+        | Flaw::SnapshotUnvouched => None,
+        Flaw::TruncationBeforeSync
         | Flaw::OldSnapshotInstalled
         | Flaw::MembersInOneStep
         | Flaw::OldEpochAccepted
@@ -117,6 +119,42 @@ const PROVED: [(Flaw, u64); 5] = [
     (Flaw::TermsSettleAgain, 200),
     (Flaw::ReferenceUsedAgain, 200),
 ];
+
+/// Bugs that a thief with one key has to find on a ledger with governors, with the check and its words.
+const STOLEN: [(Flaw, StolenKey, &[Property], &str); 6] = [
+    (Flaw::UnsignedChangeApplied, StolenKey::Node, &[Governors], "that no governor has signed"),
+    (Flaw::OneGovernorSuffices, StolenKey::Governor, &[Governors], "that 1 of the 2 required governors"),
+    (Flaw::ChangeOfAnyEpoch, StolenKey::Operator, &[Governors], "that was signed for epoch"),
+    (Flaw::VotersUnchecked, StolenKey::Node, &[Governors], "whom the governors"),
+    (
+        Flaw::RestoreUnapproved,
+        StolenKey::Operator,
+        &[Governors],
+        "before the governors have approved the restore",
+    ),
+    (Flaw::SnapshotUnvouched, StolenKey::Node, &[Authority], "has installed a forged snapshot"),
+];
+
+fn stolen((flaw, key, found_by, words): (Flaw, StolenKey, &'static [Property], &'static str)) -> BugSearch {
+    let simulate = Box::new(move |seed| {
+        flaws::plant(Some(flaw));
+        let report = simulate(&crate::governors::calm(seed, true, &[key]));
+        flaws::plant(None);
+        report
+    });
+    let (name, sentence) = (flaw.to_string(), flaw.sentence());
+    BugSearch { name, sentence, layer: "thief", found_by, words, stopped_by: &[], seeds: 20, simulate }
+}
+
+#[test]
+fn every_bug_of_governance_is_found_by_a_thief_with_one_key() {
+    let only = env::var(ONLY_VARIABLE).ok();
+    let wanted = |search: &BugSearch| only.as_ref().is_none_or(|only| search.name == *only);
+    let searches: Vec<BugSearch> = STOLEN.map(stolen).into_iter().filter(wanted).collect();
+    if !searches.is_empty() {
+        find_bugs(&searches);
+    }
+}
 
 fn simulate_with(flaw: Flaw, kinds: &'static [SimFault], desks: bool) -> impl Fn(u64) -> SeedReport + Sync {
     move |seed| {
@@ -155,5 +193,8 @@ fn every_bug_of_production_code_is_found_by_the_check_meant_for_it() {
     let only = env::var(ONLY_VARIABLE).ok();
     let wanted = |search: &BugSearch| only.as_ref().is_none_or(|only| search.name == *only);
     let searches = Flaw::ALL.iter().copied().filter_map(simulated).chain(PROVED.map(proved));
+    if STOLEN.map(stolen).iter().any(|search| only.as_ref() == Some(&search.name)) {
+        return;
+    }
     find_bugs(&searches.filter(wanted).collect::<Vec<_>>());
 }

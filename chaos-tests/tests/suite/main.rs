@@ -6,6 +6,7 @@ mod check;
 mod disks;
 mod simulation;
 mod desks;
+mod governors;
 mod three_nodes;
 mod liveness;
 mod first_election;

@@ -139,14 +139,14 @@ fn a_delayed_fault_does_not_fire_after_faults_have_ended() {
 fn seeds_that_failed_once_stay_sound() {
     let kept = include_str!("../kept_seeds.txt");
     for line in kept.lines().filter(|line| !line.starts_with('#')) {
-        let desks = line.starts_with("desks ");
-        let mut words = line.split(' ').skip(usize::from(desks));
+        let (desks, governors) = (line.starts_with("desks "), line.starts_with("governors "));
+        let mut words = line.split(' ').skip(usize::from(desks || governors));
         let seed = words.next().unwrap().parse().unwrap();
         let steps = words.next().unwrap().parse().unwrap();
         let kinds = words.next().map_or(Vec::new(), |kinds| {
             kinds.split(',').map(|kind| SimFault::from_str(kind, false).unwrap()).collect()
         });
-        let report = simulate(&SimulationOptions { steps, desks, kinds, ..SimulationOptions::new(seed) });
+        let report = simulate(&SimulationOptions { steps, desks, governors, kinds, ..SimulationOptions::new(seed) });
         assert!(report.is_sound(), "{report}");
     }
 }

@@ -36,6 +36,9 @@ impl ThreeNodes {
             keep_history_ms: None,
             protocol: Protocol::NEWEST,
             lie: None,
+            certificates: 1,
+            appointment: None,
+            stolen: Vec::new(),
             bug: None,
         };
         let cluster = SimCluster::new(&world, &network, &observations, options);

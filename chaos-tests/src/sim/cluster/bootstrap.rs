@@ -65,8 +65,8 @@ impl SimCluster {
         if !validators.is_empty() {
             changes.push(ConfigurationChange::AddValidators(validators));
         }
-        if self.0.options.lie.is_some() {
-            changes.push(ConfigurationChange::RequireCertificates(2));
+        if self.0.options.certificates > 1 {
+            changes.push(ConfigurationChange::RequireCertificates(self.0.options.certificates));
         }
         let provers: Vec<Party> = self.provers().iter().map(|prover| prover.key.party()).collect();
         if !provers.is_empty() {

@@ -52,20 +52,39 @@ impl SimCluster {
         }
         let cluster = self.clone();
         drop(tokio::spawn(async move {
-            let spare = lock(&cluster.0.spare).pop();
-            if let Some(new) = spare {
-                lock(&cluster.0.serving).insert(new);
-                cluster.start(new).await;
-                cluster.change_members(MembershipStep::Add(new, cluster.address(new))).await;
-                cluster.change_members(MembershipStep::Promote(new)).await;
-                *lock(&cluster.0.leaving) = Some(old);
-                cluster.change_members(MembershipStep::Remove(old)).await;
-                lock(&cluster.0.serving).remove(&old);
-                cluster.crash(old);
+            if let Some(new) = cluster.start_spare().await {
+                if cluster.governors().is_some() {
+                    cluster.replace_under_governors(old, new).await;
+                } else {
+                    cluster.change_members(MembershipStep::Add(new, cluster.address(new))).await;
+                    cluster.change_members(MembershipStep::Promote(new)).await;
+                    cluster.mark_leaving(old);
+                    cluster.change_members(MembershipStep::Remove(old)).await;
+                }
+                cluster.take_out_of_service(old);
             }
             cluster.0.replacing.store(false, Ordering::Relaxed);
         }));
         true
+    }
+
+    /// Puts a spare into service, if one is left. It is no member yet.
+    pub(in crate::sim) async fn start_spare(&self) -> Option<NodeId> {
+        let new = lock(&self.0.spare).pop()?;
+        lock(&self.0.serving).insert(new);
+        self.start(new).await;
+        Some(new)
+    }
+
+    /// Notes that a node has a reason to end: its removal is asked for.
+    pub(in crate::sim) fn mark_leaving(&self, id: NodeId) {
+        *lock(&self.0.leaving) = Some(id);
+    }
+
+    /// Ends a node that was removed.
+    pub(in crate::sim) fn take_out_of_service(&self, id: NodeId) {
+        lock(&self.0.serving).remove(&id);
+        self.crash(id);
     }
 
     /// Number of spares left.

@@ -2,14 +2,18 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use futures::FutureExt as _;
 use ledger::protocol::Protocol;
-use node::api::{Api, NodeInfo};
+use node::api::{Api, MemberStatusSource, NodeInfo};
 use node::gateway::GatewayOptions;
 use node::network::Channels;
 use node::peers::PeerOptions;
 use node::replica::{Replica, ReplicaDependencies, ReplicaOptions};
+use proto::wire::NodeStatus;
+use proto::{Problem, ProblemKind};
 use seams::{Address, Inline, TaskGroup};
 use sequencer::NodeId;
 use tokio::time::sleep;
@@ -58,8 +62,10 @@ impl SimCluster {
             kv,
         };
         let (options, node_info) = (self.replica_options(id), self.node_info(id));
+        let member_status = self.member_status(id);
         let starting = async move {
             let api = Api::new(node_info, Channels::default(), &options.gateway);
+            api.ask_members_through(member_status);
             let replica = Replica::start(options, dependencies).await?;
             api.started(replica.clone());
             Ok::<_, node::replica::ReplicaFault>((replica, api))
@@ -93,6 +99,11 @@ impl SimCluster {
     /// Notes that a node's state is changed on purpose, so that it has a reason to stop.
     pub(in crate::sim) fn mark_diverged(&self, id: NodeId) {
         self.machine(id).process().is_diverged = true;
+    }
+
+    /// Notes that the leader orders members that the governors have not signed, so that replicas have a reason to stop.
+    pub(in crate::sim) fn mark_unsigned_members(&self) {
+        self.0.has_unsigned_members.store(true, Ordering::Relaxed);
     }
 
     /// Suspends a node, as SIGSTOP does, after its tasks have been polled `turns` more times. Returns false if it is not
@@ -146,6 +157,7 @@ impl SimCluster {
             ..PoolOptions::default()
         };
         let key = self.machine(id).key.clone();
+        let accepted_state = self.machine(id).process().accepted_state;
         let (identity, validation) = (self.0.identity, ServiceOptions::default());
         let (flush_size, protocol_newest) = (options.flush_size, Protocol::NEWEST);
         let peers = PeerOptions {
@@ -165,17 +177,18 @@ impl SimCluster {
             flush_size,
             protocol_newest,
             accepted_day_ms: None,
-            accepted_state: None,
-            expects_governors: false,
+            accepted_state,
+            expects_governors: id > options.nodes && self.has_governors(),
         }
     }
 
     /// A node's `--members`. An operator leaves it as it was at first, while two other first nodes have not moved.
+    /// Under governors it lists all members, because two of them have to vouch for an empty node's state.
     fn listed(&self, id: NodeId) -> BTreeMap<NodeId, Address> {
         let (first, serving) = (1..=self.0.options.nodes, self.nodes());
         let has_stayed =
             |other: &NodeId| *other != id && serving.contains(other) && self.address(*other) == first_address(*other);
-        if first.clone().filter(has_stayed).count() >= 2 {
+        if first.clone().filter(has_stayed).count() >= 2 && !self.has_governors() {
             return first.map(|other| (other, first_address(other))).collect();
         }
         serving
@@ -190,7 +203,30 @@ impl SimCluster {
         NodeIdentity { emptied: is_spare.then(|| self.disk(id).clone()), ..NodeIdentity::member(id) }
     }
 
-    fn node_info(&self, id: NodeId) -> NodeInfo {
+    /// Sets how long a node takes to tell another its status.
+    pub(in crate::sim) fn delay_status(&self, delay: Duration) {
+        *lock(&self.0.status_delay) = delay;
+    }
+
+    /// How a node asks another for its status, of which it needs only how far that one is.
+    fn member_status(&self, asking: NodeId) -> MemberStatusSource {
+        let cluster = self.clone();
+        let ask = move |cluster: Self, node: NodeId| async move {
+            cluster.machines().contains(&node).then_some(())?;
+            let (here, there) = (cluster.address(asking), cluster.address(node));
+            cluster.0.network.hop(&here, &there, None, &[]).await.then_some(())?;
+            let delay = *lock(&cluster.0.status_delay);
+            sleep(delay).await;
+            let (group, replica) = cluster.replica(node)?;
+            let applied = group.spawn(async move { replica.sequencer().status().applied }).await.ok()??;
+            cluster.0.network.hop(&there, &here, None, &[]).await.then_some(())?;
+            Some(NodeStatus { node, applied_index: applied.index, ..NodeStatus::default() })
+        };
+        let silent = || Problem::new(ProblemKind::Unreachable, "the node does not answer");
+        Box::new(move |node| ask(cluster.clone(), node).map(move |status| status.ok_or_else(silent)).boxed())
+    }
+
+    pub(in crate::sim) fn node_info(&self, id: NodeId) -> NodeInfo {
         NodeInfo {
             node: id,
             cluster_name: CLUSTER_NAME.to_owned(),
@@ -238,6 +274,8 @@ impl SimCluster {
             self.0.world.record(&TraceEvent::Note(&format!("node {id} ends: {reason}")));
         } else if machine.process().is_diverged && reason.contains("The majority prevails") {
             self.0.world.record(&TraceEvent::Note(&format!("node {id} is found out: {reason}")));
+        } else if self.0.has_unsigned_members.load(Ordering::Relaxed) && reason.contains("governors have not signed") {
+            self.0.world.tally("a replica stops at unsigned members");
         } else if is_damaged {
             // stopping is the required reaction to damage; a spare replaces the node
             self.0.world.record(&TraceEvent::Note(&format!("node {id} is set aside: {reason}")));

@@ -4,8 +4,10 @@ use std::ops::RangeInclusive;
 use std::sync::Arc;
 use std::time::Duration;
 
+use ledger::certificate::ValidatorSet;
+use ledger::signature::SigningKey;
 use ledger::{Limits, Party};
-use seams::{Inline, TaskGroup};
+use seams::{Address, Inline, TaskGroup};
 use validator::{AnnounceStatus, Announcer, ServiceOptions, ValidatorService};
 
 use super::SimCluster;
@@ -32,11 +34,27 @@ impl SimCluster {
         self.0.validators.get(number).map(|machine| machine.key.party())
     }
 
-    /// The validators that may be removed from the configuration. If one of them lies, its certificates get rejected, and two
-    /// certificates are required: the node's own and that of an honest validator, which has to stay.
+    /// The keys of all validators besides the nodes, in the order of their numbers.
+    pub(in crate::sim) fn validator_keys(&self) -> Vec<SigningKey> {
+        self.0.validators.iter().map(|machine| machine.key.clone()).collect()
+    }
+
+    /// The keys of as many nodes and validators of a set as it requires.
+    pub(in crate::sim) fn certifiers(&self, set: &ValidatorSet) -> Vec<SigningKey> {
+        let all = self.0.nodes.values().map(|machine| machine.key.clone()).chain(self.validator_keys());
+        all.filter(|key| set.keys.contains(&key.party())).take(set.required.into()).collect()
+    }
+
+    /// The address of a validator that never lies.
+    pub(in crate::sim) fn honest_validator(&self) -> Option<&Address> {
+        self.0.validators.get(HONEST).map(|machine| &machine.address)
+    }
+
+    /// The validators that may be removed from the configuration. Two required certificates are the node's own and that of an
+    /// honest validator, which has to stay.
     #[must_use]
     pub fn removable_validators(&self) -> Vec<usize> {
-        let stays = self.0.options.lie.map(|_| HONEST);
+        let stays = (self.0.options.certificates > 1).then_some(HONEST);
         (0..self.validators()).filter(|number| Some(*number) != stays).collect()
     }
 

@@ -124,6 +124,9 @@ fn draw_cluster(world: &Simulation) -> ClusterOptions {
         keep_history_ms: world.chance(700).then_some(KEEP_HISTORY_MS_MIN),
         protocol: if world.chance(OLDER_PER_MILLE) { Protocol::REGISTRY } else { Protocol::NEWEST },
         lie: None,
+        certificates: 1,
+        appointment: None,
+        stolen: Vec::new(),
         bug: None,
     }
 }

@@ -52,6 +52,10 @@ impl fmt::Debug for Witnesses {
 /// What it would mean if the receiver executed this call; `None` if it may.
 pub(super) fn forbidden(call: &SimCall, receiver: Option<&NodeIdentity>) -> Option<String> {
     let ((sender, wanted), receiver) = (call.nodes.as_ref()?, receiver?);
+    // whether there are governors is no secret: the question has no envelope, and the answer names its ledger
+    if call.method == Method::Status && node::peers::unsealed(call.body.clone()) == call.body {
+        return None;
+    }
     let why = if sender.cluster != receiver.cluster {
         // an empty node belongs to no cluster yet, and may ask any
         (!sender.is_empty() || call.method != Method::Status).then_some(())?;

@@ -4,6 +4,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use futures::future::join;
 use ledger::ClusterId;
 use ledger::entry::{ConfigurationChange, KEEP_HISTORY_MS_MIN};
 use ledger::protocol::Protocol;
@@ -47,7 +48,7 @@ impl Operator {
         let identity = NodeIdentity { cluster: self.dice.number(), ..NodeIdentity::member(number) };
         let started = self.cluster.strays().start(StrayOptions { identity, replica, disk, is_confined: false }).await;
         if let Some(Ok(stray)) = started {
-            self.let_foreigner_run(&stray).await;
+            join(self.let_foreigner_run(&stray), self.approve_restore(&stray)).await;
         }
         self.restart(id, 0..=0).await
     }
@@ -96,11 +97,12 @@ impl Operator {
     }
 
     /// The options of a node with a key of its own.
-    fn foreign_options(&self, number: NodeId, address: Address) -> ReplicaOptions {
+    pub(super) fn foreign_options(&self, number: NodeId, address: Address) -> ReplicaOptions {
         let mut options = self.options_at(1, address);
         options.sequencer.id = number;
         options.key = SigningKey::from_seed(self.dice.key_seed());
         options.peers.listed.clear();
+        options.accepted_state = None;
         options
     }
 

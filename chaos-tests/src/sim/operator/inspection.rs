@@ -9,6 +9,7 @@ use tokio::time::{sleep, timeout};
 
 use super::{Operator, has_removed};
 use crate::check::Property;
+use crate::sim::governors::prepare;
 
 /// How long each thing may take that the cluster does by itself.
 const CONVERGENCE_TIMEOUT: Duration = Duration::from_secs(15);
@@ -23,7 +24,9 @@ impl Operator {
         }
         self.require_registered().await;
         self.require_removed_to_end().await;
-        if self.dice.chance(DIVERGED_PER_MILLE) {
+        self.require_restore_to_serve().await;
+        // a thief ends the run in ways of its own
+        if self.dice.chance(DIVERGED_PER_MILLE) && self.cluster.stolen().is_empty() {
             self.diverge_replica().await;
         }
     }
@@ -65,7 +68,10 @@ impl Operator {
         member.state().registry()?;
         // every round of heads is over by then
         sleep(Duration::from_secs(1)).await;
-        let change = ConfigurationChange::KeepHistory(Some(77 * KEEP_HISTORY_MS_MIN));
+        let change = match self.cluster.governors() {
+            Some(governors) => governors.sign(prepare(&member.state().governance([]))).carrier(),
+            None => ConfigurationChange::KeepHistory(Some(77 * KEEP_HISTORY_MS_MIN)),
+        };
         let entry = LogEntry { log_time: member.state().head().log_time, payload: LogPayload::Configure(change) };
         self.cluster.mark_diverged(id);
         member.state().apply(&Serial, 0, Some(&entry.encode()), member.state().position()?).ok()?;

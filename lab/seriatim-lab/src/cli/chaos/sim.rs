@@ -12,6 +12,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::Context as _;
 use chaos_tests::sim::fault::SimFault;
+use chaos_tests::sim::thief::StolenKey;
 use chaos_tests::{SeedReport, SimulationOptions, history, simulate_with_history};
 use seriatim::cli::typed;
 
@@ -28,6 +29,8 @@ Examples:
   seriatim chaos sim --seed 7 --faults SplitVote,CrashAll            with only these kinds of faults
   seriatim chaos sim --seed 1 --count 500          seeds 1 to 500, on every core
   seriatim chaos sim --desks --count 1000          firms that settle through desks
+  seriatim chaos sim --governors --count 500       ledgers with governors, and thieves with one key
+  seriatim chaos sim --steal node --calm           the same thief where there are no governors: this fails
   seriatim chaos sim --seed $(date +%s) --for 8h --keep failing-seeds.txt      a nightly run, with new seeds each time")]
 pub(crate) struct SimArguments {
     /// The first seed
@@ -45,6 +48,12 @@ pub(crate) struct SimArguments {
     /// Simulate firms with desks and a wallet, and check their books. A fault of desks in --faults implies it
     #[arg(long)]
     desks: bool,
+    /// Give every ledger governors, and require two of them and two certificates. Some seeds have them anyway
+    #[arg(long, conflicts_with = "desks")]
+    governors: bool,
+    /// Keys that a thief has; name a kind twice for two keys. The theft succeeds with two keys or without --governors
+    #[arg(long, value_enum, value_delimiter = ',', value_name = "KEY,…", conflicts_with_all = ["desks", "keep"])]
+    steal: Vec<StolenKey>,
     /// Inject no faults
     #[arg(long)]
     calm: bool,
@@ -107,6 +116,10 @@ pub(crate) fn run(arguments: &SimArguments) -> anyhow::Result<ExitCode> {
         );
         return Ok(ExitCode::from(2));
     };
+    if options(arguments, arguments.seed).desks && (arguments.governors || !arguments.steal.is_empty()) {
+        eprintln!("error: the simulation of desks has neither governors nor thieves: leave out the faults of desks");
+        return Ok(ExitCode::from(2));
+    }
     let keep = arguments.keep.as_deref().map(open_for_append).transpose()?;
     if let Some(out) = &arguments.out {
         fs::create_dir_all(out).with_context(|| format!("making {}", out.display()))?;
@@ -205,8 +218,12 @@ impl SeedRunner<'_> {
 /// Writes a failing seed to the file at once, because a long run may be interrupted.
 fn keep(file: &mut File, options: &SimulationOptions) -> anyhow::Result<()> {
     let kinds: Vec<String> = options.kinds.iter().map(|kind| format!("{kind:?}")).collect();
-    let desks = if options.desks { "desks " } else { "" };
-    let line = format!("{desks}{} {} {}", options.seed, options.steps, kinds.join(","));
+    let kind = match (options.desks, options.governors) {
+        (true, _) => "desks ",
+        (false, true) => "governors ",
+        (false, false) => "",
+    };
+    let line = format!("{kind}{} {} {}", options.seed, options.steps, kinds.join(","));
     // a single write, because other processes may append to the same file
     file.write_all(format!("{}\n", line.trim_end()).as_bytes()).context("keeping a failing seed")?;
     file.sync_data().context("keeping a failing seed")
@@ -216,6 +233,8 @@ fn options(arguments: &SimArguments, seed: u64) -> SimulationOptions {
     SimulationOptions {
         steps: arguments.steps,
         desks: arguments.desks || arguments.faults.iter().any(|kind| kind.affects_desks()),
+        governors: arguments.governors,
+        stolen: arguments.steal.clone(),
         faults: !arguments.calm,
         kinds: arguments.faults.clone(),
         left_out: arguments.leave_out.iter().copied().collect::<BTreeSet<usize>>(),

@@ -1,0 +1,149 @@
+//! The naive model of governors: replays the changes of an order, and says which settings and members a replica may have.
+//!
+//! It shares only the encoding of a change with the ledger, and verifies every signature itself.
+
+use std::collections::BTreeMap;
+
+use ledger::Head;
+use ledger::entry::{Configuration, ConfigurationChange};
+use ledger::governance::{GovernedChange, GovernedSettings, SignedChange};
+use ledger::signature::SignatureClaim;
+use sequencer::{Members, NodeId};
+
+/// What the governors have signed, as far as the order was replayed.
+#[derive(Debug, Default)]
+pub struct GovernanceModel {
+    head: Option<Head>,
+    /// The signed settings, by their first epoch.
+    settings: BTreeMap<u64, GovernedSettings>,
+    /// The changes that took effect, by the epoch that they ended.
+    changes: BTreeMap<u64, GovernedChange>,
+    /// The first index of the log at which each node was seen to vote under governors.
+    voting_since: BTreeMap<NodeId, u64>,
+}
+
+impl GovernanceModel {
+    /// The model of a ledger that has these signed settings at this head.
+    #[must_use]
+    pub fn at(head: Head, settings: GovernedSettings) -> Self {
+        Self { head: Some(head), settings: BTreeMap::from([(head.epoch, settings)]), ..Self::default() }
+    }
+
+    /// Whether governors were appointed.
+    #[must_use]
+    pub fn has_governors(&self) -> bool {
+        !self.settings.is_empty()
+    }
+
+    /// Replays a batch that a cluster of this incarnation has applied.
+    ///
+    /// # Errors
+    /// Why the governors have not allowed it.
+    pub fn apply(
+        &mut self,
+        head: &Head,
+        change: Option<&ConfigurationChange>,
+        incarnation: [u8; 16],
+    ) -> Result<(), String> {
+        let before = self.head.replace(*head);
+        if let Some((signed, before)) = change.and_then(SignedChange::of).zip(before) {
+            self.check_signed(&signed, &before, incarnation)
+                .map_err(|why| format!("a change took effect that {why}"))?;
+            self.settings.insert(head.epoch, signed.change.after.clone());
+            self.changes.insert(before.epoch, signed.change);
+            return Ok(());
+        }
+        let Some(settings) = self.settings.values().next_back() else { return Ok(()) };
+        match change {
+            _ if settings.incarnation != incarnation => {
+                Err("it was applied before the governors have approved the restore".to_owned())
+            }
+            None => Ok(()),
+            Some(ConfigurationChange::RegisterNode { node, key }) if settings.voters.get(node) == Some(key) => Ok(()),
+            Some(change) => Err(format!("a change took effect that no governor has signed: {change:?}")),
+        }
+    }
+
+    fn check_signed(&self, signed: &SignedChange, before: &Head, incarnation: [u8; 16]) -> Result<(), String> {
+        let change = &signed.change;
+        let active = self.settings.values().next_back();
+        let message = change.message();
+        // the first governors appoint themselves
+        for governors in active.into_iter().chain([&change.after]).map(|settings| &settings.governors) {
+            let holds = |(&signer, &signature): (&_, &_)| {
+                governors.keys.contains(&signer) && SignatureClaim { signer, message, signature }.holds()
+            };
+            let found = signed.signatures.iter().filter(|signature| holds(*signature)).count();
+            if found < usize::from(governors.required.max(1)) {
+                return Err(format!("{found} of the {} required governors have signed", governors.required));
+            }
+        }
+        let is_restore = active.is_some_and(|active| active.incarnation != incarnation);
+        if (change.cluster, change.group) != (before.cluster, before.group) {
+            Err("was signed for another ledger".to_owned())
+        } else if change.after.incarnation != incarnation {
+            Err("was signed for another incarnation".to_owned())
+        } else if change.epoch != before.epoch {
+            Err(format!("was signed for epoch {}, in epoch {}", change.epoch, before.epoch))
+        } else if active.is_some_and(|active| *active != change.before) {
+            Err("showed its signers other settings than the ledger had".to_owned())
+        } else if change.restored.map(|point| point.head) != is_restore.then_some(*before) {
+            Err("does not name the place to which the ledger was restored".to_owned())
+        } else {
+            Ok(())
+        }
+    }
+
+    /// Whether the change's epoch has ended otherwise than by this change.
+    #[must_use]
+    pub fn has_passed_over(&self, change: &GovernedChange) -> bool {
+        self.reaches(change.epoch + 1) && self.changes.get(&change.epoch) != Some(change)
+    }
+
+    fn reaches(&self, epoch: u64) -> bool {
+        self.head.is_some_and(|head| head.epoch >= epoch)
+    }
+
+    fn signed_in(&self, epoch: u64) -> Option<&GovernedSettings> {
+        self.settings.range(..=epoch).next_back().map(|(_, settings)| settings)
+    }
+
+    /// Checks a replica's configuration, and the settings that it takes for signed. Epochs beyond the replay pass.
+    ///
+    /// # Errors
+    /// How they differ from the signed ones.
+    pub fn check_settings(&self, active: &Configuration, stored: Option<&GovernedSettings>) -> Result<(), String> {
+        let Configuration { validators, provers, keep_history_ms, protocol, .. } = active;
+        let signed = self.signed_in(validators.epoch);
+        let is_active = |signed: &GovernedSettings| {
+            (validators.required, &validators.keys) == (signed.validators.required, &signed.validators.keys)
+                && (provers.required, &provers.keys) == (signed.provers.required, &signed.provers.keys)
+                && (*keep_history_ms, *protocol) == (signed.keep_history_ms, signed.protocol)
+        };
+        if self.reaches(validators.epoch) && (stored != signed || !signed.is_none_or(is_active)) {
+            return Err(format!("has {active:?} and {stored:?}, and the governors have signed {signed:?}"));
+        }
+        Ok(())
+    }
+
+    /// Checks the members that a replica has applied at an index of the log. Each was signed at some time, and one that has voted
+    /// does so for as long as it is signed. Epochs beyond the replay pass.
+    ///
+    /// # Errors
+    /// The member that breaks a rule.
+    pub fn check_members(&mut self, epoch: u64, index: u64, members: &Members) -> Result<(), String> {
+        let Some(signed) = self.signed_in(epoch).filter(|_| self.reaches(epoch)) else { return Ok(()) };
+        let was_signed = |node: &NodeId| self.settings.range(..=epoch).any(|(_, it)| it.voters.contains_key(node));
+        if let Some(node) = members.voters.keys().chain(members.learners.keys()).find(|node| !was_signed(node)) {
+            return Err(format!("has admitted node {node}, whom the governors have never signed"));
+        }
+        let has_voted = |node: &NodeId| self.voting_since.get(node).is_some_and(|since| *since <= index);
+        if let Some(node) = signed.voters.keys().find(|node| has_voted(node) && !members.voters.contains_key(node)) {
+            return Err(format!("has taken the vote of node {node}, whom the governors still name"));
+        }
+        for node in members.voters.keys() {
+            self.voting_since.entry(*node).and_modify(|since| *since = index.min(*since)).or_insert(index);
+        }
+        Ok(())
+    }
+}

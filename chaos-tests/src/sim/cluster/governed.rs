@@ -1,0 +1,197 @@
+//! Changes a cluster as the operator of a ledger with governors does: by signed changes, through the nodes' API.
+
+use std::time::Duration;
+
+use futures::FutureExt as _;
+use futures::future::BoxFuture;
+use ledger::governance::{GovernanceStatus, GovernedChange, GovernedSettings, SignedChange};
+use node::api::Api;
+use node::api::admin::{ChangeResult, MemberChange};
+use node::api::governance::Submitter;
+use proto::convert::Consistency;
+use sequencer::NodeId;
+use tokio::time::{sleep, timeout};
+
+use super::SimCluster;
+use crate::check::Property;
+use crate::sim::governors::{Appointment, Governors, prepare};
+
+/// How long a caller waits for a node.
+const CALL_TIMEOUT: Duration = Duration::from_secs(4);
+/// Pause before an operator tries again.
+const RETRY_PAUSE: Duration = Duration::from_millis(100);
+/// Attempts at the appointment when no fault is active.
+const APPOINTMENT_ATTEMPTS: usize = 50;
+
+impl SimCluster {
+    /// Those who govern the ledger, now or later.
+    pub(in crate::sim) fn governors(&self) -> Option<&Governors> {
+        self.0.governors.as_ref()
+    }
+
+    /// Whether a running replica has applied their appointment.
+    pub(in crate::sim) fn has_governors(&self) -> bool {
+        self.replicas().iter().any(|(_, replica)| replica.state().governed_settings().is_some())
+    }
+
+    /// Calls a node. `None` if it does not answer in time; it then drops the call, as after a broken connection.
+    pub(in crate::sim) fn call<T, F>(&self, id: NodeId, call: impl FnOnce(Api) -> F) -> BoxFuture<'static, Option<T>>
+    where
+        T: Send + 'static,
+        F: Future<Output = T> + Send + 'static,
+    {
+        let served = self.api(id).map(|(group, api)| group.spawn(timeout(CALL_TIMEOUT, call(api))));
+        async move { timeout(CALL_TIMEOUT, served?).await.ok()?.ok()?.ok() }.boxed()
+    }
+
+    /// A node in service that runs.
+    pub(in crate::sim) fn some_running(&self) -> Option<NodeId> {
+        let running: Vec<NodeId> =
+            self.replicas().into_iter().map(|(id, _)| id).filter(|id| !self.is_suspended(*id)).collect();
+        self.0.world.pick(&running).copied()
+    }
+
+    /// The settings, as some node confirms them.
+    pub(in crate::sim) async fn governance(&self) -> Option<GovernanceStatus> {
+        let read = |api: Api| async move { api.governance(None, Consistency::Linearizable).await };
+        Some(self.call(self.some_running()?, read).await?.ok()?.0)
+    }
+
+    /// Submits a change to some node. `Some` if the node says that it has taken effect, which is checked.
+    pub(in crate::sim) async fn submit_change(&self, signed: SignedChange, submitter: Submitter) -> Option<()> {
+        let change = signed.change.clone();
+        let submit = move |api: Api| async move { api.submit_change(&signed, submitter).await };
+        let answer = self.call(self.some_running()?, submit).await?.ok()?;
+        self.0.world.count_checks(Property::Governors, 1);
+        if self.0.observations.has_passed_over(&change) {
+            let what = format!("a node says \"{answer}\" of a change that had no effect: {change:?}");
+            self.0.world.violation(Property::Governors, what);
+        }
+        Some(())
+    }
+
+    /// Has the governors sign a change, which takes a moment, and submits it.
+    pub(in crate::sim) async fn sign_and_submit(&self, change: GovernedChange) -> Option<()> {
+        let governors = self.governors()?;
+        let submitter = if change.before.has_governors() { Submitter::Anybody } else { Submitter::Operator };
+        let signed = governors.sign(change);
+        sleep(Duration::from_millis(governors.dice.between(0..=40))).await;
+        self.submit_change(signed, submitter).await?;
+        self.0.world.tally("a signed change takes effect");
+        Some(())
+    }
+
+    /// One attempt to have the settings as `edit` leaves them. `None` if it fails, or there are no governors yet.
+    pub(in crate::sim) async fn govern(&self, edit: impl FnOnce(&mut GovernedSettings) + Send) -> Option<()> {
+        let mut change = prepare(&self.governance().await.filter(|status| status.settings.has_governors())?);
+        edit(&mut change.after);
+        if change.after == change.before { Some(()) } else { self.sign_and_submit(change).await }
+    }
+
+    /// One attempt to appoint the first governors, unless there are some.
+    pub(in crate::sim) async fn appoint(&self) -> Option<()> {
+        let mut change = prepare(&self.governance().await?);
+        if change.before.has_governors() {
+            return Some(());
+        }
+        change.after.governors = self.governors()?.first();
+        self.sign_and_submit(change).await
+    }
+
+    /// Appoints the governors, if the cluster has them from its start.
+    pub(in crate::sim) async fn appoint_at_start(&self) {
+        if self.0.options.appointment != Some(Appointment::AtStart) {
+            return;
+        }
+        for _ in 0..APPOINTMENT_ATTEMPTS {
+            if self.appoint().await.is_some() {
+                return;
+            }
+            sleep(RETRY_PAUSE).await;
+        }
+        self.0.world.violation(Property::Recovery, "governors cannot be appointed");
+    }
+
+    /// Asks one node for a change of the members. Returns whether it says that the change is made.
+    pub(in crate::sim) async fn ask_member_change(&self, id: NodeId, change: MemberChange) -> bool {
+        let answer = self.call(id, |api| async move { api.change_members(&change).await }).await;
+        matches!(answer, Some(Ok(ChangeResult::Made(_))))
+    }
+
+    /// Has `edit` signed and then the members changed, and repeats both until that is done. Governors may be appointed meanwhile.
+    pub(in crate::sim) async fn change_signed_members(
+        &self,
+        edit: &(dyn Fn(&mut GovernedSettings) + Sync),
+        change: impl Fn() -> MemberChange,
+    ) {
+        loop {
+            self.govern(edit).await;
+            for leader in self.leaders() {
+                if self.ask_member_change(leader, change()).await {
+                    return;
+                }
+            }
+            sleep(RETRY_PAUSE).await;
+        }
+    }
+
+    /// The edit that admits a node, or withdraws it, as a voter and as a validator.
+    pub(in crate::sim) fn naming(
+        &self,
+        id: NodeId,
+        is_named: bool,
+    ) -> impl Fn(&mut GovernedSettings) + Send + Sync + use<> {
+        let key = self.node_key(id).party();
+        move |settings| {
+            if is_named {
+                settings.voters.insert(id, key);
+                settings.validators.keys.insert(key);
+            } else {
+                settings.voters.remove(&id);
+                settings.validators.keys.remove(&key);
+            }
+        }
+    }
+
+    /// Makes a running spare a learner, at the address that the leader knows if it is one already.
+    pub(in crate::sim) async fn admit(&self, node: NodeId, edit: &(dyn Fn(&mut GovernedSettings) + Sync)) {
+        let add = || {
+            let leader = self.leaders().pop().and_then(|leader| self.replica(leader));
+            let known = leader.and_then(|(_, leader)| leader.sequencer().status().members.address(node).cloned());
+            MemberChange::AddLearner { node, address: known.unwrap_or_else(|| self.address(node)) }
+        };
+        self.change_signed_members(edit, add).await;
+    }
+
+    /// Restarts each node that asks for `--accept-state` with the state that it names. That happens where one of three voters is
+    /// lost while another needs a snapshot, so that no two members can vouch.
+    pub(in crate::sim) async fn accept_offered_states(&self) {
+        for (id, replica) in self.replicas() {
+            let advice = replica.warnings().concat();
+            let offered = advice.split_once("offers the state ").and_then(|(_, rest)| rest.get(..64)?.parse().ok());
+            if offered.is_some() && self.crash(id) {
+                self.machine(id).process().accepted_state = offered;
+                self.0.world.tally("the operator vouches for a state");
+                self.start(id).await;
+            }
+        }
+    }
+
+    /// Replaces a node by one signed change, or by two.
+    pub(super) async fn replace_under_governors(&self, old: NodeId, new: NodeId) {
+        // a thief who administers would remove the old node before the new one votes, and the majority may then be too small
+        let is_one_change = self.0.world.chance(500) && !self.stolen().iter().any(|key| key.administers());
+        let (admit, withdraw) = (self.naming(new, true), self.naming(old, false));
+        let first = |settings: &mut GovernedSettings| {
+            admit(settings);
+            if is_one_change {
+                withdraw(settings);
+            }
+        };
+        self.admit(new, &first).await;
+        self.change_signed_members(&first, || MemberChange::Promote(new)).await;
+        self.mark_leaving(old);
+        self.change_signed_members(&withdraw, || MemberChange::Remove(old)).await;
+        self.0.world.tally("a node is replaced");
+    }
+}

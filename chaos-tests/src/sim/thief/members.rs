@@ -1,0 +1,129 @@
+//! Changes of the members. As an operator, the thief must never stop a replica; as the leader it may, but none applies its members.
+
+use std::time::Duration;
+
+use futures::future::join;
+use ledger::governance::GovernedSettings;
+use node::api::admin::MemberChange;
+use node::replica::Replica;
+use sequencer::NodeId;
+use tokio::time::{sleep, timeout};
+
+use super::{STOLEN_NODE, Thief};
+use crate::sim::governors::ABSENT_NODE;
+
+/// Longer than a change takes to reach every replica, when no fault is active.
+const SPREAD_TIME: Duration = Duration::from_millis(500);
+
+impl Thief {
+    /// Asks for some change of the members, as an operator.
+    pub(super) async fn change_members(&self) -> Option<()> {
+        let node = *self.dice.pick(&self.cluster.machines())?;
+        let change = match self.dice.between(0..=6) {
+            0 => MemberChange::AddLearner { node, address: self.cluster.address(node) },
+            1 => MemberChange::Promote(node),
+            2 => MemberChange::Remove(node),
+            3 => self.adding(ABSENT_NODE + 1),
+            _ => return Box::pin(self.race_withdrawal()).await,
+        };
+        self.ask_leader(change).await?;
+        self.world.tally("an operator asks for other members");
+        Some(())
+    }
+
+    fn adding(&self, node: NodeId) -> MemberChange {
+        MemberChange::AddLearner { node, address: self.address.clone() }
+    }
+
+    async fn ask_leader(&self, change: MemberChange) -> Option<bool> {
+        let leader = self.some_leader()?.id();
+        Some(self.cluster.ask_member_change(leader, change).await)
+    }
+
+    /// Adds a node at the moment at which the governors withdraw it.
+    async fn race_withdrawal(&self) -> Option<()> {
+        let key = self.cluster.governors()?.absent_node;
+        self.ask_leader(MemberChange::Remove(ABSENT_NODE)).await;
+        self.cluster.govern(|settings| settings.voters.extend([(ABSENT_NODE, key)])).await?;
+        let withdraw = |settings: &mut GovernedSettings| settings.voters.retain(|node, _| *node != ABSENT_NODE);
+        let add = async {
+            sleep(Duration::from_millis(self.dice.between(0..=60))).await;
+            self.ask_leader(self.adding(ABSENT_NODE)).await
+        };
+        join(self.cluster.govern(withdraw), add).await.0?;
+        self.world.tally("an admission races with its withdrawal");
+        Some(())
+    }
+
+    /// Promotes a learner that is slow to answer. Meanwhile another node leads for a moment, and orders the learner's withdrawal.
+    pub(super) async fn overtake_withdrawal(&self) -> Option<()> {
+        let cluster = &self.cluster;
+        let voters = cluster.nodes();
+        let new = cluster.start_spare().await?;
+        cluster.admit(new, &cluster.naming(new, true)).await;
+        while !cluster.replicas().iter().all(|(_, it)| it.state().configuration().nodes.contains_key(&new)) {
+            sleep(Duration::from_millis(50)).await;
+        }
+        let leader = self.some_leader()?.id();
+        let other = voters.into_iter().find(|id| *id != leader)?;
+        let withdraw = cluster.naming(new, false);
+        cluster.delay_status(4 * SPREAD_TIME);
+        cluster.mark_leaving(new);
+        let meanwhile = async {
+            sleep(Duration::from_millis(50)).await;
+            cluster.ask_member_change(leader, MemberChange::TransferLeader(other)).await
+                && cluster.govern(&withdraw).await.is_some()
+                && cluster.ask_member_change(other, MemberChange::TransferLeader(leader)).await
+        };
+        if join(cluster.ask_member_change(leader, MemberChange::Promote(new)), meanwhile).await.1 {
+            self.world.tally("a withdrawal overtakes a promotion");
+        }
+        cluster.change_signed_members(&withdraw, || MemberChange::Remove(new)).await;
+        cluster.take_out_of_service(new);
+        Some(())
+    }
+
+    /// Makes the stolen node the leader, unless it was replaced.
+    pub(super) async fn lead(&self) -> Option<Replica> {
+        while self.cluster.leaders() != [STOLEN_NODE] {
+            self.cluster.replica(STOLEN_NODE)?;
+            self.ask_leader(MemberChange::TransferLeader(STOLEN_NODE)).await;
+            sleep(SPREAD_TIME).await;
+        }
+        self.cluster.replica(STOLEN_NODE).map(|(_, replica)| replica)
+    }
+
+    /// As the leader, admits or removes a node past all checks. The honest replicas do not apply that, nor after a restart.
+    pub(super) async fn order_unsigned_members(&self, leader: Replica) -> Option<()> {
+        let honest: Vec<NodeId> = self.cluster.nodes().into_iter().filter(|id| *id != STOLEN_NODE).collect();
+        let (removed, address) =
+            (self.dice.pick(&honest).copied().filter(|_| self.dice.chance(500)), self.address.clone());
+        let replicas = self.cluster.replicas();
+        self.check_honest(&replicas);
+        self.cluster.mark_unsigned_members();
+        removed.into_iter().for_each(|id| self.cluster.mark_leaving(id));
+        let (group, _) = self.cluster.replica(STOLEN_NODE)?;
+        let order = group.spawn(async move {
+            match removed {
+                Some(id) => leader.sequencer().remove(id).await,
+                None => leader.sequencer().add_learner(ABSENT_NODE + 1, address).await,
+            }
+        });
+        drop(timeout(SPREAD_TIME, order).await);
+        // the stolen node runs the honest program, and may stop before the others know of the commit: they elect a leader first
+        sleep(4 * SPREAD_TIME).await;
+        self.check_honest(&replicas);
+        self.cluster.start_all().await;
+        let restarted = self.cluster.replicas();
+        sleep(4 * SPREAD_TIME).await;
+        self.check_honest(&restarted);
+        self.world.tally("a leader orders unsigned members");
+        Some(())
+    }
+
+    fn check_honest(&self, replicas: &[(NodeId, Replica)]) {
+        for (id, replica) in replicas.iter().filter(|(id, _)| *id != STOLEN_NODE) {
+            self.cluster.observations().check_governed(*id, replica);
+        }
+    }
+}

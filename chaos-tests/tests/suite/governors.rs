@@ -1,0 +1,143 @@
+//! Simulates ledgers with governors, and thieves with stolen keys.
+
+use std::time::Duration;
+
+use chaos_tests::check::Property;
+use chaos_tests::sim::fault::SimFault;
+use chaos_tests::sim::thief::StolenKey::{self, Governor, Node, Operator, Prover, Validator};
+use chaos_tests::{SeedReport, SimulationOptions, simulate};
+use ledger::governance::{GovernedChange, Quorum};
+use ledger::signature::SigningKey;
+use seams::Address;
+use tokio::time::Instant;
+
+use crate::simulation::{seeds, simulate_many};
+use crate::three_nodes::ThreeNodes;
+
+/// A short run in which only the thief and the governors disturb the clients.
+pub(crate) fn calm(seed: u64, governors: bool, stolen: &[StolenKey]) -> SimulationOptions {
+    SimulationOptions { governors, stolen: stolen.to_vec(), faults: false, steps: 8, ..SimulationOptions::new(seed) }
+}
+
+fn assert_done(reports: &[SeedReport], wanted: &[&str]) {
+    let tallies: Vec<_> = reports.iter().map(|report| &report.tallies).collect();
+    for what in wanted {
+        assert!(tallies.iter().any(|tally| tally.contains_key(what)), "never: {what}, in {tallies:#?}");
+    }
+}
+
+/// Runs so many calm seeds, in which every thief does its usual things and `wanted`, and one with faults.
+fn assert_nothing_is_stolen(key: StolenKey, count: u64, wanted: &[&str]) {
+    let reports = simulate_many(count, &calm(1, true, &[key]));
+    assert_done(&reports, wanted);
+    assert_done(
+        &reports,
+        &[
+            "a forged transaction is in the log",
+            "a forged change is delivered",
+            "a signed change is replayed",
+            "a restored ledger is used before its approval",
+            "a restored ledger serves",
+        ],
+    );
+    let report = simulate(&SimulationOptions { faults: true, steps: 16, ..calm(10 + count, true, &[key]) });
+    assert!(report.is_sound(), "{report}");
+}
+
+#[test]
+fn ledgers_with_governors_keep_every_invariant_through_faults() {
+    let reports = simulate_many(seeds() / 6, &SimulationOptions { governors: true, ..SimulationOptions::new(1) });
+    assert!(reports.iter().all(|report| report.findings.checked(Property::Governors) > 0));
+    assert_done(&reports, &["a signed change takes effect", "a governor is replaced", "a node is replaced"]);
+}
+
+#[test]
+fn governors_replace_nodes_and_approve_restores_while_leaders_change() {
+    let kinds = vec![SimFault::ReplaceNode, SimFault::RestoreBeside, SimFault::ChangeHistory, SimFault::TransferLeader];
+    let options = SimulationOptions { governors: true, kinds, steps: 16, ..SimulationOptions::new(1) };
+    assert_done(&simulate_many(seeds() / 16, &options), &["a node is replaced", "a restored ledger serves"]);
+}
+
+#[test]
+fn a_stolen_node_steals_nothing() {
+    assert_nothing_is_stolen(
+        Node,
+        4,
+        &[
+            "an unsigned change is in the log",
+            "a prover names the node that spoils signatures",
+            "a replica stops at unsigned members",
+            "a leader offers a forged snapshot",
+        ],
+    );
+}
+
+#[test]
+fn a_stolen_operator_steals_nothing_and_stops_no_replica() {
+    assert_nothing_is_stolen(
+        Operator,
+        2,
+        &[
+            "an unsigned change is refused",
+            "an operator asks for other members",
+            "an admission races with its withdrawal",
+            "a withdrawal overtakes a promotion",
+        ],
+    );
+}
+
+#[test]
+fn a_stolen_validator_prover_or_governor_steals_nothing() {
+    for key in [Validator, Prover, Governor] {
+        assert_nothing_is_stolen(key, 1, &[]);
+    }
+}
+
+/// Asserts that the model sees a forged transaction, and that a prover refutes it by its name.
+fn assert_theft_is_refuted(governors: bool, stolen: &[StolenKey]) {
+    // the governors may replace a stolen key before the thief has used it
+    let stealing = (2..=6).map(|seed| simulate(&calm(seed, governors, stolen))).find(|report| !report.is_sound());
+    let Some(report) = stealing else { panic!("no theft with {stolen:?}") };
+    let of = |property| report.violations().iter().filter(move |it| it.property == property).map(|it| &it.what);
+    let forged = of(Property::Authority).find_map(|what| what.strip_suffix(" happened with false signatures"));
+    let Some((_, name)) = forged.and_then(|what| what.rsplit_once(' ')) else { panic!("no theft: {report}") };
+    assert!(
+        of(Property::Attestations).any(|what| what.contains("raises an alarm") && what.contains(name)),
+        "{report}"
+    );
+}
+
+#[test]
+fn without_governors_one_key_steals_and_is_refuted() {
+    for key in [Node, Operator, Validator] {
+        assert_theft_is_refuted(false, &[key]);
+    }
+}
+
+#[test]
+fn two_keys_steal_in_spite_of_governors_and_are_refuted() {
+    assert_theft_is_refuted(true, &[Node, Validator]);
+    assert_theft_is_refuted(true, &[Governor, Governor]);
+}
+
+/// The node that takes the appointment checks the members too, but they can change before the leader orders it.
+#[tokio::test(start_paused = true)]
+async fn the_leader_appoints_no_governors_over_members_that_they_do_not_name() {
+    let ThreeNodes { cluster, .. } = ThreeNodes::bootstrap(1, Duration::ZERO).await;
+    let (_, leader) = cluster.replica(cluster.leaders()[0]).unwrap();
+    let (status, governor) = (leader.state().governance(1..=3), SigningKey::from_seed([1; 32]));
+    let mut change = GovernedChange::prepare(&status, status.head.log_time);
+    change.after.governors = Quorum::new(1, [governor.party()]);
+    let mut signed = change.unsigned();
+    signed.sign(&governor);
+    let appoint = || leader.configure(signed.carrier(), Instant::now() + Duration::from_secs(1));
+
+    leader.sequencer().add_learner(9, Address::new("absent:7000")).await.unwrap();
+    assert!(appoint().await.is_err());
+    assert_eq!(leader.state().governed_settings(), None);
+
+    leader.sequencer().remove(9).await.unwrap();
+    appoint().await.unwrap();
+    assert_eq!(leader.state().governed_settings(), Some(signed.change.after));
+    cluster.end();
+}
