@@ -35,7 +35,7 @@ fn a_desk_checks_proofs_against_its_trust_file_and_stops_after_a_fork() {
             (format!("/settlements/{}", paid["position"].as_str().unwrap()), cookie(&plain, &plain.token).await);
         let page = visit(&plain, &address, &[("cookie", &cookie)], None).await.into_body().collect().await.unwrap();
         let page = String::from_utf8(page.to_bytes().into()).unwrap();
-        for part in ["--trust 'our trust.toml'", &file.trust().fingerprint().to_string(), "1 of 1 node signed"] {
+        for part in ["--trust 'our trust.toml'", &file.trust().fingerprint().to_string(), "passed\"><strong>Receipt."] {
             assert!(page.contains(part) && !page.contains("--node-key"), "{part}: {page}");
         }
 
