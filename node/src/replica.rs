@@ -549,9 +549,11 @@ impl Replica {
         let mut fatal = self.0.dependencies.sequencer.fatal();
         let mut diverged = self.0.heads.diverged();
         let mut excluded = self.0.peers.ended();
+        let mut unreadable = self.0.vouching.fatal();
         let reason = tokio::select! {
             reason = excluded.wait_for(Option::is_some) => reason.ok().and_then(|reason| reason.clone()),
             reason = fatal.wait_for(Option::is_some) => reason.ok().and_then(|reason| reason.clone()),
+            reason = unreadable.wait_for(Option::is_some) => reason.ok().and_then(|reason| reason.clone()),
             reason = diverged.wait_for(Option::is_some) => reason.ok().and_then(|reason| reason.clone()),
         };
         reason.unwrap_or_else(|| "the replica ended".to_owned())

@@ -60,6 +60,8 @@ pub(crate) struct Vouching {
     hashing: Mutex<BTreeSet<u64>>,
     /// When a node last asked about a copy.
     asked: Mutex<Instant>,
+    /// The fault of the disk at which the node has to stop. Otherwise a node that needs a state would wait for ever.
+    fatal: watch::Sender<Option<String>>,
 }
 
 impl Vouching {
@@ -73,6 +75,7 @@ impl Vouching {
             prepared: tokio::sync::Mutex::default(),
             hashing: Mutex::default(),
             asked: Mutex::new(Instant::now()),
+            fatal: watch::Sender::new(None),
         });
         drop(seams::tasks::spawn(Arc::clone(&vouching).fetch_when_offered()));
         drop(seams::tasks::spawn(Arc::clone(&vouching).drop_unused_copies()));
@@ -84,6 +87,11 @@ impl Vouching {
         self.needed_offer()?;
         let obstacle = lock(&self.obstacle).clone()?;
         Some(format!("node {} waits for a state that it can trust: {obstacle}", self.dependencies.sequencer.id()))
+    }
+
+    /// Watches the reason why this node cannot go on.
+    pub(crate) fn fatal(&self) -> watch::Receiver<Option<String>> {
+        self.fatal.subscribe()
     }
 
     fn needed_offer(&self) -> Option<StateOffer> {

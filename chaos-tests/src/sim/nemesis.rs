@@ -197,7 +197,10 @@ impl SimNemesis {
                 self.cluster.accept_offered_states().await;
             }
             if self.world.now() > deadline {
-                return self.world.violation(Property::Recovery, "a node is not replaced after the last fault");
+                let nodes = self.cluster.replicas().into_iter();
+                let nodes: Vec<_> = nodes.map(|(_, it)| (it.sequencer().status(), it.warnings())).collect();
+                let what = format!("a node is not replaced after the last fault: {nodes:?}");
+                return self.world.violation(Property::Recovery, what);
             }
             sleep(Duration::from_millis(50)).await;
         }

@@ -141,3 +141,11 @@ async fn the_leader_appoints_no_governors_over_members_that_they_do_not_name() {
     assert_eq!(leader.state().governed_settings(), Some(signed.change.after));
     cluster.end();
 }
+
+/// A disk that fails or is damaged while a state is handed over has to stop its node, or the replacement never ends.
+#[test]
+fn nodes_are_replaced_under_governors_while_disks_fail() {
+    let kinds = vec![SimFault::CorruptDisk, SimFault::FailDisk, SimFault::FailTableSync, SimFault::ReplaceNode];
+    let options = SimulationOptions { governors: true, kinds, steps: 12, ..SimulationOptions::new(1) };
+    assert_done(&simulate_many(seeds() / 8, &options), &["a node is replaced"]);
+}

@@ -130,7 +130,8 @@ impl Vouching {
     }
 
     async fn download(&self, witnesses: &Witnesses, index: u64, plan: &FetchPlan) -> Result<StateImport, String> {
-        let mut import = self.with_state(state::LedgerState::begin_import).await.map_err(stored)?;
+        let mut import =
+            self.with_state(state::LedgerState::begin_import).await.map_err(|fault| self.not_stored(&fault))?;
         let mut report_due = Instant::now() + Duration::from_secs(2);
         for part in StatePart::ALL {
             let Some((hash, nodes)) = plan.get(&part) else {
@@ -147,7 +148,10 @@ impl Vouching {
             let chunks = self.chunk_list(&sources, index, part, *hash).await.ok_or_else(withheld)?;
             for (number, entry) in (0..).zip(&chunks) {
                 let chunk = self.chunk(&mut sources, (index, part, number), entry).await.ok_or_else(withheld)?;
-                import = self.with_state(move |_| import.add(part, &chunk).map(|()| import)).await.map_err(stored)?;
+                import = self
+                    .with_state(move |_| import.add(part, &chunk).map(|()| import))
+                    .await
+                    .map_err(|fault| self.not_stored(&fault))?;
                 if Instant::now() >= report_due {
                     report_due = Instant::now() + REPORT_INTERVAL;
                     tracing::info!(?part, "fetching the state: {number} of {} chunks", chunks.len());
@@ -213,18 +217,21 @@ impl Vouching {
     async fn install(&self, offer: &StateOffer, index: u64, import: StateImport) -> Result<(), String> {
         let completed =
             self.with_state(move |state| state.complete_import(&import).map(|position| (position, import))).await;
-        let (position, import) = completed.map_err(stored)?;
+        let (position, import) = completed.map_err(|fault| self.not_stored(&fault))?;
         let position = Applied::decode(&position).filter(|position| position.last.index == index);
         let position = position.ok_or_else(|| format!("the state that was sent is not that of log entry {index}"))?;
         let offer = self.needed_offer().unwrap_or_else(|| offer.clone());
         let installed = self.dependencies.sequencer.install(&offer, &position, Box::new(import)).await;
         installed.map_err(|why| format!("the state of log entry {index} is not installed: {why}"))
     }
-}
 
-#[expect(clippy::needless_pass_by_value, reason = "for map_err")]
-fn stored(fault: StateFault) -> String {
-    fault.to_string()
+    /// Stops the node if its own disk is at fault, and not what it was sent.
+    fn not_stored(&self, fault: &StateFault) -> String {
+        if matches!(fault, StateFault::Storage(_)) {
+            self.fatal.send_replace(Some(fault.to_string()));
+        }
+        fault.to_string()
+    }
 }
 
 impl VoucherPoll {

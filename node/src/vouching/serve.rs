@@ -7,6 +7,7 @@ use bytes::Bytes;
 use seams::offload;
 use sequencer::{Applied, RaftRole};
 use state::{LedgerState, SEAL_ENTRY, SIGNED_CHANGES_MAX, StateCopy, StateFault, StatePart};
+use storage::StorageFault;
 use tokio::time::{Instant, sleep, sleep_until};
 
 use super::messages::{self, VouchAnswer, VouchRequest, Voucher};
@@ -38,7 +39,7 @@ impl Vouching {
             }
             VouchRequest::Chunk { index, part, number, offset } => self.piece(index, part, number, offset).await,
         };
-        let answer = answer.inspect_err(|fault| tracing::warn!(%fault, "this node cannot give its state to another"));
+        let answer = answer.inspect_err(|fault| self.cannot_give(fault));
         messages::encode(&answer.ok().flatten().unwrap_or(VouchAnswer::Absent))
     }
 
@@ -123,7 +124,7 @@ impl Vouching {
         tracing::info!(index, "hashing a copy of the state for another node");
         while let Some(copy) = self.copy_at(index).filter(|copy| copy.hashes().is_none()) {
             if let Err(fault) = offload(&*self.dependencies.compute, move || copy.advance()).await {
-                tracing::warn!(%fault, "this node cannot vouch for its state");
+                self.cannot_give(&fault);
                 break;
             }
         }
@@ -145,6 +146,14 @@ impl Vouching {
         let chunk = offload(&*self.dependencies.compute, move || copy.chunk(part, number)).await?;
         let piece = chunk.as_ref().and_then(|chunk| chunk.get(offset..)?.chunks(PIECE_BYTES).next());
         Ok(piece.map(|piece| VouchAnswer::Piece(piece.to_vec())))
+    }
+
+    /// Stops the node if its tables are damaged or closed. It outlives other faults, such as a lack of space for a copy.
+    fn cannot_give(&self, fault: &StateFault) {
+        tracing::warn!(%fault, "this node cannot give its state to another");
+        if matches!(fault, StateFault::Storage(StorageFault::Corruption { .. } | StorageFault::Stopped)) {
+            self.fatal.send_replace(Some(fault.to_string()));
+        }
     }
 
     fn copy_at(&self, index: u64) -> Option<Arc<StateCopy>> {
