@@ -275,7 +275,7 @@ impl Replica {
 
     /// Registers this node's key with the cluster, once the node is a member.
     async fn register(self) {
-        let (node, key) = (self.id(), self.0.key.party());
+        let (node, key, mut reported) = (self.id(), self.0.key.party(), None);
         loop {
             let registered = self.0.dependencies.state.configuration().nodes.get(&node).copied();
             if registered == Some(key) {
@@ -290,6 +290,14 @@ impl Replica {
             }
             let admitted = self.state().governed_settings().map(|settings| settings.voters.get(&node).copied());
             let is_member = self.0.dependencies.sequencer.status().members.address(node).is_some();
+            if let Some(Some(signed)) = admitted.filter(|signed| *signed != Some(key))
+                && reported.replace(signed) != Some(signed)
+            {
+                tracing::error!(
+                    "node {node} has the key {key}, and the governors have signed {signed} for it. Give it that key file, or have \
+                     them replace it (`seriatim admin replace-node`). Until then it gets no vote"
+                );
+            }
             if is_member && admitted.is_none_or(|admitted| admitted == Some(key)) {
                 let change = ConfigurationChange::RegisterNode { node, key };
                 let deadline = Instant::now() + Duration::from_secs(2);
@@ -437,7 +445,7 @@ impl Replica {
         let unapproved = self.state().governance([]).restored.map(|restored| {
             format!(
                 "the ledger was restored to batch {} with the state {}, and orders nothing until its governors have approved \
-                 that: `seriatim admin approve-restore`",
+                 that: `seriatim admin approve-restore --prepare FILE`",
                 restored.head.batch, restored.state
             )
         });

@@ -58,7 +58,7 @@ pub enum TrustFault {
     /// Only retired keys have signed a head that is too new for them.
     #[error(
         "the head of batch {batch} is signed with keys that were retired after epoch {last_epoch}, and is newer than that: it is forged, \
-         or from a cluster that was replaced"
+         from a cluster that was replaced, or the nodes that the governors have admitted have yet to join"
     )]
     RetiredKeys {
         /// The head's batch.

@@ -121,7 +121,9 @@ impl Trust {
             }
             (KeysClaim::Changed(chain), None) => (
                 chain.keys(),
-                Err("the ledger has got its first governors, and nobody whom you trust has signed that"),
+                Err(
+                    "the ledger has got its first governors, or is another one of this name, and nobody whom you trust has signed that",
+                ),
             ),
             (KeysClaim::Changed(chain), Some(followed)) => (chain.keys(), self.approved_part(followed, chain)),
         };

@@ -161,7 +161,11 @@ impl VerifiedFile {
             };
             keep(
                 &|it| (it.payer, it.receiver) == (leg.payer, leg.receiver),
-                "no leg is from this payer to this receiver",
+                if left.len() < settlement.legs.len() {
+                    "no further leg is from this payer to this receiver"
+                } else {
+                    "no leg is from this payer to this receiver"
+                },
             )?;
             keep(&|it| it.asset.symbol == leg.asset.symbol, "another asset is paid")?;
             keep(&|it| it.asset == leg.asset, &format!("the {} is that of another issuer", leg.asset.symbol))?;

@@ -94,11 +94,11 @@ impl CoreRow {
         signed.change.check_binding(&status)?;
         for (node, key) in &after.voters {
             match self.configuration.nodes.get(node) {
-                Some(registered) if registered != key => {
-                    return Err(ChangeFault::NotAllowed(format!("node {node} has another key, which never changes")));
-                }
                 Some(_) if !before.voters.contains_key(node) => {
                     return Err(ChangeFault::NotAllowed(format!("number {node} was used: choose one that never was")));
+                }
+                Some(registered) if registered != key => {
+                    return Err(ChangeFault::NotAllowed(format!("node {node} has another key, which never changes")));
                 }
                 Some(_) | None => {}
             }

@@ -345,8 +345,11 @@ fn refuse_used(replica: &Replica, node: NodeId) -> Result<(), MemberFault> {
 fn refuse_unknown(replica: &Replica, node: NodeId) -> Result<(), MemberFault> {
     let is_learner = replica.sequencer().status().members.learners.contains_key(&node);
     if is_learner && !replica.state().configuration().nodes.contains_key(&node) {
+        let signed = replica.state().governed_settings().and_then(|settings| settings.voters.get(&node).copied());
+        let signed =
+            signed.map(|key| format!(" with the key {key} that the governors have signed")).unwrap_or_default();
         let why = format!(
-            "node {node} has not registered its key yet: check that it runs, and that nobody else is at its address (`seriatim admin status`)"
+            "node {node} has not registered its key yet: check that it runs{signed}, and that nobody else is at its address (`seriatim admin status`)"
         );
         return Err(MemberFault::Refused(why));
     }

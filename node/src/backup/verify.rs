@@ -69,6 +69,8 @@ pub struct Contents {
     pub earliest_batch: u64,
     /// All nodes that ever registered a key. Their numbers must not be used again.
     pub nodes: BTreeSet<u64>,
+    /// The keys of those nodes, and of the governors.
+    pub keys: BTreeSet<ledger::Party>,
     /// The number of configured validators.
     pub validators: usize,
     /// The number of certificates that a bundle needs.
@@ -335,7 +337,9 @@ fn lock(directory: &Path) -> Result<File, BackupFault> {
 /// A summary of a state.
 pub(super) fn contents(state: &LedgerState) -> Contents {
     let configuration = state.configuration();
+    let governors = state.governed_settings().into_iter().flat_map(|settings| settings.governors.keys);
     Contents {
+        keys: configuration.nodes.values().copied().chain(governors).collect(),
         head: state.head(),
         live_outputs: state.live_outputs(),
         earliest_batch: state.earliest_batch(),

@@ -148,7 +148,9 @@ fn status_text(
         let key = hex::encode(&validator.key);
         table.push(vec![validator.address.clone(), validator.state.clone(), validator.bundles.to_string(), key]);
     }
-    if set.known.is_empty() {
+    if set.known.is_empty() && set.required > 1 {
+        text.push_str("no validator is known, and a node alone gives only one certificate: nothing settles");
+    } else if set.known.is_empty() {
         text.push_str("no validator is known: the nodes check transactions themselves");
     } else {
         text.push_str(&columns(&table));

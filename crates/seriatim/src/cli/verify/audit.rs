@@ -4,13 +4,17 @@ mod summary;
 
 use std::path::PathBuf;
 use std::process::ExitCode;
+use std::time::Duration;
 
-use anyhow::{Context, bail};
+use anyhow::{Context, bail, ensure};
+use checker::Frontier;
 use clap::Args;
 use client::{AuditFault, AuditOptions, AuditReport, AuditStart, Client, Consistency};
+use futures::StreamExt;
 use ledger::ClusterId;
 use ledger::batch::BatchRecord;
 use proto::ProblemKind;
+use tokio::time::timeout;
 
 use super::supply::supplies;
 use super::trust::{TrustArguments, Trusted};
@@ -95,6 +99,9 @@ impl LedgerArguments {
         let start_batch = start.frontier().batch;
         let update = trusted.update(&client).await?;
         let options = self.options(&trusted, start_batch, &client).await?;
+        if self.replay_copy.is_some() {
+            check_copy(&client, start.frontier()).await?;
+        }
         let start = if self.resume { AuditStart::Resume(start) } else { AuditStart::Copy(start) };
         let report = self.replay(&client, &trusted, &options, (start, start_batch)).await?;
         let supplies =
@@ -152,6 +159,23 @@ impl LedgerArguments {
         Ok(report)
     }
 }
+
+/// Refuses a copy of another history, from which a replay would accuse an honest ledger. The replay itself reports a batch that is
+/// pruned, or that no node serves.
+async fn check_copy(client: &Client, end: &Frontier) -> anyhow::Result<()> {
+    let record = async { client.evidence(end.batch).await.ok()?.next().await?.ok() };
+    let Ok(Some(record)) = timeout(COPY_TIMEOUT, record).await else { return Ok(()) };
+    ensure!(
+        end.batch == 0 || end.agrees_with(&record.head),
+        "the copy of the replay ends with another batch {} than this node has: the copy is of another ledger of this name, the \
+         ledger was restored or has forked, or the node lies. Try another node, and without --replay-copy",
+        end.batch
+    );
+    Ok(())
+}
+
+/// How long a node may take to send the last batch of a copy.
+const COPY_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Most members that are taken from a node's word. Each may cost a timeout.
 const MEMBERS_MAX: usize = 16;

@@ -4,7 +4,7 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 
 use ::node::backup::{Backup, BackupFault, Contents};
-use anyhow::bail;
+use anyhow::{bail, ensure};
 use clap::Args;
 use client::trust::{HeadComparison, TrustFile};
 use ledger::Head;
@@ -25,7 +25,7 @@ use crate::cli::trust::{check_name, print_fault};
 #[command(after_help = "\
 Examples:
   seriatim verify backup /backups/monday
-  seriatim verify backup /backups/monday --trust trust.toml      also that it has the newest head in the trust file
+  seriatim verify backup /backups/monday --trust trust.toml      also against the keys and the newest head in that file
 
 Exit code 0: the backup is complete and consistent. 1: it is not; --json names the reason in one word.")]
 pub(crate) struct VerifyBackupArguments {
@@ -67,8 +67,8 @@ pub(super) async fn run(arguments: VerifyBackupArguments) -> anyhow::Result<Exit
     pin.release().await;
     let manifest = backup.manifest();
     let head = &contents.head;
-    let taken =
-        taken_on_trust(file.as_ref(), known_head, head, has_head).inspect_err(|fault| print_fault(fault, as_json))?;
+    let taken = taken_on_trust(file.as_ref(), known_head, &contents, has_head)
+        .inspect_err(|fault| print_fault(fault, as_json))?;
     if as_json {
         let view = json!({
             "valid": true,
@@ -132,9 +132,10 @@ fn verify(
 fn taken_on_trust(
     file: Option<&TrustFile>,
     given: Option<Head>,
-    head: &Head,
+    contents: &Contents,
     has_head: bool,
 ) -> anyhow::Result<TakenOnTrust> {
+    let head = &contents.head;
     let mut taken = TakenOnTrust::default();
     let mut compared = given.map(|given| given.batch);
     if given.is_some() {
@@ -151,6 +152,12 @@ fn taken_on_trust(
         if has_head || comparison == HeadComparison::SameLog {
             compared = compared.max(Some(newest));
         } else {
+            let keys = file.trust().keys();
+            ensure!(
+                keys.nodes.keys.iter().chain(&keys.governors.keys).any(|key| contents.keys.contains(key)),
+                "the backup has neither the newest head in the trust file nor any of its nodes or governors, so it may be of another \
+                 ledger of this name. If all keys were replaced since, check it without a trust file, against --head"
+            );
             taken.add(format!(
                 "that it is of one history with batch {newest} in the trust file, which it does not hold"
             ));

@@ -65,6 +65,10 @@ impl ExpectationArguments {
     }
 
     pub(super) fn expectation(&self, book: &AddressBook) -> anyhow::Result<SettlementExpectation> {
+        ensure!(
+            !self.has_legs() || !matches!(self.expect, Some(ExpectedState::Committed | ExpectedState::Failed)),
+            "a mere proposal is committed too, so that says nothing about legs: to check that they were paid, give --expect settled"
+        );
         let mut expectation = SettlementExpectation::default();
         if let Some(state) = self.expect {
             expectation = expectation.state(match state {

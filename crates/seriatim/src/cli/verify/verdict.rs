@@ -47,6 +47,9 @@ pub(super) fn refusal(what: &str, fault: &InvalidFile, trusted: &Trusted) -> any
         format!("it is not from a ledger named {}", quoted_text(trusted.name()))
     } else if let InvalidFile::Transaction { fault: InvalidProof::OtherTransaction, .. } = fault {
         "the transaction in the file is not the one that it proves".to_owned()
+    } else if matches!(fault, InvalidFile::Unreadable(_)) {
+        let other = if what == "proof" { "receipt" } else { "proof" };
+        format!("{fault}. If it is a {other}, use `seriatim verify {other}`")
     } else {
         fault.to_string()
     };

@@ -71,6 +71,8 @@ async fn the_first_line_is_the_verdict_and_an_expectation_is_the_exit_code() {
         let (holds, said) = expect(&format!("settled {wrong}")).await;
         assert!(!holds && said.contains(why), "{wrong}: {said}");
     }
+    let (holds, said) = expect(&format!("committed {legs}")).await;
+    assert!(!holds && said.contains("give --expect settled"), "{said}");
     let (holds, said) = expect(&format!("settled {} --minor-units --json", legs.replace('.', ""))).await;
     let view: Value = serde_json::from_str(&said).unwrap();
     assert!(holds && view["as_expected"] == true && view["taken_on_trust"][0].is_string(), "{said}");

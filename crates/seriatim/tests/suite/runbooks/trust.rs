@@ -196,6 +196,25 @@ async fn a_disk_that_was_put_back_is_noticed_by_verifications_and_by_a_desk() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_backup_or_a_copy_of_another_ledger_with_the_same_name_is_named() {
+    let stage = new_stage();
+    let node = start_alone(&stage).await;
+    commit_something(&stage.client("a")).await;
+    done(&stage, "trust init --trust first.toml").await;
+    done(&stage, "verify ledger --trust first.toml --save-replay first.copy").await;
+    done(&stage, "admin backup first").await;
+    node.stop().await;
+    fs::remove_dir_all(stage.path("a")).unwrap();
+    let _node = start_alone(&stage).await;
+    for _ in 0..12 {
+        commit_something(&stage.client("a")).await;
+    }
+    done(&stage, "trust init").await;
+    refused(&stage, "verify backup first", "may be of another ledger").await;
+    refused(&stage, "verify ledger --replay-copy first.copy", "the copy is of another ledger").await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_restore_is_followed_once_the_governors_have_approved_it() {
     let stage = new_stage();
     let node = start_alone(&stage).await;

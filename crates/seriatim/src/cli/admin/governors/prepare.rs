@@ -4,8 +4,9 @@ use std::path::{Path, PathBuf};
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use clap::Args;
+use client::Client;
 use ledger::LogTime;
-use ledger::governance::{GovernanceStatus, GovernedChange};
+use ledger::governance::{ChangeFault, GovernanceStatus, GovernedChange};
 use proto::Problem;
 use proto::convert::Cluster;
 
@@ -34,7 +35,7 @@ pub(in crate::cli::admin) async fn prepare(
     mut edit: SettingsEdit,
 ) -> Result<CommandOutput, Problem> {
     let earlier = ChangeFile::read_if_any(path)?;
-    let LedgerView { status, cluster, .. } = &LedgerView::read(endpoints).await?;
+    let LedgerView { status, cluster, client } = &LedgerView::read(endpoints).await?;
     let mut change = match &earlier {
         Some(file) => {
             file.signed.change.check_binding(status).map_err(|fault| {
@@ -74,12 +75,22 @@ pub(in crate::cli::admin) async fn prepare(
         }
     }
     check(cluster, &change, &edit)?;
+    check_at_node(client, &change).await?;
     if !allow_stop {
         refuse_stop(endpoints, cluster, &change).await?;
     }
     let file = ChangeFile { ledger: cluster.name.clone(), signed: change.unsigned() };
     file.write(path)?;
     Ok(file.output(path))
+}
+
+/// Only a node knows which numbers were used. It names that fault before it misses the signatures, without which nothing happens.
+async fn check_at_node(client: &Client, change: &GovernedChange) -> Result<(), Problem> {
+    let not_allowed = ChangeFault::NotAllowed(String::new()).to_string();
+    match client.submit_change(&change.clone().unsigned()).await {
+        Err(problem) if problem.message.contains(&not_allowed) => Err(problem),
+        Ok(_) | Err(_) => Ok(()),
+    }
 }
 
 /// The real time, by which trust files order changes across a restore.

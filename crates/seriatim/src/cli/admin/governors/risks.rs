@@ -73,7 +73,8 @@ fn of_processes(change: &GovernedChange) -> Vec<String> {
         ),
         (
             2 * new_voters > after.voters.len(),
-            "The new nodes are a majority. Check who has their keys.".to_owned(),
+            "The new nodes are a majority: no head verifies until they have joined. Check who has their keys."
+                .to_owned(),
         ),
         (
             after.voters.len() < before.voters.len().min(3),
@@ -124,6 +125,11 @@ fn of_history(change: &GovernedChange) -> Vec<String> {
              again, and `seriatim verify backup` shows you this head and this state.",
             date(restored.head.log_time)
         )
+    }));
+    risks.extend(restored.map(|_| {
+        "Keys that were removed since the backup count again: check every key above. If the governors have changed since, \
+         enough of the present ones have to sign too, or trust files do not follow."
+            .to_owned()
     }));
     risks
 }
