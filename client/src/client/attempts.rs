@@ -197,6 +197,8 @@ impl Client {
             _ if problem.kind == ProblemKind::Unsupported && failed.count >= self.endpoints() => return Err(problem),
             // this client is one of `Client::each`, whose caller has other nodes
             _ if is_silent && self.endpoints() == 1 => return Err(problem),
+            // a node that has yet to join may wait for hours, while the others serve
+            Retry::Later if problem.kind == ProblemKind::NotInitialized => self.leave_endpoint(position),
             Retry::Later => {}
             Retry::Elsewhere => self.leave_endpoint(position),
         }

@@ -281,7 +281,8 @@ impl VoucherPoll {
             Some(hash) if witnesses.trusted_and_reached() < VOUCHERS_MIN => format!(
                 "two members have to vouch for it, and of those that it trusts, {trusted:?}, only {vouchers:?} answer. Start another \
                  one, or add it to --members. If there is none: node {leader} offers the state {hash}. Check that against the \
-                 governors' approval or a backup, and start this node with --accept-state"
+                 governors' approval or a backup, and start this node with --accept-state. It is the state of that node's last \
+                 snapshot: `seriatim admin snapshot` there renews it"
             ),
             Some(_) | None => {
                 format!("of nodes {trusted:?}, only {vouchers:?} have vouched for log entry {index} so far")

@@ -56,6 +56,12 @@ async fn an_operator_appoints_governors_and_then_changes_nothing_alone() {
         assert_eq!(answer.message, "change 1 of the governors is in effect");
     }
     cluster.start_node(4).await;
+    // a node that waits for the governors keeps no client waiting
+    let endpoints = [4, 1].map(|node| cluster.address(node).as_str().to_owned());
+    for _ in 0..8 {
+        let both = Client::builder().endpoints(endpoints.clone()).connect().unwrap();
+        both.governance(Consistency::Linearizable).await.unwrap();
+    }
     let thief = vec![bytes::Bytes::copy_from_slice(key(66).party().as_bytes())];
     let refusals = [
         admin.configure_validators(wire::ConfigureValidatorsRequest { add: thief.clone(), ..Default::default() }).await,

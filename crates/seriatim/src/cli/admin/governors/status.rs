@@ -76,7 +76,7 @@ pub(super) fn report(status: &GovernanceStatus, members: &BTreeMap<u64, bool>) -
 }
 
 /// The commands that lead from these members, with whether each votes, to the signed voters. Removals come first, because a
-/// lost node counts towards the majority; unless they would leave nobody.
+/// lost node counts towards the majority; unless they would leave fewer than the two voters that vouch for a new node's state.
 pub(super) fn member_steps(settings: &GovernedSettings, members: &BTreeMap<u64, bool>) -> Vec<String> {
     if !settings.has_governors() {
         return Vec::new();
@@ -88,7 +88,7 @@ pub(super) fn member_steps(settings: &GovernedSettings, members: &BTreeMap<u64, 
         Some(false) => Some(format!("seriatim admin promote {node}")),
         Some(true) => None,
     });
-    if settings.voters.keys().any(|node| members.get(node) == Some(&true)) {
+    if settings.voters.keys().filter(|node| members.get(node) == Some(&true)).count() >= 2 {
         removals.chain(admissions).collect()
     } else {
         admissions.chain(removals).collect()

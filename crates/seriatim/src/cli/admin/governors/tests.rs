@@ -254,10 +254,13 @@ fn the_status_says_what_is_left_to_do() {
     let mut ledger = governed("venue");
     let members = BTreeMap::from([(1, true), (2, false), (7, true)]);
     let shown = status::report(&ledger, &members);
-    let steps = ["seriatim admin remove 7", "seriatim admin promote 2", "seriatim admin join 3 HOST:PORT"];
+    let steps = ["seriatim admin promote 2", "seriatim admin join 3 HOST:PORT", "seriatim admin remove 7"];
     assert_eq!(shown.json["member_steps"], serde_json::json!(steps));
     assert!(shown.text.starts_with("stolen keys that it takes to move others' funds: 2\n"), "{}", shown.text);
-    assert_eq!(status::member_steps(&ledger.settings, &[(7, true)].into()).last().unwrap(), steps[0]);
+    assert_eq!(
+        status::member_steps(&ledger.settings, &[(1, true), (2, true), (7, true)].into()),
+        [steps[2], steps[1]]
+    );
 
     ledger.settings.validators.required = 1;
     ledger.incarnation = [8; 16];
