@@ -238,7 +238,7 @@ async fn replace_a_node(stage: &mut Stage) -> Running {
     stage.wait_for_voters('a', &[1, 3, 4]).await;
     stage.ready('b').await;
     assert_eq!(shown(stage, "status").await["member_steps"], json!([]));
-    let again = format!("join 2 {b} --node-key {other} --prepare no.txt");
+    let again = format!("join 2 {} --node-key {other} --prepare no.txt", stage.grpc('b'));
     refused(stage, &again, "number 2 was used").await;
     node
 }
