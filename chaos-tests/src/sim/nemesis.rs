@@ -35,8 +35,8 @@ const PAUSE_MAX: RangeInclusive<u64> = 350..=1_000;
 const SHARE: RangeInclusive<u64> = 1..=5;
 /// How long replacing a node may take when no other fault is active.
 const REPLACEMENT_TIMEOUT: Duration = Duration::from_secs(30);
-/// How often an operator looks why a replacement does not end.
-const LOOK_INTERVAL: Duration = Duration::from_secs(6);
+/// How often an operator looks why a node does not catch up.
+pub(super) const LOOK_INTERVAL: Duration = Duration::from_secs(6);
 /// How long the cluster tries to make a change of the configuration.
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long a crash waits for its moment at most, in milliseconds.
@@ -189,7 +189,7 @@ impl SimNemesis {
 
     /// Waits until no node is being replaced.
     async fn await_replacement(&self) {
-        let deadline = self.world.now() + REPLACEMENT_TIMEOUT;
+        let deadline = self.world.now() + REPLACEMENT_TIMEOUT + self.cluster.vouching_delay();
         let mut look_due = self.world.now() + LOOK_INTERVAL;
         while self.cluster.is_replacing() {
             if self.world.now() > look_due {

@@ -27,7 +27,7 @@ use crate::sim::desks;
 use crate::sim::fault::SimFault;
 use crate::sim::governors;
 use crate::sim::liars::ValidatorLie;
-use crate::sim::nemesis::{FaultSchedule, ScheduledFault, SimNemesis};
+use crate::sim::nemesis::{FaultSchedule, LOOK_INTERVAL, ScheduledFault, SimNemesis};
 use crate::sim::network::SimNetwork;
 use crate::sim::observations::Observations;
 use crate::sim::operator::Operator;
@@ -258,7 +258,10 @@ async fn run(options: SimulationOptions, artifacts: &RunArtifacts) -> SeedReport
     if let Some(operator) = governing {
         operator.settle_voters().await;
     }
+    // a node that has missed the appointment of the governors cannot know who may vouch now
+    let operator = cluster.governors().map(|_| tokio::spawn(cluster.clone().look_after_states(LOOK_INTERVAL)));
     recover(&world, &cluster, &clients, &history).await;
+    operator.inspect(tokio::task::JoinHandle::abort);
     provers.check().await;
     provers.end();
     let operations = history.all();
@@ -333,7 +336,7 @@ fn draw_cluster(world: &Simulation, options: &SimulationOptions) -> ClusterOptio
 
 /// Checks recovery after the last fault: every outcome becomes known, every node accepts work, and all replicas agree.
 async fn recover(world: &Simulation, cluster: &SimCluster, clients: &[SimClient], history: &Recorder) {
-    let deadline = Instant::now() + RECOVERY_TIMEOUT;
+    let deadline = Instant::now() + RECOVERY_TIMEOUT + cluster.vouching_delay();
     world.count_checks(Property::Recovery, cluster.unresolved(history).len());
     for client in clients.iter().take(1) {
         client.resolve_unknown(deadline).await;
@@ -356,7 +359,11 @@ async fn recover(world: &Simulation, cluster: &SimCluster, clients: &[SimClient]
             return world.count_checks(Property::Recovery, running);
         }
         if Instant::now() > deadline {
-            return world.violation(Property::Recovery, format!("replicas do not converge: {heads:?} of {running}"));
+            let warnings: Vec<_> = cluster.replicas().into_iter().flat_map(|(_, replica)| replica.warnings()).collect();
+            return world.violation(
+                Property::Recovery,
+                format!("replicas do not converge: {warnings:?} {heads:?} of {running}"),
+            );
         }
         sleep(Duration::from_millis(20)).await;
     }

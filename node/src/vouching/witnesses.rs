@@ -11,8 +11,8 @@ use ledger::governance::{GovernanceStatus, SignedChange};
 use seams::Address;
 use sequencer::{NodeId, StateOffer};
 
-use super::Vouching;
 use super::messages::{VouchAnswer, VouchRequest};
+use super::{VOUCHERS_MIN, Vouching};
 
 /// Rounds in which addresses that others have named are tried.
 const HINT_ROUNDS_MAX: usize = 3;
@@ -44,7 +44,7 @@ impl Vouching {
         let mut status = self.dependencies.state.governance([]);
         let mut untried = self.known_addresses();
         untried.extend(offer.members.all().filter(|(node, _)| *node != own).map(|(node, at)| (node, at.clone())));
-        let (mut tried, mut reached, mut hint_rounds) = (BTreeSet::new(), BTreeMap::new(), 0);
+        let (mut tried, mut reached, mut hint_rounds) = (BTreeSet::<(NodeId, Address)>::new(), BTreeMap::new(), 0);
         loop {
             tried.extend(untried.iter().cloned());
             untried.extend(reached.clone());
@@ -63,6 +63,13 @@ impl Vouching {
             untried = hints.into_iter().filter(|hint| is_sought(&hint.0) && !tried.contains(hint)).collect();
             if status.changes == before.changes {
                 hint_rounds += 1;
+                if untried.is_empty() {
+                    // members may have exchanged their addresses since --members was written
+                    let sought = trusted.keys().copied().chain([offer.leader()]).filter(is_sought);
+                    let anywhere = sought.flat_map(|node| tried.iter().map(move |(_, at)| (node, at.clone())));
+                    let is_short = !reached.contains_key(&offer.leader()) || reached.len() < VOUCHERS_MIN;
+                    untried = anywhere.filter(|guess| is_short && !tried.contains(guess)).collect();
+                }
                 if untried.is_empty() || hint_rounds > HINT_ROUNDS_MAX {
                     return Witnesses { trusted, reached };
                 }
