@@ -53,7 +53,7 @@ pub(super) async fn signed_changes(
 #[schema(as = ChangeSubmission)]
 #[serde(deny_unknown_fields)]
 struct ChangeBody {
-    /// Its canonical bytes in hexadecimal: `canonical` of `seriatim admin show-change --json`.
+    /// Its canonical bytes in hexadecimal: `change.canonical` of `seriatim admin show-change --json`.
     change: String,
 }
 

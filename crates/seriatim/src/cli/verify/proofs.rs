@@ -26,7 +26,8 @@ use crate::cli::evidence::{EvidenceFile, start_replay};
 #[command(after_help = "\
 Examples:
   curl -s http://a:7480/v1/attestations/17 | jq '.attestations[0]' > 17.json
-  seriatim verify ledger --trust trust.toml --endpoint a:7400 --save-evidence e.bin
+  seriatim verify ledger --trust trust.toml --endpoint a:7400 \\
+    --save-evidence e.bin
   seriatim verify attestation 17.json --trust trust.toml --evidence e.bin
 
 Exit code 0: the attestation holds. 1: it does not.")]

@@ -48,8 +48,11 @@ pub(super) struct TrustArguments {
     #[arg(long = "node-key", value_name = "KEY", value_delimiter = ',', requires = "cluster")]
     node_keys: Vec<Party>,
     /// How many of the nodes must have signed the head [default, and the least with a trust file: a majority]
-    #[arg(long, alias = "require-nodes", value_name = "COUNT")]
+    #[arg(long, value_name = "COUNT")]
     require: Option<usize>,
+    /// The same as --require
+    #[arg(long, value_name = "COUNT", conflicts_with = "require")]
+    require_nodes: Option<usize>,
     /// Without a trust file: key of a prover that you trust; repeat for several. Without any, no attestation is checked
     #[arg(long = "prover-key", value_name = "KEY", value_delimiter = ',', requires = "node_keys")]
     prover_keys: Vec<Party>,
@@ -82,7 +85,7 @@ impl TrustArguments {
     }
 
     pub(super) fn load(&self) -> anyhow::Result<Trusted> {
-        let mut taken = TakenOnTrust::default();
+        let (mut taken, require) = (TakenOnTrust::default(), self.require.or(self.require_nodes));
         let source = match self.file.open(!self.node_keys.is_empty())? {
             Some(file) => {
                 check_name(file.trust(), self.cluster.as_deref())?;
@@ -98,7 +101,7 @@ impl TrustArguments {
                     "--require-provers needs --prover-key"
                 );
                 let keys: Vec<Party> = BTreeSet::from_iter(self.node_keys.iter().copied()).into_iter().collect();
-                let required = self.require.unwrap_or(keys.len() / 2 + 1).max(1);
+                let required = require.unwrap_or(keys.len() / 2 + 1).max(1);
                 let provers = self.require_provers.unwrap_or(1).max(1) * usize::from(!self.prover_keys.is_empty());
                 taken.add("that the keys on the command line are the ledger's, and are not retired");
                 TrustSource::Flags {
@@ -108,7 +111,7 @@ impl TrustArguments {
                 }
             }
         };
-        let (nodes_required, provers_required) = (self.require.unwrap_or(0), self.require_provers.unwrap_or(0));
+        let (nodes_required, provers_required) = (require.unwrap_or(0), self.require_provers.unwrap_or(0));
         Ok(Trusted { source, nodes_required, provers_required, taken })
     }
 }
