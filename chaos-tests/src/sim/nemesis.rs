@@ -189,7 +189,7 @@ impl SimNemesis {
 
     /// Waits until no node is being replaced.
     async fn await_replacement(&self) {
-        let deadline = self.world.now() + REPLACEMENT_TIMEOUT + self.cluster.vouching_delay();
+        let deadline = self.world.now() + REPLACEMENT_TIMEOUT;
         let mut look_due = self.world.now() + LOOK_INTERVAL;
         while self.cluster.is_replacing() {
             if self.world.now() > look_due {

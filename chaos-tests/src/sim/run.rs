@@ -336,7 +336,7 @@ fn draw_cluster(world: &Simulation, options: &SimulationOptions) -> ClusterOptio
 
 /// Checks recovery after the last fault: every outcome becomes known, every node accepts work, and all replicas agree.
 async fn recover(world: &Simulation, cluster: &SimCluster, clients: &[SimClient], history: &Recorder) {
-    let deadline = Instant::now() + RECOVERY_TIMEOUT + cluster.vouching_delay();
+    let deadline = Instant::now() + RECOVERY_TIMEOUT;
     world.count_checks(Property::Recovery, cluster.unresolved(history).len());
     for client in clients.iter().take(1) {
         client.resolve_unknown(deadline).await;

@@ -110,8 +110,9 @@ impl VouchRequest {
     const fn timeout(self) -> Duration {
         match self {
             Self::Members { .. } | Self::Voucher { .. } => crate::greeting::GREETING_TIMEOUT,
+            // a lost call holds the node up for this long; a copy that takes longer goes on, and the next call finds it
             Self::CommonCopy { .. } | Self::OwnCopy | Self::Chunks { .. } | Self::Chunk { .. } => {
-                Duration::from_secs(30)
+                Duration::from_secs(10)
             }
         }
     }

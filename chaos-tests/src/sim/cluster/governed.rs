@@ -18,8 +18,6 @@ use crate::sim::governors::{Appointment, Governors, prepare};
 
 /// How long a caller waits for a node.
 const CALL_TIMEOUT: Duration = Duration::from_secs(4);
-/// The longest that a node waits for a member that copies or sends a state.
-const VOUCHING_CALL_TIMEOUT: Duration = Duration::from_secs(30);
 /// Pause before an operator tries again.
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
 /// Attempts at the appointment when no fault is active.
@@ -163,11 +161,6 @@ impl SimCluster {
             MemberChange::AddLearner { node, address: known.unwrap_or_else(|| self.address(node)) }
         };
         self.change_signed_members(edit, add).await;
-    }
-
-    /// How much longer a node may need to catch up than without governors: one of its calls for a state may have been lost.
-    pub(in crate::sim) fn vouching_delay(&self) -> Duration {
-        if self.governors().is_some() { VOUCHING_CALL_TIMEOUT } else { Duration::ZERO }
     }
 
     /// Does what nodes that wait for a state ask for. Never returns.
