@@ -26,3 +26,5 @@ pub mod config;
 mod data_dir;
 pub mod roles;
 pub mod backup;
+
+pub use vouching::GOVERNED_QUESTION;

@@ -24,7 +24,8 @@ use state::LedgerState;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
-pub(crate) use self::messages::{GOVERNED_QUESTION, is_vouching};
+pub use self::messages::GOVERNED_QUESTION;
+pub(crate) use self::messages::is_vouching;
 use crate::peers::Peers;
 
 /// Members that have to vouch for a state, so that one stolen key is not enough.

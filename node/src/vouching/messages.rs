@@ -17,7 +17,7 @@ use super::Vouching;
 /// Begins every request and answer. The last byte is the version.
 const MARK: &[u8; 8] = b"\xffvouch\xff\x01";
 /// Asks whether a node's state has governors. It has no envelope: a false leader could spoil that of an empty node.
-pub(crate) const GOVERNED_QUESTION: &[u8] = b"\xffgoverned?\x01";
+pub const GOVERNED_QUESTION: &[u8] = b"\xffgoverned?\x01";
 
 #[derive(Debug, Clone, Copy, BorshSerialize, BorshDeserialize)]
 pub(super) enum VouchRequest {

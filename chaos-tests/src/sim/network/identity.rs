@@ -53,7 +53,7 @@ impl fmt::Debug for Witnesses {
 pub(super) fn forbidden(call: &SimCall, receiver: Option<&NodeIdentity>) -> Option<String> {
     let ((sender, wanted), receiver) = (call.nodes.as_ref()?, receiver?);
     // whether there are governors is no secret: the question has no envelope, and the answer names its ledger
-    if call.method == Method::Status && node::peers::unsealed(call.body.clone()) == call.body {
+    if call.method == Method::Status && call.body == node::GOVERNED_QUESTION {
         return None;
     }
     let why = if sender.cluster != receiver.cluster {
