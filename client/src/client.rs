@@ -2,6 +2,7 @@
 
 mod attempts;
 mod cluster;
+mod cosigned;
 mod events;
 mod leader;
 mod probes;

@@ -3,7 +3,8 @@
 use borsh::{BorshDeserialize, BorshSerialize};
 use bytes::Bytes;
 use ledger::identifier::canonical_bytes;
-use ledger::{LogTime, OutcomeRecord, OutputId, Rejection, TransactionId};
+use ledger::transaction::{ReceivedTransaction, SIGNATURE_BYTES};
+use ledger::{LogTime, OutcomeRecord, OutputId, Rejection, Signature, TransactionId};
 use proto::Problem;
 use proto::convert::Decision;
 
@@ -132,6 +133,13 @@ impl Unresolved {
             ids: self.ids.clone(),
             valid_until: self.valid_until,
         }
+    }
+
+    /// Whether it is an accepted swap, with zeros in the place of the other party's signature.
+    pub(crate) fn lacks_a_signature(&self) -> bool {
+        let [only] = self.members.as_slice() else { return false };
+        let is_blank = |signature: &Signature| *signature.as_bytes() == [0; SIGNATURE_BYTES];
+        ReceivedTransaction::decode(only).is_ok_and(|received| received.transaction().signatures.iter().any(is_blank))
     }
 
     pub(crate) fn position(&self) -> usize {

@@ -173,6 +173,10 @@ impl Prepared {
         Ok(self)
     }
 
+    pub(crate) fn signature_of(&self, party: &Party) -> Option<Signature> {
+        self.signatures.get(party).copied()
+    }
+
     fn message(&self) -> [u8; 48] {
         transaction_message(&self.id, self.body.atomic.as_ref())
     }
@@ -196,13 +200,21 @@ impl Prepared {
         if !missing.is_empty() {
             return Err(SignatureFault::Missing(missing));
         }
+        Ok(self.into_partly_signed())
+    }
+
+    /// The transaction with zeros in the place of missing signatures, and its body.
+    pub(crate) fn into_partly_signed(self) -> (SignedTransaction, Body) {
         let mut bytes = self.unsigned;
-        let signatures_at = bytes.len().saturating_sub(self.signatures.len() * SIGNATURE_BYTES);
+        let signatures_at = bytes.len().saturating_sub(self.body.signers.len() * SIGNATURE_BYTES);
         let slots = bytes.get_mut(signatures_at..).unwrap_or_default().chunks_exact_mut(SIGNATURE_BYTES);
-        // both are in ascending order of the signers
-        slots.zip(self.signatures.values()).for_each(|(slot, signature)| slot.copy_from_slice(signature.as_bytes()));
+        for (slot, signer) in slots.zip(&self.body.signers) {
+            if let Some(signature) = self.signatures.get(signer) {
+                slot.copy_from_slice(signature.as_bytes());
+            }
+        }
         let signed = SignedTransaction { id: self.id, valid_until: self.body.valid_until, bytes: bytes.into() };
-        Ok((signed, self.body))
+        (signed, self.body)
     }
 }
 

@@ -28,9 +28,12 @@ mod funds;
 mod sizes;
 mod selection;
 mod attempt;
+mod loan;
 mod window;
 mod engine;
 mod intake;
+mod swapper;
+mod joint;
 mod split;
 mod command;
 mod config;
@@ -58,12 +61,14 @@ use sizes::SizeEstimate;
 pub use command::{CoSigner, SignsAll};
 pub use config::{StrategyConfig, StrategyConfigFault};
 pub use funds::Stock;
+pub use joint::{JointFault, JointSettlement, JointSwaps};
 pub use metrics::Metrics;
 pub use model::{Cost, CostModel, CostModelFault, WorkClock};
 pub use outbox::{Outbox, OutboxDisk, OutboxFault};
 pub use plan::{PlanBounds, SplitPlan};
 pub use request::{Kept, ReferencePair, Request, Settled, Settlement, Unsettled};
 pub use scope::{AssetScope, StrategyOwner};
+pub use swapper::{OpenOffer, SwapOptions, Swapper};
 
 /// The most open transactions of one queue, where nothing else bounds them: more would only wait in the node.
 const OPEN_MAX: usize = 4_096;
@@ -95,6 +100,14 @@ pub trait Strategy: Send + Sync + Debug + 'static {
         let (reply, settlement) = Settlement::pending();
         reply.respond(Err(Unsettled::Unsupported("give two references")), None);
         settlement
+    }
+
+    /// The handle for swaps that all parties sign, which take one transaction instead of two.
+    ///
+    /// # Errors
+    /// [`Unsettled::Unsupported`] from `naive`, `split` and `command`.
+    fn swapper(&self) -> Result<Swapper, Unsettled> {
+        Err(Unsettled::Unsupported("swap in one transaction"))
     }
 
     /// The party's positions as the strategy sees them, free and claimed, by asset.
@@ -254,7 +267,8 @@ pub async fn open_for(
     };
     let funds = SharedFunds::default();
     let engine = Engine::open(Arc::clone(&sender), selector, engine, funds.clone()).await?;
-    let (intake, arrivals) = RequestIntake::open(sender, funds, options);
+    let pacing = engine.pacing().ok_or("swap in one transaction: `naive` claims no positions");
+    let (intake, arrivals) = RequestIntake::open(sender, funds, options, pacing);
     drop(seams::tasks::spawn(engine.run(arrivals)));
     Ok(Arc::new(intake))
 }

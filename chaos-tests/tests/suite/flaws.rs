@@ -106,6 +106,8 @@ const fn expected_detection(flaw: Flaw) -> Option<ExpectedDetection> {
         | Flaw::OldSnapshotInstalled
         | Flaw::MembersInOneStep
         | Flaw::OldEpochAccepted
+        | Flaw::SwapNetUnchecked
+        | Flaw::AcceptanceGivenUp
         | Flaw::AttestationLinkUnchecked => None,
     }
 }

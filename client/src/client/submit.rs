@@ -63,26 +63,18 @@ impl Client {
 
     /// Finds out the outcome of a transaction, until the client's deadline. Looks the transaction up, and submits the same
     /// bytes again if it has not been ordered yet. Once log time has passed its `valid_until`, any node's answer is definite,
-    /// unless the history from then was pruned: then the outcome stays unknown.
+    /// unless the history from then was pruned: then the outcome stays unknown. An accepted swap, which only the other party
+    /// can submit, is waited for instead.
     #[compiled_once]
     pub async fn resolve(&self, token: &Unresolved) -> Outcome {
         let deadline = self.deadline();
+        if token.lacks_a_signature() {
+            return self.await_other_signer(token, deadline).await;
+        }
+        if let Some(outcome) = self.look_up(token, deadline).await {
+            return outcome;
+        }
         let unknown = |problem| Outcome::Unknown { token: token.clone(), problem };
-        let status = match self.status_until(&token.transaction(), Consistency::Linearizable, false, deadline).await {
-            Ok(status) => status,
-            Err((problem, _)) => return unknown(problem),
-        };
-        if let Some((record, batch)) = status.sequenced {
-            return Outcome::of_decision(Decision::Sequenced { record, batch }, || token.clone());
-        }
-        if token.valid_until() <= status.forgotten_until {
-            let message = "it expired before the history that is kept: what became of it was forgotten";
-            return unknown(Problem::new(ProblemKind::PositionUnavailable, message));
-        }
-        let log_time = status.head.log_time;
-        if log_time >= token.valid_until() {
-            return Outcome::Rejected { rejection: Rejection::Expired { log_time }, record: None };
-        }
         let outcomes = self.submit_until(&token.submission(), deadline).await;
         match outcomes.into_iter().nth(token.position()) {
             // this attempt was refused, but an earlier one may still be ordered
@@ -90,6 +82,25 @@ impl Client {
             Some(outcome) => outcome,
             None => unknown(Problem::new(ProblemKind::DoubtfulAnswer, "fewer outcomes than members")),
         }
+    }
+
+    /// What a node says of the transaction; `None` if it has not been ordered, and still can be.
+    pub(super) async fn look_up(&self, token: &Unresolved, deadline: Instant) -> Option<Outcome> {
+        let unknown = |problem| Some(Outcome::Unknown { token: token.clone(), problem });
+        let status = match self.status_until(&token.transaction(), Consistency::Linearizable, false, deadline).await {
+            Ok(status) => status,
+            Err((problem, _)) => return unknown(problem),
+        };
+        if let Some((record, batch)) = status.sequenced {
+            return Some(Outcome::of_decision(Decision::Sequenced { record, batch }, || token.clone()));
+        }
+        if token.valid_until() <= status.forgotten_until {
+            let message = "it expired before the history that is kept: what became of it was forgotten";
+            return unknown(Problem::new(ProblemKind::PositionUnavailable, message));
+        }
+        let log_time = status.head.log_time;
+        (log_time >= token.valid_until())
+            .then_some(Outcome::Rejected { rejection: Rejection::Expired { log_time }, record: None })
     }
 }
 

@@ -6,6 +6,7 @@ use std::time::Duration;
 use ledger::view::LiveOutput;
 use ledger::{AssetType, Body, Contract, OutputId, Party, Quantity, Rejection, TransactionId};
 use proto::{Problem, ProblemKind};
+use tokio::sync::oneshot;
 use tokio::time::sleep;
 
 use super::metrics::SharedMetrics;
@@ -51,6 +52,8 @@ pub(super) struct Draft {
     pub(super) expired: Vec<LiveOutput>,
     /// Set once the transaction has happened. Keeps it in the outbox until every request has its result.
     pub(super) delivery: Option<PendingDelivery>,
+    /// Of a loan: dropped with the draft, which tells the borrower that the funds show the result.
+    pub(super) taken_in: Option<oneshot::Sender<()>>,
 }
 
 /// The result of a transaction, as far as it matters to its strategy.
@@ -223,7 +226,31 @@ impl TransactionSender {
         (outcome, delivery)
     }
 
-    fn interpret(&self, draft: &Draft, body: &Body, outcome: Outcome) -> AttemptResult {
+    /// Waits for the outcome of a transaction in the outbox that another party has to sign and submit. Gives up only if no
+    /// node tells it for long after the transaction has expired.
+    pub(super) async fn await_other_signer(
+        &self,
+        transaction: &SignedTransaction,
+    ) -> (Outcome, Option<PendingDelivery>) {
+        let token = Unresolved::of_one(transaction);
+        let mut outcome = self.client.resolve(&token).await;
+        let mut overdue = 0;
+        while !outcome.is_definite() && overdue < RESOLVES_MAX {
+            overdue += u32::from(self.client.now() >= token.valid_until());
+            sleep(RESOLVE_PAUSE).await;
+            outcome = self.client.resolve(&token).await;
+        }
+        self.client.learn_time(&outcome);
+        let delivery = self.outbox.as_ref().and_then(|outbox| {
+            if outcome.rejection().is_some() {
+                outbox.drop_known(&transaction.id());
+            }
+            outcome.is_committed().then(|| outbox.remove_after_delivery(&transaction.id(), 1))
+        });
+        (outcome, delivery)
+    }
+
+    pub(super) fn interpret(&self, draft: &Draft, body: &Body, outcome: Outcome) -> AttemptResult {
         match outcome {
             Outcome::Committed { record, batch } => {
                 // the outputs of other parties do not matter here

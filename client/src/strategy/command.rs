@@ -18,7 +18,7 @@ use super::funds::{Funds, Stock, sum};
 use super::metrics::Metrics;
 use super::outbox::PendingDelivery;
 use super::request::{Kept, Request, Settled, Settlement, Unsettled};
-use super::{Strategy, StrategyOptions};
+use super::{Strategy, StrategyOptions, Swapper};
 use crate::Key;
 use crate::build_fault::BuildFault;
 use crate::outcome::{Outcome, REBUILDS_MAX};
@@ -112,6 +112,12 @@ impl Strategy for CommandLane {
 
     fn settle_as(&self, request: Request, reference: SettlementReference) -> Settlement {
         self.begin(request, Some(reference))
+    }
+
+    fn swapper(&self) -> Result<Swapper, Unsettled> {
+        Err(Unsettled::Unsupported(
+            "offer positions: `command` names none, and settles swaps through its co-signer",
+        ))
     }
 
     /// Empty, because the ledger chooses which positions pay.

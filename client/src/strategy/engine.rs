@@ -10,6 +10,7 @@
 
 mod results;
 mod queues;
+mod loans;
 mod upkeep;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -30,14 +31,13 @@ use tokio::time::{Instant, sleep_until};
 use super::attempt::{AttemptResult, Draft, TransactionSender};
 use super::funds::{Funds, Stock};
 use super::request::{Item, QueueKind, Unsettled};
-use super::selection::{Selection, Selector};
+use super::selection::{Selection, Selector, SizedPool};
+use super::swapper::Pacing;
 use super::window::CongestionWindow;
 use upkeep::refresh_result;
 
 /// The most requests taken from the channel at once.
 const RECEIVED_MAX: usize = 1_024;
-/// The resolution of timers.
-const TICK: Duration = Duration::from_millis(1);
 /// A transaction on the remainder of a pool may carry at least this many requests. The remainder is a single position, so
 /// they have to share it.
 const REMAINDER_BATCH: usize = 50;
@@ -98,6 +98,8 @@ enum Purpose {
     Upkeep(AssetType),
     /// Returns expired allocations.
     Return,
+    /// Swaps, in a transaction that another task builds and sends.
+    Loan,
 }
 
 /// A transaction that has ended, and how long it took.
@@ -232,6 +234,18 @@ impl Engine {
         }
     }
 
+    /// How this engine paces transactions; `None` if it makes no claims, and so no loans.
+    pub(super) fn pacing(&self) -> Option<Pacing> {
+        let EngineOptions { batch_max, linger, open_max, retries_max, .. } = self.options;
+        let open_max = match &self.selector {
+            Selector::Unclaimed => return None,
+            Selector::Everything => 1,
+            Selector::Shards { target } | Selector::Sized(SizedPool { target, .. }) => open_max.min(*target).max(1),
+            Selector::Bookkeeping => open_max,
+        };
+        Some(Pacing { limits: self.limits, batch_max, linger, open_max, retries_max })
+    }
+
     fn has_work(&self) -> bool {
         let waiting = self.queues.values().any(|queue| !queue.waiting.is_empty());
         waiting || !self.in_flight.is_empty() || !self.backing_off.is_empty()
@@ -247,6 +261,10 @@ impl Engine {
         item.queue = kind;
         let id = self.queue_id(&item);
         let queue = self.queues.entry(id).or_default();
+        if kind == QueueKind::Loans && queue.waiting.is_empty() {
+            // its swap may have waited elsewhere, but not for this party's funds
+            queue.last_progress_at = Some(Instant::now());
+        }
         queue.waiting.push_back(item);
         // behind a blocked request it changes nothing, except in a sized pool, whose estimate it has changed
         if !queue.is_blocked || matches!(self.selector, Selector::Sized(_)) {

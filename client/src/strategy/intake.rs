@@ -10,7 +10,8 @@ use super::attempt::TransactionSender;
 use super::engine::SharedFunds;
 use super::funds::Stock;
 use super::metrics::Metrics;
-use super::request::{Item, ReferencePair, Request, Settlement};
+use super::request::{Item, ReferencePair, Request, Settlement, Unsettled};
+use super::swapper::{Pacing, Swapper};
 use super::{Strategy, StrategyOptions};
 
 /// Passes requests to a strategy's task, and shows the state that the task shares.
@@ -21,6 +22,8 @@ pub(super) struct RequestIntake {
     // bounded by the window: every request holds a permit until it has its result
     requests: mpsc::UnboundedSender<Item>,
     permits: Arc<Semaphore>,
+    /// How the task paces transactions, if it lends funds for swaps. Otherwise, what it does not do.
+    pacing: Result<Pacing, &'static str>,
 }
 
 impl RequestIntake {
@@ -29,9 +32,10 @@ impl RequestIntake {
         sender: Arc<TransactionSender>,
         funds: SharedFunds,
         options: &StrategyOptions,
+        pacing: Result<Pacing, &'static str>,
     ) -> (Self, mpsc::UnboundedReceiver<Item>) {
         let (requests, arrivals) = mpsc::unbounded_channel();
-        (Self { sender, funds, requests, permits: options.permits() }, arrivals)
+        (Self { sender, funds, requests, permits: options.permits(), pacing }, arrivals)
     }
 
     fn begin(&self, request: Request, [reference, second]: [Option<SettlementReference>; 2]) -> Settlement {
@@ -57,6 +61,12 @@ impl Strategy for RequestIntake {
 
     fn settle_as_pair(&self, request: Request, references: ReferencePair) -> Settlement {
         self.begin(request, [Some(references.first), Some(references.second)])
+    }
+
+    fn swapper(&self) -> Result<Swapper, Unsettled> {
+        let pacing = self.pacing.map_err(Unsettled::Unsupported)?;
+        let (sender, permits) = (Arc::clone(&self.sender), Arc::clone(&self.permits));
+        Ok(Swapper { sender, requests: self.requests.clone(), permits, pacing })
     }
 
     fn stocks(&self) -> BTreeMap<AssetType, Stock> {

@@ -15,6 +15,7 @@ use proto::problem::Retry;
 use proto::{Problem, ProblemKind};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
 
+use super::loan::{Loan, LoanRequest};
 use super::outbox::PendingDelivery;
 use crate::build_fault::BuildFault;
 use crate::builder::TransactionBuilder;
@@ -170,6 +171,8 @@ impl Unsettled {
 pub(super) struct RequestResult {
     outcome: Result<Settled, Unsettled>,
     delivery: Option<Arc<PendingDelivery>>,
+    /// The party that has made a joint swap fail.
+    cause: Option<Party>,
 }
 
 impl RequestResult {
@@ -186,7 +189,11 @@ pub(super) struct Reply(oneshot::Sender<RequestResult>);
 impl Reply {
     /// If the receiver is gone, by intent or because its task was stopped, the outbox keeps a transaction that happened.
     pub(super) fn respond(self, outcome: Result<Settled, Unsettled>, delivery: Option<Arc<PendingDelivery>>) {
-        drop(self.0.send(RequestResult { outcome, delivery }));
+        drop(self.0.send(RequestResult { outcome, delivery, cause: None }));
+    }
+
+    pub(super) fn blame(self, cause: Option<Party>, fault: Unsettled) {
+        drop(self.0.send(RequestResult { outcome: Err(fault), delivery: None, cause }));
     }
 }
 
@@ -200,16 +207,27 @@ impl Settlement {
         let (reply, outcome) = oneshot::channel();
         (Reply(reply), Self(outcome))
     }
+
+    /// The result, and the party that [`Reply::blame`] has named.
+    pub(super) fn poll_with_cause(
+        &mut self,
+        context: &mut Context<'_>,
+    ) -> Poll<(Result<Settled, Unsettled>, Option<Party>)> {
+        Pin::new(&mut self.0).poll(context).map(|reported| match reported {
+            Ok(reported) => {
+                let cause = reported.cause;
+                (reported.take(), cause)
+            }
+            Err(_dropped) => (Err(Unsettled::Stopped), None),
+        })
+    }
 }
 
 impl Future for Settlement {
     type Output = Result<Settled, Unsettled>;
 
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
-        Pin::new(&mut self.0).poll(context).map(|reported| match reported {
-            Ok(reported) => reported.take(),
-            Err(_dropped) => Err(Unsettled::Stopped),
-        })
+        self.poll_with_cause(context).map(|(result, _)| result)
     }
 }
 
@@ -314,6 +332,16 @@ pub(super) enum QueueKind {
     Main,
     /// The queue for the large remainder.
     Remainder,
+    /// The queue for loans.
+    Loans,
+}
+
+/// Who waits for an [`Item`].
+enum Requester {
+    /// The application, with the request's permit among those that may be open.
+    Application(Reply, OwnedSemaphorePermit),
+    /// A task that builds a transaction of so many parties.
+    Borrower(LoanRequest, usize),
 }
 
 /// A request with the engine's state for it.
@@ -329,9 +357,7 @@ pub(super) struct Item {
     pub(super) queue: QueueKind,
     /// The most requests that its next transaction may have. Lowered when it may have made a transaction fail.
     pub(super) batch_max: usize,
-    reply: Reply,
-    /// Its permit among the requests that may be open.
-    permit: OwnedSemaphorePermit,
+    requester: Requester,
 }
 
 impl Debug for Item {
@@ -376,8 +402,7 @@ impl Item {
                         retries: 0,
                         queue: QueueKind::Main,
                         batch_max: usize::MAX,
-                        reply,
-                        permit,
+                        requester: Requester::Application(reply, permit),
                     }),
                     settlement,
                 )
@@ -386,6 +411,37 @@ impl Item {
                 reply.respond(Err(fault), None);
                 (None, settlement)
             }
+        }
+    }
+
+    /// A request for a loan, which waits as its first swap would. That one has these terms, and came at this time.
+    pub(super) fn of_loan(terms: Terms, loan: LoanRequest, parties: usize, arrived: tokio::time::Instant) -> Self {
+        Self {
+            request: Request::Settle(Proposal { terms, allocations: Vec::new() }),
+            reference: None,
+            second_reference: None,
+            legs: Vec::new(),
+            needs: loan.swaps.first().cloned().unwrap_or_default(),
+            arrived,
+            retries: 0,
+            queue: QueueKind::Loans,
+            batch_max: 1,
+            requester: Requester::Borrower(loan, parties),
+        }
+    }
+
+    /// The loan that it asks for, and the number of parties in its transaction.
+    pub(super) const fn loan(&self) -> Option<(&LoanRequest, usize)> {
+        match &self.requester {
+            Requester::Application(..) => None,
+            Requester::Borrower(loan, parties) => Some((loan, *parties)),
+        }
+    }
+
+    /// Ends a request for a loan. If the borrower is gone, the loan is dropped, which releases it.
+    pub(super) fn lend(self, loan: Loan) {
+        if let Requester::Borrower(request, _) = self.requester {
+            drop(request.reply.send(Ok(loan)));
         }
     }
 
@@ -404,9 +460,14 @@ impl Item {
 
     /// Ends the request with a failure, or with an unknown outcome.
     pub(super) fn respond(self, fault: Unsettled) {
-        // free the permit first: the application may send its next request as soon as it has the result
-        drop(self.permit);
-        self.reply.respond(Err(fault), None);
+        match self.requester {
+            Requester::Application(reply, permit) => {
+                // free the permit first: the application may send its next request as soon as it has the result
+                drop(permit);
+                reply.respond(Err(fault), None);
+            }
+            Requester::Borrower(loan, _) => drop(loan.reply.send(Err(fault))),
+        }
     }
 
     /// Ends the request as carried out. A proposal takes its allocations from the front of `locked`, one for each leg.
@@ -423,8 +484,9 @@ impl Item {
             }
             Request::Settle(_) => None,
         };
-        drop(self.permit);
+        let Requester::Application(reply, permit) = self.requester else { return };
+        drop(permit);
         let settled = Settled { transaction, batch, proposal, retries: self.retries, kept: Kept::default() };
-        self.reply.respond(Ok(settled), delivery);
+        reply.respond(Ok(settled), delivery);
     }
 }

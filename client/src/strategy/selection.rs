@@ -46,6 +46,22 @@ pub(super) struct SizedPool {
     pub(super) sizes: SizeEstimate,
 }
 
+/// What one request or swap needs, by asset.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Demand<'a> {
+    pub(super) needs: &'a [(AssetType, Quantity)],
+}
+
+impl Demand<'_> {
+    fn size(&self) -> Quantity {
+        self.needs.first().map(|(_, quantity)| *quantity).unwrap_or_default()
+    }
+
+    fn asset(&self) -> Option<AssetType> {
+        self.needs.first().map(|(asset, _)| *asset)
+    }
+}
+
 /// Bounds of the next transaction.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Bounds {
@@ -83,6 +99,12 @@ pub(super) enum NotSelected {
 impl Selector {
     /// Chooses the queue for a request. The estimate of sizes learns from it.
     pub(super) fn queue_for(&mut self, item: &Item) -> QueueKind {
+        if let Some((loan, _)) = item.loan() {
+            if let Self::Sized(pool) = self {
+                loan.swaps.iter().filter_map(|needs| needs.first()).for_each(|(_, size)| pool.sizes.observe(*size));
+            }
+            return QueueKind::Loans;
+        }
         match self {
             Self::Sized(pool) => {
                 let size = item.size();
@@ -98,7 +120,7 @@ impl Selector {
         &self,
         funds: &Funds,
         queue: QueueKind,
-        items: &[&Item],
+        items: &[Demand<'_>],
         bounds: Bounds,
         entropy: &dyn Entropy,
     ) -> Result<Selection, NotSelected> {
@@ -112,10 +134,26 @@ impl Selector {
                 None => covering(funds, items, bounds),
             },
             Self::Sized(pool) => match (of_one_asset(items), queue) {
-                (Some((asset, items)), QueueKind::Main) => pool.select_from_pool(funds, asset, items),
+                (Some((asset, items)), QueueKind::Main | QueueKind::Loans) => {
+                    pool.select_from_pool(funds, asset, items)
+                }
                 (Some((asset, items)), QueueKind::Remainder) => pool.select_from_remainder(funds, asset, items, bounds),
                 (None, _) => covering(funds, items, bounds),
             },
+        }
+    }
+
+    /// As [`Self::select`]. A loan stays in its queue, and draws on the remainder of a pool from there.
+    pub(super) fn select_for_loan(
+        &self,
+        funds: &Funds,
+        items: &[Demand<'_>],
+        bounds: Bounds,
+        entropy: &dyn Entropy,
+    ) -> Result<Selection, NotSelected> {
+        match self.select(funds, QueueKind::Loans, items, bounds, entropy) {
+            Err(NotSelected::ToRemainder) => self.select(funds, QueueKind::Remainder, items, bounds, entropy),
+            selected => selected,
         }
     }
 }
@@ -145,16 +183,16 @@ pub(super) fn positions_to_merge(
 
 /// The asset of the first request, and all requests up to the first that needs anything else. `None` if the first one needs
 /// several assets, or nothing.
-fn of_one_asset<'a, 'b>(items: &'a [&'b Item]) -> Option<(AssetType, &'a [&'b Item])> {
+fn of_one_asset<'a, 'b>(items: &'a [Demand<'b>]) -> Option<(AssetType, &'a [Demand<'b>])> {
     let asset = items.first()?.asset()?;
     let count = items.iter().take_while(|item| item.needs.len() == 1 && item.asset() == Some(asset)).count();
     (count > 0).then(|| (asset, items.split_at(count).0))
 }
 
 /// The funds that these requests need together, by asset.
-fn needs_of(items: &[&Item]) -> Vec<(AssetType, Quantity)> {
+fn needs_of(items: &[Demand<'_>]) -> Vec<(AssetType, Quantity)> {
     let mut needs = std::collections::BTreeMap::new();
-    for (asset, quantity) in items.iter().flat_map(|item| &item.needs) {
+    for (asset, quantity) in items.iter().flat_map(|item| item.needs) {
         let total = needs.entry(*asset).or_insert(Quantity::ZERO);
         *total = sum(*total, *quantity);
     }
@@ -162,7 +200,7 @@ fn needs_of(items: &[&Item]) -> Vec<(AssetType, Quantity)> {
 }
 
 /// How many of these requests `funds` can pay, in order, and their sum. All have to be of the same asset.
-fn fitting(items: &[&Item], funds: Quantity) -> (usize, Quantity) {
+fn fitting(items: &[Demand<'_>], funds: Quantity) -> (usize, Quantity) {
     let mut total = Quantity::ZERO;
     for (count, item) in items.iter().enumerate() {
         let more = sum(total, item.size());
@@ -190,7 +228,7 @@ fn not_covered(funds: &Funds, asset: &AssetType, shortage: Shortage, bounds: Bou
     }
 }
 
-fn everything(funds: &Funds, items: &[&Item], bounds: Bounds) -> Result<Selection, NotSelected> {
+fn everything(funds: &Funds, items: &[Demand<'_>], bounds: Bounds) -> Result<Selection, NotSelected> {
     let payable = |count: &usize| {
         let needs = needs_of(items.get(..*count).unwrap_or_default());
         needs.iter().all(|(asset, needed)| funds.stock(asset).free >= *needed)
@@ -215,7 +253,7 @@ fn everything(funds: &Funds, items: &[&Item], bounds: Bounds) -> Result<Selectio
     Ok(selection)
 }
 
-fn unclaimed(funds: &Funds, items: &[&Item]) -> Result<Selection, NotSelected> {
+fn unclaimed(funds: &Funds, items: &[Demand<'_>]) -> Result<Selection, NotSelected> {
     let mut selection = Selection { items: 1, ..Selection::default() };
     for (asset, needed) in needs_of(items.get(..1).unwrap_or_default()) {
         let largest = funds.free(&asset).next_back().filter(|largest| quantity_of(largest) >= needed);
@@ -225,9 +263,9 @@ fn unclaimed(funds: &Funds, items: &[&Item]) -> Result<Selection, NotSelected> {
     Ok(selection)
 }
 
-fn bookkeeping(funds: &Funds, items: &[&Item]) -> Result<Selection, NotSelected> {
+fn bookkeeping(funds: &Funds, items: &[Demand<'_>]) -> Result<Selection, NotSelected> {
     let granted = |needs: &[(AssetType, Quantity)]| needs.iter().all(|(asset, _)| funds.grant(asset).is_some());
-    let count = items.iter().take_while(|item| granted(&item.needs)).count();
+    let count = items.iter().take_while(|item| granted(item.needs)).count();
     if count == 0 {
         return Err(NotSelected::NoGrant);
     }
@@ -237,7 +275,7 @@ fn bookkeeping(funds: &Funds, items: &[&Item]) -> Result<Selection, NotSelected>
 }
 
 /// Covers one request that needs several assets, with the fewest positions of each.
-fn covering(funds: &Funds, items: &[&Item], bounds: Bounds) -> Result<Selection, NotSelected> {
+fn covering(funds: &Funds, items: &[Demand<'_>], bounds: Bounds) -> Result<Selection, NotSelected> {
     let mut selection = Selection { items: 1, ..Selection::default() };
     for (asset, needed) in needs_of(items.get(..1).unwrap_or_default()) {
         let inputs_left = bounds.inputs_max.saturating_sub(selection.claim.len());
@@ -253,7 +291,7 @@ fn shards(
     funds: &Funds,
     target: usize,
     asset: AssetType,
-    items: &[&Item],
+    items: &[Demand<'_>],
     bounds: Bounds,
     entropy: &dyn Entropy,
 ) -> Result<Selection, NotSelected> {
@@ -296,7 +334,12 @@ impl SizedPool {
         (largest.0 > self.sizes.upper()).then_some(largest.1)
     }
 
-    fn select_from_pool(&self, funds: &Funds, asset: AssetType, items: &[&Item]) -> Result<Selection, NotSelected> {
+    fn select_from_pool(
+        &self,
+        funds: &Funds,
+        asset: AssetType,
+        items: &[Demand<'_>],
+    ) -> Result<Selection, NotSelected> {
         let remainder = self.remainder(funds, &asset);
         let in_pool = |output: &LiveOutput| Some(output.id) != remainder;
         let needed = |count: usize| {
@@ -320,7 +363,7 @@ impl SizedPool {
         &self,
         funds: &Funds,
         asset: AssetType,
-        items: &[&Item],
+        items: &[Demand<'_>],
         bounds: Bounds,
     ) -> Result<Selection, NotSelected> {
         let mut claim = self.out_of_range(funds, &asset, bounds.inputs_max);

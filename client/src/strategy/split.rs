@@ -52,7 +52,8 @@ pub(super) async fn open(
 ) -> Result<RequestIntake, Problem> {
     let limits = sender.client.cluster().await?.limits;
     let funds = SharedFunds::default();
-    let (intake, arrivals) = RequestIntake::open(Arc::clone(&sender), funds.clone(), options);
+    let no_swaps = Err("swap in one transaction: `split` plans its positions for whole bursts");
+    let (intake, arrivals) = RequestIntake::open(Arc::clone(&sender), funds.clone(), options, no_swaps);
     let bursts = Bursts { sender, planner, limits, funds, retries_max: options.retries_max };
     drop(seams::tasks::spawn(bursts.run(arrivals)));
     Ok(intake)

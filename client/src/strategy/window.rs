@@ -20,6 +20,9 @@ const WEIGHT: u32 = 8;
 /// such a change.
 const MIN_LATENCY_DECAY: u32 = 16_384;
 
+/// The resolution of timers.
+const TICK: Duration = Duration::from_millis(1);
+
 /// Learns from the duration of transactions how many may be open.
 #[derive(Debug)]
 pub(super) struct CongestionWindow {
@@ -33,12 +36,14 @@ pub(super) struct CongestionWindow {
     min_latency: Option<Duration>,
     /// When the limit was last adjusted.
     adjusted_at: Option<Instant>,
+    /// When a transaction with several requests last ended.
+    shared_at: Option<Instant>,
 }
 
 impl CongestionWindow {
     /// Allows at most `open_max` transactions, of up to `batch` requests each.
     pub(super) const fn new(batch: usize, open_max: usize) -> Self {
-        Self { batch, open_max, limit: open_max, latency: None, min_latency: None, adjusted_at: None }
+        Self { batch, open_max, limit: open_max, latency: None, min_latency: None, adjusted_at: None, shared_at: None }
     }
 
     /// How many transactions may be open.
@@ -46,9 +51,15 @@ impl CongestionWindow {
         self.limit
     }
 
-    /// The smoothed duration of recent transactions.
-    pub(super) const fn latency(&self) -> Option<Duration> {
-        self.latency
+    /// How long the first of the `waiting` requests waits for others: at most `most`, and half of what transactions take.
+    ///
+    /// A lone request does not wait. It is not alone while a transaction is open, or just after one with several requests, whose
+    /// callers are about to send more. Timers fire late rather than early, so if nothing is open, less than a tick is skipped.
+    pub(super) fn linger(&self, most: Duration, open: usize, waiting: usize, now: Instant) -> Duration {
+        let half = self.latency.map(|latency| latency / 2);
+        let linger = half.map_or(most, |half| most.min(half));
+        let is_alone = waiting <= 1 && self.shared_at.is_none_or(|shared_at| now >= shared_at + linger);
+        if open == 0 && (is_alone || half.is_some_and(|half| half < TICK)) { Duration::ZERO } else { linger }
     }
 
     /// Records that a transaction with this many requests has ended, while `open` were open.
@@ -56,6 +67,9 @@ impl CongestionWindow {
         // one eighth of the new value and seven eighths of the old one, as is usual for round-trip times (RFC 6298)
         let smoothed = self.latency.map_or(latency, |before| (before * (WEIGHT - 1) + latency) / WEIGHT);
         self.latency = Some(smoothed);
+        if requests > 1 {
+            self.shared_at = Some(now);
+        }
         if 2 * requests < self.batch {
             return;
         }
@@ -132,6 +146,6 @@ mod tests {
             window.ended(requests, 1_000, latency, now);
         }
         assert_eq!(window.limit(), 4_096);
-        assert!(window.latency().is_some_and(|latency| latency > MILLI && latency < MILLI * 30));
+        assert!(window.latency.is_some_and(|latency| latency > MILLI && latency < MILLI * 30));
     }
 }

@@ -6,3 +6,6 @@ mod pools;
 mod rings;
 mod failures;
 mod recovery;
+mod swap_fixture;
+mod joint;
+mod offers;

@@ -138,6 +138,10 @@ flaws! {
     OldProposalsUnlisted;
     /// Balances leave out what open proposals lock.
     LockedFundsUncounted;
+    /// A party signs a swap without checking what it gets.
+    SwapNetUnchecked;
+    /// A party that has signed a swap gives it up, and releases its claims, while the other party can still submit it.
+    AcceptanceGivenUp;
     /// A change of the configuration without signatures takes effect on a ledger that has governors.
     UnsignedChangeApplied;
     /// The signature of one governor is enough, however many are required.

@@ -1,15 +1,14 @@
 //! The queues: which requests go next, with which funds, and which have waited too long.
 
 use std::collections::BTreeSet;
-use std::time::Duration;
 
 use ledger::{AssetType, Quantity, Rejection};
 use tokio::time::Instant;
 
 use super::super::funds::Stock;
 use super::super::request::{Item, QueueKind, Unsettled};
-use super::super::selection::{Bounds, NotSelected, Selection, Selector, positions_to_merge};
-use super::{Engine, Purpose, QueueId, REMAINDER_BATCH, RequestQueue, TICK, count};
+use super::super::selection::{Bounds, Demand, NotSelected, Selection, Selector, positions_to_merge};
+use super::{Engine, Purpose, QueueId, REMAINDER_BATCH, RequestQueue, count};
 use crate::wallet::Shortage;
 
 impl Engine {
@@ -21,13 +20,16 @@ impl Engine {
     }
 
     pub(super) fn queue_id(&self, item: &Item) -> QueueId {
-        (if self.options.by_asset { item.asset() } else { None }, item.queue)
+        (
+            if self.options.by_asset || item.queue == QueueKind::Loans { item.asset() } else { None },
+            item.queue,
+        )
     }
 
     /// Positions of an asset were created, consumed or released: marks all queues that may have waited for this.
     pub(super) fn mark_dirty(&mut self, asset: AssetType) {
         let key = self.options.by_asset.then_some(asset);
-        let ids = [(key, QueueKind::Remainder), (key, QueueKind::Main)];
+        let ids = [(key, QueueKind::Remainder), (key, QueueKind::Main), (Some(asset), QueueKind::Loans)];
         self.dirty.extend(ids.into_iter().filter(|id| self.queues.contains_key(id)));
         let first = |id: &QueueId| self.queues.get(id).and_then(|queue| queue.waiting.front());
         let needs_it = |first: &Item| first.needs.iter().any(|(needed, _)| *needed == asset);
@@ -108,7 +110,8 @@ impl Engine {
                 self.release_reservations(id);
                 return next_refresh;
             }
-            let lingers_until = first.arrived + self.linger(queue);
+            let lingers_until =
+                first.arrived + self.window.linger(self.options.linger, queue.open, queue.waiting.len(), now);
             let full = queue.waiting.len() >= self.batch_max(id).min(first.batch_max) || first.retries > 0;
             if !full && accepting && now < lingers_until {
                 return lingers_until;
@@ -116,17 +119,18 @@ impl Engine {
             if self.fail_expired(id) {
                 continue;
             }
-            let selection = self.select(id);
+            let selection =
+                if id.1 == QueueKind::Loans { self.lend(id).map(|()| None) } else { self.select(id).map(Some) };
             // no other queue takes the positions that the main queue of a sized pool waits for
-            let may_starve =
-                is_multi_asset || id.1 == QueueKind::Remainder || !matches!(self.selector, Selector::Sized(_));
+            let may_starve = is_multi_asset || id.1 != QueueKind::Main || !matches!(self.selector, Selector::Sized(_));
             if selection == Err(NotSelected::Wait) && may_starve {
                 self.reserve(id);
             } else {
                 self.release_reservations(id);
             }
             match selection {
-                Ok(selection) => self.launch_requests(id, selection),
+                Ok(Some(selection)) => self.launch_requests(id, selection),
+                Ok(None) => {}
                 Err(blocked @ (NotSelected::Wait | NotSelected::Merge(_))) => {
                     if is_multi_asset {
                         self.blocked_multi_asset.insert(id);
@@ -195,17 +199,9 @@ impl Engine {
         }
     }
 
-    /// How long the first request of a queue waits for others. Timers have a resolution of a millisecond and fire late rather
-    /// than early, so if nothing is open, a shorter wait is skipped.
-    pub(super) fn linger(&self, queue: &RequestQueue) -> Duration {
-        let most = self.options.linger;
-        let Some(half) = self.window.latency().map(|latency| latency / 2) else { return most };
-        if queue.open == 0 && half < TICK { Duration::ZERO } else { most.min(half) }
-    }
-
     pub(super) fn batch_max(&self, id: QueueId) -> usize {
         match id.1 {
-            QueueKind::Main => self.options.batch_max,
+            QueueKind::Main | QueueKind::Loans => self.options.batch_max,
             QueueKind::Remainder => self.options.batch_max.max(REMAINDER_BATCH),
         }
     }
@@ -261,7 +257,8 @@ impl Engine {
         let allocations: usize = items.iter().map(|item| item.request.allocations().count()).sum();
         let bounds = Bounds { items_max, inputs_max: self.limits.inputs_max.saturating_sub(allocations) };
         let funds = self.funds.lock();
-        let mut selection = self.selector.select(&funds, id.1, &items, bounds, self.sender.client.entropy())?;
+        let demands: Vec<Demand<'_>> = items.iter().map(|item| Demand { needs: &item.needs }).collect();
+        let mut selection = self.selector.select(&funds, id.1, &demands, bounds, self.sender.client.entropy())?;
         let together = items.iter().take(selection.items);
         // after a lost race, claim nothing that is not needed
         if matches!(self.selector, Selector::Everything) && together.clone().all(|item| item.retries == 0) {
@@ -332,7 +329,8 @@ impl Engine {
     }
 
     pub(super) fn fail(&self, item: Item, fault: Unsettled) {
-        self.sender.metrics.lock().failed += 1;
+        // a borrower counts its swaps itself
+        self.sender.metrics.lock().failed += u64::from(item.loan().is_none());
         item.respond(fault);
     }
 

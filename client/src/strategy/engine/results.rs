@@ -93,6 +93,10 @@ impl Engine {
     }
 
     pub(super) fn count_committed(&self, purpose: Purpose) {
+        if purpose == Purpose::Loan {
+            // whoever has sent it counts it
+            return;
+        }
         let mut metrics = self.sender.metrics.lock();
         metrics.committed += 1;
         metrics.upkeep += u64::from(!matches!(purpose, Purpose::Requests(_)));

@@ -163,6 +163,26 @@ pub(super) const CATALOGUE: &[CatalogueEntry] = &[
         advice: "Agree on the trade. If your line is wrong, correct it and send the file again. If theirs is, reject it, and use a new reference.",
         ..refusal(codes::TRADE_MISMATCH, "TradeMismatch")
     },
+    CatalogueEntry {
+        meaning: "This is not the offer or the acceptance of a swap that was expected, or it was changed on its way.",
+        advice: "Read the cause. Ask for the message again, unchanged. If its version is newer, upgrade this program.",
+        ..mistake(440, "SwapUnreadable")
+    },
+    CatalogueEntry {
+        meaning: "The offer or the acceptance of a swap does something else than was agreed. Nothing was signed.",
+        advice: "Compare the terms with the counterparty. If they are the same, its program is faulty or it cheats.",
+        ..mistake(441, "SwapNotAsAgreed")
+    },
+    CatalogueEntry {
+        meaning: "The offer of a swap has expired. Nothing was signed.",
+        advice: "Let the same terms be offered again: they settle only once.",
+        ..refusal(442, "OfferExpired")
+    },
+    CatalogueEntry {
+        meaning: "The offer of a swap would bind this party for longer than it allows. Nothing was signed.",
+        advice: "Ask for an offer that expires sooner, or allow a longer validity.",
+        ..refusal(443, "OfferTooLong")
+    },
 ];
 
 /// A call that cannot succeed, whatever the party holds.

@@ -1,0 +1,81 @@
+//! The errors of a swap before it is signed.
+
+use ledger::{AssetType, LogTime, Quantity};
+use proto::Problem;
+
+use crate::build_fault::BuildFault;
+use crate::prepared::SignatureFault;
+use crate::strategy::Unsettled;
+
+/// Why a party does not offer or sign a swap. No signature of it has left the process, so this call made nothing happen.
+#[derive(Debug, Clone, thiserror::Error)]
+#[non_exhaustive]
+pub enum SwapFault {
+    /// The bytes are not the message that was expected.
+    #[error("440 SwapUnreadable: {0}")]
+    Unreadable(String),
+    /// The offer or the transaction says something else than was agreed.
+    #[error("441 SwapNotAsAgreed: {0}")]
+    NotAsAgreed(&'static str),
+    /// The transaction changes the party's balance of an asset by another amount than the terms do.
+    #[error("441 SwapNotAsAgreed: the transaction changes this party's {asset} by {found}, and the terms by {agreed}")]
+    NetChange {
+        /// The asset.
+        asset: AssetType,
+        /// The change according to the terms.
+        agreed: Quantity,
+        /// The change that the transaction makes.
+        found: Quantity,
+    },
+    /// The offer has expired.
+    #[error("442 OfferExpired: the offer was valid until {valid_until}")]
+    Expired {
+        /// The end of its validity.
+        valid_until: LogTime,
+    },
+    /// The offer would bind the party for longer than it allows.
+    #[error(
+        "443 OfferTooLong: the offer is valid until {valid_until}, and this party binds itself until {latest} at most"
+    )]
+    ValidTooLong {
+        /// The end of its validity.
+        valid_until: LogTime,
+        /// The latest end that the party accepts.
+        latest: LogTime,
+    },
+    /// The party has too little, a rule is broken, a signature is false, or no node answers.
+    #[error(transparent)]
+    Unsettled(#[from] Unsettled),
+}
+
+impl SwapFault {
+    /// The number of the problem, which never changes. `seriatim explain` and docs/errors.md describe it.
+    #[must_use]
+    pub fn code(&self) -> u16 {
+        match self {
+            Self::Unreadable(_) => 440,
+            Self::NotAsAgreed(_) | Self::NetChange { .. } => 441,
+            Self::Expired { .. } => 442,
+            Self::ValidTooLong { .. } => 443,
+            Self::Unsettled(reason) => reason.code(),
+        }
+    }
+}
+
+impl From<BuildFault> for SwapFault {
+    fn from(fault: BuildFault) -> Self {
+        Self::Unsettled(fault.into())
+    }
+}
+
+impl From<SignatureFault> for SwapFault {
+    fn from(fault: SignatureFault) -> Self {
+        Self::Unsettled(fault.into())
+    }
+}
+
+impl From<Problem> for SwapFault {
+    fn from(problem: Problem) -> Self {
+        Self::Unsettled(Unsettled::Refused(problem))
+    }
+}

@@ -1,0 +1,331 @@
+//! Swaps between two processes: offers, acceptances, and counterparties that cheat or vanish.
+
+use std::time::Duration;
+
+use client::strategy::{Outbox, Request, StrategyOptions, SwapOptions, Unsettled};
+use client::{Consistency, Outcome, Prepared, SwapAcceptance, SwapOffer, SwapShare};
+use ledger::transaction::{SeenHead, SupplyChange};
+use ledger::view::LiveOutput;
+use ledger::{
+    AssetDescription, AtomicGroupId, Body, ClusterId, Command, Contract, EventKind, Grant, Hash, Input, Intent,
+    Movements, Note, Party, Position, Quantity, Reference, ReferenceTarget, Rejection, Sequence, Signature, Terms,
+    Unlock,
+};
+use tokio::time::sleep;
+
+use super::swap_fixture::{HOLDING, SWAPPING, SwapFixture, claimed, reference, swapper};
+
+fn named(text: &str) -> SwapOptions {
+    SwapOptions::default().with_reference(reference(text))
+}
+
+fn is_expired<T>(result: &Result<T, Unsettled>) -> bool {
+    matches!(result, Err(Unsettled::Rejected(Rejection::Expired { .. })))
+}
+
+#[tokio::test(start_paused = true)]
+async fn every_strategy_swaps_with_every_other_in_one_transaction() {
+    for (first, second) in SWAPPING.iter().flat_map(|first| SWAPPING.map(|second| (first, second))) {
+        let fixture = SwapFixture::open(None).await;
+        let (alice, bob) = (fixture.strategy(0, first).await, fixture.strategy(1, second).await);
+        for number in 0..2 {
+            let terms = fixture.purchase(0, 1, 100, 5);
+            let open = swapper(&alice).offer(terms.clone(), &named(&format!("A-{number}"))).await.unwrap();
+            let offer = SwapOffer::decode(&open.offer().encode()).unwrap();
+            let (acceptance, of_bob) =
+                swapper(&bob).accept(&offer, &terms, &named(&format!("B-{number}"))).await.unwrap();
+            let of_alice = open.settle(&SwapAcceptance::decode(&acceptance.encode()).unwrap()).unwrap();
+            let transactions = [of_alice.await, of_bob.await].map(|settled| settled.unwrap().transaction);
+            assert_eq!(transactions, [acceptance.transaction(); 2], "{first} with {second}");
+        }
+        assert_eq!([fixture.gains(0).await, fixture.gains(1).await], [[-200, 10], [200, -10]], "{first} with {second}");
+        sleep(Duration::from_secs(1)).await;
+        for (strategy, cash) in [(&alice, -200), (&bob, 200)] {
+            assert_eq!(
+                (claimed(strategy), strategy.stocks()[&fixture.cash].total().minor_units()),
+                (0, HOLDING + cash)
+            );
+            assert_eq!((strategy.metrics().requests, strategy.metrics().settled), (2, 2));
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn both_parties_find_the_swap_by_their_references_and_cannot_use_them_again() {
+    let fixture = SwapFixture::open(None).await;
+    let (alice, bob) = (swapper(&fixture.strategy(0, "serial").await), swapper(&fixture.strategy(1, "serial").await));
+    let swap = async |terms: &Terms, [first, second]: [&str; 2]| {
+        let open = alice.offer(terms.clone(), &named(first)).await.unwrap();
+        let (acceptance, of_bob) = bob.accept(open.offer(), terms, &named(second)).await.unwrap();
+        [open.settle(&acceptance).unwrap().await, of_bob.await].map(|result| result.err().map(|fault| fault.code()))
+    };
+    let terms = fixture.purchase(0, 1, 100, 5);
+    assert_eq!(swap(&terms, ["A", "B"]).await, [None; 2]);
+    for (party, text) in [(fixture.party(0), "A"), (fixture.party(1), "B")] {
+        let found = fixture.client.find_reference(&party, &reference(text), Consistency::Linearizable).await;
+        let (event, _) = found.unwrap().unwrap();
+        assert_eq!((event.kind, event.terms, &event.legs), (EventKind::Settled, Some(terms.id()), &terms.legs));
+    }
+    assert_eq!(swap(&terms, ["A2", "B2"]).await, [Some(213); 2]);
+    for references in [["A", "B3"], ["A3", "B"]] {
+        assert_eq!(swap(&fixture.purchase(0, 1, 100, 5), references).await, [Some(214); 2]);
+    }
+    assert_eq!(fixture.gains(1).await, [100, -5]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_offer_that_is_replayed_is_paid_once() {
+    let fixture = SwapFixture::open(None).await;
+    let bob = swapper(&fixture.strategy(1, "bookkeeping:5").await);
+    let (context, terms) = (fixture.client.context().await.unwrap(), fixture.purchase(0, 1, 100, 5));
+    // under a grant, the two transactions have no input in common
+    let grant = own(&fixture, 0, |contract| matches!(contract, Contract::Grant(it) if it.asset == fixture.cash)).await;
+    let offer = SwapOffer::new(&context, terms.clone(), SwapShare::new(fixture.party(0), [&grant], vec![])).unwrap();
+    let too_long = bob.accept(&offer, &terms, &SwapOptions::default()).await.unwrap_err();
+    assert_eq!(too_long.code(), 443, "{too_long}");
+    let (options, mut codes) = (SwapOptions::default().valid_for(Duration::from_secs(120)), Vec::new());
+    for (acceptance, result) in
+        [bob.accept(&offer, &terms, &options).await.unwrap(), bob.accept(&offer, &terms, &options).await.unwrap()]
+    {
+        let signed = offer.verify(&context, &acceptance).unwrap().sign(&fixture.keys[0]).unwrap();
+        fixture.client.submit(&signed.finish().unwrap()).await;
+        codes.push(result.await.err().map(|fault| fault.code()));
+    }
+    assert_eq!((codes, fixture.gains(1).await), (vec![None, Some(213)], [100, -5]));
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_offer_ends_when_it_is_released_or_dropped_or_expires() {
+    let fixture = SwapFixture::open(None).await;
+    let (alice, bob) = (fixture.strategy(0, "serial").await, fixture.strategy(1, "serial").await);
+    let terms = fixture.purchase(0, 1, 100, 5);
+    let offer = async || swapper(&alice).offer(terms.clone(), &SwapOptions::default()).await.unwrap();
+    let open = offer().await;
+    assert_eq!(claimed(&alice), 1);
+    // other assets are not held up
+    alice.settle(Request::pay(fixture.party(0), fixture.party(2), fixture.stock, Quantity::new(1), 0)).await.unwrap();
+    open.release().await;
+    assert_eq!(claimed(&alice), 0);
+    drop(offer().await);
+    let open = offer().await;
+    let (acceptance, of_bob) = swapper(&bob).accept(open.offer(), &terms, &SwapOptions::default()).await.unwrap();
+    let sent = open.offer().clone();
+    let waiting = alice.settle(Request::pay(fixture.party(0), fixture.party(2), fixture.cash, Quantity::new(1), 1));
+    waiting.await.unwrap();
+    assert_eq!(open.settle(&acceptance).unwrap_err().code(), 442);
+    // by the ledger's clock, Alice could still submit
+    sleep(Duration::from_secs(100)).await;
+    assert_eq!(claimed(&bob), 1);
+    // nothing else happens on this ledger, so Bob has to make its time pass
+    fixture.ledger.clock().advance(Duration::from_secs(20));
+    assert!(is_expired(&of_bob.await));
+    assert_eq!((claimed(&bob), fixture.gains(1).await), (0, [0, 0]));
+    assert_eq!(swapper(&bob).accept(&sent, &terms, &SwapOptions::default()).await.unwrap_err().code(), 442);
+    assert_eq!((alice.metrics().failed, bob.metrics().failed), (3, 2));
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_next_process_learns_what_became_of_an_acceptance() {
+    for is_submitted in [true, false] {
+        let (fixture, folder) = (SwapFixture::open(None).await, tempfile::tempdir().unwrap());
+        let outbox = Outbox::open(folder.path().join("first")).unwrap();
+        let options = StrategyOptions { outbox: Some(outbox.clone()), ..StrategyOptions::default() };
+        let (alice, bob) = (fixture.strategy(0, "serial").await, fixture.strategy_with(1, "serial", &options).await);
+        let terms = fixture.purchase(0, 1, 100, 5);
+        let open = swapper(&alice)
+            .offer(terms.clone(), &SwapOptions::default().valid_for(Duration::from_secs(600)))
+            .await
+            .unwrap();
+        let long = SwapOptions::default().valid_for(Duration::from_secs(600));
+        let (acceptance, _result) = swapper(&bob).accept(open.offer(), &terms, &long).await.unwrap();
+        // what the disk holds when the acceptance leaves
+        let next = Outbox::open(folder.path().join("next")).unwrap();
+        next.keep(&outbox.kept().unwrap()[0]).await.unwrap();
+        let recovered = async || next.recover(&fixture.client).await.unwrap().remove(0);
+        let (transaction, outcome) = recovered().await;
+        assert_eq!((transaction.id(), transaction.settles()), (acceptance.transaction(), vec![terms.id()]));
+        assert!(matches!(outcome, Outcome::Unknown { .. }), "{outcome:?}");
+        if is_submitted {
+            open.settle(&acceptance).unwrap().await.unwrap();
+        } else {
+            fixture.ledger.clock().advance(Duration::from_secs(600));
+        }
+        for outcome in [recovered().await.1, fixture.client.resolve(&acceptance.unresolved()).await] {
+            assert!(outcome.is_definite() && outcome.is_committed() == is_submitted, "{outcome:?}");
+        }
+    }
+}
+
+async fn own(fixture: &SwapFixture, party: usize, wanted: impl Fn(&Contract) -> bool) -> LiveOutput {
+    let held = fixture.client.all_holdings(&fixture.party(party)).await.unwrap();
+    held.into_iter().find(|output| wanted(&output.contract)).unwrap()
+}
+
+fn movements(body: &mut Body) -> &mut Movements {
+    let Intent::Movements(movements) = &mut body.intent else { panic!("a command") };
+    movements
+}
+
+/// An acceptance of any body, also of one that breaks the ledger's rules.
+fn acceptance_of(body: &Body, signature: Signature) -> SwapAcceptance {
+    let bytes = [b"seriatim accept.\x01".as_slice(), &borsh::to_vec(&(body, signature)).unwrap()].concat();
+    SwapAcceptance::decode(&bytes).unwrap()
+}
+
+#[tokio::test(start_paused = true)]
+async fn nothing_that_a_cheat_adds_to_the_transaction_is_signed() {
+    let fixture = SwapFixture::open(None).await;
+    let (alice, [a, b, c]) = (fixture.strategy(0, "serial").await, [0, 1, 2].map(|number| fixture.party(number)));
+    let (cash, stock, context) = (fixture.cash, fixture.stock, fixture.client.context().await.unwrap());
+    let is_stock = |contract: &Contract| contract.value().is_some_and(|(asset, _)| asset == stock);
+    let (of_alice, of_bob) = (own(&fixture, 0, is_stock).await, own(&fixture, 1, is_stock).await);
+    let grant = own(&fixture, 0, |contract| matches!(contract, Contract::Grant(it) if it.asset == cash)).await;
+    let terms = fixture.purchase(0, 1, 100, 5);
+    let position =
+        |owner: Party, asset, units| Contract::Position(Position { asset, owner, quantity: Quantity::new(units) });
+    // takes units out of one of Alice's new positions
+    let shave = |body: &mut Body, asset, units: i128| {
+        let is_hers = |output: &&mut Contract| output.holder() == a && output.asset() == asset;
+        let hers = movements(body).outputs.iter_mut().find(is_hers).unwrap();
+        *hers = position(a, asset, hers.value().unwrap().1.minor_units() - units);
+    };
+    let note = |party, target| Note::Reference { party, reference: reference("X"), target };
+    let own_asset = ledger::AssetType { issuer: a, symbol: "IOU".parse().unwrap() };
+    type Cheat<'a> = (&'a str, &'a dyn Fn(&mut Body));
+    let cheats: &[Cheat<'_>] = &[
+        ("by -101, and the terms by -100", &|body| {
+            shave(body, cash, 1);
+            movements(body).outputs.push(position(b, cash, 1));
+        }),
+        ("by 4, and the terms by 5", &|body| {
+            shave(body, stock, 1);
+            movements(body).outputs.push(position(b, stock, 1));
+        }),
+        ("other positions than", &|body| {
+            shave(body, cash, 1);
+            movements(body).outputs.push(position(a, cash, 1));
+        }),
+        ("other funds", &|body| {
+            movements(body).inputs.push(Input {
+                origin: of_alice.origin,
+                contract: of_alice.contract,
+                unlock: Unlock::Owner,
+            });
+            shave(body, stock, -HOLDING);
+        }),
+        ("other funds", &|body| {
+            movements(body).references.push(Reference { origin: grant.origin, contract: grant.contract });
+            shave(body, cash, -7);
+            movements(body).outputs.push(position(a, cash, -7));
+        }),
+        ("an input is no position", &|body| {
+            let contract = Contract::Grant(Grant { asset: own_asset, owner: b });
+            movements(body).inputs.push(Input { origin: grant.origin, contract, unlock: Unlock::Owner });
+        }),
+        ("an output is no position", &|body| {
+            movements(body).outputs.push(Contract::Grant(Grant { asset: own_asset, owner: b }))
+        }),
+        ("an output is no position", &|body| movements(body).outputs.push(position(c, cash, 1))),
+        ("issues", &|body| {
+            movements(body).supply.push(SupplyChange { asset: own_asset, quantity: Quantity::new(9) });
+            movements(body).outputs.push(position(b, own_asset, 9));
+        }),
+        ("exactly the offer's terms", &|body| movements(body).terms[0].terms.nonce ^= 1),
+        ("exactly the offer's terms", &|body| {
+            let mut second = movements(body).terms[0].clone();
+            second.terms.nonce ^= 1;
+            movements(body).terms.push(second);
+        }),
+        ("exactly the offer's terms", &|body| movements(body).terms.clear()),
+        ("a command", &|body| body.intent = Intent::Command(Command::Settle { terms: terms.clone() })),
+        ("references are not", &|body| body.notes.push(note(a, ReferenceTarget::Terms(0)))),
+        ("references are not", &|body| body.notes.clear()),
+        ("a note is no reference", &|body| body.notes.push(note(b, ReferenceTarget::Payment(0)))),
+        ("a note is no reference", &|body| {
+            body.notes.push(Note::Description(AssetDescription {
+                asset: own_asset,
+                name: "x".parse().unwrap(),
+                decimals: 2,
+            }));
+        }),
+        ("another time", &|body| body.valid_until = body.valid_until.plus_millis(1)),
+        ("another ledger", &|body| body.cluster = ClusterId::of_name("elsewhere")),
+        ("atomic group", &|body| body.atomic = Some(AtomicGroupId::of(&[]))),
+        ("a head", &|body| {
+            body.seen_head = Some(SeenHead { size: Sequence::default(), log_root: Hash::from_bytes([0; 32]) })
+        }),
+        ("signers", &|body| body.signers.push(c)),
+        ("NotConserved", &|body| movements(body).outputs.push(position(b, cash, 1))),
+    ];
+    let honest = |offer: &SwapOffer| -> Prepared {
+        offer.complete(&context, &terms, &SwapShare::new(b, [&of_bob], vec![])).unwrap()
+    };
+    for (why, cheat) in cheats {
+        let open = swapper(&alice).offer(terms.clone(), &named("A")).await.unwrap();
+        let mut body = honest(open.offer()).body().clone();
+        cheat(&mut body);
+        let refused = open.settle(&acceptance_of(&body, fixture.keys[1].sign(&body))).unwrap_err();
+        assert!(refused.to_string().contains(why), "{why}: {refused}");
+    }
+    for (signer, code) in [(2, Some(414)), (1, None)] {
+        let open = swapper(&alice).offer(terms.clone(), &named("A")).await.unwrap();
+        let body = honest(open.offer()).body().clone();
+        assert_eq!(alice.metrics().transactions, 0);
+        assert_eq!(
+            open.settle(&acceptance_of(&body, fixture.keys[signer].sign(&body))).err().map(|it| it.code()),
+            code
+        );
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_offer_that_is_not_as_agreed_is_not_accepted() {
+    let fixture = SwapFixture::open(None).await;
+    let bob = fixture.strategy(1, "serial").await;
+    let (context, terms) = (fixture.client.context().await.unwrap(), fixture.purchase(0, 1, 100, 5));
+    let is_cash = |contract: &Contract| contract.value().is_some_and(|(asset, _)| asset == fixture.cash);
+    let (of_alice, of_bob) = (own(&fixture, 0, is_cash).await, own(&fixture, 1, is_cash).await);
+    let offer = |cluster: ClusterId, terms: &Terms, party: usize, funds: &[LiveOutput]| {
+        let content = (
+            cluster,
+            0_u16,
+            fixture.client.now().plus_millis(1_000),
+            terms,
+            SwapShare::new(fixture.party(party), funds, vec![]),
+        );
+        SwapOffer::decode(&[b"seriatim offer..\x01".as_slice(), &borsh::to_vec(&content).unwrap()].concat()).unwrap()
+    };
+    let here = context.identity.cluster;
+    let ring = Terms { legs: [terms.legs.clone(), vec![fixture.leg(2, 0, fixture.cash, 1)]].concat(), nonce: 1 };
+    for (offer, why) in [
+        (
+            offer(here, &Terms { nonce: terms.nonce, ..fixture.purchase(0, 1, 99, 5) }, 0, &[of_alice]),
+            "other terms",
+        ),
+        (offer(here, &fixture.purchase(0, 2, 100, 5), 0, &[of_alice]), "not for this party"),
+        (offer(here, &terms, 1, &[of_bob]), "not for this party"),
+        (offer(here, &ring, 0, &[of_alice]), "exactly one other"),
+        (offer(here, &terms, 0, &[of_alice, of_bob]), "of its own party"),
+        (offer(here, &terms, 0, &[]), "406 Short"),
+        (offer(ClusterId::of_name("elsewhere"), &terms, 0, &[of_alice]), "another ledger"),
+    ] {
+        let refused = swapper(&bob).accept(&offer, &terms, &SwapOptions::default()).await.unwrap_err();
+        assert!(refused.to_string().contains(why), "{why}: {refused}");
+    }
+    sleep(Duration::from_millis(1)).await;
+    assert_eq!(claimed(&bob), 0);
+
+    let bytes = offer(here, &terms, 0, &[of_alice]).encode();
+    assert!((0..bytes.len()).all(|length| SwapOffer::decode(&bytes[..length]).is_err()));
+    for (refused, why) in [
+        (SwapOffer::decode(&[bytes.as_slice(), &[0]].concat()).err(), "cut off or changed"),
+        (SwapOffer::decode(&[&bytes[..16], &[2], &bytes[17..]].concat()).err(), "version 2"),
+        (SwapOffer::decode(&vec![0; 1 << 20]).err(), "too many"),
+        (SwapAcceptance::decode(&bytes).err(), "an offer, not an acceptance"),
+    ] {
+        assert!(
+            refused.as_ref().is_some_and(|it| it.code() == 440 && it.to_string().contains(why)),
+            "{why}: {refused:?}"
+        );
+    }
+}

@@ -1,0 +1,95 @@
+//! Three parties that each hold cash and stock, and may owe both.
+
+use std::sync::Arc;
+
+use client::strategy::{CostModel, JointSwaps, Strategy, StrategyOptions, Swapper, open};
+use client::testkit::{LocalLedger, LocalNode};
+use client::{Client, Key};
+use ledger::{AssetType, Leg, Party, Quantity, SettlementReference, Terms};
+
+/// How much each party starts with, of each asset.
+pub(crate) const HOLDING: i128 = 1_000_000;
+/// The strategies that can swap in one transaction.
+pub(crate) const SWAPPING: [&str; 6] =
+    ["serial", "batching:50", "per-position:50", "bookkeeping:50", "shards:4:50", "p99:8:50"];
+
+pub(crate) struct SwapFixture {
+    pub(crate) ledger: LocalLedger,
+    pub(crate) node: Arc<LocalNode>,
+    pub(crate) client: Client,
+    pub(crate) bank: Key,
+    pub(crate) keys: [Key; 3],
+    pub(crate) cash: AssetType,
+    pub(crate) stock: AssetType,
+}
+
+pub(crate) fn reference(text: &str) -> SettlementReference {
+    text.parse().unwrap()
+}
+
+pub(crate) fn swapper(strategy: &Arc<dyn Strategy>) -> Swapper {
+    strategy.swapper().unwrap()
+}
+
+pub(crate) fn joint<const N: usize>(strategies: [&Arc<dyn Strategy>; N]) -> JointSwaps {
+    JointSwaps::open(strategies.map(swapper)).unwrap()
+}
+
+pub(crate) fn claimed(strategy: &Arc<dyn Strategy>) -> usize {
+    strategy.stocks().values().map(|stock| stock.claimed_positions).sum()
+}
+
+impl SwapFixture {
+    pub(crate) async fn open(model: Option<CostModel>) -> Self {
+        let ledger = model.map_or_else(|| LocalLedger::new("swaps"), |model| LocalLedger::with_costs("swaps", model));
+        let node = ledger.node();
+        let client = ledger.client_builder().node(node.clone()).connect().unwrap();
+        let (bank, keys) = (Key::from_seed([9; 32]), [1, 2, 3].map(|name| Key::from_seed([name; 32])));
+        let [cash, stock] =
+            ["CASH", "STOCK"].map(|symbol| AssetType { issuer: bank.party(), symbol: symbol.parse().unwrap() });
+        let mut funding = client.begin().await.unwrap();
+        for key in &keys {
+            for asset in [cash, stock] {
+                funding.issue(asset, key.party(), Quantity::new(HOLDING)).grant(asset, key.party());
+            }
+        }
+        assert!(client.submit(&funding.prepare().unwrap().sign(&bank).unwrap().finish().unwrap()).await.is_committed());
+        Self { ledger, node, client, bank, keys, cash, stock }
+    }
+
+    pub(crate) fn party(&self, number: usize) -> Party {
+        self.keys[number].party()
+    }
+
+    pub(crate) async fn strategy(&self, number: usize, config: &str) -> Arc<dyn Strategy> {
+        self.strategy_with(number, config, &StrategyOptions::default()).await
+    }
+
+    pub(crate) async fn strategy_with(
+        &self,
+        number: usize,
+        config: &str,
+        options: &StrategyOptions,
+    ) -> Arc<dyn Strategy> {
+        open(&self.client, self.keys[number].clone(), &config.parse().unwrap(), options).await.unwrap()
+    }
+
+    pub(crate) fn leg(&self, payer: usize, receiver: usize, asset: AssetType, units: i128) -> Leg {
+        Leg { payer: self.party(payer), receiver: self.party(receiver), asset, quantity: Quantity::new(units) }
+    }
+
+    /// The buyer pays this much cash for this much of the seller's stock.
+    pub(crate) fn purchase(&self, buyer: usize, seller: usize, cash: i128, stock: i128) -> Terms {
+        let legs = vec![self.leg(buyer, seller, self.cash, cash), self.leg(seller, buyer, self.stock, stock)];
+        Terms { legs, nonce: self.client.nonce() }
+    }
+
+    /// By how much a party's cash and stock have changed, according to the ledger.
+    pub(crate) async fn gains(&self, number: usize) -> [i128; 2] {
+        let held = self.client.all_holdings(&self.party(number)).await.unwrap();
+        [self.cash, self.stock].map(|asset| {
+            let values = held.iter().filter_map(|output| output.contract.value()).filter(|(of, _)| *of == asset);
+            values.map(|(_, quantity)| quantity.minor_units()).sum::<i128>() - HOLDING
+        })
+    }
+}
