@@ -85,6 +85,7 @@ pub(crate) fn of_fault(fault: &anyhow::Error) -> Option<CatalogueEntry> {
         let problem = cause.downcast_ref::<Problem>().map(|problem| problem.kind.code());
         let problem = problem.or_else(|| cause.downcast_ref::<AccountFault>().map(AccountFault::code));
         let problem = problem.or_else(|| cause.downcast_ref::<Shortage>().map(Shortage::code));
+        let problem = problem.or_else(|| cause.downcast_ref::<client::SwapFault>().map(client::SwapFault::code));
         problem.or_else(|| cause.downcast_ref::<Rejection>().map(Rejection::code))
     });
     code.and_then(explain)

@@ -9,6 +9,7 @@ mod proposals;
 mod address_book;
 mod questions;
 mod settle;
+mod swap;
 
 use std::io::{IsTerminal, stderr, stdin};
 use std::path::Path;
@@ -25,6 +26,7 @@ use super::endpoints::Endpoints;
 use super::explain;
 use arguments::{PartyFormat, WalletCommand};
 use session::WalletSession;
+use swap::SwapCommand;
 
 pub(crate) use arguments::WalletArguments;
 
@@ -87,6 +89,9 @@ async fn dispatch(arguments: WalletArguments) -> anyhow::Result<ExitCode> {
     }
     if let WalletCommand::Transaction { id } = &command {
         return lookups::transaction(&endpoints.client()?.connect()?, id).await;
+    }
+    if let WalletCommand::Swap(SwapCommand::Outcome { acceptance }) = &command {
+        return Box::pin(swap::print_outcome(&endpoints.client()?.connect()?, acceptance, json)).await;
     }
     if let WalletCommand::Proof { reference, of, terms, output } = &command {
         let client = endpoints.client()?.connect()?;

@@ -14,4 +14,5 @@ mod references;
 mod proofs;
 mod secured;
 mod support_bundle;
+mod swaps;
 mod verdicts;

@@ -8,7 +8,7 @@ use client::{DecimalAmount, ReferenceForms};
 use ledger::note::{AssetName, DECIMALS_MAX};
 use ledger::{Symbol, TermsId, TransactionId};
 
-use super::settle;
+use super::{settle, swap};
 use crate::cli::endpoints::NamedEndpoints;
 use crate::cli::typed;
 
@@ -23,6 +23,12 @@ Alice swaps 100 of her CASH for 5 of Bob's BOND:
   seriatim wallet --key bob.key proposals
   seriatim wallet --key bob.key accept TERMS
   seriatim wallet --key bob.key balance
+
+The same in one transaction, by passing a file there and back:
+  seriatim wallet --key alice.key offer BOB 100 CASH@ALICE 5 BOND@BOB -o offer.txt
+  seriatim wallet --key bob.key countersign offer.txt -o accepted.txt --expect ALICE 5 BOND@BOB 100 CASH@ALICE
+  seriatim wallet --key alice.key submit accepted.txt
+  seriatim wallet outcome accepted.txt
 
 Write a party as its key in hexadecimal, or as its address (`party1…`), which detects typing errors, or by its `name`,
 such as \"Société Générale\", an LEI or a BIC. References and names that look the same are the same (docs/desk.md).
@@ -167,6 +173,8 @@ pub(super) enum WalletCommand {
         /// Id of the terms
         terms: TermsId,
     },
+    #[command(flatten)]
+    Swap(swap::SwapCommand),
     /// Settle a file of trades or payments: CSV, or ISO 20022
     Settle(settle::SettleArguments),
     /// Print every transaction that changed what this party holds, oldest first, as far back as history is kept

@@ -11,7 +11,7 @@ use client::{
     with_decimals,
 };
 use ledger::view::LiveOutput;
-use ledger::{AssetType, Contract, Leg, Party, Quantity, Terms, TermsId};
+use ledger::{AssetType, Contract, Leg, Party, Quantity, SettlementReference, Terms, TermsId};
 use serde_json::{Value, json};
 use tokio::task::spawn_blocking;
 
@@ -100,17 +100,27 @@ impl WalletSession {
                 let account = self.account().await?;
                 self.print_outcome(&account.expire(&locked_to(&account, &terms)?).await?, None)
             }
+            WalletCommand::Swap(command) => Box::pin(self.swap(command)).await,
             WalletCommand::History => self.history().await,
         }
     }
 
-    async fn account(&self) -> anyhow::Result<Account> {
+    pub(super) async fn account(&self) -> anyhow::Result<Account> {
         Ok(Account::open(&self.client, self.key.clone()).await?)
     }
 
-    /// The account for an operation with a reference. A used one is named before the funds are looked at, which it may have spent.
+    /// The account for an operation with a reference.
     async fn account_with(&self, given: ReferenceOption) -> anyhow::Result<Account> {
-        let Some(reference) = given.reference else { return self.account().await };
+        let (reference, account) = (self.new_reference(given).await?, self.account().await?);
+        Ok(match reference {
+            Some(reference) => account.with_reference(reference),
+            None => account,
+        })
+    }
+
+    /// The reference for a new operation. A used one is named before the funds are looked at, which it may have spent.
+    pub(super) async fn new_reference(&self, given: ReferenceOption) -> anyhow::Result<Option<SettlementReference>> {
+        let Some(reference) = given.reference else { return Ok(None) };
         for form in reference.all() {
             if let Some((event, _)) =
                 self.client.find_reference(&self.key.party(), form, Consistency::Linearizable).await?
@@ -122,11 +132,11 @@ impl WalletSession {
         if let Some(warning) = lookups::forgotten_warning(&self.client).await? {
             eprintln!("warning: {}", self.warning.get_or_init(|| warning));
         }
-        Ok(self.account().await?.with_reference(new.clone()))
+        Ok(Some(new.clone()))
     }
 
     /// Reads `SYMBOL@ISSUER`, a symbol of the address book, or else the symbol of an asset that this party issues.
-    fn asset(&self, text: &str) -> Result<AssetType, NameFault> {
+    pub(super) fn asset(&self, text: &str) -> Result<AssetType, NameFault> {
         match self.book.asset(text) {
             Err(NameFault::NoIssuer(symbol)) => Ok(AssetType { symbol, issuer: self.key.party() }),
             asset => asset,
@@ -134,7 +144,7 @@ impl WalletSession {
     }
 
     /// A number without a decimal point counts minor units, also once the asset is described: scripts rely on that.
-    async fn quantity(&self, amount: &DecimalAmount, asset: &AssetType) -> anyhow::Result<Quantity> {
+    pub(super) async fn quantity(&self, amount: &DecimalAmount, asset: &AssetType) -> anyhow::Result<Quantity> {
         let decimals = description(&self.client, asset).await?.map(|known| known.decimals);
         let quantity = amount
             .quantity(decimals.filter(|_| amount.has_point()))
@@ -251,7 +261,7 @@ impl WalletSession {
     }
 
     /// Prints an outcome, with the terms if they are new. Only a committed transaction counts as a success.
-    fn print_outcome(&self, outcome: &Outcome, terms: Option<&Terms>) -> anyhow::Result<ExitCode> {
+    pub(super) fn print_outcome(&self, outcome: &Outcome, terms: Option<&Terms>) -> anyhow::Result<ExitCode> {
         let (word, detail) = match outcome {
             Outcome::Committed { record, .. } => ("committed", json::record(record)),
             Outcome::Rejected { rejection, .. } => ("rejected", json::rejection(rejection)),
@@ -303,7 +313,7 @@ impl WalletSession {
 }
 
 /// Asks whether an amount is the one that was meant. Anything but a yes is a no.
-fn confirm(amount: &str) -> io::Result<bool> {
+pub(super) fn confirm(amount: &str) -> io::Result<bool> {
     write!(io::stderr(), "Go on with {amount}? [y/N] ")?;
     let mut typed = String::new();
     io::stdin().read_line(&mut typed)?;
@@ -311,7 +321,7 @@ fn confirm(amount: &str) -> io::Result<bool> {
 }
 
 /// Adds to a shortage the assets that were needed, and assets of the party with the same symbol but another issuer.
-fn explain_shortage(account: &Account, needed: &[AssetType], fault: AccountFault) -> anyhow::Error {
+pub(super) fn explain_shortage(account: &Account, needed: &[AssetType], fault: AccountFault) -> anyhow::Error {
     let AccountFault::Shortage(shortage) = fault else { return fault.into() };
     let (wallet, party) = (account.wallet(), account.party());
     let looked_for: Vec<String> = needed.iter().map(ToString::to_string).collect();

@@ -9,13 +9,13 @@ use super::first_day::Wallets;
 use super::support::{CLUSTER, TestCluster, eventually};
 
 /// Whether `verify` succeeds, and all that it prints.
-async fn verify(kind: &str, file: &str, trust: &[&str], more: &str) -> (bool, String) {
+pub(super) async fn verify(kind: &str, file: &str, trust: &[&str], more: &str) -> (bool, String) {
     let done = run(&[&["verify", kind, file], trust, &more.split_whitespace().collect::<Vec<_>>()].concat()).await;
     (done.status.success(), text(&done) + &errors(&done))
 }
 
 /// Two parties with described assets, and the flags that trust all nodes and name the address book.
-async fn funded(cluster: &TestCluster) -> (Wallets, [String; 3]) {
+pub(super) async fn funded(cluster: &TestCluster) -> (Wallets, [String; 3]) {
     let wallets = Wallets::at(cluster.address(1));
     for (name, symbol, decimals, amount) in [("alice", "USD", "2", "5000.00"), ("bob", "BOND", "0", "50")] {
         let party = wallets.run_ok(name, &["keygen"]).await;

@@ -1,0 +1,305 @@
+//! A swap in one transaction, by passing a file there and back: `offer`, `countersign`, `submit`, and `outcome`.
+//!
+//! Every step can be repeated, because terms settle once. Nothing is locked in between: if a party spends the positions that it has
+//! put in, the swap is rejected.
+
+mod arguments;
+mod file;
+mod outcome;
+
+use std::io::{IsTerminal, stderr, stdin};
+use std::path::Path;
+use std::process::ExitCode;
+use std::time::Duration;
+
+use anyhow::{Context as _, bail, ensure};
+use client::{Context, DecimalAmount, SwapAcceptance, SwapFault, SwapOffer, SwapShare};
+use ledger::{Leg, Rejection, Terms};
+use serde_json::json;
+use tokio::task::spawn_blocking;
+
+use super::arguments::ReferenceOption;
+use super::history;
+use super::session::{WalletSession, confirm, explain_shortage};
+use crate::cli::naming::Naming;
+use arguments::{CountersignArguments, ExpectOption, OfferArguments};
+use file::{AcceptedOffer, SignedOffer};
+
+pub(super) use arguments::SwapCommand;
+pub(super) use outcome::print as print_outcome;
+
+/// How long an offer is valid by default, in milliseconds: as long as a proposal.
+const VALIDITY_MS: u64 = 3_600_000;
+/// How far the clock of the party that offers may be ahead, in milliseconds.
+const CLOCK_SKEW_MS_MAX: u64 = 60_000;
+
+/// A swap as one of its parties sees it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+struct OwnLegs {
+    pays: Leg,
+    receives: Leg,
+}
+
+impl WalletSession {
+    pub(super) async fn swap(&self, command: SwapCommand) -> anyhow::Result<ExitCode> {
+        match command {
+            SwapCommand::Offer(arguments) => self.offer(arguments).await,
+            SwapCommand::Countersign(arguments) => self.countersign(arguments).await,
+            SwapCommand::Submit { acceptance, expected } => self.submit(&acceptance, &expected).await,
+            SwapCommand::Outcome { acceptance } => print_outcome(&self.client, &acceptance, self.json).await,
+        }
+    }
+
+    async fn offer(&self, arguments: OfferArguments) -> anyhow::Result<ExitCode> {
+        let OfferArguments { with, pay, pay_asset, receive, receive_asset, output, expires_in, given } = arguments;
+        let (party, context) = (self.key.party(), self.client.context().await?);
+        let own = self.legs(&with, (&pay, &pay_asset), (&receive, &receive_asset)).await?;
+        ensure!(own.pays.receiver != party, "{with} is this party itself: is --key the right file?");
+        ensure!(
+            [own.pays, own.receives].iter().all(|leg| leg.quantity.is_positive()),
+            "both quantities must be above zero"
+        );
+        if own.receives.asset.issuer == party {
+            eprintln!(
+                "{} is this party's own asset: for an asset of another party, write SYMBOL@ISSUER",
+                own.receives.asset
+            );
+        }
+        let validity = validity_ms(expires_in, &context)?;
+        let earlier = is_taken(&output).then(|| SignedOffer::read(&output).ok().map(|signed| signed.offer));
+        let legs = vec![own.pays, own.receives];
+        let terms = match (&given.reference, &earlier) {
+            (Some(reference), _) => Terms::referenced(legs, &party, reference.plain()),
+            (None, Some(Some(earlier))) => Terms { legs, nonce: earlier.terms().nonce },
+            (None, _) => Terms { legs, nonce: self.client.nonce() },
+        };
+        if earlier.is_some_and(|earlier| earlier.is_none_or(|earlier| *earlier.terms() != terms)) {
+            bail!("{} has something else than an offer of this swap: name another file", output.display());
+        }
+        if let Some(winner) = outcome::settled_by(&self.client, &terms).await? {
+            let settled = anyhow::Error::new(Rejection::TermsSettled { terms: terms.id(), winner });
+            return Err(
+                settled.context("this swap has settled already: for a new one, give another file and reference")
+            );
+        }
+        let share = self.share(&own, given).await?;
+        let context = Context { valid_until: self.client.now().plus_millis(validity), ..context };
+        let signed = SignedOffer::new(SwapOffer::new(&context, terms, share)?, &self.key);
+        signed.write(&output)?;
+        self.show(&signed.offer, &own).await?;
+        self.print_written("offered", &signed.offer, &output, None);
+        Ok(ExitCode::SUCCESS)
+    }
+
+    async fn countersign(&self, arguments: CountersignArguments) -> anyhow::Result<ExitCode> {
+        let CountersignArguments { offer: file, output, expected, expires_within, given } = arguments;
+        let (signed, context) = (SignedOffer::read(&file)?, self.client.context().await?);
+        let (offer, valid_until) = (&signed.offer, signed.offer.valid_until());
+        if offer.check(&context)? != self.key.party() {
+            let fault = anyhow::Error::new(SwapFault::NotAsAgreed("the offer is not for this party to accept"));
+            return Err(fault.context("is --key the right file?"));
+        }
+        let own = self.own_legs(offer)?;
+        self.show(offer, &own).await?;
+        let is_expected = self.check_expected(&expected, &own).await?;
+        if let Some(transaction) = outcome::settled_by(&self.client, offer.terms()).await? {
+            return Ok(outcome::print_settled(offer.terms(), &transaction, self.json));
+        }
+        self.expect_unexpired(offer)?;
+        let latest = self.client.now().plus_millis(millis(expires_within).saturating_add(CLOCK_SKEW_MS_MAX));
+        if valid_until > latest {
+            let fault = anyhow::Error::new(SwapFault::ValidTooLong { valid_until, latest });
+            return Err(fault.context("the offer is valid for longer than --expires-within allows"));
+        }
+        // an acceptance that can settle for longer than the new one must stay, because `outcome` needs it
+        let is_replaced = |earlier: AcceptedOffer| {
+            earlier.signed.offer.terms() == offer.terms() && earlier.signed.offer.valid_until() <= valid_until
+        };
+        if is_taken(&output) && !AcceptedOffer::read(&output).is_ok_and(is_replaced) {
+            bail!("{} has something else than an acceptance of this offer: name another file", output.display());
+        }
+        if !is_expected {
+            self.ask(&own).await?;
+        }
+        let share = self.share(&own, given).await?;
+        // a nonce that a repeated command finds again
+        let prepared = offer.complete(&Context { nonce: offer.terms().nonce, ..context }, offer.terms(), &share)?;
+        let acceptance = SwapAcceptance::new(&prepared.sign(&self.key)?, &self.key.party())?;
+        let accepted = AcceptedOffer { signed, acceptance };
+        accepted.write(&output)?;
+        self.print_written("countersigned", &accepted.signed.offer, &output, Some(&accepted.acceptance));
+        Ok(ExitCode::SUCCESS)
+    }
+
+    async fn submit(&self, file: &Path, expected: &ExpectOption) -> anyhow::Result<ExitCode> {
+        let AcceptedOffer { signed: SignedOffer { offer, .. }, acceptance } = AcceptedOffer::read(file)?;
+        if offer.party() != self.key.party() {
+            bail!(
+                "only the party that made the offer can submit it: is --key the right file? `seriatim wallet outcome {}` tells \
+                 what became of it",
+                file.display()
+            );
+        }
+        let prepared = offer.verify(&self.client.context().await?, &acceptance)?;
+        let own = self.own_legs(&offer)?;
+        self.show(&offer, &own).await?;
+        self.check_expected(expected, &own).await?;
+        if let Some(ended) = outcome::print_if_ended(&self.client, offer.terms(), &acceptance, self.json).await? {
+            return Ok(ended);
+        }
+        self.expect_unexpired(&offer)?;
+        let outcome = self.client.submit(&prepared.sign(&self.key)?.finish()?).await;
+        outcome.rejection().into_iter().for_each(outcome::explain_spent);
+        self.print_outcome(&outcome, Some(offer.terms()))
+    }
+
+    /// The swap that a user has written.
+    async fn legs(
+        &self,
+        with: &str,
+        paid: (&DecimalAmount, &str),
+        wanted: (&DecimalAmount, &str),
+    ) -> anyhow::Result<OwnLegs> {
+        let (party, with) = (self.key.party(), self.book.party(with)?);
+        let (asset, other) = (self.asset(paid.1)?, self.asset(wanted.1)?);
+        Ok(OwnLegs {
+            pays: Leg { payer: party, receiver: with, asset, quantity: self.quantity(paid.0, &asset).await? },
+            receives: Leg {
+                payer: with,
+                receiver: party,
+                asset: other,
+                quantity: self.quantity(wanted.0, &other).await?,
+            },
+        })
+    }
+
+    /// The swap in an offer, which has been checked to be between this party and one other.
+    fn own_legs(&self, offer: &SwapOffer) -> Result<OwnLegs, SwapFault> {
+        let party = self.key.party();
+        match offer.terms().legs[..] {
+            [pays, receives] | [receives, pays] if pays.payer == party && receives.receiver == party => {
+                Ok(OwnLegs { pays, receives })
+            }
+            _ => Err(SwapFault::NotAsAgreed("the offer is no swap of one leg for another")),
+        }
+    }
+
+    /// Returns whether the user has said what to expect. Fails if that is another swap.
+    async fn check_expected(&self, expected: &ExpectOption, own: &OwnLegs) -> anyhow::Result<bool> {
+        let [with, pay, pay_asset, receive, receive_asset] = expected.expect.as_slice() else { return Ok(false) };
+        let amount =
+            |text: &str| text.parse::<DecimalAmount>().with_context(|| format!("--expect: the amount {text:?}"));
+        let expected = self.legs(with, (&amount(pay)?, pay_asset), (&amount(receive)?, receive_asset)).await?;
+        if expected != *own {
+            let [expected, offered] = [self.describe(&expected).await?, self.describe(own).await?];
+            let fault = anyhow::Error::new(SwapFault::NotAsAgreed("the offer has other terms"));
+            return Err(fault.context(format!("by the offer, {offered}; by --expect, {expected}")));
+        }
+        Ok(true)
+    }
+
+    /// Has the user confirm a swap. Nothing is signed unseen, so this fails if nobody can be asked.
+    async fn ask(&self, own: &OwnLegs) -> anyhow::Result<()> {
+        if self.json || !stdin().is_terminal() || !stderr().is_terminal() {
+            let swap = self.describe(own).await?;
+            bail!(
+                "nothing was signed: {swap}. To sign that, state it with --expect WITH PAY PAY_ASSET RECEIVE RECEIVE_ASSET"
+            );
+        }
+        ensure!(spawn_blocking(|| confirm("signing this swap")).await??, "nothing was signed");
+        Ok(())
+    }
+
+    fn expect_unexpired(&self, offer: &SwapOffer) -> anyhow::Result<()> {
+        let valid_until = offer.valid_until();
+        if self.client.now() >= valid_until {
+            let fault = anyhow::Error::new(SwapFault::Expired { valid_until });
+            return Err(fault.context(format!("the offer expired at {}", history::time(valid_until))));
+        }
+        Ok(())
+    }
+
+    /// This party's reference, and positions that pay its leg.
+    async fn share(&self, own: &OwnLegs, given: ReferenceOption) -> anyhow::Result<SwapShare> {
+        let (reference, account) = (self.new_reference(given).await?, self.account().await?);
+        let Leg { payer, asset, quantity, .. } = own.pays;
+        let claim = account.wallet().select(&payer, &asset, quantity);
+        let claim = claim.map_err(|shortage| explain_shortage(&account, &[asset], shortage.into()))?;
+        Ok(SwapShare::new(payer, claim.outputs(), Vec::from_iter(reference)))
+    }
+
+    async fn naming(&self, own: &OwnLegs) -> anyhow::Result<Naming> {
+        Ok(Naming::of(&self.client, &self.book, [own.pays.asset, own.receives.asset]).await?)
+    }
+
+    async fn describe(&self, own: &OwnLegs) -> anyhow::Result<String> {
+        let naming = self.naming(own).await?;
+        let [pays, receives] = [own.pays, own.receives]
+            .map(|leg| format!("{} {}", naming.number(&leg.asset, &leg.quantity), naming.asset(&leg.asset)));
+        Ok(format!("this party pays {pays} to {} and receives {receives}", naming.party(&own.pays.receiver)))
+    }
+
+    /// Prints what this party gives and gets. With `--json`, the result has the terms.
+    async fn show(&self, offer: &SwapOffer, own: &OwnLegs) -> anyhow::Result<()> {
+        if !self.json {
+            println!("terms {}\n    {}", offer.terms().id(), self.describe(own).await?);
+            let naming = Naming::of(&self.client, &self.book, []).await?;
+            offer
+                .references()
+                .iter()
+                .for_each(|reference| println!("    {}", naming.reference(&offer.party(), reference)));
+            println!("    valid until {}", history::time(offer.valid_until()));
+        }
+        Ok(())
+    }
+
+    /// Prints what was written, and the next step.
+    fn print_written(&self, word: &str, offer: &SwapOffer, file: &Path, acceptance: Option<&SwapAcceptance>) {
+        let (file, valid_until) = (file.display().to_string(), history::time(offer.valid_until()));
+        if self.json {
+            let mut reported = json!({ "outcome": word, "file": file, "terms": json::terms(offer.terms()), "valid_until": valid_until });
+            if let Some(acceptance) = acceptance {
+                reported["transaction"] = acceptance.transaction().to_string().into();
+            }
+            if let Some(warning) = self.warning.get() {
+                reported["warnings"] = json!([warning]);
+            }
+            println!("{reported}");
+        } else if acceptance.is_some() {
+            println!(
+                "{word}: send {file} back, for `seriatim wallet submit`. The other party can settle it until {valid_until}"
+            );
+            println!("`seriatim wallet outcome {file}` tells whether it has");
+        } else {
+            println!("{word}: send {file} to the other party, for `seriatim wallet countersign`");
+            println!(
+                "nothing is locked: if this party pays anything else in this asset before it submits, it may have to offer again"
+            );
+        }
+    }
+}
+
+/// Whether writing this file would replace something.
+fn is_taken(file: &Path) -> bool {
+    file.symlink_metadata().is_ok_and(|found| !found.is_file() || found.len() > 0)
+}
+
+fn validity_ms(expires_in: Option<Duration>, context: &Context) -> anyhow::Result<u64> {
+    // half of the ledger's maximum, which leaves the other half for clocks that differ
+    let longest = context.limits.validity_ms_max / 2;
+    match expires_in.map(millis) {
+        None => Ok(VALIDITY_MS.min(longest)),
+        Some(0) => bail!("--expires-in 0: the offer would expire at once and could never settle"),
+        Some(wanted) if wanted <= longest => Ok(wanted),
+        Some(_) => {
+            let longest = humantime::format_duration(Duration::from_millis(longest));
+            bail!(
+                "--expires-in: on this ledger, an offer can be valid for {longest} at most. `propose` can wait longer"
+            )
+        }
+    }
+}
+
+fn millis(time: Duration) -> u64 {
+    u64::try_from(time.as_millis()).unwrap_or(u64::MAX)
+}

@@ -1,0 +1,99 @@
+//! What became of a countersigned swap. It needs no key, and no help from the party that submits.
+
+use std::path::Path;
+use std::process::ExitCode;
+
+use anyhow::bail;
+use client::{Client, Consistency, Outcome, SwapAcceptance, TermsStatus};
+use ledger::{RecordedOutcome, Rejection, Terms, TransactionId};
+use proto::Problem;
+use serde_json::json;
+
+use super::super::history;
+use super::file::AcceptedOffer;
+
+/// `wallet outcome`. Only a swap that has settled counts as a success.
+pub(in crate::cli::wallet) async fn print(client: &Client, file: &Path, as_json: bool) -> anyhow::Result<ExitCode> {
+    let AcceptedOffer { signed, acceptance } = AcceptedOffer::read(file)?;
+    // the answer must be about this ledger, and about a transaction that settles these terms
+    let transaction = signed.offer.verify(&client.context().await?, &acceptance)?.id().to_string();
+    let (terms, valid_until) = (signed.offer.terms(), history::time(signed.offer.valid_until()));
+    if let Some(ended) = print_if_ended(client, terms, &acceptance, as_json).await? {
+        return Ok(ended);
+    }
+    if as_json {
+        let terms = json::terms(terms);
+        println!(
+            "{}",
+            json!({ "outcome": "open", "transaction": transaction, "terms": terms, "valid_until": valid_until })
+        );
+    } else {
+        println!("open: the party that made the offer can submit it until {valid_until}");
+    }
+    Ok(ExitCode::FAILURE)
+}
+
+/// Prints the end of a swap; `None` if it can still happen.
+pub(super) async fn print_if_ended(
+    client: &Client,
+    terms: &Terms,
+    acceptance: &SwapAcceptance,
+    as_json: bool,
+) -> anyhow::Result<Option<ExitCode>> {
+    let (transaction, token) = (acceptance.transaction(), acceptance.unresolved());
+    let outcome = match client.transaction(&transaction, Consistency::Linearizable, false).await?.sequenced {
+        Some((record, _)) => Ok(Some(record.outcome)),
+        None if client.now() < token.valid_until() => Ok(None),
+        None => match client.resolve(&token).await {
+            Outcome::Committed { record, .. } => Ok(Some(record.outcome)),
+            Outcome::Rejected { rejection, .. } => Ok(Some(RecordedOutcome::Rejected(rejection))),
+            Outcome::Refused { problem } | Outcome::Unknown { problem, .. } => Err(problem),
+        },
+    };
+    // asked last: another acceptance of the same terms may have settled them, and they are remembered for longer
+    if let Some(winner) = settled_by(client, terms).await? {
+        return Ok(Some(print_settled(terms, &winner, as_json)));
+    }
+    let rejection = match outcome? {
+        None => return Ok(None),
+        Some(RecordedOutcome::Committed { .. }) => return Ok(Some(print_settled(terms, &transaction, as_json))),
+        Some(RecordedOutcome::Rejected(rejection)) => rejection,
+    };
+    explain_spent(&rejection);
+    if !as_json {
+        bail!(
+            "rejected: {rejection}. This acceptance has not settled, and never will: the same swap can be offered again"
+        );
+    }
+    let (detail, terms) = (json::rejection(&rejection), json::terms(terms));
+    println!(
+        "{}",
+        json!({ "outcome": "rejected", "detail": detail, "transaction": transaction.to_string(), "terms": terms })
+    );
+    Ok(Some(ExitCode::FAILURE))
+}
+
+/// The transaction that has settled these terms.
+pub(super) async fn settled_by(client: &Client, terms: &Terms) -> Result<Option<TransactionId>, Problem> {
+    let status = client.terms_status(&terms.id(), Consistency::Linearizable).await?;
+    Ok(if let TermsStatus::Settled(transaction) = status { Some(transaction) } else { None })
+}
+
+/// Prints that a swap had settled before this command.
+pub(super) fn print_settled(terms: &Terms, transaction: &TransactionId, as_json: bool) -> ExitCode {
+    if as_json {
+        let (transaction, terms) = (transaction.to_string(), json::terms(terms));
+        println!("{}", json!({ "outcome": "committed", "earlier": true, "transaction": transaction, "terms": terms }));
+    } else {
+        println!("committed {transaction} earlier: the swap has settled, and this command has paid nothing");
+    }
+    ExitCode::SUCCESS
+}
+
+pub(super) fn explain_spent(rejection: &Rejection) {
+    if matches!(rejection, Rejection::InputSpent { .. } | Rejection::InputUnknown { .. }) {
+        eprintln!(
+            "a party has spent a position that it had put in: repeat `offer` with the same file, and the steps after it"
+        );
+    }
+}

@@ -1,0 +1,143 @@
+//! A swap in one transaction, by passing files between two wallets.
+
+use std::fs;
+
+use serde_json::{Value, json};
+
+use super::basics::{errors, text};
+use super::first_day::Wallets;
+use super::support::{TestCluster, eventually};
+use super::verdicts::{funded, verify};
+
+/// Whether the command succeeds, and all that it prints. A word that begins with `/` is a file beside the keys.
+async fn run(wallets: &Wallets, name: &str, command: &str) -> (bool, String) {
+    let word = |word: &str| word.strip_prefix('/').map_or_else(|| word.to_owned(), |file| wallets.key(file));
+    let words: Vec<String> = command.split_whitespace().map(word).collect();
+    let done = wallets.any(name, &words.iter().map(String::as_str).collect::<Vec<_>>()).await;
+    (done.status.success(), text(&done) + &errors(&done))
+}
+
+async fn expect(wallets: &Wallets, steps: &[(&str, &str, bool, &str)]) {
+    for (name, command, succeeds, words) in steps {
+        let (has_succeeded, said) = run(wallets, name, command).await;
+        assert!(has_succeeded == *succeeds && said.contains(words), "{name}: {command}: {said}");
+    }
+}
+
+async fn free(wallets: &Wallets, name: &str) -> Vec<Value> {
+    let balance = wallets.json(name, &["balance"]).await;
+    let mut rows = balance.as_array().unwrap().clone();
+    rows.sort_by_key(|row| row["name"].to_string());
+    rows.iter().map(|row| row["free"].clone()).collect()
+}
+
+const OFFER: &str = "offer bob 1000.50 USD 5 BOND@bob -o /offer";
+const COUNTERSIGN: &str = "countersign /offer -o /accepted --expect alice 5 BOND 1000.50 USD@alice";
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_swap_by_files_settles_once_and_both_parties_prove_it() {
+    let cluster = TestCluster::start(1).await;
+    cluster.wait_for_keys(1).await;
+    let (wallets, trust) = funded(&cluster).await;
+    let (offer, countersign) = (format!("{OFFER} --reference A-1"), format!("{COUNTERSIGN} --reference B-1"));
+    expect(
+        &wallets,
+        &[
+            ("alice", &offer, true, "pays 1000.50 USD@alice to bob and receives 5 BOND@bob"),
+            ("alice", &offer, true, "offered"),
+        ],
+    )
+    .await;
+    // as a mail program on Windows saves it
+    let quoted: String =
+        fs::read_to_string(wallets.key("offer")).unwrap().lines().map(|line| format!("> {line}\r\n")).collect();
+    fs::write(
+        wallets.key("offer"),
+        format!("\u{feff}Hi,\r\n{quoted}").encode_utf16().flat_map(u16::to_le_bytes).collect::<Vec<_>>(),
+    )
+    .unwrap();
+    let steps = [
+        (
+            "bob",
+            "countersign /offer -o /accepted",
+            false,
+            "pays 5 BOND@bob to alice and receives 1000.50 USD@alice",
+        ),
+        ("bob", &countersign.replace("1000.50", "1000.51"), false, "441"),
+        ("bob", &format!("{countersign} --expires-within 1min --json"), false, "\"code\":443"),
+        ("bob", &countersign.replace("/accepted", "/bob"), false, "name another file"),
+        ("alice", "countersign /offer -o /accepted", false, "not for this party"),
+        ("alice", "submit /offer", false, "`countersign` first"),
+        ("bob", &countersign, true, "wallet outcome"),
+        ("bob", &countersign, true, "countersigned"),
+        (
+            "bob",
+            "countersign /offer -o /second --expect alice 5 BOND 1000.50 USD@alice",
+            true,
+            "countersigned",
+        ),
+        ("nobody", "outcome /accepted", false, "open"),
+        ("bob", "submit /accepted", false, "only the party that made the offer"),
+        ("alice", "submit /accepted --expect bob 1000.50 USD 6 BOND@bob", false, "441"),
+        ("alice", "submit /accepted --json", true, "\"batch\""),
+        ("alice", "submit /accepted", true, "earlier"),
+        ("alice", "submit /second --json", true, "\"earlier\":true"),
+        ("nobody", "outcome /accepted", true, "committed"),
+        ("bob", &countersign, true, "earlier"),
+        ("alice", &offer, false, "settled already"),
+        ("alice", "offer bob 1.00 USD 5 BOND@bob -o /other --reference A-1", false, "214"),
+        ("bob", "history", true, "B-1"),
+    ];
+    expect(&wallets, &steps).await;
+    assert_eq!(free(&wallets, "alice").await, [json!("5"), json!("399950")]);
+    assert_eq!(free(&wallets, "bob").await, [json!("45"), json!("100050")]);
+
+    let (trust, file) = (trust.each_ref().map(String::as_str), wallets.key("file"));
+    let legs = "--require 1 --expect settled --leg bob alice 5 BOND@bob --leg alice bob 1000.50 USD@alice";
+    for (name, reference) in [("alice", "A-1"), ("bob", "B-1")] {
+        let found = wallets.json(name, &["find", reference]).await;
+        assert_eq!((&found["status"], &found["event"]["kind"]), (&json!("settled"), &json!("settled")), "{found}");
+        let transaction = found["event"]["transaction"].as_str().unwrap();
+        for (kind, command) in
+            [("proof", vec!["proof", reference]), ("receipt", vec!["receipt", transaction, "--with-transaction"])]
+        {
+            wallets.run_ok(name, &[command.as_slice(), &["-o", &file]].concat()).await;
+            let (holds, said) = verify(kind, &file, &trust, &format!("{legs} --reference {reference}")).await;
+            assert!(holds && said.starts_with("settled: alice pays bob 1000.50 USD"), "{kind}: {said}");
+            assert!(!verify(kind, &file, &trust, &legs.replace("1000.50", "1000.51")).await.0);
+        }
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_swap_that_fails_or_expires_can_be_offered_again() {
+    let cluster = TestCluster::start(1).await;
+    let (wallets, _) = funded(&cluster).await;
+    let steps = [
+        ("alice", "offer alice 1.00 USD 5 BOND@bob -o /offer", false, "this party itself"),
+        ("alice", "offer bob 9000.00 USD 5 BOND@bob -o /offer", false, "400"),
+        ("alice", &format!("{OFFER} --expires-in 30days"), false, "at most"),
+        ("alice", OFFER, true, "offered"),
+        ("alice", &OFFER.replace("1000.50", "1.00"), false, "name another file"),
+        ("bob", COUNTERSIGN, true, "countersigned"),
+        ("alice", "transfer bob 1.00 USD", true, "committed"),
+        ("alice", "submit /accepted", false, "repeat `offer`"),
+        ("bob", "outcome /accepted --json", false, "\"outcome\":\"rejected\""),
+        ("alice", &format!("{OFFER} --expires-in 6s"), true, "offered"),
+        ("bob", &COUNTERSIGN.replace("/accepted", "/short"), true, "countersigned"),
+    ];
+    expect(&wallets, &steps).await;
+    // the ledger is idle, so its time passes only because Bob asks
+    eventually(|| async { run(&wallets, "bob", "outcome /short").await.1.contains("200 Expired").then_some(()) }).await;
+    let steps = [
+        ("bob", COUNTERSIGN, false, "442"),
+        ("alice", "submit /short", false, "never will"),
+        ("alice", OFFER, true, "offered"),
+        ("bob", COUNTERSIGN, true, "countersigned"),
+        ("alice", "submit /accepted", true, "committed"),
+        ("bob", "outcome /short", true, "earlier"),
+        ("alice", OFFER, false, "settled already"),
+    ];
+    expect(&wallets, &steps).await;
+    assert_eq!(free(&wallets, "bob").await, [json!("45"), json!("100150")]);
+}
