@@ -4,7 +4,7 @@
 //! Wallet (own positions, claims) ─► TransactionBuilder ─► Prepared ─► sign, here or elsewhere
 //!     ─► SignedTransaction ─► Client::submit or Submitter (pipelined) ─► Outcome ─► Receipt, HeadTracker
 //! ```
-//! [`Account`] combines these for one key. [`testkit`] runs a whole ledger in the process, for tests.
+//! [`Account`] combines these for one key. A [`SwapOffer`] lets two parties sign one transaction. [`testkit`] runs a whole ledger in the process, for tests.
 //!
 //! Invariants:
 //! 1. A retry sends the same bytes, so a transaction happens at most once, however often and by whomever it is sent.

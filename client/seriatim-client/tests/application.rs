@@ -26,3 +26,38 @@ async fn one_dependency_is_enough_to_settle() {
     let held = client.holdings(&bob.party(), None, 10, seriatim_client::Consistency::Linearizable).await.unwrap();
     assert!(format!("{held:?}").contains("CASH"));
 }
+
+/// The examples of docs/sdk.md.
+#[tokio::test]
+async fn a_swap_takes_one_transaction() -> Result<(), Box<dyn std::error::Error>> {
+    use seriatim_client::strategy::{JointSwaps, StrategyOptions, SwapOptions, open};
+    use seriatim_client::{SwapAcceptance, SwapOffer};
+
+    let client = LocalLedger::new("application").client();
+    let [alice_key, bob_key] = [(); 2].map(|()| Key::generate(&OsEntropy));
+    let mut legs = Vec::new();
+    for (payer, receiver) in [(&alice_key, &bob_key), (&bob_key, &alice_key)] {
+        let account = Account::open(&client, payer.clone()).await?;
+        let asset = account.asset("COIN".parse()?);
+        assert!(account.issue(asset.symbol, payer.party(), Quantity::new(10)).await?.is_committed());
+        legs.push(Leg { payer: payer.party(), receiver: receiver.party(), asset, quantity: Quantity::new(5) });
+    }
+    let terms = Terms { legs, nonce: 1 };
+
+    let alice = open(&client, alice_key, &"shards:4:200".parse()?, &StrategyOptions::default()).await?.swapper()?;
+    let offered = alice.offer(terms.clone(), &SwapOptions::default().with_reference("A-1".parse()?)).await?;
+    let to_bob = offered.offer().encode();
+
+    let bob = open(&client, bob_key, &"serial".parse()?, &StrategyOptions::default()).await?.swapper()?;
+    let (acceptance, of_bob) = bob.accept(&SwapOffer::decode(&to_bob)?, &terms, &SwapOptions::default()).await?;
+    let to_alice = acceptance.encode();
+
+    let settled = offered.settle(&SwapAcceptance::decode(&to_alice)?)?.await?;
+    assert_eq!(of_bob.await?.transaction, settled.transaction);
+
+    let terms = Terms { nonce: 2, ..terms };
+    let swaps = JointSwaps::open([alice.clone(), bob.clone()])?;
+    let settled = swaps.settle(terms, vec![(alice.party(), "A-2".parse()?), (bob.party(), "B-2".parse()?)]).await?;
+    assert_eq!(settled.retries, 0);
+    Ok(())
+}

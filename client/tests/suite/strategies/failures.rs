@@ -480,6 +480,8 @@ async fn an_unpayable_request_fails_even_if_no_node_answers() {
         let fixture = StrategyFixture::open(None).await;
         let strategy = fixture.strategy(config).await;
         let proposal = fixture.proposals(&[HOLDING + 1]).await.remove(0);
+        // time is paused, and the request has to be newer than the strategy's reading of the ledger
+        tokio::time::sleep(Duration::from_millis(1)).await;
         fixture.node.stop();
         let result = tokio::time::timeout(Duration::from_secs(3_600), strategy.settle(Request::Settle(proposal))).await;
         assert!(matches!(result, Ok(Err(Unsettled::Refused(_)))), "{config}: {result:?}");

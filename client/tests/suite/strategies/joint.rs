@@ -51,7 +51,8 @@ async fn swaps_in_a_circle_and_payments_never_wait_for_each_other() {
                     payments.push(all[party].settle(Request::pay(from, to, fixture.cash, Quantity::new(3), number)));
                 }
                 let legs = [(0, 1), (1, 2), (2, 0)].map(|(party, next)| fixture.leg(party, next, fixture.cash, 9));
-                swaps.push(ring.settle(Terms { legs: legs.to_vec(), nonce: number }, Vec::new()));
+                let references = vec![(fixture.party(0), reference(&format!("ring-{number}")))];
+                swaps.push(ring.settle(Terms { legs: legs.to_vec(), nonce: number }, references));
                 sleep(Duration::from_millis(100)).await;
             }
             assert!(join_all(swaps).await.iter().all(Result::is_ok), "{configs:?}");
@@ -89,8 +90,10 @@ async fn a_swap_that_fails_names_its_party_and_harms_no_other() {
         ];
         let results =
             join_all(cases.iter().map(|(terms, references, _)| swaps.settle(terms.clone(), references.clone())));
-        let faults: Vec<_> =
+        let mut faults: Vec<_> =
             results.await.into_iter().map(|result| result.err().map(|it| (it.reason.code(), it.party))).collect();
+        // either of two equal swaps may be first
+        faults[2..4].sort_unstable();
         assert_eq!(faults, cases.map(|(.., expected)| expected), "{config}");
         assert_eq!(fixture.gains(0).await, [-40, 4], "{config}");
         sleep(Duration::from_secs(1)).await;

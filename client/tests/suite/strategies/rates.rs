@@ -46,20 +46,22 @@ async fn shards_follow_littles_law() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_request_lingers_for_at_most_half_the_latency() {
+async fn requests_linger_for_at_most_half_the_latency_and_a_lone_one_not_at_all() {
     let fixture = StrategyFixture::open(Some(SLOW_LEDGER)).await;
     let linger = Duration::from_secs(60);
     let strategy =
         fixture.strategy_with(&StrategyConfig::Batching { batch: 50, linger }, StrategyOptions::default()).await;
     let alone = SLOW_LEDGER.latency_fixed + SLOW_LEDGER.latency_per_settlement;
     let mut took = Vec::new();
-    for proposal in fixture.proposals(&[1, 1]).await {
-        let (results, time) = settle_all(&*strategy, vec![proposal]).await;
+    let two = alone + SLOW_LEDGER.latency_per_settlement;
+    for count in [2, 2, 1] {
+        let (results, time) = settle_all(&*strategy, fixture.proposals(&vec![1; count]).await).await;
         assert!(results.iter().all(Result::is_ok), "{results:?}");
         took.push(time.as_secs_f64());
     }
-    near("before anything is known", took[0], (linger + alone).as_secs_f64());
-    near("once transactions are known", took[1], alone.as_secs_f64() * 1.5);
+    near("before anything is known", took[0], (linger + two).as_secs_f64());
+    near("once transactions are known", took[1], two.as_secs_f64() * 1.5);
+    near("a lone request", took[2], alone.as_secs_f64());
 }
 
 #[tokio::test(start_paused = true)]
