@@ -82,7 +82,7 @@ pub enum Property {
 }
 
 impl Property {
-    /// The properties of simulations with desks alone.
+    /// The properties of simulations with desks. Those who swap are checked for the first three.
     pub const OF_DESKS: [Self; 5] = [Self::Once, Self::AsWritten, Self::TrueAnswers, Self::Delivery, Self::Balances];
 
     /// Every property that the history of a cluster's clients is checked for.

@@ -13,6 +13,7 @@
 
 pub mod dice;
 pub mod history;
+mod recording;
 pub mod workload;
 pub mod check;
 pub mod sim;

@@ -22,7 +22,6 @@ mod links;
 mod disk;
 mod cluster;
 mod clients;
-mod recording;
 mod strategies;
 mod watch;
 mod fault;

@@ -34,6 +34,7 @@ mod operator;
 pub mod observations;
 mod replicas;
 mod panics;
+mod swaps;
 mod desks;
 pub mod run;
 pub mod shrink;

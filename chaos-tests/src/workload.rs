@@ -2,12 +2,14 @@
 
 mod market;
 mod trade;
+mod swaps;
 
 use bytes::Bytes;
 use client::SignedTransaction;
 use ledger::Transaction;
 
 pub use market::WorkloadMarket;
+pub(crate) use swaps::SwapTraders;
 pub use trade::TradeKind;
 
 /// The members of a submission in the form that the client library takes.

@@ -18,6 +18,7 @@ use tokio::time::{Instant, sleep, timeout};
 use crate::check::{CheckResults, Property};
 use crate::dice::{Dice, lock};
 use crate::history::{ClientCall, Journal, Level, ReadResult, ReportedOutcome, Ticket};
+use crate::recording::SubmissionJournal;
 use crate::workload::{TradeKind, WorkloadMarket, decoded, signed};
 
 /// Deadline of a client's call.
@@ -78,7 +79,7 @@ impl ClientWorkload {
 pub(super) struct ClientContext {
     began: Instant,
     pub(super) market: WorkloadMarket,
-    dice: Dice,
+    pub(super) dice: Dice,
     kinds: Vec<TradeKind>,
     journal: Mutex<Journal>,
     /// Submissions whose client gave up before the answer.
@@ -88,6 +89,31 @@ pub(super) struct ClientContext {
     findings: Mutex<CheckResults>,
     newest_committed: Mutex<Duration>,
     stop: AtomicBool,
+}
+
+impl SubmissionJournal for ClientContext {
+    /// Records a submission by a strategy.
+    fn sent(&self, members: &[Bytes]) {
+        let members = decoded(members);
+        if let Some(first) = members.first() {
+            lock(&self.by_strategies).entry(first.id()).or_insert_with(|| self.begin(STRATEGIES, &members));
+        }
+    }
+
+    /// Records a node's answer to a strategy.
+    fn answered(&self, answers: &[Answer]) {
+        let first = answers.first().map(|answer| answer.transaction);
+        let Some(ticket) = first.and_then(|first| lock(&self.by_strategies).get(&first).copied()) else { return };
+        let reported: Vec<Option<ReportedOutcome>> = answers
+            .iter()
+            .map(|answer| match &answer.decision {
+                Decision::Sequenced { record, .. } => Some(ReportedOutcome::Sequenced(record.clone())),
+                Decision::Rejected(rejection) => Some(ReportedOutcome::Refused(rejection.clone())),
+                Decision::Unknown(_) => None,
+            })
+            .collect();
+        self.learn_reported(ticket, &reported);
+    }
 }
 
 impl ClientContext {
@@ -181,29 +207,6 @@ impl ClientContext {
             self.violation(Property::Acknowledgements, contradiction.to_string());
             false
         })
-    }
-
-    /// Records a submission by a strategy.
-    pub(super) fn sent(&self, members: &[Bytes]) {
-        let members = decoded(members);
-        if let Some(first) = members.first() {
-            lock(&self.by_strategies).entry(first.id()).or_insert_with(|| self.begin(STRATEGIES, &members));
-        }
-    }
-
-    /// Records a node's answer to a strategy.
-    pub(super) fn answered(&self, answers: &[Answer]) {
-        let first = answers.first().map(|answer| answer.transaction);
-        let Some(ticket) = first.and_then(|first| lock(&self.by_strategies).get(&first).copied()) else { return };
-        let reported: Vec<Option<ReportedOutcome>> = answers
-            .iter()
-            .map(|answer| match &answer.decision {
-                Decision::Sequenced { record, .. } => Some(ReportedOutcome::Sequenced(record.clone())),
-                Decision::Rejected(rejection) => Some(ReportedOutcome::Refused(rejection.clone())),
-                Decision::Unknown(_) => None,
-            })
-            .collect();
-        self.learn_reported(ticket, &reported);
     }
 
     fn abandon(&self, ticket: Ticket, members: Vec<SignedTransaction>) {

@@ -19,13 +19,13 @@ use super::fault::Fault;
 use super::links::Links;
 use super::nemesis::{self, LiveNemesis};
 use super::network::{LiveNetwork, NetworkChoice};
-use super::strategies::StrategyTraders;
+use super::strategies::{self, StrategyTraders};
 use super::{disk, name, read_back, watch};
 use crate::check::{CheckResults, Property, attestations, order, registers, to_registers_edn};
 use crate::dice::{Dice, lock};
 use crate::history::{self, Journal};
 use crate::report::{FaultSpan, LiveReport, NodeTrack, RunSettings};
-use crate::workload::WorkloadMarket;
+use crate::workload::{SwapTraders, WorkloadMarket};
 
 /// Limit for a run that continues until its number of calls is reached, as a multiple of its duration.
 const DURATION_FACTOR_MAX: u32 = 4;
@@ -209,11 +209,15 @@ async fn under_faults(
     let began = Instant::now();
     let context = ClientContext::new(began, &market, dice, &options.workloads);
     context.prepare(first).await?;
-    let traders = if options.workloads.contains(&ClientWorkload::Strategies) {
+    let (traders, swaps) = if options.workloads.contains(&ClientWorkload::Strategies) {
         let nodes: Vec<_> = endpoints.iter().map(|endpoint| node_at(endpoint, None)).collect::<Result<_, _>>()?;
-        Some(StrategyTraders::open(&context, Client::builder(), nodes).await.context("opening the strategies")?)
+        let swapping = strategies::recorded(&context, Client::builder(), nodes.clone())?;
+        let traders =
+            StrategyTraders::open(&context, Client::builder(), nodes).await.context("opening the strategies")?;
+        let swaps = Box::pin(SwapTraders::open(swapping, context.dice.branch())).await.context("opening the swaps")?;
+        (Some(traders), Some(swaps))
     } else {
-        None
+        (None, None)
     };
     let tracks: Vec<NodeTrack> =
         (0..cluster.nodes.len()).map(|position| NodeTrack::new(format!("n{}", position + 1))).collect();
@@ -227,6 +231,8 @@ async fn under_faults(
         (0..endpoints.len()).map(|number| clients::connect(&endpoints, number)).collect::<Result<_, _>>()?;
     tasks.push(tokio::spawn(clients::probe(Arc::clone(&context), 1_000, probing)));
     tasks.extend(traders.iter().map(|traders| tokio::spawn(Arc::clone(traders).trade(Arc::clone(&context)))));
+    let swapping = Arc::clone(&context);
+    tasks.extend(swaps.clone().map(|swaps| tokio::spawn(swaps.trade(move || !swapping.is_stopped()))));
     tasks.push(tokio::spawn(clients::track_heads(Arc::clone(&context), clients::connect(&endpoints, 0)?)));
     progress(&format!(
         "{} clients at work; {} kinds of faults for {:?}",
@@ -262,6 +268,9 @@ async fn under_faults(
     for task in tasks {
         task.await.context("a client panicked")?;
     }
+    if let Some(swaps) = &swaps {
+        Box::pin(swaps.recover(&mut findings)).await;
+    }
     let ordered = match &traders {
         Some(traders) => traders.recover(&mut findings).await.unwrap_or_else(|fault| {
             findings.violation(Property::Recovery, format!("the ledger cannot be read after the faults: {fault:#}"));
@@ -280,6 +289,9 @@ async fn under_faults(
         .with_context(|| format!("writing {}", file.display()))?;
     if let Some(traders) = &traders {
         traders.check(journal.operations(), ordered, &mut findings);
+    }
+    if let Some(swaps) = &swaps {
+        strategies::check_swaps(swaps, journal.operations(), ordered, &mut findings);
     }
     let batches = check_order(cluster, &journal, &market, &mut findings, progress).await;
     if let Some(prover) = cluster.prover() {

@@ -15,10 +15,11 @@ use ledger::{AssetType, Intent, Leg, Party, Quantity, Sequence, Terms, TermsActi
 use tokio::time::{sleep, timeout};
 
 use super::clients::{ClientContext, DEADLINE};
-use super::recording::RecordingNode;
 use crate::check::{CheckResults, Property, order};
 use crate::dice::lock;
 use crate::history::{ClientCall, Operation};
+use crate::recording::RecordingNode;
+use crate::workload::SwapTraders;
 
 /// The tested strategies; each has its own party. `naive` is missing, because it is expected to lose races.
 const STRATEGIES: [&str; 8] =
@@ -69,8 +70,7 @@ impl StrategyTraders {
         client: ClientBuilder,
         nodes: impl IntoIterator<Item = Arc<dyn LedgerApi>>,
     ) -> anyhow::Result<Arc<Self>> {
-        let nodes = nodes.into_iter().map(|node| Arc::new(RecordingNode { node, context: Arc::clone(context) }));
-        let client = nodes.fold(client, |client, node| client.node(node)).deadline(DEADLINE).connect()?;
+        let client = recorded(context, client, nodes)?;
         let key = || Key::from_seed(context.key_seed());
         let (issuer, buyer) = (key(), key());
         let [stock, cash] = ["STOCK", "CASH"].map(|symbol| (issuer.party(), symbol));
@@ -201,6 +201,37 @@ impl TraderResults {
             }
         }
     }
+}
+
+/// A client whose submissions to these nodes are in the journal.
+pub(super) fn recorded(
+    context: &Arc<ClientContext>,
+    client: ClientBuilder,
+    nodes: impl IntoIterator<Item = Arc<dyn LedgerApi>>,
+) -> anyhow::Result<Client> {
+    let nodes = nodes.into_iter().map(|node| Arc::new(RecordingNode { node, journal: context.clone() }));
+    Ok(nodes.fold(client, |client, node| client.node(node)).deadline(DEADLINE).connect()?)
+}
+
+/// Compares the books of those who swap with the journal, whose outcomes another check proves.
+pub(super) fn check_swaps(
+    swaps: &SwapTraders,
+    operations: &[Operation],
+    ordered: Sequence,
+    findings: &mut CheckResults,
+) {
+    let (known, mut committed) = (order::acknowledged(operations), BTreeMap::new());
+    for operation in operations {
+        let ClientCall::Submission { members, ids, .. } = &operation.call else { continue };
+        for (bytes, record) in members.iter().zip(ids).filter_map(|(bytes, id)| Some((bytes, known.get(id)?))) {
+            if record.outcome.is_committed()
+                && let Ok(received) = ledger::transaction::ReceivedTransaction::decode(bytes)
+            {
+                committed.insert(record.sequence, received.into_transaction().body);
+            }
+        }
+    }
+    swaps.check(&Vec::from_iter(committed), ordered, findings);
 }
 
 /// The terms that a transaction settles, with the transaction's identifier.

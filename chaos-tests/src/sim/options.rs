@@ -18,6 +18,8 @@ pub struct SimulationOptions {
     pub steps: u32,
     /// Whether the clients are firms with desks, and the checks are those of their books.
     pub desks: bool,
+    /// Whether parties also swap in one transaction, with the SDK's strategies.
+    pub swaps: bool,
     /// Whether the ledger has governors in any case. Some seeds have them anyway.
     pub governors: bool,
     /// The keys that a thief has; if empty, the seed chooses at most one, and only on a ledger with governors.
@@ -42,6 +44,7 @@ impl SimulationOptions {
             seed,
             steps: STEPS,
             desks: false,
+            swaps: false,
             governors: false,
             stolen: Vec::new(),
             faults: true,
@@ -58,6 +61,9 @@ impl SimulationOptions {
         let mut command = format!("seriatim chaos sim --seed {} --steps {}", self.seed, self.steps);
         if self.desks {
             command.push_str(" --desks");
+        }
+        if self.swaps {
+            command.push_str(" --swaps");
         }
         if self.governors {
             command.push_str(" --governors");

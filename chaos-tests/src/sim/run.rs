@@ -35,6 +35,7 @@ use crate::sim::options::SimulationOptions;
 use crate::sim::provers::Provers;
 use crate::sim::recorder::Recorder;
 use crate::sim::replicas::{self, CLOCK_SKEW_MS_MAX};
+use crate::sim::swaps;
 use crate::sim::thief::Thief;
 use crate::sim::world::Simulation;
 use crate::workload::WorkloadMarket;
@@ -239,9 +240,13 @@ async fn run(options: SimulationOptions, artifacts: &RunArtifacts) -> SeedReport
     for client in clients.iter().take(1) {
         client.prepare(Instant::now() + RECOVERY_TIMEOUT).await;
     }
+    let traders = if options.swaps { swaps::open(&world, &network, &cluster, &history).await } else { None };
+    addresses.extend(traders.as_ref().map(|_| swaps::address()));
     let until = world.now() + STEP * options.steps;
     let schedule = &artifacts.schedule;
     let mut tasks: Vec<_> = clients.iter().map(|client| tokio::spawn(client.clone().run(until))).collect();
+    let clock = world.clone();
+    tasks.extend(traders.clone().map(|traders| tokio::spawn(traders.trade(move || clock.now() < until))));
     if options.faults {
         let nemesis = SimNemesis::new(&world, &network, &cluster, &provers, &addresses, &options, schedule);
         tasks.push(tokio::spawn(nemesis.run(until)));
@@ -260,12 +265,19 @@ async fn run(options: SimulationOptions, artifacts: &RunArtifacts) -> SeedReport
     }
     // a node that has missed the appointment of the governors cannot know who may vouch now
     let operator = cluster.governors().map(|_| tokio::spawn(cluster.clone().look_after_states(LOOK_INTERVAL)));
+    let swapped = match traders {
+        Some(traders) => Some((swaps::recover(&world, &cluster, &traders).await, traders)),
+        None => None,
+    };
     recover(&world, &cluster, &clients, &history).await;
     operator.inspect(tokio::task::JoinHandle::abort);
     provers.check().await;
     provers.end();
     let operations = history.all();
     replicas::check(&world, &cluster, &observations, &operations).await;
+    if let Some((ordered, traders)) = swapped {
+        swaps::check(&world, &observations, &traders, ordered);
+    }
     world.add_findings(registers::check(&operations, &market.registers()));
     let compacted = compacted(&cluster);
     Operator::new(&world, world.branch(), &network, &cluster).inspect().await;
@@ -307,7 +319,7 @@ fn draw_cluster(world: &Simulation, options: &SimulationOptions) -> ClusterOptio
     }
     ClusterOptions {
         keep_history_ms: forgets.then_some(KEEP_HISTORY_MS_MIN),
-        protocol: if separate_dice.chance(700) { Protocol::NEWEST } else { Protocol::FIRST },
+        protocol: if separate_dice.chance(700) || options.swaps { Protocol::NEWEST } else { Protocol::FIRST },
         // safety must not depend on it, and it would keep a voter that has just crashed from voting twice
         first_election_grace: Duration::from_millis(if separate_dice.chance(500) && options.kinds.is_empty() {
             1_000

@@ -95,6 +95,8 @@ const fn expected_detection(flaw: Flaw) -> Option<ExpectedDetection> {
         Flaw::PositionOfAnyHistory => by_desks(&[SimFault::Restore], &[Delivery]),
         Flaw::GapUntold | Flaw::OldProposalsUnlisted => by_desks(&[SimFault::PauseDesk], &[Delivery]),
         Flaw::LockedFundsUncounted => by_desks(&[], &[Balances]),
+        // those who swap find these: see `SWAPPED`
+        Flaw::SwapNetUnchecked | Flaw::AcceptanceGivenUp => None,
         // a thief finds these: see `STOLEN`
         Flaw::UnsignedChangeApplied
         | Flaw::OneGovernorSuffices
@@ -106,8 +108,6 @@ const fn expected_detection(flaw: Flaw) -> Option<ExpectedDetection> {
         | Flaw::OldSnapshotInstalled
         | Flaw::MembersInOneStep
         | Flaw::OldEpochAccepted
-        | Flaw::SwapNetUnchecked
-        | Flaw::AcceptanceGivenUp
         | Flaw::AttestationLinkUnchecked => None,
     }
 }
@@ -136,6 +136,23 @@ const STOLEN: [(Flaw, StolenKey, &[Property], &str); 6] = [
     ),
     (Flaw::SnapshotUnvouched, StolenKey::Node, &[Authority], "has installed a forged snapshot"),
 ];
+
+/// Bugs that parties who swap in one transaction have to find, with the check and its words.
+const SWAPPED: [(Flaw, &[Property], &str); 2] = [
+    (Flaw::SwapNetUnchecked, &[AsWritten], "differs from the terms"),
+    (Flaw::AcceptanceGivenUp, &[TrueAnswers], "its swap failed"),
+];
+
+fn swapped((flaw, found_by, words): (Flaw, &'static [Property], &'static str)) -> BugSearch {
+    let simulate = Box::new(move |seed| {
+        flaws::plant(Some(flaw));
+        let report = simulate(&crate::swaps::with_swaps(seed));
+        flaws::plant(None);
+        report
+    });
+    let (name, sentence) = (flaw.to_string(), flaw.sentence());
+    BugSearch { name, sentence, layer: "swaps", found_by, words, stopped_by: &[], seeds: 20, simulate }
+}
 
 fn stolen((flaw, key, found_by, words): (Flaw, StolenKey, &'static [Property], &'static str)) -> BugSearch {
     let simulate = Box::new(move |seed| {
@@ -194,7 +211,8 @@ fn proved((flaw, seeds): (Flaw, u64)) -> BugSearch {
 fn every_bug_of_production_code_is_found_by_the_check_meant_for_it() {
     let only = env::var(ONLY_VARIABLE).ok();
     let wanted = |search: &BugSearch| only.as_ref().is_none_or(|only| search.name == *only);
-    let searches = Flaw::ALL.iter().copied().filter_map(simulated).chain(PROVED.map(proved));
+    let searches =
+        Flaw::ALL.iter().copied().filter_map(simulated).chain(PROVED.map(proved)).chain(SWAPPED.map(swapped));
     if STOLEN.map(stolen).iter().any(|search| only.as_ref() == Some(&search.name)) {
         return;
     }

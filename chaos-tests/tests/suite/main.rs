@@ -6,6 +6,7 @@ mod check;
 mod disks;
 mod simulation;
 mod desks;
+mod swaps;
 mod governors;
 mod three_nodes;
 mod liveness;

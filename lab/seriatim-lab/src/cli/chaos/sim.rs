@@ -29,6 +29,7 @@ Examples:
   seriatim chaos sim --seed 7 --faults SplitVote,CrashAll            with only these kinds of faults
   seriatim chaos sim --seed 1 --count 500          seeds 1 to 500, on every core
   seriatim chaos sim --desks --count 1000          firms that settle through desks
+  seriatim chaos sim --swaps --count 500           also swaps in one transaction, some with a cheat
   seriatim chaos sim --governors --count 500       ledgers with governors, and thieves with one key
   seriatim chaos sim --steal node --calm           the same thief where there are no governors: this fails
   seriatim chaos sim --seed $(date +%s) --for 8h --keep failing-seeds.txt      a nightly run, with new seeds each time")]
@@ -48,6 +49,9 @@ pub(crate) struct SimArguments {
     /// Simulate firms with desks and a wallet, and check their books. A fault of desks in --faults implies it
     #[arg(long)]
     desks: bool,
+    /// Also let parties swap in one transaction, with counterparties that cheat or vanish, and check their books
+    #[arg(long, conflicts_with_all = ["desks", "governors"])]
+    swaps: bool,
     /// Give every ledger governors, and require two of them and two certificates. Some seeds have them anyway
     #[arg(long, conflicts_with = "desks")]
     governors: bool,
@@ -116,8 +120,12 @@ pub(crate) fn run(arguments: &SimArguments) -> anyhow::Result<ExitCode> {
         );
         return Ok(ExitCode::from(2));
     };
-    if options(arguments, arguments.seed).desks && (arguments.governors || !arguments.steal.is_empty()) {
-        eprintln!("error: the simulation of desks has neither governors nor thieves: leave out the faults of desks");
+    if options(arguments, arguments.seed).desks
+        && (arguments.governors || arguments.swaps || !arguments.steal.is_empty())
+    {
+        eprintln!(
+            "error: the simulation of desks has neither governors nor thieves, and takes no --swaps: leave out the faults of desks"
+        );
         return Ok(ExitCode::from(2));
     }
     let keep = arguments.keep.as_deref().map(open_for_append).transpose()?;
@@ -221,6 +229,7 @@ fn keep(file: &mut File, options: &SimulationOptions) -> anyhow::Result<()> {
     let kind = match (options.desks, options.governors) {
         (true, _) => "desks ",
         (false, true) => "governors ",
+        (false, false) if options.swaps => "swaps ",
         (false, false) => "",
     };
     let line = format!("{kind}{} {} {}", options.seed, options.steps, kinds.join(","));
@@ -233,6 +242,7 @@ fn options(arguments: &SimArguments, seed: u64) -> SimulationOptions {
     SimulationOptions {
         steps: arguments.steps,
         desks: arguments.desks || arguments.faults.iter().any(|kind| kind.affects_desks()),
+        swaps: arguments.swaps,
         governors: arguments.governors,
         stolen: arguments.steal.clone(),
         faults: !arguments.calm,

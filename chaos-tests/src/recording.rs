@@ -4,53 +4,61 @@
 use std::fmt::Debug;
 use std::sync::Arc;
 
+use bytes::Bytes;
 use client::{BatchStream, LedgerApi, UpdateStream};
 use futures::future::BoxFuture;
 use futures::{FutureExt, StreamExt};
-use proto::convert::SubmissionResult;
+use proto::convert::{Answer, SubmissionResult};
 use proto::{Problem, wire};
 use tokio::sync::mpsc;
-
-use super::clients::ClientContext;
 
 /// Number of messages that wait between the strategies' pipeline and the node's.
 const MESSAGES_WAITING: usize = 1;
 
+/// Where submissions and their answers are recorded.
+pub(crate) trait SubmissionJournal: Debug + Send + Sync + 'static {
+    /// Records a submission, perhaps not for the first time.
+    fn sent(&self, members: &[Bytes]);
+
+    /// Records a node's answer to one.
+    fn answered(&self, answers: &[Answer]);
+}
+
 /// A node whose submissions and answers are recorded in the journal.
 #[derive(Debug)]
-pub(super) struct RecordingNode {
-    pub(super) node: Arc<dyn LedgerApi>,
-    pub(super) context: Arc<ClientContext>,
+pub(crate) struct RecordingNode {
+    pub(crate) node: Arc<dyn LedgerApi>,
+    pub(crate) journal: Arc<dyn SubmissionJournal>,
 }
 
 type ApiFuture<T> = BoxFuture<'static, Result<T, Problem>>;
 
-fn sent(context: &ClientContext, request: &wire::SubmitRequest) {
-    request.submissions.iter().for_each(|submission| context.sent(&submission.transactions));
+fn sent(journal: &Arc<dyn SubmissionJournal>, request: &wire::SubmitRequest) {
+    request.submissions.iter().for_each(|submission| journal.sent(&submission.transactions));
 }
 
-fn answered(context: &ClientContext, response: &Result<wire::SubmitResponse, Problem>) {
+fn answered(journal: &Arc<dyn SubmissionJournal>, response: &Result<wire::SubmitResponse, Problem>) {
     for result in response.iter().flat_map(|response| &response.results) {
         // after a refusal of the whole submission, an earlier attempt may still have been accepted
         if let Ok(SubmissionResult { answers: Ok(answers), .. }) = SubmissionResult::try_from(result) {
-            context.answered(&answers);
+            journal.answered(&answers);
         }
     }
 }
 
 impl LedgerApi for RecordingNode {
     fn submit(&self, request: wire::SubmitRequest) -> ApiFuture<wire::SubmitResponse> {
-        sent(&self.context, &request);
-        let (context, response) = (Arc::clone(&self.context), self.node.submit(request));
-        response.inspect(move |response| answered(&context, response)).boxed()
+        sent(&self.journal, &request);
+        let (journal, response) = (Arc::clone(&self.journal), self.node.submit(request));
+        response.inspect(move |response| answered(&journal, response)).boxed()
     }
 
     fn submit_batches(&self) -> ApiFuture<BatchStream> {
-        let (context, opened) = (Arc::clone(&self.context), self.node.submit_batches());
+        let (journal, opened) = (Arc::clone(&self.journal), self.node.submit_batches());
         async move {
             let BatchStream { outgoing: onwards, incoming } = opened.await?;
             let (outgoing, mut requests) = mpsc::channel(MESSAGES_WAITING);
-            let writer = Arc::clone(&context);
+            let writer = Arc::clone(&journal);
             drop(tokio::spawn(async move {
                 while let Some(request) = requests.recv().await {
                     sent(&writer, &request);
@@ -59,7 +67,7 @@ impl LedgerApi for RecordingNode {
                     }
                 }
             }));
-            let incoming = incoming.inspect(move |response| answered(&context, response)).boxed();
+            let incoming = incoming.inspect(move |response| answered(&journal, response)).boxed();
             Ok(BatchStream { outgoing, incoming })
         }
         .boxed()

@@ -1,0 +1,103 @@
+//! Connects the traders who swap (`workload/swaps.rs`) to a simulated cluster and its history.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use bytes::Bytes;
+use client::Client;
+use ledger::{Limits, Rejection, Sequence, TransactionId};
+use proto::convert::{Answer, Decision};
+use seams::Address;
+
+use crate::check::{CheckResults, Property};
+use crate::dice::lock;
+use crate::history::{ClientCall, Ticket};
+use crate::recording::{RecordingNode, SubmissionJournal};
+use crate::sim::access::SimNodeApi;
+use crate::sim::clock::NodeClock;
+use crate::sim::cluster::SimCluster;
+use crate::sim::network::SimNetwork;
+use crate::sim::observations::Observations;
+use crate::sim::recorder::{Recorder, reported};
+use crate::sim::world::Simulation;
+use crate::workload::{SwapTraders, decoded};
+
+/// The traders' number in the history.
+const CLIENT: u64 = 100;
+const DEADLINE: Duration = Duration::from_secs(3);
+
+#[derive(Debug)]
+struct SwapJournal {
+    history: Recorder,
+    /// A retry belongs to the same call.
+    tickets: Mutex<BTreeMap<TransactionId, Ticket>>,
+}
+
+impl SubmissionJournal for SwapJournal {
+    fn sent(&self, members: &[Bytes]) {
+        let ids: Vec<TransactionId> = decoded(members).iter().map(client::SignedTransaction::id).collect();
+        let Some(first) = ids.first().copied() else { return };
+        let call = ClientCall::Submission { members: members.to_vec(), ids, answers: vec![None; members.len()] };
+        lock(&self.tickets).entry(first).or_insert_with(|| self.history.invoke(CLIENT, call));
+    }
+
+    fn answered(&self, answers: &[Answer]) {
+        let Some(ticket) = answers.first().and_then(|first| lock(&self.tickets).get(&first.transaction).copied())
+        else {
+            return;
+        };
+        // the same bytes may be ordered later
+        let is_final =
+            |decision: &&Decision| !matches!(decision, Decision::Rejected(Rejection::ValidityTooLong { .. }));
+        let learned = answers.iter().map(|answer| Some(&answer.decision).filter(is_final).and_then(reported));
+        self.history.learn(CLIENT, ticket, &learned.collect::<Vec<_>>());
+    }
+}
+
+/// The address from which the traders call.
+pub(super) fn address() -> Address {
+    Address::new("swaps:1")
+}
+
+pub(super) async fn open(
+    world: &Simulation,
+    network: &SimNetwork,
+    cluster: &SimCluster,
+    history: &Recorder,
+) -> Option<Arc<SwapTraders>> {
+    let journal: Arc<dyn SubmissionJournal> =
+        Arc::new(SwapJournal { history: history.clone(), tickets: Mutex::default() });
+    let mut client = Client::builder().deadline(DEADLINE).clock(Arc::new(NodeClock::exact(world)));
+    for id in cluster.machines() {
+        let node = Arc::new(SimNodeApi::new(network, cluster, &address(), id));
+        client = client.node(Arc::new(RecordingNode { node, journal: Arc::clone(&journal) }));
+    }
+    let client = client.entropy(Arc::new(world.branch())).connect().expect("a cluster has nodes");
+    let opened = Box::pin(SwapTraders::open(client, world.branch())).await;
+    opened.inspect_err(|fault| world.violation(Property::Recovery, format!("before the first fault: {fault:#}"))).ok()
+}
+
+/// Checks that the traders recover. Returns the length of the order after that.
+pub(super) async fn recover(world: &Simulation, cluster: &SimCluster, traders: &SwapTraders) -> Sequence {
+    let mut findings = CheckResults::default();
+    Box::pin(traders.recover(&mut findings)).await;
+    world.add_findings(findings);
+    cluster.replicas().iter().map(|(_, replica)| replica.state().head().size).max().unwrap_or_default()
+}
+
+/// Compares the traders' books with the order.
+pub(super) fn check(world: &Simulation, observations: &Observations, traders: &SwapTraders, ordered: Sequence) {
+    let mut committed = Vec::new();
+    for number in 1..=observations.newest() {
+        let Some(batch) = observations.batch(number) else {
+            return world.mark_undecided(format!("batch {number} was forgotten before anybody saw it"));
+        };
+        let decided = batch.records.iter().zip(batch.transactions(&Limits::V1).unwrap_or_default());
+        let decided = decided.filter(|(record, _)| record.outcome.is_committed());
+        committed.extend(decided.map(|(record, received)| (record.sequence, received.into_transaction().body)));
+    }
+    let mut findings = CheckResults::default();
+    traders.check(&committed, ordered, &mut findings);
+    world.add_findings(findings);
+}

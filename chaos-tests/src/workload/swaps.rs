@@ -1,0 +1,220 @@
+//! Traders who swap in one transaction with the SDK's strategies: two at a time over a channel, or jointly in one process.
+//!
+//! Some never submit what the other has signed, some offer the same terms again, and one cheats. The model (`swaps/books.rs`)
+//! knows only what was agreed, what each was told, and the committed transactions.
+
+mod books;
+mod cheat;
+
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use anyhow::Context as _;
+use client::strategy::{JointSwaps, Strategy, StrategyOptions, SwapOptions, Swapper, open};
+use client::{Client, Key, SwapAcceptance, SwapOffer};
+use futures::future::{join, join_all};
+use ledger::{AssetType, Body, Leg, Party, Quantity, Sequence, SettlementReference, Terms};
+use tokio::time::{Instant, sleep};
+
+use crate::check::{CheckResults, Property};
+use crate::dice::{Dice, lock};
+use books::SwapBooks;
+use cheat::Cheat;
+
+/// Each has a party of its own.
+const STRATEGIES: [&str; 6] = ["serial", "batching:20", "per-position:5", "bookkeeping:5", "shards:4:5", "p99:8:5"];
+/// Number of swaps, or bursts of swaps, at a time.
+const TRADERS: usize = 4;
+const THINK_TIME: std::ops::RangeInclusive<Duration> = Duration::from_millis(20)..=Duration::from_millis(200);
+/// How long a message between two parties takes.
+const CHANNEL_DELAY: std::ops::RangeInclusive<Duration> = Duration::ZERO..=Duration::from_millis(60);
+/// Short, so that offers expire within a run.
+const VALIDITY: Duration = Duration::from_secs(3);
+const PATIENCE: Duration = Duration::from_secs(4);
+/// Initial quantity of each party's assets.
+const HOLDING: i128 = 1_000_000_000;
+/// How long it may take after the last fault until every party has swapped, and nothing is claimed.
+const RECOVERY_TIMEOUT: Duration = Duration::from_secs(120);
+
+#[derive(Debug)]
+struct SwapTrader {
+    name: &'static str,
+    strategy: Arc<dyn Strategy>,
+    swapper: Swapper,
+}
+
+/// The parties, and the record of their swaps.
+#[derive(Debug)]
+pub(crate) struct SwapTraders {
+    client: Client,
+    dice: Dice,
+    traders: Vec<SwapTrader>,
+    /// Each party with the next one, and with the next two.
+    circles: Vec<(Vec<Party>, JointSwaps)>,
+    cheat: Cheat,
+    assets: [AssetType; 2],
+    books: Mutex<SwapBooks>,
+}
+
+impl SwapTraders {
+    /// Issues the initial positions, and opens the strategies.
+    pub(crate) async fn open(client: Client, dice: Dice) -> anyhow::Result<Arc<Self>> {
+        let key = || Key::from_seed(dice.key_seed());
+        let (issuer, cheat, keys) = (key(), key(), STRATEGIES.map(|_| key()));
+        let asset = |symbol: &str| anyhow::Ok(AssetType { issuer: issuer.party(), symbol: symbol.parse()? });
+        let assets = [asset("STOCK")?, asset("CASH")?];
+        let mut funding = client.begin().await?;
+        for asset in assets {
+            funding.grant(asset, cheat.party());
+            for key in &keys {
+                funding.issue(asset, key.party(), Quantity::new(HOLDING)).grant(asset, key.party());
+            }
+        }
+        let funding = funding.prepare()?;
+        let cheat = Cheat::new(cheat, &funding.outputs());
+        let outcome = client.submit(&funding.sign(&issuer)?.finish()?).await;
+        anyhow::ensure!(outcome.is_committed(), "the traders get nothing to swap: {outcome:?}");
+        let options = StrategyOptions { patience: PATIENCE, ..StrategyOptions::default() };
+        let mut traders = Vec::new();
+        for (name, key) in STRATEGIES.into_iter().zip(keys) {
+            let strategy = open(&client, key, &name.parse().context("a strategy")?, &options).await?;
+            traders.push(SwapTrader { name, swapper: strategy.swapper()?, strategy });
+        }
+        let mut circles = Vec::new();
+        for (first, size) in (0..traders.len()).flat_map(|first| [(first, 2), (first, 3)]) {
+            let circle = traders.iter().cycle().skip(first).take(size).map(|trader| trader.swapper.clone());
+            circles.push((circle.clone().map(|swapper| swapper.party()).collect(), JointSwaps::open(circle)?));
+        }
+        let books = Mutex::new(SwapBooks::of(traders.iter().map(|trader| trader.swapper.party())));
+        Ok(Arc::new(Self { client, dice, traders, circles, cheat, assets, books }))
+    }
+
+    /// Lets everybody swap until the run ends.
+    pub(crate) async fn trade(self: Arc<Self>, goes_on: impl Fn() -> bool) {
+        join_all((0..TRADERS).map(|_| self.keep_trading(&goes_on))).await;
+    }
+
+    async fn keep_trading(&self, goes_on: &impl Fn() -> bool) {
+        while goes_on() {
+            sleep(self.dice.pause(&THINK_TIME)).await;
+            let (Some(first), Some(second)) = (self.dice.pick(&self.traders), self.dice.pick(&self.traders)) else {
+                return;
+            };
+            if first.name == second.name {
+                self.offer_to_cheat(&first.swapper).await;
+            } else if self.dice.chance(400) {
+                self.swap_jointly().await;
+            } else {
+                let terms = self.agree(&[first.swapper.party(), second.swapper.party()]);
+                for _ in 0..if self.dice.chance(150) { 2 } else { 1 } {
+                    self.swap(&first.swapper, &second.swapper, &terms, self.dice.chance(60)).await;
+                }
+            }
+        }
+    }
+
+    /// Terms in which each party pays the next one.
+    fn agree(&self, parties: &[Party]) -> Terms {
+        let assets = self.assets.iter().cycle().skip(usize::from(self.dice.chance(500)));
+        let payments = parties.iter().zip(parties.iter().cycle().skip(1)).zip(assets);
+        let leg = |((payer, receiver), asset): ((&Party, &Party), &AssetType)| {
+            let quantity = Quantity::new(i128::from(self.dice.between(1..=1_000)));
+            Leg { payer: *payer, receiver: *receiver, asset: *asset, quantity }
+        };
+        let terms = Terms { legs: payments.map(leg).collect(), nonce: self.dice.number() };
+        lock(&self.books).agree(&terms);
+        terms
+    }
+
+    /// A reference of the party for these terms. A few repeat.
+    fn reference(&self, terms: &Terms, party: Party) -> SettlementReference {
+        let number = if terms.nonce.is_multiple_of(16) { terms.nonce % 3 } else { terms.nonce };
+        let reference: SettlementReference =
+            format!("S-{number}").parse().expect("a letter and digits are a reference");
+        lock(&self.books).give(terms, party, reference.clone());
+        reference
+    }
+
+    fn options(&self, terms: &Terms, swapper: &Swapper) -> SwapOptions {
+        SwapOptions::default().valid_for(VALIDITY).with_reference(self.reference(terms, swapper.party()))
+    }
+
+    /// One swap over a channel. If the party that offers `vanishes`, it never submits. Returns whether both were told that it settled.
+    async fn swap(&self, offering: &Swapper, accepting: &Swapper, terms: &Terms, vanishes: bool) -> bool {
+        let Ok(open) = offering.offer(terms.clone(), &self.options(terms, offering)).await else { return false };
+        let offer = SwapOffer::decode(&open.offer().encode()).expect("it was just encoded");
+        sleep(self.dice.pause(&CHANNEL_DELAY)).await;
+        let Ok((acceptance, accepted)) = accepting.accept(&offer, terms, &self.options(terms, accepting)).await else {
+            return false;
+        };
+        let acceptance = SwapAcceptance::decode(&acceptance.encode()).expect("it was just encoded");
+        let submitted = async {
+            sleep(self.dice.pause(&CHANNEL_DELAY)).await;
+            Some((!vanishes).then_some(open)?.settle(&acceptance).ok()?.await)
+        };
+        let (accepted, submitted) = join(accepted, submitted).await;
+        let mut books = lock(&self.books);
+        for result in submitted.iter().chain([&accepted]) {
+            books.tell(terms, Some(acceptance.transaction()), result.as_ref());
+        }
+        accepted.is_ok() && submitted.is_some_and(|result| result.is_ok())
+    }
+
+    async fn offer_to_cheat(&self, offering: &Swapper) {
+        let terms = self.agree(&[offering.party(), self.cheat.party()]);
+        let Ok(open) = offering.offer(terms.clone(), &self.options(&terms, offering)).await else { return };
+        let Ok(context) = self.client.context().await else { return };
+        let Some(acceptance) = self.cheat.answer(&context, open.offer(), &self.dice) else { return };
+        if let Ok(submitted) = open.settle(&acceptance) {
+            let result = submitted.await;
+            lock(&self.books).tell(&terms, Some(acceptance.transaction()), result.as_ref());
+        }
+    }
+
+    /// A burst of swaps in one circle, in both directions.
+    async fn swap_jointly(&self) {
+        let Some((parties, swaps)) = self.dice.pick(&self.circles) else { return };
+        let mut parties = parties.clone();
+        let mut pending = Vec::new();
+        for _ in 0..self.dice.between(1..=8) {
+            parties.reverse();
+            let terms = self.agree(&parties);
+            let references = parties.iter().map(|party| (*party, self.reference(&terms, *party))).collect();
+            pending.push((swaps.settle(terms.clone(), references), terms));
+        }
+        for (settlement, terms) in pending {
+            let result = settlement.await.map_err(|fault| fault.reason);
+            lock(&self.books).tell(&terms, None, result.as_ref());
+        }
+    }
+
+    /// Checks after the faults that every party swaps again, and that every claim ends.
+    pub(crate) async fn recover(&self, findings: &mut CheckResults) {
+        let deadline = Instant::now() + RECOVERY_TIMEOUT;
+        findings.count_checks(Property::Recovery, 2 * self.traders.len());
+        for (trader, next) in self.traders.iter().zip(self.traders.iter().cycle().skip(1)) {
+            let parties = [trader.swapper.party(), next.swapper.party()];
+            while !self.swap(&trader.swapper, &next.swapper, &self.agree(&parties), false).await {
+                if Instant::now() > deadline {
+                    return findings
+                        .violation(Property::Recovery, format!("{} does not swap after the faults", trader.name));
+                }
+                sleep(Duration::from_millis(200)).await;
+            }
+        }
+        for SwapTrader { name, strategy, .. } in &self.traders {
+            while strategy.stocks().values().any(|stock| stock.claimed_positions > 0) {
+                if Instant::now() > deadline {
+                    return findings.violation(Property::Recovery, format!("a claim of {name} never ends"));
+                }
+                sleep(Duration::from_millis(200)).await;
+            }
+        }
+    }
+
+    /// Compares the traders' books with the committed transactions. Those from place `ordered` on may have been sent again after
+    /// the run, so they do not contradict a failure.
+    pub(crate) fn check(&self, committed: &[(Sequence, Body)], ordered: Sequence, findings: &mut CheckResults) {
+        lock(&self.books).check(committed, ordered, findings);
+    }
+}

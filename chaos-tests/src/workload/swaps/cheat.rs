@@ -1,0 +1,61 @@
+//! A counterparty that signs something else than it was offered. Each of its transactions is one that the ledger would commit.
+
+use client::{Context, Key, Prepared, SwapAcceptance, SwapOffer, SwapShare};
+use ledger::identifier::canonical_bytes;
+use ledger::view::LiveOutput;
+use ledger::{Body, Contract, Intent, Note, Party, Position, Quantity, ReferenceTarget};
+
+use crate::dice::Dice;
+
+#[derive(Debug)]
+pub(super) struct Cheat {
+    key: Key,
+    /// It pays under these, and so needs no positions.
+    grants: Vec<LiveOutput>,
+}
+
+impl Cheat {
+    pub(super) fn new(key: Key, funding: &[LiveOutput]) -> Self {
+        let grants = funding.iter().filter(|output| output.contract.holder() == key.party()).copied().collect();
+        Self { key, grants }
+    }
+
+    pub(super) fn party(&self) -> Party {
+        self.key.party()
+    }
+
+    /// Its answer to an offer, which is sometimes honest; `None` if it gives none.
+    pub(super) fn answer(&self, context: &Context, offer: &SwapOffer, dice: &Dice) -> Option<SwapAcceptance> {
+        let share = SwapShare::new(self.party(), &self.grants, Vec::new());
+        let mut body = offer.complete(context, offer.terms(), &share).ok()?.body().clone();
+        let victim = offer.party();
+        match dice.between(0..=6) {
+            0 => return None,
+            1 => {}
+            2 => {
+                let reference = format!("X-{}", dice.number()).parse().ok()?;
+                body.notes.push(Note::Reference { party: victim, reference, target: ReferenceTarget::Terms(0) });
+            }
+            3 => {
+                let Intent::Movements(movements) = &mut body.intent else { return None };
+                let mut other = movements.terms.first()?.clone();
+                other.terms.nonce ^= 1;
+                movements.terms.push(other);
+            }
+            _ => self.take_one_unit(&mut body, victim)?,
+        }
+        let signed = Prepared::decode(&canonical_bytes(&body), context).ok()?.sign(&self.key).ok()?;
+        SwapAcceptance::new(&signed, &self.party()).ok()
+    }
+
+    fn take_one_unit(&self, body: &mut Body, victim: Party) -> Option<()> {
+        let Intent::Movements(movements) = &mut body.intent else { return None };
+        let Contract::Position(held) = movements.outputs.iter_mut().rfind(|output| output.holder() == victim)? else {
+            return None;
+        };
+        held.quantity = held.quantity.checked_sub(Quantity::new(1))?;
+        let taken = Position { asset: held.asset, owner: self.party(), quantity: Quantity::new(1) };
+        movements.outputs.push(Contract::Position(taken));
+        Some(())
+    }
+}
