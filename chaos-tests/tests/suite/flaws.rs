@@ -87,7 +87,7 @@ const fn expected_detection(flaw: Flaw) -> Option<ExpectedDetection> {
         Flaw::SecondCopyUnchecked => by_kinds(&[SimFault::CloneDisk], &[Identity], 10),
         Flaw::HeadsComparedAtOneBatch => by(&[EqualReplicas], 60),
         Flaw::ReferenceForgottenWithHistory => by_desks(&[SimFault::LoseDeskDisk], &[Once]),
-        Flaw::SpellingsDiffer => by_desks(&[], &[Once]),
+        Flaw::SpellingsDiffer | Flaw::SwapHasOneReference => by_desks(&[], &[Once]),
         Flaw::DecimalsRescale | Flaw::ItemsOvertake => by_desks(&[], &[AsWritten]),
         Flaw::DryRunSettles | Flaw::HoldLeavesProposal | Flaw::JournalTakenAsCurrent => by_desks(&[], &[TrueAnswers]),
         Flaw::UnknownHasNoEffect => by_desks(&[SimFault::StallDesk, SimFault::ChangeWeather], &[TrueAnswers]),

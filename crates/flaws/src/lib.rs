@@ -126,6 +126,8 @@ flaws! {
     UnknownHasNoEffect;
     /// A hold is answered with `not due`, and its proposal stays open.
     HoldLeavesProposal;
+    /// A desk's swap leaves the counterparty's reference unused.
+    SwapHasOneReference;
     /// A desk answers from its journal without asking the ledger how far that is.
     JournalTakenAsCurrent;
     /// A desk takes a restored ledger for the one that its journal has followed.

@@ -146,6 +146,8 @@ pub enum TradeScope {
     BothSides,
     /// Only for its party. The other side sends a line of its own.
     OwnSide,
+    /// For both parties, or for neither.
+    Swap,
 }
 
 /// A number above zero, and an asset.

@@ -17,12 +17,13 @@ use crate::assets::Assets;
 use crate::caller::Caller;
 use crate::direct::{REBUILDS_MAX, committed};
 use crate::error::EngineError;
-use crate::instruction::{Commitment, DeskOperation, Instruction, Resolution, Resolver};
+use crate::instruction::{Commitment, DeskOperation, Instruction, InstructionAction, Resolution, Resolver};
 use crate::keyed::Keyed;
 use crate::lookup::Lookup;
 use crate::names::Names;
 use crate::record::SettlementRecord;
 use crate::settle::stands_for;
+use crate::swap::swap_signers;
 use crate::view::Presenter;
 
 /// What an instruction asks for.
@@ -74,10 +75,10 @@ impl DecimalsGuard {
     /// Reads an instruction that the desk is about to carry out.
     pub(crate) async fn read(&self, caller: &dyn Caller, instruction: &Instruction) -> Result<Reading, EngineError> {
         let blank = self.refresh(instruction).await?;
-        match self.resolver.resolve(instruction).await {
-            Ok(resolution) if blank.is_some() => Box::pin(self.read_first(caller, instruction, resolution)).await,
-            Ok(resolution) => Ok(Reading::Resolved(resolution)),
-            Err(problem) => Box::pin(self.read_repeat(caller, instruction, problem.into())).await,
+        match (self.resolver.resolve(instruction).await, blank) {
+            (Ok(resolution), Some(blank)) => Box::pin(self.read_first(caller, instruction, resolution, blank)).await,
+            (Ok(resolution), None) => Ok(Reading::Resolved(resolution)),
+            (Err(problem), _) => Box::pin(self.read_repeat(caller, instruction, problem.into())).await,
         }
     }
 
@@ -96,10 +97,11 @@ impl DecimalsGuard {
         }
     }
 
-    /// Returns the asset that the instruction delivers, if it has neither been described nor used.
+    /// Returns an asset that the instruction delivers, if it has neither been described nor used. A swap delivers two.
     async fn refresh(&self, instruction: &Instruction) -> Result<Option<AssetType>, Problem> {
-        self.assets.refresh(instruction.receive.as_deref()).await?;
-        self.assets.refresh(instruction.deliver.as_deref()).await
+        let received = self.assets.refresh(instruction.receive.as_deref()).await?;
+        let delivered = self.assets.refresh(instruction.deliver.as_deref()).await?;
+        Ok(delivered.or(received.filter(|_| instruction.action == InstructionAction::Swap)))
     }
 
     /// An instruction that delivers an asset that has neither been described nor used.
@@ -108,29 +110,38 @@ impl DecimalsGuard {
         caller: &dyn Caller,
         instruction: &Instruction,
         resolution: Resolution,
+        blank: AssetType,
     ) -> Result<Reading, EngineError> {
         let party = resolution.party;
         let DeskOperation::Referenced(reference, commitment) = &resolution.operation else {
             return Ok(Reading::Resolved(resolution));
         };
-        let Some(leg) = delivered(commitment, &party) else { return Ok(Reading::Resolved(resolution)) };
-        caller.may_act_for(&party)?;
+        let Some(leg) = delivered(commitment, &party, &blank) else { return Ok(Reading::Resolved(resolution)) };
+        self.check_rights(caller, &party, commitment)?;
         let signer = self.names.signer(&party)?;
         if self.lookup.find(party, reference).await?.is_some() {
             return Ok(Reading::Resolved(resolution));
         }
-        caller.may_deliver(&party, &[leg])?;
+        caller.may_deliver(&leg.payer, &[leg])?;
         if !matches!(commitment, Commitment::Issue(_)) {
             // a strategy might wait for funds, which an issue could bring after a description
-            let [_, wanted, _] = self.presenter.leg_words(&leg).await?;
+            let [payer, wanted, _] = self.presenter.leg_words(&leg).await?;
+            let payer = if matches!(commitment, Commitment::Swap(_)) { &payer } else { "the party" };
             return Err(EngineError::Insufficient(format!(
-                "the party has to deliver {wanted}, and none has been issued"
+                "{payer} has to deliver {wanted}, and none has been issued"
             )));
         }
         self.use_once(&signer, leg.asset).await?;
         // a description may have come first
         self.refresh(instruction).await?;
         Ok(Reading::Resolved(self.resolver.resolve(instruction).await?))
+    }
+
+    fn check_rights(&self, caller: &dyn Caller, party: &Party, commitment: &Commitment) -> Result<(), EngineError> {
+        if let Commitment::Swap(swap) = commitment {
+            swap_signers(&self.names, caller, swap.parties)?;
+        }
+        Ok(caller.may_act_for(party)?)
     }
 
     /// Lets the ledger record a use of an asset, without moving any of it: the issuer grants itself bookkeeping treatment and revokes
@@ -176,7 +187,7 @@ impl DecimalsGuard {
         else {
             return Err(refusal);
         };
-        caller.may_act_for(&party)?;
+        self.check_rights(caller, &party, &commitment)?;
         let Some(record) = self.lookup.find_now(party, &reference).await? else { return Err(refusal) };
         // after the description, the same amount may have been written with a point, and this text be meant in whole units
         let is_earlier = described_at.is_some_and(|place| record.position >> 16 <= place.get());
@@ -229,11 +240,12 @@ impl DecimalsGuard {
     }
 }
 
-/// The leg that a party pays, if the commitment states it.
-fn delivered(commitment: &Commitment, party: &Party) -> Option<Leg> {
+/// The leg in which the desk delivers an asset, if the commitment states it.
+fn delivered(commitment: &Commitment, party: &Party, asset: &AssetType) -> Option<Leg> {
     match commitment {
         Commitment::Pay(leg) | Commitment::Issue(leg) => Some(*leg),
         Commitment::Propose(terms, _) => terms.legs.iter().find(|leg| leg.payer == *party).copied(),
+        Commitment::Swap(swap) => swap.terms.legs.iter().find(|leg| leg.asset == *asset).copied(),
         Commitment::Accept(_) => None,
     }
 }

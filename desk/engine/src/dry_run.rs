@@ -29,6 +29,8 @@ use crate::lookup::Lookup;
 use crate::names::Names;
 use crate::proposals::Proposals;
 use crate::record::SettlementRecord;
+use crate::strategies::Strategies;
+use crate::swap::swap_signers;
 use crate::view::Presenter;
 
 use forecast::Forecast;
@@ -73,6 +75,7 @@ pub struct DryRuns {
     pub(crate) lookup: Arc<Lookup>,
     pub(crate) proposals: Arc<Proposals>,
     pub(crate) holdings: Arc<Holdings>,
+    pub(crate) strategies: Arc<Strategies>,
     pub(crate) presenter: Arc<Presenter>,
 }
 
@@ -157,6 +160,7 @@ impl DryRequest {
         let warnings = self.desk.presenter.warnings();
         let warnings = match (&findings.used, &findings.operation) {
             (Some(record), _) => warnings.of_settlement(record, Some(findings.party)).await,
+            (None, DeskOperation::Referenced(_, Commitment::Swap(swap))) => warnings.of_unused(swap.parties).await,
             (None, DeskOperation::Referenced(..)) => warnings.of_unused([findings.party]).await,
             (None, DeskOperation::Cancel(..)) => Vec::new(),
         };
@@ -170,9 +174,15 @@ impl DryRequest {
         self.caller.still_valid()?;
         self.is_current.get_or_try_init(async || follower.until_current().await.map(drop)).await?;
         let Resolution { party, operation } = decimals.try_out(&*self.caller, instruction).await?;
+        if let DeskOperation::Referenced(_, Commitment::Swap(swap)) = &operation {
+            swap_signers(names, &*self.caller, swap.parties)?;
+        }
         self.caller.may_act_for(&party)?;
         names.signer(&party)?;
         let (used, answered) = match &operation {
+            DeskOperation::Referenced(_, Commitment::Swap(swap)) => {
+                (swap.repeated(names, lookup.recall_all(&swap.references).await?)?, None)
+            }
             DeskOperation::Referenced(reference, Commitment::Accept(terms)) => {
                 (lookup.recall(party, party, reference).await?, Some(ProposalName::Terms(*terms)))
             }

@@ -129,6 +129,7 @@ impl Engine {
             lookup: Arc::clone(&lookup),
             proposals: Arc::clone(&proposals),
             holdings: Arc::clone(&holdings),
+            strategies: Arc::clone(&strategies),
             presenter: Arc::clone(&presenter),
         });
         Ok(Arc::new(Self {

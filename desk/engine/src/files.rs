@@ -22,6 +22,7 @@ mod receipts;
 mod stops;
 mod standing;
 mod matching;
+mod joint;
 mod report;
 
 use std::path::Path;

@@ -14,6 +14,7 @@ use crate::error::parsed;
 use crate::expiry::expiry_duration;
 use crate::names::Names;
 use crate::references::{References, forms};
+use crate::swap::DeskSwap;
 
 /// How long a proposal stays open unless the instruction says so.
 const EXPIRES_IN: Duration = Duration::from_secs(3_600);
@@ -30,12 +31,15 @@ pub enum InstructionAction {
     Accept,
     Reject,
     Withdraw,
+    Swap,
 }
 
-/// Something that one party wants done.
+/// Something that one party wants done, or with `swap` two.
 ///
 /// * `pay`: `reference`, `counterparty`, `deliver`.
 /// * `issue`: `reference`, `deliver`, and `counterparty` unless the issuer keeps it.
+/// * `swap`: `reference`, `counterparty`, `deliver`, `receive`, and perhaps `counterparty_reference`. The desk signs for both
+///   parties, and it settles in one transaction.
 /// * `propose`: `reference`, `counterparty`, `deliver`, `receive`, and perhaps `expires_in`.
 /// * `accept`: `reference`, and either `terms` or `counterparty`, `deliver` and `receive`.
 /// * `reject`: `terms`, or `counterparty` and its `reference`.
@@ -65,7 +69,7 @@ pub struct Instruction {
     /// How long a proposal stays open, such as `90s`. The default is `1h`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub expires_in: Option<String>,
-    /// With `accept`: the reference under which the counterparty has proposed, if it is not `reference`.
+    /// With `accept` and `swap`: the counterparty's reference, if it is not `reference`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub counterparty_reference: Option<String>,
     /// The id of proposed terms, which stands for all their legs.
@@ -84,6 +88,8 @@ pub struct Instruction {
 pub struct FurtherReferences {
     /// It uses up this one, too.
     pub(crate) second: Option<SettlementReference>,
+    /// The same for the counterparty of a swap.
+    pub(crate) counterparty_second: Option<SettlementReference>,
     /// The nonce of earlier terms that it proposes again.
     pub(crate) terms: Option<u64>,
 }
@@ -110,6 +116,7 @@ pub(crate) enum Commitment {
     Issue(Leg),
     Propose(Terms, Duration),
     Accept(TermsId),
+    Swap(Box<DeskSwap>),
 }
 
 #[derive(Debug, Clone)]
@@ -144,14 +151,14 @@ impl Instruction {
         Ok(written.with_earlier(&self.earlier_references))
     }
 
-    /// The reference of the proposal that it accepts.
-    fn proposers_reference(&self) -> Result<ReferenceForms, Problem> {
+    /// The reference of the proposal that it accepts, or of the other party of its swap.
+    fn counterparty_reference(&self) -> Result<ReferenceForms, Problem> {
         self.counterparty_reference
             .as_deref()
             .map_or_else(|| self.reference(), |text| forms("counterparty_reference", text))
     }
 
-    fn expires_in(&self) -> Result<Duration, Problem> {
+    pub(crate) fn expires_in(&self) -> Result<Duration, Problem> {
         let Some(text) = &self.expires_in else { return Ok(EXPIRES_IN) };
         expiry_duration(text).map_err(|why| Problem::bad_request("expires_in", why))
     }
@@ -199,7 +206,7 @@ impl Resolver {
             InstructionAction::Propose => {
                 instruction.allow_only(&["reference", "counterparty", "deliver", "receive", "expires_in"])?;
                 let (reference, [given, got]) =
-                    (self.reference(instruction, party).await?, self.swap(instruction, party).await?);
+                    (self.reference(instruction, party).await?, self.legs(instruction, party).await?);
                 let terms = Terms::referenced(vec![given, got], &party, &reference);
                 let terms = Terms { nonce: instruction.further.terms.unwrap_or(terms.nonce), ..terms };
                 DeskOperation::Referenced(reference, Commitment::Propose(terms, instruction.expires_in()?))
@@ -208,6 +215,8 @@ impl Resolver {
                 self.reference(instruction, party).await?,
                 Commitment::Accept(self.accepted(instruction, party).await?),
             ),
+            // boxed, so that it does not enlarge the task of every payment
+            InstructionAction::Swap => Box::pin(self.swap(instruction, party)).await?,
             InstructionAction::Reject => {
                 DeskOperation::Cancel(EventKind::Rejected, self.proposal_name(instruction, party).await?)
             }
@@ -238,20 +247,30 @@ impl Resolver {
         Ok(Commitment::Issue(leg))
     }
 
+    async fn swap(&self, instruction: &Instruction, party: Party) -> Result<DeskOperation, Problem> {
+        instruction.allow_only(&["reference", "counterparty", "deliver", "receive", "counterparty_reference"])?;
+        let (own, [given, got]) = (self.reference(instruction, party).await?, self.legs(instruction, party).await?);
+        let theirs = self.references.own(got.payer, &instruction.counterparty_reference()?).await?;
+        let terms = Terms::referenced(vec![given, got], &party, &own);
+        let swap = DeskSwap::new(terms, [(party, own.clone()), (got.payer, theirs)], &instruction.further);
+        Ok(DeskOperation::Referenced(own, Commitment::Swap(Box::new(swap))))
+    }
+
     async fn accepted(&self, instruction: &Instruction, party: Party) -> Result<TermsId, Problem> {
         if let Some(terms) = &instruction.terms {
             instruction.allow_only(&["reference", "terms"])?;
             return parsed("terms", terms);
         }
         instruction.allow_only(&["reference", "counterparty", "deliver", "receive", "counterparty_reference"])?;
-        let [given, got] = self.swap(instruction, party).await?;
-        let theirs = self.references.stored(got.payer, &instruction.proposers_reference()?).await?;
+        let [given, got] = self.legs(instruction, party).await?;
+        let theirs = self.references.stored(got.payer, &instruction.counterparty_reference()?).await?;
         Ok(Terms::referenced(vec![got, given], &got.payer, &theirs).id())
     }
 
     /// The proposal that an acceptance without `terms` is about.
     pub(crate) async fn intended_proposal(&self, instruction: &Instruction, party: Party) -> Option<ProposalName> {
-        let (proposer, forms) = (self.counterparty(instruction, party).ok()?, instruction.proposers_reference().ok()?);
+        let (proposer, forms) =
+            (self.counterparty(instruction, party).ok()?, instruction.counterparty_reference().ok()?);
         Some(ProposalName::Reference(proposer, self.references.known(proposer, &forms).await.ok()?))
     }
 
@@ -271,7 +290,7 @@ impl Resolver {
     }
 
     /// The leg that the party pays, and the one that it receives.
-    async fn swap(&self, instruction: &Instruction, party: Party) -> Result<[Leg; 2], Problem> {
+    async fn legs(&self, instruction: &Instruction, party: Party) -> Result<[Leg; 2], Problem> {
         let other = self.counterparty(instruction, party)?;
         let given = self.leg("deliver", &instruction.deliver, party, other).await?;
         Ok([given, self.leg("receive", &instruction.receive, other, party).await?])

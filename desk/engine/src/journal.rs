@@ -129,6 +129,16 @@ impl Journal {
         }
     }
 
+    /// Whether it knows nothing of any of these references.
+    pub(crate) async fn are_unused(&self, references: Vec<(Party, SettlementReference)>) -> Result<bool, Problem> {
+        self.run(move |tables| {
+            references.iter().try_fold(true, |so_far, (party, reference)| {
+                Ok(so_far && matches!(tables.of_reference(party, reference)?, ReferenceState::Unused))
+            })
+        })
+        .await
+    }
+
     pub(crate) async fn of_terms(&self, terms: TermsId) -> Result<Option<SettlementRecord>, Problem> {
         self.run(move |tables| tables.of_terms(&terms)).await
     }

@@ -33,6 +33,7 @@ mod assets;
 mod expiry;
 mod instruction;
 mod caller;
+mod swap;
 mod view;
 mod pulse;
 mod follower;

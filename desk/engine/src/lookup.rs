@@ -215,6 +215,21 @@ impl Lookup {
         .await
     }
 
+    /// As [`Self::recall`], for several references of the desk's parties. New ones take one visit to the journal together.
+    pub(crate) async fn recall_all(
+        &self,
+        references: &[(Party, SettlementReference)],
+    ) -> Result<Vec<Option<SettlementRecord>>, Problem> {
+        if self.journal.are_unused(references.to_vec()).await? && !references.iter().any(|(by, _)| self.has_gaps(by)) {
+            return Ok(vec![None; references.len()]);
+        }
+        let mut found = Vec::new();
+        for (party, reference) in references {
+            found.push(Box::pin(self.recall(*party, *party, reference)).await?);
+        }
+        Ok(found)
+    }
+
     /// What the journal has. If it has lost an outcome or the end of a proposal, the ledger may remember them.
     async fn in_journal(
         &self,

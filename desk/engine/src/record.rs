@@ -6,8 +6,8 @@ use std::time::{Duration, UNIX_EPOCH};
 use borsh::{BorshDeserialize, BorshSerialize};
 use client::look_alike;
 use ledger::{
-    Allocation, EventKind, Head, Leg, LogTime, Origin, Party, Sequence, SettlementEvent, SettlementReference, TermsId,
-    TransactionId,
+    Allocation, EventKind, Head, Leg, LogTime, Origin, Party, Sequence, SettlementEvent, SettlementReference, Terms,
+    TermsId, TransactionId,
 };
 use proto::{Problem, ProblemKind};
 use serde::{Deserialize, Serialize};
@@ -164,6 +164,17 @@ impl SettlementRecord {
     /// Whether the party pays or receives in it.
     pub fn involves(&self, party: &Party) -> bool {
         self.legs.iter().any(|leg| leg.payer == *party || leg.receiver == *party)
+    }
+
+    /// Whether it has exactly these legs, in any order.
+    pub(crate) fn has_legs(&self, legs: &[Leg]) -> bool {
+        self.legs.len() == legs.len() && legs.iter().all(|leg| self.legs.contains(leg))
+    }
+
+    /// Whether its terms are those that a party makes under this reference, by proposing or in a swap.
+    pub(crate) fn is_made_by(&self, party: &Party, reference: &SettlementReference) -> bool {
+        let stored = self.given_as(party, reference).map_or(reference, |(stored, _)| stored);
+        self.terms.is_some() && Terms::referenced(Vec::new(), party, stored).nonce == self.nonce
     }
 
     /// The event to which a party has given this reference, or one that looks like it.

@@ -5,11 +5,13 @@
 //!                  └─yes─► the same instruction? ─► the record, or a refusal
 //! ```
 
+mod swaps;
+
 use std::mem::ManuallyDrop;
 use std::sync::Arc;
 use std::time::Duration;
 
-use client::strategy::{ReferencePair, Request};
+use client::strategy::{Kept, ReferencePair, Request};
 use client::{Client, Signer};
 use flaws::{Flaw, is_planted};
 use ledger::{AssetType, EventKind, NoteId, Party, SettlementReference, Terms, TermsId};
@@ -136,6 +138,11 @@ impl Settler {
         Ok(PendingInstruction { task, deadline })
     }
 
+    /// Whether the strategies of these assets can fund a swap.
+    pub(crate) fn can_swap(&self, assets: [AssetType; 2]) -> bool {
+        self.committer.strategies.check_swaps(assets).is_ok()
+    }
+
     /// A party that cannot be read is left out: the instruction fails for it.
     fn next_turn(&self, instruction: &Instruction) -> Turn {
         let book = self.names.book();
@@ -151,6 +158,7 @@ impl Settler {
             InstructionAction::Pay | InstructionAction::Issue | InstructionAction::Propose => {
                 [own(SubjectUse::Begins), None]
             }
+            InstructionAction::Swap => [own(SubjectUse::Begins), theirs(SubjectUse::Begins)],
             InstructionAction::Accept => [theirs(SubjectUse::Accepts), own(SubjectUse::Begins)],
             InstructionAction::Reject => [theirs(SubjectUse::Cancels), None],
             InstructionAction::Withdraw => [own(SubjectUse::Cancels), None],
@@ -182,7 +190,7 @@ impl Settler {
 
     async fn terms_of(&self, instruction: &Instruction) -> Option<TermsId> {
         match &self.resolver.trial().resolve(instruction).await.ok()?.operation {
-            DeskOperation::Referenced(_, Commitment::Pay(_) | Commitment::Issue(_)) => None,
+            DeskOperation::Referenced(_, Commitment::Pay(_) | Commitment::Issue(_) | Commitment::Swap(_)) => None,
             DeskOperation::Referenced(_, Commitment::Propose(terms, _)) => Some(terms.id()),
             DeskOperation::Referenced(_, Commitment::Accept(terms))
             | DeskOperation::Cancel(_, ProposalName::Terms(terms)) => Some(*terms),
@@ -228,12 +236,17 @@ impl Settler {
             Reading::Resolved(resolution) => resolution,
             Reading::Repeated(resolution, record) => return Ok((resolution.party, *record)),
         };
-        caller.may_act_for(&party)?;
-        let signer = self.names.signer(&party)?;
+        let signer = || {
+            caller.may_act_for(&party)?;
+            self.names.signer(&party)
+        };
         let record = match operation {
+            DeskOperation::Referenced(_, Commitment::Swap(swap)) => {
+                Box::pin(self.committer.swap_once(&self.names, caller, &swap)).await?
+            }
             DeskOperation::Referenced(reference, commitment) => {
                 let second = instruction.further.second.as_ref();
-                match self.committer.once(caller, &signer, reference, second, &commitment).await {
+                match self.committer.once(caller, &signer()?, reference, second, &commitment).await {
                     Ok(record) => record,
                     Err(error) => {
                         let intended = Box::pin(self.resolver.intended_proposal(instruction, party)).await;
@@ -241,16 +254,16 @@ impl Settler {
                     }
                 }
             }
-            DeskOperation::Cancel(kind, name) => Box::pin(self.proposals.cancel(&signer, kind, &name)).await?,
+            DeskOperation::Cancel(kind, name) => Box::pin(self.proposals.cancel(&signer()?, kind, &name)).await?,
         };
         Ok((party, record))
     }
 }
 
-/// `None` for an action that has no terms.
+/// `None` for an action whose terms are never open.
 const fn use_of_terms(action: InstructionAction) -> Option<SubjectUse> {
     match action {
-        InstructionAction::Pay | InstructionAction::Issue => None,
+        InstructionAction::Pay | InstructionAction::Issue | InstructionAction::Swap => None,
         InstructionAction::Propose => Some(SubjectUse::Begins),
         InstructionAction::Accept => Some(SubjectUse::Accepts),
         InstructionAction::Reject | InstructionAction::Withdraw => Some(SubjectUse::Cancels),
@@ -359,6 +372,7 @@ impl Committer {
                 let proposal = self.proposals.to_accept(&party, terms).await?;
                 self.by_strategy(caller, signer, Request::Settle(proposal), reference, second).await
             }
+            Commitment::Swap(_) => unreachable!("a swap has two signers, and goes through `swap_once`"),
         }
     }
 
@@ -383,14 +397,19 @@ impl Committer {
         };
         match settled.await {
             Ok(settled) => {
-                // not dropped if this task is aborted, so that the next process finds the transaction
-                let kept = ManuallyDrop::new(settled.kept);
-                self.follower.until_reached(settled.batch).await;
-                drop(ManuallyDrop::into_inner(kept));
+                self.until_recorded(settled.batch, settled.kept).await;
                 Ok(())
             }
             Err(reason) => Err(Box::pin(self.presenter.unsettled_error(reason, &paid)).await),
         }
+    }
+
+    /// Keeps a transaction in the outbox until the journal has its batch.
+    async fn until_recorded(&self, batch: u64, kept: Kept) {
+        // not dropped if this task is aborted, so that the next process finds the transaction
+        let kept = ManuallyDrop::new(kept);
+        self.follower.until_reached(batch).await;
+        drop(ManuallyDrop::into_inner(kept));
     }
 }
 
@@ -422,6 +441,12 @@ pub(crate) fn stands_for(
     let (kind, is_same) = match commitment {
         Commitment::Pay(leg) => (EventKind::Paid, record.legs == [*leg]),
         Commitment::Issue(leg) => (EventKind::Issued, record.legs == [*leg]),
+        Commitment::Swap(swap) => return swap.has_settled_as(record),
+        // a swap, or a line of a file, has gone the whole way
+        Commitment::Propose(terms, _) if record.legs == terms.legs && record.event == EventKind::Settled => {
+            return record.is_made_by(party, reference)
+                || record.given_to(party, reference) == Some(EventKind::Proposed);
+        }
         Commitment::Propose(terms, _) => (EventKind::Proposed, record.legs == terms.legs),
         Commitment::Accept(terms) => (EventKind::Settled, record.terms == Some(*terms)),
     };

@@ -94,6 +94,10 @@ impl ExternalSigning {
                 let command = Command::Transfer { asset, from: party, to, quantity };
                 return Ok(Prepared::command_as(transaction.context(), command, Some((party, reference)))?);
             }
+            Commitment::Swap(_) => {
+                let why = "a swap needs both keys at the desk: prepare `propose`, and for the counterparty `accept`";
+                return Err(Problem::bad_request("action", why).into());
+            }
             Commitment::Issue(leg) => _ = transaction.issue(leg.asset, leg.receiver, leg.quantity),
             Commitment::Propose(terms, expires_in) => {
                 self.fund(&mut transaction, &party, terms.legs.iter()).await?;

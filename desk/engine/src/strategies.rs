@@ -1,10 +1,12 @@
 //! The contention strategies: for each party one for every asset that the settings name, and one for all its other assets.
 
+use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, PoisonError};
 
 use client::strategy::{
-    AssetScope, OpenFault, Outbox, Strategy, StrategyConfig, StrategyOptions, StrategyOwner, Unsettled, open_for,
+    AssetScope, JointSwaps, OpenFault, Outbox, Strategy, StrategyConfig, StrategyOptions, StrategyOwner, Unsettled,
+    open_for,
 };
 use client::{AddressBook, Client, Signer, Submitter, SubmitterOptions};
 use ledger::{AssetType, Party};
@@ -15,6 +17,8 @@ use crate::error::DeskFault;
 
 /// Desks with the same key lose races to each other, which their callers should not see.
 const RETRIES_MAX: u32 = 64;
+/// Pairs of strategies that are kept ready to swap. Each has a task, and they grow with the square of the parties.
+const PAIRS_MAX: usize = 4_096;
 
 /// Which strategy pays which asset.
 #[derive(Debug, Clone)]
@@ -25,6 +29,8 @@ pub struct StrategyChoice {
     pub by_asset: Vec<(String, StrategyConfig)>,
 }
 
+/// A party, and an asset that the settings name. `None` stands for all others.
+type StrategyKey = (Party, Option<AssetType>);
 type OpenedStrategy = Arc<OnceCell<Arc<dyn Strategy>>>;
 
 #[derive(Debug)]
@@ -33,8 +39,10 @@ pub(crate) struct Strategies {
     options: StrategyOptions,
     usual: StrategyConfig,
     by_asset: BTreeMap<AssetType, StrategyConfig>,
-    /// Opened at their first use. `None` stands for all assets that are not named.
-    opened: Mutex<BTreeMap<(Party, Option<AssetType>), OpenedStrategy>>,
+    /// Opened at their first use.
+    opened: Mutex<BTreeMap<StrategyKey, OpenedStrategy>>,
+    /// By the ascending keys of their strategies, so that swaps in both directions share transactions.
+    pairs: Mutex<BTreeMap<[StrategyKey; 2], JointSwaps>>,
 }
 
 impl Strategies {
@@ -61,7 +69,8 @@ impl Strategies {
             ..StrategyOptions::default()
         };
         let by_asset = by_asset.into_iter().map(named).collect::<Result<_, _>>()?;
-        Ok(Arc::new(Self { client: client.clone(), options, usual, by_asset, opened: Mutex::default() }))
+        let (opened, pairs) = (Mutex::default(), Mutex::default());
+        Ok(Arc::new(Self { client: client.clone(), options, usual, by_asset, opened, pairs }))
     }
 
     /// The strategy with which a party pays these assets.
@@ -70,7 +79,7 @@ impl Strategies {
         signer: &Arc<dyn Signer>,
         assets: &[AssetType],
     ) -> Result<Arc<dyn Strategy>, Unsettled> {
-        let mut named = assets.iter().map(|asset| Some(*asset).filter(|asset| self.by_asset.contains_key(asset)));
+        let mut named = assets.iter().map(|asset| self.if_named(*asset));
         let first = named.next().flatten();
         if named.any(|other| other != first) {
             return Err(Unsettled::Unsupported("pay, in one settlement, assets that have different strategies"));
@@ -82,6 +91,49 @@ impl Strategies {
             .await
             .cloned()
             .map_err(Unsettled::Refused)
+    }
+
+    /// Refuses assets whose strategy cannot fund a swap.
+    pub(crate) fn check_swaps(&self, assets: [AssetType; 2]) -> Result<(), Unsettled> {
+        let is_split = |asset| matches!(self.by_asset.get(asset).unwrap_or(&self.usual), StrategyConfig::Split { .. });
+        match assets.iter().any(is_split) {
+            true => {
+                Err(Unsettled::Unsupported("swap in one transaction, for it is `split`: use `propose` and `accept`"))
+            }
+            false => Ok(()),
+        }
+    }
+
+    /// What settles the swaps in which each of two parties pays its asset.
+    pub(crate) async fn joint(
+        &self,
+        signers: &[Arc<dyn Signer>; 2],
+        assets: [AssetType; 2],
+    ) -> Result<JointSwaps, Unsettled> {
+        let pairs = || self.pairs.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut key = [0, 1].map(|side| (signers[side].party(), self.if_named(assets[side])));
+        key.sort();
+        if let Some(known) = pairs().get(&key) {
+            return Ok(known.clone());
+        }
+        self.check_swaps(assets)?;
+        let mut swappers = Vec::new();
+        for (signer, asset) in signers.iter().zip(assets) {
+            swappers.push(Box::pin(self.of(signer, &[asset])).await?.swapper()?);
+        }
+        let mut pairs = pairs();
+        if pairs.len() >= PAIRS_MAX {
+            // each finishes what it has accepted
+            pairs.clear();
+        }
+        Ok(match pairs.entry(key) {
+            Entry::Occupied(known) => known.get().clone(),
+            Entry::Vacant(unknown) => unknown.insert(JointSwaps::open(swappers)?).clone(),
+        })
+    }
+
+    fn if_named(&self, asset: AssetType) -> Option<AssetType> {
+        Some(asset).filter(|asset| self.by_asset.contains_key(asset))
     }
 
     async fn open(&self, signer: Arc<dyn Signer>, asset: Option<AssetType>) -> Result<Arc<dyn Strategy>, Problem> {

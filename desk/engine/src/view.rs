@@ -183,11 +183,16 @@ impl Presenter {
 
     /// The error of a request that pays these assets, with amounts as people write them.
     pub(crate) async fn unsettled_error(&self, reason: Unsettled, paid: &[AssetType]) -> EngineError {
+        self.error_of_payer("the party", reason, paid).await
+    }
+
+    /// The same where several parties pay.
+    pub(crate) async fn error_of_payer(&self, payer: &str, reason: Unsettled, paid: &[AssetType]) -> EngineError {
         if let (Unsettled::Shortage(Shortage::Insufficient { wanted, free, .. }), [asset]) = (&reason, paid)
             && let (Ok(wanted), Ok(free)) =
                 (self.assets.amount_text(asset, wanted).await, self.assets.amount_text(asset, free).await)
         {
-            return EngineError::Insufficient(format!("the party has to deliver {wanted}, and has {free} free"));
+            return EngineError::Insufficient(format!("{payer} has to deliver {wanted}, and has {free} free"));
         }
         reason.into()
     }

@@ -88,7 +88,7 @@ pub(super) struct InstructionResult {
     problem: Option<Box<ProblemDetails>>,
 }
 
-/// Pay, issue, propose, accept, reject or withdraw
+/// Pay, issue, swap, propose, accept, reject or withdraw
 ///
 /// Answers when the instruction is final. Sending it again, to any desk, gives the same settlement.
 ///

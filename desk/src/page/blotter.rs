@@ -174,7 +174,7 @@ async fn first_steps(visit: &Visit) -> Markup {
             ol {
                 li { a href="/parties" { "Add two parties" } ", and describe an asset for each." }
                 li { a href="/new?action=issue" { "Issue" } " some of each asset." }
-                li { a href="/new" { "Propose a swap" } ", and accept it as the other party." }
+                li { a href="/new" { "Swap" } " them at once, or propose it and accept as the other party." }
             }
             @if super::parties::offers_example(visit).await {
                 form method="post" action="/example" {

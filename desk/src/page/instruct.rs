@@ -1,7 +1,8 @@
 //! The form for a new swap, payment or issue, and how every form becomes an instruction.
 
 use axum::response::{IntoResponse, Redirect, Response};
-use desk_engine::Instruction;
+use desk_engine::{Instruction, InstructionAction};
+use ledger::Party;
 use maud::html;
 use proto::Problem;
 use rest::{HttpFailure, QueryParameters};
@@ -38,7 +39,8 @@ pub(super) async fn carry_out(visit: &Visit, values: &FormValues) -> Result<Resp
     visit.by.token.may(TokenRight::Settle)?;
     let (desk, instruction) = (&visit.desk, instruction(values)?);
     let party = desk.engine.names().party("party", values.required("party")?)?;
-    if !desk.engine.names().is_own(&party) && !desk.engine.names().is_key_missing(&party) {
+    let signs_elsewhere = !desk.engine.names().is_own(&party) && !desk.engine.names().is_key_missing(&party);
+    if signs_elsewhere && instruction.action != InstructionAction::Swap {
         let prepared = Box::pin(desk.engine.signing().prepare(&*visit.by, &instruction)).await.map_err(http_failure)?;
         return signing::ask(visit, &prepared).await;
     }
@@ -59,7 +61,9 @@ pub(super) fn instruction(values: &FormValues) -> Result<Instruction, Problem> {
     let mut fields = Map::new();
     values.required("party")?;
     for name in FIELDS.into_iter().chain(["action", "terms"]) {
-        let Some(value) = values.get(name) else { continue };
+        // one form proposes and swaps, and a swap is never open
+        let is_unused = name == "expires_in" && values.get("action") == Some("swap");
+        let Some(value) = values.get(name).filter(|_| !is_unused) else { continue };
         let value =
             values.get(&format!("{name}_asset")).map_or_else(|| value.to_owned(), |asset| format!("{value} {asset}"));
         fields.insert(name.to_owned(), value.into());
@@ -83,6 +87,9 @@ fn answer(visit: &Visit, form: &FilledForm) -> Response {
     let known = ACTIONS.into_iter().find(|(action, _)| form.values.get("action") == Some(action));
     let ((action, _), actors) = (known.unwrap_or(ACTIONS[0]), actors(visit));
     let (is_swap, is_issue) = (action == "propose", action == "issue");
+    let names = visit.desk.engine.names();
+    let is_signed_here = |party: &Party| names.is_own(party) && visit.by.token.may_act_for(party).is_ok();
+    let has_two_keys = names.followed_by_name().into_values().filter(is_signed_here).nth(1).is_some();
     let body = html! {
         form .card.narrow method="post" action="/new" {
             h1 { "New settlement" }
@@ -93,7 +100,7 @@ fn answer(visit: &Visit, form: &FilledForm) -> Response {
                 p .empty { "You can act for no party yet. " a href="/parties" { "Add a party" } " first." }
             } @else {
                 (form.failure_besides(&FIELDS))
-                input type="hidden" name="action" value=(action);
+                @if !is_swap { input type="hidden" name="action" value=(action); }
                 .two {
                     (form.choice("party", if is_issue { "Issuer" } else { "Party" }, &actors))
                     // a field that may stay empty comes first, so that Enter after the amount does not skip it
@@ -109,8 +116,19 @@ fn answer(visit: &Visit, form: &FilledForm) -> Response {
                     @if is_swap { (form.field("expires_in", "Open for", "Such as 90s, 15min or 2h.", None)) }
                 }
                 .actions {
-                    button .primary { @if is_swap { "Propose" } @else if is_issue { "Issue" } @else { "Pay" } }
-                    span .hint { @if is_swap { "This locks what the party delivers, until the other one answers." } @else { "This is final." } }
+                    @if is_swap {
+                        button .primary name="action" value="propose" { "Propose" }
+                        span .hint { "This locks what the party delivers, until the other one answers." }
+                    } @else {
+                        button .primary { @if is_issue { "Issue" } @else { "Pay" } }
+                        span .hint { "This is final." }
+                    }
+                }
+                @if is_swap && has_two_keys {
+                    .actions {
+                        button #swap name="action" value="swap" { "Swap now" }
+                        span .hint { "If this desk holds both keys, it signs for both. This is final." }
+                    }
                 }
                 (suggestions(&visit.desk))
             }

@@ -165,6 +165,10 @@ pub(crate) fn propose(reference: &str) -> Value {
     changed(&pay(reference, "100.50 USD"), json!({ "action": "propose", "receive": "5 BOND" }))
 }
 
+pub(crate) fn swap(reference: &str) -> Value {
+    changed(&propose(reference), json!({ "action": "swap" }))
+}
+
 pub(crate) fn accept(reference: &str) -> Value {
     json!({
         "action": "accept", "reference": reference, "party": "bob", "counterparty": "alice",

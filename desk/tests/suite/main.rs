@@ -21,4 +21,5 @@ mod references;
 mod requests;
 mod rights;
 mod signing;
+mod swaps;
 mod trust;

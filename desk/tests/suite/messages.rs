@@ -107,6 +107,22 @@ fn each_instruction_of_a_trade_is_a_delivery_of_its_own() {
 }
 
 #[test]
+fn two_sides_of_one_file_settle_in_one_transaction() {
+    with_market(async |desk, ledger, folder| {
+        let (size, both) = (ledger.size(), format!("{SELLER}{BUYER}"));
+        assert_eq!(codes(&desk, &both).await, ["settled"; 2]);
+        assert_eq!(ledger.size(), size + 1);
+        let references = desk.get("settlements/HB-1").await["references"].clone();
+        assert_eq!(crate::fixture::texts(&references, "/reference"), ["HOLD-1", "HS-1", "HOLD-1", "HB-1"]);
+        assert_eq!(codes(&firm(ledger, folder, "firmb").await, BUYER).await, ["settled"]);
+        let further = both.replace("HS-1", "HS-2").replace("HB-1", "HB-2");
+        assert_eq!(codes(&desk, &format!("{both}{further}")).await, ["settled"; 4]);
+        assert_eq!(desk.get("settlements/HB-2").await["references"][2]["reference"], "HOLD-1 (part 2)");
+        assert_eq!(securities(&desk, "firma").await, 80);
+    });
+}
+
+#[test]
 fn one_free_delivery_is_confirmed_to_one_receipt() {
     with_market(async |desk, _, _| {
         let [delivery, receipt] = [SELLER, BUYER].map(free_of_payment);

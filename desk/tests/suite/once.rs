@@ -39,10 +39,15 @@ fn desks_that_get_the_same_instructions_at_once_settle_each_once() {
 
 /// Lets a desk crash while a payment is in its outbox, and has not reached the ledger. Returns the transaction.
 pub(crate) fn crash_while_paying(ledger: &LocalLedger, folder: &Path) -> client::SignedTransaction {
+    crash_during(ledger, folder, pay("crash", "10 USD"))
+}
+
+/// The same for any instruction with the reference `crash`.
+pub(crate) fn crash_during(ledger: &LocalLedger, folder: &Path, instruction: Value) -> client::SignedTransaction {
     run_process(async {
         let desk = TestDesk::funded(ledger, folder).await;
         desk.node.plan([Mishap::Hang]);
-        drop(tokio::spawn(async move { desk.settle(pay("crash", "10 USD")).await }));
+        drop(tokio::spawn(async move { desk.settle(instruction).await }));
         let is_payment = |file: std::io::Result<std::fs::DirEntry>| {
             let path = file.unwrap().path();
             let content = std::fs::read(&path).unwrap_or_default();

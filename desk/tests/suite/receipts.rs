@@ -5,14 +5,15 @@ use client::verdict::{FixedKeys, InvalidFile, ProofVerdict, ReceiptFile, Verifie
 use client::{AddressBook, Key};
 use serde_json::{Value, json};
 
-use crate::fixture::{TestDesk, accept, changed, pay, propose, with_desk};
+use crate::fixture::{TestDesk, accept, changed, pay, propose, swap, with_desk};
 
 fn verified(ledger: &LocalLedger, receipt: &Value, book: &AddressBook) -> Result<VerifiedFile, InvalidFile> {
     ReceiptFile::read(receipt.to_string().as_bytes())?.verify(&mut FixedKeys::new(ledger.trusted()), book)
 }
 
-async fn settle_in_every_way(desk: &TestDesk) -> [(&'static str, ProofVerdict); 6] {
+async fn settle_in_every_way(desk: &TestDesk) -> [(&'static str, ProofVerdict); 7] {
     desk.settle(pay("P", "7.25 USD")).await;
+    desk.settle(changed(&swap("S"), json!({ "counterparty_reference": "Z" }))).await;
     for reference in ["T", "O", "W", "R"] {
         desk.settle(propose(reference)).await;
     }
@@ -22,6 +23,7 @@ async fn settle_in_every_way(desk: &TestDesk) -> [(&'static str, ProofVerdict); 
     [
         ("USD", ProofVerdict::Settled),
         ("P", ProofVerdict::Settled),
+        ("S", ProofVerdict::Settled),
         ("T", ProofVerdict::Settled),
         ("O", ProofVerdict::Proposed),
         ("W", ProofVerdict::Withdrawn),

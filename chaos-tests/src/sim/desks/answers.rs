@@ -173,15 +173,15 @@ impl Auditor {
             format!("{attempt} was carried out before, and is told {error}; {}", self.booked(attempt.order.number))
         });
         let is_taken = |era: &Era, batch| {
-            let actor = attempt.order.actor(attempt.step).party();
-            era.books.of_order(attempt.order.number, batch).any(|booking| booking.named_by == Some(actor))
+            let is_swap = matches!(attempt.step, OrderStep::Swap(_));
+            era.books.of_order(attempt.order.number, batch).any(|booking| {
+                booking.is_named_by(attempt.order.actor(attempt.step)) || (is_swap && !booking.named_by.is_empty())
+            })
         };
         let is_unproposed = |era: &Era, batch| {
-            let (mut bookings, proposer) =
-                (era.books.of_order(attempt.order.number, batch), attempt.order.party.party());
-            !bookings.any(|it| {
+            !era.books.of_order(attempt.order.number, batch).any(|it| {
                 it.kind == EventKind::Proposed
-                    && it.named_by == Some(proposer)
+                    && it.is_named_by(attempt.order.party)
                     && era.books.is_as_written(&it.legs, &attempt.order)
             }) || self.may_have_forgotten(era, &attempt.order)
         };
@@ -281,7 +281,7 @@ impl Attempt {
             (self.step, kind),
             (OrderStep::Pay, EventKind::Paid | EventKind::Issued)
                 | (OrderStep::Propose | OrderStep::Side(_), EventKind::Proposed)
-                | (OrderStep::Accept | OrderStep::Side(_), EventKind::Settled)
+                | (OrderStep::Accept | OrderStep::Swap(_) | OrderStep::Side(_), EventKind::Settled)
                 | (OrderStep::Withdraw | OrderStep::Side(_) | OrderStep::Hold(_), EventKind::Withdrawn)
                 | (OrderStep::Reject, EventKind::Rejected)
         )
@@ -289,23 +289,26 @@ impl Attempt {
 
     /// Whether the event is all that this attempt asks for, so that a repeat has to be answered with its settlement.
     fn is_carried_out_by(&self, books: &Books, booking: &Booking) -> bool {
+        let actor = Some(self.order.actor(self.step).party());
+        let (is_first, is_last) =
+            (booking.named_by.first().copied() == actor, booking.named_by.last().copied() == actor);
+        // a party that has proposed too has used its reference for that
+        let has_reference_of = |trader| {
+            let first = books.of_order(booking.order, booking.batch).find(|it| it.is_named_by(trader));
+            first.is_some_and(|first| first.is_same_settlement(booking))
+        };
         let is_all = match self.step {
-            OrderStep::Pay | OrderStep::Propose => self.can_cause(booking.kind),
-            // a party that has proposed too has used its reference for that
-            OrderStep::Accept => {
-                let (mut earlier, party) =
-                    (books.of_order(booking.order, booking.batch), self.order.counterparty.party());
-                self.can_cause(booking.kind)
-                    && !earlier.any(|it| it.kind == EventKind::Proposed && it.named_by == Some(party))
+            OrderStep::Pay => is_first && self.can_cause(booking.kind),
+            OrderStep::Propose => is_first && (self.can_cause(booking.kind) || booking.named_by.len() == 2),
+            OrderStep::Accept => is_last && self.can_cause(booking.kind) && has_reference_of(self.order.counterparty),
+            OrderStep::Swap(_) => {
+                self.can_cause(booking.kind) && self.order.parties().into_iter().all(has_reference_of)
             }
             OrderStep::Side(_) => booking.status() == SettlementStatus::Settled,
             // the ledger does not remember for ever how a proposal has ended, and that moves no money
             OrderStep::Withdraw | OrderStep::Reject | OrderStep::Hold(_) => false,
         };
-        is_all
-            && (matches!(self.step, OrderStep::Side(_))
-                || booking.named_by == Some(self.order.actor(self.step).party()))
-            && books.is_as_written(&booking.legs, &self.order)
+        is_all && books.is_as_written(&booking.legs, &self.order)
     }
 }
 

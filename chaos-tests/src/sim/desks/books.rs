@@ -24,8 +24,8 @@ pub(super) struct Booking {
     pub(super) kind: EventKind,
     pub(super) terms: Option<TermsId>,
     pub(super) legs: Vec<Leg>,
-    /// The party whose reference it used up.
-    pub(super) named_by: Option<Party>,
+    /// The parties whose references it used up. A swap has two, beginning with the one that stated it.
+    pub(super) named_by: Vec<Party>,
 }
 
 impl Booking {
@@ -45,6 +45,10 @@ impl Booking {
 
     pub(super) fn involves(&self, trader: Trader) -> bool {
         self.legs.iter().any(|leg| [leg.payer, leg.receiver].contains(&trader.party()))
+    }
+
+    pub(super) fn is_named_by(&self, trader: Trader) -> bool {
+        self.named_by.contains(&trader.party())
     }
 
     /// Whether both are events of one payment or one proposal.
@@ -115,7 +119,7 @@ impl Books {
             kind: event.kind,
             terms: event.terms,
             legs,
-            named_by: event.references.first().map(|(party, _)| *party),
+            named_by: event.references.iter().map(|(party, _)| *party).collect(),
         });
     }
 

@@ -43,11 +43,11 @@ impl Callers {
         Self { auditor: auditor.clone(), dice, desks: desks.to_vec(), wallet: wallet.clone(), orders }
     }
 
-    /// Describes the cash, and gives both traders their funds. Returns whether all of that has happened.
+    /// Describes the cash, and gives all traders their funds. Returns whether all of that has happened.
     pub(super) async fn prepare(&self) -> bool {
         let mut is_done = self.describe(CASH).await;
         for symbol in [CASH, BOND].into_iter().chain(DESCRIBED_LATE) {
-            for trader in [Trader::Alice, Trader::Bob] {
+            for trader in Trader::ALL {
                 let funds = WrittenAmount::bare(FUNDS, symbol);
                 let order = self.add(|number| FirmOrder::payment(number, Trader::Bank, trader, funds));
                 is_done &= self.send(&self.desk_of(Trader::Bank), order, OrderStep::Pay).await;
@@ -59,8 +59,9 @@ impl Callers {
     /// Does one thing.
     pub(super) async fn act(self) {
         match self.dice.between(0..=99) {
-            0..=17 => self.insist(self.new_payment(), OrderStep::Pay).await,
-            18..=32 => self.trade(self.new_trade()).await,
+            0..=13 => self.insist(self.new_payment(), OrderStep::Pay).await,
+            14..=20 => self.swap(self.new_trade_in_house()).await,
+            21..=32 => self.trade(self.new_trade()).await,
             33..=57 => self.take_up().await,
             58..=63 => self.send_pair().await,
             64..=69 => self.use_wallet().await,
@@ -98,7 +99,18 @@ impl Callers {
     }
 
     pub(super) fn new_trade(&self) -> FirmOrder {
-        let (party, counterparty) = self.either_way();
+        if self.dice.chance(250) { self.new_trade_in_house() } else { self.new_trade_of(self.either_way()) }
+    }
+
+    pub(super) fn new_trade_in_house(&self) -> FirmOrder {
+        self.new_trade_of(if self.dice.chance(500) {
+            (Trader::Alice, Trader::Bank)
+        } else {
+            (Trader::Bank, Trader::Alice)
+        })
+    }
+
+    fn new_trade_of(&self, (party, counterparty): (Trader, Trader)) -> FirmOrder {
         let security = self.dice.pick(&DESCRIBED_LATE).copied().filter(|_| self.dice.chance(200)).unwrap_or(BOND);
         let (deliver, receive) = (WrittenAmount::draw(&self.dice, CASH), WrittenAmount::draw(&self.dice, security));
         let open_seconds = self.dice.pick(&[3, 15, 3_600, 3_600]).copied().unwrap_or_default();
@@ -145,9 +157,29 @@ impl Callers {
         futures::join!(self.insist(order, OrderStep::Propose), answer);
     }
 
+    /// Sends a swap. Sometimes the other side states it too, or a proposal of it comes at the same moment.
+    async fn swap(&self, order: FirmOrder) {
+        let rival = async {
+            sleep(Duration::from_millis(self.dice.between(0..=40))).await;
+            let steps = [OrderStep::Swap(order.counterparty), OrderStep::Propose];
+            if let Some(step) = self.dice.pick(&steps).filter(|_| self.dice.chance(400)) {
+                self.insist(order, *step).await;
+            }
+        };
+        futures::join!(self.insist(order, OrderStep::Swap(order.party)), rival);
+    }
+
+    pub(super) fn either_side(&self, order: &FirmOrder) -> Trader {
+        if self.dice.chance(500) { order.party } else { order.counterparty }
+    }
+
     /// Sends any step of an earlier order, sometimes with another amount.
     async fn take_up(&self) {
         let order = self.earlier_order();
+        if order.is_in_house() && self.dice.chance(500) {
+            let step = OrderStep::Swap(self.either_side(&order));
+            return self.insist(if self.dice.chance(150) { order.amended() } else { order }, step).await;
+        }
         let steps = [OrderStep::Propose, OrderStep::Accept, OrderStep::Accept, OrderStep::Withdraw, OrderStep::Reject];
         let step = self.dice.pick(&steps).copied().filter(|_| order.receive.is_some()).unwrap_or(OrderStep::Pay);
         self.insist(if step == OrderStep::Pay && self.dice.chance(150) { order.amended() } else { order }, step).await;
@@ -177,7 +209,10 @@ impl Callers {
     async fn send_pair(&self) {
         // nobody else may take these orders up meanwhile
         let number = 1_000_000 + self.dice.between(0..=u64::from(u32::MAX));
-        let items = if self.dice.chance(500) {
+        let items = if self.dice.chance(250) {
+            let order = FirmOrder { number, ..self.new_trade_in_house() };
+            [(order, OrderStep::Swap(order.party)), (order.amended(), OrderStep::Swap(order.counterparty))]
+        } else if self.dice.chance(500) {
             let order = FirmOrder { number, ..self.new_payment() };
             [(order, OrderStep::Pay), (order.amended(), OrderStep::Pay)]
         } else {
@@ -200,7 +235,11 @@ impl Callers {
     /// Sends an instruction as a dry run.
     async fn try_out(&self) {
         let order = if self.dice.chance(500) { self.new_payment() } else { self.earlier_order() };
-        let step = if order.receive.is_some() { OrderStep::Propose } else { OrderStep::Pay };
+        let step = match order.receive {
+            Some(_) if order.is_in_house() && self.dice.chance(700) => OrderStep::Swap(self.either_side(&order)),
+            Some(_) => OrderStep::Propose,
+            None => OrderStep::Pay,
+        };
         let (desk, instruction) = (self.desk_of(order.party), order.instruction(step, &self.dice));
         let attempt = self.auditor.begin(order, step, &format!("at {}, as a dry run", desk.address()));
         self.auditor.without_effect(&attempt);
@@ -263,8 +302,7 @@ impl Callers {
             Some(Err(problem)) if problem.kind == ProblemKind::NotFound => {
                 let warns = problem.message.contains("forgot");
                 let is_unused = |era: &Era, batch| {
-                    let mut used =
-                        era.books.of_order(order.number, batch).filter(|it| it.named_by == Some(trader.party()));
+                    let mut used = era.books.of_order(order.number, batch).filter(|it| it.is_named_by(trader));
                     used.all(|booking| warns && self.auditor.may_be_forgotten(era, booking))
                 };
                 (self.auditor.venue.ever_since(began, is_unused), problem.to_string())

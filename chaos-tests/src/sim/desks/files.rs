@@ -27,24 +27,28 @@ impl Callers {
     /// Sends a file of new and earlier orders.
     pub(super) async fn send_file(&self) {
         let trader = if self.dice.chance(600) { Trader::Alice } else { Trader::Bob };
+        // the wallet has one key, so it leaves half done what a desk would swap
+        let is_for_wallet = trader == Trader::Alice && self.dice.chance(200);
         let mut lines: Vec<(FirmOrder, OrderStep)> = Vec::new();
         for _ in 0..self.dice.between(1..=4) {
-            let order = match self.dice.between(0..=5) {
+            let order = match self.dice.between(0..=6) {
                 0 => self.new_payment(),
                 1 => self.new_trade(),
+                2 => self.new_trade_in_house(),
                 _ => self.earlier_order(),
             };
+            let side = if order.is_in_house() && !is_for_wallet { self.either_side(&order) } else { trader };
             let step = match order.receive {
-                _ if self.dice.chance(250) => OrderStep::Hold(trader),
-                Some(_) => OrderStep::Side(trader),
+                _ if self.dice.chance(250) => OrderStep::Hold(side),
+                Some(_) => OrderStep::Side(side),
                 None => OrderStep::Pay,
             };
-            let is_own = order.party == trader || order.receive.is_some();
+            let is_own = order.party == trader || (order.receive.is_some() && order.counterparty == trader);
             if is_own && lines.iter().all(|(other, _)| other.number != order.number) {
                 lines.push((order, step));
             }
         }
-        if trader == Trader::Alice && self.dice.chance(200) && self.wallet.group().is_none() {
+        if is_for_wallet && self.wallet.group().is_none() {
             self.wallet.start().await;
             let until = self.auditor.world.now() + WALLET_START_TIMEOUT;
             while !self.wallet.has_started() && self.auditor.world.now() < until {

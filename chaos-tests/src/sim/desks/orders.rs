@@ -132,7 +132,9 @@ pub(super) enum OrderStep {
     Accept,
     Withdraw,
     Reject,
-    /// A line of a file with this party's side of a trade: it proposes or accepts.
+    /// Settles a trade in one transaction, as this party states it.
+    Swap(Trader),
+    /// A line of a file with this party's side of a trade: it proposes, accepts or swaps.
     Side(Trader),
     /// The same line, on hold or with a later date.
     Hold(Trader),
@@ -141,6 +143,15 @@ pub(super) enum OrderStep {
 impl FirmOrder {
     pub(super) const fn payment(number: u64, party: Trader, counterparty: Trader, deliver: WrittenAmount) -> Self {
         Self { number, party, counterparty, deliver, receive: None, open_seconds: 0 }
+    }
+
+    /// Whether it is a trade between two parties of one firm.
+    pub(super) fn is_in_house(&self) -> bool {
+        self.receive.is_some() && !self.parties().contains(&Trader::Bob)
+    }
+
+    pub(super) const fn parties(&self) -> [Trader; 2] {
+        [self.party, self.counterparty]
     }
 
     /// The same reference for another amount.
@@ -172,7 +183,7 @@ impl FirmOrder {
         match step {
             OrderStep::Pay | OrderStep::Propose | OrderStep::Withdraw => self.party,
             OrderStep::Accept | OrderStep::Reject => self.counterparty,
-            OrderStep::Side(trader) | OrderStep::Hold(trader) => trader,
+            OrderStep::Swap(trader) | OrderStep::Side(trader) | OrderStep::Hold(trader) => trader,
         }
     }
 
@@ -198,6 +209,9 @@ impl FirmOrder {
                 "action": "propose", "counterparty": other, "deliver": deliver, "receive": receive,
                 "expires_in": format!("{}s", self.open_seconds),
             }),
+            OrderStep::Swap(_) => {
+                json!({"action": "swap", "counterparty": other, "deliver": deliver, "receive": receive})
+            }
             OrderStep::Accept => {
                 json!({"action": "accept", "counterparty": other, "deliver": deliver, "receive": receive})
             }

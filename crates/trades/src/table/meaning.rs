@@ -16,7 +16,7 @@ use crate::fault::LineFault;
 use crate::line::{FileLine, LineDue, LineOrder, TradeScope, WrittenInstruction, WrittenTrade};
 use crate::{encoding, number};
 
-const ACTIONS: [&str; 7] = ["pay", "issue", "propose", "accept", "reject", "withdraw", "trade"];
+const ACTIONS: [&str; 8] = ["pay", "issue", "swap", "propose", "accept", "reject", "withdraw", "trade"];
 
 impl TableLayout {
     pub(crate) fn line(&self, row: &TableRow, conventions: &mut Conventions) -> FileLine {
@@ -182,7 +182,7 @@ impl<'a> RowReader<'a> {
         };
         let party = self.party(&[Party])?;
         let (expires_in, counterparty_reference) = (self.text(ExpiresIn), self.text(CounterpartyReference));
-        if action == "trade" {
+        if matches!(action, "trade" | "swap") {
             self.required(Reference)?;
             return Ok(LineOrder::Trade(WrittenTrade {
                 party,
@@ -191,7 +191,7 @@ impl<'a> RowReader<'a> {
                 receive: self.amount(Receive, None)?,
                 expires_in,
                 counterparty_reference,
-                scope: TradeScope::BothSides,
+                scope: if action == "swap" { TradeScope::Swap } else { TradeScope::BothSides },
             }));
         }
         Ok(LineOrder::Instruction(WrittenInstruction {

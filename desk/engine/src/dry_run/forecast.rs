@@ -15,6 +15,7 @@ use crate::order::Subject;
 use crate::proposals::{expect_open, has_ended_by, nothing_locked};
 use crate::record::SettlementRecord;
 use crate::settle::expect_stands_for;
+use crate::swap::DeskSwap;
 
 /// References and proposals that a forecast holds at most. Each takes some hundred bytes.
 const ENTRIES_MAX: usize = 200_000;
@@ -68,13 +69,19 @@ impl Forecast {
         }
         match operation {
             DeskOperation::Referenced(reference, commitment) => {
-                let terms = terms_of(&commitment);
-                if let Some(why) = self.repeated(&party, &reference, &commitment, used.as_ref())? {
+                if let Some((why, terms)) = self.repeated(&party, &reference, &commitment, used.as_ref())? {
                     return Ok(view(Some(&reference), terms, why, true));
                 }
                 let step = self.commit(desk, party, index, &commitment, proposal)?;
                 request.caller.may_deliver(&party, &step.legs)?;
+                if let Commitment::Swap(swap) = &commitment {
+                    swap.check_limits(&*request.caller)?;
+                    desk.strategies.check_swaps(swap.assets())?;
+                }
                 let view = self.take(desk, party, step, Some(&reference)).await?;
+                if let Commitment::Swap(swap) = &commitment {
+                    self.references.extend(subjects_of(swap).map(|subject| (subject, (index, commitment.clone()))));
+                }
                 self.references.insert(Subject::reference(&party, reference.as_str()), (index, commitment));
                 Ok(view)
             }
@@ -93,17 +100,20 @@ impl Forecast {
         }
     }
 
-    /// Says what the instruction repeats, if its reference is used.
+    /// Says what the instruction repeats, with the terms of that, if its reference is used.
     fn repeated(
         &self,
         party: &Party,
         reference: &SettlementReference,
         commitment: &Commitment,
         used: Option<&SettlementRecord>,
-    ) -> Result<Option<String>, EngineError> {
+    ) -> Result<Option<(String, Option<TermsId>)>, EngineError> {
         if let Some(record) = used {
             expect_stands_for(record, party, reference, commitment)?;
-            return Ok(Some(format!("it was carried out before, and is {}", record.status().name())));
+            return Ok(Some((format!("it was carried out before, and is {}", record.status().name()), record.terms)));
+        }
+        if let Commitment::Swap(swap) = commitment {
+            return self.repeated_swap(swap);
         }
         let Some((index, earlier)) = self.references.get(&Subject::reference(party, reference.as_str())) else {
             return Ok(None);
@@ -114,11 +124,31 @@ impl Forecast {
             }
             (Commitment::Propose(one, _), Commitment::Propose(other, _)) => one.legs == other.legs,
             (Commitment::Accept(one), Commitment::Accept(other)) => one == other,
+            (Commitment::Swap(_), Commitment::Propose(..) | Commitment::Accept(_)) => {
+                terms_of(earlier) == terms_of(commitment)
+            }
             _ => false,
         };
-        match is_same {
-            true => Ok(Some(format!("it repeats instruction {index}"))),
-            false => Err(EngineError::ReferenceTaken(format!("instruction {index} uses it for something else"))),
+        if is_same {
+            Ok(Some((format!("it repeats instruction {index}"), terms_of(earlier))))
+        } else {
+            Err(taken(*index))
+        }
+    }
+
+    /// A swap repeats what has settled with its legs and all its references, in one step or in two.
+    fn repeated_swap(&self, swap: &DeskSwap) -> Result<Option<(String, Option<TermsId>)>, EngineError> {
+        let uses: Vec<_> = subjects_of(swap).map(|subject| self.references.get(&subject)).collect();
+        let Some((index, earlier)) = uses.iter().flatten().next() else { return Ok(None) };
+        let terms = terms_of(earlier);
+        let has_settled = terms.and_then(|terms| self.swaps.get(&terms)).is_some_and(|it| {
+            matches!(it.end, Some((EventKind::Settled, _)))
+                && it.legs.len() == swap.terms.legs.len()
+                && swap.terms.legs.iter().all(|leg| it.legs.contains(leg))
+        });
+        match has_settled && uses.iter().all(|used| used.is_some_and(|(_, other)| terms_of(other) == terms)) {
+            true => Ok(Some((format!("it repeats instruction {index}"), terms))),
+            false => Err(taken(*index)),
         }
     }
 
@@ -147,6 +177,12 @@ impl Forecast {
                 let legs = terms.legs.clone();
                 let swap = Some((terms.id(), ForecastSwap { legs: legs.clone(), locked, end: None }));
                 ForecastStep { verb: "propose", kind: EventKind::Proposed, legs, paid, received: vec![], swap }
+            }
+            Commitment::Swap(swap) => {
+                let (kind, legs) = (EventKind::Settled, swap.terms.legs.clone());
+                let settled = ForecastSwap { legs: legs.clone(), locked: vec![], end: Some((kind, index)) };
+                let (paid, received) = (legs.clone(), legs.iter().map(|leg| (leg.receiver, *leg)).collect());
+                ForecastStep { verb: "swap", kind, legs, paid, received, swap: Some((swap.terms.id(), settled)) }
             }
             Commitment::Accept(terms) => {
                 self.open_swap(desk, &party, *terms, proposal)?.accepted(party, *terms, index)?
@@ -188,7 +224,7 @@ impl Forecast {
         }
     }
 
-    /// Takes a step, if the party has the funds.
+    /// Takes a step, if its payers have the funds.
     async fn take(
         &mut self,
         desk: &DryRuns,
@@ -196,10 +232,10 @@ impl Forecast {
         step: ForecastStep,
         reference: Option<&SettlementReference>,
     ) -> Result<DryRunView, EngineError> {
-        let needs_earlier_funds = self.check_funds(desk, party, &step.paid).await?;
+        let needs_earlier_funds = self.check_funds(desk, &step.paid).await?;
         let (name, legs) =
             (desk.names.book().party_text(&party), desk.presenter.legs_text(&step.legs, step.kind).await?);
-        let paid = step.paid.iter().map(|leg| (0, party, leg));
+        let paid = step.paid.iter().map(|leg| (0, leg.payer, leg));
         for (side, party, leg) in paid.chain(step.received.iter().map(|(party, leg)| (1, *party, leg))) {
             let sum = &mut self.moved.entry((party, leg.asset)).or_default()[side];
             *sum = sum.saturating_add(leg.quantity.minor_units());
@@ -215,10 +251,11 @@ impl Forecast {
         )
     }
 
-    /// Returns whether the party can pay only with what it receives in the dry run.
-    async fn check_funds(&mut self, desk: &DryRuns, party: Party, paid: &[Leg]) -> Result<bool, EngineError> {
+    /// Returns whether a payer can pay only with what it receives in the dry run.
+    async fn check_funds(&mut self, desk: &DryRuns, paid: &[Leg]) -> Result<bool, EngineError> {
         let mut needs_earlier_funds = false;
-        for Leg { asset, .. } in paid {
+        for Leg { asset, payer, .. } in paid {
+            let party = *payer;
             let held = match self.held.entry(party) {
                 Entry::Occupied(known) => known.into_mut(),
                 Entry::Vacant(unknown) => {
@@ -230,12 +267,18 @@ impl Forecast {
             };
             let [spent, received] = self.moved.get(&(party, *asset)).copied().unwrap_or_default();
             let own = held.get(asset).copied().unwrap_or(0).saturating_sub(spent);
-            let legs = paid.iter().filter(|leg| leg.asset == *asset);
+            let legs = paid.iter().filter(|leg| leg.asset == *asset && leg.payer == party);
             let wanted = legs.fold(0_i128, |sum, leg| sum.saturating_add(leg.quantity.minor_units()));
             if own.saturating_add(received) < wanted {
                 let (wanted, free) = (Quantity::new(wanted), Quantity::new(own.saturating_add(received)));
                 let shortage = Shortage::Insufficient { wanted, free, claimed: Quantity::ZERO };
-                return Err(desk.presenter.unsettled_error(Unsettled::Shortage(shortage), &[*asset]).await);
+                let shortage = Unsettled::Shortage(shortage);
+                return Err(match paid.iter().all(|leg| leg.payer == party) {
+                    true => desk.presenter.unsettled_error(shortage, &[*asset]).await,
+                    false => {
+                        desk.presenter.error_of_payer(&desk.names.book().party_text(&party), shortage, &[*asset]).await
+                    }
+                });
             }
             needs_earlier_funds |= own < wanted;
         }
@@ -295,7 +338,16 @@ fn terms_of(commitment: &Commitment) -> Option<TermsId> {
         Commitment::Pay(_) | Commitment::Issue(_) => None,
         Commitment::Propose(terms, _) => Some(terms.id()),
         Commitment::Accept(terms) => Some(*terms),
+        Commitment::Swap(swap) => Some(swap.terms.id()),
     }
+}
+
+fn subjects_of(swap: &DeskSwap) -> impl Iterator<Item = Subject> {
+    swap.references.iter().map(|(party, reference)| Subject::reference(party, reference.as_str()))
+}
+
+fn taken(index: usize) -> EngineError {
+    EngineError::ReferenceTaken(format!("instruction {index} uses it for something else"))
 }
 
 fn terms_of_record(proposal: &Result<SettlementRecord, EngineError>) -> Result<TermsId, EngineError> {

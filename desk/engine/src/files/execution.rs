@@ -9,7 +9,7 @@ use trades::{LineDue, LineReason, LineStatus, TradeDifference};
 use super::counterparts::Counterpart;
 use super::lines::FileSession;
 use super::matching::{LineSide, SideWork};
-use super::plan::{LinePlan, LineStage, LineWork, SideOfTrade, has_legs, reference_taken};
+use super::plan::{LinePlan, LineStage, LineWork, SideOfTrade, reference_taken};
 use super::planned::PlannedLine;
 use super::repeats::OtherLines;
 use super::report::LineReport;
@@ -123,7 +123,7 @@ impl FileSession {
         for name in &line.names {
             self.runner.planner.check_acts_for(&*self.caller, &name.party)?;
             let others = self.runner.journal.with_other_zeros(name.party, name.own()).await?;
-            if let Some((other, _)) = others.iter().find(|(_, record)| has_legs(record, &plan.legs)) {
+            if let Some((other, _)) = others.iter().find(|(_, record)| record.has_legs(&plan.legs)) {
                 return Err(EngineError::ReferenceTaken(format!(
                     "the same was sent as {other}, and a spreadsheet may have dropped the zeros: write it so, or give a \
                      new trade a reference with a letter"
@@ -189,7 +189,7 @@ impl FileSession {
         for name in &line.names {
             match self.runner.matcher.standings().own(name, false).await? {
                 Some(own) if own.status() == SettlementStatus::Open => report.remark("its proposal stays open"),
-                Some(own) if own.status() == SettlementStatus::Settled && has_legs(&own.record, &plan.legs) => {
+                Some(own) if own.status() == SettlementStatus::Settled && own.record.has_legs(&plan.legs) => {
                     return Ok(());
                 }
                 Some(_) | None => {}
@@ -244,7 +244,7 @@ impl FileSession {
                 self.caller.may_deliver(&name.party, &plan.legs)?;
                 continue;
             };
-            if !plan.legs.is_empty() && !has_legs(&own.record, &plan.legs) {
+            if !plan.legs.is_empty() && !own.record.has_legs(&plan.legs) {
                 return Err(reference_taken(name.own(), &own.record));
             }
             has_settled |= own.status() == SettlementStatus::Settled;
@@ -306,9 +306,20 @@ impl FileSession {
             line.names.iter().map(|name| &name.trade).chain(trade.map(|side| &side.counterparty_reference));
         let lock = self.trade_lock(references);
         let _guard = lock.lock().await;
-        // so that the first side locks nothing if the second cannot accept
-        if sides.len() > 1 {
+        if let [own, theirs] = *sides {
+            if self.swap(line, [own, theirs], report).await? {
+                return Ok(());
+            }
+            // so that the first side locks nothing if the second cannot accept
             self.check_references(line, plan).await?;
+        }
+        if let (Some(side), [own], Some((_, name, None))) = (trade, sides.as_slice(), counterpart_of(line, trade))
+            && !self.is_cancelled(std::slice::from_ref(&name)).await?
+        {
+            let work = SideWork::Trade { side: &side.reversed(), has_counterpart: true };
+            if self.swap(line, [*own, LineSide { name: &name, work }], report).await? {
+                return Ok(());
+            }
         }
         for side in &sides {
             if report.status != LineStatus::Settled {
@@ -351,21 +362,17 @@ impl FileSession {
         side: &SideOfTrade,
         report: &mut LineReport,
     ) -> Result<bool, EngineError> {
-        let (Some(Counterpart::Equal { line: number, instruction, others }), [own]) = (&line.counterpart, &*line.names)
-        else {
-            return Ok(false);
-        };
-        let name = LineName { party: side.got.payer, instruction: Some(instruction.clone()), ..own.clone() };
-        if others.stop.is_some() || self.is_cancelled(std::slice::from_ref(&name)).await? {
+        let Some((number, name, stop)) = counterpart_of(line, Some(side)) else { return Ok(false) };
+        if stop.is_some() || self.is_cancelled(std::slice::from_ref(&name)).await? {
             report.remark(&format!("the counterparty's line {number} is not due"));
             return Ok(false);
         }
         let work = SideWork::Trade { side: &side.reversed(), has_counterpart: true };
         // that line tries again, and reports for itself
-        let mut unread = LineReport::new(*number, None);
+        let mut unread = LineReport::new(number, None);
         let done = self.runner.matcher.settle_side(
             &self.caller,
-            index_of(*number),
+            index_of(number),
             LineSide { name: &name, work },
             &mut unread,
         );
@@ -392,6 +399,16 @@ impl FileSession {
         let least = references.into_iter().map(SettlementReference::as_str).min().unwrap_or_default();
         self.runner.trade_locks.of(blake3::derive_key("seriatim desk trade", least.as_bytes()))
     }
+}
+
+/// The file's message of a trade's other side: its line, its name, and the line that stops it.
+fn counterpart_of(line: &PlannedLine, side: Option<&SideOfTrade>) -> Option<(u64, LineName, Option<u64>)> {
+    let (Some(Counterpart::Equal { line: number, instruction, others }), [own]) = (&line.counterpart, &*line.names)
+    else {
+        return None;
+    };
+    let name = LineName { party: side?.got.payer, instruction: Some(instruction.clone()), ..own.clone() };
+    Some((*number, name, others.stop.map(|(line, _)| line)))
 }
 
 /// The sides that the matcher carries out.

@@ -18,7 +18,7 @@ use client::{Client, look_alike};
 use ledger::{Leg, Party, SettlementReference};
 use trades::{LineReason, TradeDifference};
 
-use super::plan::{SideOfTrade, has_legs, reference_taken};
+use super::plan::{SideOfTrade, reference_taken};
 use super::report::LineReport;
 use super::standing::{LineName, Standing, Standings, instruction_of, is_proposal_of, matched, references_of};
 use crate::caller::Caller;
@@ -140,6 +140,23 @@ impl Matcher {
         Err(last)
     }
 
+    /// The proposal with which a side of a trade would begin, if a swap can take its place.
+    pub(super) async fn first_proposal(&self, LineSide { name, work }: LineSide<'_>) -> Option<Instruction> {
+        let SideWork::Trade { side, has_counterpart } = work else { return None };
+        let is_fit = side.proposal.expires_in().is_ok() && self.settler.can_swap([side.given.asset, side.got.asset]);
+        if !is_fit || self.standings.own(name, false).await.ok()?.is_some() {
+            return None;
+        }
+        // a row has only one part, so the other side's own reference shows all that it has done
+        if name.instruction.is_none() {
+            return Some(under(&side.proposal, self.standings.unused(name).await.ok()?));
+        }
+        match self.next_of_trade(name, None, side, has_counterpart).await.ok()? {
+            MatchingStep::Instruct(next) if next.action == InstructionAction::Propose => Some(*next),
+            MatchingStep::Instruct(_) | MatchingStep::Report(_) | MatchingStep::Mismatch(..) => None,
+        }
+    }
+
     pub(super) async fn check_side(&self, side: LineSide<'_>, report: &mut LineReport) -> Result<(), EngineError> {
         match self.next_step(side, false).await? {
             MatchingStep::Mismatch(theirs, how) => Err(self.mismatch(side, &theirs, how, report).await?),
@@ -158,7 +175,7 @@ impl Matcher {
             SideWork::Delivery(_, legs) => legs,
         };
         if let Some(own) = &own {
-            if !has_legs(&own.record, legs) {
+            if !own.record.has_legs(legs) {
                 return Err(reference_taken(name.own(), &own.record));
             }
             if own.status() == SettlementStatus::Settled {
@@ -195,7 +212,7 @@ impl Matcher {
         let (party, other, legs) = (side.given.payer, side.got.payer, [side.given, side.got]);
         let mut proposals = self.standings.parts(other, &side.counterparty_reference, &party).await?;
         proposals.retain(|theirs| is_proposal_of(&other, theirs) && !is_of_other_part(name, side, theirs));
-        let (equal, different): (Vec<_>, Vec<_>) = proposals.into_iter().partition(|it| has_legs(&it.record, &legs));
+        let (equal, different): (Vec<_>, Vec<_>) = proposals.into_iter().partition(|it| it.record.has_legs(&legs));
         let now = self.client.now();
         let is_open = |it: &Standing| it.status() == SettlementStatus::Open;
         let is_settled = |it: &Standing| it.status() == SettlementStatus::Settled;
@@ -314,7 +331,7 @@ pub(super) fn difference(party: &Party, own: &[Leg], other: &[Leg]) -> TradeDiff
 }
 
 /// Whether another desk or the counterparty has changed the trade since the journal was read.
-fn was_overtaken(error: &EngineError) -> bool {
+pub(super) fn was_overtaken(error: &EngineError) -> bool {
     error.is_conflict() && !matches!(error, EngineError::Insufficient(_) | EngineError::NotSent(_))
 }
 

@@ -18,6 +18,7 @@ use crate::instruction::{
 use crate::names::Names;
 use crate::record::SettlementRecord;
 use crate::references::{References, forms};
+use crate::swap::swap_signers;
 use crate::view::Presenter;
 
 /// How long a trade waits for the counterparty's file, unless its line says so. Firms send their files once a day.
@@ -98,16 +99,14 @@ impl LinePlan {
             LineWork::Await(..) => LineStage::FollowUp,
             LineWork::Instruct(instruction) => match instruction.action {
                 InstructionAction::Issue => LineStage::Issue,
-                InstructionAction::Pay | InstructionAction::Propose | InstructionAction::Accept => LineStage::Move,
+                InstructionAction::Pay
+                | InstructionAction::Swap
+                | InstructionAction::Propose
+                | InstructionAction::Accept => LineStage::Move,
                 InstructionAction::Reject | InstructionAction::Withdraw => LineStage::FollowUp,
             },
         }
     }
-}
-
-/// Whether a settlement has exactly these legs, in any order.
-pub(super) fn has_legs(record: &SettlementRecord, legs: &[Leg]) -> bool {
-    record.legs.len() == legs.len() && legs.iter().all(|leg| record.legs.contains(leg))
 }
 
 pub(super) fn reference_taken(reference: &SettlementReference, record: &SettlementRecord) -> EngineError {
@@ -275,12 +274,15 @@ impl Planner {
                 };
                 SideOfTrade { given, got, reference: own.clone(), counterparty_reference: theirs.clone(), proposal }
             };
+        if written.scope == TradeScope::Swap {
+            swap_signers(&self.names, caller, [party, other])?;
+        }
         let mut sides = Vec::new();
         let own_side = self.check_acts_for(caller, &party);
         if own_side.is_ok() {
             sides.push(side([given, got], [&deliver, &receive], [&reference, &theirs]));
         }
-        if written.scope == TradeScope::BothSides && self.check_acts_for(caller, &other).is_ok() {
+        if written.scope != TradeScope::OwnSide && self.check_acts_for(caller, &other).is_ok() {
             sides.push(side([got, given], [&receive, &deliver], [&theirs, &reference]));
         }
         if sides.is_empty() {

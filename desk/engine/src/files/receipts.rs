@@ -8,7 +8,6 @@ use trades::{LineReason, LineStatus};
 
 use super::lines::FileSession;
 use super::matching::difference;
-use super::plan::has_legs;
 use super::planned::PlannedLine;
 use super::report::LineReport;
 use super::standing::{LineName, Standing};
@@ -29,7 +28,7 @@ impl FileSession {
         named.extend(journal.deliveries_of(leg.payer, &name.trade).await?);
         for reference in named {
             match self.done_by_payer(leg, reference).await? {
-                Some(found) if !has_legs(&found.record, &[*leg]) => different = Some(found.record),
+                Some(found) if !found.record.has_legs(&[*leg]) => different = Some(found.record),
                 Some(found) if self.confirm(name, leg, &found, report).await? => return Ok(()),
                 Some(_) | None => {}
             }

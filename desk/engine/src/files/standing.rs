@@ -2,7 +2,7 @@
 //!
 //! | Reference | Is given to |
 //! |---|---|
-//! | `T-1` | the proposal or acceptance of a trade |
+//! | `T-1` | the proposal or acceptance of a trade, or by both parties to its swap |
 //! | `T-1 (part 2)` | that of a further instruction of the same party for this trade |
 //! | `I-1`, beside one of these | whatever an instruction does first, so that it happens once whichever trade it names |
 //! | `I-1` alone | a delivery free of payment, which has room for one reference. Only the journal has its trade |
@@ -173,7 +173,7 @@ impl Standings {
             if !self.is_of_another(name, &part).await? {
                 let is_taken = *instruction == part || self.is_of_another(name, instruction).await?;
                 let second = if is_taken { suffixed(instruction, "TxId") } else { instruction.clone() };
-                return Ok((part, FurtherReferences { second: Some(second), terms: None }));
+                return Ok((part, FurtherReferences { second: Some(second), ..FurtherReferences::default() }));
             }
         }
         let detail =
@@ -224,7 +224,8 @@ impl Standings {
         for count in (earlier + 1..).take(RELEASES_MISSED_MAX) {
             let reference = suffixed(&own.reference, &format!("released {count}"));
             if !self.is_used(party, &reference).await? {
-                return Ok(Some((reference, FurtherReferences { second: None, terms: Some(own.record.nonce) })));
+                let further = FurtherReferences { terms: Some(own.record.nonce), ..FurtherReferences::default() };
+                return Ok(Some((reference, further)));
             }
         }
         Ok(None)
@@ -293,9 +294,10 @@ pub(super) fn references_of<'a>(
     record.references.iter().filter(move |(by, ..)| *by == party).map(|(_, reference, _)| reference)
 }
 
-/// Whether the party has proposed it under this reference. A proposal that is older than history shows none.
+/// Whether the party has proposed it under this reference, or has led its swap. A proposal that is older than history shows none.
 pub(super) fn is_proposal_of(party: &Party, found: &Standing) -> bool {
     found.record.given_to(party, &found.reference).is_none_or(|kind| kind == EventKind::Proposed)
+        || found.record.is_made_by(party, &found.reference)
 }
 
 fn releases(record: &SettlementRecord, party: &Party) -> u32 {

@@ -17,7 +17,7 @@ use proto::Problem;
 use trades::{LineDue, LineReason};
 
 use super::lines::FileSession;
-use super::plan::{LineWork, has_legs, reference_taken};
+use super::plan::{LineWork, reference_taken};
 use super::planned::PlannedLine;
 use super::repeats::ReferenceUse;
 use super::report::LineReport;
@@ -106,7 +106,7 @@ impl FileSession {
             let detail = format!("it has settled in transaction {}, and cannot be cancelled", own.record.transaction);
             report.settlement = Some(view);
             return Err(EngineError::ReferenceTaken(detail));
-        } else if line.plan.as_ref().is_ok_and(|plan| !plan.legs.is_empty() && !has_legs(&own.record, &plan.legs)) {
+        } else if line.plan.as_ref().is_ok_and(|plan| !plan.legs.is_empty() && !own.record.has_legs(&plan.legs)) {
             return Err(reference_taken(name.own(), &own.record));
         } else {
             report.remark("has settled before, which is not undone");

@@ -199,7 +199,8 @@ impl JournalTables<'_> {
 
     /// The same settlement after its last event.
     fn newest(&self, record: SettlementRecord) -> Result<SettlementRecord> {
-        Ok(record.terms.map(|terms| self.of_terms(&terms)).transpose()?.flatten().unwrap_or(record))
+        let open_terms = record.terms.filter(|_| record.status() != SettlementStatus::Settled);
+        Ok(open_terms.map(|terms| self.of_terms(&terms)).transpose()?.flatten().unwrap_or(record))
     }
 
     pub(super) fn set_forgotten(
