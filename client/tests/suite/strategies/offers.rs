@@ -329,3 +329,26 @@ async fn an_offer_that_is_not_as_agreed_is_not_accepted() {
         );
     }
 }
+
+/// Version 1, field by field. Other bytes need another version.
+#[tokio::test]
+async fn the_bytes_of_an_offer_never_change() {
+    let fixture = SwapFixture::open(None).await;
+    let (context, terms) = (fixture.client.context().await.unwrap(), fixture.purchase(0, 1, 100, 5));
+    let held = own(&fixture, 0, |contract| contract.value().is_some()).await;
+    let share = SwapShare::new(fixture.party(0), [&held], vec![reference("A-1")]);
+    let expected = [
+        b"seriatim offer..\x01".as_slice(),
+        context.identity.cluster.as_bytes(),
+        &[0, 0],
+        &context.valid_until.unix_millis().to_le_bytes(),
+        &borsh::to_vec(&terms).unwrap(),
+        fixture.party(0).as_bytes(),
+        &[1, 0, 0, 0],
+        &borsh::to_vec(&(held.origin, held.contract)).unwrap(),
+        // no pieces, one reference
+        b"\0\0\0\0\x01\0\0\0\x03A-1",
+    ]
+    .concat();
+    assert_eq!(SwapOffer::new(&context, terms, share).unwrap().encode(), expected);
+}
