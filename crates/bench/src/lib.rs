@@ -9,6 +9,7 @@
 pub mod report;
 pub mod meter;
 pub mod processes;
+pub mod sustained;
 pub mod party;
 pub mod schedule;
 pub mod pool;

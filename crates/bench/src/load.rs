@@ -13,6 +13,7 @@ use crate::preload::preload;
 use crate::processes::{self, Watched};
 use crate::report::Report;
 use crate::schedule::Schedule;
+use crate::sustained::Sustained;
 use crate::trade::{Market, TradeFault, TradeOptions};
 
 /// When settlements start.
@@ -109,6 +110,7 @@ impl Load {
         meter.fill(report, self.duration.as_secs_f64());
         report.timeline = meter.seconds();
         processes::fill(report, watched, metrics);
+        report.sustained = Sustained::of(report);
         report.unknown = traded.unknown;
         report.problems.append(&mut traded.problems);
         done.acknowledged.append(&mut traded.acknowledged);

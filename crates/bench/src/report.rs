@@ -4,6 +4,8 @@ use std::collections::BTreeMap;
 
 use serde::Serialize;
 
+use crate::sustained::Sustained;
+
 /// Percentiles of a latency, in milliseconds unless stated otherwise.
 #[derive(Debug, Clone, Copy, PartialEq, Default, Serialize)]
 pub struct Latency {
@@ -24,7 +26,7 @@ pub struct Offered {
     pub settlements: u64,
     /// Settlements per second that were due.
     pub settlements_per_second: f64,
-    /// Due settlements that could not start: no pair of parties was idle in time, or no node accepted the proposal.
+    /// Due settlements that could not start: no pair of parties was idle in time, or no node accepted the first transaction.
     pub pushed_back: u64,
 }
 
@@ -143,7 +145,7 @@ pub struct Report {
     pub transactions_committed: u64,
     /// Transactions that committed, per second.
     pub transactions_per_second: f64,
-    /// From building the proposal (in an open loop: from when it was due) to the outcome of the settling transaction.
+    /// From building the first transaction (in an open loop: from when it was due) to the outcome of the settling transaction.
     pub settlement_latency_ms: Latency,
     /// From submitting a transaction to its outcome.
     pub transaction_latency_ms: Latency,
@@ -184,6 +186,9 @@ pub struct Report {
     /// The resources that the processes of this machine used.
     #[serde(flatten)]
     pub resources: Option<Resources>,
+    /// How the end of a long run compares with its beginning.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub sustained: Option<Sustained>,
     /// The figures of each second.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub timeline: Vec<SecondMetrics>,

@@ -1,8 +1,7 @@
 //! Settlements between many pairs of parties. Each pair settles one after another, and all pairs at the same time.
 //!
-//! A settlement takes two signed transactions: the proposer locks what it pays, and the counterparty accepts and settles. The
-//! roles change with every settlement, and each transaction merges its party's positions. So the number of live outputs stays
-//! the same, however long the load runs.
+//! A settlement takes one transaction or two ([`Steps`]). The roles change with every settlement, and each transaction merges its
+//! signers' positions. So the number of live outputs stays the same, however long the load runs.
 //!
 //! In a closed loop, each pair starts its next settlement as soon as the last one has ended. In an open loop, settlements are
 //! due at a fixed rate, and each is done by a pair that is idle.
@@ -32,11 +31,22 @@ const ISSUE_OUTPUTS: usize = 200;
 /// The most problems that are reported. Often, many pairs stop for the same cause.
 const PROBLEMS_MAX: usize = 20;
 
+/// How a pair settles.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Steps {
+    /// Both parties sign one transaction. They are in one process, so exchanging the signatures takes no time.
+    One,
+    /// The proposer locks what it pays. Then the counterparty accepts and settles.
+    Two,
+}
+
 /// The options of the workload.
 #[derive(Debug, Clone)]
 pub struct TradeOptions {
     /// How many pairs trade at the same time, which is the number of open settlements.
     pub pairs: usize,
+    /// How they settle.
+    pub steps: Steps,
     /// Settlements per transaction.
     pub settlements_per_transaction: usize,
     /// Whether one party is on one side of every settlement.
@@ -191,6 +201,7 @@ impl Market {
                 submitter: Submitter::start(client, SubmitterOptions::default()),
                 meter: Arc::clone(meter),
                 assets: [self.assets[0].0, self.assets[1].0],
+                steps: self.options.steps,
                 settlements: self.options.settlements_per_transaction,
                 unknown: Arc::clone(&unknown),
             })

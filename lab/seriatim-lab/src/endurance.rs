@@ -14,7 +14,7 @@ use bench::meter::Meter;
 use bench::processes::{Watched, disk_bytes, usage};
 use bench::report::{Report, number, whole};
 use bench::schedule::Schedule;
-use bench::trade::{Market, TradeOptions};
+use bench::trade::{Market, Steps, TradeOptions};
 use client::Client;
 use launcher::{LocalCluster, LocalOptions};
 use seriatim::cli::bench::load::pairs_for;
@@ -104,7 +104,8 @@ pub(crate) async fn run(plan: EndurancePlan) -> anyhow::Result<EnduranceReport> 
 }
 
 async fn market(client: &Client, pairs: usize, settlements_per_transaction: usize) -> anyhow::Result<Market> {
-    Ok(Market::open(client, TradeOptions { pairs, settlements_per_transaction, hot: false, run: fresh_run() }).await?)
+    let options = TradeOptions { pairs, steps: Steps::Two, settlements_per_transaction, hot: false, run: fresh_run() };
+    Ok(Market::open(client, options).await?)
 }
 
 /// Settles as fast as the cluster can.

@@ -1,4 +1,4 @@
-//! The settlements of one pair: two transactions each. The positions that one leaves are used by the next.
+//! The settlements of one pair. The positions that one transaction leaves are used by the next.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -8,7 +8,7 @@ use ledger::view::LiveOutput;
 use ledger::{AssetType, Leg, Quantity, Terms, TransactionId};
 use tokio::time::{Duration, Instant, sleep};
 
-use super::{TradeFault, TradeOptions};
+use super::{Steps, TradeFault, TradeOptions};
 use crate::meter::Meter;
 use crate::party::{allocations, key_of, positions_of};
 
@@ -74,14 +74,15 @@ pub(super) struct TradeContext {
     pub(super) submitter: Submitter,
     pub(super) meter: Arc<Meter>,
     pub(super) assets: [AssetType; 2],
+    pub(super) steps: Steps,
     pub(super) settlements: usize,
     /// How many transactions still have an unknown outcome.
     pub(super) unknown: Arc<AtomicU64>,
 }
 
 impl TradeContext {
-    /// Makes one settlement, or as many as one transaction carries. They started or were due at `since`. A proposal that no node
-    /// accepts is retried for `retry_timeout`. After that, this fails with [`TradeFault::Refused`], and the pair is unchanged.
+    /// Makes one settlement, or as many as one transaction carries. They started or were due at `since`. If no node accepts
+    /// the first transaction, it is retried for `retry_timeout`. After that, this fails with [`TradeFault::Refused`], and the pair is unchanged.
     pub(super) async fn settle_once(
         &self,
         pair: &mut Pair,
@@ -94,26 +95,32 @@ impl TradeContext {
         let (offered, asked) = round.assets();
         let terms: Vec<Terms> = (0..self.settlements).map(|_| self.terms(proposer, acceptor, offered, asked)).collect();
 
-        let mut builder = self.client.begin().await?;
-        let expires_at = self.client.now().plus_millis(ALLOCATION_MS);
-        builder.spend_all(&proposer.positions[offered]);
-        for terms in &terms {
-            builder.propose(terms, 0, expires_at);
-        }
-        let (proposal, outputs) = signed(&builder, &proposer.key)?;
-        let outputs = self.commit("a proposal", &proposal, outputs, retry_timeout).await?;
-        pair.acknowledged.push(proposal.id());
-        proposer.positions[offered] = self.positions(&outputs, proposer, offered).collect();
-
-        let mut builder = self.client.begin().await?;
-        builder.spend_all(&acceptor.positions[asked]);
-        for (terms, allocation) in terms.iter().zip(allocations(&outputs)) {
-            builder.settle(terms, &[allocation]);
-        }
-        let (settlement, outputs) = signed(&builder, &acceptor.key)?;
-        let outputs =
-            self.commit("a settlement", &settlement, outputs, RETRY_TIMEOUT).await.map_err(TradeFault::halfway)?;
-        pair.acknowledged.push(settlement.id());
+        let outputs = match self.steps {
+            Steps::One => {
+                let mut builder = self.client.begin().await?;
+                builder.spend_all(&proposer.positions[offered]).spend_all(&acceptor.positions[asked]);
+                for terms in &terms {
+                    builder.settle(terms, &[]);
+                }
+                let swap = signed(&builder, &[&proposer.key, &acceptor.key])?;
+                let outputs = self.commit("a swap", swap, retry_timeout, &mut pair.acknowledged).await?;
+                proposer.positions[offered] = self.positions(&outputs, proposer, offered).collect();
+                outputs
+            }
+            Steps::Two => {
+                let proposal = self.proposal(&terms, proposer, offered).await?;
+                let locked = self.commit("a proposal", proposal, retry_timeout, &mut pair.acknowledged).await?;
+                proposer.positions[offered] = self.positions(&locked, proposer, offered).collect();
+                let mut builder = self.client.begin().await?;
+                builder.spend_all(&acceptor.positions[asked]);
+                for (terms, allocation) in terms.iter().zip(allocations(&locked)) {
+                    builder.settle(terms, &[allocation]);
+                }
+                let settlement = signed(&builder, &[&acceptor.key])?;
+                let settled = self.commit("a settlement", settlement, RETRY_TIMEOUT, &mut pair.acknowledged).await;
+                settled.map_err(TradeFault::halfway)?
+            }
+        };
         acceptor.positions[asked] = self.positions(&outputs, acceptor, asked).collect();
         let received: Vec<LiveOutput> = self.positions(&outputs, acceptor, offered).collect();
         acceptor.positions[offered].extend(received);
@@ -122,6 +129,16 @@ impl TradeContext {
         pair.rounds = pair.rounds.wrapping_add(1);
         self.meter.settled(u64::try_from(self.settlements).unwrap_or(u64::MAX), since);
         Ok(())
+    }
+
+    async fn proposal(&self, terms: &[Terms], proposer: &TradeSide, offered: usize) -> Result<Signed, TradeFault> {
+        let mut builder = self.client.begin().await?;
+        let expires_at = self.client.now().plus_millis(ALLOCATION_MS);
+        builder.spend_all(&proposer.positions[offered]);
+        for terms in terms {
+            builder.propose(terms, 0, expires_at);
+        }
+        signed(&builder, &[&proposer.key])
     }
 
     fn positions<'a>(
@@ -144,14 +161,14 @@ impl TradeContext {
         Terms { legs, nonce: self.client.nonce() }
     }
 
-    /// Submits until the outcome is definite. Retries only transactions that no node has accepted. Returns `outputs`, which
+    /// Submits until the outcome is definite. Retries only transactions that no node has accepted. Returns the outputs that
     /// the transaction creates, with their place in the order.
     async fn commit(
         &self,
         what: &'static str,
-        transaction: &SignedTransaction,
-        mut outputs: Vec<LiveOutput>,
+        (transaction, mut outputs): Signed,
         retry_timeout: Duration,
+        acknowledged: &mut Vec<TransactionId>,
     ) -> Result<Vec<LiveOutput>, TradeFault> {
         let begun = Instant::now();
         let mut outcome = self.submitter.submit(transaction.clone()).await;
@@ -159,6 +176,7 @@ impl TradeContext {
             match outcome {
                 Outcome::Committed { record, .. } => {
                     self.meter.transaction(begun);
+                    acknowledged.push(transaction.id());
                     outputs.iter_mut().for_each(|output| output.place.sequence = record.sequence);
                     return Ok(outputs);
                 }
@@ -186,9 +204,11 @@ impl TradeContext {
     }
 }
 
-/// The signed transaction, and the outputs that it creates if it commits.
-fn signed(builder: &TransactionBuilder, key: &Key) -> Result<(SignedTransaction, Vec<LiveOutput>), TradeFault> {
-    let prepared = builder.prepare()?.sign(key)?;
+/// A signed transaction, and the outputs that it creates if it commits.
+type Signed = (SignedTransaction, Vec<LiveOutput>);
+
+fn signed(builder: &TransactionBuilder, keys: &[&Key]) -> Result<Signed, TradeFault> {
+    let prepared = keys.iter().try_fold(builder.prepare()?, |prepared, key| prepared.sign(key))?;
     let outputs = prepared.outputs();
     Ok((prepared.finish()?, outputs))
 }

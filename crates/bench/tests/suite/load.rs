@@ -9,15 +9,15 @@ use bench::meter::Meter;
 use bench::preload::preload;
 use bench::report::Report;
 use bench::schedule::Schedule;
-use bench::trade::{Market, TradeOptions, Traded};
+use bench::trade::{Market, Steps, TradeOptions, Traded};
 use client::Client;
 use client::testkit::LocalLedger;
 use tokio::time::Instant;
 
 const LENGTH: Duration = Duration::from_secs(4);
 
-async fn open_market(client: &Client, hot: bool) -> Market {
-    let options = TradeOptions { pairs: 3, settlements_per_transaction: 2, hot, run: 1 };
+async fn open_market(client: &Client, steps: Steps, hot: bool) -> Market {
+    let options = TradeOptions { pairs: 3, steps, settlements_per_transaction: 2, hot, run: 1 };
     Market::open(client, options).await.unwrap()
 }
 
@@ -36,15 +36,16 @@ async fn offer(market: Market, client: &Client) -> (Traded, Report) {
 
 #[tokio::test(start_paused = true)]
 async fn offered_settlements_commit_and_pass_the_audit() {
-    for hot in [false, true] {
+    for (steps, hot) in [(Steps::One, false), (Steps::One, true), (Steps::Two, false), (Steps::Two, true)] {
         let ledger = LocalLedger::new("load");
         let client = ledger.client();
-        let (traded, mut report) = offer(open_market(&client, hot).await, &client).await;
+        let (traded, mut report) = offer(open_market(&client, steps, hot).await, &client).await;
         assert_eq!((traded.problems, traded.unknown), (Vec::<String>::new(), 0));
         let offered = report.offered.unwrap();
         assert_eq!((offered.settlements, offered.pushed_back), (200, 0));
         assert_eq!(u64::try_from(traded.acknowledged.len()).unwrap(), ledger.size());
-        assert_eq!(ledger.size(), 2 + 2 * 100, "two issues, and two transactions per pair of settlements");
+        let transactions = if steps == Steps::One { 100 } else { 200 };
+        assert_eq!(ledger.size(), 2 + transactions, "two issues, and two settlements in each transaction");
         let expected = ExpectedState { acknowledged: &traded.acknowledged, supply: &traded.supply };
         audit(&[client], &expected, &|_, _| {}, &mut report).await;
         assert!(report.is_good(), "{:?}", report.problems);
@@ -56,7 +57,7 @@ async fn settlements_that_cannot_start_count_as_pushed_back() {
     let ledger = LocalLedger::new("load");
     let node = ledger.node();
     let client = ledger.client_builder().node(node.clone()).connect().unwrap();
-    let market = open_market(&client, false).await;
+    let market = open_market(&client, Steps::Two, false).await;
     node.stop();
     let (traded, report) = offer(market, &client).await;
     let offered = report.offered.unwrap();

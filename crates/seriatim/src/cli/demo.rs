@@ -10,7 +10,7 @@ use ::bench::audit::{ExpectedState, audit};
 use ::bench::meter::Meter;
 use ::bench::proofs::{AttestationTimes, audit_proofs};
 use ::bench::report::Report;
-use ::bench::trade::{Market, TradeOptions, Traded};
+use ::bench::trade::{Market, Steps, TradeOptions, Traded};
 use client::trust::{Acceptance, TrustFile};
 use client::{Access, Client};
 use launcher::{LocalCluster, LocalOptions, healthy_validators};
@@ -95,6 +95,7 @@ async fn demonstrate(arguments: &DemoArguments) -> anyhow::Result<(LocalCluster,
     let meter = Arc::new(Meter::default());
     let trade = TradeOptions {
         pairs: arguments.pairs,
+        steps: Steps::Two,
         settlements_per_transaction: arguments.settlements_per_tx,
         hot: false,
         run: fresh_run(),

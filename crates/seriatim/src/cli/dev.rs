@@ -9,7 +9,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use ::bench::meter::Meter;
 use ::bench::proofs::{AttestationTimes, audit_proofs};
 use ::bench::report::Report;
-use ::bench::trade::{Market, TradeOptions};
+use ::bench::trade::{Market, Steps, TradeOptions};
 use anyhow::Context as _;
 use checker::{Replay, ReplayCopy};
 use client::Client;
@@ -115,7 +115,7 @@ pub(crate) async fn run(arguments: DevArguments) -> anyhow::Result<ExitCode> {
     let trading = if arguments.pairs > 0 {
         let client = cluster.client()?;
         let trade =
-            TradeOptions { pairs: arguments.pairs, settlements_per_transaction: 1, hot: false, run: fresh_run() };
+            TradeOptions { pairs: arguments.pairs, steps: Steps::Two, settlements_per_transaction: 1, hot: false, run: fresh_run() };
         let market = tokio::select! {
             market = Market::open(&client, trade) => market?,
             _asked = &mut stopping => {

@@ -4,6 +4,7 @@ use std::path::Path;
 
 use ::bench::report::ProofMetrics;
 use ::bench::report::{Latency, Report, Resources};
+use ::bench::sustained::Sustained;
 use anyhow::Context as _;
 use indicatif::BinaryBytes;
 
@@ -102,6 +103,12 @@ fn print(report: &Report) {
             ),
         );
         line("settlement latency", latency(&report.settlement_latency_ms));
+    }
+    if let Some(Sustained { first_settlements_per_second: first, last_settlements_per_second: last, corrected_share }) =
+        report.sustained
+    {
+        let rates = format!("{last:.0}/s in the last three minutes, {first:.0}/s in the first");
+        line("sustained", format!("{rates}: {corrected_share:.2} of it, corrected for the machine's drift"));
     }
     line(
         "transactions",

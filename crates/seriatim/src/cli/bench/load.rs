@@ -7,7 +7,7 @@ use std::time::Duration;
 use ::bench::html::load_page;
 use ::bench::load::{Arrivals, Load};
 use ::bench::schedule::Schedule;
-use ::bench::trade::TradeOptions;
+use ::bench::trade::{Steps, TradeOptions};
 use anyhow::Context as _;
 use clap::value_parser;
 use client::Access;
@@ -31,11 +31,13 @@ Open loop (--rate): settlements are due at a fixed rate, whatever the cluster do
 a settlement was due, so it includes waiting for an idle pair of parties. This shows what users see. Settlements that \
 cannot begin within a second, because no pair is idle or no node accepts them, are counted as pushed back.
 
-A settlement is two signed transactions. With --settlements-per-tx N, each of them carries N settlements, and latency is \
-that of the transactions.
+A settlement takes two steps: a proposal, and a transaction that accepts it. With --one-transaction, both parties sign a \
+single one instead; they are in one process, so the time to exchange their signatures is left out. With \
+--settlements-per-tx N, each transaction carries N settlements, and latency is that of the transactions.
 
 Examples:
   seriatim bench load --duration 30 --in-flight 256
+  seriatim bench load --one-transaction --in-flight 16
   seriatim bench load --rate 1000 --html load.html --report load.json
   seriatim bench load --in-flight 64 --settlements-per-tx 50
   seriatim bench load --hot --in-flight 128
@@ -61,6 +63,9 @@ pub(crate) struct LoadArguments {
     /// Open loop: pairs of parties that settle. By default, enough for one second of arrivals, from 64 to 8192
     #[arg(long, requires = "rate", value_parser = value_parser!(u32).range(1..=100_000))]
     pairs: Option<u32>,
+    /// Settle in one transaction that both parties sign, instead of two steps
+    #[arg(long)]
+    one_transaction: bool,
     /// Settlements per transaction
     #[arg(long, default_value_t = 1, value_parser = value_parser!(u16).range(1..=200))]
     settlements_per_tx: u16,
@@ -137,6 +142,7 @@ impl LoadArguments {
             arrivals,
             trade: TradeOptions {
                 pairs: usize::try_from(self.pairs())?,
+                steps: if self.one_transaction { Steps::One } else { Steps::Two },
                 settlements_per_transaction: usize::from(self.settlements_per_tx),
                 hot: self.hot,
                 run: fresh_run(),
@@ -167,7 +173,8 @@ impl LoadArguments {
             ("warm-up", self.warm_up.to_string()),
         ];
         let governors = self.governors.then(|| ("governors", true.to_string()));
-        loop_flag.into_iter().chain(others).chain(governors).map(|(name, value)| (name.to_owned(), value)).collect()
+        let steps = self.one_transaction.then(|| ("one-transaction", true.to_string()));
+        loop_flag.into_iter().chain(others).chain(governors).chain(steps).map(|(name, value)| (name.to_owned(), value)).collect()
     }
 }
 

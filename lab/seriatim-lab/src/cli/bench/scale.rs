@@ -7,7 +7,7 @@ use crate::html::{SCALE_COLUMNS, scale_cells, scale_page};
 use crate::scale::{Point, ScaleReport, Sweep, rate, steps};
 use ::bench::load::{Arrivals, Load};
 use ::bench::schedule::Schedule;
-use ::bench::trade::TradeOptions;
+use ::bench::trade::{Steps, TradeOptions};
 use anyhow::Context as _;
 use clap::value_parser;
 
@@ -108,6 +108,7 @@ impl ScaleArguments {
             trade: TradeOptions {
                 pairs: usize::try_from(pairs)?,
                 settlements_per_transaction: usize::from(self.settlements_per_tx),
+                steps: Steps::Two,
                 hot: false,
                 run: fresh_run(),
             },

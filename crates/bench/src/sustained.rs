@@ -1,0 +1,92 @@
+//! Whether a long run ends as fast as it began.
+//!
+//! A shared machine changes its speed within minutes. The load generator does the same work for every transaction, whatever the
+//! ledger holds, so its processor time per transaction shows by how much.
+
+use std::ops::Range;
+
+use serde::Serialize;
+
+use crate::processes::LOAD_GENERATOR;
+use crate::report::{ProcessSample, Report, SecondMetrics, count, number};
+
+/// The length of the beginning, in seconds.
+const FIRST_SECONDS: usize = 60;
+/// The length of the end, in seconds: enough for several flushes and merges.
+const LAST_SECONDS: usize = 180;
+
+/// The first minute of a run, and its last three.
+#[derive(Debug, Clone, Copy, PartialEq, Serialize)]
+pub struct Sustained {
+    /// Settlements per second in the first minute.
+    pub first_settlements_per_second: f64,
+    /// Settlements per second in the last three minutes.
+    pub last_settlements_per_second: f64,
+    /// The second as a share of the first, corrected by the load generator's processor time per transaction.
+    pub corrected_share: f64,
+}
+
+impl Sustained {
+    /// `None` for a run of less than four minutes, or if nothing settled in one of the two periods.
+    #[must_use]
+    pub fn of(report: &Report) -> Option<Self> {
+        let samples = &report.processes.iter().find(|process| process.role == LOAD_GENERATOR)?.samples;
+        let seconds = report.timeline.len();
+        let last_from = seconds.checked_sub(LAST_SECONDS).filter(|from| *from >= FIRST_SECONDS)?;
+        let first = Period::of(&report.timeline, samples, 0..FIRST_SECONDS)?;
+        let last = Period::of(&report.timeline, samples, last_from..seconds)?;
+        Some(Self {
+            first_settlements_per_second: first.rate,
+            last_settlements_per_second: last.rate,
+            corrected_share: (last.rate * last.cpu_per_transaction) / (first.rate * first.cpu_per_transaction),
+        })
+    }
+}
+
+struct Period {
+    /// Settlements per second.
+    rate: f64,
+    /// Of the load generator, in seconds.
+    cpu_per_transaction: f64,
+}
+
+impl Period {
+    fn of(timeline: &[SecondMetrics], samples: &[ProcessSample], seconds: Range<usize>) -> Option<Self> {
+        // a sample is taken just after its second has begun
+        let cpu_at = |second: usize| Some(samples.iter().rfind(|it| it.seconds < count(second) + 0.5)?.cpu_seconds);
+        let cpu = cpu_at(seconds.end)? - cpu_at(seconds.start)?;
+        let timeline = timeline.get(seconds)?;
+        let transactions: u64 = timeline.iter().map(|second| second.transactions).sum();
+        let rate = number(timeline.iter().map(|second| second.settlements).sum()) / count(timeline.len());
+        (cpu > 0.0 && rate > 0.0).then(|| Self { rate, cpu_per_transaction: cpu / number(transactions) })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::report::{ProcessMetrics, whole};
+
+    /// A run whose first minute has 100 settlements a second, for each of which the load generator needs a millisecond.
+    fn run(seconds: usize, later_rate: u64, later_millis: f64) -> Report {
+        let (mut report, mut cpu_seconds) = (Report::default(), 0.0);
+        let mut samples = vec![ProcessSample { seconds: 0.01, cpu_seconds, rss_bytes: 0 }];
+        for second in 1..=seconds {
+            let (settlements, millis) = if second <= 60 { (100, 1.0) } else { (later_rate, later_millis) };
+            report.timeline.push(SecondMetrics { settlements, transactions: 2 * settlements, ..Default::default() });
+            cpu_seconds += number(settlements) * millis / 1_000.0;
+            samples.push(ProcessSample { seconds: count(second) + 0.01, cpu_seconds, rss_bytes: 0 });
+        }
+        report.processes.push(ProcessMetrics { name: String::new(), role: LOAD_GENERATOR.to_owned(), samples });
+        report
+    }
+
+    #[test]
+    fn a_slower_ledger_lowers_the_share_and_a_slower_machine_does_not() {
+        let percent = |report| Sustained::of(&report).map(|it| whole(it.corrected_share * 100.0 + 0.5));
+        assert_eq!(percent(run(240, 100, 1.0)), Some(100));
+        assert_eq!(percent(run(900, 50, 1.0)), Some(50));
+        assert_eq!(percent(run(900, 50, 2.0)), Some(100));
+        assert_eq!([percent(run(239, 100, 1.0)), percent(run(240, 0, 1.0))], [None, None]);
+    }
+}
