@@ -112,10 +112,14 @@ pub struct Certificate {
 }
 
 impl Certificate {
+    /// Its signature, for verifying several together.
+    #[must_use]
+    pub fn claim(&self) -> SignatureClaim {
+        SignatureClaim { signer: self.validator, message: self.attested.message(), signature: self.signature }
+    }
+
     fn verify(&self) -> Result<(), CertificateFault> {
-        let claim =
-            SignatureClaim { signer: self.validator, message: self.attested.message(), signature: self.signature };
-        if claim.holds() || is_planted(Flaw::CertificateUnchecked) {
+        if self.claim().holds() || is_planted(Flaw::CertificateUnchecked) {
             Ok(())
         } else {
             Err(CertificateFault::FalseSignature(self.validator))

@@ -1,15 +1,15 @@
 //! Ed25519 signatures by the rules of ZIP-215, with which single and batch verification never disagree.
 
+mod equation;
+
 use std::cell::RefCell;
 use std::collections::HashSet;
 use std::sync::Arc;
 
 use aws_lc_rs::signature::{ED25519, Ed25519KeyPair, KeyPair, UnparsedPublicKey};
 use borsh::{BorshDeserialize, BorshSerialize};
-use ed25519_zebra::{VerificationKey, VerificationKeyBytes, batch};
-use rand_core::{CryptoRng, Error as RandomError, RngCore, impls};
 
-use crate::identifier::{AtomicGroupId, Hash, Party, TransactionId, tagged_hash};
+use crate::identifier::{AtomicGroupId, Party, TransactionId, tagged_hash};
 
 /// The message to sign for a transaction: a tag and the identifier. The tag makes signatures for other purposes
 /// invalid here. A member of an atomic group signs for that group only, so its signatures are invalid outside of it.
@@ -138,7 +138,7 @@ impl SignatureClaim {
         holds
     }
 
-    /// A stricter check that takes two thirds of the time of [`Self::holds_by_zip_215`]. It accepts every signature that was
+    /// A stricter check that is quicker than [`Self::holds_by_zip_215`] on most processors. It accepts every signature that was
     /// made in the usual way, and none that the rule rejects.
     ///
     /// It requires the commitment's bytes to be those of the point that the equation gives (RFC 8032 without the cofactor). The
@@ -149,9 +149,7 @@ impl SignatureClaim {
     }
 
     fn holds_by_zip_215(&self) -> bool {
-        let signature = ed25519_zebra::Signature::from(*self.signature.as_bytes());
-        let key = VerificationKey::try_from(*self.signer.as_bytes());
-        key.is_ok_and(|key| key.verify(&signature, &self.message).is_ok())
+        equation::holds(&[*self])
     }
 
     fn is_cached(&self) -> bool {
@@ -182,27 +180,16 @@ pub fn verifying_once<T>(run: impl FnOnce() -> T) -> T {
 }
 
 /// Up to this many claims, verifying them one by one takes no longer than a batch.
-const UNBATCHED_MAX: usize = 2;
+const UNBATCHED_MAX: usize = 1;
 
-/// Whether all claims hold. For many claims this takes about a third of the time of verifying each alone. The random
-/// weights of the batch are derived from a hash of the claims, so that the result depends on nothing else.
+/// Whether all claims hold. For many claims this takes about a third of the time of verifying each alone. The result
+/// depends on nothing but the claims.
 #[must_use]
 pub fn all_hold(claims: &[SignatureClaim]) -> bool {
     if is_caching() || claims.len() <= UNBATCHED_MAX {
         return claims.iter().all(SignatureClaim::holds);
     }
-    let mut verifier = batch::Verifier::new();
-    let mut transcript = blake3::Hasher::new();
-    for claim in claims {
-        transcript.update(claim.signer.as_bytes());
-        transcript.update(&claim.message);
-        transcript.update(claim.signature.as_bytes());
-        let key = VerificationKeyBytes::from(*claim.signer.as_bytes());
-        let signature = ed25519_zebra::Signature::from(*claim.signature.as_bytes());
-        verifier.queue((key, signature, &claim.message));
-    }
-    let seed = Hash::from_bytes(tagged_hash(b"seriatim weights", &[transcript.finalize().as_bytes()]));
-    verifier.verify(TranscriptRandom::new(seed)).is_ok()
+    equation::holds(claims)
 }
 
 /// The index of the first claim that does not hold.
@@ -214,39 +201,6 @@ pub fn first_false(claims: &[SignatureClaim]) -> Option<usize> {
     }
     claims.iter().position(|claim| !claim.holds())
 }
-
-/// The random weights of one batch verification: the output stream of BLAKE3 seeded with a hash of the batch.
-struct TranscriptRandom {
-    stream: blake3::OutputReader,
-}
-
-impl TranscriptRandom {
-    fn new(seed: Hash) -> Self {
-        Self { stream: blake3::Hasher::new_keyed(seed.as_bytes()).finalize_xof() }
-    }
-}
-
-impl RngCore for TranscriptRandom {
-    fn next_u32(&mut self) -> u32 {
-        impls::next_u32_via_fill(self)
-    }
-
-    fn next_u64(&mut self) -> u64 {
-        impls::next_u64_via_fill(self)
-    }
-
-    fn fill_bytes(&mut self, destination: &mut [u8]) {
-        self.stream.fill(destination);
-    }
-
-    fn try_fill_bytes(&mut self, destination: &mut [u8]) -> Result<(), RandomError> {
-        self.fill_bytes(destination);
-        Ok(())
-    }
-}
-
-// unpredictable for the authors of the claims: changing a claim changes every weight
-impl CryptoRng for TranscriptRandom {}
 
 /// The name of [`SignatureClaim`] in release 0.1.0.
 #[deprecated = "use `SignatureClaim`"]

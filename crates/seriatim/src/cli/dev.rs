@@ -114,8 +114,13 @@ pub(crate) async fn run(arguments: DevArguments) -> anyhow::Result<ExitCode> {
     let stop = Arc::new(AtomicBool::new(false));
     let trading = if arguments.pairs > 0 {
         let client = cluster.client()?;
-        let trade =
-            TradeOptions { pairs: arguments.pairs, steps: Steps::Two, settlements_per_transaction: 1, hot: false, run: fresh_run() };
+        let trade = TradeOptions {
+            pairs: arguments.pairs,
+            steps: Steps::Two,
+            settlements_per_transaction: 1,
+            hot: false,
+            run: fresh_run(),
+        };
         let market = tokio::select! {
             market = Market::open(&client, trade) => market?,
             _asked = &mut stopping => {

@@ -174,7 +174,13 @@ impl LoadArguments {
         ];
         let governors = self.governors.then(|| ("governors", true.to_string()));
         let steps = self.one_transaction.then(|| ("one-transaction", true.to_string()));
-        loop_flag.into_iter().chain(others).chain(governors).chain(steps).map(|(name, value)| (name.to_owned(), value)).collect()
+        loop_flag
+            .into_iter()
+            .chain(others)
+            .chain(governors)
+            .chain(steps)
+            .map(|(name, value)| (name.to_owned(), value))
+            .collect()
     }
 }
 

@@ -1,0 +1,189 @@
+//! The equation of ZIP-215 for any number of signatures at once, on the curve arithmetic of `curve25519-dalek`.
+//!
+//! A signature (R, s) of key A over message M holds if `8·(R + k·A − s·B)` is the neutral point, where k is SHA-512 of R, A and M.
+//! R and A may be any encoding of a point, and s has to be reduced. A batch adds up these terms, each with a weight of 128 bits.
+//!
+//! The libraries that do this decode every key anew, which is a third of their work. Here decoded keys are kept. The tests compare
+//! the results with those of `ed25519-zebra`.
+#![expect(clippy::arithmetic_side_effects, reason = "arithmetic on scalars is modular")]
+
+use std::collections::{BTreeMap, HashMap};
+use std::sync::{LazyLock, PoisonError, RwLock};
+
+use aws_lc_rs::digest::{SHA512, digest};
+use curve25519_dalek::constants::ED25519_BASEPOINT_POINT;
+use curve25519_dalek::edwards::CompressedEdwardsY;
+use curve25519_dalek::traits::{Identity, VartimeMultiscalarMul};
+use curve25519_dalek::{EdwardsPoint, Scalar};
+
+use super::SignatureClaim;
+use crate::identifier::{Party, tagged_hash};
+
+/// Decoded keys that a process keeps, in 13 MB at most. When more arrive, it begins anew.
+const KEYS_MAX: usize = 50_000;
+
+static KEYS: LazyLock<RwLock<HashMap<Party, EdwardsPoint>>> = LazyLock::new(RwLock::default);
+
+/// Whether all claims hold.
+pub(super) fn holds(claims: &[SignatureClaim]) -> bool {
+    // encodings are compared, because coordinates that a fault of the arithmetic has set to zero would equal every point
+    weighted_sum(claims).is_some_and(|sum| sum.mul_by_cofactor().compress() == CompressedEdwardsY::identity())
+}
+
+/// `None` if a key or a signature cannot be decoded.
+fn weighted_sum(claims: &[SignatureClaim]) -> Option<EdwardsPoint> {
+    let mut terms = Vec::with_capacity(2 * claims.len() + 1);
+    let mut of_base = Scalar::ZERO;
+    let mut of_keys: BTreeMap<Party, Scalar> = BTreeMap::new();
+    for (claim, weight) in claims.iter().zip(weights(claims)) {
+        let (commitment, response) = claim.signature.as_bytes().split_first_chunk::<32>()?;
+        let response: Option<Scalar> = Scalar::from_canonical_bytes(response.try_into().ok()?).into();
+        of_base -= weight * response?;
+        *of_keys.entry(claim.signer).or_default() += weight * challenge(commitment, claim)?;
+        terms.push((weight, CompressedEdwardsY(*commitment).decompress()?));
+    }
+    terms.push((of_base, ED25519_BASEPOINT_POINT));
+    for (key, factor) in of_keys {
+        terms.push((factor, decoded(&key)?));
+    }
+    let (factors, points) = (terms.iter().map(|(factor, _)| factor), terms.iter().map(|(_, point)| point));
+    Some(EdwardsPoint::vartime_multiscalar_mul(factors, points))
+}
+
+fn challenge(commitment: &[u8; 32], claim: &SignatureClaim) -> Option<Scalar> {
+    let hashed = digest(&SHA512, &[commitment.as_slice(), claim.signer.as_bytes(), &claim.message].concat());
+    Some(Scalar::from_bytes_mod_order_wide(hashed.as_ref().try_into().ok()?))
+}
+
+/// The output stream of BLAKE3, keyed with a hash of the claims. So the result depends on nothing else, and the authors of the
+/// claims cannot choose a weight: changing a claim changes them all.
+fn weights(claims: &[SignatureClaim]) -> impl Iterator<Item = Scalar> {
+    let mut transcript = Vec::with_capacity(size_of_val(claims));
+    for claim in claims {
+        transcript.extend_from_slice(claim.signer.as_bytes());
+        transcript.extend_from_slice(&claim.message);
+        transcript.extend_from_slice(claim.signature.as_bytes());
+    }
+    let mut weights = vec![[0; 16]; claims.len()];
+    let seed = tagged_hash(b"seriatim weights", &[&transcript]);
+    blake3::Hasher::new_keyed(&seed).finalize_xof().fill(weights.as_flattened_mut());
+    weights.into_iter().map(|bytes| Scalar::from(u128::from_le_bytes(bytes)))
+}
+
+fn decoded(key: &Party) -> Option<EdwardsPoint> {
+    if let Some(known) = KEYS.read().unwrap_or_else(PoisonError::into_inner).get(key) {
+        return Some(*known);
+    }
+    let point = CompressedEdwardsY(*key.as_bytes()).decompress()?;
+    let mut keys = KEYS.write().unwrap_or_else(PoisonError::into_inner);
+    if keys.len() >= KEYS_MAX {
+        keys.clear();
+    }
+    keys.insert(*key, point);
+    Some(point)
+}
+
+#[cfg(test)]
+mod tests {
+    use curve25519_dalek::constants::EIGHT_TORSION;
+
+    use super::*;
+    use crate::signature::{Signature, SigningKey, message};
+
+    fn by_the_library(claim: &SignatureClaim) -> bool {
+        let signature = ed25519_zebra::Signature::from(*claim.signature.as_bytes());
+        let key = ed25519_zebra::VerificationKey::try_from(*claim.signer.as_bytes());
+        key.is_ok_and(|key| key.verify(&signature, &claim.message).is_ok())
+    }
+
+    fn signed(signer: u8, statement: u8) -> SignatureClaim {
+        let (key, message) = (SigningKey::from_seed([signer; 32]), message(b"seriatim sign tx", &[statement; 32]));
+        SignatureClaim { signer: key.party(), message, signature: key.sign(&message) }
+    }
+
+    fn with_signature(claim: SignatureClaim, commitment: &[u8], response: &[u8]) -> SignatureClaim {
+        let bytes = [commitment, response].concat().try_into().expect("two halves");
+        SignatureClaim { signature: Signature::from_bytes(bytes), ..claim }
+    }
+
+    fn with_response_plus(claim: SignatureClaim, more: Scalar) -> SignatureClaim {
+        let (commitment, response) = claim.signature.as_bytes().split_at(32);
+        let response = Scalar::from_bytes_mod_order(response.try_into().expect("a half"));
+        with_signature(claim, commitment, (response + more).as_bytes())
+    }
+
+    /// Returns the verdict, which is the same alone and between true claims.
+    fn verdict(claim: SignatureClaim) -> bool {
+        let expected = by_the_library(&claim);
+        assert_eq!((holds(&[claim]), holds(&[signed(1, 1), claim, signed(2, 2)])), (expected, expected), "{claim:?}");
+        expected
+    }
+
+    #[test]
+    fn every_encoding_of_a_point_of_small_order_is_judged_as_by_the_library() {
+        // y = p and y = p + 1, which are not reduced
+        let unreduced = [0xed, 0xee].map(|low| std::array::from_fn(|at| if at == 0 { low } else { 0xff }));
+        let encodings = EIGHT_TORSION.map(|point| point.compress().0).into_iter().chain(unreduced);
+        let with_sign = |[low @ .., high]: [u8; 32], sign| [&low[..], &[high & 0x7f | sign]].concat();
+        let mut encodings: Vec<Vec<u8>> = encodings.flat_map(|it| [with_sign(it, 0), with_sign(it, 0x80)]).collect();
+        encodings.sort();
+        encodings.dedup();
+        assert_eq!(encodings.len(), 14, "ZIP-215 counts as many");
+        for (key, commitment) in encodings.iter().flat_map(|key| encodings.iter().map(move |other| (key, other))) {
+            let signer = Party::from_bytes(key.as_slice().try_into().expect("a point"));
+            assert!(verdict(with_signature(SignatureClaim { signer, ..signed(1, 1) }, commitment, &[0; 32])));
+        }
+    }
+
+    #[test]
+    fn a_flipped_bit_is_refused_wherever_it_is() {
+        let right = signed(3, 3);
+        assert!(verdict(right));
+        let bytes = [right.signer.as_bytes().as_slice(), &right.message, right.signature.as_bytes()].concat();
+        for bit in (0..8 * bytes.len()).step_by(3) {
+            let flip = |(at, byte): (usize, &u8)| if at == bit / 8 { byte ^ (1 << (bit % 8)) } else { *byte };
+            let flipped: Vec<u8> = bytes.iter().enumerate().map(flip).collect();
+            let (signer, rest) = flipped.split_first_chunk().expect("a key");
+            let (message, signature) = rest.split_first_chunk().expect("a message");
+            let claim = SignatureClaim { signer: Party::from_bytes(*signer), message: *message, ..right };
+            assert!(!verdict(with_signature(claim, signature, &[])), "bit {bit}");
+        }
+    }
+
+    #[test]
+    fn a_response_that_is_not_reduced_is_refused() {
+        let right = signed(4, 4);
+        let (commitment, response) = right.signature.as_bytes().split_at(32);
+        // the order of the group is added as its predecessor and a carry
+        let mut carry = 1;
+        let add = |(left, right): (&u8, u8)| {
+            let [sum, more] = (u16::from(*left) + u16::from(right) + carry).to_le_bytes();
+            carry = more.into();
+            sum
+        };
+        let unreduced: Vec<u8> = response.iter().zip((-Scalar::ONE).to_bytes()).map(add).collect();
+        assert!(!verdict(with_signature(right, commitment, &unreduced)));
+    }
+
+    #[test]
+    fn two_false_signatures_do_not_cancel_out() {
+        for (first, second) in [(signed(5, 1), signed(5, 2)), (signed(5, 1), signed(6, 1))] {
+            assert!(holds(&[first, second]));
+            assert!(!holds(&[with_response_plus(first, Scalar::ONE), with_response_plus(second, -Scalar::ONE)]));
+        }
+    }
+
+    #[test]
+    fn one_false_signature_is_found_in_a_batch_of_any_size() {
+        // the curve library changes its method at 190 points
+        for size in [2, 94, 95, 255] {
+            for signers in [1, size] {
+                let mut claims: Vec<SignatureClaim> =
+                    (0..size).map(|number| signed(number % signers, number)).collect();
+                assert!(holds(&claims), "{size} of {signers}");
+                claims.insert(usize::from(size / 2), with_response_plus(signed(0, 0), Scalar::ONE));
+                assert!(!holds(&claims), "{size} of {signers}");
+            }
+        }
+    }
+}
