@@ -16,8 +16,12 @@ use seams::scratch::ScratchDirectory;
 
 use crate::kv::{RowExpiry, filtered_blocks};
 
-/// All the memory that indexes, filters and blocks get.
-const CACHE_BYTES: usize = 32 << 20;
+/// The memory that indexes, filters and blocks get: this much, and more for each row. Once the filters do not fit, every look-up
+/// reads the disk several times.
+const CACHE_BYTES_MIN: usize = 16 << 20;
+const CACHE_BYTES_MAX: usize = 512 << 20;
+/// The filter's bits for each row.
+const FILTER_BITS: u8 = 10;
 /// Sorted runs at which merging begins. A look-up asks the filter of each.
 const SORTED_RUNS: i32 = 6;
 
@@ -28,6 +32,7 @@ type Row = (Box<[u8]>, Box<[u8]>);
 pub struct ScratchTable {
     parent: PathBuf,
     options: Options,
+    cache: Cache,
     /// Created for the first rows, so that an empty table needs no disk. The database closes before its directory is removed.
     opened: OnceLock<(DB, ScratchDirectory)>,
 }
@@ -39,9 +44,11 @@ impl ScratchTable {
     /// # Errors
     /// The saved table is missing or damaged.
     pub fn open(parent: &Path, saved: Option<&Path>, expiry: RowExpiry) -> io::Result<Self> {
-        let table = Self { parent: parent.to_owned(), options: options(expiry), opened: OnceLock::new() };
+        let cache = Cache::new_lru_cache(CACHE_BYTES_MIN);
+        let table =
+            Self { parent: parent.to_owned(), options: options(expiry, &cache), cache, opened: OnceLock::new() };
         if saved.is_some() {
-            table.database(saved)?;
+            table.fit_cache(table.database(saved)?).map_err(io::Error::other)?;
         }
         Ok(table)
     }
@@ -107,13 +114,26 @@ impl ScratchTable {
         file.finish()?;
         let mut moved = IngestExternalFileOptions::default();
         moved.set_move_files(true);
-        database.ingest_external_file_opts(&moved, vec![path])
+        database.ingest_external_file_opts(&moved, vec![path])?;
+        self.fit_cache(database)
+    }
+
+    fn fit_cache(&self, database: &DB) -> Result<(), rocksdb::Error> {
+        let rows = database.property_int_value(rocksdb::properties::ESTIMATE_NUM_KEYS)?.unwrap_or_default();
+        self.cache.clone().set_capacity(cache_bytes(rows));
+        Ok(())
     }
 }
 
-fn options(expiry: RowExpiry) -> Options {
+/// Room for the filters of these rows, and a fifth more for those that a merge is replacing.
+fn cache_bytes(rows: u64) -> usize {
+    let filter_bytes = usize::try_from(rows / 8 * u64::from(FILTER_BITS)).unwrap_or(usize::MAX);
+    filter_bytes.saturating_add(filter_bytes / 5 + CACHE_BYTES_MIN).min(CACHE_BYTES_MAX)
+}
+
+fn options(expiry: RowExpiry, cache: &Cache) -> Options {
     let mut options = Options::default();
-    options.set_block_based_table_factory(&filtered_blocks(&Cache::new_lru_cache(CACHE_BYTES), 10.0));
+    options.set_block_based_table_factory(&filtered_blocks(cache, FILTER_BITS.into()));
     options.set_compaction_style(DBCompactionStyle::Universal);
     options.set_level_zero_file_num_compaction_trigger(SORTED_RUNS);
     // rows are mostly hashes

@@ -6,6 +6,7 @@
 
 mod detached;
 mod expiry;
+mod merges;
 mod restore;
 mod snapshots;
 
@@ -22,8 +23,8 @@ use std::{
 
 use bytes::Bytes;
 use rocksdb::{
-    BlockBasedIndexType, BlockBasedOptions, Cache, ColumnFamily, ColumnFamilyDescriptor, DB, DBCompactionStyle,
-    DBCompressionType, Direction, FlushOptions, IteratorMode, Options, PrefixRange, ReadOptions, WriteBatch,
+    BlockBasedIndexType, BlockBasedOptions, Cache, ColumnFamily, ColumnFamilyDescriptor, DB, DBCompressionType,
+    Direction, FlushOptions, IteratorMode, Options, PrefixRange, ReadOptions, WriteBatch,
 };
 
 use self::{detached::RocksDetached, expiry::Expiries, restore::Restore, snapshots::Snapshots};
@@ -38,12 +39,6 @@ use crate::{
 const FORMAT: &str = "seriatim-kv 2\n";
 const POINTER: &str = "CURRENT_LEDGER";
 const GENERATION: &str = "ledger-";
-/// Sorted runs of a table at which compaction begins. A higher number costs more reads for absent keys and saves
-/// rewrites.
-const SORTED_RUNS_MIN: i32 = 8;
-/// Sorted runs at which flushes are slowed down: more than accumulate while the largest runs are being merged.
-const SORTED_RUNS_SLOW: i32 = 60;
-const _: () = assert!(SORTED_RUNS_MIN < SORTED_RUNS_SLOW, "compaction begins before flushes are slowed down");
 /// Rate limit for flushes and compaction together, in bytes per second. Flushes go first, because ordering waits for
 /// them. Compaction gets the rest at an even pace, instead of occupying a whole processor now and then. At 64 MiB/s,
 /// flushes fall behind under full load; RocksDB's own auto-tuning delays them for 7 to 20 s when load begins.
@@ -65,6 +60,9 @@ const INCOMPLETE: &[u8] = b"incomplete-write";
 const MEMORY_BLOCK_BYTES: usize = 4 << 20;
 /// Approximate overhead of a row in a batch and in the memtable, in bytes, besides its key and value.
 const ROW_BYTES: usize = 48;
+
+/// A page of this many rows is part of a pass over a table, and would only push other blocks out of the cache.
+const UNCACHED_ROWS_MIN: usize = 2_048;
 
 /// Memory and threads of the store.
 #[derive(Debug, Clone, Copy)]
@@ -427,6 +425,7 @@ impl Generation {
         // without an end, RocksDB would pass over all deleted rows after the prefix, to find one that is not wanted
         let mut bounded = ReadOptions::default();
         bounded.set_iterate_range(PrefixRange(prefix));
+        bounded.fill_cache(!(UNCACHED_ROWS_MIN..usize::MAX).contains(&limit));
         for row in self.iterator_cf_opt(self.family(table), bounded, start).take(limit) {
             let (key, value) = row.map_err(self.failed("scanning a table"))?;
             rows.push((key.into(), value.into()));
@@ -492,21 +491,24 @@ pub(crate) fn filtered_blocks(cache: &Cache, bits_per_key: f64) -> BlockBasedOpt
 
 fn table_options(table: Table, cache: &Cache, options: KvOptions) -> Options {
     let mut blocks = partitioned_blocks(cache);
-    let mut family = Options::default();
+    let mut family = merges::options(table);
+    // Looked up by hash, mostly for absent keys, across several sorted runs. A Bloom filter with 16 bits per key
+    // answers all but one in a thousand of these without reading a block.
+    if matches!(table, Table::Live | Table::Transactions) {
+        blocks = filtered_blocks(cache, 16.0);
+    }
+    if table == Table::Live {
+        // a filter of 1 % of the write buffer saves searching the memtable
+        family.set_memtable_whole_key_filtering(true);
+        family.set_memtable_prefix_bloom_ratio(0.01);
+    }
     match table {
-        // Looked up by hash, mostly for absent keys, across several sorted runs. A Bloom filter with 16 bits per key
-        // answers all but one in a thousand of these without reading a block. A memtable filter of 1 % of the write
-        // buffer saves searching the memtable.
-        Table::Live | Table::Transactions => {
-            blocks = filtered_blocks(cache, 16.0);
-            family.set_memtable_whole_key_filtering(true);
-            family.set_memtable_prefix_bloom_ratio(0.01);
+        // new files are merged soon, so they are not compressed
+        Table::Live | Table::Owners => {
             family.set_compression_per_level(&[DBCompressionType::None, DBCompressionType::Lz4]);
         }
-        // read by scans, which filters do not help; new files are merged soon, so they are not compressed
-        Table::Owners | Table::Spent => {
-            family.set_compression_per_level(&[DBCompressionType::None, DBCompressionType::Lz4]);
-        }
+        // mostly hashes: compression would be a fifth of a merge's work
+        Table::Transactions | Table::Spent => family.set_compression_type(DBCompressionType::None),
         // keys ascend, so without compression files can move down the levels unchanged
         Table::Batches | Table::Tiles | Table::Heads | Table::Attestations | Table::Meta => {
             family.set_compression_type(DBCompressionType::None);
@@ -514,21 +516,8 @@ fn table_options(table: Table, cache: &Cache, options: KvOptions) -> Options {
             family.set_periodic_compaction_seconds(0);
         }
     }
-    // Each flush adds a small file with keys from the whole range. Merging files of similar size a few times costs a
-    // fraction of merging each into one large level, and the filters keep look-ups from searching every file.
-    if matches!(table, Table::Live | Table::Transactions | Table::Owners | Table::Spent) {
-        family.set_compaction_style(DBCompactionStyle::Universal);
-        family.set_level_zero_file_num_compaction_trigger(SORTED_RUNS_MIN);
-    }
-    // All tables are flushed together, so the lowest limit of any would stop the order. The number of runs is the only limit:
-    // the bytes that await compaction grow with the ledger.
-    family.set_level_zero_slowdown_writes_trigger(SORTED_RUNS_SLOW);
-    family.set_level_zero_stop_writes_trigger(2 * SORTED_RUNS_SLOW);
-    family.set_soft_pending_compaction_bytes_limit(0);
-    family.set_hard_pending_compaction_bytes_limit(0);
     family.set_write_buffer_size(options.write_buffer_bytes);
     family.set_arena_block_size(MEMORY_BLOCK_BYTES.min(options.write_buffer_bytes / 8));
-    family.set_level_compaction_dynamic_level_bytes(true);
     blocks.set_pin_l0_filter_and_index_blocks_in_cache(true);
     family.set_block_based_table_factory(&blocks);
     family

@@ -1,29 +1,67 @@
 //! Drops expired rows: whole files where their keys allow it, and the rest when files are merged anyway.
 
 use std::collections::BTreeMap;
+use std::ffi::CStr;
 use std::sync::{Arc, PoisonError, RwLock};
 
+use rocksdb::compaction_filter::CompactionFilter;
+use rocksdb::compaction_filter_factory::{CompactionFilterContext, CompactionFilterFactory};
 use rocksdb::{BottommostLevelCompaction, CompactOptions, CompactionDecision, Options};
+use rustix::process::setpriority_process;
 
-use super::{Generation, RocksKv};
+use super::{Generation, RocksKv, merges};
 use crate::{RowExpiry, StorageFault, Table};
 
 /// Files of a table that are removed at once, because the caller waits for it. A flush adds one.
 const FILES_MAX: usize = 16;
+/// The nice value of merges. Where cores are scarce, one gets a third of what a thread of the order gets, which keeps it up.
+const MERGE_PRIORITY: i32 = 5;
+const NAME: &CStr = c"expired";
 
 /// The expiry of each table, shared with the threads that merge.
 #[derive(Clone, Default)]
-pub(super) struct Expiries(Arc<RwLock<BTreeMap<Table, RowExpiry>>>);
+pub(super) struct Expiries(Arc<RwLock<BTreeMap<Table, Arc<RowExpiry>>>>);
 
 impl Expiries {
     /// Makes the merges of a table drop its expired rows.
     pub(super) fn filter(&self, table: Table, options: &mut Options) {
-        let expiries = Arc::clone(&self.0);
-        options.set_compaction_filter("expired", move |_level, key, value| {
-            let expiries = expiries.read().unwrap_or_else(PoisonError::into_inner);
-            let has_expired = expiries.get(&table).is_some_and(|expiry| expiry.includes(key, value));
-            if has_expired { CompactionDecision::Remove } else { CompactionDecision::Keep }
-        });
+        options.set_compaction_filter_factory(Merges { table, expiries: self.clone() });
+    }
+}
+
+struct Merges {
+    table: Table,
+    expiries: Expiries,
+}
+
+impl CompactionFilterFactory for Merges {
+    type Filter = Merge;
+
+    /// Called on the thread of a merge as it begins. RocksDB itself offers only the lowest priority, at which merges would starve.
+    fn create(&mut self, context: CompactionFilterContext) -> Merge {
+        if !context.is_manual_compaction {
+            // a thread may always lower its own priority
+            let _refused = setpriority_process(None, MERGE_PRIORITY);
+        }
+        Merge(self.expiries.0.read().unwrap_or_else(PoisonError::into_inner).get(&self.table).cloned())
+    }
+
+    fn name(&self) -> &CStr {
+        NAME
+    }
+}
+
+/// One merge, with the expiry at its beginning.
+struct Merge(Option<Arc<RowExpiry>>);
+
+impl CompactionFilter for Merge {
+    fn filter(&mut self, _level: u32, key: &[u8], value: &[u8]) -> CompactionDecision {
+        let has_expired = self.0.as_ref().is_some_and(|expiry| expiry.includes(key, value));
+        if has_expired { CompactionDecision::Remove } else { CompactionDecision::Keep }
+    }
+
+    fn name(&self) -> &CStr {
+        NAME
     }
 }
 
@@ -32,7 +70,11 @@ impl Generation {
         if let RowExpiry::Before(first) = &expiry {
             self.remove_files_before(table, first).map_err(self.failed("removing pruned history"))?;
         }
-        self.expiries.0.write().unwrap_or_else(PoisonError::into_inner).insert(table, expiry);
+        let before = self.expiries.0.write().unwrap_or_else(PoisonError::into_inner).insert(table, Arc::new(expiry));
+        if before.is_none() && merges::is_history(table) {
+            let set = self.set_options_cf(self.family(table), &[merges::WITH_EXPIRY]);
+            set.map_err(self.failed("preparing to remove pruned history"))?;
+        }
         Ok(())
     }
 

@@ -1,0 +1,61 @@
+//! When the files of a table are merged.
+//!
+//! Each flush adds a small file with keys from the whole range. Live rows come and go, and are read all the time, so their tables
+//! are kept in few sorted runs. History is written once and seldom read, so each of its runs holds one period, and is merged only
+//! with a dozen of its own size. A row is then written again once for each time that the ledger has grown by that factor.
+
+use std::hash::{BuildHasher, RandomState};
+use std::ops::Range;
+
+use rocksdb::{DBCompactionStyle, Options};
+
+use crate::Table;
+
+/// Sorted runs of a live table at which compaction begins.
+const LIVE_RUNS_MAX: i32 = 8;
+/// Periods that are merged into one. Each process draws its own number, so that replicas do not all merge at once.
+const PERIODS_MERGED: Range<u8> = 12..17;
+/// Sorted runs of history beyond which the newest are merged whatever their sizes.
+const HISTORY_RUNS_MAX: i32 = 36;
+/// Sorted runs at which flushes are slowed down: more than accumulate while the largest runs are being merged.
+const RUNS_SLOW: i32 = 100;
+const _: () = assert!(2 * HISTORY_RUNS_MAX < RUNS_SLOW, "compaction begins long before flushes are slowed down");
+/// Set once rows expire: all runs are merged when the newer ones are twice as large as the oldest. Only that frees its disk space.
+pub(super) const WITH_EXPIRY: (&str, &str) = ("compaction_options_universal", "{max_size_amplification_percent=200}");
+
+/// Whether a table's rows never change, and do not come in the order of their keys.
+pub(super) fn is_history(table: Table) -> bool {
+    matches!(table, Table::Transactions | Table::Spent)
+}
+
+/// The options with which those of a table begin.
+pub(super) fn options(table: Table) -> Options {
+    let mut family = if is_history(table) { by_period() } else { Options::default() };
+    if matches!(table, Table::Live | Table::Owners) {
+        family.set_compaction_style(DBCompactionStyle::Universal);
+        family.set_level_zero_file_num_compaction_trigger(LIVE_RUNS_MAX);
+    }
+    // All tables are flushed together, so the lowest limit of any would stop the order. The number of runs is the only limit:
+    // the bytes that await compaction grow with the ledger.
+    family.set_level_zero_slowdown_writes_trigger(RUNS_SLOW);
+    family.set_level_zero_stop_writes_trigger(2 * RUNS_SLOW);
+    family.set_soft_pending_compaction_bytes_limit(0);
+    family.set_hard_pending_compaction_bytes_limit(0);
+    family.set_level_compaction_dynamic_level_bytes(true);
+    family
+}
+
+fn by_period() -> Options {
+    let [drawn, ..] = RandomState::new().hash_one(0).to_le_bytes();
+    let width = i32::from(PERIODS_MERGED.start + drawn % (PERIODS_MERGED.end - PERIODS_MERGED.start));
+    // the bindings have no setter for the limit of runs
+    let text = format!(
+        "compaction_options_universal={{min_merge_width={width};max_merge_width={width};max_read_amp={HISTORY_RUNS_MAX};\
+         max_size_amplification_percent={}}}",
+        i32::MAX
+    );
+    let mut family = Options::default().get_options_from_string(text).expect("RocksDB knows these options");
+    family.set_compaction_style(DBCompactionStyle::Universal);
+    family.set_level_zero_file_num_compaction_trigger(width);
+    family
+}
