@@ -6,14 +6,14 @@
 use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, mpsc};
 
 use bytes::Bytes;
 use flaws::{Flaw, is_planted};
 use ledger::parallel::{Parallel, Serial};
 use ledger::{Head, Party};
 use seams::{Compute, Entropy};
-use sequencer::{Applied, CommittedEntry, EntryKind, Machine, MachineFault, Members, NodeId};
+use sequencer::{Applied, CommittedEntry, EntryId, EntryKind, Machine, MachineFault, Members, NodeId};
 use state::{AppliedEntry, EntryResult, LedgerState, StateFault};
 use storage::{Manifest, SnapshotSink, SnapshotSource};
 use tokio::sync::watch;
@@ -63,6 +63,8 @@ const _: () = assert!(
 /// An entry up to this size, about a hundred packed transactions, is applied by one thread. Preparing, resolving and hashing
 /// in parallel would each wake other threads for a few hundred microseconds of work.
 const SERIAL_BYTES_MAX: usize = 32 * 1024;
+/// Entries whose certificates are verified together. Few enough for the state to remember those of several validators.
+const VERIFIED_TOGETHER_MAX: usize = 32;
 
 impl BackgroundFlush {
     fn new(entropy: &dyn Entropy) -> Self {
@@ -157,8 +159,7 @@ impl LedgerMachine {
             }
             EntryKind::Entry(bytes) => Some(bytes),
         };
-        let membership = self.membership.lock().expect("no holder panics").clone();
-        let position = Applied { last: id, membership }.encode();
+        let position = self.position(id);
         let cores = Cores(&*self.compute);
         let is_small = entry.as_ref().is_none_or(|entry| entry.len() <= SERIAL_BYTES_MAX);
         let threads: &dyn Parallel = if is_small { &Serial } else { &cores };
@@ -166,13 +167,22 @@ impl LedgerMachine {
         let before = self.state.head();
         let applied = self.state.apply(threads, id.index, entry.as_deref(), position.clone()).map_err(machine_fault)?;
         debug_assert_eq!(self.state.position(), Some(position), "an entry's position is stored with its effects");
-        assert_advances(&before, &applied);
-        self.record_metrics(&applied, began);
         if is_membership
             || matches!(applied.result, EntryResult::Configured { changed: true } | EntryResult::RegistryUpdated)
         {
             self.publish_cluster()?;
         }
+        Ok(self.publish(id.index, &before, &applied, began))
+    }
+
+    fn position(&self, last: EntryId) -> Bytes {
+        Applied { last, membership: self.membership.lock().expect("no holder panics").clone() }.encode()
+    }
+
+    /// Tells everybody who waits for an entry. Returns the answer to its proposer.
+    fn publish(&self, index: u64, before: &Head, applied: &AppliedEntry, began: Instant) -> Bytes {
+        assert_advances(before, applied);
+        self.record_metrics(applied, began);
         if let EntryResult::Attested(Ok(Some(alarm))) = &applied.result {
             tracing::error!(batch = alarm.batch, words = alarm.words, "ALARM: a prover's attestation reports an error");
         }
@@ -187,8 +197,8 @@ impl LedgerMachine {
             changed
         });
         // the head is published before the observer answers clients, because a client may submit again at once and rely on it
-        self.observer.applied(id.index, &applied, began);
-        Ok(answer(&applied))
+        self.observer.applied(index, applied, began);
+        answer(applied)
     }
 
     fn record_metrics(&self, applied: &AppliedEntry, began: Instant) {
@@ -205,14 +215,26 @@ impl LedgerMachine {
         }
     }
 
+    /// Waits until the running flush has ended and the next one has begun. Another thread writes that one, too.
+    fn await_room(&self) {
+        let (state, flush) = (Arc::clone(&self.state), Arc::clone(&self.flush));
+        let (made_room, room) = mpsc::channel();
+        self.compute.execute(Box::new(move || {
+            // nobody receives once the order has gone on
+            if let Err(fault) = state.flush_for_room(&|| made_room.send(()).unwrap_or_default()) {
+                *flush.fault.lock().expect("no holder panics") = Some(fault.to_string());
+            }
+        }));
+        // without a message, the flush has failed or the node is stopping
+        room.recv().unwrap_or_default();
+    }
+
+    /// Starts a flush in the background if one is due.
     fn flush_if_due(&self) -> Result<(), MachineFault> {
         if let Some(fault) = self.flush.fault.lock().expect("no holder panics").clone() {
             return Err(MachineFault::new(fault));
         }
         let fill = self.state.fill_percent();
-        if self.state.memory_percent() >= FILL_PERCENT_MAX {
-            return self.state.flush().map_err(machine_fault);
-        }
         let is_due = fill >= self.flush.threshold.load(Ordering::Relaxed) || self.state.is_sealed();
         if is_due && !self.flush.running.swap(true, Ordering::AcqRel) {
             self.flush.threshold.store(draw_threshold(&*self.entropy), Ordering::Relaxed);
@@ -228,6 +250,14 @@ impl LedgerMachine {
             }));
         }
         Ok(())
+    }
+}
+
+/// The bytes of an ordinary entry that is no longer than this.
+fn content(entry: &CommittedEntry, bytes_max: usize) -> Option<&[u8]> {
+    match &entry.kind {
+        EntryKind::Entry(bytes) if bytes.len() <= bytes_max => Some(bytes),
+        EntryKind::Entry(_) | EntryKind::Blank | EntryKind::Membership(_) => None,
     }
 }
 
@@ -291,9 +321,30 @@ impl Machine for LedgerMachine {
     }
 
     fn apply(&self, entries: Vec<CommittedEntry>) -> Result<Vec<Bytes>, MachineFault> {
-        let answers = entries.into_iter().map(|entry| self.apply_one(entry)).collect::<Result<_, _>>()?;
+        let mut answers = Vec::with_capacity(entries.len());
+        for group in entries.chunks(VERIFIED_TOGETHER_MAX) {
+            if group.len() > 1 {
+                self.state.verify_certificates(group.iter().filter_map(|entry| content(entry, SERIAL_BYTES_MAX)));
+            }
+            for entry in group {
+                answers.push(self.apply_one(entry.clone())?);
+            }
+        }
+        if self.state.memory_percent() >= FILL_PERCENT_MAX {
+            self.await_room();
+        }
         self.flush_if_due()?;
         Ok(answers)
+    }
+
+    fn try_apply(&self, entry: &CommittedEntry) -> Result<Option<Bytes>, MachineFault> {
+        let has_room = || self.state.memory_percent() < FILL_PERCENT_MAX;
+        let Some(bytes) = content(entry, SERIAL_BYTES_MAX).filter(|_| has_room()) else { return Ok(None) };
+        let (began, before) = (Instant::now(), self.state.head());
+        let Some(applied) = self.state.try_apply(bytes, self.position(entry.id)) else { return Ok(None) };
+        let answer = self.publish(entry.id.index, &before, &applied, began);
+        self.flush_if_due()?;
+        Ok(Some(answer))
     }
 
     fn durable_index(&self) -> Option<u64> {

@@ -27,7 +27,7 @@ use crate::clocks::{self, ClockLeap, ClockedTransport, Clocks};
 use crate::gateway::{self, Gateway, GatewayDependencies, GatewayOptions, Waiting};
 use crate::heads::{HeadDifference, Heads};
 use crate::machine::LedgerMachine;
-use crate::peers::{Exclusion, PeerOptions, Peers, PeersDependencies};
+use crate::peers::{AppliedCluster, Exclusion, PeerOptions, Peers, PeersDependencies};
 use crate::transaction_metrics::TransactionMetrics;
 use crate::vouching::{self, Vouching, VouchingDependencies};
 
@@ -194,7 +194,7 @@ impl Replica {
             Arc::clone(&metrics),
         );
         let machine = Arc::new(machine?);
-        let (heads, attestations) = (machine.heads(), machine.attestations());
+        let (heads, attestations, cluster) = (machine.heads(), machine.attestations(), machine.cluster());
         let applied_end = machine.applied()?.map_or(0, |applied| applied.last.index + 1);
         let (listed, bare_transport) = (peers.listed.clone(), Arc::clone(&transport));
         let peers_dependencies = PeersDependencies {
@@ -204,7 +204,7 @@ impl Replica {
             transport,
             entropy: Arc::clone(&entropy),
             log: Arc::clone(&log),
-            applied: machine.cluster(),
+            applied: cluster.clone(),
         };
         let peers = Peers::start(peers, peers_dependencies, applied_end).await?;
         let peers = peers.map_err(|exclusion| ReplicaFault::Excluded(exclusion.advice(sequencer.id)))?;
@@ -269,7 +269,7 @@ impl Replica {
         }));
         replica.warnings().iter().for_each(|warning| tracing::warn!("{warning}"));
         drop(seams::tasks::spawn(replica.clone().register()));
-        drop(seams::tasks::spawn(replica.clone().publish_validator_set()));
+        drop(seams::tasks::spawn(replica.clone().publish_validator_set(cluster)));
         Ok(replica)
     }
 
@@ -310,12 +310,10 @@ impl Replica {
     }
 
     /// Reports every change of the validator set to the pool, even when no bundles arrive.
-    async fn publish_validator_set(self) {
-        let mut heads = self.watch_heads();
+    async fn publish_validator_set(self, mut cluster: watch::Receiver<Arc<AppliedCluster>>) {
         loop {
             self.0.dependencies.pool.observe(&self.0.dependencies.state.configuration().validators);
-            let epoch = heads.borrow_and_update().epoch;
-            if heads.wait_for(|head| head.epoch != epoch).await.is_err() {
+            if cluster.changed().await.is_err() {
                 return;
             }
         }

@@ -47,7 +47,7 @@ pub use machine::{Applied, CommittedEntry, EntryId, EntryKind, Machine, MachineF
 pub use offer::StateOffer;
 pub use options::SequencerOptions;
 pub use sequencer::{ProposeResult, Sequencer, SequencerDependencies, SequencerMetrics};
-pub use status::{Leader, Members, RaftRole, Status};
+pub use status::{Leader, Leadership, Members, RaftRole, Status};
 pub use succession::{SuccessionFault, bootstrap_after};
 
 /// Permanent id of a node. An id is never reused, not even for the same node after it has lost its disk.

@@ -46,6 +46,7 @@ pub(crate) struct LogStoreInner {
     machine: Arc<dyn Machine>,
     append_bytes_max: usize,
     cache_bytes_max: usize,
+    log_bytes_max: u64,
     state: Mutex<LogStoreState>,
     /// Bytes of entries in the log. Compaction watches this.
     live_bytes: watch::Sender<u64>,
@@ -116,7 +117,7 @@ impl LogStoreInner {
         self.engine.append(LogBatch::new().put_meta(MetaKey::Committed, encoding::encode(&committed))).await
     }
 
-    /// Watches the bytes of entries in the log.
+    /// Watches the bytes of entries in the log. Watchers are woken only above the limit.
     pub(crate) fn watch_live_bytes(&self) -> watch::Receiver<u64> {
         self.live_bytes.subscribe()
     }
@@ -126,7 +127,7 @@ impl LogStoreInner {
             let state = self.state();
             state.written.saturating_sub(state.written_purged)
         };
-        self.live_bytes.send_if_modified(|bytes| std::mem::replace(bytes, live) != live);
+        self.live_bytes.send_if_modified(|bytes| std::mem::replace(bytes, live) != live && live > self.log_bytes_max);
     }
 }
 
@@ -145,6 +146,7 @@ pub(crate) fn open(
         machine,
         append_bytes_max: options.append_bytes_max,
         cache_bytes_max: options.cache_bytes_max,
+        log_bytes_max: options.log_bytes_max,
         state: Mutex::new(state),
         live_bytes: watch::Sender::new(0),
     });

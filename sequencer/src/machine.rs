@@ -59,8 +59,8 @@ pub enum EntryKind {
 
 /// The replicated state machine, as the sequencer sees it.
 ///
-/// All methods are called off the async runtime, through [`seams::Compute`], except [`Machine::durable_index`], which
-/// must not block. [`Machine::apply`] and [`Machine::finish_restore`] never run at the same time.
+/// All methods are called off the async runtime, through [`seams::Compute`], except [`Machine::durable_index`] and
+/// [`Machine::try_apply`], which must not block. Applying and [`Machine::finish_restore`] never run at the same time.
 /// [`Machine::snapshot`] may run during `apply`, but not during `finish_restore`. Every fault stops the node.
 pub trait Machine: Send + Sync + Debug + 'static {
     /// The progress of the machine. After a start, this is the progress on its own disk. `None` if nothing is
@@ -76,6 +76,15 @@ pub trait Machine: Send + Sync + Debug + 'static {
     /// # Errors
     /// The effects cannot be stored, or an invariant is violated.
     fn apply(&self, entries: Vec<CommittedEntry>) -> Result<Vec<Bytes>, MachineFault>;
+
+    /// Applies one entry as [`Machine::apply`] does, if that takes no longer than waking a thread and waits for nothing. Otherwise
+    /// it changes nothing, and returns `None`.
+    ///
+    /// # Errors
+    /// As [`Machine::apply`].
+    fn try_apply(&self, _entry: &CommittedEntry) -> Result<Option<Bytes>, MachineFault> {
+        Ok(None)
+    }
 
     /// Index of the last entry whose effects survive a power cut without the log. The log keeps every later entry.
     fn durable_index(&self) -> Option<u64>;

@@ -30,7 +30,7 @@ use crate::network::{LeaderContact, NOT_SERVED, PeerFactory, STOPPED, UNREADABLE
 use crate::options::SequencerOptions;
 use crate::snapshot_transfer::{self, Receiver};
 use crate::state_machine::{Raft, StateMachine};
-use crate::status::{Leader, RaftRole, Status, StatusReader};
+use crate::status::{Leader, Leadership, RaftRole, Status, StatusReader};
 use crate::transfers::Transfers;
 
 /// A silent leader counts as lost after this many election timeouts: long enough for an election, and for a machine
@@ -81,6 +81,7 @@ struct SequencerInner {
     log: Arc<log_store::LogStoreInner>,
     receiver: Receiver,
     status: watch::Receiver<Status>,
+    leadership: watch::Receiver<Leadership>,
     leader_contact: Arc<LeaderContact>,
     waiters: Arc<Waiters>,
     fatal: FatalSwitch,
@@ -131,7 +132,7 @@ impl Sequencer {
         let raft = Raft::new(options.id, config, network, store, state_machine.clone());
         let raft = seeded(next_u64(&*entropy), raft).await.map_err(|fatal| StartFault::Recovery(fatal.to_string()))?;
 
-        let status = watch_status(&raft, fatal.clone());
+        let (status, leadership) = watch_status(&raft, fatal.clone());
         let compaction = Compaction {
             raft: raft.clone(),
             log: Arc::clone(&log),
@@ -149,6 +150,7 @@ impl Sequencer {
             state_machine,
             log,
             status,
+            leadership,
             leader_contact: Arc::default(),
             waiters,
             fatal,
@@ -239,6 +241,12 @@ impl Sequencer {
     #[must_use]
     pub fn status(&self) -> Status {
         self.0.status.borrow().clone()
+    }
+
+    /// Watches who leads. Unlike the status, that does not change with every entry.
+    #[must_use]
+    pub fn watch_leadership(&self) -> watch::Receiver<Leadership> {
+        self.0.leadership.clone()
     }
 
     /// Watches the status of the node.
@@ -392,10 +400,11 @@ fn seeded<F: Future>(seed: u64, future: F) -> impl Future<Output = F::Output> {
 }
 
 /// Follows openraft's metrics. Raises a fatal fault if openraft ends without a shutdown.
-fn watch_status(raft: &Raft, fatal: FatalSwitch) -> watch::Receiver<Status> {
+fn watch_status(raft: &Raft, fatal: FatalSwitch) -> (watch::Receiver<Status>, watch::Receiver<Leadership>) {
     let mut metrics = raft.metrics();
     let mut reader = StatusReader::default();
     let (sender, receiver) = watch::channel(reader.read(&metrics.borrow_watched()));
+    let (leaders, leadership) = watch::channel(receiver.borrow().leadership());
     drop(seams::tasks::spawn(async move {
         let mut reported = Status::default();
         loop {
@@ -405,11 +414,13 @@ fn watch_status(raft: &Raft, fatal: FatalSwitch) -> watch::Receiver<Status> {
                 (reader.read(&metrics), end(&metrics))
             };
             log_for_operators(&mut reported, &status);
+            let now = status.leadership();
             sender.send_if_modified(|known| {
                 let changed = *known != status;
                 *known = status;
                 changed
             });
+            leaders.send_if_modified(|known| std::mem::replace(known, now) != now);
             match end {
                 Some(StopReason::Shutdown) => return,
                 Some(StopReason::Fault(why)) => return fatal.raise(|| why),
@@ -418,7 +429,7 @@ fn watch_status(raft: &Raft, fatal: FatalSwitch) -> watch::Receiver<Status> {
             }
         }
     }));
-    receiver
+    (receiver, leadership)
 }
 
 /// Logs the leader and the members whenever they change.

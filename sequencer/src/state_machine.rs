@@ -1,6 +1,6 @@
 //! openraft's state machine: passes committed entries to the [`Machine`], and provides and installs its snapshots.
 //!
-//! Invariants: entries reach the machine in order, in bounded batches, off the runtime. A snapshot offered to others
+//! Invariants: entries reach the machine in order, in bounded batches, and off the runtime unless it can apply one at once. A snapshot offered to others
 //! includes at least everything that was purged from the log. A snapshot older than the machine's state is never
 //! installed. An installed snapshot must contain the position that was announced for it.
 
@@ -157,7 +157,11 @@ impl StateMachine {
         let entries = batch.entries;
         let count = entries.len();
         assert!(count <= self.0.apply_entries_max, "the machine gets a bounded number of entries at once");
-        let answers = self.call_or_stop(move |machine| machine.apply(entries)).await?;
+        let at_once = if let [entry] = entries.as_slice() { self.0.machine.try_apply(entry) } else { Ok(None) };
+        let answers = match at_once.map_err(|fault| self.fatal(&fault.to_string()))? {
+            Some(answer) => vec![answer],
+            None => self.call_or_stop(move |machine| machine.apply(entries)).await?,
+        };
         if answers.len() != count {
             return Err(self.fatal(&format!("{} answers to {count} entries", answers.len())));
         }

@@ -79,6 +79,21 @@ pub struct Status {
     pub synced: Option<u64>,
 }
 
+/// The part of a [`Status`] that says who leads.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Leadership {
+    /// The part that this member plays.
+    pub role: RaftRole,
+    /// The leader, if known.
+    pub leader: Option<NodeId>,
+}
+
+impl Status {
+    pub(crate) fn leadership(&self) -> Leadership {
+        Leadership { role: self.role, leader: self.leader.as_ref().map(|leader| leader.id) }
+    }
+}
+
 /// Converts openraft's metrics, which change several times per entry, into a status. The members rarely change, so
 /// they are rebuilt only when they do.
 #[derive(Debug, Default)]

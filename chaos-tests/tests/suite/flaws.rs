@@ -60,6 +60,7 @@ const fn expected_detection(flaw: Flaw) -> Option<ExpectedDetection> {
         Flaw::ReadWithoutMajority => by(&[RealTime], 20),
         Flaw::ReadWithoutWaiting => by(&[Reads], 60),
         Flaw::NoDeduplication => by(&[OneOutcome], 20),
+        Flaw::KeyFilterStartsEmpty => by(&[OneOutcome, Outcomes, EqualReplicas, Reads, Acknowledgements], 40),
         Flaw::StaleInputs => by(&[SingleSpend, Outcomes], 40),
         Flaw::ConflictsUnlinked => by(&[SingleSpend, Outcomes], 40),
         Flaw::AllocationStays => by(&[SingleSpend, Outcomes], 20),

@@ -52,6 +52,8 @@ flaws! {
     ReadWithoutWaiting;
     /// The position in the log is written before the changes that it reflects.
     FlushInTwoSteps;
+    /// After a restart, the filter of stored ids says that the store has none.
+    KeyFilterStartsEmpty;
     /// A transaction that was sequenced before is sequenced again.
     NoDeduplication;
     /// Within a batch, inputs are judged by the state before it.

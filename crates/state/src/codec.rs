@@ -2,7 +2,6 @@
 //! rows are sorted by them.
 
 use std::cmp::Ordering;
-use std::ops::RangeInclusive;
 
 use borsh::{BorshDeserialize, BorshSerialize};
 use ledger::view::{LiveOutput, Place};
@@ -149,11 +148,6 @@ impl SpentKey {
         Self { creator, group, spender }
     }
 
-    /// The keys of all spenders of the group to which this output belongs.
-    pub(super) const fn all_around(creator: Sequence, index: u16) -> RangeInclusive<Self> {
-        Self::new(creator, index, Sequence::new(0))..=Self::new(creator, index, Sequence::new(u64::MAX))
-    }
-
     /// The lowest key of this creator. Those of later creators follow.
     pub(super) const fn first_of(creator: Sequence) -> Self {
         Self::new(creator, 0, Sequence::new(0))
@@ -176,51 +170,41 @@ impl SpentKey {
     }
 }
 
-/// Value of `Spent`: the spending transaction, the indices of the outputs that it consumed, and the first bytes of
-/// their ids, which distinguish them from forged outputs with the same origin.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct SpentRow {
-    pub(super) winner: TransactionId,
-    outputs: Vec<(u16, [u8; 8])>,
+/// An output in a value of `Spent`: its index, and the first bytes of its id, which distinguish it from forged outputs with the same
+/// origin.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+pub(super) struct SpentMark {
+    pub(super) index: u16,
+    id: [u8; 8],
 }
 
-const SPENT_OUTPUT_BYTES: usize = 2 + 8;
+const SPENT_MARK_BYTES: usize = 2 + 8;
 
-impl SpentRow {
-    pub(super) const fn new(winner: TransactionId) -> Self {
-        Self { winner, outputs: Vec::new() }
+impl SpentMark {
+    pub(super) fn new(index: u16, id: &OutputId) -> Self {
+        Self { index, id: *id.as_bytes().first_chunk().expect("an id has 32 bytes") }
     }
 
-    pub(super) fn add(&mut self, index: u16, id: &OutputId) {
-        self.outputs.push((index, id_prefix(id)));
-    }
-
-    pub(super) fn has(&self, index: u16, id: &OutputId) -> bool {
-        self.outputs.contains(&(index, id_prefix(id)))
-    }
-
-    pub(super) fn append(&self, value: &mut Vec<u8>) {
-        value.extend_from_slice(self.winner.as_bytes());
-        for (index, name) in &self.outputs {
-            value.extend_from_slice(&index.to_be_bytes());
-            value.extend_from_slice(name);
-        }
-    }
-
-    pub(super) fn decode(value: &[u8]) -> Option<Self> {
-        let (winner, rest) = value.split_first_chunk::<32>()?;
-        let (outputs, left_over) = rest.as_chunks::<SPENT_OUTPUT_BYTES>();
-        let output = |bytes: &[u8; SPENT_OUTPUT_BYTES]| {
-            let (index, name) = bytes.split_first_chunk::<2>()?;
-            Some((u16::from_be_bytes(*index), name.try_into().ok()?))
-        };
-        let outputs = outputs.iter().map(output).collect::<Option<_>>()?;
-        left_over.is_empty().then_some(Self { winner: TransactionId::from_bytes(*winner), outputs })
+    fn encode(self) -> [u8; SPENT_MARK_BYTES] {
+        let mut bytes = [0; SPENT_MARK_BYTES];
+        let (index, id) = bytes.split_at_mut(2);
+        index.copy_from_slice(&self.index.to_be_bytes());
+        id.copy_from_slice(&self.id);
+        bytes
     }
 }
 
-fn id_prefix(id: &OutputId) -> [u8; 8] {
-    *id.as_bytes().first_chunk().expect("an id has 32 bytes")
+/// Value of `Spent`: the spending transaction, and the outputs that it consumed.
+pub(super) fn append_spent(value: &mut Vec<u8>, winner: &TransactionId, outputs: impl Iterator<Item = SpentMark>) {
+    value.extend_from_slice(winner.as_bytes());
+    outputs.for_each(|output| value.extend_from_slice(&output.encode()));
+}
+
+/// The spending transaction of such a value, and whether it consumed this output.
+pub(super) fn read_spent(value: &[u8], output: SpentMark) -> Option<(TransactionId, bool)> {
+    let (winner, rest) = value.split_first_chunk::<32>()?;
+    let (outputs, left_over) = rest.as_chunks::<SPENT_MARK_BYTES>();
+    left_over.is_empty().then(|| (TransactionId::from_bytes(*winner), outputs.contains(&output.encode())))
 }
 
 /// Key of `Transactions` for the transaction that settled these terms. Ids of terms and of transactions never

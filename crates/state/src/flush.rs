@@ -6,7 +6,7 @@ use std::sync::{Arc, MutexGuard};
 use std::time::{Duration, Instant};
 
 use flaws::{Flaw, is_planted};
-use ledger::Head;
+use ledger::{Head, TransactionId};
 use storage::{DetachedContent, KvChanges, SnapshotSource, WriteOptions, WrittenPart};
 
 use super::overlay::Overlay;
@@ -54,7 +54,7 @@ impl LedgerState {
     /// # Errors
     /// The store fails.
     pub fn flush(&self) -> Result<(), StateFault> {
-        self.flush_locked(self.lock_flushing_urgently(), false)
+        self.flush_locked(self.lock_flushing_urgently(), false, &|| {})
     }
 
     /// Ends all pauses of background flushes, now and later. Called at shutdown, which has to wait for a running
@@ -77,18 +77,32 @@ impl LedgerState {
     /// # Errors
     /// As [`Self::flush`].
     pub fn flush_paced(&self) -> Result<(), StateFault> {
-        self.flush_locked(lock(&self.flushing), true)
+        self.flush_locked(lock(&self.flushing), true, &|| {})
     }
 
-    pub(super) fn flush_locked(&self, _flushing: MutexGuard<'_, ()>, paced: bool) -> Result<(), StateFault> {
-        if self.flush_oldest(paced)? {
-            self.flush_oldest(paced)?;
+    /// Like [`Self::flush_paced`], but for when somebody waits for room in memory: a running flush is hurried, and `made_room` is
+    /// called as soon as a new overlay has begun, before the full one is written.
+    ///
+    /// # Errors
+    /// As [`Self::flush`].
+    pub fn flush_for_room(&self, made_room: &dyn Fn()) -> Result<(), StateFault> {
+        self.flush_locked(self.lock_flushing_urgently(), true, made_room)
+    }
+
+    pub(super) fn flush_locked(
+        &self,
+        _flushing: MutexGuard<'_, ()>,
+        paced: bool,
+        made_room: &dyn Fn(),
+    ) -> Result<(), StateFault> {
+        if self.flush_oldest(paced, made_room)? {
+            self.flush_oldest(paced, made_room)?;
         }
         Ok(())
     }
 
     /// Writes the sealed changes and copies the store, or else the current ones. Returns whether they were sealed.
-    fn flush_oldest(&self, paced: bool) -> Result<bool, StateFault> {
+    fn flush_oldest(&self, paced: bool, made_room: &dyn Fn()) -> Result<bool, StateFault> {
         if self.read().flushed.as_ref().is_some_and(|flushed| !flushed.stored) {
             // the last flush failed, and its changes exist only in memory, so they stay there; the store returns the
             // cause
@@ -100,15 +114,18 @@ impl LedgerState {
         let beginning = self.read().next_flushed().history.beginning();
         let deletions = prune::Deletions::find(&*self.kv, beginning)?;
         let remnants = Remnants::find(self)?;
-        let (overlay, core, before, is_sealed) = {
+        let (overlay, core, before, is_sealed, stored_ids) = {
             let mut memory = self.write();
             let is_sealed = memory.sealed.is_some();
             let Sealed { changes, core } = memory.sealed.take().unwrap_or_else(|| memory.cut());
             let overlay = Arc::new(changes);
             let flushed = Flushed { changes: Arc::clone(&overlay), stored: false };
             let before = memory.flushed.replace(flushed);
-            (overlay, core, before, is_sealed)
+            (overlay, core, before, is_sealed, Arc::clone(&memory.stored_ids))
         };
+        if !is_sealed {
+            made_room();
+        }
         assert!(
             before.as_ref().is_none_or(|before| before.stored),
             "an overlay leaves memory only once it is stored"
@@ -127,6 +144,12 @@ impl LedgerState {
         if is_planted(Flaw::FlushInTwoSteps) {
             self.kv.write(WriteOptions::default(), &|changes| tables::emit(&Overlay::default(), &core, changes))?;
         }
+        overlay
+            .transactions
+            .keys()
+            .map(TransactionId::as_bytes)
+            .chain(remnants.ids())
+            .for_each(|id| stored_ids.add(id));
         let remembered = core.remembered_from();
         let emit = |changes: &mut dyn KvChanges| {
             deletions.emit(core.history.beginning(), changes);
@@ -153,6 +176,8 @@ impl LedgerState {
         prune::expire_before(&*self.kv, remnants.first_whole(remembered), remembered.sequence)?;
         if is_sealed {
             self.keep_copy(self.copy(DetachedContent::Present)?);
+        } else if paced {
+            stored_ids.build_some(&*self.kv, overlay.transactions.len())?;
         }
         Ok(is_sealed)
     }

@@ -14,6 +14,7 @@
 mod archive;
 mod assets;
 mod attestations;
+mod bundles;
 mod codec;
 mod export;
 mod first_use;
@@ -21,6 +22,8 @@ mod flush;
 mod governance;
 mod history;
 mod import;
+mod in_memory;
+mod key_filter;
 mod live;
 mod overlay;
 mod owners;
@@ -33,6 +36,7 @@ mod references;
 mod registry;
 mod remnants;
 mod seal;
+mod spent;
 mod tables;
 mod verified;
 
@@ -42,18 +46,15 @@ use std::sync::{Arc, Mutex, MutexGuard, RwLock, RwLockReadGuard, RwLockWriteGuar
 
 use borsh::{BorshDeserialize, BorshSerialize};
 use bytes::Bytes;
-use flaws::{Flaw, is_planted};
-use ledger::apply::{self, AdmissionFault, AdmittedBundle, BatchContext, BatchEffects, MemberResult};
+use ledger::apply::{AdmissionFault, BatchEffects, MemberResult};
 use ledger::batch::BatchFault;
-use ledger::bundle;
 use ledger::check::LedgerIdentity;
 use ledger::commitments::Commitments;
-use ledger::entry::{CertifiedBundle, Configuration, ConfigurationChange, LogEntry, LogPayload};
+use ledger::entry::{Configuration, ConfigurationChange, LogEntry, LogPayload};
 use ledger::governance::RestorePoint;
 use ledger::history::{KeptHistory, Mark};
 use ledger::identifier::append_canonical_bytes;
 use ledger::memory::ReferenceMemory;
-use ledger::merkle::TileId;
 use ledger::parallel::Parallel;
 use ledger::protocol::Protocol;
 use ledger::view::ViewFault;
@@ -72,6 +73,7 @@ pub use governance::PAGE_MAX as SIGNED_CHANGES_MAX;
 use governance::{ChangeSource, Governance};
 pub use history::{HoldingsCursor, HoldingsPage, LogConsistency};
 pub use import::StateImport;
+use key_filter::KeyFilter;
 pub use ledger::batch::{BatchRecord, BatchUpdate};
 use overlay::Overlay;
 pub use parts::StatePart;
@@ -270,9 +272,17 @@ struct Memory {
     /// Changes that the last flush wrote, or is writing. They stay in memory until the next flush begins: the newest
     /// rows are read most often, and would otherwise be read from disk.
     flushed: Option<Flushed>,
+    /// The ids that the store has in `Transactions`.
+    stored_ids: Arc<KeyFilter>,
 }
 
 impl Memory {
+    /// The memory over a store that has this core, and nothing newer.
+    fn over(kv: &dyn KvStore, core: CoreRow) -> Result<Self, StateFault> {
+        let stored_ids = Arc::new(KeyFilter::of(kv)?);
+        Ok(Self { current: Overlay::after(&core.history), core, sealed: None, flushed: None, stored_ids })
+    }
+
     /// Records that one more log entry is part of the state.
     fn move_to(&mut self, position: &Bytes) {
         self.core.position = Some(position.to_vec());
@@ -394,11 +404,12 @@ impl LedgerState {
         proposals::catch_up(&*kv, core.commitments.head().batch, &limits)?;
         first_use::catch_up(&*kv, &core, &limits)?;
         let durable = DurableState::of(&core);
+        let memory = RwLock::new(Memory::over(&*kv, core)?);
         Ok(Self {
             kv,
             identity,
             limits,
-            memory: RwLock::new(Memory { current: Overlay::after(&core.history), core, sealed: None, flushed: None }),
+            memory,
             flushing: Mutex::default(),
             flush_waiters: AtomicUsize::new(0),
             durable: Mutex::new(durable),
@@ -529,67 +540,6 @@ impl LedgerState {
         }
     }
 
-    fn apply_bundle(
-        &self,
-        threads: &dyn Parallel,
-        certified: CertifiedBundle,
-        stamped: LogTime,
-        position: Bytes,
-    ) -> Result<AppliedEntry, StateFault> {
-        let verified = self.verified.take(&certified.certificates);
-        let memory = self.read();
-        let validators = &memory.core.configuration.validators;
-        let mut admitted = AdmittedBundle::admit_knowing(&certified, validators, &self.limits, &verified);
-        if memory.core.configuration.protocol >= Protocol::GOVERNORS {
-            admitted = admitted.and_then(|bundle| bundle.of_ledger(&self.identity));
-        }
-        let admitted = match admitted {
-            Ok(admitted) => admitted,
-            Err(fault) => {
-                drop(memory);
-                // the gateway identifies its bundle by the digest of the unpacked bytes
-                let bundle = bundle::unpack(&certified.bundle, &self.limits).ok();
-                let bundle = Some(BundleDigest::of(bundle.as_deref().unwrap_or(&certified.bundle)));
-                let head = self.write_position(position);
-                return Ok(AppliedEntry { bundle, result: EntryResult::PassedOver(fault), head });
-            }
-        };
-        let head = memory.core.commitments.head();
-        let log_time = if is_planted(Flaw::LogTimeRunsBack) {
-            stamped
-        } else if is_planted(Flaw::LogTimeStandsStill) && head.batch >= 50 {
-            head.log_time
-        } else {
-            stamped.max(head.log_time)
-        };
-        let effects = self.effects(&memory, threads, &admitted, log_time)?;
-        let digest = admitted.layout().digest();
-        drop(memory);
-        let (results, batch, head) = self.install(effects, certified.bundle, log_time, position);
-        Ok(AppliedEntry { bundle: Some(digest), result: EntryResult::Applied { results, batch }, head })
-    }
-
-    fn effects(
-        &self,
-        memory: &Memory,
-        threads: &dyn Parallel,
-        admitted: &AdmittedBundle<'_>,
-        log_time: LogTime,
-    ) -> Result<BatchEffects, ViewFault> {
-        let context = BatchContext {
-            next: memory.core.commitments.head().size,
-            log_time,
-            limits: &self.limits,
-            validity_ms_max: memory.core.configuration.validity_ms_max(&self.limits),
-            history: &memory.core.history,
-            protocol: memory.core.configuration.protocol,
-        };
-        let view = tables::View { kv: &*self.kv, memory };
-        let effects = apply::apply(&view, threads, &context, admitted)?;
-        assert_eq!(effects.results.len(), admitted.layout().members().len(), "every member of a bundle has one result");
-        Ok(effects)
-    }
-
     fn attest(&self, bytes: Vec<u8>, position: Bytes) -> Result<AppliedEntry, StateFault> {
         let admitted = self.view(|view| attestations::admit(view, &self.identity, &bytes))?;
         let mut memory = self.write();
@@ -632,46 +582,6 @@ impl LedgerState {
         }
         let head = *memory.core.commitments.head();
         Ok(AppliedEntry { bundle: None, result: EntryResult::Configured { changed }, head })
-    }
-
-    fn install(
-        &self,
-        effects: BatchEffects,
-        bundle: Vec<u8>,
-        log_time: LogTime,
-        position: Bytes,
-    ) -> (Vec<MemberResult>, Option<Arc<BatchRecord>>, Head) {
-        let mut memory = self.write();
-        let memory = &mut *memory;
-        memory.move_to(&position);
-        let Some(first) = effects.records.first() else {
-            assert!(
-                effects.created.is_empty() && effects.consumed.is_empty(),
-                "only sequenced transactions change outputs"
-            );
-            return (effects.results, None, *memory.core.commitments.head());
-        };
-        assert_eq!(
-            first.sequence,
-            memory.core.commitments.head().size,
-            "the state has not moved since the effects were computed"
-        );
-        assert_eq!(effects.leaves.len(), effects.records.len(), "every outcome enters the Merkle log");
-        let epoch = memory.core.configuration.validators.epoch;
-        memory.core.advance_history(log_time, effects.expired_by);
-        let tiles: Vec<(TileId, Vec<u8>)> = memory.core.commitments.advance(&effects, log_time, epoch);
-        let head = *memory.core.commitments.head();
-        memory.core.live_outputs = live_after(memory.core.live_outputs, &effects);
-        memory.current.add_effects(memory.flushed.as_ref().map(|flushed| &*flushed.changes), &effects);
-        memory.current.add_settled(head.batch, &effects.settled);
-        memory.current.refunds.extend(effects.refunds.iter().copied());
-        memory.current.first_uses.add_effects(&effects);
-        for (description, sequence) in &effects.descriptions {
-            memory.current.descriptions.entry(description.asset).or_insert_with(|| (*sequence, description.clone()));
-        }
-        let (record, results) = BatchRecord::of_bundle(head, bundle, effects);
-        let batch = memory.current.add_batch(record, tiles);
-        (results, Some(batch), head)
     }
 
     fn write_position(&self, position: Bytes) -> Head {
@@ -723,7 +633,7 @@ impl LedgerState {
         first_use::catch_up(&*self.kv, &core, &self.limits)?;
         let position = core.position.clone().map(Bytes::from);
         *lock(&self.durable) = DurableState::of(&core);
-        *memory = Memory { current: Overlay::after(&core.history), core, sealed: None, flushed: None };
+        *memory = Memory::over(&*self.kv, core)?;
         Ok(position)
     }
 
@@ -742,13 +652,4 @@ const fn percent(amount: usize, size: usize) -> usize {
 
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().expect("no holder panics")
-}
-
-fn live_after(before: u64, effects: &BatchEffects) -> u64 {
-    let created = effects.created.len();
-    let consumed = effects.consumed.iter().filter(|consumed| !consumed.born_in_batch).count();
-    let added = before.checked_add(u64::try_from(created).expect("batches are small"));
-    added
-        .and_then(|sum| sum.checked_sub(u64::try_from(consumed).expect("batches are small")))
-        .expect("only live outputs are consumed")
 }

@@ -16,11 +16,12 @@ use ledger::merkle::TileId;
 use ledger::view::LiveOutput;
 use ledger::{AssetDescription, AssetType, Limits, LogTime, OutputId, Party, Sequence, TermsId, TransactionId};
 
-use super::codec::{self, OwnerKey, OwnerPrefix, SpentKey, SpentRow};
+use super::codec::{self, OwnerKey, OwnerPrefix};
 use super::first_use::FirstUses;
 use super::live::LiveChange;
 use super::owners::{OwnerChanges, Owners};
 use super::proposed::Proposed;
+use super::spent::Spent;
 use super::{BatchRecord, StateFault};
 
 /// Planted bugs that let a batch consume an output twice. Finding them is left to the simulator's checks.
@@ -35,7 +36,7 @@ pub(super) struct Overlay {
     owners_queried: AtomicBool,
     /// An index of new allocations by terms and by party, built at the first query.
     proposed: OnceLock<Mutex<Proposed>>,
-    pub(super) spent: BTreeMap<SpentKey, SpentRow>,
+    pub(super) spent: Spent,
     /// By the ids of transactions, of the terms that they settled, and of their notes.
     pub(super) transactions: HashMap<TransactionId, (Sequence, u64)>,
     pub(super) refunds: BTreeMap<TermsId, Refund>,
@@ -79,7 +80,7 @@ impl Overlay {
         // about as many rows will follow, and growing a table moves it several times
         let live = HashMap::with_capacity(self.live.len());
         let transactions = HashMap::with_capacity(self.transactions.len());
-        Self { owners, proposed, live, transactions, ..Self::after(history) }
+        Self { owners, proposed, live, transactions, spent: self.spent.successor(), ..Self::after(history) }
     }
 
     /// The new allocations, by terms and by party. Some may have been consumed since.
@@ -136,7 +137,7 @@ impl Overlay {
     /// Approximate size of all rows and their keys, in bytes.
     pub(super) fn written_bytes_about(&self) -> usize {
         const LIVE_BYTES: usize = 330; // including the row of the owner
-        const SPENT_BYTES: usize = 80;
+        const SPENT_BYTES: usize = 60;
         const TRANSACTION_BYTES: usize = 260; // including the outcome, which the batch has too
         const BATCH_BYTES: usize = 1_024; // without bundle and outcomes
         self.live.len() * LIVE_BYTES
@@ -165,17 +166,7 @@ impl Overlay {
                 "an output is created once"
             );
         }
-        let spender = |sequence: Sequence| {
-            let first = effects.records.first().map(|record| record.sequence.get()).unwrap_or_default();
-            let index = usize::try_from(sequence.get() - first).ok()?;
-            effects.records.get(index).map(|record| record.transaction)
-        };
-        for consumed in &effects.consumed {
-            let winner = spender(consumed.spender).expect("the spender is of this batch");
-            let place = consumed.output.place;
-            let row = self.spent.entry(SpentKey::new(place.sequence, place.index, consumed.spender));
-            row.or_insert_with(|| SpentRow::new(winner)).add(place.index, &consumed.output.id);
-        }
+        self.spent.add_effects(effects);
     }
 
     fn consume(&mut self, older: Option<&Overlay>, output: &LiveOutput) {

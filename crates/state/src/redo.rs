@@ -16,8 +16,8 @@ impl LedgerState {
         let is_same = if let Some(change) = &record.change {
             self.configure(change, ChangeSource::Record, log_time, position)?.head == record.head
         } else if let Ok(admitted) = AdmittedBundle::recorded(&record.bundle, record.members(), &self.limits) {
-            let effects = self.effects(&self.read(), &Serial, &admitted, log_time)?;
-            self.install(effects, record.bundle.clone(), log_time, position).1.as_deref() == Some(record)
+            let effects = self.view(|view| self.effects(view, &view.memory.core, &Serial, &admitted, log_time))?;
+            self.write().install(effects, record.bundle.clone(), log_time, &position).1.as_deref() == Some(record)
         } else {
             false
         };

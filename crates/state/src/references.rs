@@ -11,7 +11,6 @@ use ledger::transaction::ReceivedTransaction;
 use ledger::{
     EventKind, Head, Limits, NoteId, Party, Sequence, SettlementEvent, SettlementReference, TermsId, TransactionId,
 };
-use storage::Table;
 
 use super::remnants::{self, Winner};
 use super::tables::{self, View};
@@ -141,7 +140,7 @@ impl View<'_> {
     }
 
     pub(super) fn claim(&self, key: &TermsId) -> Result<Option<Claim>, StateFault> {
-        let stored = || self.kv.get(Table::Transactions, key.as_bytes())?.map(|row| Claim::read(&row)).transpose();
+        let stored = || self.stored_row(key.as_bytes())?.map(|row| Claim::read(&row)).transpose();
         let claim = self.recent_claim(key).map_or_else(stored, |recent| Ok(Some(recent)))?;
         Ok(claim.filter(|claim| claim.sequence >= self.remembered_from().sequence))
     }

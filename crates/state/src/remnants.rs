@@ -177,6 +177,11 @@ impl Remnants {
         self.next.max(remembered.into())
     }
 
+    /// The keys of the rows that are ids.
+    pub(super) fn ids(&self) -> impl Iterator<Item = &[u8; 32]> {
+        self.rows.iter().filter_map(|(_, key, _)| key.as_slice().try_into().ok())
+    }
+
     /// Size of the rows and their keys, in bytes.
     pub(super) fn bytes(&self) -> usize {
         self.rows.iter().map(|(_, key, row)| key.len() + row.len()).sum()

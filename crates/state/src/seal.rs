@@ -57,7 +57,7 @@ impl LedgerState {
     /// The store fails.
     pub fn await_copy(&self) -> Result<(), StateFault> {
         let flushing = self.lock_flushing_urgently();
-        if self.is_sealed() { self.flush_locked(flushing, false) } else { Ok(()) }
+        if self.is_sealed() { self.flush_locked(flushing, false, &|| {}) } else { Ok(()) }
     }
 
     /// The copies that are kept, oldest first.

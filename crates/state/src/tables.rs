@@ -1,11 +1,12 @@
 //! One view of all layers: the current overlay, the flushed overlay, and the store.
 
-use std::collections::{HashMap, VecDeque};
+use std::collections::VecDeque;
 use std::ops::Bound;
 use std::sync::Arc;
 
 use borsh::BorshDeserialize;
 use bytes::Bytes;
+use foldhash::HashMap;
 use ledger::check::LedgerIdentity;
 use ledger::digest::UnspentDigest;
 use ledger::effects::Refund;
@@ -18,7 +19,7 @@ use ledger::view::{LedgerView, LiveOutput, Place, ViewFault};
 use ledger::{AssetType, Hash, LogTime, Origin, OutputId, Party, RecordedOutcome, Sequence, TermsId, TransactionId};
 use storage::{KvChanges, KvStore, StorageFault, Table};
 
-use super::codec::{self, OwnerKey, SpentKey, SpentRow};
+use super::codec::{self, OwnerKey, SpentKey, SpentMark};
 use super::live::LiveChange;
 use super::overlay::Overlay;
 use super::references::Claim;
@@ -91,11 +92,26 @@ pub(super) fn check_live(kv: &dyn KvStore, core: &CoreRow) -> Result<(), StateFa
     Err(StateFault::Inconsistent { batch: head.batch, rows, expected: core.live_outputs })
 }
 
-/// The rows of a hash table, sorted by key, which the store writes faster.
-fn sorted<K: Ord, V, S>(rows: &HashMap<K, V, S>) -> Vec<(&K, &V)> {
-    let mut sorted: Vec<(&K, &V)> = rows.iter().collect();
-    sorted.sort_unstable_by_key(|(key, _)| *key);
-    sorted
+/// Sorts rows by their ids, which the store writes faster. The first bytes decide nearly always, and are compared without a call.
+fn sort_by_id<T>(rows: &mut [T], id: impl Fn(&T) -> &[u8; 32]) {
+    let word = |row: &T| id(row).first_chunk().copied().map(u64::from_be_bytes);
+    rows.sort_unstable_by(|one, other| word(one).cmp(&word(other)).then_with(|| id(one).cmp(id(other))));
+}
+
+fn emit_transactions(overlay: &Overlay, changes: &mut dyn KvChanges) {
+    // most outcomes are the same, and need not be looked up in their batches
+    let usual = RecordedOutcome::Committed { chosen: Vec::new() };
+    let records = overlay.batches.values().flat_map(|batch| &batch.records);
+    let unusual = records.filter(|record| record.outcome != usual).map(|record| (record.sequence, &record.outcome));
+    let unusual: HashMap<Sequence, &RecordedOutcome> = unusual.collect();
+    let mut rows: Vec<_> = overlay.transactions.iter().map(|(id, places)| (*id, *places)).collect();
+    sort_by_id(&mut rows, |(id, _)| id.as_bytes());
+    let mut row = Vec::new();
+    for (id, (sequence, batch)) in rows {
+        row.clear();
+        codec::append_transaction(&mut row, sequence, batch, unusual.get(&sequence).copied().unwrap_or(&usual));
+        changes.put(Table::Transactions, id.as_bytes(), &row);
+    }
 }
 
 /// Passes on all changes of an overlay and the core. All rows are encoded into one reused buffer.
@@ -106,7 +122,8 @@ pub(super) fn emit(overlay: &Overlay, core: &CoreRow, changes: &mut dyn KvChange
         write(&mut row);
         changes.put(table, key, &row);
     };
-    let live = sorted(&overlay.live);
+    let mut live: Vec<_> = overlay.live.iter().collect();
+    sort_by_id(&mut live, |(id, _)| id.as_bytes());
     for (id, change) in &live {
         match change {
             LiveChange::Created(output) => {
@@ -122,15 +139,8 @@ pub(super) fn emit(overlay: &Overlay, core: &CoreRow, changes: &mut dyn KvChange
     drop(live);
     let beginning = core.history.beginning();
     // spenders of pruned transactions' outputs are never looked up
-    for (key, spent) in overlay.spent.range(SpentKey::first_of(beginning.sequence)..) {
-        encode(&|row| spent.append(row), changes, Table::Spent, &key.encode());
-    }
-    for (id, (sequence, number)) in sorted(&overlay.transactions) {
-        let record = overlay.batches.get(number).and_then(|batch| batch.record(*sequence));
-        let outcome = &record.expect("a transaction is written with its batch").outcome;
-        let append = |row: &mut Vec<u8>| codec::append_transaction(row, *sequence, *number, outcome);
-        encode(&append, changes, Table::Transactions, id.as_bytes());
-    }
+    overlay.spent.emit(beginning.sequence, &mut |key, row| changes.put(Table::Spent, key, row));
+    emit_transactions(overlay, changes);
     for (terms, refund) in &overlay.refunds {
         encode(&|row| append_canonical_bytes(row, refund), changes, Table::Transactions, &codec::refund_key(terms));
     }
@@ -221,6 +231,14 @@ impl View<'_> {
         }
     }
 
+    /// If an overlay has changed the output: its place, unless it is consumed.
+    pub(super) fn recent_place(&self, id: &OutputId) -> Option<Option<Place>> {
+        Some(match self.overlays().find_map(|overlay| overlay.live.get(id))? {
+            LiveChange::Created(output) => Some(output.place),
+            LiveChange::Consumed(_) => None,
+        })
+    }
+
     /// The start of the kept history. It does not depend on what this node still has on disk, so every replica
     /// answers alike.
     pub(super) fn beginning(&self) -> Mark {
@@ -236,12 +254,17 @@ impl View<'_> {
     fn sequenced(&self, id: &TransactionId) -> Result<Option<(TransactionLocation, Option<Bytes>)>, StateFault> {
         let found = match self.overlays().find_map(|overlay| overlay.transactions.get(id)) {
             Some(places) => Some((*places, None)),
-            None => match self.kv.get(Table::Transactions, id.as_bytes())? {
+            None => match self.stored_row(id.as_bytes())? {
                 Some(row) => Some((codec::read_transaction(&row).ok_or(StateFault::Row("transactions"))?, Some(row))),
                 None => None,
             },
         };
         Ok(found.filter(|((sequence, _), _)| *sequence >= self.beginning().sequence))
+    }
+
+    /// The stored row of a transaction, of terms or of a note.
+    pub(super) fn stored_row(&self, id: &[u8; 32]) -> Result<Option<Bytes>, StorageFault> {
+        if self.memory.stored_ids.may_have(id) { self.kv.get(Table::Transactions, id) } else { Ok(None) }
     }
 
     /// The smallest of these terms that settled at the place given with them or later, and the transaction that settled them.
@@ -252,7 +275,9 @@ impl View<'_> {
         for (name, since) in terms {
             match self.recent_claim(name) {
                 Some(claim) => found.push((name, since, claim)),
-                None if *since < in_memory_from => on_disk.push((name, since)),
+                None if *since < in_memory_from && self.memory.stored_ids.may_have(name.as_bytes()) => {
+                    on_disk.push((name, since));
+                }
                 None => {}
             }
         }
@@ -271,7 +296,7 @@ impl View<'_> {
     }
 
     /// The first place in the order from which on everything is in memory.
-    fn in_memory_from(&self) -> Sequence {
+    pub(super) fn in_memory_from(&self) -> Sequence {
         let first = |overlay: &Overlay| {
             let mut batches = overlay.batches.values();
             batches.find_map(|batch| batch.records.first()).map(|record| record.sequence)
@@ -409,27 +434,25 @@ fn view_fault(fault: StateFault) -> ViewFault {
 
 impl LedgerView for View<'_> {
     fn live(&self, id: &OutputId) -> Result<Option<Place>, ViewFault> {
-        match self.overlays().find_map(|overlay| overlay.live.get(id)) {
-            Some(LiveChange::Created(output)) => Ok(Some(output.place)),
-            Some(LiveChange::Consumed(_)) => Ok(None),
+        match self.recent_place(id) {
+            Some(place) => Ok(place),
             None => Ok(self.live_output(id).map_err(view_fault)?.map(|output| output.place)),
         }
     }
 
     fn spender(&self, id: &OutputId, origin: &Origin) -> Result<Option<TransactionId>, ViewFault> {
         let Some((sequence, _)) = self.transaction(&origin.transaction).map_err(view_fault)? else { return Ok(None) };
-        let is_of = |row: &SpentRow| row.has(origin.index, id).then_some(row.winner);
-        let around = SpentKey::all_around(sequence, origin.index);
-        let recent =
-            self.overlays().find_map(|overlay| overlay.spent.range(around.clone()).find_map(|(_, row)| is_of(row)));
+        let recent = self.overlays().find_map(|overlay| overlay.spent.winner(sequence, origin.index, id));
         if recent.is_some() {
             return Ok(recent);
         }
         // at most as many rows as a group has outputs
-        let stored = self.kv.scan(Table::Spent, &around.start().prefix(), &[], usize::MAX);
-        for (_, value) in stored.map_err(|fault| view_fault(fault.into()))? {
-            let row = SpentRow::decode(&value).ok_or_else(|| view_fault(StateFault::Row("spent")))?;
-            if let Some(winner) = is_of(&row) {
+        let group = SpentKey::new(sequence, origin.index, Sequence::default()).prefix();
+        for (_, value) in
+            self.kv.scan(Table::Spent, &group, &[], usize::MAX).map_err(|fault| view_fault(fault.into()))?
+        {
+            let row = codec::read_spent(&value, SpentMark::new(origin.index, id));
+            if let (winner, true) = row.ok_or_else(|| view_fault(StateFault::Row("spent")))? {
                 return Ok(Some(winner));
             }
         }

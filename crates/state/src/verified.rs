@@ -7,6 +7,8 @@ use std::collections::VecDeque;
 use std::sync::Mutex;
 
 use ledger::certificate::Certificate;
+use ledger::entry::{LogEntry, LogPayload};
+use ledger::signature::all_hold;
 
 use super::{LedgerState, lock};
 
@@ -27,7 +29,7 @@ impl VerifiedCertificates {
         certificates.iter().filter_map(take).collect()
     }
 
-    fn add(&self, certificates: &[Certificate]) {
+    pub(super) fn add(&self, certificates: &[Certificate]) {
         let mut known = lock(&self.0);
         known.extend(certificates.iter().cloned());
         let excess = known.len().saturating_sub(CERTIFICATES_MAX);
@@ -40,6 +42,24 @@ impl LedgerState {
     /// replica apply a bundle that the others skip.
     pub fn note_verified(&self, certificates: &[Certificate]) {
         self.verified.add(certificates);
+    }
+
+    /// Verifies the certificates of entries that are about to be applied. Together they take a third of the time. If one is
+    /// false, each is verified alone when its entry is applied.
+    pub fn verify_certificates<'a>(&self, entries: impl Iterator<Item = &'a [u8]>) {
+        let mut certificates = Vec::new();
+        for entry in entries.filter_map(|bytes| LogEntry::decode(bytes, self.protocol_newest).ok()) {
+            if let LogPayload::Bundle(certified) = entry.payload {
+                certificates.extend(certified.certificates);
+            }
+        }
+        {
+            let known = lock(&self.verified.0);
+            certificates.retain(|certificate| !known.contains(certificate));
+        }
+        if certificates.len() > 1 && all_hold(&certificates.iter().map(Certificate::claim).collect::<Vec<_>>()) {
+            self.verified.add(&certificates);
+        }
     }
 }
 

@@ -13,7 +13,7 @@ use ledger::governance::SignedChange;
 use ledger::identifier::append_canonical_bytes;
 use seams::traces::{Parent, Span, SpanKind};
 use seams::{CallError, Method, Transport};
-use sequencer::{EntryId, Leader, MemberFault, Members, ProposeFault, Sequencer, Status};
+use sequencer::{EntryId, Leader, MemberFault, Members, ProposeFault, Sequencer};
 use tokio::sync::MutexGuard;
 use tokio::time::{Instant, sleep, timeout_at};
 
@@ -167,9 +167,8 @@ async fn attempt(
     request: &ForwardRequest,
     timeout: Duration,
 ) -> Option<ForwardAnswer> {
-    let status = dependencies.sequencer.status();
-    let leader = status.leader?;
-    if leader.id == status.id {
+    let leader = dependencies.sequencer.watch().borrow().leader.clone()?;
+    if leader.id == dependencies.sequencer.id() {
         let deadline = Instant::now() + timeout;
         return Some(propose(dependencies, request.clone(), deadline).await);
     }
@@ -222,11 +221,10 @@ pub(super) async fn until_applied(gateway: &Gateway, bundle: CertifiedBundle, de
 
 /// Returns when a node other than the current leader leads.
 async fn leader_changes(sequencer: &Sequencer) {
-    let mut status = sequencer.watch();
-    let leader = status.borrow().leader.as_ref().map(|leader| leader.id);
-    let another = |status: &Status| status.leader.as_ref().is_some_and(|now| Some(now.id) != leader);
+    let mut leadership = sequencer.watch_leadership();
+    let before = leadership.borrow().leader;
     // an error means that the node is stopping
-    drop(status.wait_for(another).await);
+    drop(leadership.wait_for(|now| now.leader.is_some() && now.leader != before).await);
 }
 
 /// Why a change of the configuration is not confirmed.

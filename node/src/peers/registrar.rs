@@ -50,11 +50,11 @@ impl Peers {
 
     /// While this node leads: orders new starts at once, and the members' progress now and then. Never returns.
     pub(super) async fn register_members(self, sequencer: Sequencer, heads: watch::Receiver<Head>) {
-        let (mut applied, mut status) = (self.0.dependencies.applied.clone(), sequencer.watch());
+        let (mut applied, mut leadership) = (self.0.dependencies.applied.clone(), sequencer.watch_leadership());
         // the newest batch, and an index after its entry: progress beyond it is not worth an entry, which would be progress again
         let (mut batch, mut batch_end) = (None, 0);
         let mut progress_due = Instant::now();
-        while status.wait_for(|status| status.role == RaftRole::Leader).await.is_ok() {
+        while leadership.wait_for(|now| now.role == RaftRole::Leader).await.is_ok() {
             let newest = heads.borrow().batch;
             if batch.replace(newest) != Some(newest) {
                 batch_end = sequencer.watch_applied().borrow().map_or(0, |index| index + 1);

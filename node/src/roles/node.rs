@@ -243,7 +243,9 @@ async fn start_replica(
     compute: Arc<dyn Compute>,
     disks: Disks,
 ) -> anyhow::Result<Replica> {
-    let sequencer = sequencer_options(config);
+    let mut sequencer = sequencer_options(config);
+    // all logs grow alike, and replicas that make their snapshots at the same time would all be slow together
+    sequencer.log_bytes_max -= seams::next_u64(&OsEntropy) % (sequencer.log_bytes_max / 4).max(1);
     let first_election_grace = sequencer.election_timeout_max * 2;
     let options = ReplicaOptions {
         identity: info.identity,

@@ -4,7 +4,8 @@
 //! takes too long. openraft then opens a new one after the last answer.
 //!
 //! A *commit notice* is a message without entries. Unless a follower waits for it, it is held back for a moment, because the next
-//! entries carry the commit too. That halves the messages under steady load.
+//! entries carry the commit too. That halves the messages under steady load. Entries that follow each other closely carry the commit
+//! only now and then, so that the follower applies several at once, which costs it much less than one at a time.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -28,6 +29,10 @@ use crate::encoding;
 const UNANSWERED_MAX: usize = 64;
 /// How long a commit notice is held back: enough for a client on the local network to get its answer and submit again.
 const NOTICE_DELAY: Duration = Duration::from_millis(5);
+/// How long entries leave out a new commit. Under steady load, others follow before a notice is due.
+const COMMIT_DELAY: Duration = Duration::from_millis(3);
+const _: () =
+    assert!(COMMIT_DELAY.as_micros() < NOTICE_DELAY.as_micros(), "entries carry a commit before a notice has to");
 
 type AppendRequest = AppendEntriesRequest<TypeConfig>;
 type AppendReply = Result<StreamAppendResult<TypeConfig>, RPCError<TypeConfig>>;
@@ -41,8 +46,12 @@ struct AppendPipeline<S> {
     permit: Option<mpsc::OwnedPermit<Bytes>>,
     incoming: mpsc::Receiver<Result<Bytes, CallError>>,
     unanswered: VecDeque<SentAppend>,
-    /// A commit notice that is held back, and when it is due. `permit` is reserved for it.
-    notice: Option<(AppendRequest, Instant)>,
+    /// A commit notice that is held back. `permit` is reserved for it.
+    notice: Option<AppendRequest>,
+    /// The commit that the last message carried.
+    commit_sent: Option<LogId>,
+    /// Since when a notice or a newer commit is held back.
+    held_since: Option<Instant>,
     waiters: Arc<Waiters>,
     /// When the oldest unanswered message was sent, or the one before it was answered.
     waiting_since: Instant,
@@ -86,6 +95,8 @@ where
         incoming,
         unanswered: VecDeque::new(),
         notice: None,
+        commit_sent: None,
+        held_since: None,
         waiters: Arc::clone(&peer.waiters),
         waiting_since: Instant::now(),
         answer_timeout,
@@ -122,8 +133,9 @@ impl<S: Stream<Item = AppendRequest> + Unpin> AppendPipeline<S> {
                 PipelineEvent::Answer(None) | PipelineEvent::Permit(None) => return Some(Err(rpc_error(&lost()))),
                 PipelineEvent::TimedOut => return Some(Err(rpc_error(&CallError::Timeout))),
                 PipelineEvent::Permit(permit) => self.permit = permit,
-                PipelineEvent::Request(Some(request)) if request.entries.is_empty() && !is_first => self.hold(request),
-                PipelineEvent::Request(Some(request)) => self.send(&request),
+                PipelineEvent::Request(Some(request)) if is_first => self.send(&request),
+                PipelineEvent::Request(Some(request)) if request.entries.is_empty() => self.hold(request),
+                PipelineEvent::Request(Some(request)) => self.send_entries(request),
                 PipelineEvent::NoticeDue => self.send_notice(),
                 PipelineEvent::Request(None) => {
                     self.send_notice();
@@ -139,7 +151,7 @@ impl<S: Stream<Item = AppendRequest> + Unpin> AppendPipeline<S> {
     async fn event(&mut self) -> PipelineEvent {
         let deadline = self.waiting_since + self.answer_timeout;
         let may_send = self.unanswered.len() < UNANSWERED_MAX;
-        let notice_due = self.notice.as_ref().map_or(deadline, |(_, due)| *due);
+        let notice_due = self.held_since.map_or(deadline, |since| since + NOTICE_DELAY);
         tokio::select! {
             biased;
             answer = self.incoming.recv() => PipelineEvent::Answer(answer),
@@ -169,15 +181,35 @@ impl<S: Stream<Item = AppendRequest> + Unpin> AppendPipeline<S> {
         if let Some(last) = self.unanswered.back_mut() {
             last.before_notice = true;
         }
-        let due = self.notice.take().map_or_else(|| Instant::now() + NOTICE_DELAY, |(_, due)| due);
-        self.notice = Some((notice, due));
-        if self.waiters.has_followers() || self.waiters.has_reads() {
+        self.notice = Some(notice);
+        self.held_since.get_or_insert_with(Instant::now);
+        if self.is_awaited() {
             self.send_notice();
         }
     }
 
+    fn is_awaited(&self) -> bool {
+        self.waiters.has_followers() || self.waiters.has_reads()
+    }
+
+    /// An older commit is always true. It is sent only with entries that are not committed yet: their own notice will follow.
+    fn send_entries(&mut self, mut request: AppendRequest) {
+        let last = request.entries.last().map(|entry| entry.log_id.index);
+        let is_new = request.leader_commit > self.commit_sent;
+        let since = self.held_since.unwrap_or_else(Instant::now);
+        let is_held = is_new
+            && request.leader_commit.map(|commit| commit.index) < last
+            && since.elapsed() < COMMIT_DELAY
+            && !self.is_awaited();
+        if is_held {
+            request.leader_commit = self.commit_sent;
+        }
+        self.send(&request);
+        self.held_since = is_held.then_some(since);
+    }
+
     fn send_notice(&mut self) {
-        if let Some((notice, _)) = self.notice.take() {
+        if let Some(notice) = self.notice.take() {
             self.send(&notice);
         }
     }
@@ -194,7 +226,7 @@ impl<S: Stream<Item = AppendRequest> + Unpin> AppendPipeline<S> {
         if self.unanswered.is_empty() {
             self.waiting_since = Instant::now();
         }
-        self.notice = None;
+        (self.notice, self.held_since, self.commit_sent) = (None, None, request.leader_commit);
         let follows = request.prev_log_id.filter(|_| !request.entries.is_empty());
         self.unanswered.push_back(SentAppend { follows, before_notice: false });
     }

@@ -1,0 +1,171 @@
+//! Applies a certified bundle: admits it, computes its effects, and installs them in memory.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use flaws::{Flaw, is_planted};
+use ledger::apply::{self, AdmissionFault, AdmittedBundle, BatchContext, BatchEffects, MemberResult};
+use ledger::bundle;
+use ledger::certificate::Certificate;
+use ledger::entry::{CertifiedBundle, LogEntry, LogPayload};
+use ledger::merkle::TileId;
+use ledger::parallel::{Parallel, Serial};
+use ledger::protocol::Protocol;
+use ledger::view::{LedgerView, ViewFault};
+use ledger::{BundleDigest, Head, LogTime};
+
+use super::in_memory::InMemory;
+use super::tables::View;
+use super::{AppliedEntry, BatchRecord, CoreRow, EntryResult, LedgerState, Memory, StateFault};
+
+/// The largest bundle that [`LedgerState::try_apply`] takes, unpacked: about thirty transactions, and 200 µs.
+const AT_ONCE_BYTES_MAX: usize = 24 * 1024;
+
+impl LedgerState {
+    /// As [`Self::apply`], for a thread that must not wait. It takes only a small bundle that needs nothing from the disk, while
+    /// nobody else holds the state. Otherwise it changes nothing, and returns `None`.
+    #[must_use]
+    pub fn try_apply(&self, entry: &[u8], position: Bytes) -> Option<AppliedEntry> {
+        let LogEntry { log_time, payload } = LogEntry::decode(entry, self.protocol_newest).ok()?;
+        let LogPayload::Bundle(certified) = payload else { return None };
+        if bundle::unpacked_bytes(&certified.bundle) > AT_ONCE_BYTES_MAX {
+            return None;
+        }
+        let mut memory = self.memory.try_write().ok().filter(|memory| !memory.core.awaits_governors())?;
+        let admitted = self.admit(&memory.core, &certified, &self.verified.take(&certified.certificates)).ok()?;
+        let log_time = next_log_time(&memory.core, log_time);
+        let view = InMemory(View { kv: &*self.kv, memory: &memory });
+        let Ok(effects) = self.effects(&view, &memory.core, &Serial, &admitted, log_time) else {
+            self.verified.add(&certified.certificates);
+            return None;
+        };
+        let digest = admitted.layout().digest();
+        let (results, batch, head) = memory.install(effects, certified.bundle, log_time, &position);
+        Some(AppliedEntry { bundle: Some(digest), result: EntryResult::Applied { results, batch }, head })
+    }
+
+    pub(super) fn apply_bundle(
+        &self,
+        threads: &dyn Parallel,
+        certified: CertifiedBundle,
+        stamped: LogTime,
+        position: Bytes,
+    ) -> Result<AppliedEntry, StateFault> {
+        let verified = self.verified.take(&certified.certificates);
+        let memory = self.read();
+        let admitted = match self.admit(&memory.core, &certified, &verified) {
+            Ok(admitted) => admitted,
+            Err(fault) => {
+                drop(memory);
+                // the gateway identifies its bundle by the digest of the unpacked bytes
+                let bundle = bundle::unpack(&certified.bundle, &self.limits).ok();
+                let bundle = Some(BundleDigest::of(bundle.as_deref().unwrap_or(&certified.bundle)));
+                let head = self.write_position(position);
+                return Ok(AppliedEntry { bundle, result: EntryResult::PassedOver(fault), head });
+            }
+        };
+        let log_time = next_log_time(&memory.core, stamped);
+        let view = View { kv: &*self.kv, memory: &memory };
+        let effects = self.effects(&view, &memory.core, threads, &admitted, log_time)?;
+        let digest = admitted.layout().digest();
+        drop(memory);
+        let (results, batch, head) = self.write().install(effects, certified.bundle, log_time, &position);
+        Ok(AppliedEntry { bundle: Some(digest), result: EntryResult::Applied { results, batch }, head })
+    }
+
+    fn admit<'a>(
+        &self,
+        core: &CoreRow,
+        certified: &'a CertifiedBundle,
+        verified: &[Certificate],
+    ) -> Result<AdmittedBundle<'a>, AdmissionFault> {
+        let admitted =
+            AdmittedBundle::admit_knowing(certified, &core.configuration.validators, &self.limits, verified)?;
+        if core.configuration.protocol >= Protocol::GOVERNORS {
+            admitted.of_ledger(&self.identity)
+        } else {
+            Ok(admitted)
+        }
+    }
+
+    pub(super) fn effects(
+        &self,
+        view: &dyn LedgerView,
+        core: &CoreRow,
+        threads: &dyn Parallel,
+        admitted: &AdmittedBundle<'_>,
+        log_time: LogTime,
+    ) -> Result<BatchEffects, ViewFault> {
+        let context = BatchContext {
+            next: core.commitments.head().size,
+            log_time,
+            limits: &self.limits,
+            validity_ms_max: core.configuration.validity_ms_max(&self.limits),
+            history: &core.history,
+            protocol: core.configuration.protocol,
+        };
+        let effects = apply::apply(view, threads, &context, admitted)?;
+        assert_eq!(effects.results.len(), admitted.layout().members().len(), "every member of a bundle has one result");
+        Ok(effects)
+    }
+}
+
+fn next_log_time(core: &CoreRow, stamped: LogTime) -> LogTime {
+    let head = core.commitments.head();
+    if is_planted(Flaw::LogTimeRunsBack) {
+        stamped
+    } else if is_planted(Flaw::LogTimeStandsStill) && head.batch >= 50 {
+        head.log_time
+    } else {
+        stamped.max(head.log_time)
+    }
+}
+
+impl Memory {
+    pub(super) fn install(
+        &mut self,
+        effects: BatchEffects,
+        bundle: Vec<u8>,
+        log_time: LogTime,
+        position: &Bytes,
+    ) -> (Vec<MemberResult>, Option<Arc<BatchRecord>>, Head) {
+        self.move_to(position);
+        let Some(first) = effects.records.first() else {
+            assert!(
+                effects.created.is_empty() && effects.consumed.is_empty(),
+                "only sequenced transactions change outputs"
+            );
+            return (effects.results, None, *self.core.commitments.head());
+        };
+        assert_eq!(
+            first.sequence,
+            self.core.commitments.head().size,
+            "the state has not moved since the effects were computed"
+        );
+        assert_eq!(effects.leaves.len(), effects.records.len(), "every outcome enters the Merkle log");
+        let epoch = self.core.configuration.validators.epoch;
+        self.core.advance_history(log_time, effects.expired_by);
+        let tiles: Vec<(TileId, Vec<u8>)> = self.core.commitments.advance(&effects, log_time, epoch);
+        let head = *self.core.commitments.head();
+        self.core.live_outputs = live_after(self.core.live_outputs, &effects);
+        self.current.add_effects(self.flushed.as_ref().map(|flushed| &*flushed.changes), &effects);
+        self.current.add_settled(head.batch, &effects.settled);
+        self.current.refunds.extend(effects.refunds.iter().copied());
+        self.current.first_uses.add_effects(&effects);
+        for (description, sequence) in &effects.descriptions {
+            self.current.descriptions.entry(description.asset).or_insert_with(|| (*sequence, description.clone()));
+        }
+        let (record, results) = BatchRecord::of_bundle(head, bundle, effects);
+        let batch = self.current.add_batch(record, tiles);
+        (results, Some(batch), head)
+    }
+}
+
+fn live_after(before: u64, effects: &BatchEffects) -> u64 {
+    let created = effects.created.len();
+    let consumed = effects.consumed.iter().filter(|consumed| !consumed.born_in_batch).count();
+    let added = before.checked_add(u64::try_from(created).expect("batches are small"));
+    added
+        .and_then(|sum| sum.checked_sub(u64::try_from(consumed).expect("batches are small")))
+        .expect("only live outputs are consumed")
+}

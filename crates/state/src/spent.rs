@@ -1,0 +1,83 @@
+//! The outputs that an overlay has consumed, with their spenders. Only a double spend asks for one, so they are kept in the order
+//! in which they came, indexed at the first question, and sorted when they are written.
+
+use std::sync::Mutex;
+
+use foldhash::HashMap;
+use ledger::apply::BatchEffects;
+use ledger::{OutputId, Sequence, TransactionId};
+
+use super::codec::{self, SpentKey, SpentMark};
+use super::lock;
+
+#[derive(Debug, Default)]
+pub(super) struct Spent {
+    outputs: Vec<SpentOutput>,
+    /// The number of outputs that are indexed, and their positions by their creators and marks.
+    index: Mutex<(usize, HashMap<(Sequence, SpentMark), usize>)>,
+}
+
+#[derive(Debug, Clone, Copy)]
+struct SpentOutput {
+    creator: Sequence,
+    spender: Sequence,
+    mark: SpentMark,
+    winner: TransactionId,
+}
+
+impl SpentOutput {
+    const fn key(&self) -> SpentKey {
+        SpentKey::new(self.creator, self.mark.index, self.spender)
+    }
+}
+
+impl Spent {
+    /// Nothing yet, with room for as much as this has.
+    pub(super) fn successor(&self) -> Self {
+        Self { outputs: Vec::with_capacity(self.outputs.len()), ..Self::default() }
+    }
+
+    /// The number of outputs. Those of one creator and one spender share a row.
+    pub(super) const fn len(&self) -> usize {
+        self.outputs.len()
+    }
+
+    pub(super) fn add_effects(&mut self, effects: &BatchEffects) {
+        let mut records = effects.records.iter().peekable();
+        for consumed in &effects.consumed {
+            while records.next_if(|record| record.sequence < consumed.spender).is_some() {}
+            let spender = records.peek().filter(|record| record.sequence == consumed.spender);
+            self.outputs.push(SpentOutput {
+                creator: consumed.output.place.sequence,
+                spender: consumed.spender,
+                mark: SpentMark::new(consumed.output.place.index, &consumed.output.id),
+                winner: spender.expect("outputs are consumed in the order of the batch").transaction,
+            });
+        }
+    }
+
+    /// The transaction that consumed this output of the transaction at `creator`.
+    pub(super) fn winner(&self, creator: Sequence, index: u16, id: &OutputId) -> Option<TransactionId> {
+        let (indexed, positions) = &mut *lock(&self.index);
+        for (position, output) in self.outputs.iter().enumerate().skip(*indexed) {
+            positions.entry((output.creator, output.mark)).or_insert(position);
+        }
+        *indexed = self.outputs.len();
+        positions.get(&(creator, SpentMark::new(index, id))).map(|position| self.outputs[*position].winner)
+    }
+
+    /// Passes on the keys and values of the rows whose creators are at `first` or later, in order.
+    pub(super) fn emit(&self, first: Sequence, emit: &mut dyn FnMut(&[u8], &[u8])) {
+        let kept = self.outputs.iter().enumerate().filter(|(_, output)| output.creator >= first);
+        let mut order: Vec<(SpentKey, usize)> = kept.map(|(position, output)| (output.key(), position)).collect();
+        order.sort_unstable();
+        let mut row = Vec::new();
+        for outputs in order.chunk_by(|(one, _), (next, _)| one == next) {
+            let (key, position) = outputs[0];
+            row.clear();
+            let marks = outputs.iter().map(|(_, position)| self.outputs[*position].mark);
+            codec::append_spent(&mut row, &self.outputs[position].winner, marks);
+            emit(&key.encode(), &row);
+        }
+    }
+}
