@@ -60,9 +60,9 @@ const _: () = assert!(
     FLUSH_THRESHOLD.end < FILL_PERCENT_MAX,
     "a background flush starts before the order has to wait for one"
 );
-/// An entry up to this size, about a hundred packed transactions, is applied by one thread. Preparing, resolving and hashing
-/// in parallel would each wake other threads for a few hundred microseconds of work.
-const SERIAL_BYTES_MAX: usize = 32 * 1024;
+/// An entry up to this size, a full bundle of unbatched transactions, is applied by one thread. Preparing, resolving and hashing
+/// in parallel would each wake other threads for less than a millisecond of work.
+const SERIAL_BYTES_MAX: usize = 96 * 1024;
 /// Entries whose certificates are verified together. Few enough for the state to remember those of several validators.
 const VERIFIED_TOGETHER_MAX: usize = 32;
 

@@ -302,3 +302,30 @@ fn commits_travel_with_the_next_entries_unless_a_follower_waits() {
         assert_eq!(messages().await, 40);
     });
 }
+
+#[test]
+fn a_follower_applies_entries_that_follow_each_other_closely_together() {
+    simulate(1, async {
+        let cluster = ToyCluster::of(1, 3).await;
+        cluster.write("a").await;
+        let leader = cluster.node(cluster.leader().await);
+        let follower = cluster.node(leader.id() % 3 + 1);
+        let steps = async || {
+            sleep(Duration::from_millis(100)).await;
+            let (mut applied, mut last) = (BTreeSet::new(), 0);
+            for _ in 0..40 {
+                last = propose(leader, "b").await.unwrap().id.index;
+                sleep(Duration::from_millis(1)).await;
+                let now = follower.watch_applied().borrow().unwrap();
+                assert!(last - now <= 6, "entry {now} of {last}");
+                applied.insert(now);
+            }
+            sleep(Duration::from_millis(7)).await;
+            assert_eq!(*follower.watch_applied().borrow(), Some(last), "the last commit waits for no heartbeat");
+            applied.len()
+        };
+        let together = steps().await;
+        leader.follower_waits();
+        assert!(together <= 20 && steps().await == 40, "{together}");
+    });
+}

@@ -12,4 +12,5 @@ mod proposals;
 mod pruning;
 mod reads;
 mod references;
+mod shortcuts;
 mod support;

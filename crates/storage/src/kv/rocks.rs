@@ -507,8 +507,13 @@ fn table_options(table: Table, cache: &Cache, options: KvOptions) -> Options {
         Table::Live | Table::Owners => {
             family.set_compression_per_level(&[DBCompressionType::None, DBCompressionType::Lz4]);
         }
-        // mostly hashes: compression would be a fifth of a merge's work
-        Table::Transactions | Table::Spent => family.set_compression_type(DBCompressionType::None),
+        // Mostly hashes, and compression would be a fifth of a merge's work. The oldest run also has the events of pruned history.
+        Table::Transactions | Table::Spent => {
+            family.set_compression_type(DBCompressionType::None);
+            if table == Table::Transactions {
+                family.set_bottommost_compression_type(DBCompressionType::Lz4);
+            }
+        }
         // keys ascend, so without compression files can move down the levels unchanged
         Table::Batches | Table::Tiles | Table::Heads | Table::Attestations | Table::Meta => {
             family.set_compression_type(DBCompressionType::None);

@@ -59,3 +59,52 @@ fn by_period() -> Options {
     family.set_level_zero_file_num_compaction_trigger(width);
     family
 }
+
+#[cfg(test)]
+mod tests {
+    #![expect(clippy::unwrap_used, reason = "tests")]
+
+    use std::collections::BTreeMap;
+
+    use rocksdb::WaitForCompactOptions;
+
+    use super::*;
+    use crate::{KvOptions, KvStore, RocksKv, RowExpiry, WriteOptions};
+
+    const ROWS: u32 = 200;
+
+    /// How often each row of so many flushes was written again, and the files at the end.
+    fn rewrites(table: Table, flushes: u32, expiry: Option<RowExpiry>) -> (f64, usize) {
+        let path = tempfile::tempdir().unwrap();
+        let kv = RocksKv::open(path.path(), b"test", KvOptions::default()).unwrap();
+        expiry.into_iter().for_each(|expiry| kv.expire(table, expiry).unwrap());
+        let (mut merged, mut files) = (BTreeMap::new(), Vec::new());
+        for flush in 0..flushes {
+            let key = |row: u32| blake3::hash(&(flush * ROWS + row).to_be_bytes());
+            let write =
+                |rows: &mut dyn crate::KvChanges| (0..ROWS).for_each(|row| rows.put(table, key(row).as_bytes(), &[]));
+            kv.write(WriteOptions::default(), &write).unwrap();
+            kv.sync().unwrap();
+            kv.shared.content().wait_for_compact(&WaitForCompactOptions::default()).unwrap();
+            files = kv.shared.content().live_files().unwrap();
+            let rows = files.iter().map(|file| (file.name.clone(), u32::try_from(file.num_entries).unwrap()));
+            merged.extend(rows.filter(|(_, rows)| *rows > ROWS));
+        }
+        (f64::from(merged.values().sum::<u32>()) / f64::from(flushes * ROWS), files.len())
+    }
+
+    #[test]
+    fn history_is_written_again_once_until_it_has_a_dozen_periods_of_a_dozen_flushes() {
+        let (live, _) = rewrites(Table::Live, 100, None);
+        for table in [Table::Transactions, Table::Spent] {
+            let (history, files) = rewrites(table, 100, None);
+            assert!(history <= 1.0 && live > 2.0 && files < 25, "{history} against {live}, in {files} files");
+        }
+    }
+
+    #[test]
+    fn once_rows_expire_the_oldest_period_is_merged_as_well() {
+        let (history, _) = rewrites(Table::Transactions, 100, Some(RowExpiry::Before(Vec::new())));
+        assert!(history > 1.0 && history < 2.5, "{history}");
+    }
+}

@@ -1,0 +1,110 @@
+//! What makes applying cheaper changes no result: applying at once, certificates verified together, and the filter of stored ids.
+
+use std::cell::Cell;
+
+use bytes::Bytes;
+use ledger::apply::MemberResult;
+use ledger::entry::{CertifiedBundle, LogEntry, LogPayload};
+use ledger::parallel::Serial;
+use ledger::{RecordedOutcome, Rejection, Signature, Transaction};
+use state::EntryResult;
+
+use crate::support::{TestReplica, all_holdings, bundle_of, issue, issuer_terms, pay, settle_by_issue};
+
+fn entry(replica: &TestReplica, bundle: CertifiedBundle) -> Vec<u8> {
+    LogEntry { log_time: replica.now(), payload: LogPayload::Bundle(bundle) }.encode()
+}
+
+fn forged(mut bundle: CertifiedBundle) -> CertifiedBundle {
+    bundle.certificates[0].signature = Signature::from_bytes([1; 64]);
+    bundle
+}
+
+fn raised() -> TestReplica {
+    let mut replica = TestReplica::new();
+    replica.raise_protocol();
+    replica
+}
+
+/// Applies a bundle to both replicas, at once to the first if it can. Returns whether it could.
+fn apply_to_both([quick, usual]: &mut [TestReplica; 2], bundle: CertifiedBundle) -> bool {
+    let (bytes, position) = (entry(usual, bundle.clone()), Bytes::from_static(b"position"));
+    let before = quick.state().position_and_head();
+    let at_once = quick.state().try_apply(&bytes, position.clone());
+    assert!(
+        at_once.is_some() || quick.state().position_and_head() == before,
+        "an entry that is declined changes nothing"
+    );
+    let is_at_once = at_once.is_some();
+    let applied = at_once.unwrap_or_else(|| quick.state().apply(&Serial, 0, Some(&bytes), position).unwrap());
+    assert_eq!(format!("{:?}", applied.result), format!("{:?}", usual.apply(LogPayload::Bundle(bundle))));
+    assert_eq!(applied.head, usual.state().head());
+    is_at_once
+}
+
+#[test]
+fn only_a_small_bundle_that_needs_nothing_from_the_disk_is_applied_at_once() {
+    let mut both = [raised(), raised()];
+    let submit = |both: &mut [TestReplica; 2], transactions: &[Transaction]| {
+        let bundle = bundle_of(both[1].state(), transactions);
+        apply_to_both(both, bundle)
+    };
+    assert!(submit(&mut both, &[issue(1, 1, 100), issue(2, 2, 100), settle_by_issue(3, &issuer_terms(1))]));
+    let [recent, old] = [1, 2].map(|owner| all_holdings(both[1].state(), owner, 10)[0]);
+    assert!(submit(&mut both, &[pay(4, 1, &recent, 3)]));
+    assert!(submit(&mut both, &[pay(4, 1, &recent, 3)]), "a recent duplicate");
+    assert!(!submit(&mut both, &[pay(5, 1, &recent, 3)]), "a double spend");
+    assert!(!submit(&mut both, &[settle_by_issue(6, &issuer_terms(1))]), "terms that have settled");
+    assert!(!submit(&mut both, &Vec::from_iter((100..300).map(|nonce| issue(nonce, 4, 1)))), "a large bundle");
+    let false_certificate = forged(bundle_of(both[1].state(), &[issue(7, 1, 1)]));
+    assert!(!apply_to_both(&mut both, false_certificate));
+    // the second flush takes the rows of the first out of memory
+    (0..2).for_each(|_| both[0].state().flush().unwrap());
+    assert!(!submit(&mut both, &[pay(8, 2, &old, 3)]), "an input on disk");
+    assert!(!submit(&mut both, &[issue(1, 1, 100)]), "a duplicate on disk");
+    assert!(!submit(&mut both, &[settle_by_issue(9, &issuer_terms(1))]), "terms on disk");
+    assert!(submit(&mut both, &[settle_by_issue(10, &issuer_terms(2))]), "the filter knows that these are new");
+}
+
+#[test]
+fn a_false_certificate_is_not_taken_among_true_ones() {
+    for false_one in [None, Some(0), Some(2)] {
+        let mut replica = raised();
+        let bundle = |number: u64| {
+            let bundle = bundle_of(replica.state(), &[issue(number, 1, 1)]);
+            if false_one == Some(number) { forged(bundle) } else { bundle }
+        };
+        let bundles = [0, 1, 2].map(bundle);
+        let entries = bundles.clone().map(|bundle| entry(&replica, bundle));
+        replica.state().verify_certificates(entries.iter().map(Vec::as_slice).chain([b"no entry".as_slice()]));
+        for (number, bundle) in (0..).zip(bundles) {
+            let is_passed_over = matches!(replica.apply(LogPayload::Bundle(bundle)), EntryResult::PassedOver(_));
+            assert_eq!(is_passed_over, false_one == Some(number));
+        }
+    }
+}
+
+#[test]
+fn what_is_stored_is_found_after_a_restart_before_and_after_the_filter_is_built() {
+    let mut replica = raised();
+    replica.submit(&[settle_by_issue(0, &issuer_terms(1))]);
+    replica.state().flush().unwrap();
+    replica.crash_and_recover();
+    for nonce in 1..=3 {
+        let (results, _) = replica.submit_any(&[settle_by_issue(0, &issuer_terms(1))]);
+        assert!(matches!(results[..], [MemberResult::Duplicate { .. }]), "{results:?}");
+        let again = replica.submit(&[settle_by_issue(nonce, &issuer_terms(1))]);
+        assert!(matches!(again[..], [RecordedOutcome::Rejected(Rejection::TermsSettled { .. })]), "{again:?}");
+        replica.state().flush_paced().unwrap();
+    }
+}
+
+#[test]
+fn a_flush_makes_room_before_it_writes() {
+    let mut replica = raised();
+    replica.submit(&[issue(1, 1, 100)]);
+    let (state, seen) = (replica.state(), Cell::new(None));
+    state.flush_for_room(&|| seen.set(Some((state.overlay().rows, state.durable_position())))).unwrap();
+    assert_eq!(seen.take(), Some((0, None)));
+    assert_eq!(state.durable_position(), state.position());
+}
