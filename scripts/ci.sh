@@ -85,7 +85,7 @@ browser() {
 
 packages() {
     typed README.md 'deploy/package/build'
-    SERIATIM_PROGRAM="$target_dir/release/seriatim" deploy/package/test
+    SERIATIM_PROGRAM="$target_dir/optimised/seriatim" deploy/package/test
 }
 
 # the second takes the image that the first builds

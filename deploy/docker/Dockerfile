@@ -8,15 +8,15 @@ FROM rust:1.95.0-slim-bookworm AS tools
 SHELL ["/bin/bash", "-euo", "pipefail", "-c"]
 WORKDIR /src
 COPY scripts/prepare.sh scripts/
-# A compiler, libclang and libz3.
-RUN . scripts/prepare.sh; install_packages; use_libz3; rm -rf /var/lib/apt/lists/*
+# A compiler, libclang, libz3, and what scripts/build-optimised needs.
+RUN . scripts/prepare.sh; install_packages curl jq; use_libz3; rustup component add llvm-tools; rm -rf /var/lib/apt/lists/*
 
 # The workspace with real manifests and empty sources.
 FROM tools AS manifests
 COPY . .
 RUN find . -type f \
         ! -name Cargo.toml ! -name Cargo.lock ! -path './.cargo/*' \
-        ! -path ./scripts/prepare.sh ! -path ./scripts/rocksdb.sh ! -path ./scripts/rustc-for-tests \
+        ! -path ./scripts/prepare.sh ! -path ./scripts/rocksdb.sh ! -path ./scripts/rustc-wrapper \
         ! -path './*/src/lib.rs' ! -path './*/src/main.rs' ! -path './*/build.rs' -delete; \
     find . -path './*/src/lib.rs' -exec truncate -s 0 {} +; \
     for file in $(find . -type f \( -name main.rs -o -name build.rs \)); do echo 'fn main() {}' >"$file"; done; \
@@ -25,24 +25,22 @@ RUN find . -type f \
 FROM tools AS dependencies
 COPY --from=manifests /src ./
 RUN . scripts/prepare.sh; use_libraries; \
-    cargo build --release --locked -p seriatim --bin seriatim
+    cargo build --profile optimised --locked -p seriatim --bin seriatim
 
 FROM dependencies AS build
 # what --version prints: --build-arg SERIATIM_COMMIT=$(git rev-parse --short HEAD)
 ARG SERIATIM_COMMIT
 COPY . .
-# Touch the sources, so that Cargo replaces what it built from the empty ones.
-RUN find . -path ./target -prune -o -type f -exec touch {} +; \
-    . scripts/prepare.sh; use_libraries; \
-    cargo build --release --locked -p seriatim --bin seriatim
+# It first removes what was built from the empty sources.
+RUN scripts/build-optimised
 
 # The binary without its debug information, every library that it loads, and the few files that the C library reads.
 FROM build AS root
 RUN mkdir -p /image/usr/bin /image/usr/lib /image/etc /image/tmp /empty; \
     chmod 1777 /image/tmp; \
-    objcopy --strip-debug target/release/seriatim /image/usr/bin/seriatim; \
+    objcopy --strip-debug target/optimised/seriatim /image/usr/bin/seriatim; \
     # The loader keeps its path. Libraries go into its default search path.
-    ldd target/release/seriatim | grep -o '/[^ ]*' | while read -r library; do \
+    ldd target/optimised/seriatim | grep -o '/[^ ]*' | while read -r library; do \
         case "$library" in \
         */ld-linux*) install -D "$library" "/image$library" ;; \
         *) install -D -m 644 "$library" "/image/usr/lib/${library##*/}" ;; \
