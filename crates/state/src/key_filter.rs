@@ -31,6 +31,8 @@ const IDS_MIN: usize = 64;
 const WORDS_MAX: usize = 1 << 15;
 /// Rows that a flush may read to build shards, besides twice as many as it has written.
 const ROWS_PER_FLUSH: usize = 1 << 16;
+/// Missing shards are built this many times faster, because each question to one goes to all files.
+const MISSING_FASTER: usize = 4;
 /// Rows read at a time.
 const ROWS_PER_SCAN: usize = 4_096;
 
@@ -73,10 +75,10 @@ impl KeyFilter {
     pub(super) fn build_some(&self, kv: &dyn KvStore, written_rows: usize) -> Result<(), StateFault> {
         let mut budget = 2 * written_rows + ROWS_PER_FLUSH;
         for number in 0..SHARDS {
-            let is_due = self.shard(number).as_ref().is_none_or(|shard| shard.room.load(Ordering::Relaxed) == 0);
-            if is_due && budget > 0 {
+            let room = self.shard(number).as_ref().map(|shard| shard.room.load(Ordering::Relaxed));
+            if room.unwrap_or(0) == 0 && budget > 0 {
                 let (ids, rows) = stored_ids(kv, number)?;
-                budget = budget.saturating_sub(rows);
+                budget = budget.saturating_sub(if room.is_none() { rows / MISSING_FASTER } else { rows });
                 let built = Some(Shard::of(number, &ids));
                 *self.shards[usize::from(number)].write().unwrap_or_else(PoisonError::into_inner) = built;
             }
