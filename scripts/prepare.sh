@@ -102,6 +102,17 @@ use_jemalloc() {
     done
 }
 
+# Sets $llvm_profdata, the tool that merges profiles. It has to be of the compiler's LLVM.
+use_llvm_profdata() {
+    local version own
+    version=$(rustc -vV | sed -n 's/^LLVM version: \([0-9]*\).*/\1/p')
+    own="$(rustc --print target-libdir)/../bin/llvm-profdata"
+    [ -x "$own" ] || command -v "llvm-profdata-$version" >/dev/null || rustup component add llvm-tools >&2 ||
+        install_packages "llvm-$version"
+    llvm_profdata=$(command -v "$own" || command -v "llvm-profdata-$version") ||
+        stop "llvm-profdata of LLVM $version is missing: rustup component add llvm-tools"
+}
+
 use_libraries() {
     use_rocksdb "$@"
     use_jemalloc

@@ -9,7 +9,7 @@ SHELL ["/bin/bash", "-euo", "pipefail", "-c"]
 WORKDIR /src
 COPY scripts/prepare.sh scripts/
 # A compiler, libclang, libz3, and what scripts/build-optimised needs.
-RUN . scripts/prepare.sh; install_packages curl jq; use_libz3; rustup component add llvm-tools; rm -rf /var/lib/apt/lists/*
+RUN . scripts/prepare.sh; install_packages curl jq; use_libz3; use_llvm_profdata; rm -rf /var/lib/apt/lists/*
 
 # The workspace with real manifests and empty sources.
 FROM tools AS manifests
