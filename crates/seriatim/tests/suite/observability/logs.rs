@@ -30,11 +30,13 @@ fn every_line_of_a_log_in_json_is_an_object_with_time_level_and_message() {
     }
 }
 
-/// Finds the process that serves HTTP at this address.
-fn process_at(http: &str) -> Pid {
+/// Finds the process with its data below this directory that serves HTTP at this address. Another network namespace may have the
+/// same address.
+fn process_at(http: &str, directory: &str) -> Pid {
     let serves = |pid: &i32| {
         let command = fs::read(format!("/proc/{pid}/cmdline")).unwrap_or_default();
-        command.split(|byte| *byte == 0).any(|argument| argument == http.as_bytes())
+        let mut arguments = command.split(|byte| *byte == 0);
+        arguments.clone().any(|it| it == http.as_bytes()) && arguments.any(|it| it.starts_with(directory.as_bytes()))
     };
     let all = fs::read_dir("/proc").unwrap().filter_map(|entry| entry.unwrap().file_name().to_str()?.parse().ok());
     Pid::from_raw(all.into_iter().find(serves).unwrap()).unwrap()
@@ -48,7 +50,7 @@ fn a_leader_logs_once_that_a_member_is_silent_and_once_that_it_is_back() {
     let nodes = cluster.list("http_endpoints");
     let leads = |http: &String| get(http, "/v1/status").unwrap().contains(r#""role":"leader""#);
     let leader = nodes.iter().position(leads).unwrap();
-    let paused = process_at(&nodes[(leader + 1) % nodes.len()]);
+    let paused = process_at(&nodes[(leader + 1) % nodes.len()], kept);
     let log = || fs::read_to_string(directory.path().join(format!("node-{}.log", leader + 1))).unwrap();
     let before = log().lines().count();
     let await_line =
