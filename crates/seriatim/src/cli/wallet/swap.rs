@@ -14,7 +14,7 @@ use std::time::Duration;
 
 use anyhow::{Context as _, bail, ensure};
 use client::{Context, DecimalAmount, SwapAcceptance, SwapFault, SwapOffer, SwapShare};
-use ledger::{Leg, Rejection, Terms};
+use ledger::{Leg, Rejection, SettlementReference, Terms};
 use serde_json::json;
 use tokio::task::spawn_blocking;
 
@@ -68,14 +68,16 @@ impl WalletSession {
         let validity = validity_ms(expires_in, &context)?;
         let earlier = is_taken(&output).then(|| SignedOffer::read(&output).ok().map(|signed| signed.offer));
         let legs = vec![own.pays, own.receives];
-        let terms = match (&given.reference, &earlier) {
-            (Some(reference), _) => Terms::referenced(legs, &party, reference.plain()),
-            (None, Some(Some(earlier))) => Terms { legs, nonce: earlier.terms().nonce },
-            (None, _) => Terms { legs, nonce: self.client.nonce() },
+        let (terms, given) = match earlier {
+            Some(Some(earlier)) if earlier.terms().legs == legs => {
+                (earlier.terms().clone(), keep_reference(given, earlier.references().first(), &output)?)
+            }
+            Some(_) => bail!("{} has something else than an offer of this swap: name another file", output.display()),
+            None => match &given.reference {
+                Some(reference) => (Terms::referenced(legs, &party, reference.plain()), given),
+                None => (Terms { legs, nonce: self.client.nonce() }, given),
+            },
         };
-        if earlier.is_some_and(|earlier| earlier.is_none_or(|earlier| *earlier.terms() != terms)) {
-            bail!("{} has something else than an offer of this swap: name another file", output.display());
-        }
         if let Some(winner) = outcome::settled_by(&self.client, &terms).await? {
             let settled = anyhow::Error::new(Rejection::TermsSettled { terms: terms.id(), winner });
             return Err(
@@ -96,8 +98,7 @@ impl WalletSession {
         let (signed, context) = (SignedOffer::read(&file)?, self.client.context().await?);
         let (offer, valid_until) = (&signed.offer, signed.offer.valid_until());
         if offer.check(&context)? != self.key.party() {
-            let fault = anyhow::Error::new(SwapFault::NotAsAgreed("the offer is not for this party to accept"));
-            return Err(fault.context("is --key the right file?"));
+            bail!("the offer is not for this party to accept: is --key the right file?");
         }
         let own = self.own_legs(offer)?;
         self.show(offer, &own).await?;
@@ -109,15 +110,22 @@ impl WalletSession {
         let latest = self.client.now().plus_millis(millis(expires_within).saturating_add(CLOCK_SKEW_MS_MAX));
         if valid_until > latest {
             let fault = anyhow::Error::new(SwapFault::ValidTooLong { valid_until, latest });
-            return Err(fault.context("the offer is valid for longer than --expires-within allows"));
+            return Err(fault.context(format!(
+                "the offer is valid until {}, longer than --expires-within allows",
+                history::time(valid_until)
+            )));
         }
         // an acceptance that can settle for longer than the new one must stay, because `outcome` needs it
-        let is_replaced = |earlier: AcceptedOffer| {
+        let is_replaced = |earlier: &AcceptedOffer| {
             earlier.signed.offer.terms() == offer.terms() && earlier.signed.offer.valid_until() <= valid_until
         };
-        if is_taken(&output) && !AcceptedOffer::read(&output).is_ok_and(is_replaced) {
-            bail!("{} has something else than an acceptance of this offer: name another file", output.display());
-        }
+        let given = match is_taken(&output).then(|| AcceptedOffer::read(&output).ok().filter(is_replaced)) {
+            Some(Some(earlier)) => keep_reference(given, earlier.reference_of(&self.key.party()), &output)?,
+            Some(None) => {
+                bail!("{} has something else than an acceptance of this offer: name another file", output.display())
+            }
+            None => given,
+        };
         if !is_expected {
             self.ask(&own).await?;
         }
@@ -125,6 +133,9 @@ impl WalletSession {
         // a nonce that a repeated command finds again
         let prepared = offer.complete(&Context { nonce: offer.terms().nonce, ..context }, offer.terms(), &share)?;
         let acceptance = SwapAcceptance::new(&prepared.sign(&self.key)?, &self.key.party())?;
+        if let Some(ended) = outcome::print_if_ended(&self.client, offer.terms(), &acceptance, self.json).await? {
+            return Ok(ended);
+        }
         let accepted = AcceptedOffer { signed, acceptance };
         accepted.write(&output)?;
         self.print_written("countersigned", &accepted.signed.offer, &output, Some(&accepted.acceptance));
@@ -277,6 +288,24 @@ impl WalletSession {
             );
         }
     }
+}
+
+/// The reference with which a file is written again: the one that it has, even if it is not typed again. Without it, the same trade
+/// could settle once more in another way.
+fn keep_reference(
+    given: ReferenceOption,
+    earlier: Option<&SettlementReference>,
+    file: &Path,
+) -> anyhow::Result<ReferenceOption> {
+    if given.reference.is_some_and(|given| !given.all().any(|form| Some(form) == earlier)) {
+        let has = if earlier.is_some() { "under another reference" } else { "without a reference" };
+        bail!(
+            "{} has this swap {has}, and that may still settle. Leave --reference out to renew it. Name another file only for a \
+             second swap",
+            file.display()
+        );
+    }
+    Ok(ReferenceOption { reference: earlier.cloned().map(Into::into) })
 }
 
 /// Whether writing this file would replace something.

@@ -141,3 +141,33 @@ async fn a_swap_that_fails_or_expires_can_be_offered_again() {
     expect(&wallets, &steps).await;
     assert_eq!(free(&wallets, "bob").await, [json!("45"), json!("100150")]);
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_renewed_swap_keeps_both_references() {
+    let cluster = TestCluster::start(1).await;
+    let (wallets, _) = funded(&cluster).await;
+    let steps = [
+        ("alice", &*format!("{OFFER} --reference A-1"), true, "offered"),
+        ("bob", &format!("{COUNTERSIGN} --reference B-1"), true, "countersigned"),
+        ("alice", "transfer bob 1.00 USD", true, "committed"),
+        ("alice", "submit /accepted", false, "repeat `offer`"),
+        ("bob", COUNTERSIGN, false, "never will"),
+        ("alice", &format!("{OFFER} --reference A-2"), false, "under another reference"),
+        ("alice", OFFER, true, "A-1"),
+    ];
+    expect(&wallets, &steps).await;
+    // in a mail in Latin-1
+    fs::write(
+        wallets.key("offer"),
+        [b"Gr\xfc\xdfe\n".as_slice(), &fs::read(wallets.key("offer")).unwrap()].concat(),
+    )
+    .unwrap();
+    let steps = [
+        ("bob", &*format!("{COUNTERSIGN} --reference B-2"), false, "under another reference"),
+        ("bob", COUNTERSIGN, true, "countersigned"),
+        ("alice", "submit /accepted", true, "committed"),
+        ("alice", "transfer bob 1.00 USD --reference A-1", false, "214"),
+        ("bob", "transfer alice 1 BOND --reference B-1", false, "214"),
+    ];
+    expect(&wallets, &steps).await;
+}

@@ -43,7 +43,7 @@ pub(in crate::cli::wallet) struct OfferArguments {
     pub(super) receive: DecimalAmount,
     /// Asset that this party receives
     pub(super) receive_asset: String,
-    /// File to write the offer to. If it has an offer of the same swap, that one is renewed, and settles only once
+    /// File to write the offer to. If it has an offer of the same swap, that one is renewed with its reference, and settles only once
     #[arg(long, short)]
     pub(super) output: PathBuf,
     /// Time until the swap can no longer settle, such as 2min [default: 1h, or what the ledger allows]
@@ -71,8 +71,8 @@ pub(in crate::cli::wallet) struct CountersignArguments {
 
 #[derive(Debug, Args)]
 pub(in crate::cli::wallet) struct ExpectOption {
-    /// Sign only this swap: the other party, what this party pays, and what it receives. Without it, `countersign` asks at a
-    /// terminal, and elsewhere only shows the offer
+    /// Sign only this swap: the other party, what this party pays, and what it receives. Without it, `submit` signs what this
+    /// party has offered, and `countersign` asks at a terminal or else only shows the offer
     #[arg(long, num_args = 5, action = clap::ArgAction::Set, value_names = ["WITH", "PAY", "PAY_ASSET", "RECEIVE", "RECEIVE_ASSET"])]
     pub(super) expect: Vec<String>,
 }

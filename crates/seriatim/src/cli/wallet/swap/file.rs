@@ -7,9 +7,9 @@ use std::path::Path;
 
 use anyhow::Context;
 use client::{Key, SwapAcceptance, SwapFault, SwapOffer};
-use ledger::Signature;
 use ledger::identifier::{canonical_bytes, tagged_hash};
 use ledger::signature::{SignatureClaim, message};
+use ledger::{Note, Party, SettlementReference, Signature};
 
 const VERSION: u8 = 1;
 const SIGNED_TAG: &[u8; 16] = b"seriatim offer..";
@@ -73,6 +73,14 @@ impl AcceptedOffer {
     pub(super) fn write(&self, file: &Path) -> anyhow::Result<()> {
         write(file, ACCEPTANCE, &canonical_bytes(&(self.signed.encode(), self.acceptance.encode())))
     }
+
+    /// The reference that a party has given the swap.
+    pub(super) fn reference_of(&self, giver: &Party) -> Option<&SettlementReference> {
+        self.acceptance.body().notes.iter().find_map(|note| match note {
+            Note::Reference { party, reference, .. } if party == giver => Some(reference),
+            Note::Reference { .. } | Note::Description(_) => None,
+        })
+    }
 }
 
 fn signed_message(offer: &SwapOffer) -> [u8; 48] {
@@ -85,7 +93,9 @@ fn read<T>(file: &Path, parse: impl FnOnce(&str) -> Result<T, SwapFault>) -> any
         if !found.is_file() || found.len() > FILE_BYTES_MAX {
             return Err(unreadable("it is no ordinary file, or is larger than 4 MiB").into());
         }
-        anyhow::Ok(parse(&seams::files::read_text(file)?)?)
+        // the block itself is ASCII, whatever encoding the mail around it has
+        let lossy = |_| std::fs::read(file).map(|bytes| String::from_utf8_lossy(&bytes).into_owned());
+        anyhow::Ok(parse(&seams::files::read_text(file).or_else(lossy)?)?)
     };
     parsed().with_context(|| format!("{} cannot be used", file.display()))
 }

@@ -28,7 +28,10 @@ pub(in crate::cli::wallet) async fn print(client: &Client, file: &Path, as_json:
             json!({ "outcome": "open", "transaction": transaction, "terms": terms, "valid_until": valid_until })
         );
     } else {
-        println!("open: the party that made the offer can submit it until {valid_until}");
+        println!(
+            "open: not submitted. The party that made the offer can do that until {valid_until}; it then settles unless a party \
+             has spent what it put in"
+        );
     }
     Ok(ExitCode::FAILURE)
 }
