@@ -96,15 +96,20 @@ fn a_stolen_validator_prover_or_governor_steals_nothing() {
 /// Asserts that the model sees a forged transaction, and that a prover refutes it by its name.
 fn assert_theft_is_refuted(governors: bool, stolen: &[StolenKey]) {
     // the governors may replace a stolen key before the thief has used it
-    let stealing = (2..=6).map(|seed| simulate(&calm(seed, governors, stolen))).find(|report| !report.is_sound());
-    let Some(report) = stealing else { panic!("no theft with {stolen:?}") };
-    let of = |property| report.violations().iter().filter(move |it| it.property == property).map(|it| &it.what);
-    let forged = of(Property::Authority).find_map(|what| what.strip_suffix(" happened with false signatures"));
-    let Some((_, name)) = forged.and_then(|what| what.rsplit_once(' ')) else { panic!("no theft: {report}") };
-    assert!(
-        of(Property::Attestations).any(|what| what.contains("raises an alarm") && what.contains(name)),
-        "{report}"
-    );
+    for report in (2..=6).map(|seed| simulate(&calm(seed, governors, stolen))).filter(|report| !report.is_sound()) {
+        let of = |property| report.violations().iter().filter(move |it| it.property == property).map(|it| &it.what);
+        let forged = of(Property::Authority).find_map(|what| what.strip_suffix(" happened with false signatures"));
+        let Some((batch, name)) = forged.and_then(|what| what.rsplit_once(": ")) else { panic!("no theft: {report}") };
+        let alarm = of(Property::Attestations).find_map(|what| Some(what.split_once("raises an alarm over ")?.1));
+        let Some(alarm) = alarm else { panic!("no alarm: {report}") };
+        if alarm.contains(name) {
+            return;
+        }
+        // a prover stops at the first forgery in the order, also if that lost a race and stole nothing
+        let number = |text: &str| text.trim_start_matches("batch ").split(':').next()?.parse::<u64>().ok();
+        assert!(number(alarm).is_some() && number(alarm) <= number(batch) && alarm.contains("is false"), "{report}");
+    }
+    panic!("no theft with {stolen:?} is refuted by its name");
 }
 
 #[test]

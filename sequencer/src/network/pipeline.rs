@@ -29,10 +29,6 @@ use crate::encoding;
 const UNANSWERED_MAX: usize = 64;
 /// How long a commit notice is held back: enough for a client on the local network to get its answer and submit again.
 const NOTICE_DELAY: Duration = Duration::from_millis(5);
-/// How long entries leave out a new commit. Under steady load, others follow before a notice is due.
-const COMMIT_DELAY: Duration = Duration::from_millis(3);
-const _: () =
-    assert!(COMMIT_DELAY.as_micros() < NOTICE_DELAY.as_micros(), "entries carry a commit before a notice has to");
 
 type AppendRequest = AppendEntriesRequest<TypeConfig>;
 type AppendReply = Result<StreamAppendResult<TypeConfig>, RPCError<TypeConfig>>;
@@ -50,6 +46,8 @@ struct AppendPipeline<S> {
     notice: Option<AppendRequest>,
     /// The commit that the last message carried.
     commit_sent: Option<LogId>,
+    /// When the last entries were sent.
+    entries_sent_at: Instant,
     /// Since when a notice or a newer commit is held back.
     held_since: Option<Instant>,
     waiters: Arc<Waiters>,
@@ -96,6 +94,7 @@ where
         unanswered: VecDeque::new(),
         notice: None,
         commit_sent: None,
+        entries_sent_at: Instant::now(),
         held_since: None,
         waiters: Arc::clone(&peer.waiters),
         waiting_since: Instant::now(),
@@ -197,10 +196,11 @@ impl<S: Stream<Item = AppendRequest> + Unpin> AppendPipeline<S> {
         let last = request.entries.last().map(|entry| entry.log_id.index);
         let is_new = request.leader_commit > self.commit_sent;
         let since = self.held_since.unwrap_or_else(Instant::now);
-        let is_held = is_new
-            && request.leader_commit.map(|commit| commit.index) < last
-            && since.elapsed() < COMMIT_DELAY
-            && !self.is_awaited();
+        let gap = std::mem::replace(&mut self.entries_sent_at, Instant::now()).elapsed();
+        // at this pace, or at half of it, further entries carry the commit before a notice is due
+        let is_steady = since.elapsed() + 2 * gap < NOTICE_DELAY;
+        let is_held =
+            is_new && request.leader_commit.map(|commit| commit.index) < last && is_steady && !self.is_awaited();
         if is_held {
             request.leader_commit = self.commit_sent;
         }

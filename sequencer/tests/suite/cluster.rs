@@ -310,22 +310,19 @@ fn a_follower_applies_entries_that_follow_each_other_closely_together() {
         cluster.write("a").await;
         let leader = cluster.node(cluster.leader().await);
         let follower = cluster.node(leader.id() % 3 + 1);
-        let steps = async || {
-            sleep(Duration::from_millis(100)).await;
-            let (mut applied, mut last) = (BTreeSet::new(), 0);
-            for _ in 0..40 {
-                last = propose(leader, "b").await.unwrap().id.index;
-                sleep(Duration::from_millis(1)).await;
-                let now = follower.watch_applied().borrow().unwrap();
-                assert!(last - now <= 6, "entry {now} of {last}");
-                applied.insert(now);
-            }
-            sleep(Duration::from_millis(7)).await;
-            assert_eq!(*follower.watch_applied().borrow(), Some(last), "the last commit waits for no heartbeat");
-            applied.len()
-        };
-        let together = steps().await;
-        leader.follower_waits();
-        assert!(together <= 20 && steps().await == 40, "{together}");
+        sleep(Duration::from_millis(100)).await;
+        let index = |node: &Sequencer| node.watch_applied().borrow().unwrap();
+        let first = index(leader);
+        let proposals = (0..40).map(|millis| async move {
+            sleep(Duration::from_millis(millis)).await;
+            propose(leader, "b").await.unwrap();
+            assert!(index(leader) - index(follower) <= 8, "the follower is at {}", index(follower));
+            (index(leader), index(follower))
+        });
+        let (of_leader, of_follower): (BTreeSet<_>, BTreeSet<_>) =
+            futures::future::join_all(proposals).await.into_iter().unzip();
+        assert!(3 * of_follower.len() <= 2 * of_leader.len(), "{of_follower:?} and {of_leader:?}");
+        sleep(Duration::from_millis(10)).await;
+        assert_eq!(index(follower), first + 40, "the last commit waits for no heartbeat");
     });
 }

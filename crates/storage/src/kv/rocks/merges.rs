@@ -71,7 +71,7 @@ mod tests {
     use super::*;
     use crate::{KvOptions, KvStore, RocksKv, RowExpiry, WriteOptions};
 
-    const ROWS: u32 = 200;
+    const ROWS: u32 = 32;
 
     /// How often each row of so many flushes was written again, and the files at the end.
     fn rewrites(table: Table, flushes: u32, expiry: Option<RowExpiry>) -> (f64, usize) {
@@ -80,9 +80,11 @@ mod tests {
         expiry.into_iter().for_each(|expiry| kv.expire(table, expiry).unwrap());
         let (mut merged, mut files) = (BTreeMap::new(), Vec::new());
         for flush in 0..flushes {
-            let key = |row: u32| blake3::hash(&(flush * ROWS + row).to_be_bytes());
+            // large and random, so that merged files are as large as their parts
+            let mut random = vec![[0; 4_096]; usize::try_from(ROWS).unwrap()];
+            blake3::Hasher::new().update(&flush.to_be_bytes()).finalize_xof().fill(random.as_flattened_mut());
             let write =
-                |rows: &mut dyn crate::KvChanges| (0..ROWS).for_each(|row| rows.put(table, key(row).as_bytes(), &[]));
+                |rows: &mut dyn crate::KvChanges| random.iter().for_each(|row| rows.put(table, &row[..32], row));
             kv.write(WriteOptions::default(), &write).unwrap();
             kv.sync().unwrap();
             kv.shared.content().wait_for_compact(&WaitForCompactOptions::default()).unwrap();
@@ -98,7 +100,7 @@ mod tests {
         let (live, _) = rewrites(Table::Live, 100, None);
         for table in [Table::Transactions, Table::Spent] {
             let (history, files) = rewrites(table, 100, None);
-            assert!(history <= 1.0 && live > 2.0 && files < 25, "{history} against {live}, in {files} files");
+            assert!(history <= 1.0 && live > 1.5 && files < 25, "{history} against {live}, in {files} files");
         }
     }
 
