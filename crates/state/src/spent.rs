@@ -13,8 +13,15 @@ use super::lock;
 #[derive(Debug, Default)]
 pub(super) struct Spent {
     outputs: Vec<SpentOutput>,
-    /// The number of outputs that are indexed, and their positions by their creators and marks.
-    index: Mutex<(usize, HashMap<(Sequence, SpentMark), usize>)>,
+    index: Mutex<SpentIndex>,
+}
+
+#[derive(Debug, Default)]
+struct SpentIndex {
+    /// The number of outputs that it covers.
+    indexed: usize,
+    /// Their positions, by their creators and marks.
+    positions: HashMap<(Sequence, SpentMark), usize>,
 }
 
 #[derive(Debug, Clone, Copy)]
@@ -58,7 +65,7 @@ impl Spent {
 
     /// The transaction that consumed this output of the transaction at `creator`.
     pub(super) fn winner(&self, creator: Sequence, index: u16, id: &OutputId) -> Option<TransactionId> {
-        let (indexed, positions) = &mut *lock(&self.index);
+        let SpentIndex { indexed, positions } = &mut *lock(&self.index);
         for (position, output) in self.outputs.iter().enumerate().skip(*indexed) {
             positions.entry((output.creator, output.mark)).or_insert(position);
         }
