@@ -19,27 +19,38 @@ pub(crate) fn calm(seed: u64, governors: bool, stolen: &[StolenKey]) -> Simulati
     SimulationOptions { governors, stolen: stolen.to_vec(), faults: false, steps: 8, ..SimulationOptions::new(seed) }
 }
 
+fn was_done(reports: &[SeedReport], what: &str) -> bool {
+    reports.iter().any(|report| report.tallies.contains_key(what))
+}
+
 fn assert_done(reports: &[SeedReport], wanted: &[&str]) {
     let tallies: Vec<_> = reports.iter().map(|report| &report.tallies).collect();
     for what in wanted {
-        assert!(tallies.iter().any(|tally| tally.contains_key(what)), "never: {what}, in {tallies:#?}");
+        assert!(was_done(reports, what), "never: {what}, in {tallies:#?}");
     }
 }
 
-/// Runs so many calm seeds, in which every thief does its usual things and `wanted`, and one with faults.
+/// Runs calm seeds until the thief has done its usual things and `wanted`, at least `count` of them, and one with faults.
 fn assert_nothing_is_stolen(key: StolenKey, count: u64, wanted: &[&str]) {
-    let reports = simulate_many(count, &calm(1, true, &[key]));
-    assert_done(&reports, wanted);
-    assert_done(
-        &reports,
-        &[
-            "a forged transaction is in the log",
-            "a forged change is delivered",
-            "a signed change is replayed",
-            "a restored ledger is used before its approval",
-            "a restored ledger serves",
-        ],
-    );
+    let usual = [
+        "a forged transaction is in the log",
+        "a forged change is delivered",
+        "a signed change is replayed",
+        "a restored ledger is used before its approval",
+        "a restored ledger serves",
+    ];
+    let wanted = [wanted, &usual].concat();
+    let mut reports = simulate_many(count, &calm(1, true, &[key]));
+    // what one seed does changes with every change of timing
+    for seed in count + 1..count + 10 {
+        if wanted.iter().all(|what| was_done(&reports, what)) {
+            break;
+        }
+        let report = simulate(&calm(seed, true, &[key]));
+        assert!(report.is_sound(), "{report}");
+        reports.push(report);
+    }
+    assert_done(&reports, &wanted);
     let report = simulate(&SimulationOptions { faults: true, steps: 16, ..calm(10 + count, true, &[key]) });
     assert!(report.is_sound(), "{report}");
 }
