@@ -111,6 +111,8 @@ impl Maintenance {
                 return Ok(ledger_bytes(cluster, follower));
             }
             Self::Backup => {
+                // a backup refuses a node that is still catching up
+                await_applied(cluster).await?;
                 let repository = cluster.directory().join("backups");
                 command(&["backups", "run", "--once", &repository.to_string_lossy()], &address).await?;
                 let bytes = disk_bytes(&repository);
