@@ -43,16 +43,17 @@ long_tests() { ./test --long; }
 
 compatibility() { scripts/check-compatibility; }
 
-# new_seeds SECONDS: a quarter of them with split votes alone, an eighth with governors, an eighth with swaps, the rest as the seeds draw
+# new_seeds SECONDS: a quarter of them with split votes alone, an eighth with governors, an eighth with swaps, an eighth private, the rest as the seeds draw
 # A second argument gives so many of the seconds to desks.
 new_seeds() {
     local program="$target_dir/debug/seriatim-lab" reports code=0
     prepare --quick
     build_quickly seriatim-lab
     reports=$(mktemp)
-    "$program" chaos sim --seed "$(date +%s)" --for "$(($1 / 2 - ${2:-0}))s" --json >"$reports" || code=$?
+    "$program" chaos sim --seed "$(date +%s)" --for "$(($1 * 3 / 8 - ${2:-0}))s" --json >"$reports" || code=$?
     "$program" chaos sim --seed "$(date +%s)" --for "$(($1 / 8))s" --governors --json >>"$reports" || code=$?
     "$program" chaos sim --seed "$(date +%s)" --for "$(($1 / 8))s" --swaps --json >>"$reports" || code=$?
+    "$program" chaos sim --seed "$(date +%s)" --for "$(($1 / 8))s" --private --json >>"$reports" || code=$?
     [ -z "${2:-}" ] || "$program" chaos sim --seed "$(date +%s)" --for "$2s" --desks --json >>"$reports" || code=$?
     "$program" chaos sim --seed "$(date +%s)" --for "$(($1 / 4))s" --faults SplitVote --json >>"$reports" || code=$?
     # what failed, with the command that runs it again

@@ -75,6 +75,8 @@ pub enum Property {
     Delivery,
     /// Balances are the sum of what was reported.
     Balances,
+    /// A party learns nothing of transactions that do not concern it.
+    Privacy,
     /// After the last fault, every outcome becomes known, and every node agrees and serves.
     Recovery,
     /// No task ends on its own, unless an injected fault gave it a reason.
@@ -135,6 +137,7 @@ impl Property {
             Self::TrueAnswers => "an answer is true when it is given",
             Self::Delivery => "a reader gets each event once, or is told that it cannot",
             Self::Balances => "balances are the sum of what was reported",
+            Self::Privacy => "a party sees only what concerns it",
             Self::Recovery => "when faults end, everything becomes known and every node serves",
             Self::Soundness => "no part ends by itself without a reason",
         }
@@ -167,6 +170,7 @@ impl Property {
             Self::TrueAnswers => "true answers",
             Self::Delivery => "delivery",
             Self::Balances => "balances",
+            Self::Privacy => "privacy",
             Self::Recovery => "recovery",
             Self::Soundness => "soundness",
         }

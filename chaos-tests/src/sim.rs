@@ -35,6 +35,7 @@ pub mod observations;
 mod replicas;
 mod panics;
 mod swaps;
+mod privacy;
 mod desks;
 pub mod run;
 pub mod shrink;

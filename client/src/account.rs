@@ -100,6 +100,7 @@ impl Account {
     /// If no node answers in time.
     #[compiled_once]
     pub async fn open(client: &Client, key: Key) -> Result<Self, Problem> {
+        client.read_for(std::sync::Arc::new(key.clone()));
         let wallet = Wallet::open(client, &[key.party()], WalletOptions::default()).await?;
         Ok(Self { client: client.clone(), wallet, key, reference: None })
     }
@@ -107,6 +108,7 @@ impl Account {
     /// The account of a key, with a wallet that already follows the key's party.
     #[must_use]
     pub fn over(client: Client, wallet: Wallet, key: Key) -> Self {
+        client.read_for(std::sync::Arc::new(key.clone()));
         Self { client, wallet, key, reference: None }
     }
 

@@ -5,6 +5,7 @@ mod cluster;
 mod cosigned;
 mod events;
 mod leader;
+mod passes;
 mod probes;
 mod proofs;
 mod reads;
@@ -18,7 +19,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::time::Duration;
 
-use ledger::{ClusterId, Rejection};
+use ledger::{ClusterId, Party, Rejection};
 use proto::convert::ConversionFault;
 use proto::{Problem, ProblemKind};
 use seams::{Clock, Entropy, OsEntropy, SystemClock, next_u64};
@@ -35,6 +36,7 @@ use crate::retry::{Budget, RetryPolicy};
 use crate::route::ConfigurationFault;
 
 use cluster::ClusterCache;
+use passes::Passes;
 pub use probes::NodeProbe;
 pub use proofs::Numbered;
 pub use reads::{ConsistencyProof, Watch};
@@ -56,6 +58,8 @@ const SILENCE_TIMEOUT_MAX: Duration = Duration::from_secs(3_600);
 #[derive(Debug, Clone)]
 pub struct Client {
     shared: Arc<ClientInner>,
+    /// The parties whose passes it shows, if not all.
+    readers: Option<Arc<[Party]>>,
 }
 
 /// How far the ledger's clock may be ahead of this one, in milliseconds, before the client stops believing it. The bound
@@ -77,6 +81,7 @@ struct ClientInner {
     deadline: Duration,
     validity: Duration,
     cluster: Arc<ClusterCache>,
+    passes: Arc<Passes>,
     /// How long calls keep trying while no node has ever answered.
     contact: Duration,
     was_answered: AtomicBool,
@@ -263,12 +268,13 @@ impl ClientBuilder {
             contact: self.contact,
             was_answered: AtomicBool::new(false),
             cluster: Arc::default(),
+            passes: Arc::default(),
             clock: self.clock,
             log_time: AtomicU64::new(0),
             clock_skew_ms: AtomicU64::new(0),
             entropy: self.entropy,
         };
-        Ok(Client { shared: Arc::new(shared) })
+        Ok(Client { shared: Arc::new(shared), readers: None })
     }
 }
 
@@ -310,6 +316,7 @@ impl Client {
             deadline,
             validity: all.validity,
             cluster: Arc::default(),
+            passes: Arc::clone(&all.passes),
             contact: all.contact,
             was_answered: AtomicBool::new(false),
             clock: Arc::clone(&all.clock),
@@ -317,7 +324,10 @@ impl Client {
             clock_skew_ms: AtomicU64::new(0),
             entropy: Arc::clone(&all.entropy),
         };
-        all.endpoints.clone().map(|endpoint| Self { shared: Arc::new(alone(endpoint)) }).collect()
+        all.endpoints
+            .clone()
+            .map(|endpoint| Self { shared: Arc::new(alone(endpoint)), readers: self.readers.clone() })
+            .collect()
     }
 
     /// The envelope of a new transaction: this ledger, a fresh nonce, and the end of its validity.

@@ -142,6 +142,11 @@ impl Unresolved {
         ReceivedTransaction::decode(only).is_ok_and(|received| received.transaction().signatures.iter().any(is_blank))
     }
 
+    pub(crate) fn signers(&self) -> Vec<ledger::Party> {
+        let received = self.members.get(self.position()).and_then(|bytes| ReceivedTransaction::decode(bytes).ok());
+        received.map(|received| received.into_transaction().body.signers).unwrap_or_default()
+    }
+
     pub(crate) fn position(&self) -> usize {
         usize::try_from(self.member).unwrap_or(usize::MAX)
     }

@@ -4,7 +4,7 @@ use std::fmt::Debug;
 
 use futures::FutureExt;
 use futures::future::{BoxFuture, ready};
-use ledger::Party;
+use ledger::{Party, Pass, UnsignedPass};
 use proto::{Problem, ProblemKind};
 
 use crate::key::Key;
@@ -18,6 +18,12 @@ pub trait Signer: Send + Sync + Debug + 'static {
     /// Adds the party's signature. A key service signs [`ledger::Body::signed_message`] of [`Prepared::body`], and returns the
     /// result of [`Prepared::add_signature`]. After a problem, the transaction is not sent.
     fn add_signature(&self, prepared: Prepared) -> BoxFuture<'_, Result<Prepared, Problem>>;
+
+    /// Signs a pass, with which the client reads for the party on a private ledger. A key service signs [`UnsignedPass::message`],
+    /// and returns the result of [`UnsignedPass::with_signature`]. Without this, give the client passes by [`crate::Client::add_pass`].
+    fn sign_pass(&self, _pass: UnsignedPass) -> BoxFuture<'_, Result<Pass, Problem>> {
+        ready(Err(Problem::new(ProblemKind::Unsupported, "this signer makes no passes"))).boxed()
+    }
 }
 
 impl Signer for Key {
@@ -27,5 +33,9 @@ impl Signer for Key {
 
     fn add_signature(&self, prepared: Prepared) -> BoxFuture<'_, Result<Prepared, Problem>> {
         ready(prepared.sign(self).map_err(|fault| Problem::new(ProblemKind::Forbidden, fault.to_string()))).boxed()
+    }
+
+    fn sign_pass(&self, pass: UnsignedPass) -> BoxFuture<'_, Result<Pass, Problem>> {
+        ready(Ok(pass.sign(self.signing_key()))).boxed()
     }
 }

@@ -14,6 +14,7 @@
 //!    with its transaction's outcome, whatever that is.
 //! 3. A transaction that lost a race is never sent again: its requests go into a new one with other positions, a bounded
 //!    number of times, after pauses with jitter.
+//! 4. On a private ledger, the requests in one transaction all have the same parties.
 //!
 //! A strategy acts for one key, and expects that nothing else spends that party's positions. If something does, it loses
 //! races, and recovers. Deliberately absent: finding proposals (a [`crate::Wallet`] shows them), and prices.
@@ -202,6 +203,7 @@ pub async fn open_for(
     config: &StrategyConfig,
     options: &StrategyOptions,
 ) -> Result<Arc<dyn Strategy>, OpenFault> {
+    client.read_for(Arc::clone(&owner.signer));
     if let Some(outbox) = &options.outbox {
         // if no node answers, fail here and not only after each transaction's deadline
         client.cluster().await?;

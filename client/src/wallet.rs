@@ -71,7 +71,8 @@ impl WalletInner {
 }
 
 impl Wallet {
-    /// Opens a wallet for these parties and waits until it is up to date.
+    /// Opens a wallet for these parties and waits until it is up to date. On a private ledger, call [`Client::read_for`] or
+    /// [`Client::add_pass`] for each of them first.
     ///
     /// # Errors
     /// If no node answers in time.

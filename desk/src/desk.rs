@@ -63,6 +63,9 @@ impl Desk {
         // first, because it creates and locks the folder
         let engine = Engine::open(client, options)?;
         let tokens = Arc::new(Tokens::open(tokens, &token_file)?);
+        if tokens.all().iter().any(|token| token.is_confined) {
+            engine.client().separate_counterparties();
+        }
         Ok(Arc::new(Self {
             sessions: Sessions::open(sessions, &tokens, engine.client().now()),
             tokens,

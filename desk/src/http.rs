@@ -11,7 +11,8 @@ mod events;
 pub(crate) mod parties;
 pub(crate) mod assets;
 pub(crate) mod signing;
-mod tokens;
+pub(crate) mod passes;
+pub(crate) mod tokens;
 mod document;
 
 use std::sync::Arc;
@@ -44,6 +45,8 @@ pub(crate) fn router(desk: &Arc<Desk>) -> Router<Arc<Desk>> {
         .route("/v1/assets/{asset}", get(assets::get_asset))
         .route("/v1/prepare", post(signing::prepare))
         .route("/v1/prepare/description", post(signing::prepare_description))
+        .route("/v1/prepare/pass", post(passes::prepare_pass))
+        .route("/v1/passes", post(passes::add_pass))
         .route("/v1/submit", post(signing::submit))
         .route("/v1/tokens", get(tokens::list_tokens).post(tokens::add_token))
         .route("/v1/tokens/{name}", delete(tokens::revoke_token))

@@ -14,6 +14,7 @@ mod sessions;
 mod strangers;
 mod access_log;
 mod principal;
+mod batches;
 mod races;
 mod uploads;
 mod trust;

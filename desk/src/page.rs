@@ -6,7 +6,8 @@
 //! Invariants:
 //! 1. What users wrote is text: markup is only made by `maud`, which escapes it.
 //! 2. No screen's cost grows with the journal or the ledger.
-//! 3. `GET` changes nothing, and any other request must come from this page.
+//! 3. A confined token sees what the calls of `http` show it, and no more.
+//! 4. `GET` changes nothing, and any other request must come from this page.
 
 mod visit;
 mod session;
@@ -23,6 +24,7 @@ mod proof;
 mod columns;
 mod files;
 mod parties;
+mod access;
 mod ledger;
 mod contention;
 mod batch;
@@ -56,6 +58,8 @@ pub(crate) fn router(desk: &Arc<Desk>) -> Router<Arc<Desk>> {
         .route("/files/{id}", get(files::show).post(files::decide))
         .route("/files/{id}/answer", get(files::download))
         .route("/parties", get(parties::show).post(parties::add))
+        .route("/tokens", post(access::add_token))
+        .route("/passes", get(access::ask_for_pass).post(access::add_pass))
         .route("/assets", post(parties::add_asset))
         .route("/example", post(parties::add_example))
         .route("/ledger", get(ledger::show))
@@ -110,6 +114,9 @@ fn declared() -> DeclaredRoutes {
         .with("POST", "/files", &["name"], Other)
         .with("POST", "/files/{id}", &[], Form(ANSWERS))
         .with("POST", "/parties", &[], Form(&["name", "key", "address"]))
+        .with("POST", "/tokens", &[], Form(&["token", "party", "rights", "sight"]))
+        .with("GET", "/passes", &["party"], None)
+        .with("POST", "/passes", &[], Form(&["content", "signature"]))
         .with("POST", "/assets", &[], Form(&["issuer", "symbol", "name", "decimals"]))
         .with("GET", "/batches", &["number"], None)
         .with("POST", "/sign-in", &[], Form(&["token", "next"]))

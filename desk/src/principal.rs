@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use desk_engine::{Caller, EngineError, Instruction};
+use desk_engine::{Caller, EngineError, Instruction, Sight};
 use ledger::{Leg, Party, TransactionId};
 use proto::Problem;
 
@@ -50,6 +50,10 @@ impl Caller for Principal {
 
     fn may_act_for(&self, party: &Party) -> Result<(), Problem> {
         self.token.may_act_for(party)
+    }
+
+    fn sight(&self) -> Sight {
+        self.token.sight()
     }
 
     fn may_deliver(&self, party: &Party, legs: &[Leg]) -> Result<(), Problem> {

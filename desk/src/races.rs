@@ -1,15 +1,16 @@
-//! Who has lately lost which race to whom, anywhere on the ledger. Read from the evidence, and only while somebody looks.
+//! Who has lately lost which race to whom, anywhere on an open ledger. Read from the batches, and only while somebody looks.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
 use client::Consistency;
-use desk_engine::Engine;
+use desk_engine::{Engine, Sight};
 use futures::StreamExt;
-use ledger::batch::BatchRecord;
 use ledger::transaction::ReceivedTransaction;
-use ledger::{Body, Contract, Intent, Limits, OutputId, Party, RecordedOutcome, Rejection, Symbol, TransactionId};
-use proto::{Problem, ProblemKind};
+use ledger::{Body, Contract, Intent, OutputId, Party, RecordedOutcome, Rejection, Symbol, TransactionId};
+use proto::Problem;
+
+use crate::batches::{self, Decided};
 
 /// How far a scan goes back, in batches.
 pub(crate) const SCAN_BATCHES: u64 = 2_000;
@@ -69,17 +70,14 @@ pub(crate) fn winner_of(outcome: &RecordedOutcome) -> Option<TransactionId> {
     Some(*winner)
 }
 
-pub(crate) fn transactions_of(batch: &BatchRecord) -> Result<Vec<ReceivedTransaction>, Problem> {
-    batch.transactions(&Limits::V1).map_err(|fault| Problem::new(ProblemKind::DoubtfulAnswer, fault.to_string()))
-}
-
 impl Races {
     pub(crate) fn new(engine: &Arc<Engine>) -> Self {
         Self { engine: Arc::clone(engine), read: tokio::sync::Mutex::default() }
     }
 
-    /// The races that were lost in the last [`SCAN_BATCHES`] batches, as far as they have been read. Safe to cancel.
-    pub(crate) async fn lost(&self) -> Result<Vec<LostRace>, Problem> {
+    /// The races that were lost in the last [`SCAN_BATCHES`] batches, as far as they have been read. A confined caller
+    /// sees those that it has lost, and no winner but itself. Safe to cancel.
+    pub(crate) async fn lost(&self, sight: &Sight) -> Result<Vec<LostRace>, Problem> {
         let mut races = self.read.lock().await;
         let newest = self.engine.follower().reached();
         let oldest = newest.saturating_sub(SCAN_BATCHES);
@@ -92,17 +90,20 @@ impl Races {
             }
         }
         self.resolve_winners(&mut races).await?;
-        Ok(races.lost.iter().cloned().collect())
+        let is_seen = |party: &Option<Party>| !sight.is_confined() || party.is_some_and(|party| sight.includes(&party));
+        let seen = races.lost.iter().filter(|race| is_seen(&race.loser));
+        Ok(seen
+            .map(|race| LostRace { winner: race.winner.filter(|_| is_seen(&race.winner)), ..race.clone() })
+            .collect())
     }
 
     async fn read_races(&self, races: &mut RacesRead, newest: u64) -> Result<(), Problem> {
-        let (mut batches, mut bytes) = (self.engine.client().evidence(races.reached + 1).await?, 0);
+        let (mut batches, mut bytes) = (batches::from(self.engine.client(), races.reached + 1).await?, 0);
         while races.reached < newest && bytes < SCAN_BYTES_MAX {
             let Some(batch) = batches.next().await.transpose()? else { break };
-            let (number, length) = (batch.head.batch, batch.bundle.len());
-            if batch.records.iter().any(|record| winner_of(&record.outcome).is_some()) {
-                let lost = tokio::task::spawn_blocking(move || lost_in(&batch)).await;
-                races.lost.extend(lost.map_err(|stopped| Problem::new(ProblemKind::Internal, stopped.to_string()))??);
+            let (number, length) = (batch.head().batch, batch.bytes());
+            if batch.records().iter().any(has_lost) {
+                races.lost.extend(lost_in(number, &batch.transactions(self.engine.client(), has_lost).await?));
             }
             races.lost.drain(..races.lost.len().saturating_sub(RACES_MAX));
             races.reached = number;
@@ -124,16 +125,19 @@ impl Races {
     }
 }
 
-fn lost_in(batch: &BatchRecord) -> Result<Vec<LostRace>, Problem> {
-    let transactions = transactions_of(batch)?;
-    let signers: BTreeMap<_, _> = transactions.iter().map(|sent| (sent.id(), first_signer(sent))).collect();
-    let lost = batch.records.iter().zip(&transactions).filter_map(|(record, sent)| {
+fn has_lost(record: &ledger::OutcomeRecord) -> bool {
+    winner_of(&record.outcome).is_some()
+}
+
+fn lost_in(batch: u64, decided: &[Decided]) -> Vec<LostRace> {
+    let signers: BTreeMap<_, _> = decided.iter().map(|(_, sent)| (sent.id(), first_signer(sent))).collect();
+    let lost = decided.iter().filter_map(|(record, sent)| {
         let (winner, RecordedOutcome::Rejected(rejection)) = (winner_of(&record.outcome)?, &record.outcome) else {
             return None;
         };
         let (prize, output) = prize_of(rejection, &sent.transaction().body)?;
         Some(LostRace {
-            batch: batch.head.batch,
+            batch,
             loser: first_signer(sent),
             winner: signers.get(&winner).copied().flatten(),
             prize,
@@ -141,7 +145,7 @@ fn lost_in(batch: &BatchRecord) -> Result<Vec<LostRace>, Problem> {
             unresolved_winner: Some(winner).filter(|winner| !signers.contains_key(winner)),
         })
     });
-    Ok(lost.collect())
+    lost.collect()
 }
 
 fn prize_of(rejection: &Rejection, body: &Body) -> Option<(RacePrize, Option<OutputId>)> {

@@ -7,7 +7,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::{fs, io};
 
 use client::AddressBook;
-use desk_engine::{DeskFault, disk_failed};
+use desk_engine::{DeskFault, Sight, disk_failed};
 use ledger::{AssetType, Leg, Party, Quantity};
 use proto::problem::codes::NAME_TAKEN;
 use proto::{Problem, ProblemKind};
@@ -40,6 +40,8 @@ pub(crate) struct AccessToken {
     pub(crate) rights: BTreeSet<TokenRight>,
     /// The parties that it may act for; `None` for all.
     pub(crate) parties: Option<BTreeSet<Party>>,
+    /// Whether it sees only what concerns those parties.
+    pub(crate) is_confined: bool,
     /// The most that one instruction may deliver. Assets without a limit are forbidden; `None` permits everything.
     pub(crate) limits: Option<BTreeMap<AssetType, Quantity>>,
 }
@@ -53,6 +55,15 @@ impl AccessToken {
     pub(crate) fn may_act_for(&self, party: &Party) -> Result<(), Problem> {
         let permitted = self.parties.as_ref().is_none_or(|parties| parties.contains(party));
         self.require(permitted, || "may not act for this party".to_owned())
+    }
+
+    pub(crate) fn sight(&self) -> Sight {
+        if self.is_confined { Sight::confined_to(self.parties.clone().unwrap_or_default()) } else { Sight::ALL }
+    }
+
+    /// Refuses a party whose balances it may not see.
+    pub(crate) fn may_see(&self, party: &Party) -> Result<(), Problem> {
+        self.require(self.sight().includes(party), || "sees only its own parties".to_owned())
     }
 
     /// Checks all that a party pays in these legs.
@@ -85,6 +96,9 @@ struct StoredToken {
     blake3: String,
     rights: BTreeSet<TokenRight>,
     parties: Option<Vec<String>>,
+    /// Left out if false. Otherwise older programs refuse the file, instead of showing the token everything.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    confined: bool,
     /// Minor units by asset.
     limits: Option<BTreeMap<String, i128>>,
 }
@@ -104,7 +118,8 @@ impl Tokens {
         let mut table = read(&file).map_err(|fault| DeskFault::file(&file, fault))?;
         let secret = administrators_secret(administrators).map_err(|fault| DeskFault::file(administrators, fault))?;
         let rights = [TokenRight::See, TokenRight::Settle, TokenRight::Administer].into();
-        let token = AccessToken { name: ADMINISTRATOR.to_owned(), rights, parties: None, limits: None };
+        let token =
+            AccessToken { name: ADMINISTRATOR.to_owned(), rights, parties: None, is_confined: false, limits: None };
         table.insert(hash(&secret), Arc::new(token));
         Ok(Self { file: Mutex::new(file), table: watch::Sender::new(table) })
     }
@@ -211,11 +226,11 @@ fn read(file: &Path) -> Result<TokenTable, Box<dyn std::error::Error>> {
     let stored: Vec<StoredToken> =
         if file.try_exists()? { serde_json::from_str(&seams::files::read_text(file)?)? } else { Vec::new() };
     let (mut table, keys) = (TokenTable::new(), AddressBook::default());
-    for StoredToken { name, blake3, rights, parties, limits } in stored {
+    for StoredToken { name, blake3, rights, parties, confined, limits } in stored {
         let parties = parties.map(|parties| parties.iter().map(|party| keys.party(party)).collect()).transpose()?;
         let limit = |(asset, units): (String, i128)| keys.asset(&asset).map(|asset| (asset, Quantity::new(units)));
         let limits = limits.map(|limits| limits.into_iter().map(limit).collect()).transpose()?;
-        table.insert(blake3, Arc::new(AccessToken { name, rights, parties, limits }));
+        table.insert(blake3, Arc::new(AccessToken { name, rights, parties, is_confined: confined, limits }));
     }
     Ok(table)
 }
@@ -227,6 +242,7 @@ fn write(file: &Path, table: &TokenTable) -> io::Result<()> {
         blake3: hash.clone(),
         rights: token.rights.clone(),
         parties: token.parties.as_ref().map(|parties| parties.iter().map(Party::to_string).collect()),
+        confined: token.is_confined,
         limits: token.limits.as_ref().map(|limits| limits.iter().map(limit).collect()),
     });
     let content = serde_json::to_vec_pretty(&stored.collect::<Vec<_>>())?;

@@ -18,6 +18,7 @@ use crate::desk::Desk;
 use crate::http::mappings;
 use crate::principal::Principal;
 use crate::problems::{file_failure, http_failure};
+use crate::tokens::AccessToken;
 
 /// Files that are kept, each with its answer, on the disk. A further one displaces the oldest that is idle.
 pub(crate) const UPLOADS_MAX: usize = 8;
@@ -32,7 +33,8 @@ pub(crate) struct Upload {
     pub(crate) id: u64,
     pub(crate) name: String,
     /// The name of the token that has brought it.
-    owner: String,
+    /// With its rights, so that a later token of the same name does not see it.
+    owner: Arc<AccessToken>,
     file: SpooledFile,
     pass: Mutex<UploadPass>,
 }
@@ -88,7 +90,7 @@ impl Uploads {
             all.remove(idle.ok_or_else(|| Problem::overloaded(Duration::from_secs(10)))?);
         }
         let pass = Mutex::new(UploadPass { end: Some(PassEnd::Stopped), ..UploadPass::default() });
-        let upload = Arc::new(Upload { id, name, owner: by.token.name.clone(), file, pass });
+        let upload = Arc::new(Upload { id, name, owner: Arc::clone(&by.token), file, pass });
         all.push_back(Arc::clone(&upload));
         Ok(upload)
     }
@@ -96,7 +98,7 @@ impl Uploads {
     /// The caller's own, newest first.
     pub(crate) fn of(&self, by: &Principal) -> Vec<Arc<Upload>> {
         let all = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        all.iter().rev().filter(|upload| upload.owner == by.token.name).cloned().collect()
+        all.iter().rev().filter(|upload| upload.owner == by.token).cloned().collect()
     }
 }
 

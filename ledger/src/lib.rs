@@ -42,6 +42,8 @@ pub mod commitments;
 pub mod receipt;
 pub mod description;
 pub mod batch;
+mod audience;
+pub mod pass;
 
 pub use asset::{AssetType, Symbol};
 pub use contract::{Allocation, Contract, Grant, Position};
@@ -51,6 +53,7 @@ pub use identifier::{AtomicGroupId, BundleDigest, ClusterId, Hash, NoteId, Outpu
 pub use limits::Limits;
 pub use note::{AssetDescription, Note, ReferenceTarget, SettlementReference};
 pub use outcome::{OutcomeRecord, RecordedOutcome};
+pub use pass::{Pass, UnsignedPass};
 pub use quantity::{LogTime, Quantity, Sequence};
 pub use receipt::Receipt;
 pub use rejection::Rejection;

@@ -15,6 +15,7 @@
 //! | 6 | the cluster has an incarnation and a registry of its members' starts; a leap of log time prunes nothing |
 //! | 7 | references, descriptions and settled terms are remembered apart from history |
 //! | 8 | a ledger can have governors, who sign every change of its settings; replicas check which ledger a transaction names |
+//! | 9 | a ledger can be private |
 
 use std::fmt;
 
@@ -28,7 +29,7 @@ impl Protocol {
     /// The version with which every ledger starts.
     pub const FIRST: Self = Self(1);
     /// The newest version that this program knows.
-    pub const NEWEST: Self = Self(8);
+    pub const NEWEST: Self = Self(9);
     /// From this version on, bundles are packed ([`crate::bundle::pack`]).
     pub const PACKED: Self = Self(3);
     /// From this version on, terms that have settled can neither settle nor be proposed again
@@ -44,6 +45,8 @@ impl Protocol {
     pub const REFERENCES: Self = Self(7);
     /// From this version on, a ledger can have governors ([`crate::governance`]).
     pub const GOVERNORS: Self = Self(8);
+    /// From this version on, a ledger can be private ([`crate::setting::Setting::MakePrivate`]).
+    pub const PRIVACY: Self = Self(9);
 
     /// The version with this number; `None` for 0.
     #[must_use]

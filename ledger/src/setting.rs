@@ -19,6 +19,9 @@ pub enum Setting {
     /// Sets how long references are remembered ([`crate::memory`]), in milliseconds of log time, at least
     /// [`KEEP_HISTORY_MS_MIN`](crate::entry::KEEP_HISTORY_MS_MIN); `None` remembers them for ever.
     KeepReferences(Option<u64>),
+    /// From now on, nodes show a party only what concerns it ([`crate::pass`]). There is no way back, because that would show
+    /// everybody what was settled in private.
+    MakePrivate,
 }
 
 impl Setting {
@@ -27,6 +30,7 @@ impl Setting {
     pub const fn protocol(&self) -> Protocol {
         match self {
             Self::KeepReferences(_) => Protocol::REFERENCES,
+            Self::MakePrivate => Protocol::PRIVACY,
         }
     }
 
@@ -61,6 +65,8 @@ mod tests {
             assert_eq!((setting.change(), Setting::of(&change)), (change.clone(), Some(setting)));
             assert_eq!(Configuration::genesis().after(&change), None);
         }
+        let private = ConfigurationChange::RemoveProvers(vec![key(&[1, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0])]);
+        assert_eq!((Setting::of(&private), Setting::MakePrivate.change()), (Some(Setting::MakePrivate), private));
         let padded = key(&[0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 1]);
         for keys in [vec![], vec![day, day], vec![padded], vec![key(&[9; 16])], vec![Party::from_bytes([0; 32])]] {
             assert_eq!(Setting::of(&ConfigurationChange::RemoveProvers(keys)), None);

@@ -1,7 +1,7 @@
 //! Which role may make which call, and which role must serve it: the two tables of docs/security.md.
 //!
 //! The services for clients (`Ledger`, `Proofs`, HTTP, health) are open to everybody, because what they accept is signed by the
-//! parties concerned.
+//! parties concerned. What they show on a private ledger is decided in `api::visible`.
 
 use std::fmt;
 
@@ -86,7 +86,7 @@ pub(crate) fn permit(peer: Peer, method: Method, body: &[u8]) -> Result<(), Prob
         (
             Peer::Unknown
             | Peer::WithoutRole
-            | Peer::Known(Role::Validator | Role::Prover | Role::Operator | Role::Client | Role::Desk),
+            | Peer::Known(Role::Validator | Role::Prover | Role::Operator | Role::Client | Role::Desk | Role::Auditor),
             _,
         ) => Err(refused(peer, &format!("{method:?}"), "a node")),
     }

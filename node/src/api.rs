@@ -9,6 +9,7 @@ pub mod admin;
 pub mod backup;
 pub mod governance;
 pub mod proofs;
+pub mod reader;
 pub mod reads;
 mod references;
 pub mod status;
@@ -18,9 +19,11 @@ pub mod upgrade;
 
 mod faults;
 mod greeting;
+mod privacy;
 mod rates;
-mod readers;
+mod streams;
 mod turns;
+mod visible;
 
 use std::fmt;
 use std::path::PathBuf;
@@ -47,11 +50,13 @@ use crate::intake::Intake;
 use crate::network::Channels;
 use crate::replica::Replica;
 use rates::Rates;
+use reader::VerifiedPasses;
 use turns::Turns;
 use updates::RecentUpdates;
 
 pub(crate) use rates::RateMetrics;
 pub use rates::Subject;
+pub use reader::Reader;
 
 /// How long a read may wait for the requested freshness. Longer than an election.
 pub const READ_TIMEOUT: Duration = Duration::from_secs(5);
@@ -110,6 +115,7 @@ struct ApiInner {
     replica: OnceLock<Replica>,
     stopping: AtomicBool,
     recent: RecentUpdates,
+    passes: VerifiedPasses,
     intake: Intake,
     idempotency_keys: IdempotencyKeys,
     rates: Rates,
@@ -137,6 +143,7 @@ impl Api {
             replica: OnceLock::new(),
             stopping: AtomicBool::new(false),
             recent: RecentUpdates::default(),
+            passes: VerifiedPasses::default(),
             intake: Intake::default(),
             idempotency_keys: IdempotencyKeys::default(),
             rates: Rates::new(gateway.client_rate),

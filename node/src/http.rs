@@ -8,6 +8,7 @@ mod governance;
 mod health;
 mod proofs;
 mod query;
+mod reader;
 mod reads;
 mod submit;
 mod updates;

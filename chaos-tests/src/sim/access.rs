@@ -15,6 +15,7 @@ use proto::wire::ledger_server::Ledger;
 use proto::wire::proofs_server::Proofs;
 use seams::{Address, TaskGroup};
 use sequencer::NodeId;
+use tls::{Peer, Role};
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status};
@@ -37,6 +38,8 @@ pub(super) struct SimNodeApi {
     node: NodeId,
     /// Falsifies batch records, to simulate an attacker between the two.
     tamper: Option<RecordTamper>,
+    /// Its certificate.
+    peer: Peer,
 }
 
 impl fmt::Debug for SimNodeApi {
@@ -46,11 +49,23 @@ impl fmt::Debug for SimNodeApi {
 }
 
 impl SimNodeApi {
-    /// The connection from an address to a node.
+    /// The connection from an address to a node, with a certificate that reads everything.
     #[must_use]
     pub(super) fn new(network: &SimNetwork, cluster: &SimCluster, here: &Address, node: NodeId) -> Self {
         let (network, cluster) = (network.clone(), cluster.clone());
-        Self { network, cluster, here: here.clone(), node, tamper: None }
+        Self { network, cluster, here: here.clone(), node, tamper: None, peer: Peer::Known(Role::Auditor) }
+    }
+
+    /// The same connection of a member, who needs passes on a private ledger.
+    #[must_use]
+    pub(super) fn without_certificate(self) -> Self {
+        Self { peer: Peer::Unknown, ..self }
+    }
+
+    fn request<Q>(&self, message: Q) -> Request<Q> {
+        let mut request = Request::new(message);
+        request.extensions_mut().insert(self.peer);
+        request
     }
 
     /// The same connection with an attacker in between.
@@ -84,7 +99,7 @@ impl SimNodeApi {
         F: Future<Output = Result<Response<A>, Status>> + Send + 'static,
     {
         let (group, api) = self.send_request(&request).await?;
-        let served = group.spawn(serve(api, Request::new(request))).await.map_err(|_ended| broken())?;
+        let served = group.spawn(serve(api, self.request(request))).await.map_err(|_ended| broken())?;
         let answer = served.map(Response::into_inner);
         self.send_response(&answer.as_ref().map(Message::encode_to_vec).unwrap_or_default()).await;
         answer.map_err(|status| Problem::from(&status))
@@ -103,7 +118,7 @@ impl SimNodeApi {
         F: Future<Output = Result<Response<S>, Status>> + Send + 'static,
     {
         let (group, api) = self.send_request(&request).await?;
-        let served = group.spawn(serve(api, Request::new(request))).await.map_err(|_ended| broken())?;
+        let served = group.spawn(serve(api, self.request(request))).await.map_err(|_ended| broken())?;
         let responses = served.map_err(|status| Problem::from(&status))?.into_inner().boxed();
         self.send_response(&[]).await;
         let (sender, arrived) = mpsc::channel(IN_FLIGHT_MAX);

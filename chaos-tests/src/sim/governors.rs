@@ -42,7 +42,8 @@ pub enum Appointment {
 pub(super) fn draw(options: &SimulationOptions, mut cluster: ClusterOptions) -> ClusterOptions {
     let dice = Dice::new(options.seed ^ DICE_MASK);
     let is_planted = options.bug.is_some() || Flaw::ALL.iter().copied().any(is_planted);
-    let is_free = options.faults && options.kinds.is_empty() && options.stolen.is_empty() && !is_planted;
+    let is_free =
+        options.faults && options.kinds.is_empty() && options.stolen.is_empty() && !is_planted && !options.private;
     let is_drawn = dice.chance(GOVERNED_PER_MILLE) && is_free && cluster.protocol >= Protocol::GOVERNORS;
     let is_governed = options.governors || is_drawn;
     if !is_governed && options.stolen.is_empty() {

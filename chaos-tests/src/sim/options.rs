@@ -20,6 +20,8 @@ pub struct SimulationOptions {
     pub desks: bool,
     /// Whether parties also swap in one transaction, with the SDK's strategies.
     pub swaps: bool,
+    /// Whether the ledger is private, or becomes so. Without desks, parties swap on it and an outsider asks for their business.
+    pub private: bool,
     /// Whether the ledger has governors in any case. Some seeds have them anyway.
     pub governors: bool,
     /// The keys that a thief has; if empty, the seed chooses at most one, and only on a ledger with governors.
@@ -45,6 +47,7 @@ impl SimulationOptions {
             steps: STEPS,
             desks: false,
             swaps: false,
+            private: false,
             governors: false,
             stolen: Vec::new(),
             faults: true,
@@ -64,6 +67,9 @@ impl SimulationOptions {
         }
         if self.swaps {
             command.push_str(" --swaps");
+        }
+        if self.private {
+            command.push_str(" --private");
         }
         if self.governors {
             command.push_str(" --governors");

@@ -32,6 +32,7 @@ use crate::sim::network::SimNetwork;
 use crate::sim::observations::Observations;
 use crate::sim::operator::Operator;
 use crate::sim::options::SimulationOptions;
+use crate::sim::privacy::{self, Outsider};
 use crate::sim::provers::Provers;
 use crate::sim::recorder::Recorder;
 use crate::sim::replicas::{self, CLOCK_SKEW_MS_MAX};
@@ -227,12 +228,17 @@ async fn run(options: SimulationOptions, artifacts: &RunArtifacts) -> SeedReport
     let protocol = drawn.protocol;
     let cluster = SimCluster::new(&world, &network, &observations, drawn);
     cluster.bootstrap().await;
+    let is_private_later = options.private && options.faults && world.chance(PRIVATE_LATER_PER_MILLE);
+    if options.private && !is_private_later {
+        privacy::make_private(cluster.clone(), Duration::ZERO).await;
+    }
     cluster.appoint_at_start().await;
     let provers = Provers::new(&world, &network, &cluster);
     provers.start_all().await;
     let market =
         WorkloadMarket::new(&world, Arc::new(NodeClock::exact(&world)), cluster.identity()).for_protocol(protocol);
     let market = if cluster.forgets() { market.with_validity(PRUNING_VALIDITY) } else { market };
+    let market = if options.private { market.for_private_ledger() } else { market };
     let client = |number: u64| SimClient::new(number, &world, &network, &cluster, &history, &market, options.bug);
     let clients: Vec<SimClient> = (1..=world.between(CLIENTS)).map(client).collect();
     let mut addresses: Vec<Address> = clients.iter().map(|client| client.address().clone()).collect();
@@ -240,13 +246,19 @@ async fn run(options: SimulationOptions, artifacts: &RunArtifacts) -> SeedReport
     for client in clients.iter().take(1) {
         client.prepare(Instant::now() + RECOVERY_TIMEOUT).await;
     }
-    let traders = if options.swaps { swaps::open(&world, &network, &cluster, &history).await } else { None };
+    let traders =
+        if options.swaps || options.private { swaps::open(&world, &network, &cluster, &history).await } else { None };
     addresses.extend(traders.as_ref().map(|_| swaps::address()));
     let until = world.now() + STEP * options.steps;
     let schedule = &artifacts.schedule;
     let mut tasks: Vec<_> = clients.iter().map(|client| tokio::spawn(client.clone().run(until))).collect();
     let clock = world.clone();
     tasks.extend(traders.clone().map(|traders| tokio::spawn(traders.trade(move || clock.now() < until))));
+    let outsider = options.private.then(|| Outsider::new(&world, &network, &cluster, &observations));
+    tasks.extend(outsider.clone().map(|outsider| tokio::spawn(outsider.run(until))));
+    if is_private_later {
+        tasks.push(tokio::spawn(privacy::make_private(cluster.clone(), STEP * options.steps / 3)));
+    }
     if options.faults {
         let nemesis = SimNemesis::new(&world, &network, &cluster, &provers, &addresses, &options, schedule);
         tasks.push(tokio::spawn(nemesis.run(until)));
@@ -278,6 +290,7 @@ async fn run(options: SimulationOptions, artifacts: &RunArtifacts) -> SeedReport
     if let Some((ordered, traders)) = swapped {
         swaps::check(&world, &observations, &traders, ordered);
     }
+    outsider.iter().for_each(Outsider::check);
     world.add_findings(registers::check(&operations, &market.registers()));
     let compacted = compacted(&cluster);
     Operator::new(&world, world.branch(), &network, &cluster).inspect().await;
@@ -295,6 +308,8 @@ async fn run(options: SimulationOptions, artifacts: &RunArtifacts) -> SeedReport
 const PRUNING_PER_MILLE: u32 = 150;
 /// How long transactions are valid on such a ledger, which never forgets one that may still be valid.
 const PRUNING_VALIDITY: Duration = Duration::from_secs(5);
+/// Share of private ledgers that begin open, in thousandths.
+const PRIVATE_LATER_PER_MILLE: u32 = 400;
 /// Number of clients. With fewer of them, more happens between two calls.
 const CLIENTS: RangeInclusive<u64> = 2..=4;
 /// Share of clusters with a prover, in thousandths; not all have one, because the solver takes longer than everything else.
@@ -319,7 +334,11 @@ fn draw_cluster(world: &Simulation, options: &SimulationOptions) -> ClusterOptio
     }
     ClusterOptions {
         keep_history_ms: forgets.then_some(KEEP_HISTORY_MS_MIN),
-        protocol: if separate_dice.chance(700) || options.swaps { Protocol::NEWEST } else { Protocol::FIRST },
+        protocol: if separate_dice.chance(700) || options.swaps || options.private {
+            Protocol::NEWEST
+        } else {
+            Protocol::FIRST
+        },
         // safety must not depend on it, and it would keep a voter that has just crashed from voting twice
         first_election_grace: Duration::from_millis(if separate_dice.chance(500) && options.kinds.is_empty() {
             1_000

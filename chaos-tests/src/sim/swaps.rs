@@ -70,7 +70,7 @@ pub(super) async fn open(
         Arc::new(SwapJournal { history: history.clone(), tickets: Mutex::default() });
     let mut client = Client::builder().deadline(DEADLINE).clock(Arc::new(NodeClock::exact(world)));
     for id in cluster.machines() {
-        let node = Arc::new(SimNodeApi::new(network, cluster, &address(), id));
+        let node = Arc::new(SimNodeApi::new(network, cluster, &address(), id).without_certificate());
         client = client.node(Arc::new(RecordingNode { node, journal: Arc::clone(&journal) }));
     }
     let client = client.entropy(Arc::new(world.branch())).connect().expect("a cluster has nodes");

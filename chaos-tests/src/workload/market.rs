@@ -42,6 +42,7 @@ pub struct WorkloadMarket {
     /// How long most transactions stay valid.
     pub(super) validity: Duration,
     pub(super) has_references: bool,
+    pub(super) has_joint_commands: bool,
     pub(super) keys: Arc<Vec<SigningKey>>,
     pub(super) assets: Arc<Vec<AssetType>>,
     registers: Arc<Vec<SigningKey>>,
@@ -88,6 +89,7 @@ impl WorkloadMarket {
             identity,
             validity: VALIDITY,
             has_references: true,
+            has_joint_commands: true,
             keys: Arc::new(keys),
             assets: Arc::new(assets),
             registers: Arc::new((0..REGISTERS).map(|_| SigningKey::from_seed(dice.key_seed())).collect()),
@@ -106,6 +108,12 @@ impl WorkloadMarket {
     #[must_use]
     pub fn for_protocol(self, protocol: Protocol) -> Self {
         Self { has_references: protocol >= Protocol::NOTES, ..self }
+    }
+
+    /// The same market without commands that several parties sign, which a private ledger refuses.
+    #[must_use]
+    pub fn for_private_ledger(self) -> Self {
+        Self { has_joint_commands: false, ..self }
     }
 
     fn known(&self) -> MutexGuard<'_, MarketState> {

@@ -275,7 +275,7 @@ impl WorkloadMarket {
         let to = self.some_other(from);
         let (asset, other) = (self.some_asset(), self.some_asset());
         let quantity = |max: u64| Quantity::new(i128::from(self.dice.between(1..=max)));
-        if self.dice.chance(700) {
+        if self.dice.chance(700) || !self.has_joint_commands {
             let command = Command::Transfer { asset, from, to, quantity: quantity(500) };
             return self.body(vec![from], Intent::Command(command));
         }

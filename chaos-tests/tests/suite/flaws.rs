@@ -96,6 +96,9 @@ const fn expected_detection(flaw: Flaw) -> Option<ExpectedDetection> {
         Flaw::PositionOfAnyHistory => by_desks(&[SimFault::Restore], &[Delivery]),
         Flaw::GapUntold | Flaw::OldProposalsUnlisted => by_desks(&[SimFault::PauseDesk], &[Delivery]),
         Flaw::LockedFundsUncounted => by_desks(&[], &[Balances]),
+        Flaw::ConfinementIgnored => by_desks(&[], &[Property::Privacy]),
+        // private ledgers show these: see `PRIVATE`
+        Flaw::PassUnverified | Flaw::OthersTermsShown | Flaw::OthersRecordsShown | Flaw::CounterpartiesMixed => None,
         // those who swap find these: see `SWAPPED`
         Flaw::SwapNetUnchecked | Flaw::AcceptanceGivenUp => None,
         // a thief finds these: see `STOLEN`
@@ -155,6 +158,25 @@ fn swapped((flaw, found_by, words): (Flaw, &'static [Property], &'static str)) -
     BugSearch { name, sentence, layer: "swaps", found_by, words, stopped_by: &[], seeds: 20, simulate }
 }
 
+/// Bugs that show on private ledgers, with the words of the check, and whether it takes desks.
+const PRIVATE: [(Flaw, &str, bool); 4] = [
+    (Flaw::PassUnverified, "shows an outsider", false),
+    (Flaw::OthersTermsShown, "ListProposals by terms shows an outsider", false),
+    (Flaw::OthersRecordsShown, "WatchUpdates shows an outsider", false),
+    (Flaw::CounterpartiesMixed, "different counterparties", true),
+];
+
+fn private((flaw, words, desks): (Flaw, &'static str, bool)) -> BugSearch {
+    let simulate = Box::new(move |seed| {
+        flaws::plant(Some(flaw));
+        let report = simulate(&SimulationOptions { desks, ..crate::privacy::private(seed) });
+        flaws::plant(None);
+        report
+    });
+    let (name, sentence, found_by) = (flaw.to_string(), flaw.sentence(), &[Property::Privacy]);
+    BugSearch { name, sentence, layer: "private ledgers", found_by, words, stopped_by: &[], seeds: 100, simulate }
+}
+
 fn stolen((flaw, key, found_by, words): (Flaw, StolenKey, &'static [Property], &'static str)) -> BugSearch {
     let simulate = Box::new(move |seed| {
         flaws::plant(Some(flaw));
@@ -212,8 +234,13 @@ fn proved((flaw, seeds): (Flaw, u64)) -> BugSearch {
 fn every_bug_of_production_code_is_found_by_the_check_meant_for_it() {
     let only = env::var(ONLY_VARIABLE).ok();
     let wanted = |search: &BugSearch| only.as_ref().is_none_or(|only| search.name == *only);
-    let searches =
-        Flaw::ALL.iter().copied().filter_map(simulated).chain(PROVED.map(proved)).chain(SWAPPED.map(swapped));
+    let searches = Flaw::ALL
+        .iter()
+        .copied()
+        .filter_map(simulated)
+        .chain(PROVED.map(proved))
+        .chain(SWAPPED.map(swapped))
+        .chain(PRIVATE.map(private));
     if STOLEN.map(stolen).iter().any(|search| only.as_ref() == Some(&search.name)) {
         return;
     }

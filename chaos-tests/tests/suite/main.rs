@@ -7,6 +7,7 @@ mod disks;
 mod simulation;
 mod desks;
 mod swaps;
+mod privacy;
 mod governors;
 mod three_nodes;
 mod liveness;

@@ -13,8 +13,8 @@ pub use client::*;
 pub use ledger;
 pub use ledger::{
     AssetDescription, AssetType, Body, Command, Contract, EventKind, Intent, Leg, LogTime, OutcomeRecord, OutputId,
-    Party, Position, Quantity, Receipt, Rejection, Sequence, SettlementEvent, SettlementReference, Signature, Symbol,
-    Terms, TermsId, TransactionId,
+    Party, Pass, Position, Quantity, Receipt, Rejection, Sequence, SettlementEvent, SettlementReference, Signature,
+    Symbol, Terms, TermsId, TransactionId, UnsignedPass,
 };
 pub use seams;
 pub use seams::{Clock, Entropy, OsEntropy, SystemClock};

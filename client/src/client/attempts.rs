@@ -11,6 +11,7 @@ use futures::future::BoxFuture;
 use futures::stream::{self, BoxStream, FuturesUnordered};
 use futures::{FutureExt, StreamExt};
 use proto::addressee::LedgerMismatch;
+use proto::privacy::PassRefusal;
 use proto::problem::{Effect, Retry};
 use proto::{Problem, ProblemKind};
 use tokio::time::{Instant, sleep, sleep_until, timeout_at};
@@ -33,6 +34,8 @@ struct Attempts {
     deadline: Instant,
     count: u32,
     may_have_happened: bool,
+    /// How many were refused for their passes.
+    refused_passes: u32,
     /// The endpoints at which no node of the ledger was reached.
     unreached: BTreeMap<usize, Problem>,
 }
@@ -101,7 +104,8 @@ impl Client {
         F: Future<Output = Result<T, Problem>>,
     {
         let (started, unreached) = (Instant::now(), BTreeMap::new());
-        let mut failed = Attempts { started, deadline, count: 0, may_have_happened: false, unreached };
+        let mut failed =
+            Attempts { started, deadline, count: 0, may_have_happened: false, refused_passes: 0, unreached };
         // attempts at nodes that were left as silent, whose answers still count
         let mut overdue = FuturesUnordered::new();
         loop {
@@ -191,7 +195,16 @@ impl Client {
             true => failed.unreached.insert(self.table_index(position), problem.clone()),
             false => failed.unreached.remove(&self.table_index(position)),
         };
+        let refusal = PassRefusal::of(&problem).filter(|refusal| self.shared.passes.note_refusal(*refusal));
+        failed.refused_passes += u32::from(refusal.is_some());
         match problem.retry() {
+            // the client has just learned that the ledger is private
+            _ if refusal == Some(PassRefusal::Needed) && failed.refused_passes == 1 => return Ok(Duration::ZERO),
+            // that node's clock may be wrong, or this one
+            _ if refusal == Some(PassRefusal::Invalid) && failed.refused_passes <= self.endpoints() => {
+                self.doubt_limits();
+                self.leave_endpoint(position);
+            }
             Retry::Never => return Err(problem),
             // every endpoint had its turn, and none supports this call: waiting does not change that
             _ if problem.kind == ProblemKind::Unsupported && failed.count >= self.endpoints() => return Err(problem),

@@ -114,6 +114,9 @@ impl Client {
         };
         let answer = self.call(attempt).await?;
         self.shared.clock_skew_ms.store(self.clock_skew(answer.log_time_ms), Ordering::Relaxed);
+        if answer.is_private {
+            self.shared.passes.note_private();
+        }
         let cluster = Cluster::try_from(&answer).map_err(|fault| invalid_answer(&fault))?;
         let mut state = self.shared.cluster.lock();
         let epoch = answer.validators.map_or(state.epoch, |validators| validators.epoch);

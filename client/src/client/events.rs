@@ -3,19 +3,20 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use futures::StreamExt;
 use futures::stream::BoxStream;
+use futures::{FutureExt, StreamExt};
 use ledger::description::SignedDescription;
 use ledger::{AssetDescription, AssetType, Head, Party, SettlementEvent, SettlementReference};
 use proto::convert::{self, AssetStatus, BatchEvents, Consistency};
 use proto::{Problem, ProblemKind, wire};
 use seams::compiled_once;
 
+use super::passes::Readers;
 use super::{Client, invalid_answer};
-use crate::api::LedgerApi;
+use crate::api::{EventStream, LedgerApi};
 
 impl Client {
-    /// Streams the events that concern these parties, or all if none is given. `from_batch` counts from 1; 0 starts with the next
+    /// Streams the events that concern these parties, or all that the client may see. `from_batch` counts from 1; 0 starts with the next
     /// batch. The stream ends with the first problem: watch again from the batch after the last one received.
     ///
     /// # Errors
@@ -49,9 +50,12 @@ impl Client {
         parties: &[Party],
         with_unattributed: bool,
     ) -> Result<BoxStream<'static, Result<BatchEvents, Problem>>, Problem> {
-        let parties = parties.iter().map(|party| Bytes::copy_from_slice(party.as_bytes())).collect();
-        let request = wire::WatchEventsRequest { from_batch, parties, with_unattributed };
-        let (_, stream) = self.open(|node| node.watch_events(request.clone())).await?;
+        let parties: Arc<[Party]> = parties.into();
+        let open = move |client: Self, from_batch| {
+            let parties = Arc::clone(&parties);
+            async move { client.open_events(from_batch, &parties, with_unattributed).await }.boxed()
+        };
+        let stream = self.renewing(open(self.clone(), from_batch).await?, open);
         let convert = |message: Result<wire::BatchEvents, Problem>| {
             message.and_then(|batch| BatchEvents::try_from(&batch).map_err(|fault| invalid_answer(&fault)))
         };
@@ -61,8 +65,23 @@ impl Client {
         Ok(stream.map(convert).inspect(note_head).boxed())
     }
 
+    async fn open_events(
+        &self,
+        from_batch: u64,
+        parties: &[Party],
+        with_unattributed: bool,
+    ) -> Result<EventStream, Problem> {
+        let attempt = |node: Arc<dyn LedgerApi>| async move {
+            let passes = self.passes(Readers::Named(parties)).await?;
+            let parties = parties.iter().map(|party| Bytes::copy_from_slice(party.as_bytes())).collect();
+            node.watch_events(wire::WatchEventsRequest { from_batch, parties, with_unattributed, passes }).await
+        };
+        Ok(self.open(attempt).await?.1)
+    }
+
     /// The event to which a party has given this reference, and the head after its batch. `None` if the party has not used the
-    /// reference, or the ledger has forgotten it: [`Self::reference_status`] says whether that can be.
+    /// reference, or the ledger has forgotten it: [`Self::reference_status`] says whether that can be. On a private ledger, also
+    /// if the event concerns none of the client's parties.
     ///
     /// # Errors
     /// If no node answers in time.
@@ -77,11 +96,13 @@ impl Client {
             party: Bytes::copy_from_slice(party.as_bytes()),
             reference: reference.to_string(),
             consistency: Some(consistency.into()),
-            terms: Bytes::new(),
+            ..Default::default()
         };
         let attempt = |node: Arc<dyn LedgerApi>| {
-            let answer = node.find_reference(request.clone());
+            let request = request.clone();
             async move {
+                let passes = self.passes(Readers::OrCounterparties(party)).await?;
+                let answer = node.find_reference(wire::FindReferenceRequest { passes, ..request });
                 let Some(found) = answer.await?.found else { return Ok(None) };
                 let BatchEvents { head, events } =
                     BatchEvents::try_from(&found).map_err(|fault| invalid_answer(&fault))?;

@@ -4,16 +4,17 @@ use seams::compiled_once;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use futures::StreamExt;
 use futures::stream::BoxStream;
+use futures::{FutureExt, StreamExt};
 use ledger::view::LiveOutput;
 use ledger::{Hash, Head, Party, Receipt, Sequence, SignedHead, TermsId, TransactionId};
 use proto::convert::{self, Consistency, Holdings, Proposal, Proposals, TermsStatus, TransactionStatus, Update};
 use proto::{Problem, ProblemKind, wire};
 use tokio::time::Instant;
 
+use super::passes::Readers;
 use super::{Client, invalid_answer};
-use crate::api::LedgerApi;
+use crate::api::{LedgerApi, UpdateStream};
 
 /// A node's proof that the log of one size is a prefix of the log of another. It proves nothing until
 /// [`ledger::merkle::verify_consistency`] has checked it against roots that are known from elsewhere.
@@ -32,14 +33,15 @@ pub struct ConsistencyProof {
 pub struct Watch {
     /// The first batch wanted, counted from 1; 0 starts with the next one.
     pub from_batch: u64,
-    /// The parties whose outputs and proposals are wanted; empty for everything.
+    /// The parties whose outputs and proposals are wanted; empty for all that the client may see.
     pub parties: Vec<Party>,
     /// Whether outcome records are wanted, too.
     pub with_records: bool,
 }
 
 impl Client {
-    /// The state of a transaction, and the head at which it was read.
+    /// The state of a transaction, and the head at which it was read. On a private ledger, one that concerns none of the client's
+    /// parties looks like one that was never ordered: see [`Self::reading_as`].
     ///
     /// # Errors
     /// If no node answers in time.
@@ -65,11 +67,17 @@ impl Client {
             transaction: bytes_of(transaction.as_bytes()),
             consistency: Some(consistency.into()),
             with_body,
+            passes: Vec::new(),
         };
         let attempt = |node: Arc<dyn LedgerApi>| {
             let request = request.clone();
             async move {
-                let answer = node.get_transaction(request).await?;
+                let answer = node
+                    .get_transaction(wire::GetTransactionRequest {
+                        passes: self.passes(Readers::All).await?,
+                        ..request
+                    })
+                    .await?;
                 TransactionStatus::of(transaction, &answer).map_err(|fault| invalid_answer(&fault))
             }
         };
@@ -82,18 +90,16 @@ impl Client {
     /// If no node answers in time, or the transaction has not been ordered.
     #[compiled_once]
     pub async fn receipt(&self, transaction: &TransactionId) -> Result<Receipt, Problem> {
-        let request = wire::GetReceiptRequest { transaction: bytes_of(transaction.as_bytes()) };
-        let attempt = |node: Arc<dyn LedgerApi>| {
-            let request = request.clone();
-            async move {
-                let answer = node.get_receipt(request).await?;
-                let receipt: Receipt =
-                    convert::canonical("receipt", &answer.receipt).map_err(|fault| invalid_answer(&fault))?;
-                if receipt.record.transaction == *transaction {
-                    return Ok(receipt);
-                }
-                Err(Problem::new(ProblemKind::DoubtfulAnswer, "the receipt is of another transaction"))
+        let attempt = |node: Arc<dyn LedgerApi>| async move {
+            let passes = self.passes(Readers::All).await?;
+            let request = wire::GetReceiptRequest { transaction: bytes_of(transaction.as_bytes()), passes };
+            let answer = node.get_receipt(request).await?;
+            let receipt: Receipt =
+                convert::canonical("receipt", &answer.receipt).map_err(|fault| invalid_answer(&fault))?;
+            if receipt.record.transaction == *transaction {
+                return Ok(receipt);
             }
+            Err(Problem::new(ProblemKind::DoubtfulAnswer, "the receipt is of another transaction"))
         };
         self.call(attempt).await
     }
@@ -143,11 +149,13 @@ impl Client {
             after: after.cloned().unwrap_or_default(),
             limit,
             consistency: Some(consistency.into()),
+            passes: Vec::new(),
         };
         let attempt = |node: Arc<dyn LedgerApi>| {
             let request = request.clone();
             async move {
-                let page = node.list_holdings(request).await?;
+                let passes = self.passes(Readers::Named(&[*owner])).await?;
+                let page = node.list_holdings(wire::ListHoldingsRequest { passes, ..request }).await?;
                 let page = Holdings::try_from(&page).map_err(|fault| invalid_answer(&fault))?;
                 check_page(&page, owner, after)?;
                 Ok(page)
@@ -190,7 +198,7 @@ impl Client {
             consistency: Some(consistency.into()),
             ..wire::ListProposalsRequest::default()
         };
-        let page = self.list_proposals(request).await?;
+        let page = self.list_proposals(request, Readers::Named(&[*party])).await?;
         let names_party = |proposal: &Proposal| proposal.terms.names(party) && !proposal.allocations.is_empty();
         let advances = page.next.is_none_or(|next| after.is_none_or(|after| next > *after));
         if page.proposals.iter().all(names_party) && advances {
@@ -242,14 +250,19 @@ impl Client {
             consistency: Some(consistency.into()),
             ..wire::ListProposalsRequest::default()
         };
-        self.list_proposals(request).await
+        self.list_proposals(request, Readers::All).await
     }
 
-    async fn list_proposals(&self, request: wire::ListProposalsRequest) -> Result<Proposals, Problem> {
+    async fn list_proposals(
+        &self,
+        request: wire::ListProposalsRequest,
+        readers: Readers<'_>,
+    ) -> Result<Proposals, Problem> {
         let attempt = |node: Arc<dyn LedgerApi>| {
             let request = request.clone();
             async move {
-                let page = node.list_proposals(request).await?;
+                let passes = self.passes(readers).await?;
+                let page = node.list_proposals(wire::ListProposalsRequest { passes, ..request }).await?;
                 Proposals::try_from(&page).map_err(|fault| invalid_answer(&fault))
             }
         };
@@ -271,19 +284,32 @@ impl Client {
         &self,
         watch: &Watch,
     ) -> Result<(usize, BoxStream<'static, Result<Update, Problem>>), Problem> {
-        let request = wire::WatchUpdatesRequest {
-            from_batch: watch.from_batch,
-            parties: watch.parties.iter().map(|party| bytes_of(party.as_bytes())).collect(),
-            with_records: watch.with_records,
-            with_progress: true,
-        };
-        let (position, stream) = self.open(|node| node.watch_updates(request.clone())).await?;
+        let (position, stream) = self.open_updates(watch).await?;
+        let watch = watch.clone();
+        let stream = self.renewing(stream, move |client, from_batch| {
+            let watch = Watch { from_batch, ..watch.clone() };
+            async move { Ok(client.open_updates(&watch).await?.1) }.boxed()
+        });
         let convert = |message: Result<wire::Update, Problem>| {
             message.and_then(|update| Update::try_from(&update).map_err(|fault| invalid_answer(&fault)))
         };
         let cache = Arc::clone(&self.shared.cluster);
         let note_head = move |update: &Result<Update, Problem>| update.iter().for_each(|it| cache.note_head(&it.head));
         Ok((position, stream.map(convert).inspect(note_head).boxed()))
+    }
+
+    async fn open_updates(&self, watch: &Watch) -> Result<(usize, UpdateStream), Problem> {
+        let attempt = |node: Arc<dyn LedgerApi>| async move {
+            let request = wire::WatchUpdatesRequest {
+                from_batch: watch.from_batch,
+                parties: watch.parties.iter().map(|party| bytes_of(party.as_bytes())).collect(),
+                with_records: watch.with_records,
+                with_progress: true,
+                passes: self.passes(Readers::Named(&watch.parties)).await?,
+            };
+            node.watch_updates(request).await
+        };
+        self.open(attempt).await
     }
 
     /// The newest head without its signatures.

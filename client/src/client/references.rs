@@ -9,6 +9,7 @@ use proto::convert::{self, Consistency};
 use proto::{Problem, ProblemKind, wire};
 use seams::compiled_once;
 
+use super::passes::Readers;
 use super::{Client, invalid_answer};
 use crate::api::LedgerApi;
 
@@ -29,11 +30,12 @@ impl Client {
             party: Bytes::copy_from_slice(party.as_bytes()),
             reference: reference.to_string(),
             consistency: Some(consistency.into()),
-            terms: Bytes::new(),
+            ..Default::default()
         };
         let request = &request;
         let attempt = |node| async move {
-            let status = status_at(node, request).await?;
+            let passes = self.passes(Readers::OrCounterparties(party)).await?;
+            let status = status_at(node, &wire::FindReferenceRequest { passes, ..request.clone() }).await?;
             match &status.found {
                 Some((event, _)) if !event.has_reference(party, reference) => {
                     Err(Problem::new(ProblemKind::DoubtfulAnswer, "the event has another reference"))
@@ -56,8 +58,12 @@ impl Client {
         consistency: Consistency,
     ) -> Result<Option<(SettlementEvent, Head)>, Problem> {
         let (named, consistency) = (Bytes::copy_from_slice(terms.as_bytes()), Some(consistency.into()));
-        let request = wire::FindReferenceRequest { terms: named, consistency, ..Default::default() };
-        let found = self.call(|node| status_at(node, &request)).await?.found;
+        let request = &wire::FindReferenceRequest { terms: named, consistency, ..Default::default() };
+        let attempt = |node| async move {
+            let passes = self.passes(Readers::All).await?;
+            status_at(node, &wire::FindReferenceRequest { passes, ..request.clone() }).await
+        };
+        let found = self.call(attempt).await?.found;
         Ok(found.filter(|(event, _)| event.terms == Some(*terms)))
     }
 
@@ -87,7 +93,7 @@ async fn from_history(
 ) -> Result<wire::ReferenceStatus, Problem> {
     let found = if request.party.is_empty() { None } else { node.find_reference(request.clone()).await?.found };
     let transaction = Bytes::from_static(&[0; 32]);
-    let asked = wire::GetTransactionRequest { transaction, consistency: request.consistency, with_body: false };
+    let asked = wire::GetTransactionRequest { transaction, consistency: request.consistency, ..Default::default() };
     let answer = node.get_transaction(asked).await?;
     let head: Head = convert::canonical("head", &answer.head).map_err(|fault| invalid_answer(&fault))?;
     let forgotten = ForgottenReferences::new(head.batch, LogTime::from_unix_millis(answer.forgotten_until_ms));

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use ledger::{RecordedOutcome, Rejection, TransactionId};
 use proto::convert::{Answer, Consistency, Decision, SubmissionResult};
+use proto::privacy::PassRefusal;
 use proto::problem::Retry;
 use proto::{Problem, ProblemKind, wire};
 use seams::traces::{Call, Parent, Span, SpanKind};
@@ -84,11 +85,15 @@ impl Client {
         }
     }
 
-    /// What a node says of the transaction; `None` if it has not been ordered, and still can be.
+    /// What a node says of the transaction; `None` if only submitting it can tell.
     pub(super) async fn look_up(&self, token: &Unresolved, deadline: Instant) -> Option<Outcome> {
         let unknown = |problem| Some(Outcome::Unknown { token: token.clone(), problem });
-        let status = match self.status_until(&token.transaction(), Consistency::Linearizable, false, deadline).await {
+        // with the passes of other parties, a transaction that has committed would look expired
+        let client = self.reading_as(token.signers());
+        let status = match client.status_until(&token.transaction(), Consistency::Linearizable, false, deadline).await {
             Ok(status) => status,
+            // whoever has the signed bytes learns their outcome by submitting them
+            Err((problem, _)) if PassRefusal::of(&problem).is_some() && !token.lacks_a_signature() => return None,
             Err((problem, _)) => return unknown(problem),
         };
         if let Some((record, batch)) = status.sequenced {

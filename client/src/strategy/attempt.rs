@@ -23,7 +23,7 @@ use crate::submitter::Submitter;
 /// transaction is valid, and after that the answer is definite.
 const RESOLVES_MAX: u32 = 12;
 /// The most allocations that one transaction returns.
-pub(super) const EXPIRED_MAX: usize = 200;
+const EXPIRED_MAX: usize = 200;
 /// The pause before an unknown outcome is resolved again.
 const RESOLVE_PAUSE: Duration = Duration::from_millis(200);
 
@@ -115,14 +115,25 @@ impl TransactionSender {
         live.iter().filter(expired).copied().collect()
     }
 
+    /// The allocations of each transaction that returns these. An allocation does not say who its counterparties are.
+    pub(super) fn refunds_of(&self, mut expired: Vec<LiveOutput>) -> Vec<Vec<LiveOutput>> {
+        let separates = self.client.separates_counterparties();
+        let terms = |output: &LiveOutput| match output.contract {
+            Contract::Allocation(locked) if separates => Some(locked.terms),
+            Contract::Allocation(_) | Contract::Position(_) | Contract::Grant(_) => None,
+        };
+        expired.sort_by_key(terms);
+        let groups = expired.chunk_by(|one, next| terms(one) == terms(next));
+        groups.flat_map(|group| group.chunks(EXPIRED_MAX)).map(<[_]>::to_vec).collect()
+    }
+
     /// Returns this party's expired allocations. If one cannot be returned, tries again without it.
     pub(super) async fn return_expired(
         self: &Arc<Self>,
         live: &[LiveOutput],
         mut on_result: impl FnMut(Draft, AttemptResult),
     ) {
-        for chunk in self.expired_of(live).chunks(EXPIRED_MAX) {
-            let mut expired = chunk.to_vec();
+        for mut expired in self.refunds_of(self.expired_of(live)) {
             while !expired.is_empty() {
                 let (draft, result) = Arc::clone(self).execute(Draft { expired, ..Draft::default() }).await;
                 expired = match &result {

@@ -240,11 +240,13 @@ impl JointQueue {
     /// The next swaps that may share a transaction. Equal terms may not: they would be paid twice, and settle once.
     fn take_batch(&mut self) -> Vec<JointSwap> {
         let (mut batch, mut nonces) = (Vec::<JointSwap>::new(), BTreeSet::new());
-        let mut batch_max = usize::MAX;
+        let (mut batch_max, separates) = (usize::MAX, self.parties.sending.sender.client.separates_counterparties());
         while let Some(swap) = self.waiting.pop_front() {
             batch_max = batch_max.min(swap.batch_max);
             let is_repeated = !nonces.insert(swap.terms.nonce) && batch.iter().any(|other| other.terms == swap.terms);
-            if is_repeated || batch.len() >= batch_max {
+            let has_other_parties =
+                separates && batch.first().is_some_and(|first| !first.terms.has_parties_of(&swap.terms));
+            if is_repeated || has_other_parties || batch.len() >= batch_max {
                 self.waiting.push_front(swap);
                 break;
             }

@@ -328,7 +328,10 @@ impl Tree {
         let mut waiting: std::collections::VecDeque<Item> = items.into();
         let mut batch_max = self.batch;
         while !waiting.is_empty() {
-            let batch = waiting.drain(..batch_max.min(waiting.len()));
+            let has_other_parties = |item: &Item| !item.request.terms().has_parties_of(waiting[0].request.terms());
+            let first_other = waiting.iter().take(batch_max).position(has_other_parties);
+            let first_other = first_other.filter(|_| self.sender.client.separates_counterparties());
+            let batch = waiting.drain(..first_other.unwrap_or(batch_max).min(waiting.len()));
             let batch: Vec<Item> = batch.filter_map(|item| self.sender.unless_expired(item)).collect();
             let size = batch.len();
             if size == 0 {

@@ -341,7 +341,7 @@ impl LedgerApi for LocalNode {
     }
 
     fn watch_updates(&self, request: wire::WatchUpdatesRequest) -> BoxFuture<'static, Result<UpdateStream, Problem>> {
-        let wire::WatchUpdatesRequest { from_batch, parties, with_records, with_progress } = request;
+        let wire::WatchUpdatesRequest { from_batch, parties, with_records, with_progress, .. } = request;
         let render = move |state: &LocalLedgerState, parties: &[Party], batch, is_newest| {
             let update = state.update(batch, parties, with_records)?;
             let is_empty = update.created.is_empty() && update.consumed.is_empty() && update.proposals.is_empty();
@@ -418,6 +418,7 @@ impl LedgerApi for LocalNode {
             };
             let limits = ledger::Limits { validity_ms_max: core.state().validity_ms_max, ..ledger::Limits::V1 };
             Ok(wire::ClusterInfo {
+                is_private: false,
                 cluster: Bytes::copy_from_slice(core.identity.cluster.as_bytes()),
                 cluster_name: core.name.clone(),
                 group: u32::from(core.identity.group),

@@ -4,6 +4,7 @@ mod fixture;
 mod rates;
 mod pools;
 mod rings;
+mod counterparties;
 mod failures;
 mod recovery;
 mod swap_fixture;

@@ -49,6 +49,8 @@ fn check_binding(chunk: &Chunk, change: &GovernedChange, settings: Option<&Gover
             "it keeps the past too briefly",
         ),
         (before.protocol >= Protocol::GOVERNORS, "its protocol has no governors"),
+        (after.is_private || !before.is_private, "it opens a private ledger"),
+        (!after.is_private || before.protocol >= Protocol::PRIVACY, "its protocol has no private ledgers"),
         (
             [Some(before.protocol), before.protocol.next()].contains(&Some(after.protocol)),
             "it skips a protocol",

@@ -130,6 +130,16 @@ flaws! {
     HoldLeavesProposal;
     /// A desk's swap leaves the counterparty's reference unused.
     SwapHasOneReference;
+    /// A node takes a pass without verifying its signature.
+    PassUnverified;
+    /// A private ledger tells everybody with a pass what has become of any terms.
+    OthersTermsShown;
+    /// On a private ledger, updates have the outcome records of all parties.
+    OthersRecordsShown;
+    /// On a private ledger, a strategy puts settlements with different counterparties into one transaction.
+    CounterpartiesMixed;
+    /// A desk lists all its settlements for a caller that is confined to some parties.
+    ConfinementIgnored;
     /// A desk answers from its journal without asking the ledger how far that is.
     JournalTakenAsCurrent;
     /// A desk takes a restored ledger for the one that its journal has followed.

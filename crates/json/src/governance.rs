@@ -47,6 +47,8 @@ pub struct GovernedSettingsView {
     /// How long references are remembered, unless history is kept for longer. Absent: for ever.
     keep_references_ms: Option<u64>,
     protocol: u8,
+    /// Whether a party reads only what concerns it.
+    private: bool,
     /// The fewest keys with which a thief can move funds without their owner's key.
     stolen_keys_needed: u16,
 }
@@ -62,6 +64,7 @@ impl From<&GovernedSettings> for GovernedSettingsView {
             keep_history_ms: settings.keep_history_ms,
             keep_references_ms: settings.keep_references_ms,
             protocol: settings.protocol.number(),
+            private: settings.is_private,
             stolen_keys_needed: settings.stolen_keys_needed(),
         }
     }
@@ -170,6 +173,7 @@ pub fn effects(change: &GovernedChange) -> Vec<String> {
     ] {
         effects.extend((old != new).then(|| format!("{what} for {} instead of for {}", period(new), period(old))));
     }
+    effects.extend((after.is_private && !before.is_private).then(|| "makes the ledger private".to_owned()));
     effects.extend((before.protocol != after.protocol).then(|| format!("activates protocol {}", after.protocol)));
     if effects.is_empty() {
         effects.push("changes no setting, and makes all other prepared changes void".to_owned());

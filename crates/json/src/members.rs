@@ -133,6 +133,10 @@ pub struct ClusterView {
     members: Vec<MemberView>,
     validators: Option<ValidatorSetView>,
     limits: LimitsView,
+    /// Whether a party reads only what concerns it.
+    private: bool,
+    /// Passes name it. Absent before protocol 6.
+    incarnation: Option<String>,
 }
 
 impl From<&wire::ClusterInfo> for ClusterView {
@@ -149,6 +153,8 @@ impl From<&wire::ClusterInfo> for ClusterView {
             members: views(&cluster.members),
             validators: cluster.validators.as_ref().map(Into::into),
             limits: (&cluster.limits.unwrap_or_default()).into(),
+            private: cluster.is_private,
+            incarnation: unless_empty(hex::encode(&cluster.incarnation)),
         }
     }
 }
@@ -185,6 +191,8 @@ pub struct NodeStatusView {
     incarnation: Option<String>,
     /// The first batch of this incarnation. From it on, nodes refuse strangers and old copies of disks.
     incarnation_first_batch: Option<u64>,
+    /// Whether a party reads only what concerns it.
+    private: bool,
     /// What an operator should mend.
     warnings: Vec<String>,
     leader: Option<u64>,
@@ -220,6 +228,7 @@ impl From<&wire::NodeStatus> for NodeStatusView {
             references_forgotten_until_ms: status.forgotten_references.map(|forgotten| forgotten.until_ms),
             protocol: status.protocol,
             protocol_newest: status.protocol_newest,
+            private: status.is_private,
             software_version: status.software_version.clone(),
             incarnation: unless_empty(hex::encode(&status.incarnation)),
             incarnation_first_batch: unless_zero(status.incarnation_first_batch),

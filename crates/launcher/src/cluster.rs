@@ -3,6 +3,7 @@
 mod arguments;
 mod formation;
 mod governors;
+mod privacy;
 mod desk;
 
 use std::io::ErrorKind;

@@ -12,6 +12,7 @@ pub mod wire;
 pub mod problem;
 pub mod convert;
 pub mod addressee;
+pub mod privacy;
 
 pub use convert::ConversionFault;
 pub use problem::{Problem, ProblemKind};

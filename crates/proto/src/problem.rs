@@ -138,9 +138,9 @@ problems! {
     /// The server does not support this operation, or only with another HTTP method.
     318 Unsupported (Elsewhere, None, Unimplemented, 501) => "If the response has an `Allow` header, use a method that it lists. Otherwise compare the versions of client and node.";
     /// The client did not authenticate.
-    319 Unauthenticated (Never, None, Unauthenticated, 401) => "Present a valid client certificate or token.";
+    319 Unauthenticated (Never, None, Unauthenticated, 401) => "Present a valid client certificate, token or pass.";
     /// The client is not permitted to do this.
-    320 Forbidden (Never, None, PermissionDenied, 403) => "Use a certificate or token with this permission, or ask the operator for one.";
+    320 Forbidden (Never, None, PermissionDenied, 403) => "Use a certificate, token or pass with this permission, or ask the operator for one.";
     /// A response is unreadable, contradicts itself, or is from another ledger.
     321 DoubtfulAnswer (Elsewhere, Unknown, Internal, 502) => "If the message names ledgers, check `--endpoint` and `--cluster`. Otherwise compare the versions of client and node. If they agree, do not trust this node.";
     /// The client cancelled the request before the response.

@@ -1,4 +1,4 @@
-//! Who has sent a request, and whether that peer may administer the process (docs/security.md).
+//! Who has sent a request, and whether that peer may administer the process or read everything (docs/security.md).
 
 use proto::{Problem, ProblemKind};
 use tls::{Peer, Role};
@@ -6,10 +6,12 @@ use tonic::Extensions;
 
 use crate::connections::Caller;
 
-/// The peer that sent a request. Only secured connections carry one, and all of them do.
+/// The peer that sent a request. Only secured connections carry one, and all of them do. A caller in the same process may
+/// name its peer itself.
 #[must_use]
 pub fn peer_of(extensions: &Extensions) -> Peer {
-    extensions.get::<Caller>().map_or(Peer::Plain, |caller| caller.peer.peer())
+    let connected = extensions.get::<Caller>().map(|caller| caller.peer.peer());
+    connected.or_else(|| extensions.get().copied()).unwrap_or(Peer::Plain)
 }
 
 /// Permits the administration of the cluster to operators, and to nodes, which forward calls that only the leader can serve.
@@ -19,9 +21,34 @@ pub fn peer_of(extensions: &Extensions) -> Peer {
 pub fn permit_admin(peer: Peer) -> Result<(), Problem> {
     match peer {
         Peer::Plain | Peer::Known(Role::Operator | Role::Node(_)) => Ok(()),
-        Peer::Unknown | Peer::WithoutRole | Peer::Known(Role::Validator | Role::Prover | Role::Client | Role::Desk) => {
+        Peer::Unknown
+        | Peer::WithoutRole
+        | Peer::Known(Role::Validator | Role::Prover | Role::Client | Role::Desk | Role::Auditor) => {
             Err(refused(peer, "the administration of the cluster", "an operator"))
         }
+    }
+}
+
+/// Whether a peer sees all transactions of a private ledger. Operators do, because they take its backups. A validator sees only
+/// the bundles that it is sent, which takes an admitted key.
+#[must_use]
+pub const fn reads_everything(peer: Peer) -> bool {
+    match peer {
+        Peer::Known(Role::Node(_) | Role::Operator | Role::Prover | Role::Auditor) => true,
+        Peer::Plain | Peer::Unknown | Peer::WithoutRole | Peer::Known(Role::Validator | Role::Client | Role::Desk) => {
+            false
+        }
+    }
+}
+
+/// Permits reading `what`, which shows every party's transactions, on a private ledger.
+///
+/// # Errors
+/// If the peer does not read everything.
+pub fn permit_reading_everything(peer: Peer, what: &str) -> Result<(), Problem> {
+    match reads_everything(peer) {
+        true => Ok(()),
+        false => Err(refused(peer, &format!("{what} of a private ledger"), "an auditor, a prover or an operator")),
     }
 }
 
@@ -50,7 +77,7 @@ mod tests {
         for peer in [Peer::Plain, Peer::Known(Role::Operator), Peer::Known(Role::Node(2))] {
             assert!(permit_admin(peer).is_ok());
         }
-        for peer in STRANGERS.into_iter().chain([Peer::Known(Role::Validator)]) {
+        for peer in STRANGERS.into_iter().chain([Peer::Known(Role::Validator), Peer::Known(Role::Auditor)]) {
             assert!(permit_admin(peer).is_err(), "{peer:?}");
         }
     }

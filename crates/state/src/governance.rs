@@ -3,6 +3,7 @@
 //! | Key in `Meta` | Value |
 //! |---|---|
 //! | `governance` | the settings that the governors signed last, and the number of their changes |
+//! | `private` | 1, if the ledger is private |
 //! | `restored` | the head and the hash of the state that was restored last |
 //! | `change`, its number from 1 | a signed change. These outlast history, because trust files follow them |
 //!
@@ -45,6 +46,7 @@ pub(super) struct AcceptedChange {
     pub(super) next: Configuration,
     /// The period of references after it.
     keep_references_ms: Option<u64>,
+    is_private: bool,
     signed: Option<SignedChange>,
 }
 
@@ -71,8 +73,9 @@ impl CoreRow {
     fn governance_status(&self, voters: impl IntoIterator<Item = u64>) -> GovernanceStatus {
         let (head, incarnation) = (*self.commitments.head(), self.incarnation());
         let Some(Governance { settings, changes }) = self.governance.clone() else {
-            let settings =
+            let mut settings =
                 GovernedSettings::ungoverned(&self.configuration, incarnation, voters, self.keep_references_ms());
+            settings.is_private = self.is_private;
             return GovernanceStatus::new(head, settings, incarnation, 0);
         };
         let mut status = GovernanceStatus::new(head, settings, incarnation, changes);
@@ -111,6 +114,7 @@ impl CoreRow {
         let signed = SignedChange::of(change).filter(|_| self.configuration.protocol >= Protocol::GOVERNORS);
         let governance = self.governance.as_ref().filter(|_| !is_planted(Flaw::UnsignedChangeApplied));
         let (mut next, mut keep_references_ms) = (self.configuration.clone(), self.keep_references_ms());
+        let mut is_private = self.is_private;
         match (&signed, governance, change) {
             (Some(signed), ..) => {
                 self.check_signed(signed, source).ok()?;
@@ -118,7 +122,7 @@ impl CoreRow {
                 (next.validators.required, next.validators.keys) = (after.validators.required, after.validators.keys);
                 (next.provers.required, next.provers.keys) = (after.provers.required, after.provers.keys);
                 (next.keep_history_ms, keep_references_ms) = (after.keep_history_ms, after.keep_references_ms);
-                next.protocol = after.protocol;
+                (next.protocol, is_private) = (after.protocol, after.is_private);
             }
             // a voter whom the governors have admitted reports that it has taken part
             (None, Some(governance), ConfigurationChange::RegisterNode { node, key }) => {
@@ -136,16 +140,19 @@ impl CoreRow {
                 (Some(Setting::KeepReferences(keep_ms)), Some(references)) => {
                     keep_references_ms = references.keeping(keep_ms)?.keep_ms();
                 }
+                (Some(Setting::MakePrivate), _) if next.protocol >= Protocol::PRIVACY && !is_private => {
+                    is_private = true
+                }
                 _ => next = self.configuration.after(change)?,
             },
         }
         next.validators.epoch = self.configuration.validators.epoch.checked_add(1)?;
-        Some(AcceptedChange { next, keep_references_ms, signed })
+        Some(AcceptedChange { next, keep_references_ms, is_private, signed })
     }
 
     /// Activates a change. Returns the row of a signed one.
     pub(super) fn activate(&mut self, accepted: AcceptedChange) -> Option<(u64, SignedChange)> {
-        let AcceptedChange { next, keep_references_ms, signed } = accepted;
+        let AcceptedChange { next, keep_references_ms, is_private, signed } = accepted;
         self.proofs.clear_removed(&next);
         if let Some(references) = self.references.as_ref().and_then(|it| it.keeping(keep_references_ms)) {
             self.references = Some(references);
@@ -154,7 +161,7 @@ impl CoreRow {
             let batch = self.commitments.head().batch + 1;
             self.references.get_or_insert_with(|| ReferenceMemory::of(&self.history, batch));
         }
-        self.configuration = next;
+        (self.configuration, self.is_private) = (next, is_private);
         let signed = signed?;
         let changes = self.governance.as_ref().map_or(0, |governance| governance.changes) + 1;
         assert_eq!(
@@ -178,6 +185,12 @@ impl LedgerState {
     #[must_use]
     pub fn governed_settings(&self) -> Option<GovernedSettings> {
         self.read().core.governance.as_ref().map(|governance| governance.settings.clone())
+    }
+
+    /// Whether a party reads only what concerns it.
+    #[must_use]
+    pub fn is_private(&self) -> bool {
+        self.read().core.is_private
     }
 
     /// Whether the ledger was restored, and applies no transaction until its governors have approved that.

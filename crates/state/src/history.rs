@@ -163,6 +163,16 @@ impl LedgerState {
         let unnamed = unnamed.filter(|output| !update.revealed.contains_key(&output.id));
         let named = self.view(|view| terms_of(unnamed, |place| view.batch_at(place), &self.limits))?;
         update.revealed.extend(named.into_iter().map(|(output, terms)| (output.id, terms.parties())));
+        // on an open ledger, a reader asks for everybody's unattributed refunds instead
+        if self.is_private() {
+            for (output, _) in &update.consumed {
+                if !update.revealed.contains_key(&output.id)
+                    && let Some(parties) = self.view(|view| view.remembered_parties(output, &self.limits))?
+                {
+                    update.revealed.insert(output.id, parties);
+                }
+            }
+        }
         Ok(Some(update))
     }
 

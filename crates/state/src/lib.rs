@@ -319,6 +319,9 @@ struct CoreRow {
     /// The last restore under governors. Has a row of its own too.
     #[borsh(skip)]
     restored: Option<RestorePoint>,
+    /// Has a row of its own too, once it is true.
+    #[borsh(skip)]
+    is_private: bool,
 }
 
 impl CoreRow {
@@ -336,6 +339,7 @@ impl CoreRow {
             references: None,
             governance: None,
             restored: None,
+            is_private: false,
         }
     }
 

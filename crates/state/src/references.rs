@@ -132,6 +132,22 @@ impl View<'_> {
         )
     }
 
+    /// The parties to the terms of an allocation whose proposal is pruned, if that had a reference which is remembered.
+    pub(super) fn remembered_parties(
+        &self,
+        output: &ledger::view::LiveOutput,
+        limits: &Limits,
+    ) -> Result<Option<std::collections::BTreeSet<Party>>, StateFault> {
+        let ledger::Contract::Allocation(locked) = &output.contract else { return Ok(None) };
+        if output.place.sequence < self.remembered_from().sequence {
+            return Ok(None);
+        }
+        let found = self.events_at(output.origin.transaction, output.place.sequence, limits)?;
+        let mut events = found.into_iter().flat_map(|(events, _)| events);
+        let proposal = events.find(|event| event.kind == EventKind::Proposed && event.terms == Some(locked.terms));
+        Ok(proposal.map(|event| event.parties().collect()))
+    }
+
     /// The claim of a key, if memory has it.
     pub(super) fn recent_claim(&self, key: &TermsId) -> Option<Claim> {
         let key = codec::settlement(key);

@@ -33,6 +33,8 @@ pub(super) const REGISTRY: &[u8] = b"registry";
 const REFERENCES: &[u8] = b"references";
 /// Key in `Meta` of what the governors have signed last.
 const GOVERNANCE: &[u8] = b"governance";
+/// Key in `Meta` of a row that only a private ledger has.
+const PRIVATE: &[u8] = b"private";
 /// Key in `Meta` of the last restore under governors.
 pub(super) const RESTORED: &[u8] = b"restored";
 
@@ -57,6 +59,7 @@ pub(super) fn read_core_from(meta: &ReadMeta<'_>, identity: &LedgerIdentity) -> 
         core.governance = governance.transpose().map_err(|_reason| StateFault::Row("meta/governance"))?;
         let restored = meta(RESTORED)?.map(|row| borsh::from_slice(&row));
         core.restored = restored.transpose().map_err(|_reason| StateFault::Row("meta/restored"))?;
+        core.is_private = meta(PRIVATE)?.is_some();
     }
     let head = core.commitments.head();
     if (head.cluster, head.group) != (identity.cluster, identity.group) {
@@ -173,6 +176,9 @@ pub(super) fn emit(overlay: &Overlay, core: &CoreRow, changes: &mut dyn KvChange
     }
     if let Some(governance) = &core.governance {
         encode(&|row| append_canonical_bytes(row, governance), changes, Table::Meta, GOVERNANCE);
+    }
+    if core.is_private {
+        encode(&|row| row.push(1), changes, Table::Meta, PRIVATE);
     }
     if let Some(restored) = &core.restored {
         encode(&|row| append_canonical_bytes(row, restored), changes, Table::Meta, RESTORED);

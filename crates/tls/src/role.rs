@@ -21,11 +21,13 @@ pub enum Role {
     Client,
     /// Serves JSON to a firm's own systems. To nodes, it is a client.
     Desk,
+    /// Reads everything on a private ledger, and changes nothing.
+    Auditor,
 }
 
 /// A text that is not a role.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("\"{0}\" is not a role: use node/NUMBER, validator, prover, desk, operator or client")]
+#[error("\"{0}\" is not a role: use node/NUMBER, validator, prover, desk, auditor, operator or client")]
 pub struct RoleSyntax(String);
 
 impl Role {
@@ -41,6 +43,7 @@ impl Role {
             Self::Prover => format!("{}prover", Self::URI_PREFIX),
             Self::Operator => format!("{}operator", Self::URI_PREFIX),
             Self::Client => format!("{}client", Self::URI_PREFIX),
+            Self::Auditor => format!("{}auditor", Self::URI_PREFIX),
             Self::Desk => format!("{}desk", Self::URI_PREFIX),
         }
     }
@@ -88,6 +91,7 @@ impl FromStr for Role {
             None if text == "prover" => Some(Self::Prover),
             None if text == "operator" => Some(Self::Operator),
             None if text == "client" => Some(Self::Client),
+            None if text == "auditor" => Some(Self::Auditor),
             None if text == "desk" => Some(Self::Desk),
             Some(_) | None => None,
         };
@@ -103,6 +107,7 @@ impl fmt::Display for Role {
             Self::Prover => formatter.write_str("a prover"),
             Self::Operator => formatter.write_str("an operator"),
             Self::Client => formatter.write_str("a client"),
+            Self::Auditor => formatter.write_str("an auditor"),
             Self::Desk => formatter.write_str("a desk"),
         }
     }
@@ -123,6 +128,7 @@ mod tests {
             ("operator", Role::Operator),
             ("client", Role::Client),
             ("desk", Role::Desk),
+            ("auditor", Role::Auditor),
         ] {
             assert_eq!(text.parse::<Role>().unwrap(), role);
             assert_eq!(role.uri(), format!("seriatim://role/{text}"));

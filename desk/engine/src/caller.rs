@@ -7,6 +7,7 @@ use proto::Problem;
 
 use crate::error::EngineError;
 use crate::instruction::Instruction;
+use crate::sight::Sight;
 
 /// The sender of instructions. A problem that it returns is the answer to the instruction, which then has no effect.
 #[expect(clippy::missing_errors_doc, reason = "each check says what it refuses")]
@@ -19,6 +20,11 @@ pub trait Caller: Send + Sync + Debug + 'static {
 
     /// Refuses a party that the caller may not act for.
     fn may_act_for(&self, party: &Party) -> Result<(), Problem>;
+
+    /// Whose settlements it sees, in answers and refusals too.
+    fn sight(&self) -> Sight {
+        Sight::ALL
+    }
 
     /// Refuses legs in which the party pays more than the caller may deliver.
     fn may_deliver(&self, party: &Party, legs: &[Leg]) -> Result<(), Problem>;

@@ -137,6 +137,10 @@ impl DecimalsGuard {
         Ok(Reading::Resolved(self.resolver.resolve(instruction).await?))
     }
 
+    pub(crate) fn names(&self) -> &Names {
+        &self.names
+    }
+
     fn check_rights(&self, caller: &dyn Caller, party: &Party, commitment: &Commitment) -> Result<(), EngineError> {
         if let Commitment::Swap(swap) = commitment {
             swap_signers(&self.names, caller, swap.parties)?;
@@ -227,7 +231,13 @@ impl DecimalsGuard {
                 && status.described_at.is_some_and(|place| place >= seen.size)
                 && status.description.is_some_and(|description| description.decimals > 0);
             if has_changed
-                && self.client.transaction(&prepared.id(), Consistency::Linearizable, false).await?.sequenced.is_none()
+                && self
+                    .client
+                    .reading_as(prepared.required_signers().to_vec())
+                    .transaction(&prepared.id(), Consistency::Linearizable, false)
+                    .await?
+                    .sequenced
+                    .is_none()
             {
                 let why = format!(
                     "was prepared before {} got decimals: prepare it again, with a decimal point",

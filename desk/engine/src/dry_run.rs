@@ -190,10 +190,10 @@ impl DryRequest {
             DeskOperation::Cancel(_, name) => (None, Some(name.clone())),
         };
         let proposal = match answered {
-            Some(name) => match proposals.named(&name).await {
-                Err(error) if matches!(operation, DeskOperation::Referenced(..)) => {
-                    Err(proposals.explain_mismatch(error, resolver.intended_proposal(instruction, party).await).await)
-                }
+            Some(name) => match proposals.named(&self.caller.sight(), &name).await {
+                Err(error) if matches!(operation, DeskOperation::Referenced(..)) => Err(proposals
+                    .explain_mismatch(&self.caller.sight(), error, resolver.intended_proposal(instruction, party).await)
+                    .await),
                 found => found,
             },
             None => Err(EngineError::NotProposed(String::new())),

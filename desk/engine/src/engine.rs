@@ -98,7 +98,7 @@ impl Engine {
             let explained = |_| if new_journal { Ok(()) } else { Journal::open(&*disk, &file, None).map(drop) };
             former_parties(&*disk, &file).or_else(|fault| explained(fault).map(|()| BTreeSet::new()))
         };
-        let names = Names::open(&disk, address_book, &folder, keys, former)?;
+        let names = Names::open(&client, &disk, address_book, &folder, keys, former)?;
         let strategies = Strategies::new(&client, &outbox, strategies, &names.book())?;
         let journal = Journal::open(&*disk, &folder.join(journal::file::FILE), new_journal.then(|| client.now()))?;
 

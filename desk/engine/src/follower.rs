@@ -87,6 +87,8 @@ pub struct Follower {
     outage: Mutex<Option<String>>,
     /// Wakes those who wait for terms to be proposed.
     awaited: Keyed<Notify>,
+    /// A party that is known to nobody. A stream of its events reports only progress, also on a private ledger.
+    nobody: Party,
 }
 
 impl Follower {
@@ -97,7 +99,12 @@ impl Follower {
         assets: &Arc<Assets>,
         pulse: &Arc<Pulse>,
     ) -> Arc<Self> {
+        let mut seed = [0; 32];
+        seed.chunks_mut(size_of::<u64>()).for_each(|part| part.copy_from_slice(&client.nonce().to_le_bytes()));
+        let nobody = Key::from_seed(seed);
+        client.read_for(Arc::new(nobody.clone()));
         Arc::new(Self {
+            nobody: nobody.party(),
             client: client.clone(),
             journal: Arc::clone(journal),
             names: Arc::clone(names),
@@ -269,13 +276,6 @@ impl Follower {
                 return Ok(());
             }
         }
-    }
-
-    /// A party that is known to nobody. A stream of its events reports only progress.
-    fn nobody(&self) -> Party {
-        let mut seed = [0; 32];
-        seed.chunks_mut(size_of::<u64>()).for_each(|part| part.copy_from_slice(&self.client.nonce().to_le_bytes()));
-        Key::from_seed(seed).party()
     }
 
     async fn record(&self, batches: Vec<BatchEvents>) -> Result<(), Problem> {

@@ -54,7 +54,7 @@ pub struct Instruction {
     pub action: InstructionAction,
     /// The party that acts: a name, an address or 64 hexadecimal digits.
     pub party: String,
-    /// The party's own name for the settlement, up to 140 bytes. It is public, and it settles once.
+    /// The party's own name for the settlement, up to 140 bytes. It is part of the transaction, and settles once.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub reference: Option<String>,
     /// The other party.

@@ -32,6 +32,7 @@ mod names;
 mod assets;
 mod expiry;
 mod instruction;
+mod sight;
 mod caller;
 mod swap;
 mod view;
@@ -84,6 +85,7 @@ pub use pulse::{PULSE_SECONDS, Pulse, PulseSecond};
 pub use reader::{EventCursor, GapView, ReadEvents, ReadPage, ReadRequest, Reader};
 pub use record::{SettlementRecord, SettlementStatus, time_text};
 pub use settle::{PendingInstruction, Settler};
+pub use sight::Sight;
 pub use signing::ExternalSigning;
 pub use strategies::StrategyChoice;
 pub use trades::{

@@ -12,6 +12,7 @@ use crate::journal::{Journal, SettlementFilter};
 use crate::names::Names;
 use crate::record::{EventTime, SettlementRecord, SettlementStatus};
 use crate::references::forms;
+use crate::sight::Sight;
 use crate::warnings::Warnings;
 
 /// Parties for which the ledger is asked together.
@@ -61,11 +62,13 @@ impl Lookup {
     /// If one is invalid.
     pub fn filter(
         &self,
+        sight: &Sight,
         party: Option<String>,
         asset: Option<String>,
         reference: Option<String>,
     ) -> Result<SettlementFilter, Problem> {
         Ok(SettlementFilter {
+            sight: sight.clone(),
             party: party.map(|text| self.names.party("party", &text)).transpose()?,
             asset: asset.map(|text| self.names.asset("asset", &text)).transpose()?,
             reference: reference
@@ -79,39 +82,50 @@ impl Lookup {
     ///
     /// # Errors
     /// If there is no such settlement, several parties use the reference, or a node or the journal fails.
-    pub async fn by_reference(&self, text: &str, party: Option<String>) -> Result<FoundSettlement, Problem> {
+    pub async fn by_reference(
+        &self,
+        sight: &Sight,
+        text: &str,
+        party: Option<String>,
+    ) -> Result<FoundSettlement, Problem> {
         let forms = forms("reference", text)?;
         for earlier in forms.earlier() {
-            match self.by_form(earlier, party.clone()).await {
+            match self.by_form(sight, earlier, party.clone()).await {
                 Err(absent) if absent.kind == ProblemKind::NotFound => {}
                 found => return found,
             }
         }
-        self.by_form(forms.plain(), party).await
+        self.by_form(sight, forms.plain(), party).await
     }
 
     async fn by_form(
         &self,
+        sight: &Sight,
         reference: &SettlementReference,
         party: Option<String>,
     ) -> Result<FoundSettlement, Problem> {
         let reference = reference.clone();
         let named = party.map(|party| self.names.party("party", &party)).transpose()?;
-        let mut found = self.given(&reference, named).await?;
+        let mut found = self.given(sight, &reference, named).await?;
         let mut warning = None;
         if found.iter().all(|(_, record)| record.status() != SettlementStatus::Settled) {
             self.follower.until_current().await?;
-            found = self.given(&reference, named).await?;
+            found = self.given(sight, &reference, named).await?;
         } else {
             warning = self.follower.confirm().await;
         }
         let mut unchecked = Vec::new();
         if found.is_empty() {
-            unchecked = named.map_or_else(|| self.parties_with_gaps(), |party| vec![party]);
+            unchecked = named.map_or_else(|| self.parties_with_gaps(sight), |party| vec![party]);
             found = self.all_on_ledger(unchecked.clone(), &reference).await?;
+            found.retain(|(_, record)| sight.shows(record));
+            unchecked.retain(|party| sight.includes(party));
         }
         match found.as_slice() {
             [] => {
+                // without its pass, the ledger has not shown a party's own references
+                let mut followed = unchecked.iter().filter(|party| self.names.is_followed(party));
+                followed.try_for_each(|party| self.names.expect_readable(party))?;
                 let mut absent = Problem::not_found("settlement with the reference", visible_text(reference.as_str()));
                 for warning in self.warnings.of_unused(unchecked).await {
                     absent.message = format!("{} is known, but {warning}", absent.message);
@@ -131,6 +145,7 @@ impl Lookup {
     /// The settlements to which the named party, or else any of the desk's, has given a reference.
     async fn given(
         &self,
+        sight: &Sight,
         reference: &SettlementReference,
         named: Option<Party>,
     ) -> Result<Vec<(Party, SettlementRecord)>, Problem> {
@@ -139,15 +154,17 @@ impl Lookup {
             None => self.journal.users_of(reference.clone()).await?,
         };
         let mut found = Vec::new();
-        for party in users.into_iter().filter(|party| named.is_some() || self.names.is_followed(party)) {
-            found.extend(self.in_journal(party, reference).await?.map(|record| (party, record)));
+        let is_own = |party: &Party| self.names.is_followed(party) && sight.includes(party);
+        for party in users.into_iter().filter(|party| named.is_some() || is_own(party)) {
+            let record = self.in_journal(party, reference).await?.filter(|record| sight.shows(record));
+            found.extend(record.map(|record| (party, record)));
         }
         Ok(found)
     }
 
-    fn parties_with_gaps(&self) -> Vec<Party> {
+    fn parties_with_gaps(&self, sight: &Sight) -> Vec<Party> {
         let mut parties: Vec<Party> = self.names.followed_by_name().into_values().collect();
-        parties.retain(|party| self.has_gaps(party));
+        parties.retain(|party| sight.includes(party) && self.has_gaps(party));
         parties
     }
 

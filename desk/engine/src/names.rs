@@ -4,6 +4,7 @@
 
 mod amount;
 mod memory;
+mod passes;
 mod review;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -12,7 +13,7 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use client::{AddressBook, NameFault, Signer, quoted_text};
+use client::{AddressBook, Client, NameFault, Signer, quoted_text};
 use ledger::{AssetType, Party};
 use proto::Problem;
 use tokio::sync::watch;
@@ -32,6 +33,7 @@ type Signers = BTreeMap<Party, Arc<dyn Signer>>;
 /// The desk's own parties with their keys, the parties that it follows, and the address book.
 #[derive(Debug)]
 pub struct Names {
+    client: Client,
     disk: Arc<dyn DeskDisk>,
     file: PathBuf,
     keys: Arc<dyn KeyService>,
@@ -46,6 +48,7 @@ pub struct Names {
     /// The parties whose events the journal gets: its own, and those in `followed_file`, which sign elsewhere.
     followed: watch::Sender<BTreeSet<Party>>,
     followed_file: PathBuf,
+    passes_file: PathBuf,
 }
 
 #[derive(Debug)]
@@ -63,6 +66,7 @@ struct NameState {
 impl Names {
     /// `former` gives the parties that the desk had before it remembered names. It is called only for such a folder.
     pub(crate) fn open(
+        client: &Client,
         disk: &Arc<dyn DeskDisk>,
         file: PathBuf,
         folder: &Path,
@@ -79,6 +83,8 @@ impl Names {
             Err(fault) => return Err(DeskFault::file(&memory_file, fault)),
         };
         let names = Self {
+            client: client.clone(),
+            passes_file: folder.join("passes.txt"),
             disk: Arc::clone(disk),
             state: Mutex::new(NameState { keys: own, elsewhere, memory, is_memory_saved, changes: Vec::new() }),
             book: watch::Sender::default(),
@@ -92,6 +98,7 @@ impl Names {
             followed_file,
         };
         names.refresh(&mut names.lock())?;
+        names.start_reading()?;
         // so that the journal has no gap when their keys are back
         names.followed.send_modify(|followed| followed.extend(names.missing.borrow().iter()));
         Ok(Arc::new(names))
@@ -240,6 +247,7 @@ impl Names {
             false => disk_failed("store of keys", fault).into(),
         })?;
         let party = signer.party();
+        self.client.read_for(Arc::clone(&signer));
         // the key first, so that the follower knows that the party has no past; both before anybody learns of the party
         self.signers.send_modify(|signers| drop(signers.insert(party, signer)));
         self.followed.send_if_modified(|followed| followed.insert(party));

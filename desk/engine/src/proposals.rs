@@ -20,6 +20,7 @@ use crate::keyed::{Keyed, KeyedRef};
 use crate::lookup::Lookup;
 use crate::names::Names;
 use crate::record::{SettlementRecord, SettlementStatus};
+use crate::sight::Sight;
 use crate::view::Presenter;
 
 /// How long an acceptance waits for its proposal, which may have been sent at the same moment.
@@ -70,12 +71,17 @@ impl Proposals {
     }
 
     /// The proposal that a party accepts, with one allocation for each funded leg: anybody can lock further ones.
-    pub(crate) async fn to_accept(&self, party: &Party, terms: &TermsId) -> Result<Proposal, EngineError> {
-        let mut record = self.await_proposal(party, terms).await?;
+    pub(crate) async fn to_accept(
+        &self,
+        sight: &Sight,
+        party: &Party,
+        terms: &TermsId,
+    ) -> Result<Proposal, EngineError> {
+        let mut record = self.await_proposal(sight, party, terms).await?;
         if record.status() != SettlementStatus::Open {
             // funds may have been locked to the terms again
             Box::pin(self.follower.until_current()).await?;
-            record = Box::pin(self.of_terms(terms)).await?;
+            record = Box::pin(self.of_terms(sight, terms)).await?;
         }
         expect_open(&record, party)?;
         let mut allocations: Vec<&(Origin, Allocation)> = record.allocations.iter().collect();
@@ -86,11 +92,16 @@ impl Proposals {
         Ok(Proposal { terms: terms_of(&record), allocations: latest.into_values().map(output_of).collect() })
     }
 
-    async fn await_proposal(&self, party: &Party, terms: &TermsId) -> Result<SettlementRecord, EngineError> {
+    async fn await_proposal(
+        &self,
+        sight: &Sight,
+        party: &Party,
+        terms: &TermsId,
+    ) -> Result<SettlementRecord, EngineError> {
         if self.names.is_followed(party) {
             let awaited = self.follower.watch_proposal(terms);
             let arrival = awaited.notified();
-            if let Some(record) = self.journal.of_terms(*terms).await? {
+            if let Some(record) = self.journal.of_terms(*terms).await?.filter(|record| sight.shows(record)) {
                 return Ok(record);
             }
             if timeout(PROPOSAL_TIMEOUT, arrival).await.is_err() {
@@ -98,34 +109,41 @@ impl Proposals {
                 drop(self.lock_of(terms).lock().await);
             }
         }
-        Box::pin(self.of_terms(terms)).await
+        Box::pin(self.of_terms(sight, terms)).await
     }
 
     /// Terms from the journal, or else an open proposal from the ledger.
-    async fn of_terms(&self, terms: &TermsId) -> Result<SettlementRecord, EngineError> {
-        if let Some(record) = self.journal.of_terms(*terms).await? {
+    async fn of_terms(&self, sight: &Sight, terms: &TermsId) -> Result<SettlementRecord, EngineError> {
+        if let Some(record) = self.journal.of_terms(*terms).await?.filter(|record| sight.shows(record)) {
             return Ok(record);
         }
         let open = self.client.proposal(terms, Consistency::Linearizable).await?;
-        let record = open.and_then(|open| record_of(&open, self.client.now()));
+        let record = open.and_then(|open| record_of(&open, self.client.now())).filter(|record| sight.shows(record));
         record.ok_or_else(|| EngineError::NotProposed(format!("no proposal with terms {terms} is open")))
     }
 
-    pub(crate) async fn named(&self, name: &ProposalName) -> Result<SettlementRecord, EngineError> {
+    pub(crate) async fn named(&self, sight: &Sight, name: &ProposalName) -> Result<SettlementRecord, EngineError> {
         let (party, reference) = match name {
-            ProposalName::Terms(terms) => return self.of_terms(terms).await,
+            ProposalName::Terms(terms) => return self.of_terms(sight, terms).await,
             ProposalName::Reference(party, reference) => (*party, reference),
         };
         let record = self.lookup.find(party, reference).await?;
         let absent =
             || format!("{} has proposed nothing as {:?}", self.names.book().party_text(&party), reference.as_str());
-        record.filter(|record| record.terms.is_some()).ok_or_else(|| EngineError::NotProposed(absent()))
+        record
+            .filter(|record| record.terms.is_some() && sight.shows(record))
+            .ok_or_else(|| EngineError::NotProposed(absent()))
     }
 
     /// Where an acceptance has found no proposal, says what the counterparty has proposed instead.
-    pub(crate) async fn explain_mismatch(&self, error: EngineError, intended: Option<ProposalName>) -> EngineError {
+    pub(crate) async fn explain_mismatch(
+        &self,
+        sight: &Sight,
+        error: EngineError,
+        intended: Option<ProposalName>,
+    ) -> EngineError {
         let Some(intended) = intended.filter(|_| matches!(error, EngineError::NotProposed(_))) else { return error };
-        let Ok(record) = self.named(&intended).await else { return error };
+        let Ok(record) = self.named(sight, &intended).await else { return error };
         if let Some(Err(ended)) = record.legs.first().map(|leg| expect_open(&record, &leg.payer)) {
             return ended;
         }
@@ -136,17 +154,18 @@ impl Proposals {
     /// Rejects or withdraws. If the proposal has ended so already, that is the answer.
     pub(crate) async fn cancel(
         &self,
+        sight: &Sight,
         signer: &Arc<dyn Signer>,
         kind: EventKind,
         name: &ProposalName,
     ) -> Result<SettlementRecord, EngineError> {
         self.follower.until_current().await?;
-        let named = self.named(name).await?;
+        let named = self.named(sight, name).await?;
         let (party, terms) = (signer.party(), terms_of(&named).id());
         let lock = self.lock_of(&terms);
         let _guard = lock.lock().await;
         let is_done = |record: &SettlementRecord| has_ended_by(record, &party, kind);
-        let record = match self.of_terms(&terms).await {
+        let record = match self.of_terms(sight, &terms).await {
             // it has ended before the journal began, and the ledger remembers how
             Err(EngineError::NotProposed(_)) if named.status() != SettlementStatus::Open => named,
             found => found?,
@@ -165,7 +184,7 @@ impl Proposals {
             // somebody was faster
             Err(error) if error.is_conflict() => {
                 self.follower.until_current().await?;
-                let record = self.of_terms(&terms).await?;
+                let record = self.of_terms(sight, &terms).await?;
                 if is_done(&record) { Ok(record) } else { expect_open(&record, &party).and(Err(error)) }
             }
             Err(error) => Err(error),

@@ -18,6 +18,7 @@ use crate::journal::{GapCause, Journal, JournalGap, JournalSearch, SettlementFil
 use crate::names::Names;
 use crate::position::{ReaderPosition, event_tag};
 use crate::record::{SettlementRecord, SettlementStatus, time_text};
+use crate::sight::Sight;
 
 /// Events that are read from the journal together.
 const EVENTS_PER_READ: usize = 256;
@@ -115,18 +116,19 @@ impl Reader {
     pub async fn events(&self, request: ReadRequest) -> Result<EventCursor, Problem> {
         let ReadRequest { filter, after, skip_gaps } = request;
         let beginning = match after {
-            Some(position) => self.check(position).await.map(|()| position)?,
-            None => self.check(ReaderPosition::Start).await.and(self.now().await)?,
+            Some(position) => self.check(&filter.sight, position).await.map(|()| position)?,
+            None => self.check(&filter.sight, ReaderPosition::Start).await.and(self.now().await)?,
         };
         let (after, limit) = (beginning.place(), EVENTS_PER_READ);
         let search = JournalSearch { filter, after, newest_first: false, all_events: true, limit };
-        if let Some(gap) = self.journal.gaps().iter().find(|gap| is_ahead(gap, after) && is_loss(gap) && !skip_gaps) {
+        let gaps = self.gaps_of(&search.filter.sight);
+        if let Some(gap) = gaps.iter().find(|gap| is_ahead(gap, after) && is_loss(gap) && !skip_gaps) {
             let first = self.journal.search(JournalSearch { limit: 1, ..search.clone() }).await?;
             if first.end.is_none_or(|first| first >= gap.from.position()) {
                 return Err(self.refusal(gap).await?);
             }
         }
-        let reported = self.journal.gaps().iter().filter(|gap| is_harmless(gap, Some(beginning))).cloned().collect();
+        let reported = gaps.into_iter().filter(|gap| is_harmless(gap, Some(beginning))).collect();
         Ok(EventCursor { reader: self.clone(), beginning, search, skip_gaps, reported })
     }
 
@@ -137,8 +139,9 @@ impl Reader {
     /// If the desk is starting or behind.
     pub async fn page(&self, request: ReadRequest, newest_first: bool, limit: usize) -> Result<ReadPage, Problem> {
         let ReadRequest { filter, after: position, skip_gaps } = request;
-        self.check(position.unwrap_or(ReaderPosition::Start)).await?;
+        self.check(&filter.sight, position.unwrap_or(ReaderPosition::Start)).await?;
         let (after, warning) = (position.and_then(ReaderPosition::place), self.follower.confirm().await);
+        let warning = warning.or_else(|| self.lacking_passes(&filter.sight));
         let search = JournalSearch { filter: filter.clone(), after, newest_first, all_events: false, limit };
         let page = self.journal.search(search).await?;
         let is_on_the_way = |gap: &JournalGap| match newest_first {
@@ -146,13 +149,13 @@ impl Reader {
             false => is_ahead(gap, after),
         };
         let mut gaps = Vec::new();
-        let (all, first) = (self.journal.gaps(), position.filter(|_| !newest_first));
+        let (all, first) = (self.gaps_of(&filter.sight), position.filter(|_| !newest_first));
         for gap in all.iter().filter(|gap| is_on_the_way(gap) && may_hide(gap, &filter) && !is_harmless(gap, first)) {
             let is_told = skip_gaps || matches!(position, None | Some(ReaderPosition::Page(..)));
             if is_loss(gap) && !is_told && !newest_first {
                 return Err(self.refusal(gap).await?);
             }
-            gaps.push(self.view(gap).await?);
+            gaps.push(self.view(&filter.sight, gap).await?);
         }
         let end = match page.end.filter(|_| page.has_more) {
             Some(end) => self.journal.at(end).await?,
@@ -169,7 +172,7 @@ impl Reader {
     ///
     /// # Errors
     /// If the journal has no such event, or cannot be read.
-    pub async fn life_of(&self, position: ReaderPosition) -> Result<Vec<SettlementRecord>, Problem> {
+    pub async fn life_of(&self, sight: &Sight, position: ReaderPosition) -> Result<Vec<SettlementRecord>, Problem> {
         let events = match position {
             ReaderPosition::Plain(place) => self.journal.history_of(place).await?,
             ReaderPosition::Event(place, _) if self.is_known(position, place).await? => {
@@ -180,7 +183,13 @@ impl Reader {
             }
         };
         let absent = || Problem::not_found("settlement at the position", position.to_string());
-        Some(events).filter(|events| !events.is_empty()).ok_or_else(absent)
+        Some(events).filter(|events| events.iter().any(|event| sight.shows(event))).ok_or_else(absent)
+    }
+
+    /// The gaps in which a caller may miss something. What another party's gap has of its own business, the journal has.
+    fn gaps_of(&self, sight: &Sight) -> Vec<JournalGap> {
+        let concerns = |gap: &&JournalGap| !sight.is_confined() || gap.parties.iter().any(|it| sight.includes(it));
+        self.journal.gaps().iter().filter(concerns).cloned().collect()
     }
 
     /// The position after everything that the journal has or lacks.
@@ -195,7 +204,7 @@ impl Reader {
     }
 
     /// Refuses a position that is not known to be of the journal's history.
-    async fn check(&self, position: ReaderPosition) -> Result<(), Problem> {
+    async fn check(&self, sight: &Sight, position: ReaderPosition) -> Result<(), Problem> {
         if !*self.started.borrow() {
             return Err(Problem::new(ProblemKind::Starting, "the desk is catching up with the ledger"));
         }
@@ -209,7 +218,7 @@ impl Reader {
         if self.is_known(position, place).await? {
             return Ok(());
         }
-        let gaps = self.journal.gaps();
+        let gaps = self.gaps_of(sight);
         let mut lacking = gaps.iter().filter(|gap| gap.cause != GapCause::AddedPast);
         if let Some(gap) = lacking.find(|gap| (gap.from.position()..gap.until.position()).contains(&place)) {
             let why = format!(
@@ -222,7 +231,12 @@ impl Reader {
             );
             return Err(Problem { earliest_batch: Some(gap.until.batch), ..unavailable("gap", why) });
         }
-        let Some(event) = self.journal.at(place).await?.filter(|_| matches!(position, ReaderPosition::Plain(_))) else {
+        let Some(event) = self
+            .journal
+            .at(place)
+            .await?
+            .filter(|event| matches!(position, ReaderPosition::Plain(_)) && sight.shows(event))
+        else {
             let why = "this desk has no such position: the ledger was restored from a backup or formed anew since, or the position is \
                        from a desk with other keys. What you have read last may be undone. Go on after the newest of your \
                        positions that this desk takes, or after `start`, and compare your records";
@@ -255,6 +269,19 @@ impl Reader {
         })
     }
 
+    /// Says so if settlements are missing because the desk cannot read for some parties.
+    pub fn lacking_passes(&self, sight: &Sight) -> Option<String> {
+        let (book, unreadable) = (self.names.book(), self.names.unreadable());
+        let names: Vec<String> =
+            unreadable.iter().filter(|it| sight.includes(it)).map(|it| book.party_text(it)).collect();
+        (!names.is_empty()).then(|| {
+            format!(
+                "settlements may be missing: the ledger is private, and the desk has no valid pass of {}",
+                names.join(", ")
+            )
+        })
+    }
+
     async fn end_of(&self, gap: &JournalGap) -> Result<ReaderPosition, Problem> {
         self.mark(gap.until.position().saturating_sub(1)).await
     }
@@ -263,7 +290,7 @@ impl Reader {
         Ok(ReaderPosition::Mark(place, self.journal.life().await?.map(|life| life.tag()).unwrap_or_default()))
     }
 
-    async fn view(&self, gap: &JournalGap) -> Result<GapView, Problem> {
+    async fn view(&self, sight: &Sight, gap: &JournalGap) -> Result<GapView, Problem> {
         let (end, book) = (self.end_of(gap).await?, self.names.book());
         Ok(GapView {
             cause: gap.cause,
@@ -271,13 +298,18 @@ impl Reader {
             until_batch: gap.until.batch,
             since: Some(gap.from.time).filter(|time| *time != LogTime::ZERO).map(time_text),
             until: time_text(gap.until.time),
-            parties: gap.parties.iter().map(|party| book.party_text(party)).collect(),
+            parties: gap
+                .parties
+                .iter()
+                .filter(|party| sight.includes(party))
+                .map(|party| book.party_text(party))
+                .collect(),
             end: end.to_string(),
         })
     }
 
     async fn refusal(&self, gap: &JournalGap) -> Result<Problem, Problem> {
-        let GapView { from_batch, until_batch, until, end, .. } = self.view(gap).await?;
+        let GapView { from_batch, until_batch, until, end, .. } = self.view(&Sight::ALL, gap).await?;
         let why = format!(
             "this desk may lack events from batch {from_batch} until batch {until_batch} ({until}): {}. Ask a desk that has them. Or \
              reconcile that time, and go on after {end}, or with skip_gaps=true",
@@ -302,7 +334,7 @@ impl EventCursor {
         loop {
             let mut page = journal.search(self.search.clone()).await?;
             // after the page, because a gap is noted before the events that follow it
-            let gaps = journal.gaps();
+            let gaps = self.reader.gaps_of(&self.search.filter.sight);
             let gap = gaps.iter().find(|gap| is_ahead(gap, self.search.after) && !self.reported.contains(gap));
             let reached_gap = gap.filter(|gap| !page.has_more || page.end >= Some(gap.from.position()));
             if let Some(gap) = reached_gap {
@@ -316,7 +348,7 @@ impl EventCursor {
             match reached_gap {
                 Some(gap) if is_loss(gap) && !self.skip_gaps => return Err(self.reader.refusal(gap).await?),
                 Some(gap) => {
-                    let view = self.reader.view(gap).await?;
+                    let view = self.reader.view(&self.search.filter.sight, gap).await?;
                     self.reported.push(gap.clone());
                     return Ok(ReadEvents::Gap(view));
                 }

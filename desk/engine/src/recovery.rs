@@ -9,6 +9,7 @@ use futures::future::try_join_all;
 use ledger::transaction::ReceivedTransaction;
 use ledger::{Note, Party, SettlementReference};
 use proto::ProblemKind;
+use proto::privacy::PassRefusal;
 use tokio::time::{sleep, timeout};
 
 use crate::disk::DeskDisk;
@@ -99,10 +100,18 @@ impl Recovery {
         let outbox = self.outbox.clone();
         let kept = self.disk.run(move || outbox.kept()).await.map_err(DeskFault::Journal)?;
         let mut found = Vec::new();
-        for sent in kept.map_err(|fault| DeskFault::file(&fault.path, fault.source))? {
+        'kept: for sent in kept.map_err(|fault| DeskFault::file(&fault.path, fault.source))? {
+            let signers =
+                ReceivedTransaction::decode(sent.bytes()).map(|received| received.into_transaction().body.signers);
+            let client = self.client.reading_as(signers.unwrap_or_default());
             let status = loop {
-                match self.client.transaction(&sent.id(), Consistency::Linearizable, false).await {
+                match client.transaction(&sent.id(), Consistency::Linearizable, false).await {
                     Ok(status) => break status,
+                    // its key is missing, so a private ledger does not tell
+                    Err(problem) if PassRefusal::of(&problem) == Some(PassRefusal::Needed) => {
+                        found.push((sent, true));
+                        continue 'kept;
+                    }
                     // the follower reports it
                     Err(_problem) => sleep(RETRY_PAUSE).await,
                 }

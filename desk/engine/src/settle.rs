@@ -250,11 +250,13 @@ impl Settler {
                     Ok(record) => record,
                     Err(error) => {
                         let intended = Box::pin(self.resolver.intended_proposal(instruction, party)).await;
-                        return Err(Box::pin(self.proposals.explain_mismatch(error, intended)).await);
+                        return Err(Box::pin(self.proposals.explain_mismatch(&caller.sight(), error, intended)).await);
                     }
                 }
             }
-            DeskOperation::Cancel(kind, name) => Box::pin(self.proposals.cancel(&signer()?, kind, &name)).await?,
+            DeskOperation::Cancel(kind, name) => {
+                Box::pin(self.proposals.cancel(&caller.sight(), &signer()?, kind, &name)).await?
+            }
         };
         Ok((party, record))
     }
@@ -369,7 +371,7 @@ impl Committer {
                 self.by_strategy(caller, signer, proposal, reference, second).await
             }
             Commitment::Accept(terms) => {
-                let proposal = self.proposals.to_accept(&party, terms).await?;
+                let proposal = self.proposals.to_accept(&caller.sight(), &party, terms).await?;
                 self.by_strategy(caller, signer, Request::Settle(proposal), reference, second).await
             }
             Commitment::Swap(_) => unreachable!("a swap has two signers, and goes through `swap_once`"),

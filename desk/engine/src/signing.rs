@@ -79,10 +79,11 @@ impl ExternalSigning {
     async fn build(&self, caller: &dyn Caller, instruction: &Instruction) -> Result<Prepared, EngineError> {
         let Resolution { party, operation } = self.decimals.resolver().resolve(instruction).await?;
         caller.may_act_for(&party)?;
+        self.decimals.names().expect_readable(&party)?;
         let (reference, commitment) = match operation {
             DeskOperation::Referenced(reference, commitment) => (reference, commitment),
             DeskOperation::Cancel(kind, name) => {
-                let (record, transaction) = (self.proposals.named(&name).await?, self.begin().await?);
+                let (record, transaction) = (self.proposals.named(&caller.sight(), &name).await?, self.begin().await?);
                 return Ok(cancellation(transaction, &party, kind, &record)?.prepare()?);
             }
         };
@@ -104,7 +105,7 @@ impl ExternalSigning {
                 transaction.propose(&terms, 0, self.proposals.expiry(expires_in));
             }
             Commitment::Accept(terms) => {
-                let proposal = self.proposals.to_accept(&party, &terms).await?;
+                let proposal = self.proposals.to_accept(&caller.sight(), &party, &terms).await?;
                 let is_funded = |leg: u16| {
                     proposal
                         .allocations

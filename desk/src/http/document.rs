@@ -4,7 +4,7 @@ use utoipa::openapi::path::{ParameterBuilder, ParameterIn};
 use utoipa::openapi::security::{Http, HttpAuthScheme, SecurityScheme};
 use utoipa::{OpenApi, PartialSchema};
 
-use super::{assets, events, files, instructions, mappings, parties, settlements, signing, tokens};
+use super::{assets, events, files, instructions, mappings, parties, passes, settlements, signing, tokens};
 
 #[derive(OpenApi)]
 #[openapi(
@@ -35,6 +35,8 @@ use super::{assets, events, files, instructions, mappings, parties, settlements,
         signing::prepare,
         signing::prepare_description,
         signing::submit,
+        passes::prepare_pass,
+        passes::add_pass,
         tokens::list_tokens,
         tokens::add_token,
         tokens::revoke_token,

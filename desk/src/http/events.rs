@@ -58,7 +58,7 @@ pub(super) async fn watch_events(
         headers.get("last-event-id").map(|id| ("Last-Event-ID", String::from_utf8_lossy(id.as_bytes()).into_owned()));
     let after = resumed.filter(|(_, id)| !id.is_empty()).or(asked.after.map(|after| ("after", after)));
     let after = after.map(|(field, position)| parsed(field, &position)).transpose()?;
-    let filter = desk.engine.lookup().filter(asked.party, asked.asset, asked.reference)?;
+    let filter = desk.engine.lookup().filter(&by.token.sight(), asked.party, asked.asset, asked.reference)?;
     let viewer = filter.party;
     let cursor = desk.engine.reader().events(ReadRequest { filter, after, skip_gaps: asked.skip_gaps }).await?;
     // an id without data, so that a reader that is cut off before its first event misses nothing

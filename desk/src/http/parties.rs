@@ -27,27 +27,35 @@ pub(super) struct PartyView {
     key: String,
     /// Whether the desk signs for it.
     has_key: bool,
-    /// Its key is missing or replaced, or the name has changed its party since the desk started. Says what to do.
+    /// Its key or pass is missing, its key is replaced, or the name has changed its party since the desk started. Says what to do.
     #[serde(skip_serializing_if = "Option::is_none")]
     warning: Option<String>,
 }
 
 impl PartyView {
     fn new(desk: &Desk, name: &str, party: Party) -> Self {
+        let unreadable = desk.engine.names().expect_readable(&party).err();
+        let lacks_pass = || unreadable.filter(|_| desk.engine.names().is_followed(&party)).map(|why| why.message);
         Self {
             name: name.to_owned(),
             address: party.address(),
             key: party.to_string(),
             has_key: desk.engine.names().is_own(&party),
-            warning: desk.engine.names().warning_of(name),
+            warning: desk.engine.names().warning_of(name).or_else(lacks_pass),
         }
     }
 }
 
 /// List the desk's own parties and those of its address book
 #[utoipa::path(get, path = "/v1/parties", tag = "names", responses((status = 200, description = "By name", body = Vec<PartyView>)))]
-pub(super) async fn list_parties(State(desk): DeskState, _: MaySee) -> Json<Vec<PartyView>> {
-    Json(desk.engine.names().book().parties().map(|(name, party)| PartyView::new(&desk, name, party)).collect())
+pub(super) async fn list_parties(State(desk): DeskState, MaySee(by): MaySee) -> Json<Vec<PartyView>> {
+    let (book, sight) = (desk.engine.names().book(), by.token.sight());
+    Json(
+        book.parties()
+            .filter(|(_, party)| sight.includes(party))
+            .map(|(name, party)| PartyView::new(&desk, name, party))
+            .collect(),
+    )
 }
 
 /// A party to add.
@@ -108,15 +116,20 @@ pub(super) struct BalanceView {
     locked_minor_units: String,
 }
 
-/// What any party holds
+/// What a party holds
+///
+/// On an open ledger any party, unless the token is confined.
 #[utoipa::path(get, path = "/v1/parties/{party}/balances", tag = "settlements", params(("party" = String, Path, example = "alice")),
     responses((status = 200, description = "One entry for each asset", body = Vec<BalanceView>)))]
 pub(super) async fn get_balances(
     State(desk): DeskState,
-    _: MaySee,
+    MaySee(by): MaySee,
     PathParameter(party): PathParameter,
 ) -> Answered<Vec<BalanceView>> {
-    let sums = desk.engine.holdings().sums(&desk.engine.names().party("party", &party)?).await?;
+    let party = desk.engine.names().party("party", &party)?;
+    by.token.may_see(&party)?;
+    desk.engine.names().expect_readable(&party)?;
+    let sums = desk.engine.holdings().sums(&party).await?;
     let mut balances = Vec::new();
     for (asset, HeldAsset { free, locked, .. }) in sums {
         balances.push(BalanceView {

@@ -4,7 +4,7 @@ use axum::Json;
 use axum::extract::State;
 use desk_engine::{
     GapView, ReadPage, ReadRequest, ReaderPosition, SettlementFilter, SettlementRecord, SettlementStatus,
-    SettlementView,
+    SettlementView, Sight,
 };
 use ledger::identifier::canonical_bytes;
 use proto::{Problem, ProblemKind};
@@ -71,14 +71,14 @@ pub(super) struct SettlementPage {
     responses((status = 200, description = "A page", body = SettlementPage)))]
 pub(super) async fn list_settlements(
     State(desk): DeskState,
-    _: MaySee,
+    MaySee(by): MaySee,
     QueryParameters(asked): QueryParameters<SettlementsQuery>,
 ) -> Answered<SettlementPage> {
     let filter = SettlementFilter {
         status: asked.status,
         since: asked.since.map(|text| parsed_time("since", &text)).transpose()?,
         until: asked.until.map(|text| parsed_time("until", &text)).transpose()?,
-        ..desk.engine.lookup().filter(asked.party, asked.asset, asked.reference)?
+        ..desk.engine.lookup().filter(&by.token.sight(), asked.party, asked.asset, asked.reference)?
     };
     let (party, limit) = (filter.party, asked.limit.unwrap_or(PAGE_DEFAULT));
     if !(1..=PAGE_MAX).contains(&limit) {
@@ -110,11 +110,11 @@ pub(super) struct OwnerQuery {
     responses((status = 200, description = "The settlement as it is now", body = SettlementView)))]
 pub(super) async fn get_settlement(
     State(desk): DeskState,
-    _: MaySee,
+    MaySee(by): MaySee,
     PathParameter(reference): PathParameter,
     QueryParameters(asked): QueryParameters<OwnerQuery>,
 ) -> Answered<SettlementView> {
-    let found = desk.engine.lookup().by_reference(&reference, asked.party).await?;
+    let found = desk.engine.lookup().by_reference(&by.token.sight(), &reference, asked.party).await?;
     Ok(Json(desk.engine.presenter().view_of_found(&found).await?))
 }
 
@@ -139,11 +139,11 @@ pub(super) struct SettlementReceipt {
     responses((status = 200, description = "The receipt", body = SettlementReceipt)))]
 pub(super) async fn get_receipt(
     State(desk): DeskState,
-    _: MaySee,
+    MaySee(by): MaySee,
     PathParameter(reference): PathParameter,
     QueryParameters(asked): QueryParameters<OwnerQuery>,
 ) -> Answered<SettlementReceipt> {
-    let found = desk.engine.lookup().by_reference(&reference, asked.party).await?;
+    let found = desk.engine.lookup().by_reference(&by.token.sight(), &reference, asked.party).await?;
     let (proofs, events) = (desk.engine.proofs(), events_until(&desk, &found.record).await?);
     let (held, descriptions) = tokio::join!(proofs.of_settlement(&events), proofs.descriptions(&found.record));
     let mut earlier = held?.transactions;
@@ -181,18 +181,18 @@ pub(super) struct ProofView {
     responses((status = 200, description = "The proof, with the attestations that exist so far", body = ProofView)))]
 pub(super) async fn get_proof(
     State(desk): DeskState,
-    _: MaySee,
+    MaySee(by): MaySee,
     PathParameter(reference): PathParameter,
     QueryParameters(asked): QueryParameters<OwnerQuery>,
 ) -> Answered<ProofView> {
-    let found = desk.engine.lookup().by_reference(&reference, asked.party).await?;
+    let found = desk.engine.lookup().by_reference(&by.token.sight(), &reference, asked.party).await?;
     let file = desk.engine.proofs().file(&events_until(&desk, &found.record).await?).await?;
     Ok(Json(serde_json::from_str(&file.to_json()).expect("a file with a subject has these members")))
 }
 
 /// The events of a settlement up to this one, oldest first. The journal lacks those of other desks' parties.
 async fn events_until(desk: &Desk, last: &SettlementRecord) -> Result<Vec<SettlementRecord>, Problem> {
-    let mut events = match desk.engine.reader().life_of(ReaderPosition::of(last)).await {
+    let mut events = match desk.engine.reader().life_of(&Sight::ALL, ReaderPosition::of(last)).await {
         Err(absent) if absent.kind == ProblemKind::NotFound => Vec::new(),
         events => events?,
     };

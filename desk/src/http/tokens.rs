@@ -1,6 +1,7 @@
 //! The administration of tokens.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 use axum::Json;
 use axum::extract::State;
@@ -13,25 +14,30 @@ use utoipa::ToSchema;
 use super::guard::{JsonBody, MayAdminister};
 use super::{Answered, DeskState};
 use crate::desk::Desk;
+use crate::principal::Principal;
 use crate::tokens::{AccessToken, TokenRight, new_secret, valid_token_name};
 
 /// A token and what it permits.
 #[derive(Debug, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
-#[schema(as = Token, examples(json!({ "name": "trading", "rights": ["see", "settle"], "limits": ["1000.00 USD"] })))]
-pub(super) struct TokenView {
+#[schema(as = Token, examples(json!({ "name": "trading", "rights": ["see", "settle"], "parties": ["alice"], "confined": true, "limits": ["1000.00 USD"] })))]
+pub(crate) struct TokenView {
     /// Its name in the access log.
-    name: String,
-    rights: Vec<TokenRight>,
+    pub(crate) name: String,
+    pub(crate) rights: Vec<TokenRight>,
     /// The parties that it may act for. Without the field, all.
     #[serde(skip_serializing_if = "Option::is_none")]
-    parties: Option<Vec<String>>,
+    pub(crate) parties: Option<Vec<String>>,
+    /// Whether it sees only what concerns `parties`. Set it for every member of a venue: without it, it sees all parties.
+    #[serde(default, deserialize_with = "rest::null_as_default", skip_serializing_if = "std::ops::Not::not")]
+    #[schema(nullable)]
+    pub(crate) confined: bool,
     /// The most that one instruction may deliver of each asset; other assets it may not deliver. Without the field, anything.
     #[serde(skip_serializing_if = "Option::is_none")]
-    limits: Option<Vec<String>>,
+    pub(crate) limits: Option<Vec<String>>,
     /// What callers send. Shown only once. Give one of at least 32 random characters to use the same token on several desks.
     #[serde(skip_serializing_if = "Option::is_none")]
-    secret: Option<String>,
+    pub(crate) secret: Option<String>,
 }
 
 async fn view(desk: &Desk, token: &AccessToken) -> Result<TokenView, Problem> {
@@ -46,6 +52,7 @@ async fn view(desk: &Desk, token: &AccessToken) -> Result<TokenView, Problem> {
             .parties
             .as_ref()
             .map(|parties| parties.iter().map(|party| desk.engine.names().book().party_text(party)).collect()),
+        confined: token.is_confined,
         limits: token.limits.as_ref().map(|_| limits),
         secret: None,
     })
@@ -68,10 +75,27 @@ pub(super) async fn list_tokens(State(desk): DeskState, _: MayAdminister) -> Ans
 pub(super) async fn add_token(
     State(desk): DeskState,
     by: MayAdminister,
-    JsonBody(mut new): JsonBody<TokenView>,
+    JsonBody(new): JsonBody<TokenView>,
 ) -> Answered<TokenView> {
+    Ok(Json(register_token(&desk, &by.0, new).await?))
+}
+
+/// Returns it with its secret.
+pub(crate) async fn register_token(
+    desk: &Arc<Desk>,
+    by: &Principal,
+    mut new: TokenView,
+) -> Result<TokenView, HttpFailure> {
     let secret = new.secret.take().unwrap_or_else(new_secret);
-    by.0.log_change("token", &new)?;
+    by.log_change("token", &new)?;
+    if new.confined && new.parties.as_ref().is_none_or(Vec::is_empty) {
+        return Err(Problem::bad_request("parties", "is needed for a confined token").into());
+    }
+    if new.confined && new.rights.contains(&TokenRight::Administer) {
+        return Err(
+            Problem::bad_request("confined", "cannot hold for a token that administers, and can make others").into()
+        );
+    }
     let name = valid_token_name(&new.name)?;
     let parties = |parties: &Vec<String>| {
         parties.iter().map(|party| desk.engine.names().party("parties", party)).collect::<Result<BTreeSet<_>, _>>()
@@ -84,11 +108,19 @@ pub(super) async fn add_token(
             return Err(Problem::bad_request("limits", format!("names {} twice", asset.symbol)).into());
         }
     }
-    let token =
-        AccessToken { name, rights: new.rights.into_iter().collect(), parties, limits: new.limits.map(|_| limits) };
-    let shown = TokenView { secret: Some(secret.clone()), ..view(&desk, &token).await? };
+    let token = AccessToken {
+        name,
+        rights: new.rights.into_iter().collect(),
+        parties,
+        is_confined: new.confined,
+        limits: new.limits.map(|_| limits),
+    };
+    let shown = TokenView { secret: Some(secret.clone()), ..view(desk, &token).await? };
+    if token.is_confined {
+        desk.engine.client().separate_counterparties();
+    }
     desk.blocking(move |desk| desk.tokens.add(token, &secret)).await?;
-    Ok(Json(shown))
+    Ok(shown)
 }
 
 /// Revoke a token

@@ -4,12 +4,12 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use axum::response::{Redirect, Response};
+use desk_engine::Sight;
 use futures::{FutureExt, StreamExt};
-use ledger::batch::BatchRecord;
 use ledger::dependency::{ConflictKind, Dependencies};
 use ledger::effects::Effects;
 use ledger::transaction::ReceivedTransaction;
-use ledger::{OutcomeRecord, RecordedOutcome};
+use ledger::{Head, OutcomeRecord, RecordedOutcome};
 use maud::{Markup, html};
 use proto::{Problem, ProblemKind};
 use rest::{HttpFailure, PathParameter, QueryParameters};
@@ -20,8 +20,9 @@ use super::frame::Screen;
 use super::life::settlements_in;
 use super::parts::{counted, missing, number, party_markup, short, time};
 use super::visit::{Visit, with_part_timeout};
+use crate::batches::{self, ReadBatch};
 use crate::desk::Desk;
-use crate::races::{first_signer, transactions_of, winner_of};
+use crate::races::{first_signer, winner_of};
 
 /// Transactions in the table.
 const ROWS_MAX: usize = 100;
@@ -61,8 +62,9 @@ async fn render(visit: Visit, batch_number: u64, content: Arc<OnceCell<[Markup; 
         let why = format!("there is no batch {batch_number}: the ledger has batches 1 to {newest}");
         return Err(Problem::new(ProblemKind::NotFound, why).into());
     }
-    let [facts, transactions] = content.get_or_try_init(|| read(desk, batch_number)).await?;
-    let attested = with_part_timeout(attested(desk, batch_number)).await;
+    let sight = visit.sight();
+    let [facts, transactions] = content.get_or_try_init(|| read(desk, &sight, batch_number)).await?;
+    let attested = with_part_timeout(attested(desk, &sight, batch_number)).await;
     let body = html! {
         .heading {
             h1 { "Batch " (number(batch_number)) }
@@ -81,30 +83,38 @@ async fn render(visit: Visit, batch_number: u64, content: Arc<OnceCell<[Markup; 
     Ok(Screen::new(format!("Batch {batch_number}"), body).under("/ledger").live(!is_final))
 }
 
-async fn read(desk: &Arc<Desk>, number: u64) -> Result<[Markup; 2], HttpFailure> {
+async fn read(desk: &Arc<Desk>, sight: &Sight, number: u64) -> Result<[Markup; 2], HttpFailure> {
     let ended = || Problem::new(ProblemKind::ShuttingDown, "the node has ended the stream");
-    let batch = desk.engine.client().evidence(number).await?.next().await.ok_or_else(ended)??;
+    let client = desk.engine.client();
+    let batch = batches::from(client, number).await?.next().await.ok_or_else(ended)??;
+    let (head, is_whole) = (batch.head(), matches!(batch, ReadBatch::Whole(_)) && !sight.is_confined());
+    let mut decided = batch.transactions(client, |_| true).await?;
+    decided.retain(|decided| batches::is_seen(sight, decided));
     let draw = move |desk: &Desk| {
-        let transactions = transactions_of(&batch)?;
+        let (records, transactions): (Vec<_>, Vec<_>) = decided.into_iter().unzip();
         let effects: Vec<Effects> =
             transactions.iter().map(|sent| Effects::of(&sent.id(), &sent.transaction().body)).collect();
         let dependencies =
             Dependencies::of(&transactions.iter().map(ReceivedTransaction::id).zip(&effects).collect::<Vec<_>>());
         let content = html! {
-            @if batch.records.is_empty() {
+            @if !records.is_empty() {
+                section .card { h2 { "Dependency graph" } (graph(&records, &dependencies)) }
+                section .card { h2 { "Transactions" } (table(desk, &records, &transactions)) }
+            } @else if is_whole {
                 section .card { p .empty { "This batch has no transaction: it changes the configuration, or all of it was sent before." } }
-            } @else {
-                section .card { h2 { "Dependency graph" } (graph(&batch.records, &dependencies)) }
-                section .card { h2 { "Transactions" } (table(desk, &batch, &transactions)) }
             }
         };
-        Ok([facts(desk, &batch, &dependencies), content])
+        let facts = html! {
+            (facts(desk, &head, &records, &dependencies))
+            @if !is_whole { p .hint { "Only the transactions of your parties are counted and shown." } }
+        };
+        Ok([facts, content])
     };
     desk.blocking(draw).await
 }
 
 /// What provers have signed about the batch, and whether all have spoken.
-async fn attested(desk: &Desk, batch: u64) -> Result<(Markup, bool), Problem> {
+async fn attested(desk: &Desk, sight: &Sight, batch: u64) -> Result<(Markup, bool), Problem> {
     let status = desk.engine.client().proof_status(client::Consistency::Local).await?;
     let provers: Vec<_> = status.provers.iter().map(|prover| prover.key).collect();
     let mut found = desk.engine.client().attestations_of(batch).await?;
@@ -116,7 +126,7 @@ async fn attested(desk: &Desk, batch: u64) -> Result<(Markup, bool), Problem> {
             @for attestation in found.iter().map(|found| &found.attestation) {
                 @let (findings, is_proved) = (&attestation.findings, attestation.findings.verdict.is_proved());
                 li .passed[is_proved] .failed[!is_proved] {
-                    strong { @if is_proved { "Proved" } @else { (findings.verdict) } } " by prover " (short(attestation.prover))
+                    strong { @if is_proved { "Proved" } @else if sight.is_confined() { "Not proved" } @else { (findings.verdict) } } " by prover " (short(attestation.prover))
                     @let (first, last) = (findings.statement.first_batch, findings.statement.last_batch);
                     @if first < last { ", with batches " (first) " to " (last) } "."
                     @if attestation.covers_signatures() { " It verified every signature." } @else if is_proved { " It did not verify signatures." }
@@ -128,16 +138,16 @@ async fn attested(desk: &Desk, batch: u64) -> Result<(Markup, bool), Problem> {
     Ok((markup, is_final))
 }
 
-fn facts(desk: &Desk, batch: &BatchRecord, dependencies: &Dependencies) -> Markup {
-    let rejected = batch.records.iter().filter(|record| !record.outcome.is_committed()).count();
+fn facts(desk: &Desk, head: &Head, records: &[OutcomeRecord], dependencies: &Dependencies) -> Markup {
+    let rejected = records.iter().filter(|record| !record.outcome.is_committed()).count();
     html! {
         dl .facts {
-            div { dt { "UTC" } dd { (time(batch.head.log_time, desk.engine.client().now())) } }
-            div { dt { "Transactions" } dd { (number(batch.records.len())) } }
+            div { dt { "UTC" } dd { (time(head.log_time, desk.engine.client().now())) } }
+            div { dt { "Transactions" } dd { (number(records.len())) } }
             div { dt { "Rejected" } dd { (number(rejected)) } }
             div { dt { "Longest chain" } dd { (number(dependencies.critical_path().len())) } }
             div { dt { "Side by side at most" } dd { (number(dependencies.width())) } }
-            div { dt { "Root of the log" } dd { (short(batch.head.log_root)) } }
+            div { dt { "Root of the log" } dd { (short(head.log_root)) } }
         }
     }
 }
@@ -183,12 +193,12 @@ fn graph(records: &[OutcomeRecord], dependencies: &Dependencies) -> Markup {
     }
 }
 
-fn table(desk: &Desk, batch: &BatchRecord, transactions: &[ReceivedTransaction]) -> Markup {
+fn table(desk: &Desk, records: &[OutcomeRecord], transactions: &[ReceivedTransaction]) -> Markup {
     html! {
         table .stacked {
             thead { tr { th { "Place" } th { "Transaction" } th { "Signed by" } th { "Carries" } th { "Outcome" } } }
             tbody {
-                @for (place, (record, sent)) in batch.records.iter().zip(transactions).enumerate().take(ROWS_MAX) {
+                @for (place, (record, sent)) in records.iter().zip(transactions).enumerate().take(ROWS_MAX) {
                     tr {
                         td { (place + 1) }
                         td { (short(record.transaction)) }

@@ -45,7 +45,7 @@ async fn render(visit: Visit, asked: FormValues) -> Result<Screen, HttpFailure> 
     };
     let filter = SettlementFilter {
         status: asked.get("status").map(status).transpose()?,
-        ..desk.engine.lookup().filter(owned("party"), None, owned("reference"))?
+        ..desk.engine.lookup().filter(&visit.sight(), owned("party"), None, owned("reference"))?
     };
     let after = asked.get("after").map(|after| parsed("after", after)).transpose()?;
     let is_whole = filter.status.is_none() && filter.reference.is_none() && after.is_none();
@@ -69,13 +69,13 @@ async fn render(visit: Visit, asked: FormValues) -> Result<Screen, HttpFailure> 
                     }
                 }
                 section .card {
-                    (filters(desk, &asked))
+                    (filters(&visit, &asked))
                     #settlements data-live {
-                        @if is_new { (first_steps(&visit).await) } @else { (rows(desk, &page, &asked).await?) }
+                        @if is_new { (first_steps(&visit).await) } @else { (rows(&visit, &page, &asked).await?) }
                     }
                 }
             }
-            aside #positions .card data-live { (positions(desk, party).await) }
+            aside #positions .card data-live { (positions(desk, &visit.sight(), party).await) }
         }
     };
     Ok(Screen::new("Blotter", body).under("/").live(true))
@@ -90,13 +90,14 @@ async fn newest(
     desk.engine.reader().page(ReadRequest { filter, after, skip_gaps: true }, true, limit).await
 }
 
-fn filters(desk: &Desk, asked: &FormValues) -> Markup {
+fn filters(visit: &Visit, asked: &FormValues) -> Markup {
+    let (book, sight) = (visit.desk.engine.names().book(), visit.sight());
     html! {
         form .filters role="search" action="/" {
             input type="search" name="reference" value=[asked.get("reference")] placeholder="Reference" aria-label="Reference";
             select name="party" aria-label="Party" {
                 option value="" { "All parties" }
-                @for (name, _) in desk.engine.names().book().parties() { option selected[asked.get("party") == Some(name)] { (name) } }
+                @for (name, _) in book.parties().filter(|(_, party)| sight.includes(party)) { option selected[asked.get("party") == Some(name)] { (name) } }
             }
             select name="status" aria-label="Status" {
                 option value="" { "Any status" }
@@ -107,13 +108,14 @@ fn filters(desk: &Desk, asked: &FormValues) -> Markup {
     }
 }
 
-async fn rows(desk: &Desk, page: &ReadPage, asked: &FormValues) -> Result<Markup, Problem> {
+async fn rows(visit: &Visit, page: &ReadPage, asked: &FormValues) -> Result<Markup, Problem> {
+    let desk = &visit.desk;
     let older = page.next.map(|end| asked.with("after", &end.to_string()).query());
     Ok(html! {
         @match (page.records.is_empty(), &older) {
             (false, _) => (table(desk, &page.records).await?),
             (true, None) if !page.gaps.is_empty() && asked.get("reference").is_some() && asked.get("status").is_none() => {
-                (remembered(desk, asked).await?)
+                (remembered(visit, asked).await?)
             },
             (true, Some(_)) => p .empty { "None in this part of the journal. There may be older ones." },
             (true, None) => p .empty { "No settlement matches. A reference has to be whole, and letter case matters." },
@@ -132,9 +134,9 @@ async fn rows(desk: &Desk, page: &ReadPage, asked: &FormValues) -> Result<Markup
 }
 
 /// What the ledger remembers of a reference that the journal lacks.
-async fn remembered(desk: &Desk, asked: &FormValues) -> Result<Markup, Problem> {
-    let party = asked.get("party").map(str::to_owned);
-    let record = match desk.engine.lookup().by_reference(asked.required("reference")?, party).await {
+async fn remembered(visit: &Visit, asked: &FormValues) -> Result<Markup, Problem> {
+    let (desk, party) = (&visit.desk, asked.get("party").map(str::to_owned));
+    let record = match desk.engine.lookup().by_reference(&visit.sight(), asked.required("reference")?, party).await {
         Ok(found) => found.record,
         Err(absent) => return Ok(html! { p .empty { bdi { (absent.message) } } }),
     };
@@ -171,7 +173,7 @@ async fn first_steps(visit: &Visit) -> Markup {
     html! {
         .welcome {
             h2 { "Nothing has settled yet" }
-            ol {
+            ol hidden[visit.sight().is_confined()] {
                 li { a href="/parties" { "Add two parties" } ", and describe an asset for each." }
                 li { a href="/new?action=issue" { "Issue" } " some of each asset." }
                 li { a href="/new" { "Swap" } " them at once, or propose it and accept as the other party." }

@@ -145,10 +145,10 @@ impl FilledForm {
 }
 
 /// The lists `parties` and `assets`.
-pub(super) fn suggestions(desk: &Desk) -> Markup {
+pub(super) fn suggestions(desk: &Desk, sight: &desk_engine::Sight) -> Markup {
     let book = desk.engine.names().book();
     html! {
-        datalist #parties { @for (name, _) in book.parties() { option value=(name) {} } }
+        datalist #parties { @for (name, _) in book.parties().filter(|(_, party)| sight.includes(party)) { option value=(name) {} } }
         datalist #assets { @for asset in book.assets() { option value=(book.asset_text(&asset)) {} } }
     }
 }

@@ -73,7 +73,7 @@ pub(super) fn document(desk: &Desk, token: Option<&AccessToken>, screen: &Screen
                 }
                 p #cut-off .banner role="status" hidden { "The desk does not answer. What you see may be out of date." }
                 @match token {
-                    Some(_) => (main(desk, screen)),
+                    Some(token) => (main(desk, token, screen)),
                     None => main #main { (screen.body) },
                 }
             }
@@ -82,12 +82,15 @@ pub(super) fn document(desk: &Desk, token: Option<&AccessToken>, screen: &Screen
 }
 
 /// The part that updates replace.
-pub(super) fn main(desk: &Desk, screen: &Screen) -> Markup {
+pub(super) fn main(desk: &Desk, token: &AccessToken, screen: &Screen) -> Markup {
     html! {
         main #main data-updates[screen.is_live] {
             #trouble data-live role="status" {
                 @if let Some(why) = desk.engine.why_not_ready() { p .banner { "What you see may be out of date: " (why) "." } }
-                @if !desk.engine.names().warnings().is_empty() {
+                @if let Some(why) = desk.engine.reader().lacking_passes(&token.sight()) {
+                    p .banner { bdi { (super::parts::sentence(&why)) } " See " a href="/parties" { "Parties" } "." }
+                }
+                @if !token.is_confined && !desk.engine.names().warnings().is_empty() {
                     p .banner { "A key is missing, or a name has changed its meaning: see " a href="/parties" { "Parties" } "." }
                 }
             }

@@ -112,7 +112,7 @@ fn answer(visit: &Visit, form: &FilledForm) -> Response {
                         (form.field("counterparty", if is_swap { "Counterparty" } else { "To" }, "A name or an address.", Some("parties")))
                     }
                     @if is_swap { (form.amount("receive", "Delivers in return")) }
-                    (form.field("reference", "Reference", "Your number for it. It is public, and settles once.", None))
+                    (form.field("reference", "Reference", "Your number for it. The counterparty sees it, and it settles once.", None))
                     @if is_swap { (form.field("expires_in", "Open for", "Such as 90s, 15min or 2h.", None)) }
                 }
                 .actions {
@@ -130,7 +130,7 @@ fn answer(visit: &Visit, form: &FilledForm) -> Response {
                         span .hint { "If this desk holds both keys, it signs for both. This is final." }
                     }
                 }
-                (suggestions(&visit.desk))
+                (suggestions(&visit.desk, &visit.sight()))
             }
         }
     };

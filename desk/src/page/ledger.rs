@@ -27,11 +27,12 @@ pub(super) async fn show(visit: Visit) -> Result<Response, HttpFailure> {
 
 async fn render(visit: Visit) -> Result<Screen, HttpFailure> {
     let (desk, client) = (&visit.desk, visit.desk.engine.client());
+    let sight = visit.sight();
     let (cluster, probes, proofs, races) = tokio::join!(
         with_part_timeout(client.fetch_cluster()),
         client.probe_nodes(),
         with_part_timeout(client.proof_status(Consistency::Local)),
-        with_part_timeout(desk.races.lost()),
+        with_part_timeout(desk.races.lost(&sight)),
     );
     let cluster = match cluster {
         Ok(cluster) => cluster,
@@ -55,7 +56,7 @@ async fn render(visit: Visit) -> Result<Screen, HttpFailure> {
             section #nodes .card data-live { h2 { "Nodes" } (nodes(&cluster, &probes, endpoints)) }
             section #provers .card data-live {
                 h2 { "Provers" }
-                @match &proofs { Ok(proofs) => (provers(proofs, newest)), Err(why) => (missing(why)) }
+                @match &proofs { Ok(proofs) => (provers(proofs, newest, !sight.is_confined())), Err(why) => (missing(why)) }
             }
         }
         section #races .card data-live {
@@ -96,7 +97,7 @@ fn nodes(cluster: &Cluster, probes: &[NodeProbe], endpoints: usize) -> Markup {
     }
 }
 
-fn provers(status: &ProofStatus, newest: u64) -> Markup {
+fn provers(status: &ProofStatus, newest: u64, with_words: bool) -> Markup {
     html! {
         @if status.provers.is_empty() { p .empty { "This ledger has no prover." } }
         @for prover in &status.provers {
@@ -110,7 +111,7 @@ fn provers(status: &ProofStatus, newest: u64) -> Markup {
                 }
                 progress max=(newest.max(1)) value=(prover.last_batch) aria-label="Batches that it has reached" {}
                 p .hint { (counted(prover.proved, "batch", "batches")) " proved, " (number(prover.inconclusive)) " undecided" }
-                @if let Some((batch, why)) = &prover.alarm { p .wrong role="alert" { "Alarm at batch " (batch) ": " (why) } }
+                @if let Some((batch, why)) = &prover.alarm { p .wrong role="alert" { "Alarm at batch " (batch) @if with_words { ": " (why) } } }
             }
         }
     }

@@ -10,7 +10,7 @@ use super::form::{FilledForm, FormValues, suggestions};
 use super::frame::Screen;
 use super::parts::{party_markup, written};
 use super::visit::{Visit, with_part_timeout};
-use super::{instruct, signing};
+use super::{access, instruct, signing};
 use crate::desk::Desk;
 use crate::http::assets::{NewAsset, register_asset};
 use crate::http::parties::{NewParty, register_party};
@@ -23,8 +23,21 @@ const ROWS_MAX: usize = 500;
 const EXAMPLE: [(&str, &str, &str, u8, &str); 2] =
     [("alice", "USD", "US dollar", 2, "100000000.00"), ("bob", "BOND", "4 % bond 2031", 0, "1000000")];
 
+/// The screen's forms, of which one may have been refused.
+#[derive(Debug, Default)]
+struct PartyForms {
+    party: FilledForm,
+    asset: FilledForm,
+    token: FilledForm,
+}
+
+pub(super) async fn refuse_token(visit: Visit, token: FilledForm) -> Result<Response, HttpFailure> {
+    visit.by.token.may(TokenRight::Administer)?;
+    Ok(visit.answer(token.status(), &render(visit.clone(), PartyForms { token, ..PartyForms::default() }).await?))
+}
+
 pub(super) async fn show(visit: Visit) -> Result<Response, HttpFailure> {
-    visit.show(|visit| render(visit, FilledForm::default(), FilledForm::default()).boxed()).await
+    visit.show(|visit| render(visit, PartyForms::default()).boxed()).await
 }
 
 pub(super) async fn add(visit: Visit, values: FormValues) -> Result<Response, HttpFailure> {
@@ -36,7 +49,7 @@ pub(super) async fn add(visit: Visit, values: FormValues) -> Result<Response, Ht
     };
     let Err(failure) = added.await else { return Ok(Redirect::to("/parties").into_response()) };
     let form = FilledForm::failed(values, failure);
-    Ok(visit.answer(form.status(), &render(visit.clone(), form, FilledForm::default()).await?))
+    Ok(visit.answer(form.status(), &render(visit.clone(), PartyForms { party: form, ..PartyForms::default() }).await?))
 }
 
 pub(super) async fn add_asset(visit: Visit, values: FormValues) -> Result<Response, HttpFailure> {
@@ -45,7 +58,7 @@ pub(super) async fn add_asset(visit: Visit, values: FormValues) -> Result<Respon
         Err(failure) => failure,
     };
     let form = FilledForm::failed(values, failure);
-    Ok(visit.answer(form.status(), &render(visit.clone(), FilledForm::default(), form).await?))
+    Ok(visit.answer(form.status(), &render(visit.clone(), PartyForms { asset: form, ..PartyForms::default() }).await?))
 }
 
 async fn try_add_asset(visit: &Visit, values: &FormValues) -> Result<Response, HttpFailure> {
@@ -98,44 +111,56 @@ pub(super) async fn add_example(visit: Visit) -> Result<Redirect, HttpFailure> {
     Ok(Redirect::to("/"))
 }
 
-async fn render(visit: Visit, party: FilledForm, asset: FilledForm) -> Result<Screen, HttpFailure> {
+async fn render(visit: Visit, PartyForms { party, asset, token }: PartyForms) -> Result<Screen, HttpFailure> {
     let (desk, may_add) = (&visit.desk, visit.may(TokenRight::Administer));
     let body = html! {
         .heading { h1 { "Parties and assets" } }
-        @for warning in desk.engine.names().warnings() { .problem role="alert" { p { (warning.text) "." } } }
+        @for warning in desk.engine.names().warnings().iter().filter(|_| !visit.sight().is_confined()) { .problem role="alert" { p { (warning.text) "." } } }
         .columns.wide {
-            section .card { h2 { "Parties" } (parties(desk)) }
-            @if may_add { (party_form(&party)) }
+            section .card { h2 { "Parties" } (parties(&visit)) }
+            @if may_add { .forms { (party_form(&party)) (access::token_form(&token)) } }
         }
         .columns.wide {
             section .card { h2 { "Assets" } (assets(desk).await?) }
             @if may_add { (asset_form(&asset)) }
         }
-        (suggestions(desk))
+        (suggestions(desk, &visit.sight()))
     };
     Ok(Screen::new("Parties", body).under("/parties"))
 }
 
-fn parties(desk: &Desk) -> Markup {
-    let book = desk.engine.names().book();
+fn parties(visit: &Visit) -> Markup {
+    let (desk, book, sight) = (&visit.desk, visit.desk.engine.names().book(), visit.sight());
+    let seen = || book.parties().filter(|(_, party)| sight.includes(party));
+    let needs_passes = |party: &ledger::Party| {
+        let (names, may_give) =
+            (desk.engine.names(), visit.may(TokenRight::Settle) && visit.by.token.may_act_for(party).is_ok());
+        desk.engine.client().is_known_private() && names.is_followed(party) && !names.is_own(party) && may_give
+    };
     html! {
-        @if book.parties().next().is_none() { p .empty { "No party yet." } } @else {
+        @if seen().next().is_none() { p .empty { "No party yet." } } @else {
             table .stacked {
                 thead { tr { th { "Name" } th { "Key" } th { "Address" } } }
                 tbody {
-                    @for (name, party) in book.parties().take(ROWS_MAX) {
+                    @for (name, party) in seen().take(ROWS_MAX) {
                         tr {
-                            td { a href={ "/?" (FormValues::default().with("party", name).query()) } { (name) } }
+                            td { a href={ "/?" (FormValues::default().with("party", name).query()) } { (name) }
+                                @if needs_passes(&party) {
+                                    br; a href={ "/passes?" (FormValues::default().with("party", name).query()) } {
+                                        @if desk.engine.client().can_read_for(&party) { "Renew its pass" } @else { "Give a pass" }
+                                    }
+                                }
+                            }
                             @if desk.engine.names().is_own(&party) { td { "at the desk" } }
                             @else if desk.engine.names().is_key_missing(&party) { td .wrong { "missing" } }
-                            @else if desk.engine.names().is_followed(&party) { td data-key=(party) { "in another browser" } }
+                            @else if desk.engine.names().is_followed(&party) { td data-key=(party) { "elsewhere" } }
                             @else { td { "its own" } }
                             td { code .address { (party.address()) } }
                         }
                     }
                 }
             }
-            @if book.parties().nth(ROWS_MAX).is_some() { p .hint { "The address book has more." } }
+            @if seen().nth(ROWS_MAX).is_some() { p .hint { "The address book has more." } }
         }
     }
 }

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use desk_engine::KnownSums;
+use desk_engine::{KnownSums, Sight};
 use futures::future::try_join_all;
 use ledger::Party;
 use maud::{Markup, html};
@@ -16,9 +16,11 @@ use crate::desk::Desk;
 const PARTIES_MAX: usize = 6;
 const ASSETS_MAX: usize = 20;
 
-pub(super) async fn positions(desk: &Arc<Desk>, chosen: Option<Party>) -> Markup {
-    let all: Vec<Party> =
+pub(super) async fn positions(desk: &Arc<Desk>, sight: &Sight, chosen: Option<Party>) -> Markup {
+    let chosen = chosen.filter(|party| sight.includes(party));
+    let mut all: Vec<Party> =
         chosen.map_or_else(|| desk.engine.names().followed_by_name().into_values().collect(), |party| vec![party]);
+    all.retain(|party| sight.includes(party));
     let shown = with_part_timeout(try_join_all(all.iter().take(PARTIES_MAX).map(|party| of_party(desk, party)))).await;
     html! {
         h2 { "Positions" }
@@ -32,6 +34,11 @@ pub(super) async fn positions(desk: &Arc<Desk>, chosen: Option<Party>) -> Markup
 }
 
 async fn of_party(desk: &Arc<Desk>, party: &Party) -> Result<Markup, Problem> {
+    if desk.engine.names().expect_readable(party).is_err() {
+        return Ok(
+            html! { .holder { h3 { (party_markup(desk, party)) } p .hint { "Private: the desk has no pass." } } },
+        );
+    }
     let (assets, as_of) = match desk.engine.holdings().known_sums(party).await? {
         KnownSums::Current(assets) => (assets, None),
         KnownSums::AsOf(assets, time) => (assets, Some(time)),

@@ -1,5 +1,6 @@
 //! A settlement's receipts and attestations: checked by the desk for the screen, and as one file to check elsewhere.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use axum::http::header;
@@ -124,6 +125,24 @@ impl CheckedProofs {
             .all(|it| it.proved.as_ref().is_ok_and(|proved| proved.provers.len() >= it.provers.required))
     }
 
+    /// How many other settlements its transactions have, and how many of those name a party that this one does not.
+    fn disclosed(&self, record: &SettlementRecord) -> (usize, usize) {
+        let proved =
+            self.transactions.iter().filter_map(|checked| checked.proved.as_ref().ok().zip(Some(&checked.proof)));
+        let events = proved.flat_map(|(proved, proof)| proof.receipt.record.events(&proved.transaction));
+        let (mut others, mut seen) = (Vec::new(), BTreeSet::new());
+        for event in events {
+            let is_own = match event.terms {
+                Some(terms) => Some(terms) == record.terms || !seen.insert(terms),
+                None => record.references.iter().any(|(party, reference, _)| event.has_reference(party, reference)),
+            };
+            others.extend(
+                (!is_own).then(|| event.legs.is_empty() || event.parties().any(|party| !record.involves(&party))),
+            );
+        }
+        (others.len(), others.into_iter().filter(|has_third_party| *has_third_party).count())
+    }
+
     fn command(&self, record: &SettlementRecord) -> String {
         let is_in_proof = |kind: &EventKind| self.missed.iter().all(|missed| missed.event != *kind);
         let reference = record.references.iter().find(|(.., kind)| is_in_proof(kind)).map(|(_, it, _)| it.as_str());
@@ -165,6 +184,12 @@ pub(super) fn section(record: &SettlementRecord, proofs: &Result<CheckedProofs, 
             .actions {
                 a #download .button.primary[proofs.are_complete()] href={ (path_of(record)) "/proof" } download { "Download the proof" }
                 span .hint { @if proofs.are_complete() { "Anybody can check this file offline." } @else { "So far it has only the receipts." } }
+            }
+            @if let (others @ 1.., of_third_parties) = proofs.disclosed(record) {
+                p #disclosed .hint[of_third_parties == 0] .wrong[of_third_parties > 0] {
+                    "The file also discloses " (counted(others, "other settlement", "other settlements"))
+                    @if of_third_parties > 0 { ", " (number(of_third_parties)) " with other parties." } @else { " of the same parties." }
+                }
             }
             details #offline {
                 summary { "Check it offline" }
@@ -216,7 +241,7 @@ fn file_name(record: &SettlementRecord) -> String {
 }
 
 pub(super) async fn download(visit: Visit, PathParameter(position): PathParameter) -> Result<Response, HttpFailure> {
-    let events = visit.desk.engine.reader().life_of(parsed("position", &position)?).await?;
+    let events = visit.desk.engine.reader().life_of(&visit.sight(), parsed("position", &position)?).await?;
     let file = visit.desk.engine.proofs().file(&events).await?;
     let name = file_name(events.last().expect("there is an event"));
     let headers = [

@@ -45,7 +45,7 @@ pub(super) async fn answer(
 }
 
 async fn render(visit: Visit, position: ReaderPosition, form: FilledForm) -> Result<Screen, HttpFailure> {
-    let (desk, events) = (&visit.desk, visit.desk.engine.reader().life_of(position).await?);
+    let (desk, events) = (&visit.desk, visit.desk.engine.reader().life_of(&visit.sight(), position).await?);
     let record = events.last().expect("there is an event");
     let proofs = with_part_timeout(CheckedProofs::of(desk, &events)).await;
     let title = desk.engine.presenter().nearest_reference(record, None).unwrap_or("No reference");

@@ -60,6 +60,10 @@ impl Visit {
         self.by.token.may(right).is_ok()
     }
 
+    pub(super) fn sight(&self) -> desk_engine::Sight {
+        self.by.token.sight()
+    }
+
     pub(super) fn answer(&self, status: StatusCode, screen: &Screen) -> Response {
         (status, Html(frame::document(&self.desk, Some(&self.by.token), screen).into_string())).into_response()
     }
@@ -92,7 +96,7 @@ impl Visit {
                     let screen = with_screen_timeout(render(visit.clone())).await;
                     let screen = screen.unwrap_or_else(|failure| frame::failure(&failure));
                     pause = (began.elapsed() * PAUSE_FACTOR).clamp(UPDATE_PAUSE, UPDATE_PAUSE_MAX);
-                    let markup = frame::main(&visit.desk, &screen).into_string().replace('\r', "");
+                    let markup = frame::main(&visit.desk, &visit.by.token, &screen).into_string().replace('\r', "");
                     if markup != shown {
                         let next = screen.is_live.then(|| (markup.clone(), pause));
                         return Some((Ok::<_, Infallible>(Event::default().data(markup)), next));

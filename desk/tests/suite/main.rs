@@ -3,6 +3,7 @@
 
 mod fixture;
 
+mod confinement;
 mod dry_run;
 mod amounts;
 mod files;

@@ -14,7 +14,7 @@ fn every_route_needs_its_right() {
                 "GET",
                 "settlements settlements/x settlements/x/receipt settlements/x/proof events?after=x parties parties/x/balances assets assets/x",
             ),
-            ("settle", "POST", "settlements prepare prepare/description submit"),
+            ("settle", "POST", "settlements prepare prepare/description prepare/pass passes submit"),
             ("administer", "POST", "parties assets tokens"),
             ("administer", "GET", "tokens"),
             ("administer", "DELETE", "tokens/x"),

@@ -157,6 +157,12 @@ impl GovernedChange {
         if after.protocol != before.protocol && Some(after.protocol) != before.protocol.next() {
             return Err(ChangeFault::NotAllowed("the protocol is raised one version at a time".to_owned()));
         }
+        if before.is_private && !after.is_private {
+            return Err(ChangeFault::NotAllowed("a private ledger stays private".to_owned()));
+        }
+        if after.is_private && before.protocol < Protocol::PRIVACY {
+            return Err(ChangeFault::NotAllowed("a private ledger needs protocol 9, by an earlier change".to_owned()));
+        }
         let is_restore = before.incarnation != after.incarnation;
         let is_here = |RestorePoint { head, .. }: RestorePoint| {
             (head.cluster, head.group, head.epoch) == (self.cluster, self.group, self.epoch)

@@ -1,6 +1,7 @@
 //! Everything that governors decide, as one value.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::io::{self, Read, Write};
 
 use borsh::{BorshDeserialize, BorshSerialize};
 
@@ -11,6 +12,9 @@ use crate::setting::Setting;
 
 /// Most keys of one kind. It keeps a change small enough to read and to order.
 pub const KEYS_MAX: usize = 256;
+/// The bit of the protocol's byte that says that the ledger is private. So open ledgers keep the encoding of protocol 8, whose
+/// programs have to read the change that leaves them behind.
+const PRIVATE_BIT: u8 = 0x80;
 
 /// Keys, and how many of them have to sign.
 #[derive(Debug, Clone, Default, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
@@ -31,7 +35,7 @@ impl Quorum {
 }
 
 /// The settings of a ledger that its governors decide.
-#[derive(Debug, Clone, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
+#[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct GovernedSettings {
     /// The incarnation of the cluster that may continue the ledger.
@@ -50,10 +54,42 @@ pub struct GovernedSettings {
     pub keep_references_ms: Option<u64>,
     /// The active protocol version.
     pub protocol: Protocol,
+    /// Whether a party reads only what concerns it.
+    pub is_private: bool,
+}
+
+impl BorshSerialize for GovernedSettings {
+    fn serialize<W: Write>(&self, writer: &mut W) -> io::Result<()> {
+        let Self { incarnation, governors, voters, validators, provers, keep_history_ms, keep_references_ms, .. } =
+            self;
+        let last = self.protocol.number() | if self.is_private { PRIVATE_BIT } else { 0 };
+        (incarnation, governors, voters, validators, provers, keep_history_ms, keep_references_ms, last)
+            .serialize(writer)
+    }
+}
+
+impl BorshDeserialize for GovernedSettings {
+    fn deserialize_reader<R: Read>(reader: &mut R) -> io::Result<Self> {
+        let (incarnation, governors, voters, validators, provers, keep_history_ms, keep_references_ms) =
+            BorshDeserialize::deserialize_reader(reader)?;
+        let last = u8::deserialize_reader(reader)?;
+        let (protocol, is_private) = (Protocol::try_from_slice(&[last & !PRIVATE_BIT])?, last & PRIVATE_BIT != 0);
+        Ok(Self {
+            incarnation,
+            governors,
+            voters,
+            validators,
+            provers,
+            keep_history_ms,
+            keep_references_ms,
+            protocol,
+            is_private,
+        })
+    }
 }
 
 impl GovernedSettings {
-    /// The settings of a ledger without governors. Of its `voters`, those count that have registered a key.
+    /// The settings of an open ledger without governors. Of its `voters`, those count that have registered a key.
     #[must_use]
     pub fn ungoverned(
         configuration: &Configuration,
@@ -71,6 +107,7 @@ impl GovernedSettings {
             keep_history_ms: *keep_history_ms,
             keep_references_ms,
             protocol: *protocol,
+            is_private: false,
         }
     }
 
@@ -135,6 +172,7 @@ impl GovernedSettings {
             only_in(&self.provers, &after.provers).map(Change::RemoveProvers),
             period(self.keep_history_ms, after.keep_history_ms).map(Change::KeepHistory),
             period(self.keep_references_ms, after.keep_references_ms).map(|ms| Setting::KeepReferences(ms).change()),
+            (after.is_private && !self.is_private).then(|| Setting::MakePrivate.change()),
             (self.protocol != after.protocol).then_some(Change::RaiseProtocol(after.protocol)),
         ];
         changes.into_iter().flatten().collect()

@@ -14,8 +14,8 @@ use seams::offload;
 use storage::SnapshotSource;
 use tokio::sync::mpsc;
 
-use super::readers::{send, until_disconnected};
 use super::status::role_name;
+use super::streams::{send, until_disconnected};
 use super::{Api, faults};
 
 /// Bytes that are read and sent at once. With one more piece waiting, this bounds the memory of a backup.

@@ -10,7 +10,7 @@ use state::SIGNED_CHANGES_MAX;
 use tokio::time::Instant;
 
 use super::admin::{CHANGE_TIMEOUT, MemberChange};
-use super::{Api, faults};
+use super::{Api, Reader, faults};
 use crate::gateway::{ConfigureFault, misstates_members};
 
 /// How long a client waits before it asks a restored ledger again.
@@ -40,7 +40,11 @@ impl Api {
         let status = self.governance_status()?;
         let Some(first) = first.map(|first| first.max(1)) else { return Ok((status, Vec::new())) };
         let count = usize::try_from((status.changes + 1).saturating_sub(first)).unwrap_or(usize::MAX);
-        Ok((status, self.read(move |state| state.signed_changes(first, count.min(SIGNED_CHANGES_MAX))).await?))
+        Ok((
+            status,
+            self.read(&Reader::anybody(), move |state| state.signed_changes(first, count.min(SIGNED_CHANGES_MAX)))
+                .await?,
+        ))
     }
 
     fn governance_status(&self) -> Result<GovernanceStatus, Problem> {
@@ -64,6 +68,9 @@ impl Api {
         let (before, after) = (&signed.change.before, &signed.change.after);
         if !before.has_governors() {
             self.check_appointment(signed, submitter)?;
+        }
+        if after.is_private && !before.is_private {
+            self.require_tls()?;
         }
         if after.protocol != before.protocol {
             self.require_support_of(after.protocol).await?;
@@ -89,7 +96,7 @@ impl Api {
         }
         // each change begins an epoch
         let first = (status.changes + 1).saturating_sub(status.head.epoch - signed.change.epoch).max(1);
-        let since = self.read(move |state| state.signed_changes(first, SIGNED_CHANGES_MAX)).await?;
+        let since = self.read(&Reader::anybody(), move |state| state.signed_changes(first, SIGNED_CHANGES_MAX)).await?;
         let number = (first..).zip(since).find(|(_, made)| made.change == signed.change).map(|(number, _)| number);
         Ok(number.map(|number| match status.changes.saturating_sub(number) {
             0 => format!("change {number} of the governors is in effect"),

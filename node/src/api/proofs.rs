@@ -11,8 +11,9 @@ use state::{ATTESTATIONS_MAX, AttestationRefusal, ProofProgress};
 use tokio::sync::mpsc;
 use tokio::time::Instant;
 
-use super::Api;
-use super::readers::{send, until_disconnected};
+use super::streams::{send, until_disconnected};
+use super::visible::EVIDENCE;
+use super::{Api, Reader};
 use crate::gateway::ConfigureFault;
 
 /// Batches buffered for one reader: each may be as large as a bundle.
@@ -37,19 +38,22 @@ impl Api {
     /// If the first batch is not available.
     pub async fn watch_evidence(
         &self,
+        reader: Reader,
         from_batch: u64,
     ) -> Result<mpsc::Receiver<Result<EncodedBatch, Problem>>, Problem> {
+        self.expect_full_sight(&reader, EVIDENCE)?;
         self.expect_batch(from_batch.max(1)).await?;
         let (sender, evidence) = mpsc::channel(EVIDENCE_WAITING_MAX);
         let api = self.clone();
         self.spawn(until_disconnected(sender, move |sender| async move {
-            api.send_evidence(from_batch.max(1), &sender).await
+            api.send_evidence(&reader, from_batch.max(1), &sender).await
         }));
         Ok(evidence)
     }
 
     async fn send_evidence(
         &self,
+        reader: &Reader,
         from_batch: u64,
         evidence: &mpsc::Sender<Result<EncodedBatch, Problem>>,
     ) -> Result<(), Problem> {
@@ -58,7 +62,7 @@ impl Api {
         loop {
             let newest = heads.borrow_and_update().batch;
             while next <= newest {
-                send(evidence, (next, self.evidence(next).await?)).await?;
+                send(evidence, (next, self.evidence(reader, next).await?)).await?;
                 next += 1;
             }
             heads.changed().await.map_err(|_stopped| stopping())?;
@@ -69,8 +73,8 @@ impl Api {
     ///
     /// # Errors
     /// If the batch does not exist yet or was pruned, or the disk fails.
-    pub async fn evidence(&self, batch: u64) -> Result<Bytes, Problem> {
-        let found = self.read(move |state| state.batch_bytes(batch)).await?;
+    pub async fn evidence(&self, reader: &Reader, batch: u64) -> Result<Bytes, Problem> {
+        let found = self.read(reader, move |state| state.evidence(batch)).await?;
         found.ok_or_else(|| Problem::not_found("batch", batch.to_string()))
     }
 
@@ -82,7 +86,7 @@ impl Api {
     pub async fn submit_attestation(&self, attestation: Bytes) -> Result<(), Problem> {
         self.await_freshness(Consistency::Linearizable).await?;
         let bytes = attestation.clone();
-        if let Err(refusal) = self.read(move |state| state.judge_attestation(&bytes)).await? {
+        if let Some(refusal) = self.read(&Reader::anybody(), move |state| state.attestation_refusal(&bytes)).await? {
             return if self.is_last(&attestation).await? { Ok(()) } else { Err(refused(&refusal)) };
         }
         let deadline = Instant::now() + ORDER_TIMEOUT;
@@ -103,7 +107,7 @@ impl Api {
     async fn is_last(&self, attestation: &Bytes) -> Result<bool, Problem> {
         self.await_freshness(Consistency::Linearizable).await?;
         let bytes = attestation.clone();
-        self.read(move |state| Ok(state.is_last_attestation(&bytes))).await
+        self.read(&Reader::anybody(), move |state| Ok(state.is_last_attestation(&bytes))).await
     }
 
     /// The attestations of a batch.
@@ -116,7 +120,7 @@ impl Api {
         consistency: Consistency,
     ) -> Result<Vec<(u64, Attestation)>, Problem> {
         self.await_freshness(consistency).await?;
-        self.read(move |state| state.attestations_of(batch)).await
+        self.read(&Reader::anybody(), move |state| state.attestations_of(batch)).await
     }
 
     /// Up to `limit` attestations, starting at number `from` (from 1), and the first number of the next page.
@@ -132,8 +136,9 @@ impl Api {
         self.await_freshness(consistency).await?;
         let asked = usize::try_from(limit).unwrap_or(ATTESTATIONS_MAX);
         let limit = if asked == 0 { ATTESTATIONS_MAX } else { asked.min(ATTESTATIONS_MAX) };
-        let (found, count) =
-            self.read(move |state| Ok((state.attestations(from, limit)?, state.proof_status().attestations))).await?;
+        let (found, count) = self
+            .read(&Reader::anybody(), move |state| Ok((state.attestations(from, limit)?, state.attestation_count())))
+            .await?;
         let next = found.last().map(|(number, _)| number + 1).filter(|next| *next <= count);
         Ok((found, next))
     }
@@ -164,7 +169,8 @@ impl Api {
             // marked before reading, so an attestation that arrives during the read wakes this task again
             count.mark_unchanged();
             loop {
-                let page = self.read(move |state| state.attestations(next, ATTESTATIONS_PER_READ)).await?;
+                let page =
+                    self.read(&Reader::anybody(), move |state| state.attestations(next, ATTESTATIONS_PER_READ)).await?;
                 if page.is_empty() {
                     break;
                 }

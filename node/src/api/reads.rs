@@ -10,15 +10,13 @@ use ledger::{
 };
 use proto::convert::{AssetStatus, Consistency, Holdings, Proposal, Proposals, TransactionStatus};
 use proto::{Problem, ProblemKind};
-use seams::offload;
 use sequencer::ReadFault;
-use state::LedgerState;
-use state::StateFault;
 use state::{HoldingsCursor, LogConsistency, OpenProposal, PROPOSALS_MAX};
 
 use tokio::time::{Instant, sleep};
 
-use super::{Api, READ_TIMEOUT, faults};
+use super::visible::VisibleTerms;
+use super::{Api, READ_TIMEOUT, Reader, faults};
 use crate::replica::{self, FreshnessFault};
 
 /// Pause between two attempts at a read during an election.
@@ -55,37 +53,23 @@ impl Api {
         }
     }
 
-    /// Reads the state outside the async runtime.
-    pub(super) async fn read<T: Send + 'static>(
-        &self,
-        read: impl FnOnce(&LedgerState) -> Result<T, StateFault> + Send + 'static,
-    ) -> Result<T, Problem> {
-        let replica = self.replica()?;
-        let state = std::sync::Arc::clone(replica.state());
-        offload(replica.compute(), move || read(&state)).await.map_err(faults::state)
-    }
-
     /// The status of a transaction.
     ///
     /// # Errors
     /// If the requested freshness is not reached, or the disk fails.
     pub async fn transaction(
         &self,
+        reader: &Reader,
         id: TransactionId,
         consistency: Consistency,
         with_body: bool,
     ) -> Result<TransactionStatus, Problem> {
         self.await_freshness(consistency).await?;
-        self.read(move |state| {
+        self.read(reader, move |state| {
             // The head is read first. A batch found later may be newer, and is then not part of the answer.
             let head = state.head();
-            let found = state.transaction(&id)?.filter(|(batch, _)| batch.head.batch <= head.batch);
-            let body = found
-                .as_ref()
-                .filter(|_| with_body)
-                .and_then(|(batch, position)| batch.transaction_bytes(*position, state.limits()).map(Bytes::from));
-            let sequenced =
-                found.and_then(|(batch, position)| Some((batch.records.get(position)?.clone(), batch.head.batch)));
+            let found = state.transaction(&id, with_body)?.filter(|found| found.batch <= head.batch);
+            let (sequenced, body) = found.map_or((None, None), |found| (Some((found.record, found.batch)), found.body));
             // read after the look-up: a transaction that was not found may have been pruned since
             Ok(TransactionStatus { sequenced, body, head, forgotten_until: state.forgotten_until() })
         })
@@ -109,13 +93,13 @@ impl Api {
     ///
     /// # Errors
     /// If the transaction has no position in the order, or no signed head covers it in time.
-    pub async fn receipt(&self, id: TransactionId) -> Result<Receipt, Problem> {
+    pub async fn receipt(&self, reader: &Reader, id: TransactionId) -> Result<Receipt, Problem> {
         let replica = self.replica()?;
-        let known = self.read(move |state| state.transaction(&id).map(|found| found.is_some())).await?;
-        if !known {
+        let is_known = || self.read(reader, move |state| Ok(state.transaction(&id, false)?.is_some()));
+        if !is_known().await? {
             // another node may have answered for the transaction before this one has applied it
             self.await_freshness(Consistency::Linearizable).await?;
-            if !self.read(move |state| state.transaction(&id).map(|found| found.is_some())).await? {
+            if !is_known().await? {
                 return Err(self.no_transaction(&id));
             }
         }
@@ -145,7 +129,7 @@ impl Api {
             return Err(Problem::bad_request("old_size", "is larger than new_size"));
         }
         self.await_freshness(Consistency::AtLeast(new)).await?;
-        self.read(move |state| state.consistency(old, new)).await
+        self.read(&Reader::anybody(), move |state| state.consistency(old, new)).await
     }
 
     /// A page of an owner's unspent outputs, after the page that ended with `after`.
@@ -154,6 +138,7 @@ impl Api {
     /// If the requested freshness is not reached, or `after` is not a valid cursor.
     pub async fn holdings(
         &self,
+        reader: &Reader,
         owner: Party,
         after: Bytes,
         limit: u32,
@@ -167,7 +152,7 @@ impl Api {
         };
         self.await_freshness(consistency).await?;
         let limit = page_size(limit, PAGE_MAX);
-        let page = self.read(move |state| state.holdings(&owner, after.as_ref(), limit)).await?;
+        let page = self.read(reader, move |state| state.holdings(&owner, after.as_ref(), limit)).await?;
         let next = page.next.map(|cursor| Bytes::copy_from_slice(cursor.as_bytes()));
         Ok(Holdings { outputs: page.outputs, head: page.head, next })
     }
@@ -178,6 +163,7 @@ impl Api {
     /// If the requested freshness is not reached.
     pub async fn proposals(
         &self,
+        reader: &Reader,
         party: Party,
         after: Option<TermsId>,
         limit: u32,
@@ -185,7 +171,7 @@ impl Api {
     ) -> Result<Proposals, Problem> {
         self.await_freshness(consistency).await?;
         let limit = page_size(limit, PROPOSALS_MAX);
-        let page = self.read(move |state| state.proposals(&party, after.as_ref(), limit)).await?;
+        let page = self.read(reader, move |state| state.proposals(&party, after.as_ref(), limit)).await?;
         let proposals: Vec<Proposal> = page.proposals.into_iter().map(proposal).collect();
         let next = proposals.last().filter(|_| page.more).map(|last| last.terms.id());
         Ok(Proposals { proposals, head: page.head, next, settled_by: None, refund: None })
@@ -196,12 +182,15 @@ impl Api {
     ///
     /// # Errors
     /// If the requested freshness is not reached.
-    pub async fn proposal(&self, terms: TermsId, consistency: Consistency) -> Result<Proposals, Problem> {
+    pub async fn proposal(
+        &self,
+        reader: &Reader,
+        terms: TermsId,
+        consistency: Consistency,
+    ) -> Result<Proposals, Problem> {
         self.await_freshness(consistency).await?;
-        let read = move |state: &LedgerState| {
-            Ok((state.proposal(&terms)?, state.settled_by(&terms)?, state.refund(&terms)?, state.head()))
-        };
-        let (found, settled_by, refund, head) = self.read(read).await?;
+        let (VisibleTerms { open: found, settled_by, refund }, head) =
+            self.read(reader, move |state| Ok((state.terms(&terms)?, state.head()))).await?;
         Ok(Proposals { proposals: found.into_iter().map(proposal).collect(), head, next: None, settled_by, refund })
     }
 
@@ -211,12 +200,13 @@ impl Api {
     /// If the requested freshness is not reached.
     pub async fn referenced(
         &self,
+        reader: &Reader,
         party: Party,
         reference: SettlementReference,
         consistency: Consistency,
     ) -> Result<Option<(SettlementEvent, Head)>, Problem> {
         self.await_freshness(consistency).await?;
-        self.read(move |state| state.referenced(&party, &reference)).await
+        self.read(reader, move |state| state.referenced(&party, &reference)).await
     }
 
     /// The description of an asset.
@@ -229,7 +219,7 @@ impl Api {
         consistency: Consistency,
     ) -> Result<Option<AssetDescription>, Problem> {
         self.await_freshness(consistency).await?;
-        self.read(move |state| state.description(&asset)).await
+        self.read(&Reader::anybody(), move |state| state.description(&asset)).await
     }
 
     /// The description of an asset, and whether it was used before.
@@ -238,7 +228,7 @@ impl Api {
     /// If the requested freshness is not reached.
     pub async fn asset_status(&self, asset: AssetType, consistency: Consistency) -> Result<AssetStatus, Problem> {
         self.await_freshness(consistency).await?;
-        let record = self.read(move |state| state.asset(&asset)).await?;
+        let record = self.read(&Reader::anybody(), move |state| state.asset(&asset)).await?;
         Ok(AssetStatus::new(record.description, record.used_undescribed))
     }
 
@@ -252,7 +242,9 @@ impl Api {
         consistency: Consistency,
     ) -> Result<Option<SignedDescription>, Problem> {
         self.await_freshness(consistency).await?;
-        let Some(found) = self.read(move |state| state.asset(&asset)).await?.description else { return Ok(None) };
+        let Some(found) = self.read(&Reader::anybody(), move |state| state.asset(&asset)).await?.description else {
+            return Ok(None);
+        };
         Ok(Some(self.replica()?.signed_description(found).await))
     }
 
@@ -260,8 +252,8 @@ impl Api {
     ///
     /// # Errors
     /// If the node's state cannot be read.
-    pub async fn settled_terms(&self, terms: TermsId) -> Result<Option<Terms>, Problem> {
-        Ok(self.read(move |state| state.settlement(&terms)).await?.map(|(terms, _)| terms))
+    pub async fn settled_terms(&self, reader: &Reader, terms: TermsId) -> Result<Option<Terms>, Problem> {
+        self.read(reader, move |state| state.settled_terms(&terms)).await
     }
 }
 

@@ -9,7 +9,7 @@ use ledger::{Party, SettlementReference, TermsId};
 use proto::Problem;
 use proto::convert::Consistency;
 
-use super::Api;
+use super::{Api, Reader};
 
 impl Api {
     /// What the ledger knows about a party's reference. Without one, only what it has forgotten.
@@ -18,6 +18,7 @@ impl Api {
     /// If the requested freshness is not reached.
     pub async fn reference_status(
         &self,
+        reader: &Reader,
         named: Option<(Party, SettlementReference)>,
         consistency: Consistency,
     ) -> Result<ReferenceStatus, Problem> {
@@ -26,7 +27,7 @@ impl Api {
             let (head, forgotten) = self.replica()?.state().forgotten_references();
             return Ok(ReferenceStatus::absent(head, forgotten));
         };
-        self.read(move |state| state.reference_status(&party, &reference)).await
+        self.read(reader, move |state| state.reference_status(&party, &reference)).await
     }
 
     /// What the ledger knows about the reference of an open proposal.
@@ -35,11 +36,12 @@ impl Api {
     /// If the requested freshness is not reached.
     pub async fn proposal_reference(
         &self,
+        reader: &Reader,
         terms: TermsId,
         consistency: Consistency,
     ) -> Result<ReferenceStatus, Problem> {
         self.await_freshness(consistency).await?;
-        self.read(move |state| state.proposal_reference(&terms)).await
+        self.read(reader, move |state| state.proposal_reference(&terms)).await
     }
 
     /// The problem for a reference that is not found.

@@ -154,6 +154,7 @@ impl Api {
             limits: Some(limits_to_wire(&active_limits(replica.state()))),
             log_time_ms: self.log_time()?.unix_millis(),
             incarnation: self.incarnation_bytes(),
+            is_private: replica.state().is_private(),
         })
     }
 
@@ -204,6 +205,7 @@ impl Api {
             incarnation: self.incarnation_bytes(),
             incarnation_first_batch: state.registry().map_or(0, |registry| registry.first_batch),
             warnings: self.warnings(replica),
+            is_private: state.is_private(),
         })
     }
 

@@ -18,7 +18,7 @@ use tokio::sync::{mpsc, oneshot};
 use tokio::time::{Instant, timeout_at};
 
 use super::turns::{RequestKind, Turn, TurnPermits, turns_of};
-use super::{Api, Subject, faults};
+use super::{Api, Subject, faults, privacy};
 use crate::gateway::{self, Lane};
 
 /// Submissions of one pipeline that wait for their outcomes. This is half of what a gateway admits, so one client leaves capacity for
@@ -205,6 +205,9 @@ impl Api {
             // a new ledger activates the version by itself within moments, so its first client should try again
             let is_new = replica.state().head().size == Sequence::default();
             return Err(Problem::new(if is_new { ProblemKind::Starting } else { ProblemKind::Unsupported }, message));
+        }
+        if replica.state().is_private() {
+            privacy::refuse_joint_commands(members)?;
         }
         let span = Span::entry("submission", SpanKind::Server, &turn.arrival.parent, turn.arrived);
         turn.arrival.call.into_iter().for_each(|call| span.name_call(call));

@@ -8,18 +8,21 @@ use std::pin::pin;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use flaws::{Flaw, is_planted};
 use futures::{Stream, StreamExt, stream};
 use ledger::view::LiveOutput;
-use ledger::{Contract, OutputId, Party, SettlementEvent};
+use ledger::{Contract, OutcomeRecord, OutputId, Party, SettlementEvent};
 use proto::convert::{Consistency, Consumed, Proposal, Update};
+use proto::privacy::PassRefusal;
 use proto::{Problem, ProblemKind};
 use seams::offload;
-use state::{BatchRecord, BatchUpdate};
+use state::{BatchRecord, BatchUpdate, StateFault};
 use tokio::sync::{OnceCell, mpsc};
-use tokio::time::Instant;
+use tokio::time::{Instant, timeout_at};
 
-use super::readers::{send, until_disconnected};
-use super::{Api, faults};
+use super::streams::{send, until_disconnected};
+use super::visible::Sight;
+use super::{Api, Reader, faults};
 
 /// Number of decoded batches that are kept: a second or two under load.
 const RECENT_BATCHES: u16 = 128;
@@ -60,7 +63,7 @@ pub struct FilteredUpdate {
 pub struct UpdateFilter {
     /// The first batch, from 1; 0 means the next one.
     pub from_batch: u64,
-    /// The parties whose outputs and proposals to include; empty means all.
+    /// The parties whose outputs and proposals to include; empty means all that the reader may see.
     pub parties: BTreeSet<Party>,
     /// What to send of each batch.
     pub content: UpdateContent,
@@ -70,18 +73,52 @@ pub struct UpdateFilter {
     pub with_progress: bool,
 }
 
+/// A filter that selects nothing but what its reader may see.
+#[derive(Debug)]
+struct PermittedFilter {
+    filter: UpdateFilter,
+    /// Whether batches in which nothing is selected are sent too.
+    has_every_batch: bool,
+    /// Whether it is within the parties of a reader on a private ledger.
+    is_confined: bool,
+    /// Whether it is permitted only as long as the ledger is open.
+    needs_open_ledger: bool,
+}
+
+impl PermittedFilter {
+    fn new(reader: &Reader, is_private: bool, mut filter: UpdateFilter) -> Result<Self, Problem> {
+        let (sight, has_every_batch) = (reader.sight(is_private)?, filter.parties.is_empty());
+        filter.parties.iter().try_for_each(|party| sight.expect(party))?;
+        let Sight::Parties(own) = sight else {
+            let needs_open_ledger = !matches!(reader.sight(true), Ok(Sight::Everything));
+            return Ok(Self { filter, has_every_batch, is_confined: false, needs_open_ledger });
+        };
+        if has_every_batch {
+            filter.parties.clone_from(own);
+        }
+        if filter.content == UpdateContent::EventsWithUnattributed {
+            filter.content = UpdateContent::Events;
+        }
+        Ok(Self { filter, has_every_batch, is_confined: true, needs_open_ledger: false })
+    }
+}
+
 /// A decoded batch.
 #[derive(Debug)]
 struct DecodedBatch {
     update: BatchUpdate,
     record: Arc<BatchRecord>,
+    /// Whether the ledger was private by the time at which it was decoded.
+    is_private: bool,
+    /// For each outcome record. Only watchers of records need them.
+    audiences: OnceCell<Vec<BTreeSet<Party>>>,
 }
 
 impl DecodedBatch {
     /// Approximate size in memory, in bytes.
     fn bytes(&self) -> usize {
         const EVENT_BYTES: usize = 640;
-        let Self { update, record } = self;
+        let Self { update, record, .. } = self;
         let proposed: usize = update.proposals.iter().map(|(_, allocations)| allocations.len()).sum();
         let outputs = update.created.len() + update.consumed.len() + proposed;
         record.bundle.len()
@@ -121,15 +158,26 @@ impl RecentUpdates {
 }
 
 impl Api {
-    /// Streams the updates that `watch` selects, in order, until an error occurs or the receiver is dropped.
+    /// Streams the updates that `watch` selects, in order, until an error occurs, a pass expires or the receiver is dropped.
     ///
     /// # Errors
-    /// If the first batch is not available.
-    pub async fn watch(&self, watch: UpdateFilter) -> Result<mpsc::Receiver<Result<FilteredUpdate, Problem>>, Problem> {
-        self.expect_batch(watch.from_batch).await?;
+    /// If the reader may not see a watched party, or the first batch is not available.
+    pub async fn watch(
+        &self,
+        reader: &Reader,
+        watch: UpdateFilter,
+    ) -> Result<mpsc::Receiver<Result<FilteredUpdate, Problem>>, Problem> {
+        let permitted = PermittedFilter::new(reader, self.replica()?.state().is_private(), watch)?;
+        self.expect_batch(permitted.filter.from_batch).await?;
         let (sender, updates) = mpsc::channel(UPDATES_WAITING_MAX);
-        let api = self.clone();
-        self.spawn(until_disconnected(sender, move |sender| async move { api.send_updates(&watch, &sender).await }));
+        let (api, until) = (self.clone(), reader.until);
+        self.spawn(until_disconnected(sender, move |sender| async move {
+            let mut next = permitted.filter.from_batch;
+            let sending = api.send_updates(&permitted, &mut next, &sender);
+            let Some(until) = until else { return sending.await };
+            let ended = timeout_at(until, sending).await;
+            ended.unwrap_or_else(|_expired| Err(stream_ended(next, "a pass of this stream has expired")))
+        }));
         Ok(updates)
     }
 
@@ -160,35 +208,60 @@ impl Api {
         Err(Problem { earliest_batch: Some(earliest), ..beyond })
     }
 
+    /// `next` is always the first batch that is still to be sent, so this can be cancelled.
     async fn send_updates(
         &self,
-        watch: &UpdateFilter,
+        permitted: &PermittedFilter,
+        next: &mut u64,
         updates: &mpsc::Sender<Result<FilteredUpdate, Problem>>,
     ) -> Result<(), Problem> {
-        let mut heads = self.replica()?.watch_heads();
+        let (watch, mut heads) = (&permitted.filter, self.replica()?.watch_heads());
         let mut newest = *heads.borrow_and_update();
-        let mut next = if watch.from_batch == 0 { newest.batch + 1 } else { watch.from_batch };
+        if *next == 0 {
+            *next = newest.batch + 1;
+        }
         loop {
-            let (mut left_out, mut sent_at) = (false, Instant::now());
-            let mut batches = pin!(self.batches(next, newest.batch));
+            let (mut left_out, mut sent_at) = (None, Instant::now());
+            let mut batches = pin!(self.batches(*next, newest.batch));
             while let Some(decoded) = batches.next().await {
                 let decoded = decoded?;
+                if decoded.is_private && permitted.needs_open_ledger {
+                    return Err(stream_ended(*next, "the ledger has become private"));
+                }
+                if permitted.is_confined && watch.with_records {
+                    decoded.audiences.get_or_try_init(|| self.audiences(&decoded)).await?;
+                }
                 let is_due = watch.content != UpdateContent::Outputs && sent_at.elapsed() >= PROGRESS_INTERVAL;
-                let update = select(watch, &decoded).or_else(|| is_due.then(|| progress(&decoded)));
-                left_out = update.is_none();
+                let update = select(permitted, &decoded).or_else(|| is_due.then(|| progress(&decoded)));
+                left_out = update.is_none().then(|| progress(&decoded));
                 if let Some(update) = update {
                     send(updates, update).await?;
                     sent_at = Instant::now();
+                    *next = decoded.update.head.batch + 1;
                 }
             }
-            next = next.max(newest.batch + 1);
-            if left_out && watch.with_progress {
-                send(updates, progress(&*self.cached(newest.batch).await?)).await?;
+            if let Some(progress) = left_out.filter(|_| watch.with_progress) {
+                send(updates, progress).await?;
             }
+            *next = (*next).max(newest.batch + 1);
             let stopped = |_| Problem::new(ProblemKind::ShuttingDown, "this node is stopping");
             heads.changed().await.map_err(stopped)?;
             newest = *heads.borrow_and_update();
         }
+    }
+
+    async fn audiences(&self, decoded: &Arc<DecodedBatch>) -> Result<Vec<BTreeSet<Party>>, Problem> {
+        let (replica, decoded) = (self.replica()?, Arc::clone(decoded));
+        let limits = *replica.state().limits();
+        let found = offload(replica.compute(), move || {
+            let (batch, mut counterparties) = (&decoded.record, decoded.update.counterparties());
+            let audiences = batch.records.iter().zip(batch.transactions(&limits)?).map(|(record, received)| {
+                let unnamed = counterparties.remove(&record.sequence).into_iter().flatten();
+                record.audience(&received.transaction().body).chain(unnamed).collect()
+            });
+            Ok::<_, StateFault>(audiences.collect())
+        });
+        found.await.map_err(faults::state)
     }
 
     /// Batches in order. Old ones are read ahead. The newest, which watchers share, are decoded one at a time: a decoding that
@@ -214,14 +287,18 @@ impl Api {
         let state = Arc::clone(replica.state());
         let found = offload(replica.compute(), move || {
             let Some(update) = state.update(number)? else { return Ok(None) };
-            Ok(state.batch(number)?.map(|record| (update, record)))
+            Ok(state.batch(number)?.map(|record| (update, record, state.is_private())))
         });
-        let (mut update, record) =
+        let (mut update, record, is_private) =
             found.await.map_err(faults::state)?.ok_or_else(|| Problem::position_unavailable(number + 1))?;
         let consumed: BTreeSet<OutputId> = update.consumed.iter().map(|(output, _)| output.id).collect();
         update.created.retain(|output| !consumed.contains(&output.id));
-        Ok(Arc::new(DecodedBatch { update, record }))
+        Ok(Arc::new(DecodedBatch { update, record, is_private, audiences: OnceCell::new() }))
     }
+}
+
+fn stream_ended(next: u64, why: &str) -> Problem {
+    PassRefusal::StreamEnded(next).problem(format!("{why}: watch again from batch {next}, with valid passes"))
 }
 
 fn progress(decoded: &DecodedBatch) -> FilteredUpdate {
@@ -236,8 +313,8 @@ fn progress(decoded: &DecodedBatch) -> FilteredUpdate {
 }
 
 /// The part of a batch that the watcher selected; `None` if nothing in it concerns the watcher.
-fn select(watch: &UpdateFilter, decoded: &DecodedBatch) -> Option<FilteredUpdate> {
-    let DecodedBatch { update, record } = decoded;
+fn select(permitted: &PermittedFilter, decoded: &DecodedBatch) -> Option<FilteredUpdate> {
+    let (watch, update) = (&permitted.filter, &decoded.update);
     let everything = watch.parties.is_empty();
     let watched = |party: &Party| everything || watch.parties.contains(party);
     let revealed = |id: &OutputId| update.revealed.get(id).is_some_and(|parties| parties.iter().any(watched));
@@ -272,10 +349,20 @@ fn select(watch: &UpdateFilter, decoded: &DecodedBatch) -> Option<FilteredUpdate
         created,
         consumed: consumed.map(|(output, spender)| Consumed { output: *output, spender: *spender }).collect(),
         proposals: proposals.map(proposal).collect(),
-        records: if watch.with_records { record.records.clone() } else { Vec::new() },
+        records: if watch.with_records { records(permitted, decoded) } else { Vec::new() },
         head: update.head,
     };
-    let concerns =
-        everything || !(selected.created.is_empty() && selected.consumed.is_empty() && selected.proposals.is_empty());
+    let concerns = permitted.has_every_batch
+        || !(selected.created.is_empty() && selected.consumed.is_empty() && selected.proposals.is_empty());
     concerns.then_some(FilteredUpdate { update: selected, events })
+}
+
+/// All records of a batch, or for a confined watcher those in whose audience a watched party is.
+fn records(permitted: &PermittedFilter, decoded: &DecodedBatch) -> Vec<OutcomeRecord> {
+    if !permitted.is_confined || is_planted(Flaw::OthersRecordsShown) {
+        return decoded.record.records.clone();
+    }
+    let with_audiences = decoded.record.records.iter().zip(decoded.audiences.get().into_iter().flatten());
+    let own = with_audiences.filter(|(_, audience)| !audience.is_disjoint(&permitted.filter.parties));
+    own.map(|(record, _)| record.clone()).collect()
 }

@@ -180,6 +180,10 @@ impl Admin for AdminService {
         reply(self.api.keep_references(keep_ms, allow_repeats).await?)
     }
 
+    async fn make_private(&self, request: Request<wire::MakePrivateRequest>) -> AdminReply {
+        reply(self.api.make_private(request.get_ref().is_confirmed).await?)
+    }
+
     async fn backup(&self, request: Request<wire::BackupRequest>) -> Result<Response<Self::BackupStream>, Status> {
         let parts = self.api.backup(request.into_inner().known.into_iter().collect())?;
         Ok(Response::new(ReceiverStream::new(parts).map_err(Status::from).boxed()))

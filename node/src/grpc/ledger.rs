@@ -10,13 +10,14 @@ use proto::wire;
 use proto::wire::ledger_server::Ledger;
 use proto::{ConversionFault, Problem};
 use seams::traces::{Arrival, Call};
+use service::access::peer_of;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status, Streaming};
 
 use crate::api::governance::Submitter;
 use crate::api::updates::{FilteredUpdate, UpdateContent, UpdateFilter};
-use crate::api::{Api, Subject};
+use crate::api::{Api, Reader, Subject};
 
 /// Messages buffered for a slow reader before its stream waits.
 const STREAM_MESSAGES: usize = 8;
@@ -30,6 +31,15 @@ pub(super) struct LedgerService {
 impl LedgerService {
     pub(super) const fn new(api: Api) -> Self {
         Self { api }
+    }
+
+    /// Who has sent a request with these passes.
+    fn reader<'a, T>(
+        &'a self,
+        request: &Request<T>,
+        passes: &'a [Bytes],
+    ) -> impl Future<Output = Result<Reader, Problem>> + use<'a, T> {
+        self.api.reader(peer_of(request.extensions()), passes)
     }
 
     /// Runs a pipeline over a stream of requests. Results are returned in groups.
@@ -101,10 +111,11 @@ impl Ledger for LedgerService {
         &self,
         request: Request<wire::GetTransactionRequest>,
     ) -> Result<Response<wire::TransactionStatus>, Status> {
+        let reader = self.reader(&request, &request.get_ref().passes).await?;
         let request = request.into_inner();
         let id = convert::identifier("transaction", &request.transaction).map_err(invalid_field)?;
         let consistency = consistency(request.consistency.as_ref())?;
-        let status = self.api.transaction(id, consistency, request.with_body).await?;
+        let status = self.api.transaction(&reader, id, consistency, request.with_body).await?;
         Ok(Response::new((&status).into()))
     }
 
@@ -112,8 +123,9 @@ impl Ledger for LedgerService {
         &self,
         request: Request<wire::GetReceiptRequest>,
     ) -> Result<Response<wire::GetReceiptResponse>, Status> {
+        let reader = self.reader(&request, &request.get_ref().passes).await?;
         let id = convert::identifier("transaction", &request.into_inner().transaction).map_err(invalid_field)?;
-        let receipt = self.api.receipt(id).await?;
+        let receipt = self.api.receipt(&reader, id).await?;
         Ok(Response::new(wire::GetReceiptResponse { receipt: canonical_bytes(&receipt).into() }))
     }
 
@@ -143,10 +155,11 @@ impl Ledger for LedgerService {
         &self,
         request: Request<wire::ListHoldingsRequest>,
     ) -> Result<Response<wire::ListHoldingsResponse>, Status> {
+        let reader = self.reader(&request, &request.get_ref().passes).await?;
         let request = request.into_inner();
         let owner = convert::identifier("owner", &request.owner).map_err(invalid_field)?;
         let consistency = consistency(request.consistency.as_ref())?;
-        let page = self.api.holdings(owner, request.after, request.limit, consistency).await?;
+        let page = self.api.holdings(&reader, owner, request.after, request.limit, consistency).await?;
         Ok(Response::new((&page).into()))
     }
 
@@ -154,18 +167,19 @@ impl Ledger for LedgerService {
         &self,
         request: Request<wire::ListProposalsRequest>,
     ) -> Result<Response<wire::ListProposalsResponse>, Status> {
+        let reader = self.reader(&request, &request.get_ref().passes).await?;
         let request = request.into_inner();
         let consistency = consistency(request.consistency.as_ref())?;
         if !request.terms.is_empty() {
             let terms = convert::identifier("terms", &request.terms).map_err(invalid_field)?;
-            return Ok(Response::new((&self.api.proposal(terms, consistency).await?).into()));
+            return Ok(Response::new((&self.api.proposal(&reader, terms, consistency).await?).into()));
         }
         let party = convert::identifier("party", &request.party).map_err(invalid_field)?;
         let after = match request.after.as_ref() {
             [] => None,
             bytes => Some(convert::identifier("after", bytes).map_err(invalid_field)?),
         };
-        let page = self.api.proposals(party, after, request.limit, consistency).await?;
+        let page = self.api.proposals(&reader, party, after, request.limit, consistency).await?;
         Ok(Response::new((&page).into()))
     }
 
@@ -173,6 +187,7 @@ impl Ledger for LedgerService {
         &self,
         request: Request<wire::WatchUpdatesRequest>,
     ) -> Result<Response<Self::WatchUpdatesStream>, Status> {
+        let reader = self.reader(&request, &request.get_ref().passes).await?;
         let request = request.into_inner();
         let parties = convert::parties("parties", &request.parties).map_err(invalid_field)?;
         let watch = UpdateFilter {
@@ -182,7 +197,7 @@ impl Ledger for LedgerService {
             with_records: request.with_records,
             with_progress: request.with_progress,
         };
-        let updates = self.api.watch(watch).await?;
+        let updates = self.api.watch(&reader, watch).await?;
         let to_wire = |filtered: Result<FilteredUpdate, Problem>| match filtered {
             Ok(FilteredUpdate { update, events }) => {
                 Ok(wire::Update { referenced: events.iter().map(convert::event_to_wire).collect(), ..(&update).into() })
@@ -196,6 +211,7 @@ impl Ledger for LedgerService {
         &self,
         request: Request<wire::WatchEventsRequest>,
     ) -> Result<Response<Self::WatchEventsStream>, Status> {
+        let reader = self.reader(&request, &request.get_ref().passes).await?;
         let request = request.into_inner();
         let watch = UpdateFilter {
             from_batch: request.from_batch,
@@ -211,17 +227,18 @@ impl Ledger for LedgerService {
             Ok(FilteredUpdate { update, events }) => Ok((&BatchEvents { head: update.head, events }).into()),
             Err(problem) => Err(problem.into()),
         };
-        Ok(Response::new(ReceiverStream::new(self.api.watch(watch).await?).map(to_wire).boxed()))
+        Ok(Response::new(ReceiverStream::new(self.api.watch(&reader, watch).await?).map(to_wire).boxed()))
     }
 
     async fn find_reference(
         &self,
         request: Request<wire::FindReferenceRequest>,
     ) -> Result<Response<wire::FindReferenceResponse>, Status> {
+        let reader = self.reader(&request, &request.get_ref().passes).await?;
         let request = request.into_inner();
         let party = convert::identifier("party", &request.party).map_err(invalid_field)?;
         let reference = convert::parsed("reference", &request.reference).map_err(invalid_field)?;
-        let found = self.api.referenced(party, reference, consistency(request.consistency.as_ref())?).await?;
+        let found = self.api.referenced(&reader, party, reference, consistency(request.consistency.as_ref())?).await?;
         let found = found.map(|(event, head)| (&BatchEvents { head, events: vec![event] }).into());
         Ok(Response::new(wire::FindReferenceResponse { found }))
     }
@@ -250,16 +267,19 @@ impl Ledger for LedgerService {
         &self,
         request: Request<wire::FindReferenceRequest>,
     ) -> Result<Response<wire::ReferenceStatus>, Status> {
-        let wire::FindReferenceRequest { party, reference, consistency: freshness, terms } = request.into_inner();
+        let reader = self.reader(&request, &request.get_ref().passes).await?;
+        let wire::FindReferenceRequest { party, reference, consistency: freshness, terms, .. } = request.into_inner();
         if !terms.is_empty() {
             let terms = convert::identifier("terms", &terms).map_err(invalid_field)?;
             return Ok(Response::new(
-                (&self.api.proposal_reference(terms, consistency(freshness.as_ref())?).await?).into(),
+                (&self.api.proposal_reference(&reader, terms, consistency(freshness.as_ref())?).await?).into(),
             ));
         }
         let named = || Ok((convert::identifier("party", &party)?, convert::parsed("reference", &reference)?));
         let named = (!party.is_empty() || !reference.is_empty()).then(named).transpose().map_err(invalid_field)?;
-        Ok(Response::new((&self.api.reference_status(named, consistency(freshness.as_ref())?).await?).into()))
+        Ok(Response::new(
+            (&self.api.reference_status(&reader, named, consistency(freshness.as_ref())?).await?).into(),
+        ))
     }
 
     async fn get_asset(

@@ -6,11 +6,12 @@ use futures::stream::BoxStream;
 use proto::convert::Consistency;
 use proto::wire::proofs_server::Proofs;
 use proto::{Problem, wire};
+use service::access::peer_of;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status};
 
-use crate::api::Api;
 use crate::api::proofs::bytes_of;
+use crate::api::{Api, Reader};
 
 /// Serves provers and auditors.
 #[derive(Debug, Clone)]
@@ -41,7 +42,8 @@ impl Proofs for ProofsService {
         &self,
         request: Request<wire::WatchEvidenceRequest>,
     ) -> Result<Response<Self::WatchEvidenceStream>, Status> {
-        let evidence = self.api.watch_evidence(request.into_inner().from_batch).await?;
+        let reader = Reader::of(peer_of(request.extensions()));
+        let evidence = self.api.watch_evidence(reader, request.into_inner().from_batch).await?;
         let to_wire = |evidence: Result<_, Problem>| {
             evidence.map(|(batch, record)| wire::BatchEvidence { batch, record }).map_err(Status::from)
         };

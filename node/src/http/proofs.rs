@@ -17,7 +17,7 @@ use utoipa::IntoParams;
 
 use super::query::{ConsistencyText, FreshnessQuery, consistency};
 use super::{JsonResult, respond};
-use crate::api::Api;
+use crate::api::{Api, Reader};
 
 /// How far the ledger is proved
 #[utoipa::path(get, path = "/v1/proofs", tag = "proofs", params(FreshnessQuery),
@@ -36,9 +36,13 @@ fn number(field: &'static str, text: &str) -> Result<u64, Problem> {
 /// A batch's record as canonical bytes
 #[utoipa::path(get, path = "/v1/evidence/{batch}", tag = "proofs", params(("batch" = u64, Path)),
     responses((status = 200, description = "The evidence", body = EvidenceView)))]
-pub(super) async fn evidence(State(api): State<Api>, PathParameter(batch): PathParameter) -> JsonResult {
+pub(super) async fn evidence(
+    State(api): State<Api>,
+    reader: Reader,
+    PathParameter(batch): PathParameter,
+) -> JsonResult {
     let batch = number("batch", &batch)?;
-    respond(EvidenceView { batch, canonical: hex::encode(api.evidence(batch).await?) })
+    respond(EvidenceView { batch, canonical: hex::encode(api.evidence(&reader, batch).await?) })
 }
 
 /// The attestations of one batch

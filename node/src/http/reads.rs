@@ -18,7 +18,7 @@ use utoipa::IntoParams;
 
 use super::query::{ConsistencyText, FreshnessQuery, consistency};
 use super::{JsonResult, respond};
-use crate::api::Api;
+use crate::api::{Api, Reader};
 
 /// Most assets whose descriptions a receipt has, since each may take a call to every peer.
 const DESCRIPTIONS_MAX: usize = 64;
@@ -55,11 +55,12 @@ pub(super) struct TransactionQuery {
     responses((status = 200, description = "It has an outcome", body = TransactionView)))]
 pub(super) async fn transaction(
     State(api): State<Api>,
+    reader: Reader,
     PathParameter(id): PathParameter,
     QueryParameters(query): QueryParameters<TransactionQuery>,
 ) -> JsonResult {
     let transaction = parsed("id", &id)?;
-    let status = api.transaction(transaction, consistency(query.consistency)?, query.body).await?;
+    let status = api.transaction(&reader, transaction, consistency(query.consistency)?, query.body).await?;
     if status.sequenced.is_none() {
         return Err(api.no_transaction(&transaction).into());
     }
@@ -69,10 +70,10 @@ pub(super) async fn transaction(
 /// The proof of a transaction's outcome
 #[utoipa::path(get, path = "/v1/receipts/{id}", tag = "ledger", params(("id" = String, Path, pattern = "^[0-9a-fA-F]{64}$")),
     responses((status = 200, description = "The receipt", body = ReceiptView)))]
-pub(super) async fn receipt(State(api): State<Api>, PathParameter(id): PathParameter) -> JsonResult {
+pub(super) async fn receipt(State(api): State<Api>, reader: Reader, PathParameter(id): PathParameter) -> JsonResult {
     let id = parsed("id", &id)?;
-    let receipt = api.receipt(id).await?;
-    let status = api.transaction(id, Consistency::Local, true).await?;
+    let receipt = api.receipt(&reader, id).await?;
+    let status = api.transaction(&reader, id, Consistency::Local, true).await?;
     let received = status.body.as_deref().and_then(|bytes| ReceivedTransaction::decode(bytes).ok());
     let assets = received.map(|received| assets_of(&received.transaction().body)).unwrap_or_default();
     let asked = assets.into_iter().take(DESCRIPTIONS_MAX).map(|it| api.signed_description(it, Consistency::Local));
@@ -97,13 +98,14 @@ pub(super) struct HoldingsQuery {
     responses((status = 200, description = "A page", body = HoldingsView)))]
 pub(super) async fn holdings(
     State(api): State<Api>,
+    reader: Reader,
     PathParameter(party): PathParameter,
     QueryParameters(query): QueryParameters<HoldingsQuery>,
 ) -> JsonResult {
     let after = hex::decode(query.after.unwrap_or_default())
         .map_err(|fault| Problem::bad_request("after", fault.to_string()))?;
     let consistency = consistency(query.consistency)?;
-    let page = api.holdings(parsed("party", &party)?, Bytes::from(after), query.limit, consistency).await?;
+    let page = api.holdings(&reader, parsed("party", &party)?, Bytes::from(after), query.limit, consistency).await?;
     respond(HoldingsView::from(&page))
 }
 
@@ -112,13 +114,14 @@ pub(super) async fn holdings(
     responses((status = 200, description = "A page", body = ProposalsView)))]
 pub(super) async fn proposals(
     State(api): State<Api>,
+    reader: Reader,
     PathParameter(party): PathParameter,
     QueryParameters(query): QueryParameters<HoldingsQuery>,
 ) -> JsonResult {
     let after = query.after.as_deref().filter(|after| !after.is_empty());
     let after = after.map(|after| parsed("after", after)).transpose()?;
     let consistency = consistency(query.consistency)?;
-    let page = api.proposals(parsed("party", &party)?, after, query.limit, consistency).await?;
+    let page = api.proposals(&reader, parsed("party", &party)?, after, query.limit, consistency).await?;
     respond(ProposalsView::at(&page, api.log_time()?))
 }
 
@@ -128,11 +131,12 @@ pub(super) async fn proposals(
     responses((status = 200, description = "The status", body = TermsStatusView)))]
 pub(super) async fn terms(
     State(api): State<Api>,
+    reader: Reader,
     PathParameter(id): PathParameter,
     QueryParameters(query): QueryParameters<FreshnessQuery>,
 ) -> JsonResult {
     let name = parsed("id", &id)?;
-    let found = api.proposal(name, consistency(query.consistency)?).await?;
+    let found = api.proposal(&reader, name, consistency(query.consistency)?).await?;
     let now = api.log_time()?;
     if found.terms_status(now) == TermsStatus::Unknown {
         return Err(Problem::not_found("terms", id).into());
@@ -140,7 +144,7 @@ pub(super) async fn terms(
     let known = match found.proposals.first() {
         Some(open) => Some(open.clone()),
         None if found.settled_by.is_some() => {
-            api.settled_terms(name).await?.map(|terms| Proposal { terms, allocations: Vec::new() })
+            api.settled_terms(&reader, name).await?.map(|terms| Proposal { terms, allocations: Vec::new() })
         }
         None => None,
     };
@@ -161,11 +165,12 @@ pub(super) struct ReferenceQuery {
     responses((status = 200, description = "The event", body = EventView)))]
 pub(super) async fn reference(
     State(api): State<Api>,
+    reader: Reader,
     PathParameter(party): PathParameter,
     QueryParameters(query): QueryParameters<ReferenceQuery>,
 ) -> JsonResult {
     let (party, reference) = (parsed("party", &party)?, parsed("reference", &query.reference)?);
-    let status = api.reference_status(Some((party, reference)), consistency(query.consistency)?).await?;
+    let status = api.reference_status(&reader, Some((party, reference)), consistency(query.consistency)?).await?;
     let (event, _) = status.found.as_ref().ok_or_else(|| Api::no_reference(query.reference, &status))?;
     respond(EventView::from(event))
 }

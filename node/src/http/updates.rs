@@ -16,8 +16,8 @@ use serde::Deserialize;
 use tokio_stream::wrappers::ReceiverStream;
 use utoipa::IntoParams;
 
-use crate::api::Api;
 use crate::api::updates::{FilteredUpdate, UpdateContent, UpdateFilter};
+use crate::api::{Api, Reader};
 
 /// The header with which browsers resume a stream.
 const LAST_EVENT_ID: &str = "last-event-id";
@@ -31,7 +31,7 @@ pub(super) struct UpdatesQuery {
     /// The first batch; 0 means the next one.
     #[serde(default)]
     from: u64,
-    /// The parties to include, separated by commas; empty means all.
+    /// The parties to include, separated by commas; empty means all that the caller may see.
     #[serde(default)]
     party: String,
     /// Whether to include the outcome records.
@@ -51,6 +51,7 @@ pub(super) struct UpdatesQuery {
     responses((status = 200, description = "Events `update`", content_type = "text/event-stream", body = UpdateView)))]
 pub(super) async fn updates(
     State(api): State<Api>,
+    reader: Reader,
     headers: HeaderMap,
     QueryParameters(query): QueryParameters<UpdatesQuery>,
 ) -> Result<Response, HttpFailure> {
@@ -70,7 +71,7 @@ pub(super) async fn updates(
         with_records: query.records,
         with_progress: query.progress,
     };
-    let updates = ReceiverStream::new(api.watch(watch).await?);
+    let updates = ReceiverStream::new(api.watch(&reader, watch).await?);
     let events = Sse::new(updates.map(|update| Ok::<_, Infallible>(event(update)))).keep_alive(KeepAlive::default());
     Ok((AppendHeaders(incarnation.map(|own| (INCARNATION, own))), events).into_response())
 }

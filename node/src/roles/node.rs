@@ -129,6 +129,10 @@ impl RunningNode {
         let disks = open_disks(&*compute, &config).await?;
         let (log, kv) = (Arc::downgrade(&disks.log), Arc::downgrade(&disks.kv));
         let replica = start_replica(&config, gateway, &info, key.clone(), &transport, compute, disks).await?;
+        if replica.state().is_private() && config.tls.is_none() {
+            replica.shutdown().await;
+            anyhow::bail!("the ledger is private, and needs TLS: give --tls-ca, --tls-certificate and --tls-key");
+        }
         api.started(replica.clone());
         drop(seams::tasks::spawn(api.clone().evict_idle_clients()));
         if config.initialize {

@@ -152,7 +152,7 @@ async fn invalid_requests_are_refused_with_a_rich_status() {
         ..Default::default()
     };
     assert_eq!(Problem::from(stub.list_holdings(cursor).await.unwrap_err()).violations[0].field, "after");
-    let unknown = wire::GetReceiptRequest { transaction: Bytes::from(vec![7; 32]) };
+    let unknown = wire::GetReceiptRequest { transaction: Bytes::from(vec![7; 32]), passes: Vec::new() };
     assert_eq!(Problem::from(stub.get_receipt(unknown).await.unwrap_err()).kind, ProblemKind::NotFound);
     let future = wire::GetHeadRequest { consistency: Some(Consistency::AtLeast(Sequence::new(1 << 40)).into()) };
     assert_eq!(Problem::from(stub.get_head(future).await.unwrap_err()).kind, ProblemKind::StaleRead);

@@ -381,7 +381,7 @@ async fn resuming_events_beyond_the_ledger_is_refused_at_once() {
     commit_something(&cluster.client()).await;
     let newest = cluster.node(1).replica().state().head().batch;
     let resumed = |last: u64| Request::get(format!("{}/v1/updates", cluster.http(1))).header("last-event-id", last);
-    let refused = send(resumed(newest + 7).body(Full::default()).unwrap()).await;
+    let refused = send(resumed(newest + 1_000).body(Full::default()).unwrap()).await;
     assert_eq!(refused.status(), StatusCode::GONE);
     let problem = refused.into_body().collect().await.unwrap().to_bytes();
     let problem: Value = serde_json::from_slice(&problem).unwrap();

@@ -14,6 +14,7 @@ mod admin;
 mod governors;
 mod vouching;
 mod pruning;
+mod privacy;
 mod proofs;
 mod proving;
 mod signatures;

@@ -24,7 +24,7 @@ async fn audit(cluster: &TestCluster, client: &Client, provers: &[u8], required:
     let nodes = TrustedNodes { cluster: ClusterId::of_name(CLUSTER), required: keys.len() / 2 + 1, keys };
     let last = client.proof_status(Consistency::Linearizable).await.unwrap().attested_batch;
     let options = AuditOptions { nodes, provers, required, first_batch: 1, last_batch: Some(last) };
-    in_time(client.audit(&options, None, |_, _| {})).await.unwrap().0
+    in_time(Box::pin(client.audit(&options, None, |_, _| {}))).await.unwrap().0
 }
 
 async fn remove(cluster: &TestCluster, prover: Party) {

@@ -57,7 +57,8 @@ async fn a_pruned_transaction_is_reported_as_forgotten_and_keeps_its_outputs() {
     let status = in_time(cluster.ledger_stub(1).await.get_transaction(asked)).await.unwrap().into_inner();
     let valid_until = first.valid_until().unix_millis();
     assert!(status.record.is_empty() && valid_until <= status.forgotten_until_ms, "{status:?}");
-    let receipt = cluster.ledger_stub(1).await.get_receipt(wire::GetReceiptRequest { transaction }).await;
+    let receipt =
+        cluster.ledger_stub(1).await.get_receipt(wire::GetReceiptRequest { transaction, passes: Vec::new() }).await;
     assert_eq!(Problem::from(receipt.unwrap_err()).kind, ProblemKind::NotFound);
 
     let (kind, earliest) = kind_of_update_failure(&cluster, batch).await;

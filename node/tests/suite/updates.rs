@@ -41,7 +41,7 @@ async fn a_watcher_of_a_party_gets_its_outputs_and_the_ledgers_progress() {
     let cluster = TestCluster::start(1).await;
     let client = cluster.client();
     let parties = vec![Bytes::copy_from_slice(key(2).party().as_bytes())];
-    let request = wire::WatchUpdatesRequest { from_batch: 1, parties, with_records: false, with_progress: true };
+    let request = wire::WatchUpdatesRequest { from_batch: 1, parties, with_progress: true, ..Default::default() };
     let mut updates = watch(&cluster, 1, request).await;
     let other = commit(&client, &issue(&client, &key(1), key(3).party(), 1).await).await;
     let own = commit(&client, &issue(&client, &key(1), key(2).party(), 2).await).await;

@@ -76,3 +76,37 @@ impl UnattestedRun {
         })
     }
 }
+
+/// Everybody reads attestations, and the words of a verdict may have parties and amounts. Its identifiers are hashes.
+pub(crate) fn withhold_words(verdict: &mut Verdict) {
+    const WITHHELD: &str = "The ledger is private: the prover's log and `seriatim verify ledger` have the details";
+    tracing::warn!(%verdict, "the attestation leaves these words out, because the ledger is private");
+    match verdict {
+        Verdict::Proved => {}
+        Verdict::Refuted(counterexample) => WITHHELD.clone_into(&mut counterexample.words),
+        Verdict::Inconclusive(words) => WITHHELD.clone_into(words),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use checker::{Counterexample, Invariant};
+
+    use super::*;
+
+    #[test]
+    fn a_private_verdict_keeps_its_kind_and_transactions_but_no_amount() {
+        let named = ledger::TransactionId::from_bytes([7; 32]);
+        let refuted = Counterexample::new(Invariant::Conservation, "71234501 are missing").naming(named, None);
+        for mut verdict in [Verdict::Refuted(Box::new(refuted)), Verdict::Inconclusive("71234501 units".to_owned())] {
+            let (kind, was_named) =
+                (std::mem::discriminant(&verdict), verdict.to_string().contains(&named.to_string()));
+            withhold_words(&mut verdict);
+            assert!(!verdict.to_string().contains("71234501"), "{verdict}");
+            assert_eq!(
+                (std::mem::discriminant(&verdict), verdict.to_string().contains(&named.to_string())),
+                (kind, was_named)
+            );
+        }
+    }
+}

@@ -21,7 +21,7 @@ use super::disputes::{Blame, Disputes};
 use super::files::ProverDirectory;
 use super::judge::{BatchJudgement, JudgeReply, JudgeRequest, Judged};
 use super::metrics::ProverState;
-use super::run::{self, UnattestedRun};
+use super::run::{self, UnattestedRun, withhold_words};
 use super::{AttesterOptions, NodeClient};
 
 /// How many bytes the judge may have at once, as counted by [`bytes`]. One job may exceed it.
@@ -551,11 +551,15 @@ impl LedgerFollower {
     fn submit(&self, run: UnattestedRun, predecessor: Hash) -> BoxFuture<'static, Result<Attestation, Problem>> {
         let log_times = run.log_times_ms();
         let findings = run.findings(self.options.cluster, predecessor);
-        let attestation = findings.map(|findings| findings.sign(&self.options.key));
+        let key = self.options.key.clone();
         let (client, shared, clock) = (self.all.clone(), Arc::clone(&self.shared), Arc::clone(&self.clock));
         async move {
-            let attestation =
-                attestation.ok_or_else(|| Problem::new(ProblemKind::Internal, "an attestation of nothing"))?;
+            let mut findings =
+                findings.ok_or_else(|| Problem::new(ProblemKind::Internal, "an attestation of nothing"))?;
+            if !findings.verdict.is_proved() && client.is_private().await? {
+                withhold_words(&mut findings.verdict);
+            }
+            let attestation = findings.sign(&key);
             client.submit_attestation(&attestation).await?;
             shared.record_attested(clock.unix_millis(), log_times.into_iter());
             Ok(attestation)

@@ -289,7 +289,10 @@ impl Callers {
         let trader = if order.receive.is_some() && self.dice.chance(300) { order.counterparty } else { order.party };
         let (desk, reference, began) = (self.desk_of(trader), order.reference(&self.dice), self.auditor.venue.now());
         let found = desk.ask(|engine| async move {
-            let found = engine.lookup().by_reference(&reference, Some(trader.name().to_owned())).await?;
+            let found = engine
+                .lookup()
+                .by_reference(&desk_engine::Sight::ALL, &reference, Some(trader.name().to_owned()))
+                .await?;
             engine.presenter().view_of_found(&found).await.map(|view| (view, found.warning.is_some()))
         });
         let (is_true, answer) = match found.await {

@@ -38,7 +38,7 @@ impl VenueEndpoint {
         let reached = self.venue.present(|era| {
             self.wanted.iter().try_for_each(|wanted| era.ledger.admit("simulated", wanted))?;
             let node = era.cluster.nodes().into_iter().cycle().nth(self.place).unwrap_or(1);
-            Ok(SimNodeApi::new(&era.network, &era.cluster, &self.here, node))
+            Ok(SimNodeApi::new(&era.network, &era.cluster, &self.here, node).without_certificate())
         });
         match reached {
             Ok(node) => call(node),

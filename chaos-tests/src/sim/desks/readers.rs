@@ -4,7 +4,9 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use desk_engine::{Engine, ReadEvents, ReadPage, ReadRequest, ReaderPosition, SettlementFilter, SettlementStatus};
+use desk_engine::{
+    Engine, ReadEvents, ReadPage, ReadRequest, ReaderPosition, SettlementFilter, SettlementStatus, Sight,
+};
 use proto::{Problem, ProblemKind};
 use tokio::time::{sleep, timeout};
 
@@ -165,6 +167,25 @@ pub(super) async fn read_list(callers: Callers) {
             format!("a list that begins after batch {} has {shown}", began.batch)
         });
     }
+}
+
+/// Checks that a caller that is confined to the bank gets from a desk at rest exactly those settlements that name the bank.
+pub(super) async fn read_confined(callers: &Callers) {
+    let bank = super::orders::Trader::Bank.party();
+    let list = move |engine: Arc<Engine>| async move {
+        let page = |sight| {
+            let filter = SettlementFilter { sight, ..SettlementFilter::default() };
+            engine.reader().page(ReadRequest { filter, after: None, skip_gaps: true }, false, usize::MAX)
+        };
+        let confined = page(Sight::confined_to([bank].into())).await.ok()?;
+        Some((confined.records, page(Sight::ALL).await.ok()?.records))
+    };
+    let Some(desk) = callers.desks.first() else { return };
+    let Some((confined, mut all)) = desk.ask(list).await.flatten() else { return };
+    all.retain(|record| record.legs.iter().any(|leg| [leg.payer, leg.receiver].contains(&bank)));
+    callers.auditor.check(Property::Privacy, confined == all, || {
+        format!("a confined caller sees {} settlements, and {} are its own", confined.len(), all.len())
+    });
 }
 
 /// Stays connected until events have come so many times, or none come. Returns them, and what has ended the stream.

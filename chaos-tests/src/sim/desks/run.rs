@@ -18,6 +18,7 @@ use super::venue::Venue;
 use crate::check::Property;
 use crate::sim::cluster::ClusterOptions;
 use crate::sim::options::SimulationOptions;
+use crate::sim::privacy;
 use crate::sim::run::{RunArtifacts, SeedReport};
 use crate::sim::world::Simulation;
 
@@ -30,9 +31,15 @@ const OLDER_PER_MILLE: u32 = 150;
 
 pub(in crate::sim) async fn run(options: SimulationOptions, artifacts: &RunArtifacts) -> SeedReport {
     let world = artifacts.world.get_or_init(|| Simulation::new(options.seed, options.trace_printed)).clone();
-    let cluster = draw_cluster(&world);
+    let mut cluster = draw_cluster(&world);
+    if options.private {
+        cluster.protocol = Protocol::NEWEST;
+    }
     let forgets_references = cluster.protocol <= Protocol::REGISTRY;
     let venue = Venue::open(&world, cluster).await;
+    if options.private {
+        privacy::make_private(venue.present(|era| era.cluster.clone()), Duration::ZERO).await;
+    }
     let auditor = Auditor::new(&world, &venue, forgets_references);
     let desks = [
         DeskHost::new(&world, &venue, "alice-1", &[Trader::Alice, Trader::Bank]),
@@ -66,6 +73,7 @@ pub(in crate::sim) async fn run(options: SimulationOptions, artifacts: &RunArtif
             if let Ok(reader) = reader.await {
                 reader.finish().await;
             }
+            readers::read_confined(&callers).await;
         };
         let has_recovered = timeout(RECOVERY_TIMEOUT, Box::pin(recovering)).await.is_ok();
         auditor.check(Property::Recovery, has_recovered, || {
@@ -73,6 +81,7 @@ pub(in crate::sim) async fn run(options: SimulationOptions, artifacts: &RunArtif
         });
     }
     auditor.check_books();
+    venue.eras().iter().for_each(|era| privacy::check_counterparties(&world, &era.observations));
     desks.iter().chain([&wallet]).for_each(|host| _ = host.crash());
     let stopped = venue.present(|era| era.cluster.stopped());
     venue.present(|era| era.cluster.end());

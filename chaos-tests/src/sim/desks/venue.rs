@@ -32,7 +32,7 @@ pub(super) struct Era {
     pub(super) network: SimNetwork,
     pub(super) cluster: SimCluster,
     pub(super) ledger: Addressee,
-    observations: Observations,
+    pub(super) observations: Observations,
     /// The batch of its backup.
     pub(super) restored_at: u64,
     /// The first batch that all of its replicas have been seen to keep.

@@ -1,6 +1,6 @@
 //! The queues: which requests go next, with which funds, and which have waited too long.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use ledger::{AssetType, Quantity, Rejection};
 use tokio::time::Instant;
@@ -10,6 +10,9 @@ use super::super::request::{Item, QueueKind, Unsettled};
 use super::super::selection::{Bounds, Demand, NotSelected, Selection, Selector, positions_to_merge};
 use super::{Engine, Purpose, QueueId, REMAINDER_BATCH, RequestQueue, count};
 use crate::wallet::Shortage;
+
+/// How many waiting requests are searched for those with the same parties: 40 for each of 100 counterparties.
+const GATHERED_FROM_MAX: usize = 4_096;
 
 impl Engine {
     /// The queue of a request, marked to be checked.
@@ -118,6 +121,9 @@ impl Engine {
             }
             if self.fail_expired(id) {
                 continue;
+            }
+            if id.1 != QueueKind::Loans && self.sender.client.separates_counterparties() {
+                self.gather(id);
             }
             let selection =
                 if id.1 == QueueKind::Loans { self.lend(id).map(|()| None) } else { self.select(id).map(Some) };
@@ -239,12 +245,38 @@ impl Engine {
         )
     }
 
+    /// Moves requests that have the parties of the first one up behind it, in their order. They overtake only as far as the free
+    /// funds pay for all, so that no older request fails because of them.
+    fn gather(&mut self, id: QueueId) {
+        let batch_max = self.batch_max(id);
+        let Some(RequestQueue { waiting, .. }) = self.queues.get_mut(&id) else { return };
+        let Some(first) = waiting.front() else { return };
+        let (funds, mut left) = (self.funds.lock(), BTreeMap::new());
+        let mut is_paid = |(asset, wanted): &(AssetType, Quantity)| {
+            let left = left.entry(*asset).or_insert_with(|| funds.stock(asset).free);
+            *left = left.checked_sub(*wanted).unwrap_or(Quantity::new(i128::MIN));
+            !left.is_negative() || matches!(self.selector, Selector::Bookkeeping)
+        };
+        let paid = waiting.iter().take(GATHERED_FROM_MAX).take_while(|item| item.needs.iter().all(&mut is_paid));
+        let alike = paid.enumerate().filter(|(_, item)| item.request.terms().has_parties_of(first.request.terms()));
+        let places: Vec<usize> = alike.map(|(place, _)| place).take(batch_max).collect();
+        let Some(end) = places.last().map(|last| last + 1).filter(|end| *end > places.len()) else { return };
+        let (gathered, overtaken): (Vec<_>, Vec<_>) =
+            waiting.drain(..end).enumerate().partition(|(place, _)| places.binary_search(place).is_ok());
+        gathered.into_iter().chain(overtaken).rev().for_each(|(_, item)| waiting.push_front(item));
+    }
+
     pub(super) fn select(&self, id: QueueId) -> Result<Selection, NotSelected> {
         let waiting = self.queues.get(&id).map(|queue| &queue.waiting);
-        let mut items = Vec::new();
+        let (mut items, separates) = (Vec::<&Item>::new(), self.sender.client.separates_counterparties());
         let mut inputs = 0;
         let mut items_max = self.batch_max(id);
         for item in waiting.into_iter().flatten() {
+            if separates
+                && items.first().is_some_and(|first| !first.request.terms().has_parties_of(item.request.terms()))
+            {
+                break;
+            }
             items_max = items_max.min(item.batch_max);
             inputs += item.request.allocations().count();
             // half of the inputs are reserved for positions
@@ -260,8 +292,9 @@ impl Engine {
         let demands: Vec<Demand<'_>> = items.iter().map(|item| Demand { needs: &item.needs }).collect();
         let mut selection = self.selector.select(&funds, id.1, &demands, bounds, self.sender.client.entropy())?;
         let together = items.iter().take(selection.items);
-        // after a lost race, claim nothing that is not needed
-        if matches!(self.selector, Selector::Everything) && together.clone().all(|item| item.retries == 0) {
+        // after a lost race, claim nothing that is not needed; nor show it to a counterparty
+        if matches!(self.selector, Selector::Everything) && !separates && together.clone().all(|item| item.retries == 0)
+        {
             let party = self.sender.party();
             let received = together.flat_map(|item| item.request.assets_received_by(&party));
             let received = received.filter(|asset| !self.reservations.contains_key(asset)).collect();

@@ -8,7 +8,7 @@ use ledger::{AssetType, Quantity};
 use proto::Problem;
 use tokio::time::Instant;
 
-use super::super::attempt::{Draft, EXPIRED_MAX};
+use super::super::attempt::Draft;
 use super::super::funds::{Funds, Stock, quantity_of, sum};
 use super::super::request::QueueKind;
 use super::super::selection::{Selection, Selector};
@@ -102,8 +102,8 @@ impl Engine {
         self.upkeep_suspended.clear();
         let mut expired = self.sender.expired_of(live);
         expired.retain(|output| !self.returning.contains(&output.id));
-        for chunk in expired.chunks(EXPIRED_MAX) {
-            self.return_expired(chunk.to_vec());
+        for refund in self.sender.refunds_of(expired) {
+            self.return_expired(refund);
         }
         self.mark_all_dirty();
         let assets = self.funds.stocks().into_keys().collect();

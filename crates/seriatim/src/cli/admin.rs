@@ -167,6 +167,17 @@ enum AdminCommand {
         #[command(flatten)]
         preparation: Preparation,
     },
+    /// Make the ledger private: a party reads only what concerns it
+    ///
+    /// Nodes, operators, provers and auditors go on reading everything. It needs TLS. This CANNOT BE UNDONE, and clients of
+    /// earlier releases can never read again: see docs/privacy.md.
+    MakePrivate {
+        /// Confirm it for a ledger that has transactions
+        #[arg(long)]
+        confirm: bool,
+        #[command(flatten)]
+        preparation: Preparation,
+    },
     /// Prepare a change that names all governors: the first ones, or those who follow them
     ///
     /// From then on, every change of voters, validators, provers, required numbers, what is kept, protocol and governors needs
@@ -345,6 +356,7 @@ impl AdminCommand {
             Self::KeepReferences { time, allow_repeats, preparation } => {
                 (preparation, Edit::KeepReferences { keep_ms: time.millis(), allow_repeats: *allow_repeats })
             }
+            Self::MakePrivate { preparation, .. } => (preparation, Edit::MakePrivate),
             Self::AppointGovernors { keys, required, preparation } => {
                 let keys = keys.parties()?;
                 let governors = Quorum::new(*required, keys.iter().copied());
@@ -519,6 +531,10 @@ async fn execute(endpoints: &Endpoints, command: AdminCommand) -> Result<Command
                 admin.keep_history(wire::KeepHistoryRequest { keep_ms }).await
             };
             endpoints.ask(ask).await
+        }
+        AdminCommand::MakePrivate { confirm, .. } => {
+            let request = wire::MakePrivateRequest { is_confirmed: confirm };
+            endpoints.ask(|mut admin: AdminConnection| async move { admin.make_private(request).await }).await
         }
         AdminCommand::KeepReferences { time, allow_repeats, .. } => {
             let request = wire::KeepReferencesRequest { keep_ms: time.millis(), allow_repeats };

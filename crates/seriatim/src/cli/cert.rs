@@ -43,7 +43,7 @@ Examples:
 
 What each role may do: docs/security.md.")]
 pub(crate) struct IssueArguments {
-    /// Role of the process or person: node/NUMBER, validator, prover, desk, operator or client
+    /// Role of the process or person: node/NUMBER, validator, prover, desk, auditor, operator or client
     #[arg(value_name = "ROLE")]
     role: Role,
     /// Directory of the CA

@@ -67,7 +67,7 @@ pub(crate) async fn run(arguments: DemoArguments) -> anyhow::Result<ExitCode> {
     output::report(&report, arguments.report.as_deref(), arguments.json)?;
     if arguments.keep {
         super::dev::print_addresses(&cluster);
-        super::dev::print_verification(&cluster, &trust);
+        super::dev::print_verification(&cluster, &trust, None);
         stopping.await;
     }
     cluster.stop().await?;

@@ -32,7 +32,7 @@ use super::{fresh_run, progress, view};
 /// page. Ctrl-C stops it.
 #[derive(Debug, clap::Args)]
 #[command(
-    after_help = "Examples:\n  seriatim dev\n  seriatim dev --nodes 5 --data-dir ./ledger      keep the data between runs\n  seriatim dev --tls                              with certificates for every role\n  seriatim dev --governors                        with two governors, who sign every change\n  seriatim dev --pairs 32                         with settlements running all the time"
+    after_help = "Examples:\n  seriatim dev\n  seriatim dev --nodes 5 --data-dir ./ledger      keep the data between runs\n  seriatim dev --tls                              with certificates for every role\n  seriatim dev --private                          a party reads only what concerns it\n  seriatim dev --governors                        with two governors, who sign every change\n  seriatim dev --pairs 32                         with settlements running all the time"
 )]
 pub(crate) struct DevArguments {
     /// Number of voting nodes
@@ -56,6 +56,9 @@ pub(crate) struct DevArguments {
     /// Secure all connections with a CA of the cluster's own, and print the options that commands then need
     #[arg(long)]
     tls: bool,
+    /// Make the ledger private, so that a party reads only what concerns it. Implies --tls
+    #[arg(long)]
+    private: bool,
     /// Appoint two governors and require two certificates, so that no single stolen key moves funds. The governors' keys are
     /// written to the cluster's directory
     #[arg(long)]
@@ -77,13 +80,18 @@ pub(crate) async fn run(arguments: DevArguments) -> anyhow::Result<ExitCode> {
         name: arguments.cluster,
         usual_ports: true,
         directory: arguments.data_dir,
-        tls: arguments.tls,
+        tls: arguments.tls || arguments.private,
     };
     // already running while the cluster starts, because a user may interrupt that, too
     let mut stopping = tokio::spawn(super::signals::asked_to_stop(false));
     let mut cluster = tokio::select! {
         started = LocalCluster::start(&options) => started?,
         _asked = &mut stopping => return Ok(ExitCode::from(INTERRUPTED)),
+    };
+    // a ledger that is kept may have been made private before
+    let auditor = match arguments.private || (options.tls && cluster.client()?.is_private().await?) {
+        true => Some(cluster.make_private().await?),
+        false => None,
     };
     if arguments.governors {
         tokio::select! {
@@ -97,11 +105,13 @@ pub(crate) async fn run(arguments: DevArguments) -> anyhow::Result<ExitCode> {
     let desk = cluster.start_desk().await.inspect_err(|fault| eprintln!("There is no page: {fault}")).ok();
     let mut footer = String::new();
     if arguments.json {
-        println!("{}", addresses(&cluster, &node_keys, &trust, desk.as_ref()));
+        let mut addresses = addresses(&cluster, &node_keys, &trust, desk.as_ref());
+        addresses["auditor_tls_flags"] = auditor.into();
+        println!("{addresses}");
     } else {
         print_addresses(&cluster);
         print_endpoint_advice(&cluster);
-        print_verification(&cluster, &trust);
+        print_verification(&cluster, &trust, auditor);
         if let Some(desk) = &desk {
             footer = format!("open {}\n", desk.page);
         }
@@ -223,7 +233,8 @@ pub(super) async fn write_trust(cluster: &LocalCluster) -> anyhow::Result<TrustF
     Ok(TrustFile::create(path, trust)?)
 }
 
-pub(super) fn print_verification(cluster: &LocalCluster, file: &TrustFile) {
+/// `auditor` has the flags of an auditor's certificate, if the ledger is private.
+pub(super) fn print_verification(cluster: &LocalCluster, file: &TrustFile, auditor: Option<String>) {
     let path = file.path().display().to_string();
     let is_plain = path.chars().all(|sign| sign.is_alphanumeric() || "/._-".contains(sign));
     let path = if is_plain { path } else { format!("'{}'", path.replace('\'', r"'\''")) };
@@ -234,7 +245,10 @@ pub(super) fn print_verification(cluster: &LocalCluster, file: &TrustFile) {
     println!(
         "try: seriatim verify ledger --trust {path} --endpoint {}{}",
         cluster.endpoints().join(","),
-        cluster.tls_flags().map(|(_, trust_only)| format!(" {trust_only}")).unwrap_or_default()
+        auditor
+            .or(cluster.tls_flags().map(|(_, trust_only)| trust_only))
+            .map(|flags| format!(" {flags}"))
+            .unwrap_or_default()
     );
 }
 

@@ -328,6 +328,9 @@ fn describe(change: &ConfigurationChange) -> String {
         let period = keep_ms.map(|keep| humantime::format_duration(std::time::Duration::from_millis(keep)).to_string());
         return format!("references are remembered for {}", period.as_deref().unwrap_or("ever"));
     }
+    if Setting::of(change) == Some(Setting::MakePrivate) {
+        return "the ledger is made private".to_owned();
+    }
     let list = |keys: &[ledger::Party]| keys.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ");
     match change {
         ConfigurationChange::AddValidators(keys) => format!("validators added: {}", list(keys)),

@@ -66,7 +66,8 @@ impl ProverArgs {
             let prover = Arc::clone(&prover);
             Arc::new(move || prover.newest_copy())
         };
-        let router = http::router(metrics, copies, tls.clone());
+        let ledger = nodes.client().ledger(ClusterId::of_name(&config.cluster)).connect()?;
+        let router = http::router(metrics, copies, ledger, tls.clone());
         let front = HttpServer::serve(config.http_listen, router, tls.as_ref()).await?;
         let (http, key) = (front.address(), key.party().to_string());
         tracing::info!(%http, %key, solver = prover::solver_version(), "proving");

@@ -75,26 +75,34 @@ async fn dispatch(arguments: WalletArguments) -> anyhow::Result<ExitCode> {
     if let WalletCommand::Name { name, party } = &command {
         return address_book::name(&book, name.as_deref(), party.as_deref(), json);
     }
-    // look-ups need no key
+    // look-ups need a key only on a private ledger
+    let connect = || {
+        let client = endpoints.client()?.connect()?;
+        Key::load(&key).into_iter().for_each(|key| client.read_for(std::sync::Arc::new(key)));
+        anyhow::Ok(client)
+    };
+    if let WalletCommand::Pass { valid_for } = command {
+        return print_pass(&connect()?, &load(&key)?, valid_for, json).await;
+    }
     if let WalletCommand::Find { reference, of } = &command {
         let book = AddressBook::load(&book)?;
         let party = match of {
             Some(party) => book.party(party)?,
             None => load(&key)?.party(),
         };
-        return lookups::find(&endpoints.client()?.connect()?, &book, &party, reference, json).await;
+        return lookups::find(&connect()?, &book, &party, reference, json).await;
     }
     if let WalletCommand::Terms { id } = &command {
-        return lookups::terms(&endpoints.client()?.connect()?, id, json).await;
+        return lookups::terms(&connect()?, id, json).await;
     }
     if let WalletCommand::Transaction { id } = &command {
-        return lookups::transaction(&endpoints.client()?.connect()?, id).await;
+        return lookups::transaction(&connect()?, id).await;
     }
     if let WalletCommand::Swap(SwapCommand::Outcome { acceptance }) = &command {
-        return Box::pin(swap::print_outcome(&endpoints.client()?.connect()?, acceptance, json)).await;
+        return Box::pin(swap::print_outcome(&connect()?, acceptance, json)).await;
     }
     if let WalletCommand::Proof { reference, of, terms, output } = &command {
-        let client = endpoints.client()?.connect()?;
+        let client = connect()?;
         let found = match (reference, of) {
             (Some(reference), Some(of)) => {
                 proof::of_reference(&client, &AddressBook::load(&book)?.party(of)?, reference).await
@@ -105,16 +113,16 @@ async fn dispatch(arguments: WalletArguments) -> anyhow::Result<ExitCode> {
         return proof::write(&found?, output, json);
     }
     if let WalletCommand::Receipt { id, output, with_transaction } = &command {
-        return lookups::receipt(&endpoints.client()?.connect()?, id, output, *with_transaction, json).await;
+        return lookups::receipt(&connect()?, id, output, *with_transaction, json).await;
     }
     if let WalletCommand::Settle(arguments) = command {
-        let (loaded, client) = (load(&key)?, endpoints.client()?.connect()?);
-        let wallet = settle::SettlingWallet { client, key: loaded, key_file: key, address_book: book, json };
+        let (loaded, client) = (load(&key)?, connect()?);
+        let wallet = settle::SettlingWallet { client, key: loaded, key_file: key.clone(), address_book: book, json };
         return Box::pin(settle::run(wallet, arguments)).await;
     }
     let session = WalletSession {
         key: load(&key)?,
-        client: endpoints.client()?.connect()?,
+        client: connect()?,
         book: AddressBook::load(&book)?,
         json,
         warning: std::sync::OnceLock::new(),
@@ -122,6 +130,21 @@ async fn dispatch(arguments: WalletArguments) -> anyhow::Result<ExitCode> {
     };
     warn_of_namesake(&key, session.key.party(), &session.book);
     session.run(command).await
+}
+
+async fn print_pass(
+    client: &client::Client,
+    key: &Key,
+    validity: std::time::Duration,
+    as_json: bool,
+) -> anyhow::Result<ExitCode> {
+    let pass = client.prepare_pass(key.party(), validity).await?.sign(key.signing_key());
+    let (party, valid_until) = (key.party().to_string(), desk_engine::time_text(pass.content.valid_until));
+    match as_json {
+        true => println!("{}", json!({ "pass": pass.to_string(), "party": party, "valid_until": valid_until })),
+        false => println!("{pass}"),
+    }
+    Ok(ExitCode::SUCCESS)
 }
 
 /// Never replaces a key, and warns if the file's name stands for a party already.

@@ -11,6 +11,7 @@ mod service;
 mod settling_files;
 mod readme;
 mod references;
+mod privacy;
 mod proofs;
 mod secured;
 mod support_bundle;

@@ -210,7 +210,11 @@ fn a_restored_ledger_applies_nothing_until_the_governors_approve_that_very_place
 
 #[test]
 fn a_program_stops_before_a_signed_protocol_that_it_does_not_know() {
-    let replica = governed();
+    let mut replica = governed();
+    while let Some(next) = replica.state().protocol().next().filter(|next| *next <= Protocol::NEWEST) {
+        let raise = signed(&replica, |change| change.after.protocol = next, &[71, 72]);
+        assert!(takes(&mut replica, raise.carrier()));
+    }
     let (replay, head) = (replay_of(&replica), replica.state().head());
     let raise =
         signed(&replica, |change| change.after.protocol = Protocol::NEWEST.next().unwrap(), &[71, 72]).carrier();

@@ -8,6 +8,7 @@ mod flushes;
 mod governance;
 mod notes;
 mod opening;
+mod privacy;
 mod proposals;
 mod pruning;
 mod reads;

@@ -168,7 +168,8 @@ impl FileSession {
         let compared =
             [(SettlementStatus::Open, self.traits.has_messages), (SettlementStatus::Settled, self.traits.has_receipts)];
         for (status, _) in compared.into_iter().filter(|(_, is_needed)| *is_needed) {
-            let filter = SettlementFilter { status: Some(status), ..SettlementFilter::default() };
+            let filter =
+                SettlementFilter { sight: self.caller.sight(), status: Some(status), ..SettlementFilter::default() };
             let search = JournalSearch { filter, newest_first: true, limit: COMPARED_MAX, ..JournalSearch::default() };
             let found = self.runner.journal.search(search).await?.records;
             self.with_index(move |index| found.iter().try_for_each(|record| index.note_settlement(record))).await?;

@@ -251,7 +251,7 @@ impl Standings {
         party: Party,
         reference: SettlementReference,
     ) -> Result<Option<Standing>, Problem> {
-        let found = self.lookup.recall(own, party, &reference).await?;
+        let found = self.lookup.recall(own, party, &reference).await?.filter(|record| record.involves(&own));
         found.iter().try_for_each(SettlementRecord::expect_known)?;
         Ok(found.map(|record| Standing { reference, record }))
     }

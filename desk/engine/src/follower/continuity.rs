@@ -100,6 +100,9 @@ async fn has_batch_of(client: &Client, known: &Head, newest: &Head) -> Result<bo
 /// Whether the ledger's memory of references has the event, at the same place and time; `None` if it may have forgotten it.
 async fn remembers(client: &Client, record: &SettlementRecord) -> Result<Option<bool>, Problem> {
     let Some((party, reference, given_to)) = record.references.last() else { return Ok(None) };
+    if !record.parties().into_iter().any(|party| client.can_read_for(&party)) {
+        return Ok(None);
+    }
     let status = client.reference_status(party, reference, Consistency::Linearizable).await?;
     let is_remembered = status.found.iter().chain(&status.ended).any(|(event, head)| {
         (event.transaction, event.sequence, head.log_time) == (record.transaction, record.sequence(), record.time)
@@ -112,7 +115,7 @@ async fn remembers(client: &Client, record: &SettlementRecord) -> Result<Option<
 
 /// Whether an output of the event's transaction is live, at the same place in the order. The state is never pruned.
 async fn has_output_of(client: &Client, record: &SettlementRecord) -> Result<bool, Problem> {
-    for party in record.parties() {
+    for party in record.parties().into_iter().filter(|party| client.can_read_for(party)) {
         let mut after = None;
         for _ in 0..PAGES_MAX {
             let page = client.holdings(&party, after.as_ref(), PAGE_OUTPUTS, Consistency::Linearizable).await?;
@@ -140,6 +143,8 @@ pub(crate) async fn kept_beginning(client: &Client) -> Result<HistoryPoint, Prob
             Err(problem) => Err(problem),
         };
         match first {
+            // the records of a private ledger do not say where their batch begins
+            Ok(Update { head, .. }) if client.is_known_private() => return Ok(HistoryPoint::after_head(&head)),
             Ok(Update { head, records, .. }) => {
                 let sequence = records.first().map_or(head.size, |first| first.sequence);
                 return Ok(HistoryPoint { batch: head.batch, sequence, time: head.log_time });

@@ -26,6 +26,9 @@ pub(super) async fn reconcile(
     let read_by = client.position(Consistency::Linearizable).await?.batch;
     let (mut corrected, mut ends) = (Vec::new(), BTreeMap::new());
     for record in journal.open_proposals().await.map_err(journal_failed)? {
+        if !record.parties().into_iter().any(|party| client.can_read_for(&party)) {
+            continue;
+        }
         let live = record.terms.and_then(|terms| open.get(&terms));
         if record.allocations.iter().all(|known| live.is_some_and(|live| is_locked(live, known))) {
             continue;

@@ -34,12 +34,26 @@ impl Follower {
     pub(super) async fn resume(
         &self,
         followed: &mut FollowedLedger,
-        parties: BTreeSet<Party>,
+        mut parties: BTreeSet<Party>,
     ) -> Result<Resumption, Interruption> {
         let life = continuity::life_of(&self.client).await?;
+        parties.retain(|party| self.client.can_read_for(party));
         let newest = self.client.position(Consistency::Linearizable).await?;
         let before = self.journal.life().await.map_err(journal_failed)?;
         let mut next = self.verified_end(followed, before.as_ref(), &life, &newest).await?;
+        for party in (&followed.parties - &parties).into_iter().filter(|party| self.names.is_followed(party)) {
+            tracing::warn!(
+                party = party.address(),
+                "not followed: the ledger is private, and the desk has no valid pass"
+            );
+            self.journal.note_lapse(party, next).await.map_err(journal_failed)?;
+        }
+        for party in &parties - &followed.parties {
+            if let Some(from) = self.journal.lapse_of(party).await.map_err(journal_failed)? {
+                self.read_lapse(party, from, next).await?;
+                followed.parties.insert(party);
+            }
+        }
         if parties.is_empty() {
             (followed.head, next) = (Some(newest), HistoryPoint::after_head(&newest));
         }
@@ -122,7 +136,7 @@ impl Follower {
     /// The events of parties from a batch on. If that is pruned, they begin with the kept history, and the point says where that is.
     async fn kept_events(&self, from: u64, parties: &BTreeSet<Party>) -> Result<(EventBatches, HistoryPoint), Problem> {
         // no party would mean all of them
-        let watched: Vec<Party> = parties.iter().copied().chain(parties.is_empty().then(|| self.nobody())).collect();
+        let watched: Vec<Party> = parties.iter().copied().chain(parties.is_empty().then_some(self.nobody)).collect();
         let mut kept = HistoryPoint::BEGINNING;
         loop {
             let first = from.max(kept.batch);
@@ -167,6 +181,21 @@ impl Follower {
         }
         gaps.retain(|gap| gap.from.sequence < gap.until.sequence && !gap.parties.is_empty());
         Ok(gaps)
+    }
+
+    /// Reads what a party has done while the desk had no pass of it.
+    async fn read_lapse(&self, party: Party, from: HistoryPoint, until: HistoryPoint) -> Result<(), Interruption> {
+        if from.sequence >= until.sequence || from.batch >= until.batch {
+            return Ok(());
+        }
+        let missed = JournalGap { from, until, cause: GapCause::AddedPast, parties: [party].into() };
+        let (events, kept) = self.kept_events(from.batch, &missed.parties).await?;
+        if kept.sequence > from.sequence {
+            let pruned = JournalGap { cause: GapCause::Pause, ..missed.clone() };
+            self.journal.add_gap(pruned).await.map_err(journal_failed)?;
+            return reconcile(&self.client, &self.journal, &missed.parties, &until, until.batch).await;
+        }
+        self.read_past(events, missed).await
     }
 
     /// Adds the events up to the end of `passed`. If there are any, notes that readers may have passed them.

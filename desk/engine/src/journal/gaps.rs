@@ -58,7 +58,7 @@ pub enum GapCause {
     NotRecorded,
     /// A proposal from an earlier gap was withdrawn or has expired here, and its legs are not known.
     UnknownProposal,
-    /// The journal has these events, but got them with parties that were added later: a reader may have passed them before.
+    /// The journal has these events, but got them later, with an added party or a new pass: a reader may have passed them before.
     AddedPast,
 }
 
@@ -71,7 +71,7 @@ impl GapCause {
             Self::AddedParty => "parties were added to this desk later",
             Self::NotRecorded => "an earlier version kept the journal, and did not note what it lacks",
             Self::UnknownProposal => "a proposal that this desk does not know was withdrawn or has expired",
-            Self::AddedPast => "added parties have brought earlier events, which only a reader from `start` gets",
+            Self::AddedPast => "an added party or a new pass has brought earlier events: read them again, with `party`",
         }
     }
 }
@@ -106,6 +106,17 @@ impl Journal {
         self.change_gaps(move |tables| tables.add_gap(&gap)).await
     }
 
+    /// Notes from where on a party is not followed, because its pass has ended. The note is a gap without a length.
+    pub(crate) async fn note_lapse(&self, party: Party, at: HistoryPoint) -> Result<(), Problem> {
+        self.add_gap(JournalGap { from: at, until: at, cause: GapCause::AddedPast, parties: [party].into() }).await
+    }
+
+    /// A point up to which the journal had followed a party, when a pass of it ended.
+    pub(crate) async fn lapse_of(&self, party: Party) -> Result<Option<HistoryPoint>, Problem> {
+        let is_lapse = move |row: &JournalGap| row.from == row.until && row.parties.contains(&party);
+        self.run_unverified(move |tables| Ok(tables.gap_rows()?.into_iter().rfind(is_lapse).map(|row| row.from))).await
+    }
+
     /// Takes the operator's word that the earlier program which kept the journal missed nothing.
     ///
     /// # Errors
@@ -134,6 +145,10 @@ impl Journal {
 
 impl JournalTables<'_> {
     pub(super) fn gaps(&self) -> Result<Vec<JournalGap>> {
+        Ok(self.gap_rows()?.into_iter().filter(|row| row.from != row.until).collect())
+    }
+
+    fn gap_rows(&self) -> Result<Vec<JournalGap>> {
         let mut statement = self.connection.prepare_cached("SELECT gap FROM gaps")?;
         let mut gaps = statement.query_map([], decoded)?.collect::<Result<Vec<JournalGap>>>()?;
         gaps.sort_by_key(|gap| (gap.from.sequence, gap.until.sequence));

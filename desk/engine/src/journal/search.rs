@@ -6,6 +6,7 @@ use rusqlite::{Result, ToSql};
 
 use super::tables::{JournalTables, decoded, integer};
 use crate::record::{SettlementRecord, SettlementStatus};
+use crate::sight::Sight;
 
 /// Rows that one page looks at. Then it ends, even if it is empty, because instructions wait for the journal meanwhile.
 const EXAMINED_MAX: usize = 10_000;
@@ -15,6 +16,8 @@ const HISTORY_EVENTS_MAX: i64 = 16;
 /// Which settlements to find. All conditions that are given must hold.
 #[derive(Debug, Clone, Default)]
 pub struct SettlementFilter {
+    /// The caller sees it.
+    pub sight: Sight,
     /// This party pays or receives.
     pub party: Option<Party>,
     /// This asset moves.
@@ -57,7 +60,8 @@ pub struct JournalPage {
 
 impl SettlementFilter {
     fn matches(&self, record: &SettlementRecord) -> bool {
-        self.party.is_none_or(|party| record.involves(&party))
+        self.sight.shows(record)
+            && self.party.is_none_or(|party| record.involves(&party))
             && self.asset.is_none_or(|asset| record.legs.iter().any(|leg| leg.asset == asset))
             && self.reference.as_ref().is_none_or(|wanted| {
                 record.references.iter().any(|(_, given, _)| look_alike(given.as_str(), wanted.as_str()))

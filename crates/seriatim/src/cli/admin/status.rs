@@ -135,6 +135,10 @@ fn status_text(
     let kept = kept.unwrap_or("ever".to_owned());
     text.push_str(&format!("\n\nhistory: from batch {}, kept for {kept}", first.earliest_batch));
     text.push_str(&format!("\nreferences: {}", references_text(first)));
+    text.push_str(match first.is_private {
+        true => "\nprivate: a party reads only what concerns it",
+        false => "\nopen: every client reads everything (`seriatim admin make-private`)",
+    });
     let Some(set) = &first.validators else { return text };
     text.push_str(&format!(
         "\n\nvalidators: {} keys, {} required, epoch {} (as node {} sees them)\n",

@@ -98,6 +98,9 @@ pub(crate) struct LoadArguments {
     /// Give the temporary cluster two governors, and require two certificates
     #[arg(long, conflicts_with = "endpoints")]
     governors: bool,
+    /// Make the temporary cluster's ledger private. Implies --tls
+    #[arg(long, conflicts_with = "endpoints")]
+    private: bool,
     /// Skip the audit of every node's history at the end; the report says so
     #[arg(long)]
     no_audit: bool,
@@ -121,9 +124,16 @@ pub(crate) async fn run(arguments: LoadArguments) -> anyhow::Result<ExitCode> {
 
 impl LoadArguments {
     fn target(&self) -> anyhow::Result<TargetCluster> {
-        let Self { nodes, validators, provers, tls, governors, .. } = *self;
+        let Self { nodes, validators, provers, tls, governors, private, .. } = *self;
         if self.endpoints.is_empty() {
-            return Ok(TargetCluster::Temporary { nodes, validators, provers, tls, governors });
+            return Ok(TargetCluster::Temporary {
+                nodes,
+                validators,
+                provers,
+                tls: tls || private,
+                governors,
+                private,
+            });
         }
         Ok(TargetCluster::Running(Access {
             addresses: self.endpoints.clone(),
@@ -178,6 +188,7 @@ impl LoadArguments {
             .into_iter()
             .chain(others)
             .chain(governors)
+            .chain(self.private.then(|| ("private", true.to_string())))
             .chain(steps)
             .map(|(name, value)| (name.to_owned(), value))
             .collect()

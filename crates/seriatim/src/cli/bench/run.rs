@@ -31,6 +31,8 @@ pub enum TargetCluster {
         tls: bool,
         /// Whether it has governors, and requires two certificates.
         governors: bool,
+        /// Whether its ledger is private.
+        private: bool,
     },
     /// The nodes of a running cluster.
     Running(Access),
@@ -52,7 +54,7 @@ pub struct RunOptions {
 pub async fn run(target: &TargetCluster, load: Load, run_options: RunOptions) -> anyhow::Result<Report> {
     match target {
         TargetCluster::Running(nodes) => run_against(nodes, &[Watched::load_generator()], load, run_options).await,
-        TargetCluster::Temporary { nodes, validators, provers, tls, governors } => {
+        TargetCluster::Temporary { nodes, validators, provers, tls, governors, private } => {
             let options = LocalOptions {
                 nodes: usize::from(*nodes),
                 validators: usize::from(*validators),
@@ -63,6 +65,9 @@ pub async fn run(target: &TargetCluster, load: Load, run_options: RunOptions) ->
                 tls: *tls,
             };
             let cluster = LocalCluster::start(&options).await?;
+            if *private {
+                cluster.make_private().await?;
+            }
             if *governors {
                 cluster.govern().await?;
             }

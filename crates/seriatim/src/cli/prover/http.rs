@@ -4,15 +4,17 @@ use std::sync::Arc;
 
 use axum::Router;
 use axum::body::Body;
-use axum::extract::State;
+use axum::extract::{Request as HttpRequest, State};
 use axum::http::header;
 use axum::response::{IntoResponse, Response};
 use axum::routing::get;
+use client::Client as LedgerClient;
 use proto::{Problem, ProblemKind};
 use rest::HttpFailure;
+use service::access::{peer_of, permit_reading_everything, reads_everything};
 use service::http::{log_level_router, with_probes_and_metrics};
 use service::metrics::exposition;
-use tls::Identity;
+use tls::{Identity, Peer};
 use tokio_util::io::ReaderStream;
 
 use super::metrics::ProverMetrics;
@@ -20,13 +22,14 @@ use super::metrics::ProverMetrics;
 /// Opens the newest copy of a prover's replay, if there is one.
 type ReplayCopies = Arc<dyn Fn() -> std::io::Result<Option<std::fs::File>> + Send + Sync>;
 
-/// `identity` secures the prover's connections.
+/// `identity` secures the prover's connections. `ledger` is asked whether a copy is for everybody.
 pub(super) fn router(
     metrics: impl Fn() -> ProverMetrics + Clone + Send + Sync + 'static,
     copies: ReplayCopies,
+    ledger: LedgerClient,
     identity: Option<Identity>,
 ) -> Router {
-    let routes = log_level_router().route("/v1/replay-copy", get(replay_copy)).with_state(copies);
+    let routes = log_level_router().route("/v1/replay-copy", get(replay_copy)).with_state((copies, ledger));
     let readiness = {
         let metrics = metrics.clone();
         move || metrics().readiness()
@@ -41,7 +44,15 @@ fn newest_copy(copies: &ReplayCopies) -> std::io::Result<Option<(Option<u64>, st
     Ok(Some((metadata.is_file().then_some(metadata.len()), copy)))
 }
 
-async fn replay_copy(State(copies): State<ReplayCopies>) -> Result<Response, HttpFailure> {
+async fn replay_copy(
+    State((copies, ledger)): State<(ReplayCopies, LedgerClient)>,
+    request: HttpRequest,
+) -> Result<Response, HttpFailure> {
+    let peer = peer_of(request.extensions());
+    // a prover without a certificate gets no evidence of a private ledger
+    if peer != Peer::Plain && !reads_everything(peer) && ledger.is_private().await? {
+        permit_reading_everything(peer, "a copy of the replay")?;
+    }
     let opened = tokio::task::spawn_blocking(move || newest_copy(&copies)).await;
     let found = opened.map_err(std::io::Error::from).flatten().map_err(|fault| {
         if fault.kind() == std::io::ErrorKind::ResourceBusy {
@@ -65,6 +76,7 @@ mod tests {
     use std::time::Duration;
 
     use axum::http::Request;
+    use client::testkit::LocalLedger;
     use http_body_util::BodyExt;
     use hyper_util::client::legacy::Client;
     use hyper_util::rt::TokioExecutor;
@@ -92,7 +104,7 @@ mod tests {
         ];
         std::fs::write(path, &whole).unwrap();
         for (copies, expected) in copies {
-            let router = router(ProverMetrics::default, copies, None);
+            let router = router(ProverMetrics::default, copies, LocalLedger::new("copies").client(), None);
             let server = HttpServer::serve("127.0.0.1:0".parse().unwrap(), router, None).await.unwrap();
             let url = format!("http://{}/v1/replay-copy", server.address());
             let response = send(Request::get(url).body(Body::empty()).unwrap()).await;
@@ -112,7 +124,7 @@ mod tests {
 
     #[tokio::test]
     async fn a_wrong_method_is_refused_with_the_allowed_ones() {
-        let router = router(ProverMetrics::default, Arc::new(|| Ok(None)), None);
+        let router = router(ProverMetrics::default, Arc::new(|| Ok(None)), LocalLedger::new("copies").client(), None);
         let server = HttpServer::serve("127.0.0.1:0".parse().unwrap(), router, None).await.unwrap();
         let request =
             Request::delete(format!("http://{}/v1/replay-copy", server.address())).body(Body::empty()).unwrap();

@@ -63,7 +63,7 @@ pub(super) struct PartyFormat {
 
 #[derive(Debug, Clone, Args)]
 pub(super) struct ReferenceOption {
-    /// This party's own name for it, up to 140 bytes. It is public, and a second use is rejected, also of one that looks the same
+    /// This party's own name for it, up to 140 bytes. Whoever sees the transaction reads it, and a second use is rejected, also of one that looks the same
     #[arg(long)]
     pub(super) reference: Option<ReferenceForms>,
 }
@@ -75,6 +75,15 @@ pub(super) enum WalletCommand {
     /// Print this party's public key
     #[command(alias = "address")]
     Party(PartyFormat),
+    /// Print a pass, with which anybody can read this party's business on a private ledger until it expires
+    ///
+    /// Give it to a desk (POST /v1/passes), or send it to a node in the header Seriatim-Pass. It moves nothing, and cannot be
+    /// revoked. The wallet's own commands need none.
+    Pass {
+        /// How long it is valid, at most 24h
+        #[arg(long, value_name = "TIME", default_value = "1h", value_parser = crate::cli::typed::expiry)]
+        valid_for: std::time::Duration,
+    },
     /// Print what this party holds
     Balance,
     /// Issue a quantity of an asset of this party

@@ -36,6 +36,7 @@ impl WalletSession {
         match command {
             WalletCommand::Keygen(_)
             | WalletCommand::Party(_)
+            | WalletCommand::Pass { .. }
             | WalletCommand::Name { .. }
             | WalletCommand::Find { .. }
             | WalletCommand::Transaction { .. }

@@ -73,6 +73,7 @@ pub(super) async fn run(arguments: ScaleArguments) -> anyhow::Result<ExitCode> {
             provers: 0,
             tls: false,
             governors: false,
+            private: false,
         };
         let mut report = run::run(&target, load, RunOptions { audited: !arguments.no_audit, shown: false }).await?;
         "bench load".clone_into(&mut report.workload);

@@ -52,6 +52,9 @@ pub(crate) struct SimArguments {
     /// Also let parties swap in one transaction, with counterparties that cheat or vanish, and check their books
     #[arg(long, conflicts_with_all = ["desks", "governors"])]
     swaps: bool,
+    /// Make every ledger private. Parties swap on it while an outsider asks for their business, or with --desks, firms use desks
+    #[arg(long, conflicts_with_all = ["governors", "steal"])]
+    private: bool,
     /// Give every ledger governors, and require two of them and two certificates. Some seeds have them anyway
     #[arg(long, conflicts_with = "desks")]
     governors: bool,
@@ -227,7 +230,9 @@ impl SeedRunner<'_> {
 fn keep(file: &mut File, options: &SimulationOptions) -> anyhow::Result<()> {
     let kinds: Vec<String> = options.kinds.iter().map(|kind| format!("{kind:?}")).collect();
     let kind = match (options.desks, options.governors) {
+        (true, _) if options.private => "private desks ",
         (true, _) => "desks ",
+        (false, _) if options.private => "private ",
         (false, true) => "governors ",
         (false, false) if options.swaps => "swaps ",
         (false, false) => "",
@@ -243,6 +248,7 @@ fn options(arguments: &SimArguments, seed: u64) -> SimulationOptions {
         steps: arguments.steps,
         desks: arguments.desks || arguments.faults.iter().any(|kind| kind.affects_desks()),
         swaps: arguments.swaps,
+        private: arguments.private,
         governors: arguments.governors,
         stolen: arguments.steal.clone(),
         faults: !arguments.calm,

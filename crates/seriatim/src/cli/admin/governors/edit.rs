@@ -35,6 +35,7 @@ pub(in crate::cli::admin) enum SettingsEdit {
         keep_ms: Option<u64>,
         allow_repeats: bool,
     },
+    MakePrivate,
     RaiseProtocol,
     ApproveRestore,
     VoidChanges,
@@ -77,6 +78,7 @@ impl SettingsEdit {
                 check_references(*keep_ms, *allow_repeats, before, after)?;
                 after.keep_references_ms = *keep_ms;
             }
+            Self::MakePrivate => after.is_private = true,
             Self::RaiseProtocol => {
                 let next = before.protocol.next().filter(|next| *next <= Protocol::NEWEST);
                 after.protocol = next.ok_or_else(|| {

@@ -19,6 +19,8 @@ use crate::cli::text::CommandOutput;
 
 /// Ends with the version of the wording. Governors' machines are rarely upgraded, so other words need another version.
 const BEGIN: &str = "-----BEGIN-SERIATIM-CHANGE-1-----";
+/// Version 2 has the words for private ledgers, and is used only for them.
+const BEGIN_PRIVATE: &str = "-----BEGIN-SERIATIM-CHANGE-2-----";
 const BEGIN_OF_ANY_VERSION: &str = "-----BEGIN-SERIATIM-CHANGE-";
 const DATA: &str = "-----SIGNED-DATA-----";
 const END: &str = "-----END-SERIATIM-CHANGE-----";
@@ -61,7 +63,8 @@ impl ChangeFile {
 
     pub(super) fn text(&self) -> String {
         let data: Vec<String> = canonical_bytes(&self.signed).chunks(LINE_BYTES).map(hex::encode).collect();
-        format!("{BEGIN}\n{}\n\n{DATA}\n{}\n{END}\n", self.words(), data.join("\n"))
+        let begin = if self.signed.change.after.is_private { BEGIN_PRIVATE } else { BEGIN };
+        format!("{begin}\n{}\n\n{DATA}\n{}\n{END}\n", self.words(), data.join("\n"))
     }
 
     pub(super) fn words(&self) -> String {
@@ -74,7 +77,8 @@ impl ChangeFile {
         let Some(begin) = found.iter().position(|(_, word)| word.starts_with(BEGIN_OF_ANY_VERSION)) else {
             return Err(NO_CHANGE.to_owned());
         };
-        if found[begin].1 != BEGIN {
+        let first = found[begin].1;
+        if ![BEGIN, BEGIN_PRIVATE].contains(&first) {
             return Err("it has a version that this program does not read: use the program that prepared it".to_owned());
         }
         let place = |marker: &str| found.iter().position(|(_, word)| *word == marker);
@@ -83,7 +87,7 @@ impl ChangeFile {
         };
         if let Some((line, _)) = found[..begin].iter().chain(&found[end + 1..]).next() {
             return Err(format!(
-                "line {line} is no part of the change, and nobody signs it: keep only {BEGIN} to {END}"
+                "line {line} is no part of the change, and nobody signs it: keep only {first} to {END}"
             ));
         }
         let digits: String = found[data + 1..end].iter().map(|(_, word)| *word).collect();

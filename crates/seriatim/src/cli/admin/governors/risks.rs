@@ -115,6 +115,10 @@ fn of_history(change: &GovernedChange) -> Vec<String> {
             ),
         ),
         (
+            after.is_private && !before.is_private,
+            "A ledger is private for ever. Programs that show no passes can never read again.".to_owned(),
+        ),
+        (
             after.protocol != before.protocol,
             format!("Programs that do not know protocol {} can never take part again.", after.protocol),
         ),

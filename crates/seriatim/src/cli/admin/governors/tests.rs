@@ -134,7 +134,7 @@ fn a_refusal_names_what_is_wrong_with_a_file() {
         (format!("{text}{text}"), "is no part of the change"),
         (text[..text.len() - 60].to_owned(), "cut off"),
         (text.replace("\n-----END", "00\n-----END"), "are damaged"),
-        (text.replace("CHANGE-1-", "CHANGE-2-"), "a version that this program does not read"),
+        (text.replace("CHANGE-1-", "CHANGE-3-"), "a version that this program does not read"),
         (forged.text(), "is false"),
         (impossible.text(), "4 of 3 governors"),
     ];

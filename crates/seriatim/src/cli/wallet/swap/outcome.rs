@@ -1,4 +1,4 @@
-//! What became of a countersigned swap. It needs no key, and no help from the party that submits.
+//! What became of a countersigned swap. It needs no help from the party that submits, and a key only on a private ledger.
 
 use std::path::Path;
 use std::process::ExitCode;
@@ -15,6 +15,12 @@ use super::file::AcceptedOffer;
 /// `wallet outcome`. Only a swap that has settled counts as a success.
 pub(in crate::cli::wallet) async fn print(client: &Client, file: &Path, as_json: bool) -> anyhow::Result<ExitCode> {
     let AcceptedOffer { signed, acceptance } = AcceptedOffer::read(file)?;
+    let parties = signed.offer.terms().parties();
+    if client.is_private().await? && !parties.iter().any(|party| client.can_read_for(party)) {
+        bail!(
+            "the ledger is private, and tells only the parties of a swap what became of it: give one's key with --key"
+        );
+    }
     // the answer must be about this ledger, and about a transaction that settles these terms
     let transaction = signed.offer.verify(&client.context().await?, &acceptance)?.id().to_string();
     let (terms, valid_until) = (signed.offer.terms(), history::time(signed.offer.valid_until()));

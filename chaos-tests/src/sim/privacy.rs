@@ -1,0 +1,231 @@
+//! Private ledgers: an outsider with a key of its own asks for what is not its own, and members' transactions are checked for
+//! what they show to their counterparties.
+//!
+//! The model is naive: the outsider is party to nothing, so no answer to it may have the id of a transaction that was ordered in
+//! private. Every record, output and event has one.
+
+use std::collections::BTreeSet;
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use bytes::Bytes;
+use client::{LedgerApi, Problem};
+use futures::StreamExt;
+use futures::future::BoxFuture;
+use futures::stream::BoxStream;
+use ledger::batch::BatchRecord;
+use ledger::identifier::canonical_bytes;
+use ledger::setting::Setting;
+use ledger::signature::SigningKey;
+use ledger::{Limits, LogTime, Party, SettlementEvent, UnsignedPass};
+use prost::Message;
+use proto::wire;
+use seams::{Address, Clock};
+use tokio::time::{Instant, sleep, timeout};
+
+use crate::check::Property;
+use crate::dice::{Dice, lock};
+use crate::sim::access::SimNodeApi;
+use crate::sim::clock::NodeClock;
+use crate::sim::cluster::SimCluster;
+use crate::sim::network::SimNetwork;
+use crate::sim::observations::Observations;
+use crate::sim::world::Simulation;
+
+/// How long the outsider waits for an answer, and how long it keeps a stream open.
+const CALL_TIMEOUT: Duration = Duration::from_millis(500);
+const STREAM_TIME: Duration = Duration::from_secs(3);
+/// How long making a ledger private is tried.
+const CHANGE_TIMEOUT: Duration = Duration::from_secs(60);
+const PASS_VALIDITY_MS: u64 = 60_000;
+
+/// Makes the ledger private after a pause, at whichever node leads.
+pub(super) async fn make_private(cluster: SimCluster, pause: Duration) {
+    sleep(pause).await;
+    let deadline = Instant::now() + CHANGE_TIMEOUT;
+    while !cluster.replicas().iter().any(|(_, replica)| replica.state().is_private()) && Instant::now() < deadline {
+        if let Some((group, replica)) = cluster.leaders().first().and_then(|leader| cluster.replica(*leader)) {
+            let attempt = Instant::now() + CALL_TIMEOUT;
+            drop(group.spawn(async move { replica.configure(Setting::MakePrivate.change(), attempt).await }).await);
+        }
+        sleep(Duration::from_millis(50)).await;
+    }
+}
+
+/// The batches after the one that has made the ledger private.
+fn private_batches(observations: &Observations) -> Vec<Arc<BatchRecord>> {
+    let batches = (1..=observations.newest()).filter_map(|number| observations.batch(number));
+    batches.skip_while(|batch| batch.change != Some(Setting::MakePrivate.change())).collect()
+}
+
+/// Checks that no private transaction tells a party of a settlement that does not name it.
+pub(super) fn check_counterparties(world: &Simulation, observations: &Observations) {
+    for batch in private_batches(observations) {
+        for (record, received) in batch.records.iter().zip(batch.transactions(&Limits::V1).unwrap_or_default()) {
+            let events = record.events(&received).into_iter().filter(|event| !event.legs.is_empty());
+            let parties: BTreeSet<BTreeSet<Party>> = events.map(|event| event.parties().collect()).collect();
+            world.count_checks(Property::Privacy, 1);
+            if parties.len() > 1 {
+                let what = format!("transaction {} has settlements with different counterparties", record.sequence);
+                world.violation(Property::Privacy, what);
+            }
+        }
+    }
+}
+
+/// Knows every identifier, as if it had guessed them, and has no key but its own.
+#[derive(Debug, Clone)]
+pub(super) struct Outsider {
+    world: Simulation,
+    network: SimNetwork,
+    cluster: SimCluster,
+    observations: Observations,
+    dice: Arc<Dice>,
+    key: SigningKey,
+    answers: Arc<Mutex<Vec<NamedAnswer>>>,
+}
+
+/// The name of a call, and a message of its answer.
+type NamedAnswer = (&'static str, Vec<u8>);
+type Call<T> = BoxFuture<'static, Result<T, Problem>>;
+
+impl Outsider {
+    pub(super) fn new(
+        world: &Simulation,
+        network: &SimNetwork,
+        cluster: &SimCluster,
+        observations: &Observations,
+    ) -> Self {
+        Self {
+            world: world.clone(),
+            network: network.clone(),
+            cluster: cluster.clone(),
+            observations: observations.clone(),
+            dice: Arc::new(world.branch()),
+            key: SigningKey::from_seed(world.key_seed()),
+            answers: Arc::default(),
+        }
+    }
+
+    /// Asks for one thing after another until this virtual time.
+    pub(super) async fn run(self, until: Duration) {
+        while self.world.now() < until {
+            sleep(Duration::from_millis(self.dice.between(20..=200))).await;
+            self.ask_about_some_event();
+        }
+        sleep(STREAM_TIME).await;
+    }
+
+    fn ask_about_some_event(&self) -> Option<()> {
+        let newest = self.observations.newest();
+        let batch = self.observations.batch(self.dice.between(newest.saturating_sub(10)..=newest))?;
+        let events: Vec<SettlementEvent> = batch.update(&Limits::V1).ok()?.events;
+        let event = self.dice.pick(&events)?;
+        let (victim, reference) = match event.references.first() {
+            Some((party, reference)) => (*party, reference.to_string()),
+            None => (event.parties().next()?, "none".to_owned()),
+        };
+        let bytes = |id: &[u8; 32]| Bytes::copy_from_slice(id);
+        let (transaction, party) = (bytes(event.transaction.as_bytes()), bytes(victim.as_bytes()));
+        let terms = event.terms.map(|terms| bytes(terms.as_bytes())).unwrap_or_default();
+        let (passes, from_batch) = (self.passes(victim)?, batch.head.batch);
+        let parties = if self.dice.chance(700) { Vec::new() } else { vec![party.clone()] };
+        let node = *self.dice.pick(&self.cluster.nodes())?;
+        let node =
+            SimNodeApi::new(&self.network, &self.cluster, &Address::new("outsider:1"), node).without_certificate();
+        let by_reference = wire::FindReferenceRequest {
+            party: party.clone(),
+            reference,
+            passes: passes.clone(),
+            ..Default::default()
+        };
+        match self.dice.between(0..=10) {
+            0 => {
+                let request = wire::GetTransactionRequest { transaction, consistency: None, with_body: true, passes };
+                self.keep("GetTransaction", node.get_transaction(request));
+            }
+            1 => self.keep("GetReceipt", node.get_receipt(wire::GetReceiptRequest { transaction, passes })),
+            2 => {
+                let request = wire::ListHoldingsRequest { owner: party, passes, ..Default::default() };
+                self.keep("ListHoldings", node.list_holdings(request));
+            }
+            3 => {
+                let request = wire::ListProposalsRequest { party, passes, ..Default::default() };
+                self.keep("ListProposals", node.list_proposals(request));
+            }
+            4 => {
+                let request = wire::ListProposalsRequest { terms, passes, ..Default::default() };
+                self.keep("ListProposals by terms", node.list_proposals(request));
+            }
+            5 => self.keep("FindReference", node.find_reference(by_reference)),
+            6 => self.keep("GetReference", node.get_reference(by_reference)),
+            7 => self.keep(
+                "GetReference by terms",
+                node.get_reference(wire::FindReferenceRequest { terms, ..by_reference }),
+            ),
+            8 => {
+                let request =
+                    wire::WatchUpdatesRequest { from_batch, parties, with_records: true, with_progress: true, passes };
+                self.follow("WatchUpdates", node.watch_updates(request));
+            }
+            9 => {
+                let request = wire::WatchEventsRequest { from_batch, parties, with_unattributed: true, passes };
+                self.follow("WatchEvents", node.watch_events(request));
+            }
+            _ => self.follow("WatchEvidence", node.watch_evidence(wire::WatchEvidenceRequest { from_batch })),
+        }
+        Some(())
+    }
+
+    /// None, its own, or also one that it has signed in the victim's name.
+    fn passes(&self, victim: Party) -> Option<Vec<Bytes>> {
+        let registry = self.cluster.replicas().first()?.1.state().registry()?;
+        let valid_until = LogTime::from_unix_millis(NodeClock::exact(&self.world).unix_millis() + PASS_VALIDITY_MS);
+        let pass = |party| {
+            let unsigned = UnsignedPass::new(
+                self.cluster.identity().cluster,
+                *registry.incarnation.as_bytes(),
+                party,
+                valid_until,
+            );
+            Bytes::from(canonical_bytes(&unsigned.sign(&self.key)))
+        };
+        Some(match self.dice.between(0..=4) {
+            0 => Vec::new(),
+            1 => vec![pass(self.key.party()), pass(victim)],
+            _ => vec![pass(self.key.party())],
+        })
+    }
+
+    fn keep<T: Message + 'static>(&self, name: &'static str, call: Call<T>) {
+        let answers = Arc::clone(&self.answers);
+        drop(tokio::spawn(timeout(CALL_TIMEOUT, async move {
+            if let Ok(answer) = call.await {
+                lock(&answers).push((name, answer.encode_to_vec()));
+            }
+        })));
+    }
+
+    fn follow<T: Message + 'static>(&self, name: &'static str, call: Call<BoxStream<'static, Result<T, Problem>>>) {
+        let answers = Arc::clone(&self.answers);
+        drop(tokio::spawn(timeout(STREAM_TIME, async move {
+            let Ok(mut messages) = call.await else { return };
+            while let Some(Ok(message)) = messages.next().await {
+                lock(&answers).push((name, message.encode_to_vec()));
+            }
+        })));
+    }
+
+    /// Searches all answers for the ids of private transactions.
+    pub(super) fn check(&self) {
+        let batches = private_batches(&self.observations);
+        let records = batches.iter().flat_map(|batch| &batch.records);
+        let private: BTreeSet<&[u8]> = records.map(|record| record.transaction.as_bytes().as_slice()).collect();
+        let answers = lock(&self.answers);
+        self.world.count_checks(Property::Privacy, if private.is_empty() { 0 } else { answers.len() });
+        let leaking = answers.iter().filter(|(_, answer)| answer.windows(32).any(|id| private.contains(id)));
+        for name in leaking.map(|(name, _)| name).collect::<BTreeSet<_>>() {
+            self.world.violation(Property::Privacy, format!("{name} shows an outsider a private transaction"));
+        }
+    }
+}

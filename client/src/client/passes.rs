@@ -1,0 +1,250 @@
+//! The passes with which a client reads on a private ledger. It makes and renews them by itself for the signers that it knows.
+//!
+//! On an open ledger nothing is signed and nothing is sent.
+
+use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures::future::BoxFuture;
+use futures::stream::{self, BoxStream};
+use futures::{FutureExt, StreamExt};
+use ledger::identifier::canonical_bytes;
+use ledger::pass::{PassFault, VALIDITY_MS_MAX};
+use ledger::{LogTime, Party, Pass, UnsignedPass};
+use proto::convert::Consistency;
+use proto::privacy::PassRefusal;
+use proto::{Problem, ProblemKind};
+use seams::compiled_once;
+
+use super::Client;
+use crate::signer::Signer;
+
+/// How long the client's own passes are valid, in milliseconds. They are renewed when half of that has passed.
+const OWN_VALIDITY_MS: u64 = 10 * 60 * 1_000;
+
+type Messages<T> = BoxStream<'static, Result<T, Problem>>;
+
+#[derive(Debug, Default)]
+pub(super) struct Passes {
+    /// Whether a node has said so. A ledger never becomes open again.
+    is_private: AtomicBool,
+    separates_counterparties: AtomicBool,
+    parties: Mutex<BTreeMap<Party, PassSource>>,
+    /// Held while passes are made, so that one signature serves all calls.
+    signing: tokio::sync::Mutex<()>,
+}
+
+#[derive(Debug, Default)]
+struct PassSource {
+    signer: Option<Arc<dyn Signer>>,
+    pass: Option<Pass>,
+}
+
+/// Whose passes a call shows.
+#[derive(Debug, Clone, Copy)]
+pub(super) enum Readers<'a> {
+    /// Those of all parties for which the client reads.
+    All,
+    /// Those of these parties, or of all if it names none.
+    Named(&'a [Party]),
+    /// That of this party; without one, those of all, which may be its counterparties.
+    OrCounterparties(&'a Party),
+}
+
+impl Passes {
+    fn lock(&self) -> MutexGuard<'_, BTreeMap<Party, PassSource>> {
+        self.parties.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub(super) fn note_private(&self) {
+        self.is_private.store(true, Ordering::Relaxed);
+    }
+
+    /// Learns from a node's refusal. Returns whether another attempt may succeed.
+    pub(super) fn note_refusal(&self, refusal: PassRefusal) -> bool {
+        self.note_private();
+        let mut parties = self.lock();
+        if refusal == PassRefusal::Invalid {
+            parties.values_mut().filter(|source| source.signer.is_some()).for_each(|source| source.pass = None);
+        }
+        !parties.is_empty()
+    }
+}
+
+impl Client {
+    /// Lets the client read what concerns a signer's party, if the ledger is private. Accounts and strategies do this themselves.
+    pub fn read_for(&self, signer: Arc<dyn Signer>) {
+        let party = signer.party();
+        self.shared.passes.lock().entry(party).or_default().signer = Some(signer);
+    }
+
+    /// Lets the client read for a party that signs elsewhere, until the pass expires. Of two passes, the longer one is kept.
+    ///
+    /// # Errors
+    /// If its party has not signed it. Its ledger and time are checked whenever it is needed: see [`Self::can_read_for`].
+    pub fn add_pass(&self, pass: Pass) -> Result<(), PassFault> {
+        if !pass.claim().holds() {
+            return Err(PassFault::FalseSignature);
+        }
+        let now = self.now();
+        let mut parties = self.shared.passes.lock();
+        let known = &mut parties.entry(pass.content.party).or_default().pass;
+        if known
+            .is_none_or(|known| known.content.valid_until < pass.content.valid_until || !self.is_usable(&known, now))
+        {
+            *known = Some(pass);
+        }
+        Ok(())
+    }
+
+    /// What a party has to sign to let somebody read for it for this long.
+    ///
+    /// # Errors
+    /// If that is longer than a day, no node answers, or the ledger's protocol is too old for passes.
+    #[compiled_once]
+    pub async fn prepare_pass(&self, party: Party, validity: Duration) -> Result<UnsignedPass, Problem> {
+        let validity_ms = u64::try_from(validity.as_millis()).ok().filter(|ms| (1..=VALIDITY_MS_MAX).contains(ms));
+        let validity_ms =
+            validity_ms.ok_or_else(|| Problem::bad_request("valid_for", "is above zero, and at most 24h"))?;
+        let cluster = self.cluster().await?.identity.cluster;
+        let too_old = || Problem::new(ProblemKind::Unsupported, "this ledger is open, and too old for passes");
+        let incarnation = self.ledger_in_use().and_then(|ledger| ledger.incarnation()).ok_or_else(too_old)?;
+        Ok(UnsignedPass::new(cluster, incarnation, party, self.now().plus_millis(validity_ms)))
+    }
+
+    /// The same client, which shows only the passes of these parties. Without a valid one its reads are refused, so that it never
+    /// takes a transaction of theirs for one that has not happened.
+    #[must_use]
+    pub fn reading_as(&self, parties: impl IntoIterator<Item = Party>) -> Self {
+        Self { shared: Arc::clone(&self.shared), readers: Some(parties.into_iter().collect()) }
+    }
+
+    /// Whether the ledger is private. Unless the client knows that it is, it asks.
+    ///
+    /// # Errors
+    /// If no node answers in time.
+    #[compiled_once]
+    pub async fn is_private(&self) -> Result<bool, Problem> {
+        if !self.is_known_private() {
+            match self.governance(Consistency::Linearizable).await {
+                Ok(status) if status.settings.is_private => self.shared.passes.note_private(),
+                Err(problem) if problem.kind != ProblemKind::Unsupported => return Err(problem),
+                Ok(_) | Err(_) => {}
+            }
+        }
+        Ok(self.is_known_private())
+    }
+
+    /// Whether a node has said that the ledger is private. A client that settles learns it within ten seconds.
+    #[must_use]
+    pub fn is_known_private(&self) -> bool {
+        self.shared.passes.is_private.load(Ordering::Relaxed)
+    }
+
+    /// Whether the client has a party's signer or a valid pass of it, or knows of no need for them.
+    #[must_use]
+    pub fn can_read_for(&self, party: &Party) -> bool {
+        let is_ready = |source: &PassSource| {
+            source.signer.is_some() || source.pass.is_some_and(|pass| self.is_usable(&pass, self.now()))
+        };
+        !self.is_known_private() || self.shared.passes.lock().get(party).is_some_and(is_ready)
+    }
+
+    /// Makes the strategies of this client put only settlements of the same parties into one transaction, as they do on a private
+    /// ledger. Then no proof of one shows a third party's.
+    pub fn separate_counterparties(&self) {
+        self.shared.passes.separates_counterparties.store(true, Ordering::Relaxed);
+    }
+
+    pub(crate) fn separates_counterparties(&self) -> bool {
+        (self.is_known_private() || self.shared.passes.separates_counterparties.load(Ordering::Relaxed))
+            && !flaws::is_planted(flaws::Flaw::CounterpartiesMixed)
+    }
+
+    fn is_usable(&self, pass: &Pass, at: LogTime) -> bool {
+        // before a node has been reached, only the time can be told
+        let ledger = self.ledger_in_use().and_then(|ledger| Some((ledger.ledger(), ledger.incarnation()?)));
+        pass.content.valid_until > at
+            && ledger.is_none_or(|ledger| ledger == (pass.content.cluster, pass.content.incarnation))
+    }
+
+    /// The passes for a call, as canonical bytes. Parties without one are left out: the node says what is missing.
+    pub(super) async fn passes(&self, readers: Readers<'_>) -> Result<Vec<Bytes>, Problem> {
+        if !self.is_known_private() {
+            return Ok(Vec::new());
+        }
+        let parties: Vec<Party> = match (readers, &self.readers) {
+            (Readers::Named(named @ [_, ..]), _) => named.to_vec(),
+            (_, Some(chosen)) => chosen.to_vec(),
+            (Readers::OrCounterparties(party), None) if self.can_read_for(party) => vec![*party],
+            (_, None) => self.shared.passes.lock().keys().copied().collect(),
+        };
+        if !self.due(&parties).is_empty() {
+            self.renew(&parties).await?;
+        }
+        let (known, now) = (self.shared.passes.lock(), self.now());
+        let passes = parties.iter().filter_map(|party| known.get(party)?.pass).filter(|pass| self.is_usable(pass, now));
+        Ok(passes.map(|pass| canonical_bytes(&pass).into()).collect())
+    }
+
+    /// The signers of those parties that need a new pass.
+    fn due(&self, parties: &[Party]) -> Vec<Arc<dyn Signer>> {
+        let (known, soon) = (self.shared.passes.lock(), self.now().plus_millis(OWN_VALIDITY_MS / 2));
+        let sources = parties.iter().filter_map(|party| known.get(party));
+        let due = sources.filter(|source| source.pass.is_none_or(|pass| !self.is_usable(&pass, soon)));
+        due.filter_map(|source| source.signer.clone()).collect()
+    }
+
+    fn renew<'a>(&'a self, parties: &'a [Party]) -> BoxFuture<'a, Result<(), Problem>> {
+        let renewing = async move {
+            let _signing = self.shared.passes.signing.lock().await;
+            for signer in self.due(parties) {
+                let party = signer.party();
+                let unsigned = self.prepare_pass(party, Duration::from_millis(OWN_VALIDITY_MS)).await?;
+                let signed = signer.sign_pass(unsigned).await;
+                let mut known = self.shared.passes.lock();
+                let source = known.entry(party).or_default();
+                match signed {
+                    Ok(pass) => source.pass = Some(pass),
+                    Err(problem) if problem.kind == ProblemKind::Unsupported => source.signer = None,
+                    // a key service may be down for minutes before that matters
+                    Err(_) if source.pass.is_some_and(|pass| self.is_usable(&pass, self.now())) => {}
+                    Err(problem) => {
+                        let why = format!("the signer of {} gives no pass: {problem}", party.address());
+                        return Err(Problem::new(ProblemKind::Unauthenticated, why));
+                    }
+                }
+            }
+            Ok(())
+        };
+        renewing.boxed()
+    }
+
+    /// The same messages. Where a node ends the stream for its passes, `open` continues it from the batch that the node names.
+    pub(super) fn renewing<T: Send + 'static>(
+        &self,
+        messages: Messages<T>,
+        open: impl Fn(Self, u64) -> BoxFuture<'static, Result<Messages<T>, Problem>> + Send + Sync + 'static,
+    ) -> Messages<T> {
+        let next = |state: Option<(Self, Messages<T>, Arc<ReopenStream<T>>)>| async move {
+            let (client, mut messages, open) = state?;
+            loop {
+                let message = messages.next().await?;
+                let Some(PassRefusal::StreamEnded(batch)) = message.as_ref().err().and_then(PassRefusal::of) else {
+                    return Some((message, Some((client, messages, open))));
+                };
+                match open(client.clone(), batch).await {
+                    Ok(continued) => messages = continued,
+                    Err(problem) => return Some((Err(problem), None)),
+                }
+            }
+        };
+        let open: Arc<ReopenStream<T>> = Arc::new(open);
+        stream::unfold(Some((self.clone(), messages, open)), next).fuse().boxed()
+    }
+}
+
+type ReopenStream<T> = dyn Fn(Client, u64) -> BoxFuture<'static, Result<Messages<T>, Problem>> + Send + Sync;

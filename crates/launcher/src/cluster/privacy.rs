@@ -1,0 +1,37 @@
+//! Makes a running cluster's ledger private.
+
+use std::time::Duration;
+
+use proto::{Problem, wire};
+use tls::Role;
+use tokio::time::{Instant, sleep};
+
+use super::{LocalCluster, START_TIMEOUT};
+use crate::fault::LocalFault;
+use crate::status::connect_admin;
+
+impl LocalCluster {
+    /// Makes the ledger private, and returns the flags with which an auditor reads it. Call it before [`Self::govern`].
+    ///
+    /// # Errors
+    /// If the cluster has no TLS, or the change does not take effect in time.
+    pub async fn make_private(&self) -> Result<String, LocalFault> {
+        let (started, access) = (Instant::now(), self.access());
+        loop {
+            let mut refusal = "no node answers".to_owned();
+            if let Some(node) = self.nodes.first()
+                && let Some(mut admin) = connect_admin(&access, &node.address).await
+            {
+                match admin.make_private(wire::MakePrivateRequest { is_confirmed: true }).await {
+                    Ok(_done) => return Ok(self.tls_arguments(Role::Auditor, "auditor")?.join(" ")),
+                    Err(status) => refusal = Problem::from(&status).message,
+                }
+            }
+            // a new ledger is still raising its protocol
+            if started.elapsed() > START_TIMEOUT {
+                return Err(LocalFault::Refused(format!("the ledger is not made private: {refusal}")));
+            }
+            sleep(Duration::from_millis(100)).await;
+        }
+    }
+}

@@ -1,0 +1,115 @@
+//! Calls any gRPC method by its name, with a request for Alice's business.
+
+use bytes::{Buf, BufMut, Bytes};
+use prost::Message;
+use proto::{Problem, ProblemKind, wire};
+use tonic::Status;
+use tonic::codec::{Codec, DecodeBuf, Decoder, EncodeBuf, Encoder};
+use tonic::transport::Channel;
+
+use super::venue::{Answer, Venue};
+
+/// Leaves messages as they are.
+#[derive(Clone, Copy)]
+struct Unchanged;
+
+impl Codec for Unchanged {
+    type Encode = Vec<u8>;
+    type Decode = Vec<u8>;
+    type Encoder = Self;
+    type Decoder = Self;
+
+    fn encoder(&mut self) -> Self {
+        Self
+    }
+
+    fn decoder(&mut self) -> Self {
+        Self
+    }
+}
+
+impl Encoder for Unchanged {
+    type Item = Vec<u8>;
+    type Error = Status;
+
+    fn encode(&mut self, message: Vec<u8>, buffer: &mut EncodeBuf<'_>) -> Result<(), Status> {
+        buffer.put_slice(&message);
+        Ok(())
+    }
+}
+
+impl Decoder for Unchanged {
+    type Item = Vec<u8>;
+    type Error = Status;
+
+    fn decode(&mut self, buffer: &mut DecodeBuf<'_>) -> Result<Option<Vec<u8>>, Status> {
+        Ok(Some(buffer.copy_to_bytes(buffer.remaining()).to_vec()))
+    }
+}
+
+/// The first message of the answer, with the status that HTTP would have for a refusal.
+pub(super) async fn call(channel: Channel, method: &str, request: Vec<u8>) -> Answer {
+    let mut grpc = tonic::client::Grpc::new(channel).max_decoding_message_size(usize::MAX);
+    grpc.ready().await.unwrap();
+    let first = async {
+        let request = tonic::Request::new(request);
+        grpc.server_streaming(request, format!("/{method}").parse().unwrap(), Unchanged)
+            .await?
+            .into_inner()
+            .message()
+            .await
+    };
+    match first.await {
+        Ok(message) => Answer { status: 200, body: message.unwrap_or_default() },
+        Err(status) => {
+            let problem = Problem::from(&status);
+            let refusals =
+                [(ProblemKind::Unauthenticated, 401), (ProblemKind::Forbidden, 403), (ProblemKind::NotFound, 404)];
+            let status = refusals.into_iter().find(|(kind, _)| *kind == problem.kind).map_or(400, |(_, status)| status);
+            // nodes tell each other of a refusal in words only
+            let status = if problem.message.contains(" is for a node: ") { 403 } else { status };
+            Answer { status, body: format!("{problem:?}").into_bytes() }
+        }
+    }
+}
+
+/// Methods that are not named here get an empty request.
+pub(super) fn request(venue: &Venue, method: &str, variant: &str, passes: Vec<Bytes>) -> Vec<u8> {
+    let id = |field: &str| Bytes::from(hex::decode(venue.open[field].as_str().unwrap()).unwrap());
+    let (transaction, batch) = (id("transaction"), venue.open["batch"].as_u64().unwrap());
+    let party = Bytes::copy_from_slice(venue.key("marked-alice").party().as_bytes());
+    let terms = if variant == "by terms" { id("terms") } else { Bytes::new() };
+    let parties = if variant == "by party" { vec![party.clone()] } else { Vec::new() };
+    let issuer = Bytes::copy_from_slice(venue.key("bank").party().as_bytes());
+    match method.rsplit('/').next().unwrap() {
+        "GetTransaction" => {
+            wire::GetTransactionRequest { transaction, consistency: None, with_body: true, passes }.encode_to_vec()
+        }
+        "GetReceipt" => wire::GetReceiptRequest { transaction, passes }.encode_to_vec(),
+        "ListHoldings" => wire::ListHoldingsRequest { owner: party, passes, ..Default::default() }.encode_to_vec(),
+        "ListProposals" => wire::ListProposalsRequest { party, terms, passes, ..Default::default() }.encode_to_vec(),
+        "WatchUpdates" => {
+            wire::WatchUpdatesRequest { from_batch: batch, parties, with_records: true, with_progress: true, passes }
+                .encode_to_vec()
+        }
+        "WatchEvents" => {
+            wire::WatchEventsRequest { from_batch: batch, parties, with_unattributed: true, passes }.encode_to_vec()
+        }
+        "FindReference" | "GetReference" => {
+            wire::FindReferenceRequest { party, reference: "MARK-OPEN".to_owned(), consistency: None, terms, passes }
+                .encode_to_vec()
+        }
+        "GetAsset" | "GetAssetStatus" | "GetSignedDescription" => {
+            let asset = Some(wire::Asset { issuer, symbol: "USD".to_owned() });
+            wire::GetAssetRequest { asset, consistency: None }.encode_to_vec()
+        }
+        "WatchEvidence" => wire::WatchEvidenceRequest { from_batch: batch }.encode_to_vec(),
+        "GetAttestation" => wire::GetAttestationRequest { batch, consistency: None }.encode_to_vec(),
+        "WatchAttestations" => wire::WatchAttestationsRequest { from: 1 }.encode_to_vec(),
+        "Call" | "Stream" => {
+            wire::InternalMessage { method: seams::Method::RaftAppend.number().into(), body: Bytes::new() }
+                .encode_to_vec()
+        }
+        _ => Vec::new(),
+    }
+}

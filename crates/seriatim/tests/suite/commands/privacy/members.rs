@@ -1,0 +1,174 @@
+//! What members of a private ledger do: with the wallet, with the SDK, and through a desk that lacks their keys.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use client::{Account, Client, Consistency, Key, Outcome, Prepared, ProblemKind, Watch};
+use futures::StreamExt;
+use ledger::{Command, Leg, Quantity, Terms};
+use serde_json::{Value, json};
+use tls::Role;
+
+use super::super::basics::{errors, run, text};
+use super::super::support::{eventually, in_time};
+use super::venue::{Venue, contains, curl};
+
+fn client(venue: &Venue) -> Client {
+    venue.access(&venue.files(None)).client().connect().unwrap()
+}
+
+/// Runs a command with the CA alone, or with a certificate.
+async fn command(venue: &Venue, role: Option<Role>, words: &[&str]) -> Result<String, String> {
+    let flags = launcher::tls_flags(&venue.files(role));
+    let flags: Vec<&str> = flags.iter().map(String::as_str).chain(["--endpoint", venue.address("endpoints")]).collect();
+    let output = run(&[words, &flags].concat()).await;
+    if output.status.success() { Ok(text(&output)) } else { Err(text(&output) + &errors(&output)) }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_wallet_reads_with_its_key_and_only_an_auditor_verifies_the_ledger() {
+    let venue = Venue::start(&["--private"]).await;
+    let file = |name: &str| venue.directory.path().join(name).display().to_string();
+    let wallet = async |name: &str, words: &[&str]| {
+        command(&venue, None, &[&["wallet", "--key", venue.key_file(name).to_str().unwrap()], words].concat()).await
+    };
+    let (terms, proof, trust) = (venue.open["terms"].as_str().unwrap(), file("swap.proof"), file("member.trust"));
+    assert!(wallet("marked-alice", &["balance"]).await.unwrap().contains("6829631.94"));
+    assert!(wallet("marked-bob", &["history"]).await.unwrap().contains("MARK-SETTLED"));
+    assert!(wallet("marked-bob", &["proposals"]).await.unwrap().contains(terms));
+    let [guessed, absent] = [terms.to_owned(), "7".repeat(64)];
+    let about = async |terms: &str| format!("{:?}", wallet("carol", &["terms", terms]).await).replace(terms, "TERMS");
+    assert_eq!(about(&guessed).await, about(&absent).await);
+    assert!(wallet("nobody", &["terms", terms]).await.unwrap_err().contains("the ledger is private"));
+
+    wallet("marked-bob", &["accept", terms]).await.unwrap();
+    wallet("marked-alice", &["proof", "MARK-OPEN", "-o", &proof]).await.unwrap();
+    command(&venue, None, &["trust", "init", "--trust", &trust]).await.unwrap();
+    command(&venue, None, &["trust", "update", "--trust", &trust]).await.unwrap();
+    let verify = ["verify", "ledger", "--trust", &trust];
+    assert!(command(&venue, None, &verify).await.unwrap_err().contains("is for an auditor"));
+    eventually(|| async { command(&venue, Some(Role::Auditor), &verify).await.ok() }).await;
+    assert!(command(&venue, Some(Role::Operator), &["admin", "status"]).await.unwrap().contains("\nprivate: "));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn running_clients_go_on_when_their_ledger_becomes_private_and_outsiders_are_cut_off() {
+    let venue = Venue::start(&["--tls", "--provers", "0"]).await;
+    let (client, outsider) = (client(&venue), client(&venue));
+    let account = Account::open(&client, Key::from_seed([1; 32])).await.unwrap();
+    let mut overheard = outsider.updates(&Watch::default()).await.unwrap();
+    let admin = async |words: &[&str]| command(&venue, Some(Role::Operator), &[&["admin"], words].concat()).await;
+    assert!(admin(&["status"]).await.unwrap().contains("\nopen: "));
+    assert!(admin(&["make-private"]).await.unwrap_err().contains("--confirm"));
+    admin(&["make-private", "--confirm"]).await.unwrap();
+    assert_eq!(admin(&["make-private"]).await.unwrap(), "the ledger is private already\n");
+
+    let usd = account.asset("USD".parse().unwrap());
+    let Outcome::Committed { batch, record } =
+        account.issue(usd.symbol, account.party(), Quantity::new(5)).await.unwrap()
+    else {
+        panic!("not issued")
+    };
+    account.wallet().wait_until_batch(&client, batch).await.unwrap();
+    assert_eq!(account.wallet().balance(&account.party(), &usd).free, Quantity::new(5));
+    assert_eq!(in_time(overheard.next()).await.unwrap().unwrap_err().kind, ProblemKind::Unauthenticated);
+    let asked = outsider.transaction(&record.transaction, Consistency::Linearizable, false).await;
+    assert_eq!(
+        asked.unwrap_err().kind,
+        ProblemKind::Unauthenticated,
+        "\"unknown\" could pass for \"never happened\""
+    );
+    let paid =
+        json!({ "action": "pay", "reference": "later", "party": "carol", "counterparty": "bank", "deliver": "1 BOND" });
+    assert_eq!(venue.administer("POST /v1/settlements", &paid)["status"], "settled");
+
+    // the outcome would tell Carol how much the account has
+    let carol = venue.key("carol");
+    let leg = |payer, receiver| Leg { payer, receiver, asset: usd, quantity: Quantity::new(9) };
+    let terms =
+        Terms { legs: vec![leg(account.party(), carol.party()), leg(carol.party(), account.party())], nonce: 1 };
+    let prepared = Prepared::command(&client.context().await.unwrap(), Command::Settle { terms }).unwrap();
+    let signed = prepared.sign(&Key::from_seed([1; 32])).unwrap().sign(&carol).unwrap().finish().unwrap();
+    assert!(
+        matches!(client.submit(&signed).await, Outcome::Refused { problem } if problem.kind == ProblemKind::Forbidden)
+    );
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_stream_ends_with_its_pass_unless_the_client_has_the_next_one() {
+    let venue = Venue::start(&["--private", "--provers", "0"]).await;
+    let (carol, short) = (venue.key("carol"), Duration::from_secs(5));
+    let (lapsing, renewing, pass) = (client(&venue), client(&venue), venue.pass(&carol, short).await);
+    let mut streams = Vec::new();
+    for client in [&lapsing, &renewing] {
+        client.add_pass(pass).unwrap();
+        streams.push(client.events(0, &[carol.party()]).await.unwrap());
+    }
+    renewing.read_for(Arc::new(carol.clone()));
+    let header = [format!("Seriatim-Pass: {pass}")];
+    let ended = curl(&venue.files(None), venue.address("http_endpoints"), "GET /v1/updates", &header, "", "expired");
+    assert!(contains(&ended.body, b"has expired"), "{}", String::from_utf8_lossy(&ended.body));
+    assert_eq!(in_time(streams[0].next()).await.unwrap().unwrap_err().kind, ProblemKind::Unauthenticated);
+
+    // between the end of the first stream and the beginning of the second
+    let paid = json!({ "action": "pay", "reference": "between", "party": "carol", "counterparty": "bank", "deliver": "1 BOND" });
+    venue.administer("POST /v1/settlements", &paid);
+    let batch = in_time(streams[1].next()).await.unwrap().unwrap();
+    assert!(batch.events[0].has_reference(&carol.party(), &"between".parse().unwrap()), "{batch:?}");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_desk_reads_for_a_party_that_signs_elsewhere_while_it_has_its_pass() {
+    let venue = Venue::start(&["--private", "--provers", "0"]).await;
+    let (dave, token) = (Key::from_seed([4; 32]), venue.administrators_token());
+    let give = async || json!({ "pass": venue.pass(&dave, Duration::from_secs(3_600)).await.to_string() });
+    let refusal = |call: &str, body: &str| String::from_utf8(venue.desk(&token, call, body).body).unwrap();
+    assert!(refusal("POST /v1/passes", &give().await.to_string()).contains("does not follow its party"));
+    venue.administer("POST /v1/parties", &json!({ "name": "dave", "address": dave.party().address(), "follow": true }));
+    for call in ["GET /v1/parties/dave/balances", "GET /v1/settlements/own?party=dave", "GET /v1/settlements"] {
+        assert!(refusal(call, "").contains("no valid pass of dave"), "{call}: {}", refusal(call, ""));
+    }
+
+    let prepared = venue.administer("POST /v1/prepare/pass", &json!({ "party": "dave" }));
+    let message: [u8; 48] = hex::decode(prepared["message"].as_str().unwrap()).unwrap().try_into().unwrap();
+    let pass =
+        prepared["content"].as_str().unwrap().to_owned() + &hex::encode(dave.signing_key().sign(&message).as_bytes());
+    assert_eq!(
+        venue.administer("POST /v1/passes", &json!({ "pass": pass }))["valid_until"],
+        prepared["valid_until"]
+    );
+    assert_eq!(
+        venue.administer("POST /v1/passes", &give().await)["valid_until"],
+        prepared["valid_until"],
+        "the longer one stays"
+    );
+    let account = Account::open(&client(&venue), dave.clone()).await.unwrap().with_reference("own".parse().unwrap());
+    assert!(account.issue("DAVE".parse().unwrap(), dave.party(), Quantity::new(7)).await.unwrap().is_committed());
+    assert_eq!(venue.administer("GET /v1/settlements/own?party=dave", &Value::Null)["status"], "settled");
+    assert_eq!(venue.administer("GET /v1/parties/dave/balances", &Value::Null)[0]["free_minor_units"], "7");
+    assert!(venue.administer("GET /v1/settlements", &Value::Null).get("warnings").is_none());
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn with_the_next_pass_a_desk_reads_what_it_has_missed_and_tells_no_other_member() {
+    let venue = Venue::start(&["--private", "--provers", "0"]).await;
+    let dave = Key::from_seed([4; 32]);
+    venue.administer("POST /v1/parties", &json!({ "name": "dave", "address": dave.party().address(), "follow": true }));
+    let give = async |seconds| {
+        let pass = venue.pass(&dave, Duration::from_secs(seconds)).await.to_string();
+        venue.administer("POST /v1/passes", &json!({ "pass": pass }));
+    };
+    let list = || venue.administer("GET /v1/settlements?party=dave", &Value::Null);
+    give(10).await;
+    eventually(|| async { list().get("warnings").map(drop) }).await;
+    let account = Account::open(&client(&venue), dave.clone()).await.unwrap().with_reference("own".parse().unwrap());
+    assert!(account.issue("DAVE".parse().unwrap(), dave.party(), Quantity::new(7)).await.unwrap().is_committed());
+    assert_eq!(list()["settlements"], json!([]));
+    give(3_600).await;
+    eventually(|| async { (list()["settlements"][0]["reference"] == "own").then_some(()) }).await;
+
+    let carol = json!({ "name": "carol", "rights": ["see"], "parties": ["carol"], "confined": true });
+    let carol = venue.administer("POST /v1/tokens", &carol);
+    assert!(list().get("gaps").is_some());
+    assert!(!contains(&venue.desk(carol["secret"].as_str().unwrap(), "GET /v1/settlements", "").body, b"gaps"));
+}

@@ -1,0 +1,188 @@
+//! `seriatim dev` with a desk for Alice, Bob, Carol and a bank, on which Alice and Bob have traded.
+
+use std::io::{BufRead, BufReader};
+use std::path::PathBuf;
+use std::process::{Command, Stdio};
+use std::time::Duration;
+
+use client::{Access, Key, TlsFiles, TlsIdentity, TlsOwnFiles};
+use ledger::Pass;
+use serde_json::{Value, json};
+use tls::{Authority, Role};
+
+use super::super::secured::AnnouncedProcess;
+use super::super::support::eventually;
+use crate::shared_machine::lock_usual_ports;
+
+/// Minor units of what Alice and Bob trade, and of what Alice has left.
+const AMOUNTS: [i128; 6] = [71_234_501, 72_345_602, 73_456_703, 74_567_804, 75_678_905, 682_963_194];
+/// The reference of the last event, which is Carol's and Alice's.
+pub(super) const LAST_REFERENCE: &str = "THE-END";
+
+pub(super) struct Venue {
+    pub(super) dev: AnnouncedProcess,
+    pub(super) directory: tempfile::TempDir,
+    /// The desk's answers to Alice's open proposal and to her swap.
+    pub(super) open: Value,
+    pub(super) settled: Value,
+}
+
+/// A status of 0 stands for none.
+pub(super) struct Answer {
+    pub(super) status: u16,
+    pub(super) body: Vec<u8>,
+}
+
+impl Venue {
+    pub(super) async fn start(flags: &[&str]) -> Self {
+        let directory = tempfile::tempdir().unwrap();
+        let ports = lock_usual_ports();
+        let usual = ["--nodes", "1", "--validators", "0", "--data-dir", directory.path().to_str().unwrap()];
+        let dev = AnnouncedProcess::dev(&[flags, &usual].concat()).await;
+        drop(ports);
+        let mut venue = Self { dev, directory, open: Value::Null, settled: Value::Null };
+        eventually(|| async { (venue.desk("", "GET /health/ready", "").status == 200).then_some(()) }).await;
+        for name in ["bank", "marked-alice", "marked-bob", "carol"] {
+            venue.administer("POST /v1/parties", &json!({ "name": name }));
+        }
+        for (symbol, decimals) in [("USD", 2), ("BOND", 0)] {
+            venue.administer(
+                "POST /v1/assets",
+                &json!({ "issuer": "bank", "symbol": symbol, "name": symbol, "decimals": decimals }),
+            );
+        }
+        let settle = |action: &str, reference: &str, [party, counterparty]: [&str; 2], amounts: &[&str]| {
+            let mut instruction =
+                json!({ "action": action, "reference": reference, "party": party, "counterparty": counterparty });
+            for (field, amount) in ["deliver", "receive"].into_iter().zip(amounts) {
+                instruction[field] = json!(amount);
+            }
+            venue.administer("POST /v1/settlements", &instruction)
+        };
+        settle("issue", "a", ["bank", "marked-alice"], &["9000000.00 USD"]);
+        settle("issue", "b", ["bank", "marked-bob"], &["900000000 BOND"]);
+        settle("issue", "c", ["bank", "carol"], &["5 BOND"]);
+        let both = ["marked-alice", "marked-bob"];
+        settle("pay", "MARK-PAID", both, &["712345.01 USD"]);
+        let settled = settle("swap", "MARK-SETTLED", both, &["723456.02 USD", "74567804 BOND"]);
+        let open = settle("propose", "MARK-OPEN", both, &["734567.03 USD", "75678905 BOND"]);
+        settle("pay", LAST_REFERENCE, ["carol", "bank"], &["1 BOND"]);
+        settle("issue", LAST_REFERENCE, ["bank", "marked-alice"], &["1 BOND"]);
+        (venue.open, venue.settled) = (open, settled);
+        venue
+    }
+
+    pub(super) fn address(&self, field: &str) -> &str {
+        let printed = &self.dev.printed[field];
+        printed.get(0).unwrap_or(printed).as_str().unwrap()
+    }
+
+    pub(super) fn key_file(&self, name: &str) -> PathBuf {
+        self.directory.path().join(format!("desk/keys/{name}.key"))
+    }
+
+    pub(super) fn key(&self, name: &str) -> Key {
+        Key::load(&self.key_file(name)).unwrap()
+    }
+
+    /// The CA, and a certificate of this role.
+    pub(super) fn files(&self, role: Option<Role>) -> TlsFiles {
+        let folder = self.directory.path().join("tls");
+        let Some(role) = role else { return TlsFiles { authority: folder.join("ca.crt"), own: None } };
+        let name = format!("caller-{}", role.to_string().replace(' ', "-"));
+        Authority::open_or_make(&folder)
+            .unwrap()
+            .issue(role, &[], Duration::from_secs(3_600), &folder, &name)
+            .unwrap()
+            .files
+    }
+
+    pub(super) fn access(&self, files: &TlsFiles) -> Access {
+        Access {
+            addresses: vec![self.address("endpoints").to_owned()],
+            tls: Some(TlsIdentity::calling(files.clone()).unwrap()),
+        }
+    }
+
+    pub(super) async fn pass(&self, key: &Key, validity: Duration) -> Pass {
+        let client = self.access(&self.files(None)).client().connect().unwrap();
+        client.prepare_pass(key.party(), validity).await.unwrap().sign(key.signing_key())
+    }
+
+    pub(super) fn administrators_token(&self) -> String {
+        std::fs::read_to_string(self.address("desk_token_file")).unwrap().trim().to_owned()
+    }
+
+    pub(super) fn administer(&self, call: &str, body: &Value) -> Value {
+        let answer = self.desk(
+            &self.administrators_token(),
+            call,
+            &if body.is_null() { String::new() } else { body.to_string() },
+        );
+        assert_eq!(answer.status, 200, "{call} {body}: {}", String::from_utf8_lossy(&answer.body));
+        serde_json::from_slice(&answer.body).unwrap()
+    }
+
+    /// Calls the desk with a token, unless that is empty.
+    pub(super) fn desk(&self, token: &str, call: &str, body: &str) -> Answer {
+        let mut headers =
+            vec!["Sec-Fetch-Site: same-origin".to_owned(), format!("Origin: https://{}", self.address("desk"))];
+        headers.extend((!token.is_empty()).then(|| format!("Authorization: Bearer {token}")));
+        headers.extend(call.starts_with("POST /v1/files").then(|| "Content-Type: text/csv".to_owned()));
+        headers.extend(body.starts_with('{').then(|| "Content-Type: application/json".to_owned()));
+        curl(&self.files(None), self.address("desk"), call, &headers, body, LAST_REFERENCE)
+    }
+
+    /// Everything that Carol must not learn, each in every encoding that an answer could have.
+    pub(super) fn marks(&self) -> Vec<Vec<u8>> {
+        let mut texts =
+            ["MARK-PAID", "MARK-SETTLED", "MARK-OPEN", "marked-alice", "marked-bob"].map(str::to_owned).to_vec();
+        let mut binary: Vec<Vec<u8>> = texts.iter().map(|text| text.clone().into_bytes()).collect();
+        for units in AMOUNTS {
+            binary.push(units.to_le_bytes()[..8].to_vec());
+            texts.extend([units.to_string(), format!("{}.{:02}", units / 100, units % 100)]);
+        }
+        for party in ["marked-alice", "marked-bob"].map(|name| self.key(name).party()) {
+            binary.push(party.as_bytes().to_vec());
+            texts.push(party.address());
+        }
+        for (settlement, field) in [(&self.open, "transaction"), (&self.open, "terms"), (&self.settled, "transaction")]
+        {
+            binary.push(hex::decode(settlement[field].as_str().unwrap()).unwrap());
+        }
+        let hexadecimal: Vec<String> = binary.iter().map(hex::encode).collect();
+        binary.into_iter().chain(texts.into_iter().chain(hexadecimal).map(String::into_bytes)).collect()
+    }
+}
+
+pub(super) fn contains(bytes: &[u8], part: &[u8]) -> bool {
+    bytes.windows(part.len()).any(|window| window == part)
+}
+
+/// `call` is a method and a path. A stream of events is read up to its first line of data that has `last`.
+pub(super) fn curl(files: &TlsFiles, address: &str, call: &str, headers: &[String], body: &str, last: &str) -> Answer {
+    let (method, path) = call.split_once(' ').unwrap();
+    let mut curl = Command::new("curl");
+    curl.args(["-siN", "--noproxy", "*", "--max-time", "120", "-X", method, "--cacert"]).arg(&files.authority);
+    if let Some(TlsOwnFiles { certificate, key }) = &files.own {
+        curl.arg("--cert").arg(certificate).arg("--key").arg(key);
+    }
+    curl.args(headers.iter().flat_map(|header| ["-H", header]));
+    if !body.is_empty() {
+        curl.args(["--data-binary", body]);
+    }
+    let mut child = curl.arg(format!("https://{address}{path}")).stdout(Stdio::piped()).spawn().unwrap();
+    let mut lines = BufReader::new(child.stdout.take().unwrap()).split(b'\n').map(Result::unwrap);
+    let head: Vec<Vec<u8>> = lines.by_ref().take_while(|line| line != b"\r").collect();
+    let status = head.first().and_then(|line| String::from_utf8_lossy(line).split(' ').nth(1)?.parse().ok());
+    let mut body = Vec::new();
+    for line in lines {
+        body.extend(line.iter().chain(b"\n"));
+        if line.starts_with(b"data:") && contains(&line, last.as_bytes()) {
+            break;
+        }
+    }
+    drop(child.kill());
+    child.wait().unwrap();
+    Answer { status: status.unwrap_or_default(), body }
+}

@@ -1,0 +1,93 @@
+//! Batches with those of their transactions that can be shown: all on an open ledger, and the desk's own on a private one.
+
+use client::{Client, Consistency, Update, Watch};
+use desk_engine::Sight;
+use futures::stream::{self, BoxStream};
+use futures::{StreamExt, TryStreamExt};
+use ledger::batch::BatchRecord;
+use ledger::transaction::ReceivedTransaction;
+use ledger::{Head, Limits, OutcomeRecord};
+use proto::{Problem, ProblemKind};
+
+/// Transactions that are fetched at once from a private ledger.
+const FETCHES_MAX: usize = 8;
+
+/// A batch whose transactions are not decoded or fetched yet.
+#[derive(Debug)]
+pub(crate) enum ReadBatch {
+    Whole(BatchRecord),
+    /// With the records of the desk's parties.
+    Own(Update),
+}
+
+/// A transaction with its outcome.
+pub(crate) type Decided = (OutcomeRecord, ReceivedTransaction);
+
+/// Every batch from this one on.
+pub(crate) async fn from(
+    client: &Client,
+    first: u64,
+) -> Result<BoxStream<'static, Result<ReadBatch, Problem>>, Problem> {
+    client.cluster().await?;
+    if !client.is_known_private() {
+        return Ok(client.evidence(first).await?.map_ok(ReadBatch::Whole).boxed());
+    }
+    let watch = Watch { from_batch: first, parties: Vec::new(), with_records: true };
+    Ok(client.updates(&watch).await?.map_ok(ReadBatch::Own).boxed())
+}
+
+impl ReadBatch {
+    pub(crate) const fn head(&self) -> Head {
+        match self {
+            Self::Whole(batch) => batch.head,
+            Self::Own(update) => update.head,
+        }
+    }
+
+    /// About how many bytes it took to read.
+    pub(crate) fn bytes(&self) -> usize {
+        match self {
+            Self::Whole(batch) => batch.bundle.len(),
+            Self::Own(update) => size_of_val(update.created.as_slice()) + size_of_val(update.consumed.as_slice()),
+        }
+    }
+
+    pub(crate) fn records(&self) -> &[OutcomeRecord] {
+        match self {
+            Self::Whole(batch) => &batch.records,
+            Self::Own(update) => &update.records,
+        }
+    }
+
+    /// Its transactions, in order. Of a private ledger only those that are wanted, because each takes a call.
+    pub(crate) async fn transactions(
+        self,
+        client: &Client,
+        is_wanted: fn(&OutcomeRecord) -> bool,
+    ) -> Result<Vec<Decided>, Problem> {
+        let doubtful = |fault: &dyn std::fmt::Display| Problem::new(ProblemKind::DoubtfulAnswer, fault.to_string());
+        let mut records = match self {
+            Self::Own(update) => update.records,
+            Self::Whole(batch) => {
+                let decode =
+                    move || batch.transactions(&Limits::V1).map(|all| batch.records.into_iter().zip(all).collect());
+                let decoded = tokio::task::spawn_blocking(decode).await;
+                let decoded = decoded.map_err(|stopped| Problem::new(ProblemKind::Internal, stopped.to_string()))?;
+                return decoded.map_err(|fault| doubtful(&fault));
+            }
+        };
+        records.retain(is_wanted);
+        let fetches = stream::iter(records).map(|record| async move {
+            let fresh = Consistency::AtLeast(record.sequence.plus(1));
+            let Some(bytes) = client.transaction(&record.transaction, fresh, true).await?.body else { return Ok(None) };
+            Ok::<_, Problem>(Some((record, ReceivedTransaction::decode(&bytes).map_err(|fault| doubtful(&fault))?)))
+        });
+        let found: Vec<Option<Decided>> = fetches.buffered(FETCHES_MAX).try_collect().await?;
+        Ok(found.into_iter().flatten().collect())
+    }
+}
+
+/// Whether a caller is in a transaction's audience.
+pub(crate) fn is_seen(sight: &Sight, (record, received): &Decided) -> bool {
+    !sight.is_confined() || record.audience(&received.transaction().body).any(|party| sight.includes(&party))
+}

@@ -1,0 +1,96 @@
+//! Who may read: a sign-in for a member, and the pass of a party that signs elsewhere.
+
+use axum::http::StatusCode;
+use axum::response::{IntoResponse, Redirect, Response};
+use ledger::identifier::canonical_bytes;
+use maud::{Markup, html};
+use rest::{HttpFailure, QueryParameters};
+
+use super::form::{FilledForm, FormValues};
+use super::frame::Screen;
+use super::parts::{party_markup, time};
+use super::visit::Visit;
+use crate::http::passes;
+use crate::http::tokens::{TokenView, register_token};
+use crate::tokens::TokenRight;
+
+pub(super) fn token_form(form: &FilledForm) -> Markup {
+    let choices = |pairs: [(&str, &str); 2]| pairs.map(|(value, text)| (value.to_owned(), text.to_owned()));
+    html! {
+        form #add-token .card method="post" action="/tokens" {
+            h2 { "Add a sign-in" }
+            (form.failure_besides(&["token", "party"]))
+            .two { (form.field("token", "Its name", "", None)) (form.field("party", "Party", "", Some("parties"))) }
+            (form.choice("rights", "It may", &choices([("settle", "See and settle"), ("see", "Only see")])))
+            (form.choice("sight", "It sees", &choices([("own", "Only this party's business"), ("all", "All parties of the desk")])))
+            button .primary { "Add the sign-in" }
+        }
+    }
+}
+
+pub(super) async fn add_token(visit: Visit, values: FormValues) -> Result<Response, HttpFailure> {
+    let added = async {
+        let may_settle = values.get("rights") == Some("settle");
+        let new = TokenView {
+            name: values.required("token")?.to_owned(),
+            rights: [TokenRight::See].into_iter().chain(may_settle.then_some(TokenRight::Settle)).collect(),
+            parties: Some(vec![values.required("party")?.to_owned()]),
+            confined: values.get("sight") != Some("all"),
+            limits: None,
+            secret: None,
+        };
+        register_token(&visit.desk, &visit.by, new).await
+    };
+    let token = match added.await {
+        Ok(token) => token,
+        Err(failure) => return super::parties::refuse_token(visit, FilledForm::failed(values, failure)).await,
+    };
+    let markup = html! {
+        section .card.narrow {
+            h1 { "Sign-in " (token.name) }
+            p { "Its token is shown only now. Give it to its owner by a safe way." }
+            pre #secret { (token.secret.unwrap_or_default()) }
+            p .hint { @if token.confined { "It sees only its party's business." } @else { "It sees all parties of the desk." } }
+            p { a href="/parties" { "Back to the parties" } }
+        }
+    };
+    Ok(visit.answer(StatusCode::OK, &Screen::new("Sign-in", markup).under("/parties")))
+}
+
+pub(super) async fn ask_for_pass(
+    visit: Visit,
+    QueryParameters(asked): QueryParameters<FormValues>,
+) -> Result<Response, HttpFailure> {
+    visit.by.token.may(TokenRight::Settle)?;
+    let (desk, unsigned) = (&visit.desk, passes::prepared(&visit.desk, &visit.by, asked.required("party")?).await?);
+    let message = hex::encode(unsigned.message());
+    let markup = html! {
+        form #signing .card.narrow method="post" action="/passes" {
+            h1 { "Sign this pass" }
+            p {
+                "The desk may read the business of " (party_markup(desk, &unsigned.party)) " until "
+                (time(unsigned.valid_until, desk.engine.client().now())) " UTC. A pass moves nothing."
+            }
+            input type="hidden" name="content" value=(hex::encode(canonical_bytes(&unsigned)));
+            details #by-hand {
+                summary { "Sign elsewhere" }
+                p .hint { "Sign these bytes with Ed25519, and paste the signature in hexadecimal." }
+                pre { (message) }
+                .field {
+                    label for="signature" { "Signature" }
+                    input #signature name="signature" data-signer=(unsigned.party) data-message=(message) autocomplete="off";
+                }
+            }
+            p .wrong role="alert" data-failure {}
+            .actions { button .primary { "Sign and give" } a href="/parties" { "Cancel" } }
+        }
+    };
+    Ok(visit.answer(StatusCode::OK, &Screen::new("Sign", markup).under("/parties")))
+}
+
+pub(super) async fn add_pass(visit: Visit, values: FormValues) -> Result<Response, HttpFailure> {
+    visit.by.token.may(TokenRight::Settle)?;
+    let text = [values.required("content")?, values.required("signature")?].concat();
+    passes::keep(&visit.desk, &visit.by, &text).await?;
+    Ok(Redirect::to("/parties").into_response())
+}

@@ -1,0 +1,65 @@
+//! The audience of a transaction: the parties that see it, whole, on a private ledger.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use crate::batch::BatchUpdate;
+use crate::identifier::Party;
+use crate::outcome::OutcomeRecord;
+use crate::quantity::Sequence;
+use crate::terms::Terms;
+use crate::transaction::{Body, Command, Input, Intent, Unlock};
+
+impl OutcomeRecord {
+    /// The audience of this record's transaction, some of it repeatedly: its signers, and if it has committed, those whose
+    /// holdings it changes and those whom its terms name. [`BatchUpdate::counterparties`] has the rest.
+    pub fn audience<'a>(&self, body: &'a Body) -> impl Iterator<Item = Party> + use<'a> {
+        let named = self.outcome.is_committed().then(|| named_by(&body.intent));
+        body.signers.iter().copied().chain(named.into_iter().flatten())
+    }
+}
+
+impl BatchUpdate {
+    /// By the place of each transaction that consumes allocations, the parties to their terms. A withdrawal or an expiry does not
+    /// name them itself.
+    #[must_use]
+    pub fn counterparties(&self) -> BTreeMap<Sequence, BTreeSet<Party>> {
+        let mut found = BTreeMap::<Sequence, BTreeSet<Party>>::new();
+        for (output, spender) in &self.consumed {
+            if let Some(parties) = self.revealed.get(&output.id) {
+                found.entry(*spender).or_default().extend(parties);
+            }
+        }
+        found
+    }
+}
+
+impl Intent {
+    /// Whether it returns an allocation without naming its terms.
+    #[must_use]
+    pub fn has_unnamed_counterparties(&self) -> bool {
+        let is_unnamed = |input: &Input| matches!(input.unlock, Unlock::Withdraw | Unlock::Expire);
+        matches!(self, Self::Movements(movements) if movements.inputs.iter().any(is_unnamed))
+    }
+}
+
+impl Terms {
+    /// Whether both name the same parties, so that one transaction can have both without a larger audience.
+    #[must_use]
+    pub fn has_parties_of(&self, other: &Self) -> bool {
+        let is_within =
+            |one: &Self, other: &Self| one.legs.iter().all(|leg| other.names(&leg.payer) && other.names(&leg.receiver));
+        is_within(self, other) && is_within(other, self)
+    }
+}
+
+fn named_by(intent: &Intent) -> Vec<Party> {
+    match intent {
+        Intent::Movements(movements) => {
+            let contracts = movements.inputs.iter().map(|input| &input.contract).chain(&movements.outputs);
+            let legs = movements.terms.iter().flat_map(|entry| &entry.terms.legs);
+            contracts.map(|contract| contract.holder()).chain(legs.flat_map(|leg| [leg.payer, leg.receiver])).collect()
+        }
+        Intent::Command(Command::Transfer { from, to, .. }) => vec![*from, *to],
+        Intent::Command(Command::Settle { terms }) => terms.parties().into_iter().collect(),
+    }
+}

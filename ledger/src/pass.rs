@@ -1,0 +1,197 @@
+//! Passes: with one, a caller reads on a private ledger what concerns a party.
+//!
+//! Whoever has a pass can use it until it expires. It moves nothing: its message has a tag of its own.
+//!
+//! Deliberately absent: revocation. A pass is short-lived instead.
+
+use std::fmt;
+use std::str::FromStr;
+
+use borsh::{BorshDeserialize, BorshSerialize};
+
+use crate::identifier::{ClusterId, Party, canonical_bytes, tagged_hash};
+use crate::quantity::LogTime;
+use crate::signature::{Signature, SignatureClaim, SigningKey, message};
+
+/// The longest validity of a pass, in milliseconds: a party that signs elsewhere has to sign once a day.
+pub const VALIDITY_MS_MAX: u64 = 24 * 60 * 60 * 1_000;
+/// How far a signer's clock may be ahead of the node's, in milliseconds.
+const CLOCK_SKEW_MS_MAX: u64 = 5 * 60 * 1_000;
+
+/// What a party signs to let somebody read for it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, BorshSerialize, BorshDeserialize)]
+#[non_exhaustive]
+pub struct UnsignedPass {
+    /// The ledger.
+    pub cluster: ClusterId,
+    /// Its incarnation, so that a pass for a test ledger of the same name is of no use.
+    pub incarnation: [u8; 16],
+    /// The party that signs.
+    pub party: Party,
+    /// From this time on, nodes refuse it.
+    pub valid_until: LogTime,
+}
+
+/// A pass, whose signature is not verified yet. Its text is its canonical encoding in hexadecimal.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, BorshSerialize, BorshDeserialize)]
+#[non_exhaustive]
+pub struct Pass {
+    /// What was signed.
+    pub content: UnsignedPass,
+    /// The party's signature of [`UnsignedPass::message`].
+    pub signature: Signature,
+}
+
+/// Why a pass is refused.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
+pub enum PassFault {
+    /// The text or the bytes are no pass.
+    #[error("this is no pass, which has 304 hexadecimal digits: `seriatim wallet pass` makes one")]
+    Malformed,
+    /// It names another ledger or incarnation.
+    #[error("the pass is for another ledger, or for this one before a restore: make a new one")]
+    OtherLedger,
+    /// Its time has passed.
+    #[error("the pass has expired: make a new one")]
+    Expired,
+    /// It would be valid for too long.
+    #[error("the pass is valid for more than 24 hours: make a shorter one, and check the signer's clock")]
+    ValidTooLong,
+    /// Its signature is not its party's.
+    #[error("the pass is not signed by its party: make a new one with the party's key")]
+    FalseSignature,
+}
+
+impl UnsignedPass {
+    /// The pass with these parts.
+    #[must_use]
+    pub const fn new(cluster: ClusterId, incarnation: [u8; 16], party: Party, valid_until: LogTime) -> Self {
+        Self { cluster, incarnation, party, valid_until }
+    }
+
+    /// The message that the party's key signs.
+    #[must_use]
+    pub fn message(&self) -> [u8; 48] {
+        message(b"seriatim sign ps", &tagged_hash(b"seriatim pass 1.", &[&canonical_bytes(self)]))
+    }
+
+    /// Adds a signature that was made elsewhere.
+    #[must_use]
+    pub const fn with_signature(self, signature: Signature) -> Pass {
+        Pass { content: self, signature }
+    }
+
+    /// Signs it.
+    #[must_use]
+    pub fn sign(self, key: &SigningKey) -> Pass {
+        self.with_signature(key.sign(&self.message()))
+    }
+
+    /// Checks that it is for this ledger and this time.
+    ///
+    /// # Errors
+    /// If it is not.
+    pub fn check(&self, cluster: ClusterId, incarnation: [u8; 16], now: LogTime) -> Result<(), PassFault> {
+        if (self.cluster, self.incarnation) != (cluster, incarnation) {
+            Err(PassFault::OtherLedger)
+        } else if self.valid_until <= now {
+            Err(PassFault::Expired)
+        } else if self.valid_until > now.plus_millis(VALIDITY_MS_MAX).plus_millis(CLOCK_SKEW_MS_MAX) {
+            Err(PassFault::ValidTooLong)
+        } else {
+            Ok(())
+        }
+    }
+}
+
+impl Pass {
+    /// Reads the canonical encoding.
+    ///
+    /// # Errors
+    /// If the bytes are not exactly one pass.
+    pub fn decode(bytes: &[u8]) -> Result<Self, PassFault> {
+        Self::try_from_slice(bytes).map_err(|_unreadable| PassFault::Malformed)
+    }
+
+    /// The claim that the party has signed it.
+    #[must_use]
+    pub fn claim(&self) -> SignatureClaim {
+        SignatureClaim { signer: self.content.party, message: self.content.message(), signature: self.signature }
+    }
+}
+
+// without the signature, so that no log has a usable pass
+impl fmt::Debug for Pass {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        formatter.debug_struct("Pass").field("content", &self.content).finish_non_exhaustive()
+    }
+}
+
+impl fmt::Display for Pass {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        formatter.write_str(&hex::encode(canonical_bytes(self)))
+    }
+}
+
+impl FromStr for Pass {
+    type Err = PassFault;
+
+    /// Line breaks and spaces, as mail programs add them, do not matter.
+    fn from_str(text: &str) -> Result<Self, PassFault> {
+        let digits: String = text.trim_start_matches('\u{feff}').split_whitespace().collect();
+        Self::decode(&hex::decode(digits).map_err(|_no_digits| PassFault::Malformed)?)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn pass(valid_until_ms: u64) -> Pass {
+        let key = SigningKey::from_seed([1; 32]);
+        let valid_until = LogTime::from_unix_millis(valid_until_ms);
+        UnsignedPass::new(ClusterId::of_name("venue"), [2; 16], key.party(), valid_until).sign(&key)
+    }
+
+    #[test]
+    fn a_pass_holds_for_one_ledger_and_at_most_a_day() {
+        let check = |valid_until_ms, name, incarnation| {
+            let now = LogTime::from_unix_millis(1_000);
+            pass(valid_until_ms).content.check(ClusterId::of_name(name), [incarnation; 16], now)
+        };
+        assert_eq!(check(1_001, "venue", 2), Ok(()));
+        assert_eq!(check(86_701_000, "venue", 2), Ok(()));
+        assert_eq!(check(86_701_001, "venue", 2), Err(PassFault::ValidTooLong));
+        assert_eq!(check(1_000, "venue", 2), Err(PassFault::Expired));
+        assert_eq!(check(2_000, "other", 2), Err(PassFault::OtherLedger));
+        assert_eq!(check(2_000, "venue", 3), Err(PassFault::OtherLedger));
+    }
+
+    #[test]
+    fn the_signature_covers_every_byte() {
+        let bytes = canonical_bytes(&pass(5));
+        assert_eq!(Pass::decode(&bytes).map(|pass| pass.claim().holds()), Ok(true));
+        for changed in 0..bytes.len() {
+            let altered: Vec<u8> = (0..).zip(&bytes).map(|(place, byte)| byte ^ u8::from(place == changed)).collect();
+            assert!(!Pass::decode(&altered).is_ok_and(|pass| pass.claim().holds()), "{changed}");
+        }
+    }
+
+    #[test]
+    fn the_text_survives_mail_and_is_not_in_debug_output() {
+        let text = pass(5).to_string();
+        let (first, second) = text.split_at(100);
+        assert_eq!(format!("\u{feff}{first}\r\n {}\n", second.to_uppercase()).parse(), Ok(pass(5)));
+        assert_eq!((text.len(), first.parse::<Pass>()), (304, Err(PassFault::Malformed)));
+        assert!(!format!("{:?}", pass(5)).contains(&hex::encode(pass(5).signature.as_bytes())));
+    }
+
+    #[test]
+    fn the_signed_message_never_changes() {
+        assert_eq!(
+            hex::encode(pass(5).content.message()),
+            "736572696174696d207369676e207073e07953a3e03ea399a38bf7f14de0162d681f70d55b71262d005d2fc3045b68e6"
+        );
+    }
+}

@@ -1,0 +1,73 @@
+//! Makes a ledger private, and refuses the one kind of transaction whose outcome would tell a party about another.
+
+use bytes::Bytes;
+use ledger::protocol::Protocol;
+use ledger::setting::Setting;
+use ledger::{Command, Intent, Sequence, Transaction};
+use proto::convert::Consistency;
+use proto::{Problem, ProblemKind};
+
+use super::Api;
+
+impl Api {
+    /// Makes the ledger private. Safe to repeat. `is_confirmed` is needed once it has transactions.
+    ///
+    /// # Errors
+    /// If the node has no TLS, protocol 9 is not active, it needs a confirmation or governors, or no leader confirms it.
+    pub async fn make_private(&self, is_confirmed: bool) -> Result<String, Problem> {
+        self.initialized()?;
+        self.refuse_clock_leap()?;
+        self.await_freshness(Consistency::Linearizable).await?;
+        let state = self.replica()?.state();
+        if state.is_private() {
+            return Ok("the ledger is private already".to_owned());
+        }
+        self.refuse_unsigned()?;
+        self.require_tls()?;
+        if state.protocol() < Protocol::PRIVACY {
+            return Err(unsafe_change(format!(
+                "a private ledger needs protocol {}, and this one has {}: `seriatim admin raise-protocol`",
+                Protocol::PRIVACY,
+                state.protocol()
+            )));
+        }
+        if state.head().size > Sequence::default() && !is_confirmed {
+            return Err(Problem::bad_request(
+                "confirm",
+                "is needed: the ledger is in use, and this cannot be undone: programs that show no passes could never read again. Upgrade \
+                 all clients and desks, give auditors their certificates, and repeat it with --confirm",
+            ));
+        }
+        self.ensure(Setting::MakePrivate.change()).await?;
+        Ok("the ledger is private: a party reads only what concerns it".to_owned())
+    }
+
+    /// Members with and without TLS do not understand each other, so this node answers for all.
+    pub(super) fn require_tls(&self) -> Result<(), Problem> {
+        match self.channels().identity() {
+            Some(_) => Ok(()),
+            None => Err(unsafe_change("a private ledger needs TLS: restart the cluster with certificates")),
+        }
+    }
+}
+
+fn unsafe_change(why: impl Into<String>) -> Problem {
+    Problem::new(ProblemKind::MembershipUnsafe, why)
+}
+
+/// Refuses a command with several signers. If one of them lacks funds, the outcome has its balance (error 210), and an outcome
+/// cannot be shown in part.
+pub(super) fn refuse_joint_commands(members: &[Bytes]) -> Result<(), Problem> {
+    let is_joint = |bytes: &Bytes| {
+        borsh::from_slice::<Transaction>(bytes).is_ok_and(|Transaction { body, .. }| {
+            matches!(body.intent, Intent::Command(Command::Settle { .. } | Command::Transfer { .. }))
+                && body.signers.len() > 1
+        })
+    };
+    if members.iter().any(is_joint) {
+        let why = "a private ledger takes no command with several signers, because its outcome can show a payer's balance to the \
+                   others: swap in one transaction, or propose and accept";
+        return Err(Problem::new(ProblemKind::Forbidden, why));
+    }
+    Ok(())
+}

@@ -1,0 +1,320 @@
+//! The ledger as one reader may see it. Every read of the state passes through here, and needs its [`Reader`].
+//!
+//! On an open ledger everybody sees everything. On a private one, some roles do, and a party sees the transactions in whose
+//! audience it is (`ledger::audience`).
+//!
+//! Invariants:
+//! 1. What a reader may not see is answered exactly as if it did not exist, unless the question alone decides the refusal.
+//! 2. A caller without any pass is refused instead. It might take "unknown" for "never happened", and pay again.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use checker::Attestation;
+use flaws::{Flaw, is_planted};
+use ledger::effects::Refund;
+use ledger::governance::SignedChange;
+use ledger::memory::ReferenceStatus;
+use ledger::{
+    AssetType, Head, LogTime, OutcomeRecord, Party, Sequence, SettlementEvent, SettlementReference, Terms, TermsId,
+    Transaction, TransactionId,
+};
+use proto::privacy::PassRefusal;
+use proto::{Problem, ProblemKind};
+use seams::offload;
+use service::access::{permit_reading_everything, reads_everything};
+use state::{
+    AssetRecord, AttestationRefusal, HoldingsCursor, HoldingsPage, LedgerState, LogConsistency, OpenProposal,
+    OpenProposals, StateFault,
+};
+use tls::Peer;
+
+use super::reader::Reader;
+use super::{Api, faults};
+
+/// How much of the ledger a reader sees.
+#[derive(Debug, Clone, Copy)]
+pub(super) enum Sight<'a> {
+    Everything,
+    /// What concerns these parties, of which there is at least one.
+    Parties(&'a BTreeSet<Party>),
+}
+
+/// The state, for one reader.
+pub(super) struct VisibleLedger<'a> {
+    state: &'a LedgerState,
+    reader: &'a Reader,
+    is_private: bool,
+}
+
+/// A transaction that has a place in the order.
+pub(super) struct VisibleTransaction {
+    pub(super) record: OutcomeRecord,
+    pub(super) batch: u64,
+    /// Its canonical bytes, if they were asked for.
+    pub(super) body: Option<Bytes>,
+}
+
+/// What has become of terms.
+#[derive(Default)]
+pub(super) struct VisibleTerms {
+    pub(super) open: Option<OpenProposal>,
+    pub(super) settled_by: Option<TransactionId>,
+    pub(super) refund: Option<Refund>,
+}
+
+impl Reader {
+    /// # Errors
+    /// If it sees no transaction at all.
+    pub(super) fn sight(&self, is_private: bool) -> Result<Sight<'_>, Problem> {
+        if !is_private || reads_everything(self.peer) {
+            Ok(Sight::Everything)
+        } else if self.peer == Peer::Plain {
+            Err(Problem::new(ProblemKind::Forbidden, "the ledger is private, and this node runs without TLS"))
+        } else if self.parties.is_empty() {
+            Err(PassRefusal::Needed.problem(
+                "the ledger is private: show a valid pass of the party (`seriatim wallet pass`), or an auditor's certificate",
+            ))
+        } else {
+            Ok(Sight::Parties(&self.parties))
+        }
+    }
+}
+
+impl Sight<'_> {
+    pub(super) fn includes_any(self, mut parties: impl Iterator<Item = Party>) -> bool {
+        match self {
+            Self::Everything => true,
+            Self::Parties(own) => parties.any(|party| own.contains(&party)),
+        }
+    }
+
+    /// # Errors
+    /// If the reader has no pass of this party.
+    pub(super) fn expect(self, party: &Party) -> Result<(), Problem> {
+        if self.includes_any([*party].into_iter()) {
+            return Ok(());
+        }
+        let why = format!("the ledger is private, and the call has no valid pass of {}", party.address());
+        Err(Problem::new(ProblemKind::Forbidden, why))
+    }
+}
+
+impl Api {
+    /// Reads the state outside the async runtime.
+    pub(super) async fn read<T: Send + 'static>(
+        &self,
+        reader: &Reader,
+        read: impl FnOnce(&VisibleLedger<'_>) -> Result<T, Problem> + Send + 'static,
+    ) -> Result<T, Problem> {
+        let replica = self.replica()?;
+        let (state, reader) = (Arc::clone(replica.state()), reader.clone());
+        offload(replica.compute(), move || {
+            let is_private = state.is_private();
+            let answer = read(&VisibleLedger { state: &state, reader: &reader, is_private });
+            match state.is_private() == is_private {
+                true => answer,
+                false => Err(Problem::new(ProblemKind::StaleRead, "the ledger became private during the read")),
+            }
+        })
+        .await
+    }
+
+    /// Refuses a reader that may not see everything.
+    pub(super) fn expect_full_sight(&self, reader: &Reader, action: &str) -> Result<(), Problem> {
+        if self.replica()?.state().is_private() { permit_reading_everything(reader.peer, action) } else { Ok(()) }
+    }
+}
+
+/// What depends on the reader.
+impl VisibleLedger<'_> {
+    fn sight(&self) -> Result<Sight<'_>, Problem> {
+        self.reader.sight(self.is_private)
+    }
+
+    pub(super) fn transaction(
+        &self,
+        id: &TransactionId,
+        with_body: bool,
+    ) -> Result<Option<VisibleTransaction>, Problem> {
+        let sight = self.sight()?;
+        let Some((batch, position)) = self.state.transaction(id).map_err(faults::state)? else { return Ok(None) };
+        let Some(record) = batch.records.get(position).cloned() else { return Ok(None) };
+        let is_confined = matches!(sight, Sight::Parties(_));
+        let bytes =
+            (with_body || is_confined).then(|| batch.transaction_bytes(position, self.state.limits())).flatten();
+        if is_confined && !self.is_in_audience(sight, &record, batch.head.batch, bytes.as_deref())? {
+            return Ok(None);
+        }
+        let body = bytes.filter(|_| with_body).map(Bytes::from);
+        Ok(Some(VisibleTransaction { record, batch: batch.head.batch, body }))
+    }
+
+    fn is_in_audience(
+        &self,
+        sight: Sight<'_>,
+        record: &OutcomeRecord,
+        batch: u64,
+        bytes: Option<&[u8]>,
+    ) -> Result<bool, Problem> {
+        let decoded = bytes.and_then(|bytes| borsh::from_slice::<Transaction>(bytes).ok());
+        let body = decoded.ok_or_else(|| faults::state(StateFault::Row("batches (transaction)")))?.body;
+        if sight.includes_any(record.audience(&body)) {
+            return Ok(true);
+        }
+        if !body.intent.has_unnamed_counterparties() {
+            return Ok(false);
+        }
+        let update = self.state.update(batch).map_err(faults::state)?;
+        let counterparties = update.and_then(|update| update.counterparties().remove(&record.sequence));
+        Ok(sight.includes_any(counterparties.into_iter().flatten()))
+    }
+
+    pub(super) fn holdings(
+        &self,
+        owner: &Party,
+        after: Option<&HoldingsCursor>,
+        limit: usize,
+    ) -> Result<HoldingsPage, Problem> {
+        self.sight()?.expect(owner)?;
+        // the cursor is the caller's, and must not lead into another party's list
+        if after.is_some_and(|cursor| !cursor.as_bytes().starts_with(owner.as_bytes())) && self.is_private {
+            return Err(Problem::bad_request("after", "no page's end"));
+        }
+        self.state.holdings(owner, after, limit).map_err(faults::state)
+    }
+
+    pub(super) fn proposals(
+        &self,
+        party: &Party,
+        after: Option<&TermsId>,
+        limit: usize,
+    ) -> Result<OpenProposals, Problem> {
+        self.sight()?.expect(party)?;
+        self.state.proposals(party, after, limit).map_err(faults::state)
+    }
+
+    /// Once the transaction that has ended terms is pruned, nothing says whom they name.
+    pub(super) fn terms(&self, terms: &TermsId) -> Result<VisibleTerms, Problem> {
+        let sight = self.sight()?;
+        let mut found = VisibleTerms {
+            open: self.state.proposal(terms).map_err(faults::state)?,
+            settled_by: self.state.settled_by(terms).map_err(faults::state)?,
+            refund: self.state.refund(terms).map_err(faults::state)?,
+        };
+        if matches!(sight, Sight::Everything) || is_planted(Flaw::OthersTermsShown) {
+            return Ok(found);
+        }
+        if let Some(open) = &found.open {
+            let is_named = sight.includes_any(open.terms.parties().into_iter());
+            return Ok(if is_named { found } else { VisibleTerms::default() });
+        }
+        let is_hidden = |id: Option<TransactionId>| match id {
+            Some(id) => self.transaction(&id, false).map(|visible| visible.is_none()),
+            None => Ok(false),
+        };
+        // without the settlement, an earlier refund would pass for the end
+        if is_hidden(found.settled_by)? {
+            return Ok(VisibleTerms::default());
+        }
+        if is_hidden(found.refund.map(|refund| refund.transaction))? {
+            found.refund = None;
+        }
+        Ok(found)
+    }
+
+    /// Terms that have settled within the kept history.
+    pub(super) fn settled_terms(&self, terms: &TermsId) -> Result<Option<Terms>, Problem> {
+        let sight = self.sight()?;
+        let found = self.state.settlement(terms).map_err(faults::state)?;
+        Ok(found.map(|(terms, _)| terms).filter(|terms| sight.includes_any(terms.parties().into_iter())))
+    }
+
+    pub(super) fn referenced(
+        &self,
+        party: &Party,
+        reference: &SettlementReference,
+    ) -> Result<Option<(SettlementEvent, Head)>, Problem> {
+        let sight = self.sight()?;
+        let found = self.state.referenced(party, reference).map_err(faults::state)?;
+        Ok(found.filter(|(event, _)| sight.includes_any(event.parties())))
+    }
+
+    pub(super) fn reference_status(
+        &self,
+        party: &Party,
+        reference: &SettlementReference,
+    ) -> Result<ReferenceStatus, Problem> {
+        let sight = self.sight()?;
+        Ok(visible_status(sight, self.state.reference_status(party, reference).map_err(faults::state)?))
+    }
+
+    pub(super) fn proposal_reference(&self, terms: &TermsId) -> Result<ReferenceStatus, Problem> {
+        let sight = self.sight()?;
+        Ok(visible_status(sight, self.state.proposal_reference(terms).map_err(faults::state)?))
+    }
+
+    pub(super) fn evidence(&self, batch: u64) -> Result<Option<Bytes>, Problem> {
+        if self.is_private {
+            permit_reading_everything(self.reader.peer, EVIDENCE)?;
+        }
+        self.state.batch_bytes(batch).map_err(faults::state)
+    }
+}
+
+/// What a refusal of evidence names.
+pub(super) const EVIDENCE: &str = "the evidence";
+
+fn visible_status(sight: Sight<'_>, status: ReferenceStatus) -> ReferenceStatus {
+    let is_visible = status.found.as_ref().is_some_and(|(event, _)| sight.includes_any(event.parties()));
+    if is_visible { status } else { ReferenceStatus::absent(status.head, status.forgotten) }
+}
+
+/// What everybody may see: it names no party but issuers, and no amount.
+impl VisibleLedger<'_> {
+    pub(super) fn head(&self) -> Head {
+        self.state.head()
+    }
+
+    pub(super) fn forgotten_until(&self) -> LogTime {
+        self.state.forgotten_until()
+    }
+
+    pub(super) fn consistency(&self, old: Sequence, new: Sequence) -> Result<LogConsistency, Problem> {
+        self.state.consistency(old, new).map_err(faults::state)
+    }
+
+    pub(super) fn description(&self, asset: &AssetType) -> Result<Option<ledger::AssetDescription>, Problem> {
+        self.state.description(asset).map_err(faults::state)
+    }
+
+    pub(super) fn asset(&self, asset: &AssetType) -> Result<AssetRecord, Problem> {
+        self.state.asset(asset).map_err(faults::state)
+    }
+
+    pub(super) fn signed_changes(&self, first: u64, count: usize) -> Result<Vec<SignedChange>, Problem> {
+        self.state.signed_changes(first, count).map_err(faults::state)
+    }
+
+    pub(super) fn attestation_count(&self) -> u64 {
+        self.state.proof_status().attestations
+    }
+
+    pub(super) fn attestations(&self, from: u64, limit: usize) -> Result<Vec<(u64, Bytes)>, Problem> {
+        self.state.attestations(from, limit).map_err(faults::state)
+    }
+
+    pub(super) fn attestations_of(&self, batch: u64) -> Result<Vec<(u64, Attestation)>, Problem> {
+        self.state.attestations_of(batch).map_err(faults::state)
+    }
+
+    /// Why an attestation would not be kept, if it would not.
+    pub(super) fn attestation_refusal(&self, attestation: &[u8]) -> Result<Option<AttestationRefusal>, Problem> {
+        self.state.judge_attestation(attestation).map(Result::err).map_err(faults::state)
+    }
+
+    pub(super) fn is_last_attestation(&self, attestation: &[u8]) -> bool {
+        self.state.is_last_attestation(attestation)
+    }
+}

@@ -1,0 +1,28 @@
+//! Finds out who reads: by the connection's certificate, and the passes in the request's headers.
+
+use axum::extract::FromRequestParts;
+use axum::http::request::Parts;
+use bytes::Bytes;
+use ledger::pass::PassFault;
+use proto::privacy::PassRefusal;
+use rest::HttpFailure;
+use service::access::peer_of;
+
+use crate::api::{Api, Reader};
+
+/// Has passes in hexadecimal, separated by commas. It may be repeated.
+const PASS_HEADER: &str = "Seriatim-Pass";
+
+impl FromRequestParts<Api> for Reader {
+    type Rejection = HttpFailure;
+
+    async fn from_request_parts(parts: &mut Parts, api: &Api) -> Result<Self, HttpFailure> {
+        let values = parts.headers.get_all(PASS_HEADER).into_iter();
+        let texts = values.flat_map(|value| value.as_bytes().split(|byte| *byte == b',')).map(<[u8]>::trim_ascii);
+        let passes = texts.filter(|text| !text.is_empty()).map(|text| hex::decode(text).map(Bytes::from));
+        let passes: Vec<Bytes> = passes
+            .collect::<Result<_, _>>()
+            .map_err(|_no_digits| PassRefusal::Invalid.problem(PassFault::Malformed.to_string()))?;
+        Ok(api.reader(peer_of(&parts.extensions), &passes).await?)
+    }
+}
