@@ -76,7 +76,7 @@ pub(super) struct NewPass {
 #[schema(as = KeptPass)]
 pub(super) struct KeptPassView {
     party: String,
-    /// Give the next pass before this time, or the desk's events of the party have a gap.
+    /// Give the next pass before this time, or the party's events wait for it.
     valid_until: String,
 }
 
