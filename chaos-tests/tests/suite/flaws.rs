@@ -99,6 +99,16 @@ const fn expected_detection(flaw: Flaw) -> Option<ExpectedDetection> {
         Flaw::ConfinementIgnored => by_desks(&[], &[Property::Privacy]),
         // private ledgers show these: see `PRIVATE`
         Flaw::PassUnverified | Flaw::OthersTermsShown | Flaw::OthersRecordsShown | Flaw::CounterpartiesMixed => None,
+        // settlement days show these: see `KEPT`
+        Flaw::SettledBeforeDate
+        | Flaw::StopAnsweredAtOnce
+        | Flaw::AuthorApproves
+        | Flaw::ToleranceUnlimited
+        | Flaw::OfferHasOwnTerms
+        | Flaw::ArrivalUnnoticed
+        | Flaw::LargeOnesStarve
+        | Flaw::NettingUnchecked
+        | Flaw::StatementLacksMovements => None,
         // those who swap find these: see `SWAPPED`
         Flaw::SwapNetUnchecked | Flaw::AcceptanceGivenUp => None,
         // a thief finds these: see `STOLEN`

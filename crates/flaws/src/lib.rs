@@ -168,6 +168,24 @@ flaws! {
     RestoreUnapproved;
     /// A snapshot is installed on its sender's word alone.
     SnapshotUnvouched;
+    /// A kept instruction settles before its date.
+    SettledBeforeDate;
+    /// A hold or a cancellation is confirmed while the instruction is settling.
+    StopAnsweredAtOnce;
+    /// The author of an instruction approves it.
+    AuthorApproves;
+    /// Trades match however much their cash differs.
+    ToleranceUnlimited;
+    /// Each offer of a kept trade has terms of its own, so that the trade can settle twice.
+    OfferHasOwnTerms;
+    /// Funds that arrive wake no instruction.
+    ArrivalUnnoticed;
+    /// Small settlements use the funds that a large one waits for.
+    LargeOnesStarve;
+    /// A party signs a netted transaction without checking its net change.
+    NettingUnchecked;
+    /// A statement lacks the movements that have no reference.
+    StatementLacksMovements;
 }
 
 impl fmt::Display for Flaw {
