@@ -18,6 +18,8 @@ pub mod codes {
     pub const NAME_TAKEN: u16 = 421;
     /// `ProposalEnded` in the catalogue.
     pub const PROPOSAL_ENDED: u16 = 422;
+    /// `InstructionEnded` in the catalogue.
+    pub const INSTRUCTION_ENDED: u16 = 423;
     /// `FileUnreadable` in the catalogue.
     pub const FILE_UNREADABLE: u16 = 430;
     /// `FileAmbiguous` in the catalogue.
@@ -147,6 +149,11 @@ pub(super) const CATALOGUE: &[CatalogueEntry] = &[
         meaning: "The proposal was rejected or withdrawn, or it has expired.",
         advice: "Ask the counterparty to propose again, under a new reference.",
         ..refusal(codes::PROPOSAL_ENDED, "ProposalEnded")
+    },
+    CatalogueEntry {
+        meaning: "The kept instruction has settled, was cancelled or has expired, so it was not changed.",
+        advice: "Look it up (`GET /v1/instructions/REFERENCE`). What has settled is reversed only by a new instruction.",
+        ..refusal(codes::INSTRUCTION_ENDED, "InstructionEnded")
     },
     CatalogueEntry {
         meaning: "The file cannot be read as trades, so none of its lines was carried out.",
