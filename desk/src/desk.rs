@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use client::Client;
 use client::trust::TrustFile;
-use desk_engine::{DeskFault, Engine, EngineOptions, KeyService, LocalDisk, StrategyChoice};
+use desk_engine::{DeskFault, Engine, EngineOptions, KeyService, LocalDisk, Results, StrategyChoice};
 use proto::{Problem, ProblemKind};
 use rest::{HttpFailure, IdempotencyKeys};
 
@@ -44,6 +44,7 @@ pub struct Desk {
     pub(crate) sessions: Sessions,
     pub(crate) access_log: Arc<AccessLog>,
     pub(crate) idempotency_keys: IdempotencyKeys,
+    pub(crate) results: Arc<Results>,
     pub(crate) uploads: Uploads,
     pub(crate) races: Races,
     pub(crate) trust: OnceLock<TrustWatch>,
@@ -57,7 +58,7 @@ impl Desk {
     pub fn open(client: Client, options: DeskOptions) -> Result<Arc<Self>, DeskFault> {
         let DeskOptions { data_dir, keys, address_book, token_file, strategies, new_journal } = options;
         let (tokens, access_log) = (data_dir.join("tokens.json"), data_dir.join("access"));
-        let sessions = data_dir.join("sessions.json");
+        let (sessions, folder) = (data_dir.join("sessions.json"), data_dir.clone());
         let options =
             EngineOptions { disk: Arc::new(LocalDisk), data_dir, keys, address_book, strategies, new_journal };
         // first, because it creates and locks the folder
@@ -71,6 +72,7 @@ impl Desk {
             tokens,
             access_log: Arc::new(AccessLog::open(access_log)?),
             idempotency_keys: IdempotencyKeys::default(),
+            results: Results::open(&engine, &LocalDisk, &folder, new_journal)?,
             uploads: Uploads::default(),
             races: Races::new(&engine),
             trust: OnceLock::new(),

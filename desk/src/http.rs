@@ -5,6 +5,7 @@ mod dry_run;
 mod repeats;
 mod instructions;
 mod files;
+pub(crate) mod results;
 pub(crate) mod mappings;
 mod settlements;
 mod events;
@@ -35,7 +36,11 @@ pub(crate) fn router(desk: &Arc<Desk>) -> Router<Arc<Desk>> {
         .route("/v1/settlements/{reference}", get(settlements::get_settlement))
         .route("/v1/settlements/{reference}/receipt", get(settlements::get_receipt))
         .route("/v1/settlements/{reference}/proof", get(settlements::get_proof))
-        .route("/v1/files", post(files::settle_file))
+        .route("/v1/files", post(files::settle_file).get(results::list_files))
+        .route("/v1/files/{id}", get(results::get_file))
+        .route("/v1/files/{id}/answer", get(results::get_file_answer))
+        .route("/v1/failures", get(results::list_failures))
+        .route("/v1/failures/{id}/dismiss", post(results::dismiss_failure))
         .route("/v1/mappings", get(mappings::list_mappings).post(mappings::save_mapping))
         .route("/v1/mappings/{name}", get(mappings::get_mapping).delete(mappings::remove_mapping))
         .route("/v1/events", get(events::watch_events))

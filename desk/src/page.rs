@@ -23,6 +23,8 @@ mod life;
 mod proof;
 mod columns;
 mod files;
+mod file_results;
+mod failures;
 mod parties;
 mod access;
 mod ledger;
@@ -43,6 +45,8 @@ use rest::{DeclaredBody, DeclaredRoutes, HttpFailure, PathParameter, declared_on
 use crate::desk::Desk;
 use crate::http::guard::guard;
 
+pub(crate) use parts::file_stem;
+
 /// Nothing inline, nothing from elsewhere, and no framing.
 const POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; connect-src 'self'; \
                       form-action 'self'; base-uri 'none'; frame-ancestors 'none'";
@@ -57,6 +61,8 @@ pub(crate) fn router(desk: &Arc<Desk>) -> Router<Arc<Desk>> {
         .route("/files", get(files::show_all).post(files::receive))
         .route("/files/{id}", get(files::show).post(files::decide))
         .route("/files/{id}/answer", get(files::download))
+        .route("/failures", get(failures::show))
+        .route("/failures/{id}/dismiss", post(failures::dismiss))
         .route("/parties", get(parties::show).post(parties::add))
         .route("/tokens", post(access::add_token))
         .route("/passes", get(access::ask_for_pass).post(access::add_pass))
@@ -111,7 +117,15 @@ fn declared() -> DeclaredRoutes {
         .with("POST", "/new", &[], Form(INSTRUCTION))
         .with("POST", "/submit", &[], Form(&["body", "signature-*"]))
         .with("POST", "/settlements/{position}", &[], Form(&["action", "party", "terms", "reference"]))
+        .with(
+            "GET",
+            "/failures",
+            &["reference", "party", "amount", "asset", "since", "until", "state", "file", "after"],
+            None,
+        )
+        .with("GET", "/files", &["after"], None)
         .with("POST", "/files", &["name"], Other)
+        .with("GET", "/files/{id}", &["status", "after"], None)
         .with("POST", "/files/{id}", &[], Form(ANSWERS))
         .with("POST", "/parties", &[], Form(&["name", "key", "address"]))
         .with("POST", "/tokens", &[], Form(&["token", "party", "rights", "sight"]))

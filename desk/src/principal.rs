@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use desk_engine::{Caller, EngineError, Instruction, Sight};
+use desk_engine::{Caller, EngineError, Instruction, ResultOwner, Results, Sight};
 use ledger::{Leg, Party, TransactionId};
 use proto::Problem;
 
@@ -10,12 +10,14 @@ use crate::access_log::{AccessEntry, AccessLog, Requester};
 use crate::tokens::{AccessToken, TokenRight, Tokens};
 
 /// An authenticated request.
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 pub(crate) struct Principal {
     pub(crate) token: Arc<AccessToken>,
     requester: Requester,
     tokens: Arc<Tokens>,
     access_log: Arc<AccessLog>,
+    /// Where its failed instructions are noted. `None` for those of a file, whose lines are noted instead.
+    results: Option<Arc<Results>>,
 }
 
 impl Principal {
@@ -24,8 +26,24 @@ impl Principal {
         requester: Requester,
         tokens: &Arc<Tokens>,
         access_log: &Arc<AccessLog>,
+        results: &Arc<Results>,
     ) -> Self {
-        Self { token, requester, tokens: Arc::clone(tokens), access_log: Arc::clone(access_log) }
+        Self {
+            token,
+            requester,
+            tokens: Arc::clone(tokens),
+            access_log: Arc::clone(access_log),
+            results: Some(Arc::clone(results)),
+        }
+    }
+
+    /// The same as the sender of a file.
+    pub(crate) fn of_file(&self) -> Arc<Self> {
+        Arc::new(Self { results: None, ..self.clone() })
+    }
+
+    pub(crate) fn owner(&self) -> ResultOwner {
+        ResultOwner { name: self.token.name.clone(), sight: self.token.sight() }
     }
 
     pub(crate) fn log(&self, entry: &AccessEntry<'_>) -> Result<(), Problem> {
@@ -63,5 +81,8 @@ impl Caller for Principal {
     fn record_end(&self, index: usize, instruction: &Instruction, result: Result<TransactionId, &EngineError>) {
         // the outcome stands, and the failure is logged
         drop(self.log(&AccessEntry::result(index, instruction, result.map_err(EngineError::code))));
+        if let (Err(error), Some(results)) = (result, &self.results) {
+            results.note_failure(&self.owner(), instruction, error);
+        }
     }
 }

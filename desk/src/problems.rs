@@ -1,6 +1,6 @@
 //! The one place where the engine's errors become problems with an HTTP status, also in the report on a line of a file.
 
-use desk_engine::{EngineError, FileFault, LineReport, LineStatus, SettlementView, TableReading};
+use desk_engine::{EngineError, FileFault, FileSumView, LineReport, LineStatus, SettlementView, TableReading};
 use proto::Problem;
 use proto::problem::codes;
 use rest::{HttpFailure, ProblemDetails};
@@ -72,6 +72,9 @@ pub struct LineReportView {
     problem: Option<Box<ProblemDetails>>,
     #[serde(skip_serializing_if = "Option::is_none")]
     columns: Option<ColumnsView>,
+    /// In the last report of a dry run: what the whole file would move, by party and asset, and where funds are lacking.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    sums: Option<Vec<FileSumView>>,
 }
 
 /// How a table was read. Only its first report has this.
@@ -114,7 +117,7 @@ fn status_name<S: Serializer>(status: &LineStatus, serializer: S) -> Result<S::O
 
 impl From<LineReport> for LineReportView {
     fn from(report: LineReport) -> Self {
-        let LineReport { line, reference, understood, status, settlement, warnings, error, reading, .. } = report;
+        let LineReport { line, reference, understood, status, settlement, warnings, error, reading, sums, .. } = report;
         let columns = reading.map(|reading| (*reading).into());
         Self {
             line,
@@ -125,6 +128,7 @@ impl From<LineReport> for LineReportView {
             warnings,
             problem: error.map(|error| http_failure(error).0),
             columns,
+            sums,
         }
     }
 }

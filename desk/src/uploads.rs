@@ -1,14 +1,15 @@
 //! Files that people have dropped on the page. Each is checked, and settled when its owner says so, also if the browser is closed.
 //!
-//! Deliberately absent: anything that outlives the process. After a restart, the file is dropped again, and settles nothing twice.
+//! Deliberately absent: a file that outlives the process. Only its results do. After a restart, it is dropped again, and settles
+//! nothing twice.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use client::AddressBook;
-use desk_engine::{FileFault, FileOptions, FileRun, LineReport, SpooledFile};
-use futures::{StreamExt, TryStreamExt};
+use desk_engine::{FileFault, FileOptions, FileOrigin, FileSumView, LineReport, LineResult, RecordedFile, SpooledFile};
+use futures::TryStreamExt;
 use proto::Problem;
 use rest::{HttpFailure, ProblemDetails};
 use tokio_util::sync::CancellationToken;
@@ -17,13 +18,14 @@ use trades::{CalendarDay, FileQuestion, LineStatus, TableReading};
 use crate::desk::Desk;
 use crate::http::mappings;
 use crate::principal::Principal;
-use crate::problems::{file_failure, http_failure};
+use crate::problems::file_failure;
 use crate::tokens::AccessToken;
 
 /// Files that are kept, each with its answer, on the disk. A further one displaces the oldest that is idle.
 pub(crate) const UPLOADS_MAX: usize = 8;
 /// Lines that are kept for the screen: of the first ones, and again of those that have failed.
 pub(crate) const SHOWN_LINES_MAX: usize = 100;
+pub(crate) const NAME_CHARACTERS_MAX: usize = 120;
 
 #[derive(Debug, Default)]
 pub(crate) struct Uploads(Mutex<VecDeque<Arc<Upload>>>);
@@ -53,8 +55,10 @@ pub(crate) struct UploadPass {
     pub(crate) counts: BTreeMap<&'static str, u64>,
     /// Those of the understood lines that have settled before.
     pub(crate) settled_before: u64,
-    pub(crate) first: Vec<ShownLine>,
-    pub(crate) failed: Vec<ShownLine>,
+    pub(crate) first: Vec<LineResult>,
+    pub(crate) failed: Vec<LineResult>,
+    /// What a check has found that it would move.
+    pub(crate) sums: Vec<FileSumView>,
     pub(crate) end: Option<PassEnd>,
     /// Whether it is a check instead of the settlement that was asked for, because `read_with` had changed.
     pub(crate) is_repeated: bool,
@@ -68,18 +72,6 @@ pub(crate) enum PassEnd {
     Questions(Vec<FileQuestion>),
     Failed(Box<ProblemDetails>),
     Stopped,
-}
-
-#[derive(Debug, Clone)]
-pub(crate) struct ShownLine {
-    pub(crate) line: u64,
-    pub(crate) reference: Option<String>,
-    pub(crate) understood: Option<String>,
-    pub(crate) status: LineStatus,
-    pub(crate) problem: Option<Box<ProblemDetails>>,
-    pub(crate) warnings: Vec<String>,
-    /// That of its settlement.
-    pub(crate) position: Option<String>,
 }
 
 impl Uploads {
@@ -152,7 +144,10 @@ impl Upload {
         options: FileOptions,
     ) -> Result<PassEnd, HttpFailure> {
         let (engine, files) = (&desk.engine, desk.engine.files());
-        let reviewed = match files.review(&*by, self.file.clone(), options.clone(), files.mappings()).await {
+        let reviewed = match files
+            .review(&*by, self.file.clone(), FileOptions { with_sums: true, ..options.clone() }, files.mappings())
+            .await
+        {
             Err(FileFault::Questions(asked)) => {
                 let mut pass = self.lock();
                 (pass.reading, pass.options.dry_run) = (asked.reading, true);
@@ -171,10 +166,15 @@ impl Upload {
             self.lock().reading.iter_mut().for_each(|reading| reading.mapping = Some(name.clone()));
             self.lock().options.mapping = Some(name);
         }
-        let FileRun { lines, reports, answer } = files.begin(by, reviewed).await.map_err(file_failure)?;
+        let origin = FileOrigin { id: self.id, name: Some(self.name.clone()), owner: by.owner() };
+        let run = files.begin(by.of_file(), reviewed).await.map_err(file_failure)?;
+        let RecordedFile { lines, media_type, extension, parts } = desk.results.record(origin, run);
         self.lock().lines = Some(lines);
-        let (media_type, extension, upload) = (answer.media_type.clone(), answer.extension, Arc::clone(self));
-        let bytes = answer.into_stream(reports.inspect_ok(move |report| upload.lock().record(report)).boxed());
+        let bytes = parts.map_ok(|part| {
+            let mut pass = self.lock();
+            part.reports.iter().for_each(|report| pass.record(report));
+            part.answer
+        });
         Ok(PassEnd::Answered { answer: engine.spool().store(bytes).await?, media_type, extension })
     }
 
@@ -198,15 +198,8 @@ impl UploadPass {
         self.settled_before += u64::from(report.has_settled_before);
         let shown = if report.status == LineStatus::Failed { &mut self.failed } else { &mut self.first };
         if shown.len() < SHOWN_LINES_MAX {
-            shown.push(ShownLine {
-                line: report.line,
-                reference: report.reference.clone(),
-                understood: report.understood.clone(),
-                status: report.status,
-                warnings: report.warnings.clone(),
-                problem: report.error.clone().map(|error| http_failure(error).0),
-                position: report.settlement.as_ref().map(|settlement| settlement.position.clone()),
-            });
+            shown.push(report.into());
         }
+        self.sums.extend(report.sums.iter().flatten().cloned());
     }
 }

@@ -134,7 +134,7 @@ impl Engine {
         });
         Ok(Arc::new(Self {
             signing: ExternalSigning::new(&client, &assets, &decimals, &follower, &lookup, &proposals, &presenter),
-            files: Files::new(&client, &spool, &folder, &names, &follower, &warnings, lines),
+            files: Files::new(&client, &spool, &folder, &follower, &warnings, &holdings, lines),
             recovery: Recovery::new(&client, &disk, &outbox, &journal, &names, &follower, &strategies),
             reader: Reader::new(&journal, &names, &follower, started.subscribe()),
             proofs: ProofKeeper::new(&client, &journal, &follower),

@@ -8,7 +8,7 @@
 //! 2. Whatever changes the ledger is an instruction, so the caller's rights apply, and it is recorded.
 //! 3. Each line gets one report, in the order of the file, and a bounded number of lines is in memory.
 //!
-//! Deliberately absent: a memory of files. A file that comes again settles nothing again, because its references are used.
+//! Deliberately absent: a memory of files, which [`crate::Results`] has only for people. A file that comes again settles nothing again, because its references are used.
 
 mod spool;
 mod mappings;
@@ -23,6 +23,7 @@ mod stops;
 mod standing;
 mod matching;
 mod joint;
+mod sums;
 mod report;
 
 use std::path::Path;
@@ -42,25 +43,33 @@ use crate::caller::Caller;
 use crate::disk::DeskDisk;
 use crate::error::EngineError;
 use crate::follower::Follower;
+use crate::holdings::Holdings;
 use crate::names::Names;
+use crate::sight::Sight;
 use crate::warnings::Warnings;
 
 use lines::FileSender;
 pub(crate) use lines::LineRunner;
 pub(crate) use matching::Matcher;
-pub(crate) use plan::Planner;
+pub(crate) use plan::{Planner, written_asset};
 use spool::spool_failed;
 pub(crate) use standing::Standings;
+use sums::FileSums;
 
 pub use mappings::{Mappings, SavedMapping};
 pub use report::{FileAnswer, LineReport};
 pub use spool::{Spool, SpooledFile};
+pub use sums::FileSumView;
+
+type LineReports = BoxStream<'static, Result<LineReport, Problem>>;
 
 /// How to take a file.
 #[derive(Debug, Clone, Default)]
 pub struct FileOptions {
     /// Only report what is understood.
     pub dry_run: bool,
+    /// Whether the last report of a dry run has the sums by party and asset, with the funds.
+    pub with_sums: bool,
     /// The party of lines that name only a counterparty. Not needed if the caller can act for only one.
     pub party: Option<String>,
     /// `None` leaves it to the file.
@@ -96,6 +105,7 @@ pub struct ReviewedFile {
     file: SpooledFile,
     owners: Vec<Party>,
     dry_run: bool,
+    with_sums: bool,
 }
 
 impl ReviewedFile {
@@ -138,6 +148,16 @@ pub struct FileRun {
     pub reports: BoxStream<'static, Result<LineReport, Problem>>,
     /// Turns the reports into the answer file.
     pub answer: FileAnswer,
+    pub(crate) course: FileCourse,
+}
+
+/// How a file is carried out.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct FileCourse {
+    pub(crate) is_dry_run: bool,
+    pub(crate) is_kept: bool,
+    /// How far the journal was when it began.
+    pub(crate) batch: u64,
 }
 
 impl std::fmt::Debug for FileRun {
@@ -154,6 +174,7 @@ pub struct Files {
     names: Arc<Names>,
     follower: Arc<Follower>,
     warnings: Arc<Warnings>,
+    holdings: Arc<Holdings>,
     spool: Arc<Spool>,
     mappings: Arc<Mappings>,
     lines: Arc<LineRunner>,
@@ -164,9 +185,9 @@ impl Files {
         client: &Client,
         spool: &Arc<Spool>,
         folder: &Path,
-        names: &Arc<Names>,
         follower: &Arc<Follower>,
         warnings: &Arc<Warnings>,
+        holdings: &Arc<Holdings>,
         lines: Arc<LineRunner>,
     ) -> Self {
         Self {
@@ -174,7 +195,8 @@ impl Files {
             disk: Arc::clone(spool.disk()),
             spool: Arc::clone(spool),
             mappings: Mappings::new(spool.disk(), folder.join("mappings.toml")),
-            names: Arc::clone(names),
+            names: Arc::clone(lines.planner.names()),
+            holdings: Arc::clone(holdings),
             follower: Arc::clone(follower),
             warnings: Arc::clone(warnings),
             lines,
@@ -212,7 +234,7 @@ impl Files {
         options: FileOptions,
         mappings: &Arc<Mappings>,
     ) -> Result<ReviewedFile, FileFault> {
-        let FileOptions { dry_run, party, decimal_mark, date_order, answers, mapping } = options;
+        let FileOptions { dry_run, with_sums, party, decimal_mark, date_order, answers, mapping } = options;
         let (today, owners) =
             (CalendarDay::at(self.client.now().unix_millis()), self.owners(caller, party.as_deref())?);
         let names: Arc<dyn KnownNames> = Arc::new(BookNames(self.names.book()));
@@ -231,10 +253,16 @@ impl Files {
                 reading.mapping = mapping.map(|name| saved_as(&reading, &name)).transpose()?;
             }
             if !trades::is_workbook(&mut file.reader())? {
-                return Ok(ReviewedFile { review: trades::review(file.reader(), reading)?, file, owners, dry_run });
+                return Ok(ReviewedFile {
+                    review: trades::review(file.reader(), reading)?,
+                    file,
+                    owners,
+                    dry_run,
+                    with_sums,
+                });
             }
             let (workbook, file) = spool.write(&scratch, |text| trades::unpack(file.reader(), text))?;
-            Ok(ReviewedFile { review: workbook.review(file.reader(), reading)?, file, owners, dry_run })
+            Ok(ReviewedFile { review: workbook.review(file.reader(), reading)?, file, owners, dry_run, with_sums })
         };
         self.disk.run(review).await?
     }
@@ -244,7 +272,7 @@ impl Files {
     /// # Errors
     /// If a node or the disk fails.
     pub async fn begin(&self, caller: Arc<dyn Caller>, reviewed: ReviewedFile) -> Result<FileRun, FileFault> {
-        let ReviewedFile { review, file, owners, dry_run } = reviewed;
+        let ReviewedFile { review, file, owners, dry_run, with_sums } = reviewed;
         // another desk, or the counterparty, may just have done its part
         self.follower.until_current().await?;
         // a line may name any party of the caller
@@ -252,13 +280,34 @@ impl Files {
             self.names.own_parties().into_iter().filter(|it| caller.may_act_for(it).is_ok()).collect();
         let of_unused = self.warnings.of_unused(parties).await;
         let answer = FileAnswer::new(&self.disk, &review, &file)?;
+        let course = FileCourse { is_dry_run: dry_run, is_kept: false, batch: self.follower.reached() };
+        let sight = caller.sight();
         let sender = FileSender { caller, owners, dry_run, began: self.client.now() };
         let passes = [review.read(file.reader())?, review.read(file.reader())?, review.read(file.reader())?];
         let reports = self.lines.begin(sender, passes).await?;
         let mut reading = review.reading().cloned().map(Box::new);
         let reports =
             reports.map(move |report| Ok(LineReport { reading: reading.take(), ..report?.warned(&of_unused) })).boxed();
-        Ok(FileRun { lines: review.lines(), reports, answer })
+        let reports = if dry_run && with_sums { self.summed(reports, review.lines(), sight) } else { reports };
+        Ok(FileRun { lines: review.lines(), reports, answer, course })
+    }
+
+    /// Gives the last report the sums of all.
+    fn summed(&self, reports: LineReports, lines: u64, sight: Sight) -> LineReports {
+        let (names, assets) = (Arc::clone(&self.names), Arc::clone(self.lines.planner.assets()));
+        let (holdings, mut sums, mut left) = (Arc::clone(&self.holdings), FileSums::default(), lines);
+        let summed = reports.then(move |report| {
+            let movements = report.iter().filter(|report| report.error.is_none()).flat_map(|report| &report.movements);
+            movements.filter(|it| sums::is_summed(&names, &sight, &it.party())).for_each(|it| sums.add(*it));
+            left = left.saturating_sub(1);
+            let whole =
+                (left == 0).then(|| (std::mem::take(&mut sums), names.clone(), assets.clone(), holdings.clone()));
+            async move {
+                let Some((sums, names, assets, holdings)) = whole else { return report };
+                Ok(LineReport { sums: Some(Box::pin(sums.views(&names, &assets, &holdings)).await?), ..report? })
+            }
+        });
+        summed.boxed()
     }
 
     /// The parties whose file it may be.

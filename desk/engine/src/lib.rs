@@ -55,6 +55,7 @@ mod dry_run;
 mod files;
 mod recovery;
 mod engine;
+mod results;
 
 pub use assets::Assets;
 pub use caller::{Caller, KeyOwner};
@@ -69,8 +70,8 @@ pub use engine::{Engine, EngineOptions};
 pub use error::{DeskFault, EngineError, disk_failed, outcome_unknown};
 pub use expiry::expiry_duration;
 pub use files::{
-    FileAnswer, FileFault, FileOptions, FileRun, Files, LineReport, Mappings, ReviewedFile, SavedMapping, Spool,
-    SpooledFile,
+    FileAnswer, FileFault, FileOptions, FileRun, FileSumView, Files, LineReport, Mappings, ReviewedFile, SavedMapping,
+    Spool, SpooledFile,
 };
 pub use follower::Follower;
 pub use holdings::{HeldAsset, HeldAssets, Holdings, KnownSums};
@@ -84,6 +85,10 @@ pub use proofs::{ProofKeeper, SettlementProofs};
 pub use pulse::{PULSE_SECONDS, Pulse, PulseSecond};
 pub use reader::{EventCursor, GapView, ReadEvents, ReadPage, ReadRequest, Reader};
 pub use record::{SettlementRecord, SettlementStatus, time_text};
+pub use results::{
+    FailureFilter, FailurePage, FailureState, FailureView, FileFilter, FileOrigin, FilePart, FileState, FileSummary,
+    FileSummaryPage, LineResult, LineResultPage, PastProblem, RecordedFile, ResultOwner, Results, WrittenTerms,
+};
 pub use settle::{PendingInstruction, Settler};
 pub use sight::Sight;
 pub use signing::ExternalSigning;

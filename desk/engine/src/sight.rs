@@ -31,6 +31,11 @@ impl Sight {
         self.0.as_ref().is_none_or(|parties| parties.contains(party))
     }
 
+    /// The parties to which it is confined.
+    pub(crate) fn confinement(&self) -> Option<&BTreeSet<Party>> {
+        self.0.as_deref()
+    }
+
     /// Whether it sees a settlement.
     pub fn shows(&self, record: &SettlementRecord) -> bool {
         self.0.as_ref().is_none_or(|parties| record.parties().into_iter().any(|party| parties.contains(&party)))

@@ -17,6 +17,11 @@ use super::{assets, events, files, instructions, mappings, parties, passes, sett
     paths(
         instructions::settle,
         files::settle_file,
+        super::results::list_files,
+        super::results::get_file,
+        super::results::get_file_answer,
+        super::results::list_failures,
+        super::results::dismiss_failure,
         mappings::list_mappings,
         mappings::get_mapping,
         mappings::save_mapping,

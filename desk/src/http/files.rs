@@ -4,8 +4,8 @@ use axum::body::Body;
 use axum::extract::{Request, State};
 use axum::http::{HeaderMap, header};
 use axum::response::{IntoResponse, Response};
-use desk_engine::{FileOptions, FileRun, SavedMapping};
-use futures::StreamExt;
+use desk_engine::{FileOptions, FileOrigin, RecordedFile, SavedMapping};
+use futures::TryStreamExt;
 use proto::Problem;
 use rest::{HttpFailure, IDEMPOTENCY_KEY, QueryParameters};
 use serde::Deserialize;
@@ -16,6 +16,7 @@ use super::dry_run::is_dry_run;
 use super::guard::MaySettle;
 use crate::problems::{LineReportView, file_failure};
 use crate::tokens::TokenRight;
+use crate::uploads::NAME_CHARACTERS_MAX;
 
 const JSON_LINES: &str = "application/x-ndjson";
 
@@ -26,6 +27,8 @@ pub(super) struct FileQuery {
     /// Only report what is understood: `true` or `false`.
     #[param(value_type = Option<bool>)]
     dry_run: Option<String>,
+    /// A name by which people find the file's results.
+    name: Option<String>,
     /// The party of lines that name only a counterparty.
     party: Option<String>,
     /// `point` or `comma`, if the file does not show which.
@@ -60,7 +63,8 @@ pub(super) struct FileBytes(Vec<u8>);
 /// read to its end before anything happens. Sending it again settles nothing twice.
 ///
 /// The answer is CSV or ISO 20022 with a result for each line, or with `Accept: application/x-ndjson` one report a line.
-/// The first one also lists the columns that were read, and those that were not. The status is 200 even if lines fail.
+/// The first one also lists the columns that were read, and those that were not. The last one of a dry run has the sums by party and asset. The status is 200 even if lines fail.
+/// The header `X-File-Id` names its results.
 #[utoipa::path(post, path = "/v1/files", tag = "settlements", params(FileQuery),
     request_body(content = FileBytes, content_type = "application/octet-stream"),
     responses((status = 200, description = "What became of each line",
@@ -77,30 +81,44 @@ pub(super) async fn settle_file(
     if save_as.is_some() {
         by.token.may(TokenRight::Administer)?;
     }
-    let options = query.options()?;
+    let name = query.name.as_deref().map(|name| name.chars().take(NAME_CHARACTERS_MAX).collect());
+    let wants_reports = lowercase(&parts.headers, header::ACCEPT).contains("ndjson");
+    let options = FileOptions { with_sums: wants_reports, ..query.options()? };
     check_headers(&parts.headers)?;
     let file = desk.engine.spool().receive(body.into_data_stream()).await?;
-    let files = desk.engine.files();
-    let reviewed = files.review(&*by, file, options, files.mappings()).await.map_err(file_failure)?;
+    let (files, is_dry_run) = (desk.engine.files(), options.dry_run);
+    let origin = FileOrigin { id: desk.results.next_id(), name, owner: by.owner() };
+    let refused = |fault| {
+        if !is_dry_run {
+            desk.results.note_refusal(&origin, &fault);
+        }
+        file_failure(fault)
+    };
+    let reviewed = files.review(&*by, file, options, files.mappings()).await.map_err(refused)?;
     if let Some(name) = save_as {
         super::mappings::save(&desk, &by, reviewed.mapping(&name)?).await?;
     }
-    let FileRun { lines, reports, answer } = files.begin(by, reviewed).await.map_err(file_failure)?;
+    let run = files.begin(by.of_file(), reviewed).await.map_err(refused)?;
+    let id = (!is_dry_run).then(|| [("x-file-id", origin.id.to_string())]);
+    let RecordedFile { lines, media_type, extension, parts } = desk.results.record(origin, run);
     let count = [("x-lines", lines.to_string())];
-    if lowercase(&parts.headers, header::ACCEPT).contains("ndjson") {
-        let lines = reports.map(|report| {
-            let mut line =
-                serde_json::to_vec(&LineReportView::from(report?)).expect("a report has only strings as keys");
-            line.push(b'\n');
-            Ok::<_, Problem>(line)
+    if wants_reports {
+        let lines = parts.map_ok(|part| {
+            let mut text = Vec::new();
+            for report in part.reports {
+                serde_json::to_writer(&mut text, &LineReportView::from(report))
+                    .expect("a report has only strings as keys");
+                text.push(b'\n');
+            }
+            text
         });
-        return Ok((count, [(header::CONTENT_TYPE, JSON_LINES)], Body::from_stream(lines)).into_response());
+        return Ok((count, id, [(header::CONTENT_TYPE, JSON_LINES)], Body::from_stream(lines)).into_response());
     }
     let headers = [
-        (header::CONTENT_TYPE, answer.media_type.clone()),
-        (header::CONTENT_DISPOSITION, format!("attachment; filename=\"answer.{}\"", answer.extension)),
+        (header::CONTENT_TYPE, media_type),
+        (header::CONTENT_DISPOSITION, format!("attachment; filename=\"answer.{extension}\"")),
     ];
-    Ok((count, headers, Body::from_stream(answer.into_stream(reports))).into_response())
+    Ok((count, id, headers, Body::from_stream(parts.map_ok(|part| part.answer))).into_response())
 }
 
 impl FileQuery {

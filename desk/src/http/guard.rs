@@ -41,7 +41,7 @@ pub(crate) async fn guard(State(desk): DeskState, request: Request, next: Next) 
     let requester = requester(&desk, &request, token.as_deref().ok());
     let (method, uri) = (request.method().clone(), request.uri().clone());
     let served = async {
-        let by = Principal::new(token?, requester.clone(), &desk.tokens, &desk.access_log);
+        let by = Principal::new(token?, requester.clone(), &desk.tokens, &desk.access_log, &desk.results);
         admit(&desk, by, request, next).await
     };
     let mut response = served.await.into_response();

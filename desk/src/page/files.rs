@@ -6,34 +6,44 @@ use axum::body::Body;
 use axum::extract::Request;
 use axum::http::header;
 use axum::response::{IntoResponse, Redirect, Response};
-use desk_engine::{FileOptions, SavedMapping};
+use desk_engine::{FileFilter, FileOptions, FileSumView, LineResult, SavedMapping};
 use futures::FutureExt;
 use futures::future::ready;
 use maud::{Markup, html};
 use proto::{Problem, ProblemKind};
-use rest::{HttpFailure, PathParameter, QueryParameters};
+use rest::{HttpFailure, PathParameter, QueryParameters, parsed};
 use trades::{FileMapping, LineStatus};
 
 use super::columns::{MappingChoices, columns, own_answers, question};
+use super::file_results::{self, amount, line_table};
 use super::form::FormValues;
 use super::frame::Screen;
 use super::parts::{counted, file_stem, number, problem, sentence, written};
 use super::visit::Visit;
 use crate::tokens::TokenRight;
-use crate::uploads::{PassEnd, SHOWN_LINES_MAX, ShownLine, UPLOADS_MAX, Upload, UploadPass};
+use crate::uploads::{NAME_CHARACTERS_MAX, PassEnd, SHOWN_LINES_MAX, UPLOADS_MAX, Upload, UploadPass};
 
-const NAME_CHARACTERS_MAX: usize = 120;
+const LISTED_FILES: usize = 30;
+/// Rows of sums on a screen. Those that lack funds come first.
+const SHOWN_SUMS_MAX: usize = 100;
 const EXAMPLE: &str = "reference,buyer,seller,quantity,security,amount,currency\nT-1001,alice,bob,5,BOND,502.50,USD";
 
-pub(super) async fn show_all(visit: Visit) -> Result<Response, HttpFailure> {
-    visit.by.token.may(TokenRight::Settle)?;
-    visit.show(|visit| ready(Ok(drop_screen(&visit))).boxed()).await
+pub(super) async fn show_all(
+    visit: Visit,
+    QueryParameters(asked): QueryParameters<FormValues>,
+) -> Result<Response, HttpFailure> {
+    let after = asked.get("after").map(|after| parsed("after", after)).transpose()?;
+    visit.show(move |visit| drop_screen(visit, after).boxed()).await
 }
 
-fn drop_screen(visit: &Visit) -> Screen {
-    let uploads = visit.desk.uploads.of(&visit.by);
+async fn drop_screen(visit: Visit, after: Option<u64>) -> Result<Screen, HttpFailure> {
+    let filter = FileFilter { sight: visit.sight(), ..FileFilter::default() };
+    let past = visit.desk.results.files(&filter, after, LISTED_FILES).await?;
+    let mut uploads = visit.desk.uploads.of(&visit.by);
+    uploads.retain(|upload| after.is_none() && past.files.iter().all(|file| file.id != upload.id.to_string()));
     let body = html! {
-        .heading { h1 { "Files" } }
+        .heading { h1 { "Files" } a href="/failures" { "Failures" } }
+        @if visit.may(TokenRight::Settle) {
         form #upload .card {
             label .drop {
                 h2 { "Drop a file of trades here" }
@@ -45,9 +55,10 @@ fn drop_screen(visit: &Visit) -> Screen {
             noscript { p .wrong { "Files need scripts." } }
             details { summary { "What a file looks like" } pre { (EXAMPLE) } }
         }
+        }
         @if !uploads.is_empty() {
             section .card {
-                h2 { "Your last files" }
+                h2 { "Your last checks" }
                 table { tbody {
                     @for upload in uploads {
                         tr { td { a href=(path_of(&upload)) { (written(&upload.name)) } } td .right { (state(&upload.pass())) } }
@@ -55,8 +66,18 @@ fn drop_screen(visit: &Visit) -> Screen {
                 } }
             }
         }
+        @if !past.files.is_empty() || !visit.may(TokenRight::Settle) {
+            section #past .card {
+                h2 { "Results of files" }
+                @if past.files.is_empty() { p .empty { "No file was sent in the last 30 days." } } @else { (file_results::table(&past.files)) }
+                .pages {
+                    @if after.is_some() { a href="/files" { "← Newest" } }
+                    @if let Some(next) = &past.next { a #older href={ "/files?after=" (next) } { "Older →" } }
+                }
+            }
+        }
     };
-    Screen::new("Files", body).under("/files")
+    Ok(Screen::new("Files", body).under("/files"))
 }
 
 pub(super) async fn receive(
@@ -68,13 +89,21 @@ pub(super) async fn receive(
     by.token.may(TokenRight::Settle)?;
     let name = asked.get("name").unwrap_or("trades").chars().take(NAME_CHARACTERS_MAX).collect();
     let file = desk.engine.spool().receive(request.into_body().into_data_stream()).await?;
-    let upload = desk.uploads.add(by, desk.engine.client().nonce(), name, file)?;
+    let upload = desk.uploads.add(by, desk.results.next_id(), name, file)?;
     upload.begin(desk, by, FileOptions { dry_run: true, ..FileOptions::default() }, None);
     Ok(Redirect::to(&path_of(&upload)))
 }
 
-pub(super) async fn show(visit: Visit, PathParameter(id): PathParameter) -> Result<Response, HttpFailure> {
-    let upload = found(&visit, &id)?;
+pub(super) async fn show(
+    visit: Visit,
+    PathParameter(id): PathParameter,
+    QueryParameters(asked): QueryParameters<FormValues>,
+) -> Result<Response, HttpFailure> {
+    let Some(upload) = found(&visit, &id).ok().filter(|_| asked.given().next().is_none()) else {
+        let file = visit.desk.results.file(&visit.sight(), id.parse().unwrap_or_default()).await;
+        let id = file.map_err(|absent| if absent.kind == ProblemKind::NotFound { gone() } else { absent })?.id;
+        return visit.show(move |visit| file_results::screen(visit, id.clone(), asked.clone()).boxed()).await;
+    };
     let may_save = visit.by.token.may(TokenRight::Administer).is_ok();
     // a file of mappings that cannot be read fails the check, and is named there
     let saved = visit.desk.blocking(|desk| Ok(desk.engine.files().mappings().all().unwrap_or_default())).await?;
@@ -112,7 +141,9 @@ pub(super) async fn decide(
 }
 
 pub(super) async fn download(visit: Visit, PathParameter(id): PathParameter) -> Result<Response, HttpFailure> {
-    let upload = found(&visit, &id)?;
+    let Ok(upload) = found(&visit, &id) else {
+        return crate::http::results::answer_file(&visit.desk, &visit.sight(), &id).await;
+    };
     let Some(PassEnd::Answered { answer, media_type, extension }) = upload.pass().end else {
         return Err(Problem::new(ProblemKind::NotFound, "this file has no answer yet").into());
     };
@@ -126,13 +157,15 @@ pub(super) async fn download(visit: Visit, PathParameter(id): PathParameter) -> 
 }
 
 fn found(visit: &Visit, id: &str) -> Result<Arc<Upload>, Problem> {
-    let gone = || {
-        let why = format!(
-            "the desk keeps only its last {UPLOADS_MAX} files, until it stops. Drop the file again: nothing settles twice"
-        );
-        Problem::new(ProblemKind::NotFound, why)
-    };
     visit.desk.uploads.of(&visit.by).into_iter().find(|upload| upload.id.to_string() == id).ok_or_else(gone)
+}
+
+fn gone() -> Problem {
+    let why = format!(
+        "the desk keeps the results of files for 30 days, but only its last {UPLOADS_MAX} files themselves, until it stops. Drop \
+         the file again: nothing settles twice"
+    );
+    Problem::new(ProblemKind::NotFound, why)
 }
 
 fn path_of(upload: &Upload) -> String {
@@ -166,6 +199,7 @@ fn screen(upload: &Upload, choices: &MappingChoices) -> Screen {
             #progress .stack data-live { @if let Some(lines) = pass.lines { (progress(&pass, lines)) } }
             form #next .stack data-live method="post" action=(path) { (next_step(&pass, &path, choices)) }
         }
+        #sums data-live { (sums(&pass.sums)) }
         #columns data-live { @if let Some(reading) = &pass.reading { (columns(reading)) } }
         #failed data-live { (lines("Lines that fail", &pass.failed, pass.count(LineStatus::Failed))) }
         #lines data-live {
@@ -217,8 +251,8 @@ fn next_step(pass: &UploadPass, path: &str, choices: &MappingChoices) -> Markup 
                 }
                 a #answer .button.primary[!pass.options.dry_run] href={ (path) "/answer" } download { "Download all results" }
                 (again)
-                @if pass.options.dry_run { (forget) }
-                @if pass.options.dry_run && new > 0 { span .hint { "The check has settled nothing, and has not looked at funds." } }
+                @if pass.options.dry_run { (forget) } @else { a href={ (path) "?after=0" } { "Browse all lines" } }
+                @if pass.options.dry_run && new > 0 { span .hint { "The check has settled nothing, and reserves nothing." } }
             },
             Some(PassEnd::Failed(why)) => { (problem(why)) (own_answers(choices, pass.save_as.as_deref())) .actions { (again) (forget) a href="/files" { "Drop another file" } } },
             Some(PassEnd::Stopped) => .actions {
@@ -229,35 +263,46 @@ fn next_step(pass: &UploadPass, path: &str, choices: &MappingChoices) -> Markup 
     }
 }
 
-fn lines(title: &str, shown: &[ShownLine], all: u64) -> Markup {
+fn sums(sums: &[FileSumView]) -> Markup {
+    let mut shown: Vec<&FileSumView> = sums.iter().collect();
+    shown.sort_by_key(|sum| sum.lacks.is_none());
     html! {
-        @if !shown.is_empty() {
+        @if !sums.is_empty() {
             section .card {
-                h2 { (title) }
-                table .stacked.lines {
-                    thead { tr { th { "Line" } th { "Reference" } th { "Meaning" } th .right { "Result" } } }
-                    tbody { @for line in shown { (row(line)) } }
-                }
-                @if shown.len() == SHOWN_LINES_MAX {
-                    p .hint { "These are the first " (SHOWN_LINES_MAX) " of " (counted(all, "line", "lines")) ". The download has all." }
-                }
+                h2 { "What it would move" }
+                .scrolls tabindex="0" role="region" aria-label="Sums by party and asset" { table .sums {
+                    thead { tr { th { "Party" } th .right { "Delivers" } th .right { "Receives" } th .right { "Free now" } th .right { "Funds" } } }
+                    tbody { @for sum in shown.iter().take(SHOWN_SUMS_MAX) {
+                        tr {
+                            td { span .party { (written(&sum.party)) } }
+                            td .right { (amount(&sum.delivers)) }
+                            td .right { (amount(&sum.receives)) }
+                            td .right { @if let Some(free) = &sum.free { (amount(free)) } }
+                            td .right { @match (&sum.lacks, &sum.free) {
+                                (Some(lacks), _) => span .badge.failed { "lacks " (amount(lacks)) },
+                                (None, None) => span .badge { "not known" },
+                                (None, Some(_)) if sum.depends_on_receipts => span .badge.open { "needs what it receives" },
+                                (None, Some(_)) => span .badge.settled { "enough" },
+                            } }
+                        }
+                    } }
+                } }
+                @if sums.len() > SHOWN_SUMS_MAX { p .hint { "These are " (SHOWN_SUMS_MAX) " of " (counted(sums.len(), "sum", "sums")) "." } }
             }
         }
     }
 }
 
-fn row(line: &ShownLine) -> Markup {
-    let reference = written(line.reference.as_deref().unwrap_or_default());
+fn lines(title: &str, shown: &[LineResult], all: u64) -> Markup {
     html! {
-        tr {
-            td .hint { (line.line) }
-            td { @match &line.position { Some(position) => a href={ "/settlements/" (position) } { (reference) }, None => (reference) } }
-            td {
-                bdi { (line.understood.as_deref().unwrap_or_default()) }
-                @for warning in &line.warnings { p .wrong { "Warning: " (written(warning)) } }
-                @if let Some(why) = &line.problem { p .wrong { (written(&why.detail)) " (" (why.code) " " (why.name) ")" } }
+        @if !shown.is_empty() {
+            section .card {
+                h2 { (title) }
+                (line_table(shown))
+                @if shown.len() == SHOWN_LINES_MAX {
+                    p .hint { "These are the first " (SHOWN_LINES_MAX) " of " (counted(all, "line", "lines")) ". The download has all." }
+                }
             }
-            td .right { span class={ "badge " (line.status.name()) } { (line.status.name()) } }
         }
     }
 }

@@ -80,7 +80,7 @@ pub(super) fn missing(why: &Problem) -> Markup {
 }
 
 /// A name for a download that is safe in a header and in a shell.
-pub(super) fn file_stem(text: &str) -> String {
+pub(crate) fn file_stem(text: &str) -> String {
     let plain: String =
         text.chars().map(|character| if character.is_ascii_alphanumeric() { character } else { '-' }).collect();
     Some(plain.trim_matches('-')).filter(|stem| !stem.is_empty()).unwrap_or("settlement").to_owned()

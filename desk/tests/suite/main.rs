@@ -20,6 +20,7 @@ mod reads;
 mod receipts;
 mod references;
 mod requests;
+mod results;
 mod rights;
 mod signing;
 mod swaps;

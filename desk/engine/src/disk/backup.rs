@@ -21,6 +21,8 @@ use crate::error::DeskFault;
 use crate::journal::file::{FILE, LOCK_TIMEOUT, format_of, is_locked};
 
 const OUTBOX: &str = "outbox";
+/// The databases besides the journal. Each is copied as of one moment.
+const DATABASES: [&str; 2] = ["instructions.sqlite", "results.sqlite"];
 const KEYS: &str = "keys";
 /// Where the desk has noted what it keeps elsewhere: in each line a usual name, a space and a path.
 const LOCATIONS: &str = "locations.txt";
@@ -156,13 +158,18 @@ impl DeskBackup {
     ) -> Result<(), DeskFault> {
         self.copy(&data_dir.join(OUTBOX), &into.join(OUTBOX))?;
         self.copy_journal(&data_dir.join(FILE), &into.join(FILE), progress)?;
+        for name in DATABASES.into_iter().filter(|name| data_dir.join(name).exists()) {
+            self.copy_database(&data_dir.join(name), &into.join(name))?;
+        }
         for (name, path) in elsewhere {
             self.copy(path, &into.join(name))?;
         }
         for name in names_in(data_dir)? {
             let text = name.to_string_lossy();
+            let is_copied = |database: &str| text.strip_prefix(database).is_some_and(is_part_of_database);
             if [OUTBOX, LOCATIONS, "lost+found"].contains(&&*text)
-                || text.strip_prefix(FILE).is_some_and(is_part_of_database)
+                || is_copied(FILE)
+                || DATABASES.into_iter().any(is_copied)
             {
                 continue;
             }
@@ -200,6 +207,14 @@ impl DeskBackup {
         sync(to)
     }
 
+    fn copy_database(&mut self, from: &Path, to: &Path) -> Result<(), DeskFault> {
+        create(to).map_err(|fault| DeskFault::file(to, fault))?;
+        vacuum_into(from, to)
+            .map_err(|fault| DeskFault::file(from, format!("cannot be copied to {}: {fault}", to.display())))?;
+        (self.files, self.bytes) = (self.files + 1, self.bytes + fs::metadata(to).map_or(0, |file| file.len()));
+        sync(to)
+    }
+
     /// Copies the journal as of one moment, while the desk goes on writing.
     fn copy_journal(&mut self, from: &Path, to: &Path, progress: &(dyn Fn(u64, u64) + Sync)) -> Result<(), DeskFault> {
         let size = |path: &Path| fs::metadata(path).map_or(0, |file| file.len());
@@ -229,11 +244,15 @@ impl DeskBackup {
     }
 }
 
-/// Returns the last batch that the copy has read; `None` if it is no journal.
-fn snapshot(from: &Path, to: &Path) -> rusqlite::Result<Option<u64>> {
+fn vacuum_into(from: &Path, to: &Path) -> rusqlite::Result<()> {
     let source = Connection::open_with_flags(from, OpenFlags::SQLITE_OPEN_READ_WRITE)?;
     source.busy_timeout(LOCK_TIMEOUT)?;
-    source.execute("VACUUM INTO CAST(? AS TEXT)", [to.as_os_str().as_encoded_bytes()])?;
+    source.execute("VACUUM INTO CAST(? AS TEXT)", [to.as_os_str().as_encoded_bytes()]).map(drop)
+}
+
+/// Returns the last batch that the copy has read; `None` if it is no journal.
+fn snapshot(from: &Path, to: &Path) -> rusqlite::Result<Option<u64>> {
+    vacuum_into(from, to)?;
     let copy = Connection::open(to)?;
     match format_of(&copy)? {
         0 => return Ok(None),

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use ledger::SettlementReference;
+use ledger::{Party, SettlementReference};
 use tokio::sync::Mutex;
 use trades::{LineDue, LineReason, LineStatus, TradeDifference};
 
@@ -15,6 +15,7 @@ use super::repeats::OtherLines;
 use super::report::LineReport;
 use super::standing::{LineName, Standing, instruction_of};
 use super::stops::LineStop;
+use super::sums::{LineMovement, movements_of};
 use crate::error::EngineError;
 use crate::instruction::Instruction;
 use crate::keyed::KeyedRef;
@@ -23,6 +24,14 @@ use crate::view::SettlementView;
 
 impl FileSession {
     pub(super) async fn report(&self, line: &PlannedLine) -> LineReport {
+        let mut report = self.at_once(line).await;
+        if report.error.is_some() {
+            report.written = Some(Box::new((line.own_reference().map(str::to_owned), line.written.clone())));
+        }
+        report
+    }
+
+    async fn at_once(&self, line: &PlannedLine) -> LineReport {
         let mut report = LineReport::new(line.number, line.reference.clone());
         let plan = match &line.plan {
             Ok(plan) => plan,
@@ -223,7 +232,13 @@ impl FileSession {
         if matches!(plan.work, LineWork::Await(..)) {
             return Ok(());
         }
-        report.has_settled_before = self.check_references(line, plan).await?;
+        let begun = self.check_references(line, plan).await?;
+        report.has_settled_before = begun.iter().any(|(_, status)| *status == SettlementStatus::Settled);
+        if !report.has_settled_before && line.others.same.is_none() {
+            let is_locked = |party| begun.contains(&(party, SettlementStatus::Open));
+            report.movements = movements_of(line, plan);
+            report.movements.retain(|it| !matches!(it, LineMovement::Delivers(leg) if is_locked(leg.payer)));
+        }
         if report.has_settled_before {
             report.remark("has settled before, and does not again");
         }
@@ -235,9 +250,13 @@ impl FileSession {
         Ok(())
     }
 
-    /// Checks the rights for every party of a line, and that its references are free or stand for it. Returns whether it has settled.
-    async fn check_references(&self, line: &PlannedLine, plan: &LinePlan) -> Result<bool, EngineError> {
-        let mut has_settled = false;
+    /// Checks the rights for every party of a line, and that its references are free or stand for it. Returns the parties that have begun it.
+    async fn check_references(
+        &self,
+        line: &PlannedLine,
+        plan: &LinePlan,
+    ) -> Result<Vec<(Party, SettlementStatus)>, EngineError> {
+        let mut begun = Vec::new();
         for name in &line.names {
             self.runner.planner.check_acts_for(&*self.caller, &name.party)?;
             let Some(own) = self.runner.matcher.standings().own(name, false).await? else {
@@ -247,9 +266,9 @@ impl FileSession {
             if !plan.legs.is_empty() && !own.record.has_legs(&plan.legs) {
                 return Err(reference_taken(name.own(), &own.record));
             }
-            has_settled |= own.status() == SettlementStatus::Settled;
+            begun.push((name.party, own.status()));
         }
-        Ok(has_settled)
+        Ok(begun)
     }
 
     async fn carry_out(&self, line: &PlannedLine, plan: &LinePlan, report: &mut LineReport) -> Result<(), EngineError> {

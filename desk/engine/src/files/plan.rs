@@ -115,7 +115,7 @@ pub(super) fn reference_taken(reference: &SettlementReference, record: &Settleme
 }
 
 /// A symbol may be in other letter case, if only one of the address book is spelled so.
-pub(super) fn written_asset(book: &AddressBook, name: &str) -> Result<AssetType, NameFault> {
+pub(crate) fn written_asset(book: &AddressBook, name: &str) -> Result<AssetType, NameFault> {
     book.asset(name).or_else(|unknown| {
         let mut alike = book.assets().filter(|known| known.symbol.as_str().eq_ignore_ascii_case(name));
         alike.next().filter(|_| alike.next().is_none()).ok_or(unknown)
@@ -294,6 +294,14 @@ impl Planner {
             work: LineWork::Trade(sides),
             legs: vec![given, got],
         })
+    }
+
+    pub(super) const fn names(&self) -> &Arc<Names> {
+        &self.names
+    }
+
+    pub(super) const fn assets(&self) -> &Arc<Assets> {
+        &self.assets
     }
 
     pub(super) fn references(&self) -> &References {

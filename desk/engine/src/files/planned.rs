@@ -12,6 +12,7 @@ use super::repeats::{OtherLines, ReferenceUse};
 use super::standing::LineName;
 use crate::error::EngineError;
 use crate::references::forms;
+use crate::results::WrittenTerms;
 
 #[derive(Debug)]
 pub(super) struct PlannedLine {
@@ -21,6 +22,7 @@ pub(super) struct PlannedLine {
     pub(super) due: LineDue,
     pub(super) plan: Result<LinePlan, EngineError>,
     pub(super) message: Option<MessageKeys>,
+    pub(super) written: WrittenTerms,
     /// One for each party that it acts for.
     pub(super) names: Vec<LineName>,
     pub(super) others: OtherLines,
@@ -73,6 +75,7 @@ impl FileSession {
     pub(super) async fn planned(&self, line: FileLine) -> PlannedLine {
         let FileLine { number, reference, earlier_references, due, order, mut message } = line;
         let has_come = matches!(due, LineDue::At(instant) if LogTime::from_unix_millis(instant) <= self.began);
+        let written = order.as_ref().map(WrittenTerms::of_line).unwrap_or_default();
         let planned = async {
             let order: LineOrder = order.map_err(|fault| Problem::bad_request(fault.field, fault.reason))?;
             let plan = self.planner.plan(&*self.caller, reference.as_deref(), &earlier_references, order).await?;
@@ -94,6 +97,7 @@ impl FileSession {
             due: if has_come { LineDue::Now } else { due },
             plan,
             message,
+            written,
             names,
             others: OtherLines::default(),
             counterpart: None,

@@ -9,9 +9,11 @@ use proto::Problem;
 use trades::{AnswerWriter, FileReview, LineOutcome, LineReason, LineStatus, TableReading, UnreadableFile};
 
 use super::spool::{SpoolReader, SpooledFile, spool_failed};
+use super::sums::{FileSumView, LineMovement};
 use crate::disk::DeskDisk;
 use crate::error::EngineError;
 use crate::record::SettlementStatus;
+use crate::results::WrittenTerms;
 use crate::view::SettlementView;
 
 /// Reports that are written together at most.
@@ -40,6 +42,12 @@ pub struct LineReport {
     pub reason: Option<LineReason>,
     /// How the columns or elements were read. Only the first report on a file has it.
     pub reading: Option<Box<TableReading>>,
+    /// What the whole file would move. Only the last report of a dry run has it, if that was asked for.
+    pub sums: Option<Vec<FileSumView>>,
+    /// What it would move, in a dry run.
+    pub(super) movements: Vec<LineMovement>,
+    /// If it has failed: its sender's own reference, and what it asked for.
+    pub(crate) written: Option<Box<(Option<String>, WrittenTerms)>>,
 }
 
 impl LineReport {
@@ -89,6 +97,9 @@ impl LineReport {
             error: None,
             reason: None,
             reading: None,
+            sums: None,
+            movements: Vec::new(),
+            written: None,
         }
     }
 

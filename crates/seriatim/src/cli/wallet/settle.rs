@@ -298,7 +298,7 @@ impl SettleArguments {
 
 /// Prints each line's report and writes the answer. If either fails, the file is still settled to its end.
 async fn report(run: FileRun, arguments: &SettleArguments, json: bool) -> anyhow::Result<ExitCode> {
-    let FileRun { lines, reports, mut answer } = run;
+    let FileRun { lines, reports, mut answer, .. } = run;
     let to_stdout = arguments.output.as_deref().is_some_and(is_standard_stream);
     let stdout = || -> Box<dyn Write + Send> { Box::new(io::stdout()) };
     let mut listing = ReportSink((!to_stdout).then(|| Ok(stdout())));

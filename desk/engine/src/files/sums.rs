@@ -1,0 +1,138 @@
+//! What a file would move, by party and asset, and whether the funds are there.
+
+use std::collections::BTreeMap;
+
+use ledger::{AssetType, Leg, Party};
+use proto::Problem;
+use serde::Serialize;
+use utoipa::ToSchema;
+
+use super::plan::{LinePlan, LineWork};
+use super::planned::PlannedLine;
+use crate::assets::Assets;
+use crate::holdings::{HeldAssets, Holdings};
+use crate::instruction::InstructionAction;
+use crate::names::Names;
+use crate::sight::Sight;
+
+/// Pairs of a party and an asset that a preview has. A file may name millions.
+const SUMS_MAX: usize = 10_000;
+
+/// What one party delivers and receives of one asset in the lines that a file would carry out.
+#[derive(Debug, Clone, Serialize, ToSchema)]
+#[schema(as = FileSum)]
+pub struct FileSumView {
+    /// A party whose key the desk holds, and that the caller sees.
+    pub party: String,
+    /// As amounts name it.
+    pub asset: String,
+    /// Such as `1000.50 USD`.
+    pub delivers: String,
+    /// What it gets in return, or is paid.
+    pub receives: String,
+    /// What it can pay now. Absent if no node has said so.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub free: Option<String>,
+    /// What it lacks even if it gets all that it receives. Absent if it lacks nothing.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub lacks: Option<String>,
+    /// Whether it can deliver all only out of what it receives, so that the order of the lines matters.
+    pub depends_on_receipts: bool,
+}
+
+/// What a line adds to a party's sums.
+#[derive(Debug, Clone, Copy)]
+pub(crate) enum LineMovement {
+    Delivers(Leg),
+    Receives(Leg),
+}
+
+impl LineMovement {
+    pub(super) const fn party(&self) -> Party {
+        match self {
+            Self::Delivers(leg) => leg.payer,
+            Self::Receives(leg) => leg.receiver,
+        }
+    }
+}
+
+/// A line counts for the parties that it acts for, and a payment also for its receiver. So two sides of a trade count once each.
+pub(super) fn movements_of(line: &PlannedLine, plan: &LinePlan) -> Vec<LineMovement> {
+    use LineMovement::{Delivers, Receives};
+    let acts_for = |party: Party| line.names.iter().any(|name| name.party == party);
+    let legs = plan.legs.iter().copied();
+    match &plan.work {
+        LineWork::Await(..) | LineWork::Cancel(_) => Vec::new(),
+        LineWork::Instruct(it) if it.action == InstructionAction::Issue => legs.map(Receives).collect(),
+        LineWork::Instruct(it) if it.action == InstructionAction::Pay => {
+            legs.flat_map(|leg| [Delivers(leg), Receives(leg)]).collect()
+        }
+        LineWork::Instruct(_) | LineWork::Trade(_) => {
+            legs.flat_map(|leg| [Delivers(leg), Receives(leg)]).filter(|it| acts_for(it.party())).collect()
+        }
+    }
+}
+
+/// Minor units that are delivered and received. They saturate far above anything that can be held.
+#[derive(Debug, Default)]
+pub(super) struct FileSums(BTreeMap<(Party, AssetType), [i128; 2]>);
+
+impl FileSums {
+    pub(super) fn add(&mut self, movement: LineMovement) {
+        let (leg, side) = match movement {
+            LineMovement::Delivers(leg) => (leg, 0),
+            LineMovement::Receives(leg) => (leg, 1),
+        };
+        let key = (movement.party(), leg.asset);
+        if self.0.len() < SUMS_MAX || self.0.contains_key(&key) {
+            let sum = &mut self.0.entry(key).or_default()[side];
+            *sum = sum.saturating_add(leg.quantity.minor_units());
+        }
+    }
+
+    /// In the order of names, with the funds as they are now.
+    pub(super) async fn views(
+        self,
+        names: &Names,
+        assets: &Assets,
+        holdings: &Holdings,
+    ) -> Result<Vec<FileSumView>, Problem> {
+        let (book, mut views) = (names.book(), Vec::new());
+        let mut held: Option<(Party, Option<HeldAssets>)> = None;
+        for ((party, asset), [delivers, receives]) in self.0 {
+            if held.as_ref().is_none_or(|(holder, _)| *holder != party) {
+                held = Some((party, holdings.sums(&party).await.ok()));
+            }
+            let free = held
+                .as_ref()
+                .and_then(|(_, held)| held.as_ref())
+                .map(|held| held.get(&asset).map_or(0, |held| held.free.to_string().parse().unwrap_or(i128::MAX)));
+            let lacks =
+                free.map(|free| delivers.saturating_sub(receives).saturating_sub(free)).filter(|lacks| *lacks > 0);
+            let mut texts = [None, None];
+            for (text, units) in texts.iter_mut().zip([free, lacks]) {
+                if let Some(units) = units {
+                    *text = Some(assets.amount_text(&asset, units).await?);
+                }
+            }
+            let depends_on_receipts = lacks.is_none() && free.is_some_and(|free| delivers > free);
+            let [free, lacks] = texts;
+            views.push(FileSumView {
+                party: book.party_text(&party),
+                asset: book.asset_text(&asset),
+                delivers: assets.amount_text(&asset, delivers).await?,
+                receives: assets.amount_text(&asset, receives).await?,
+                free,
+                lacks,
+                depends_on_receipts,
+            });
+        }
+        views.sort_by(|one, other| (&one.party, &one.asset).cmp(&(&other.party, &other.asset)));
+        Ok(views)
+    }
+}
+
+/// Whether a party's sums and funds are the caller's business.
+pub(super) fn is_summed(names: &Names, sight: &Sight, party: &Party) -> bool {
+    sight.includes(party) && names.is_own(party)
+}

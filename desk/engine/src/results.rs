@@ -1,0 +1,234 @@
+//! What has failed, and what became of files: a database of its own, so that people find it later, also after a restart.
+//!
+//! Invariants:
+//! 1. Nothing that settles depends on it. A single instruction that succeeds never touches it, and one that fails does not wait for it.
+//! 2. It is bounded: by [`RETENTION`], and by the limits of its two parts.
+//! 3. An entry has what its sender was told. So it is seen only by those who see all that the sender saw.
+//!
+//! Deliberately absent: a sync for each entry. An entry survives the process, but a power cut may lose the last seconds.
+
+mod terms;
+mod failures;
+mod files;
+mod recording;
+
+use std::collections::BTreeSet;
+use std::path::Path;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use ledger::{LogTime, Party};
+use proto::Problem;
+use rusqlite::Connection;
+use rusqlite::types::Type;
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+use tokio::sync::oneshot;
+use utoipa::ToSchema;
+
+use crate::disk::{DeskDisk, SharedDatabase, Worker};
+use crate::engine::Engine;
+use crate::error::{DeskFault, EngineError, disk_failed};
+use crate::journal::file::format_of;
+use crate::sight::Sight;
+
+pub use failures::{FailureFilter, FailurePage, FailureState, FailureView};
+pub use files::{FileFilter, FileState, FileSummary, FileSummaryPage, LineResult, LineResultPage};
+pub use recording::{FileOrigin, FilePart, RecordedFile};
+pub use terms::WrittenTerms;
+
+/// Its name in the data directory.
+const FILE: &str = "results.sqlite";
+/// The version of the tables and of the JSON in them.
+const FORMAT: i64 = 1;
+/// How long an entry is kept at most.
+const RETENTION: Duration = Duration::from_secs(30 * 24 * 3_600);
+/// An id is a time in milliseconds and a count, so that it tells nobody how many entries others have made.
+const IDS_PER_MILLISECOND: u64 = 1_000;
+
+const TABLES: &str = "
+    -- `audience` is null, or the parties to which the sender was confined; `subject` is what a later attempt shares with it;
+    -- `batch` is how far the journal was before it
+    CREATE TABLE failures (
+        id INTEGER PRIMARY KEY, audience TEXT, subject TEXT NOT NULL, state TEXT NOT NULL, file INTEGER, batch INTEGER NOT NULL,
+        reference TEXT NOT NULL, marks TEXT NOT NULL, content TEXT NOT NULL);
+    CREATE INDEX failures_by_state ON failures (state);
+    CREATE INDEX open_failures_by_subject ON failures (subject) WHERE state = 'open';
+    CREATE INDEX failures_by_file ON failures (file, state) WHERE file IS NOT NULL;
+    CREATE TABLE files (
+        id INTEGER PRIMARY KEY, audience TEXT, sender TEXT NOT NULL, name TEXT, is_done INTEGER NOT NULL, bytes INTEGER NOT NULL,
+        content TEXT NOT NULL);
+    CREATE INDEX done_files_by_name ON files (sender, name) WHERE is_done;
+    -- some hundred lines of a file, and their part of its answer
+    CREATE TABLE parts (
+        file INTEGER, number INTEGER, last_line INTEGER NOT NULL, statuses TEXT NOT NULL, lines TEXT NOT NULL, answer BLOB NOT NULL,
+        PRIMARY KEY (file, number));
+    CREATE TABLE totals (one INTEGER PRIMARY KEY, failures INTEGER NOT NULL, files INTEGER NOT NULL, bytes INTEGER NOT NULL);
+    INSERT INTO totals VALUES (1, 0, 0, 0);";
+
+/// Who has sent an instruction or a file.
+#[derive(Debug, Clone)]
+pub struct ResultOwner {
+    /// Such as the name of a token.
+    pub name: String,
+    /// What it sees.
+    pub sight: Sight,
+}
+
+/// An error as it was answered.
+#[derive(Debug, Clone, Serialize, Deserialize, ToSchema)]
+pub struct PastProblem {
+    /// Its number.
+    pub code: u16,
+    /// The name of its number.
+    pub name: String,
+    /// What happened in this case.
+    pub detail: String,
+    /// Whether the instruction may have happened all the same.
+    pub is_unknown: bool,
+}
+
+impl From<&EngineError> for PastProblem {
+    fn from(error: &EngineError) -> Self {
+        let detail = terms::shortened(&error.detail());
+        Self { code: error.code(), name: error.name().to_owned(), detail, is_unknown: error.is_unknown() }
+    }
+}
+
+/// The failed instructions and the results of files of one desk.
+#[derive(Debug)]
+pub struct Results {
+    /// Dropped first, so that what it was given is written.
+    worker: Box<dyn Worker>,
+    database: SharedDatabase,
+    engine: Arc<Engine>,
+    last_id: Mutex<u64>,
+    unwritten: Arc<Mutex<Vec<failures::NewFailure>>>,
+    /// The files that this process is carrying out.
+    running: Mutex<BTreeSet<u64>>,
+}
+
+impl Results {
+    /// Opens the database in the engine's data directory, and makes it if there is none.
+    ///
+    /// # Errors
+    /// If it cannot be used, or a later program has written it.
+    pub fn open(
+        engine: &Arc<Engine>,
+        disk: &dyn DeskDisk,
+        folder: &Path,
+        is_journal_new: bool,
+    ) -> Result<Arc<Self>, DeskFault> {
+        let path = folder.join(FILE);
+        let unusable = |fault: rusqlite::Error| {
+            let advice =
+                "If it is damaged, move it away with the files that end in -wal and -shm: no settlement depends on it";
+            DeskFault::file(&path, format!("{fault}. {advice}"))
+        };
+        let database = disk.open_database(&path).map_err(unusable)?;
+        let connection = lock(&database);
+        match format_of(&connection).map_err(unusable)? {
+            0 => connection
+                .execute_batch(&format!("BEGIN; {TABLES} PRAGMA user_version = {FORMAT}; COMMIT;"))
+                .map_err(unusable)?,
+            FORMAT => {}
+            other => {
+                let why = format!("it has format {other}, and this program reads {FORMAT}: use the one that wrote it");
+                return Err(DeskFault::file(&path, why));
+            }
+        }
+        let prepare = || {
+            connection.execute_batch(
+                "PRAGMA synchronous = NORMAL; PRAGMA cache_size = -8192; PRAGMA wal_autocheckpoint = 2048;",
+            )?;
+            if is_journal_new {
+                // the ledger may be another, which numbers its batches anew
+                connection.execute("UPDATE failures SET batch = 0 WHERE state = 'open'", [])?;
+            }
+            let transaction = connection.unchecked_transaction()?;
+            failures::prune(&transaction, oldest_id(engine.client().now()))?;
+            files::prune(&transaction, oldest_id(engine.client().now()), &BTreeSet::new())?;
+            transaction.commit()?;
+            let query =
+                "SELECT max((SELECT coalesce(max(id), 0) FROM failures), (SELECT coalesce(max(id), 0) FROM files))";
+            connection.query_row(query, [], |row| row.get::<_, i64>(0))
+        };
+        let last_id = prepare().map_err(unusable)?.unsigned_abs();
+        drop(connection);
+        Ok(Arc::new(Self {
+            worker: disk.start_worker("results").map_err(|fault| DeskFault::file(&path, fault))?,
+            database,
+            engine: Arc::clone(engine),
+            last_id: Mutex::new(last_id),
+            unwritten: Arc::default(),
+            running: Mutex::default(),
+        }))
+    }
+
+    /// An id for a file or a failure. Later ones are larger.
+    pub fn next_id(&self) -> u64 {
+        let (now, mut last) = (first_id_at(self.engine.client().now()), lock(&self.last_id));
+        *last = now.max(last.saturating_add(1));
+        *last
+    }
+
+    /// Older entries are not shown, and are deleted with the next write.
+    fn oldest_id(&self) -> u64 {
+        oldest_id(self.engine.client().now())
+    }
+
+    /// Gives the worker a job, which is one transaction, after all that were given before it. The result need not be awaited.
+    fn run<T: Send + 'static, J: FnOnce(&Connection) -> rusqlite::Result<T> + Send + 'static>(
+        &self,
+        job: J,
+    ) -> impl Future<Output = Result<T, Problem>> + Send + use<T, J> {
+        let ((reply, result), database) = (oneshot::channel(), Arc::clone(&self.database));
+        self.worker.execute(Box::new(move || {
+            let connection = lock(&database);
+            let done = connection.unchecked_transaction().and_then(|transaction| {
+                let done = job(&transaction)?;
+                transaction.commit().map(|()| done)
+            });
+            drop(reply.send(done.map_err(|fault| disk_failed(FILE, fault))));
+        }));
+        async move { result.await.map_err(|gone| disk_failed(FILE, gone))? }
+    }
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+fn first_id_at(time: LogTime) -> u64 {
+    time.unix_millis().saturating_mul(IDS_PER_MILLISECOND)
+}
+
+fn oldest_id(now: LogTime) -> u64 {
+    let retention = RETENTION.as_secs() * 1_000;
+    first_id_at(LogTime::from_unix_millis(now.unix_millis().saturating_sub(retention)))
+}
+
+fn integer(number: u64) -> i64 {
+    i64::try_from(number).unwrap_or(i64::MAX)
+}
+
+/// The column `audience` of what a sender with this sight has sent.
+fn audience_of(sight: &Sight) -> Option<String> {
+    sight.confinement().map(|parties| parties.iter().map(Party::to_string).collect::<Vec<_>>().join(" "))
+}
+
+/// Whether a reader, given as its own audience, sees all that an entry's sender saw.
+fn is_shown(reader: Option<&str>, audience: Option<&str>) -> bool {
+    reader.is_none_or(|reader| {
+        audience.is_some_and(|parties| !parties.is_empty() && parties.split(' ').all(|party| reader.contains(party)))
+    })
+}
+
+fn encoded(value: &impl Serialize) -> String {
+    serde_json::to_string(value).expect("an entry has only strings as keys")
+}
+
+fn decoded<T: DeserializeOwned>(row: &rusqlite::Row<'_>, column: usize) -> rusqlite::Result<T> {
+    serde_json::from_str(&row.get::<_, String>(column)?)
+        .map_err(|fault| rusqlite::Error::FromSqlConversionFailure(column, Type::Text, Box::new(fault)))
+}

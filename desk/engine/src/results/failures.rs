@@ -1,0 +1,394 @@
+//! Instructions and lines that have failed.
+//!
+//! A failure is `open` until its reference settles, or a person dismisses it. The journal is asked about that when the failure is
+//! read, so that a settlement costs nothing here, and one at another desk counts too.
+
+use client::plain_text;
+use ledger::{LogTime, Party};
+use proto::Problem;
+use proto::problem::codes;
+use rusqlite::{Connection, OptionalExtension, params};
+use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
+
+use super::terms::{WrittenTerms, amount_mark, asset_mark, folded, party_mark, shortened};
+use super::{PastProblem, ResultOwner, Results, audience_of, decoded, encoded, first_id_at, integer, is_shown, lock};
+use crate::error::EngineError;
+use crate::instruction::Instruction;
+use crate::record::{SettlementStatus, time_text};
+use crate::references::forms;
+use crate::sight::Sight;
+
+/// Failures that are kept. A further one displaces the oldest.
+const FAILURES_MAX: i64 = 100_000;
+/// Failures that wait for the disk. Further ones are only answered, because no instruction waits for this database.
+const UNWRITTEN_MAX: usize = 50_000;
+/// Failures about which one page asks the journal. Then it ends, even if it is empty.
+const EXAMINED_MAX: usize = 2_000;
+/// The fewest that are read together.
+const READ_TOGETHER_MIN: usize = 8;
+
+/// `open` needs a person. `resolved` has settled or was proposed since, under its reference. `dismissed` was put aside by a person.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "lowercase")]
+#[expect(missing_docs, reason = "comments would enter the OpenAPI document")]
+pub enum FailureState {
+    Open,
+    Resolved,
+    Dismissed,
+}
+
+impl FailureState {
+    /// As JSON writes it.
+    pub const fn name(self) -> &'static str {
+        match self {
+            Self::Open => "open",
+            Self::Resolved => "resolved",
+            Self::Dismissed => "dismissed",
+        }
+    }
+}
+
+/// An instruction or a line of a file that has failed, as of its last attempt.
+#[derive(Debug, Clone, Serialize, Deserialize, ToSchema)]
+#[schema(as = Failure)]
+pub struct FailureView {
+    /// Keep it as text.
+    pub id: String,
+    /// When it failed, in RFC 3339.
+    pub time: String,
+    #[expect(missing_docs, reason = "comments would enter the OpenAPI document")]
+    pub state: FailureState,
+    /// The token that sent it.
+    pub sender: String,
+    /// As it was sent.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub reference: Option<String>,
+    #[expect(missing_docs, reason = "comments would enter the OpenAPI document")]
+    pub instruction: WrittenTerms,
+    #[expect(missing_docs, reason = "comments would enter the OpenAPI document")]
+    pub problem: PastProblem,
+    /// How often it has failed under its reference.
+    pub attempts: u64,
+    /// The id of its file.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub file: Option<String>,
+    /// Its line in that file.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub line: Option<u64>,
+    /// The token that has dismissed it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub dismissed_by: Option<String>,
+}
+
+/// Which failures to find. All conditions that are given must hold.
+#[derive(Debug, Clone, Default)]
+pub struct FailureFilter {
+    /// The caller sees it.
+    pub sight: Sight,
+    /// It is in this state now.
+    pub state: Option<FailureState>,
+    /// Its reference has this text, in any letter case.
+    pub reference: Option<String>,
+    /// It names this party or counterparty, which need not be known.
+    pub party: Option<String>,
+    /// It gives or gets this number, or this number of this asset.
+    pub amount: Option<String>,
+    /// It gives or gets this asset.
+    pub asset: Option<String>,
+    /// It is a line of this file.
+    pub file: Option<u64>,
+    /// It failed at this time or later.
+    pub since: Option<LogTime>,
+    /// It failed before this time.
+    pub until: Option<LogTime>,
+}
+
+/// A page of failures, newest first.
+#[derive(Debug, Default, Serialize, ToSchema)]
+#[schema(as = Failures)]
+pub struct FailurePage {
+    #[expect(missing_docs, reason = "comments would enter the OpenAPI document")]
+    pub failures: Vec<FailureView>,
+    /// `after` of the next page, or null after the last. A page may be short or empty and still have a next one.
+    pub next: Option<String>,
+}
+
+/// A failure as its reporter knows it.
+#[derive(Debug)]
+pub(super) struct FailedWork<'a> {
+    pub(super) reference: Option<&'a str>,
+    pub(super) terms: WrittenTerms,
+    pub(super) error: &'a EngineError,
+    /// Its file and line.
+    pub(super) place: Option<(u64, u64)>,
+    /// What the journal had up to this batch was there before it.
+    pub(super) batch: u64,
+}
+
+#[derive(Debug)]
+pub(super) struct NewFailure {
+    row: FailureRow,
+    subject: String,
+    marks: String,
+    file: Option<u64>,
+}
+
+#[derive(Debug)]
+struct FailureRow {
+    id: u64,
+    audience: Option<String>,
+    batch: u64,
+    view: FailureView,
+}
+
+impl Results {
+    /// Notes that an instruction has failed. It does not wait for the disk.
+    pub fn note_failure(&self, owner: &ResultOwner, instruction: &Instruction, error: &EngineError) {
+        let (reference, terms) = (instruction.reference.as_deref(), WrittenTerms::of_instruction(instruction));
+        self.note(owner, FailedWork { reference, terms, error, place: None, batch: self.engine.follower().reached() });
+    }
+
+    pub(super) fn note(
+        &self,
+        owner: &ResultOwner,
+        FailedWork { reference, terms, error, place, batch }: FailedWork<'_>,
+    ) {
+        let (id, names, audience) = (self.next_id(), self.engine.names(), audience_of(&owner.sight));
+        let (reference, problem) = (reference.map(shortened), PastProblem::from(error));
+        let what = match &reference {
+            Some(reference) => plain_text(reference).into_owned(),
+            None => format!("\n{:?} {terms:?} {}", place.map(|(_, line)| line), problem.detail),
+        };
+        let party = party_mark(names, terms.party.as_deref().unwrap_or_default());
+        let subject = blake3::hash(format!("{audience:?}{party}{what}").as_bytes()).to_hex().to_string();
+        let (marks, file) = (terms.marks(names), place.map(|(file, _)| file));
+        let view = FailureView {
+            id: id.to_string(),
+            time: time_text(self.engine.client().now()),
+            state: FailureState::Open,
+            sender: owner.name.clone(),
+            reference,
+            instruction: terms,
+            problem,
+            attempts: 1,
+            file: file.map(|file| file.to_string()),
+            line: place.map(|(_, line)| line),
+            dismissed_by: None,
+        };
+        let mut unwritten = lock(&self.unwritten);
+        if unwritten.len() >= UNWRITTEN_MAX {
+            return;
+        }
+        unwritten.push(NewFailure { row: FailureRow { id, audience, batch, view }, subject, marks, file });
+        if unwritten.len() == UNWRITTEN_MAX {
+            tracing::warn!("instructions fail faster than the disk takes them: some are only in the access log");
+        }
+        // one job writes all that has come by its turn
+        if unwritten.len() == 1 {
+            let (unwritten, oldest) = (std::sync::Arc::clone(&self.unwritten), self.oldest_id());
+            drop(self.run(move |connection| {
+                let all = std::mem::take(&mut *lock(&unwritten));
+                all.into_iter().try_for_each(|failure| insert(connection, failure))?;
+                prune(connection, oldest)
+            }));
+        }
+    }
+
+    /// The newest failures below an id.
+    ///
+    /// # Errors
+    /// If the database or the journal cannot be read.
+    pub async fn failures(
+        &self,
+        filter: &FailureFilter,
+        after: Option<u64>,
+        limit: usize,
+    ) -> Result<FailurePage, Problem> {
+        let (mut page, mut below, mut examined) = (FailurePage::default(), after.unwrap_or(u64::MAX), 0);
+        // one more than the page, to know whether there is a next one
+        let together = limit.saturating_add(1).max(READ_TOGETHER_MIN);
+        loop {
+            let mut rows = self.read_failures(filter, below, together).await?;
+            self.resolve(&mut rows).await?;
+            let is_last = rows.len() < together;
+            examined += rows.len();
+            for row in rows {
+                if filter.state.is_none_or(|state| state == row.view.state) {
+                    if page.failures.len() >= limit {
+                        return Ok(FailurePage { next: Some(below.to_string()), ..page });
+                    }
+                    page.failures.push(row.view);
+                }
+                below = row.id;
+            }
+            if is_last || examined >= EXAMINED_MAX {
+                return Ok(FailurePage { next: (!is_last).then(|| below.to_string()), ..page });
+            }
+        }
+    }
+
+    /// Puts an open failure aside, and returns it as it is then.
+    ///
+    /// # Errors
+    /// If the caller does not see it, `permit` refuses its party, or the database fails.
+    pub async fn dismiss(
+        &self,
+        by: &ResultOwner,
+        id: u64,
+        permit: impl FnOnce(&FailureView) -> Result<(), Problem>,
+    ) -> Result<FailureView, Problem> {
+        let (reader, oldest) = (audience_of(&by.sight), self.oldest_id());
+        let read = move |connection: &Connection| {
+            let query = "SELECT id, audience, batch, state, content FROM failures WHERE id = ? AND id >= ?";
+            connection.query_row(query, [integer(id), integer(oldest)], failure_row).optional()
+        };
+        let found = self.run(read).await?.filter(|row| is_shown(reader.as_deref(), row.audience.as_deref()));
+        let view = found.ok_or_else(|| Problem::not_found("failure", id.to_string()))?.view;
+        permit(&view)?;
+        if view.state != FailureState::Open {
+            return Ok(view);
+        }
+        let view = FailureView { state: FailureState::Dismissed, dismissed_by: Some(by.name.clone()), ..view };
+        let (change, content) = ("UPDATE failures SET state = 'dismissed', content = ? WHERE id = ?", encoded(&view));
+        self.run(move |connection| connection.execute(change, params![content, integer(id)])).await?;
+        Ok(view)
+    }
+
+    async fn read_failures(
+        &self,
+        filter: &FailureFilter,
+        below: u64,
+        count: usize,
+    ) -> Result<Vec<FailureRow>, Problem> {
+        let (names, reader) = (self.engine.names(), audience_of(&filter.sight));
+        let [party, asset, amount, reference] = [
+            filter.party.as_deref().map(|text| party_mark(names, text)),
+            filter.asset.as_deref().map(|text| asset_mark(names, text)),
+            filter.amount.as_deref().map(|text| amount_mark(names, text)),
+            filter.reference.as_deref().map(folded),
+        ]
+        .map(Option::unwrap_or_default);
+        let low = filter.since.map_or(0, first_id_at).max(self.oldest_id());
+        let high = filter.until.map_or(u64::MAX, first_id_at).min(below);
+        let state = match filter.state {
+            Some(FailureState::Open) => "AND state = 'open'",
+            // one that is stored as open may be resolved by now
+            Some(FailureState::Resolved) => "AND state <> 'dismissed'",
+            Some(FailureState::Dismissed) => "AND state = 'dismissed'",
+            None => "",
+        };
+        let (file, of_file) =
+            (filter.file.map(integer), if filter.file.is_some() { "file = ?7" } else { "?7 IS NULL" });
+        let query = format!(
+            "SELECT id, audience, batch, state, content FROM failures WHERE id >= ?1 AND id < ?2 {state} AND {of_file}
+             AND (?3 = '' OR instr(marks, ?3)) AND (?4 = '' OR instr(marks, ?4)) AND (?5 = '' OR instr(marks, ?5))
+             AND (?6 = '' OR instr(reference, ?6)) ORDER BY id DESC"
+        );
+        self.run(move |connection| {
+            let mut statement = connection.prepare_cached(&query)?;
+            let mut rows =
+                statement.query(params![integer(low), integer(high), party, asset, amount, reference, file])?;
+            let mut found = Vec::new();
+            while let Some(row) = rows.next()?.filter(|_| found.len() < count) {
+                if is_shown(reader.as_deref(), row.get::<_, Option<String>>(1)?.as_deref()) {
+                    found.push(failure_row(row)?);
+                }
+            }
+            Ok(found)
+        })
+        .await
+    }
+
+    /// Marks those that are resolved by now, so that nobody asks about them again.
+    async fn resolve(&self, rows: &mut [FailureRow]) -> Result<(), Problem> {
+        let mut resolved = Vec::new();
+        for row in rows.iter_mut().filter(|row| row.view.state == FailureState::Open) {
+            if self.is_resolved(row).await? {
+                row.view.state = FailureState::Resolved;
+                resolved.push(integer(row.id));
+            }
+        }
+        if resolved.is_empty() {
+            return Ok(());
+        }
+        self.run(move |connection| {
+            let mut change =
+                connection.prepare_cached("UPDATE failures SET state = 'resolved' WHERE id = ? AND state = 'open'")?;
+            resolved.into_iter().try_for_each(|id| change.execute([id]).map(drop))
+        })
+        .await
+    }
+
+    async fn is_resolved(&self, FailureRow { audience, batch, view, .. }: &FailureRow) -> Result<bool, Problem> {
+        let reference = view.reference.as_deref().and_then(|text| forms("reference", text).ok());
+        // then the reference stands for something else
+        let Some(reference) = reference.filter(|_| view.problem.code != codes::REFERENCE_TAKEN) else {
+            return Ok(false);
+        };
+        let (journal, book, terms) = (self.engine.journal(), self.engine.names().book(), &view.instruction);
+        let known = |name: &Option<String>| name.as_deref().and_then(|name| book.party(name).ok());
+        let (party, action) = (known(&terms.party), terms.action.as_deref().unwrap_or_default());
+        let users: Vec<Party> = match (party, action) {
+            // the line's party may be either side, and a rejection names the counterparty's reference
+            (Some(party), "trade" | "reject") => [party].into_iter().chain(known(&terms.counterparty)).collect(),
+            (Some(party), _) => vec![party],
+            (None, _) => journal.users_of(reference.plain().clone()).await?,
+        };
+        let is_seen = |party: Party| is_shown(audience.as_deref(), Some(&party.to_string()));
+        for user in users {
+            // one whose outcome is lost stays open
+            let Ok(Some(record)) = journal.of_reference(user, reference.plain()).await else { continue };
+            let is_done = match action {
+                "withdraw" | "reject" | "cancel" => {
+                    !matches!(record.status(), SettlementStatus::Open | SettlementStatus::Unknown)
+                }
+                _ => matches!(record.status(), SettlementStatus::Open | SettlementStatus::Settled),
+            };
+            if is_done
+                && (record.batch > *batch || view.problem.is_unknown)
+                && party.is_none_or(|party| record.involves(&party))
+                && record.parties().into_iter().any(is_seen)
+            {
+                return Ok(true);
+            }
+        }
+        Ok(false)
+    }
+}
+
+fn failure_row(row: &rusqlite::Row<'_>) -> rusqlite::Result<FailureRow> {
+    let mut view: FailureView = decoded(row, 4)?;
+    if row.get::<_, String>(3)? == FailureState::Resolved.name() {
+        view.state = FailureState::Resolved;
+    }
+    let (id, batch) = (row.get::<_, i64>(0)?.unsigned_abs(), row.get::<_, i64>(2)?.unsigned_abs());
+    Ok(FailureRow { id, audience: row.get(1)?, batch, view })
+}
+
+/// It takes the place of an open failure of the same instruction.
+fn insert(connection: &Connection, NewFailure { mut row, subject, marks, file }: NewFailure) -> rusqlite::Result<()> {
+    let removal = "DELETE FROM failures WHERE subject = ? AND state = 'open' RETURNING content";
+    match connection.prepare_cached(removal)?.query_row([&subject], |row| decoded::<FailureView>(row, 0)).optional()? {
+        Some(earlier) => row.view.attempts = earlier.attempts.saturating_add(1),
+        None => drop(connection.prepare_cached("UPDATE totals SET failures = failures + 1")?.execute([])?),
+    }
+    let reference = folded(row.view.reference.as_deref().unwrap_or_default());
+    let (id, batch, content) = (integer(row.id), integer(row.batch), encoded(&row.view));
+    connection
+        .prepare_cached("INSERT INTO failures VALUES (?, ?, ?, 'open', ?, ?, ?, ?, ?)")?
+        .execute(params![id, row.audience, subject, file.map(integer), batch, reference, marks, content])
+        .map(drop)
+}
+
+/// Deletes those that are too old, and the oldest of too many.
+pub(super) fn prune(connection: &Connection, oldest: u64) -> rusqlite::Result<()> {
+    let count = |deleted: usize| match deleted {
+        0 => Ok(0),
+        _ => connection
+            .execute("UPDATE totals SET failures = failures - ?", [i64::try_from(deleted).unwrap_or(i64::MAX)]),
+    };
+    count(connection.prepare_cached("DELETE FROM failures WHERE id < ?")?.execute([integer(oldest)])?)?;
+    let surplus = "DELETE FROM failures WHERE id IN (SELECT id FROM failures ORDER BY id LIMIT (SELECT max(failures - ?, 0) FROM totals))";
+    count(connection.prepare_cached(surplus)?.execute([FAILURES_MAX])?).map(drop)
+}

@@ -1,0 +1,324 @@
+//! What became of files: a summary, the result of each line, and the answer.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use bytes::Bytes;
+use futures::Stream;
+use ledger::LogTime;
+use proto::{Problem, ProblemKind};
+use rusqlite::{Connection, OptionalExtension, params};
+use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
+
+use super::failures::{FailureFilter, FailureState};
+use super::terms::{folded, shortened};
+use super::{PastProblem, Results, audience_of, decoded, first_id_at, integer, is_shown, lock};
+use crate::files::LineReport;
+use crate::sight::Sight;
+
+/// Files that are kept. A further one displaces the oldest.
+const FILES_MAX: i64 = 10_000;
+/// What their lines and answers take together, in bytes.
+const BYTES_MAX: i64 = 1024 * 1024 * 1024;
+/// How long a file that was refused or broke off needs attention, in milliseconds.
+const ATTENTION_MS: u64 = 24 * 3_600 * 1_000;
+
+/// `running`; `done` if each line has its result; `interrupted` if its caller left or the desk stopped: send it again; `refused` if
+/// no line was carried out.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "lowercase")]
+#[expect(missing_docs, reason = "comments would enter the OpenAPI document")]
+pub enum FileState {
+    Running,
+    Done,
+    Interrupted,
+    Refused,
+}
+
+/// A file that was sent to be settled.
+#[derive(Debug, Clone, Serialize, Deserialize, ToSchema)]
+pub struct FileSummary {
+    /// Keep it as text.
+    pub id: String,
+    /// As its sender has named it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub name: Option<String>,
+    /// The token that sent it.
+    pub sender: String,
+    /// When it began, in RFC 3339.
+    pub time: String,
+    #[expect(missing_docs, reason = "comments would enter the OpenAPI document")]
+    pub state: FileState,
+    /// How many lines it has.
+    pub lines: u64,
+    /// How many of them were answered with each status.
+    pub results: BTreeMap<String, u64>,
+    /// Whether its lines were kept as instructions, which may have moved on since.
+    pub is_kept: bool,
+    /// Whether a failure of its lines is still open. Also for a day after it was refused or interrupted, unless its sender has
+    /// finished a file of the same name since.
+    pub needs_attention: bool,
+    /// Why it was refused.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub problem: Option<PastProblem>,
+    /// Whether it was too long, so that its later lines are only counted, and its answer is not kept.
+    pub is_cut: bool,
+    /// The media type of its answer.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub answer_type: Option<String>,
+}
+
+impl FileSummary {
+    /// Whether its whole answer is kept.
+    pub fn has_answer(&self) -> bool {
+        self.state == FileState::Done && !self.is_cut
+    }
+}
+
+/// What a line was answered.
+#[derive(Debug, Clone, Serialize, Deserialize, ToSchema)]
+pub struct LineResult {
+    /// The line of the file on which it begins, from 1.
+    pub line: u64,
+    /// The reference under which it settles.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub reference: Option<String>,
+    /// What it asks for, in one sentence.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub understood: Option<String>,
+    /// As in the report on a line.
+    pub status: String,
+    /// The position of its settlement.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub position: Option<String>,
+    /// Why its reference may have settled before.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub warnings: Vec<String>,
+    /// Why it has failed.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub problem: Option<PastProblem>,
+}
+
+impl From<&LineReport> for LineResult {
+    fn from(report: &LineReport) -> Self {
+        Self {
+            line: report.line,
+            reference: report.reference.as_deref().map(shortened),
+            understood: report.understood.clone(),
+            status: report.status.name().to_owned(),
+            position: report.settlement.as_ref().map(|settlement| settlement.position.clone()),
+            warnings: report.warnings.clone(),
+            problem: report.error.as_ref().map(PastProblem::from),
+        }
+    }
+}
+
+/// Lines of a file, in their order.
+#[derive(Debug, Default)]
+pub struct LineResultPage {
+    /// What they were answered.
+    pub lines: Vec<LineResult>,
+    /// The line after which the next page begins, if there is one.
+    pub next: Option<u64>,
+}
+
+/// Which files to find. All conditions that are given must hold.
+#[derive(Debug, Clone, Default)]
+pub struct FileFilter {
+    /// The caller sees it.
+    pub sight: Sight,
+    /// Its name has this text, in any letter case.
+    pub name: Option<String>,
+    /// Whether to find only those that need attention.
+    pub needs_attention: bool,
+    /// It came at this time or later.
+    pub since: Option<LogTime>,
+    /// It came before this time.
+    pub until: Option<LogTime>,
+}
+
+/// A page of files, newest first.
+#[derive(Debug, Default, Serialize, ToSchema)]
+#[schema(as = Files)]
+pub struct FileSummaryPage {
+    #[expect(missing_docs, reason = "comments would enter the OpenAPI document")]
+    pub files: Vec<FileSummary>,
+    /// `after` of the next page, or null after the last. A page may be short or empty and still have a next one.
+    pub next: Option<String>,
+}
+
+/// Whether a file has failures that are stored as open, and whether it was left unfinished lately.
+const HAS_FAILURES: &str = "EXISTS (SELECT 1 FROM failures WHERE file = files.id AND state = 'open')";
+const IS_UNFINISHED: &str = "(NOT is_done AND id >= ?4 AND NOT EXISTS (
+    SELECT 1 FROM files AS later WHERE later.is_done AND later.sender = files.sender AND later.name IS files.name AND later.id > files.id))";
+
+impl Results {
+    /// The newest files below an id.
+    ///
+    /// # Errors
+    /// If the database or the journal cannot be read.
+    pub async fn files(
+        &self,
+        filter: &FileFilter,
+        after: Option<u64>,
+        limit: usize,
+    ) -> Result<FileSummaryPage, Problem> {
+        let low = filter.since.map_or(0, first_id_at);
+        let high = filter.until.map_or(u64::MAX, first_id_at).min(after.unwrap_or(u64::MAX));
+        let mut files = self.read_files(filter, low..high, limit.saturating_add(1)).await?;
+        let has_more = files.len() > limit;
+        files.truncate(limit);
+        let next = files.last().filter(|_| has_more).map(|last| last.id.clone());
+        files.retain(|file| file.needs_attention || !filter.needs_attention);
+        Ok(FileSummaryPage { files, next })
+    }
+
+    /// One file.
+    ///
+    /// # Errors
+    /// If the caller does not see it, or the database or the journal cannot be read.
+    pub async fn file(&self, sight: &Sight, id: u64) -> Result<FileSummary, Problem> {
+        let filter = FileFilter { sight: sight.clone(), ..FileFilter::default() };
+        let found = self.read_files(&filter, id..id.saturating_add(1), 1).await?;
+        found.into_iter().next().ok_or_else(|| Problem::not_found("file", id.to_string()))
+    }
+
+    /// The lines of a file after a line, perhaps only those with a status.
+    ///
+    /// # Errors
+    /// If the database cannot be read.
+    pub async fn lines(
+        &self,
+        file: &FileSummary,
+        status: Option<&str>,
+        after: u64,
+        limit: usize,
+    ) -> Result<LineResultPage, Problem> {
+        let (id, status) = (id_of(file), status.map(str::to_owned));
+        self.run(move |connection| {
+            let query = "SELECT lines FROM parts WHERE file = ?1 AND last_line >= ?2 AND (?3 IS NULL OR instr(statuses, ?3)) ORDER BY number";
+            let mut statement = connection.prepare_cached(query)?;
+            let mut lines: Vec<LineResult> = Vec::new();
+            for part in statement.query_map(params![id, integer(after), status], |row| decoded::<Vec<LineResult>>(row, 0))? {
+                let is_wanted = |it: &LineResult| it.line > after && status.as_ref().is_none_or(|status| *status == it.status);
+                for line in part?.into_iter().filter(is_wanted) {
+                    // several messages may begin on one line, and a page does not part them
+                    if let Some(last) = lines.last().map(|last| last.line).filter(|last| lines.len() >= limit && *last != line.line) {
+                        return Ok(LineResultPage { lines, next: Some(last) });
+                    }
+                    lines.push(line);
+                }
+            }
+            Ok(LineResultPage { lines, next: None })
+        })
+        .await
+    }
+
+    /// The answer to a file, as its sender got it.
+    ///
+    /// # Errors
+    /// If it has none.
+    pub fn answer(
+        self: &Arc<Self>,
+        file: &FileSummary,
+    ) -> Result<impl Stream<Item = Result<Bytes, Problem>> + Send + use<>, Problem> {
+        if !file.has_answer() {
+            let why = "no whole answer to this file is kept: send it again, which settles nothing twice";
+            return Err(Problem::new(ProblemKind::NotFound, why));
+        }
+        let (results, id) = (Arc::clone(self), id_of(file));
+        Ok(futures::stream::try_unfold(0_i64, move |number| {
+            let part = results.run(move |connection| {
+                let is_kept =
+                    connection.prepare_cached("SELECT 1 FROM files WHERE id = ? AND is_done")?.exists([id])?;
+                let mut query = connection.prepare_cached("SELECT answer FROM parts WHERE file = ? AND number = ?")?;
+                Ok((is_kept, query.query_row([id, number], |row| row.get::<_, Vec<u8>>(0)).optional()?))
+            });
+            async move {
+                match part.await? {
+                    (true, part) => Ok(part.map(|bytes| (Bytes::from(bytes), number + 1))),
+                    (false, _) => {
+                        Err(Problem::new(ProblemKind::NotFound, "the file's results were replaced meanwhile"))
+                    }
+                }
+            }
+        }))
+    }
+
+    async fn read_files(
+        &self,
+        filter: &FileFilter,
+        ids: std::ops::Range<u64>,
+        count: usize,
+    ) -> Result<Vec<FileSummary>, Problem> {
+        let (reader, name) = (audience_of(&filter.sight), filter.name.as_deref().map(folded).unwrap_or_default());
+        let lately = LogTime::from_unix_millis(self.engine.client().now().unix_millis().saturating_sub(ATTENTION_MS));
+        let bounds = [ids.start.max(self.oldest_id()), ids.end, first_id_at(lately)].map(integer);
+        let attention =
+            if filter.needs_attention { format!("AND ({HAS_FAILURES} OR {IS_UNFINISHED})") } else { String::new() };
+        let query = format!(
+            "SELECT id, audience, content, {HAS_FAILURES}, {IS_UNFINISHED} FROM files
+             WHERE id >= ?1 AND id < ?2 AND (?3 = '' OR instr(name, ?3)) {attention} ORDER BY id DESC"
+        );
+        // before the read: a file is written as done before it leaves this set
+        let running = lock(&self.running).clone();
+        let read = move |connection: &Connection| {
+            let mut statement = connection.prepare_cached(&query)?;
+            let (mut rows, mut found) = (statement.query(params![bounds[0], bounds[1], name, bounds[2]])?, Vec::new());
+            while let Some(row) = rows.next()?.filter(|_| found.len() < count) {
+                if is_shown(reader.as_deref(), row.get::<_, Option<String>>(1)?.as_deref()) {
+                    let id = row.get::<_, i64>(0)?.unsigned_abs();
+                    found.push((id, decoded::<FileSummary>(row, 2)?, row.get::<_, bool>(3)?, row.get::<_, bool>(4)?));
+                }
+            }
+            Ok(found)
+        };
+        let mut files = Vec::new();
+        for (id, mut file, has_failures, is_unfinished) in self.run(read).await? {
+            if file.state == FileState::Running && !running.contains(&id) && !lock(&self.running).contains(&id) {
+                file.state = FileState::Interrupted;
+            }
+            file.needs_attention = is_unfinished && file.state != FileState::Running;
+            if has_failures && !file.needs_attention {
+                let open =
+                    FailureFilter { state: Some(FailureState::Open), file: Some(id), ..FailureFilter::default() };
+                let page = self.failures(&open, None, 1).await?;
+                file.needs_attention = !page.failures.is_empty() || page.next.is_some();
+            }
+            files.push(file);
+        }
+        Ok(files)
+    }
+}
+
+fn id_of(file: &FileSummary) -> i64 {
+    file.id.parse().unwrap_or_default()
+}
+
+/// Deletes a file, if it is there. Its failures stay.
+pub(super) fn remove(connection: &Connection, id: i64) -> rusqlite::Result<()> {
+    let removed =
+        connection.query_row("DELETE FROM files WHERE id = ? RETURNING bytes", [id], |row| row.get::<_, i64>(0));
+    if let Some(bytes) = removed.optional()? {
+        connection.execute("DELETE FROM parts WHERE file = ?", [id])?;
+        connection.execute("UPDATE totals SET files = files - 1, bytes = bytes - ?", [bytes])?;
+    }
+    Ok(())
+}
+
+/// Deletes those that are too old, and the oldest of too many, except those that are running.
+pub(super) fn prune(connection: &Connection, oldest: u64, running: &BTreeSet<u64>) -> rusqlite::Result<()> {
+    let query = "SELECT id, id < ?2 OR (SELECT files > ?3 OR bytes > ?4 FROM totals) FROM files WHERE id > ?1 ORDER BY id LIMIT 1";
+    let mut last = 0;
+    loop {
+        let values = [last, integer(oldest), FILES_MAX, BYTES_MAX];
+        let next =
+            connection.prepare_cached(query)?.query_row(values, |row| <(i64, bool)>::try_from(row)).optional()?;
+        let Some((id, true)) = next else { return Ok(()) };
+        if !running.contains(&id.unsigned_abs()) {
+            remove(connection, id)?;
+        }
+        last = id;
+    }
+}

@@ -1,0 +1,135 @@
+//! The results of files, as the desk has stored them: the list, and the lines of one.
+
+use desk_engine::{FileState, FileSummary, LineResult, PastProblem};
+use maud::{Markup, html};
+use rest::HttpFailure;
+
+use super::form::FormValues;
+use super::frame::Screen;
+use super::parts::{counted, number, sentence, written};
+use super::visit::Visit;
+use crate::http::results;
+
+const ROWS: usize = 100;
+
+pub(super) async fn screen(visit: Visit, id: String, asked: FormValues) -> Result<Screen, HttpFailure> {
+    let (store, path) = (&visit.desk.results, format!("/files/{id}"));
+    let file = store.file(&visit.sight(), results::known_id("file", &id)?).await?;
+    let (status, after) = (results::line_status(asked.get("status"))?, results::number("after", asked.get("after"))?);
+    let page = store.lines(&file, status, after.unwrap_or_default(), ROWS).await?;
+    let link = |status: &str, after: u64| {
+        format!("{path}?{}", asked.with("status", status).with("after", &after.to_string()).query())
+    };
+    let body = html! {
+        #state .heading data-live { h1 { (name(&file)) " " (state(&file)) } }
+        section #summary .card data-live {
+            p .hint { "Sent by " (written(&file.sender)) ", " (stamp(&file.time)) " UTC" }
+            @if let Some(why) = &file.problem { .problem { p { (sentence(&why.detail)) } p .hint { "No line was carried out. " (code(why)) } } } @else {
+                dl .facts {
+                    div { dt { "Lines" } dd .figure { a href=(link("", 0)) { (number(file.lines)) } } }
+                    @for (status, count) in file.results.iter().rev() {
+                        div { dt { (sentence(status).trim_end_matches('.')) } dd .figure data-count=(status) { a href=(link(status, 0)) { (number(count)) } } }
+                    }
+                }
+            }
+            @if file.state == FileState::Interrupted { p .wrong { "It broke off, and later lines may have settled too. Send it again: nothing settles twice." } }
+            @if file.is_cut { p .hint { "It is too long to be stored whole: its later lines are only counted. All its failures can be found." } }
+            .actions {
+                @if file.has_answer() { a #answer .button href={ (path) "/answer" } download { "Download the answer" } }
+                @if file.results.contains_key("failed") { a href={ "/failures?state=any&file=" (id) } { "What became of its failures" } }
+            }
+        }
+        #lines data-live {
+            @if !page.lines.is_empty() {
+                section .card {
+                    h2 { @match status { Some(status) => { "Lines that were answered “" (status) "”" }, None => "What each line was answered" } }
+                    (line_table(&page.lines))
+                    .pages {
+                        @if after.is_some_and(|after| after > 0) { a href=(link(status.unwrap_or_default(), 0)) { "← First" } }
+                        @if let Some(next) = page.next { a #older href=(link(status.unwrap_or_default(), next)) { "Further →" } }
+                    }
+                }
+            }
+        }
+    };
+    let title = file.name.clone().unwrap_or_else(|| "File".to_owned());
+    Ok(Screen::new(title, body).under("/files").live(file.state == FileState::Running))
+}
+
+pub(super) fn table(files: &[FileSummary]) -> Markup {
+    html! {
+        table .stacked.results {
+            thead { tr { th { "File" } th { "Results" } th { "Sent (UTC)" } th .right { "State" } } }
+            tbody { @for file in files {
+                tr {
+                    td { a href={ "/files/" (file.id) "?after=0" } { (name(file)) } }
+                    td {
+                        @if let Some(why) = &file.problem { (written(&why.detail)) }
+                        @for (index, (status, count)) in file.results.iter().rev().enumerate() { @if index > 0 { ", " } (counted(count, status, status)) }
+                    }
+                    td .hint { (stamp(&file.time)) " by " (written(&file.sender)) }
+                    td .right { (state(file)) }
+                }
+            } }
+        }
+    }
+}
+
+fn name(file: &FileSummary) -> Markup {
+    html! { @match &file.name { Some(name) => (written(name)), None => { "File " (file.id) } } }
+}
+
+fn state(file: &FileSummary) -> Markup {
+    let (class, text) = match file.state {
+        FileState::Running => ("open", "settling"),
+        FileState::Done if file.needs_attention => ("failed", "done, with failures"),
+        FileState::Done => ("settled", "done"),
+        FileState::Interrupted => ("failed", "interrupted"),
+        FileState::Refused => ("failed", "refused"),
+    };
+    html! { span class={ "badge " (class) } { (text) } }
+}
+
+pub(super) fn line_table(lines: &[LineResult]) -> Markup {
+    html! {
+        table .stacked.lines {
+            thead { tr { th { "Line" } th { "Reference" } th { "Meaning" } th .right { "Result" } } }
+            tbody { @for line in lines { (row(line)) } }
+        }
+    }
+}
+
+fn row(line: &LineResult) -> Markup {
+    let reference = written(line.reference.as_deref().unwrap_or_default());
+    html! {
+        tr {
+            td .hint { (line.line) }
+            td { @match &line.position { Some(position) => a href={ "/settlements/" (position) } { (reference) }, None => (reference) } }
+            td {
+                bdi { (line.understood.as_deref().unwrap_or_default()) }
+                @for warning in &line.warnings { p .wrong { "Warning: " (written(warning)) } }
+                @if let Some(why) = &line.problem { p .wrong { (written(&why.detail)) " (" (why.code) " " (why.name) ")" } }
+            }
+            td .right { span class={ "badge " (line.status) } { (line.status) } }
+        }
+    }
+}
+
+/// The number of a problem, with a link to what it means.
+pub(super) fn code(problem: &PastProblem) -> Markup {
+    html! { a href={ "/v1/errors/" (problem.code) } { (problem.code) " " (problem.name) } }
+}
+
+/// A time in RFC 3339, to the second.
+pub(super) fn stamp(time: &str) -> Markup {
+    html! { time datetime=(time) { (time.get(.."2026-01-01T00:00:00".len()).unwrap_or(time).replace('T', " ")) } }
+}
+
+/// An amount such as `1000.50 USD`. What a sender has written otherwise stays as it is.
+pub(super) fn amount(text: &str) -> Markup {
+    let is_number = |digits: &str| digits.bytes().all(|byte| byte.is_ascii_digit() || byte == b'.');
+    match text.split_once(' ').filter(|(digits, _)| is_number(digits)) {
+        Some((digits, asset)) => html! { span .amount { (number(digits)) " " span .asset { (written(asset)) } } },
+        None => written(text),
+    }
+}
