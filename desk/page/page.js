@@ -89,15 +89,11 @@ function beforeSending(selector, prepare) {
   addEventListener("pageshow", () => form?.removeAttribute("aria-busy"));
 }
 
-beforeSending("#add-party", async (form) => {
-  if (one("#key").value === "browser") {
-    const name = one("#name").value.trim();
-    if (!/^[\p{L}\p{N}][^$%;<=>?@[\\\]^`{|}~]*$/u.test(name)) throw new Error("A name begins with a letter or a digit, and has no signs such as @ or =.");
-    if (all("#parties option").some(({ value }) => value.toLowerCase() === name.toLowerCase()) && !one("#key-file").files.length) {
-      throw new Error("This name is taken. To use its key in this browser, choose its key file.");
-    }
-    one("#address").value = await keep(name, one("#key-file").files[0]);
-  }
+beforeSending("#review:has(#key-file)", async (form) => {
+  const [file] = one("#key-file").files;
+  if (!file && one("#key-file[data-needed]")) throw new Error("This name is taken. To use its key in this browser, choose its key file.");
+  const address = one("[name=address]", form) ?? form.appendChild(Object.assign(document.createElement("input"), { type: "hidden", name: "address" }));
+  address.value = await keep(one("[name=name]", form).value, file);
   form.submit();
 });
 

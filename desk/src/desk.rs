@@ -11,6 +11,7 @@ use proto::{Problem, ProblemKind};
 use rest::{HttpFailure, IdempotencyKeys};
 
 use crate::access_log::AccessLog;
+use crate::node_watch::NodeWatch;
 use crate::races::Races;
 use crate::sessions::Sessions;
 use crate::tokens::Tokens;
@@ -47,6 +48,7 @@ pub struct Desk {
     pub(crate) results: Arc<Results>,
     pub(crate) uploads: Uploads,
     pub(crate) races: Races,
+    pub(crate) nodes: Arc<NodeWatch>,
     pub(crate) trust: OnceLock<TrustWatch>,
 }
 
@@ -75,6 +77,7 @@ impl Desk {
             results: Results::open(&engine, &LocalDisk, &folder, new_journal)?,
             uploads: Uploads::default(),
             races: Races::new(&engine),
+            nodes: NodeWatch::new(engine.client()),
             trust: OnceLock::new(),
             engine,
         }))

@@ -16,6 +16,7 @@ mod access_log;
 mod principal;
 mod batches;
 mod races;
+mod node_watch;
 mod uploads;
 mod trust;
 mod desk;

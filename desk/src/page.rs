@@ -8,6 +8,7 @@
 //! 2. No screen's cost grows with the journal or the ledger.
 //! 3. A confined token sees what the calls of `http` show it, and no more.
 //! 4. `GET` changes nothing, and any other request must come from this page.
+//! 5. Nothing is done for a form but by the button of a screen that says in words what will happen.
 
 mod visit;
 mod session;
@@ -16,6 +17,7 @@ mod parts;
 mod blotter;
 mod positions;
 mod form;
+mod review;
 mod instruct;
 mod signing;
 mod settlement;
@@ -54,9 +56,12 @@ const POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; i
 pub(crate) fn router(desk: &Arc<Desk>) -> Router<Arc<Desk>> {
     let screens = Router::new()
         .route("/", get(blotter::show))
+        .route("/blotter", get(blotter::show))
         .route("/new", get(instruct::show).post(instruct::send))
+        .route("/new/review", post(instruct::review))
         .route("/submit", post(signing::submit))
         .route("/settlements/{position}", get(settlement::show).post(settlement::answer))
+        .route("/settlements/{position}/review", post(settlement::review))
         .route("/settlements/{position}/proof", get(proof::download))
         .route("/files", get(files::show_all).post(files::receive))
         .route("/files/{id}", get(files::show).post(files::decide))
@@ -64,9 +69,12 @@ pub(crate) fn router(desk: &Arc<Desk>) -> Router<Arc<Desk>> {
         .route("/failures", get(failures::show))
         .route("/failures/{id}/dismiss", post(failures::dismiss))
         .route("/parties", get(parties::show).post(parties::add))
+        .route("/parties/review", post(parties::review))
         .route("/tokens", post(access::add_token))
+        .route("/tokens/review", post(access::review_token))
         .route("/passes", get(access::ask_for_pass).post(access::add_pass))
         .route("/assets", post(parties::add_asset))
+        .route("/assets/review", post(parties::review_asset))
         .route("/example", post(parties::add_example))
         .route("/ledger", get(ledger::show))
         .route("/batches", get(batch::find))
@@ -111,12 +119,20 @@ fn declared() -> DeclaredRoutes {
         "mapping-saved",
         "save_mapping",
     ];
+    const BLOTTER: &[&str] = &["reference", "party", "status", "after"];
+    const PROPOSAL_ANSWER: &[&str] = &["action", "party", "terms", "reference"];
+    const PARTY: &[&str] = &["name", "key", "address"];
+    const TOKEN: &[&str] = &["token", "party", "rights", "sight"];
+    const ASSET: &[&str] = &["issuer", "symbol", "name", "decimals"];
+    const PARTY_FORMS: &[&str] =
+        &["name", "key", "address", "token", "party", "rights", "sight", "issuer", "symbol", "decimals"];
     DeclaredRoutes::default()
-        .with("GET", "/", &["reference", "party", "status", "after"], None)
+        .with("GET", "/", BLOTTER, None)
+        .with("GET", "/blotter", BLOTTER, None)
         .with("GET", "/new", INSTRUCTION, None)
         .with("POST", "/new", &[], Form(INSTRUCTION))
+        .with("POST", "/new/review", &[], Form(INSTRUCTION))
         .with("POST", "/submit", &[], Form(&["body", "signature-*"]))
-        .with("POST", "/settlements/{position}", &[], Form(&["action", "party", "terms", "reference"]))
         .with(
             "GET",
             "/failures",
@@ -124,14 +140,20 @@ fn declared() -> DeclaredRoutes {
             None,
         )
         .with("GET", "/files", &["after"], None)
+        .with("POST", "/settlements/{position}", &[], Form(PROPOSAL_ANSWER))
+        .with("POST", "/settlements/{position}/review", &[], Form(PROPOSAL_ANSWER))
         .with("POST", "/files", &["name"], Other)
         .with("GET", "/files/{id}", &["status", "after"], None)
         .with("POST", "/files/{id}", &[], Form(ANSWERS))
-        .with("POST", "/parties", &[], Form(&["name", "key", "address"]))
-        .with("POST", "/tokens", &[], Form(&["token", "party", "rights", "sight"]))
+        .with("GET", "/parties", PARTY_FORMS, None)
+        .with("POST", "/parties", &[], Form(PARTY))
+        .with("POST", "/parties/review", &[], Form(PARTY))
+        .with("POST", "/tokens", &[], Form(TOKEN))
+        .with("POST", "/tokens/review", &[], Form(TOKEN))
         .with("GET", "/passes", &["party"], None)
         .with("POST", "/passes", &[], Form(&["content", "signature"]))
-        .with("POST", "/assets", &[], Form(&["issuer", "symbol", "name", "decimals"]))
+        .with("POST", "/assets", &[], Form(ASSET))
+        .with("POST", "/assets/review", &[], Form(ASSET))
         .with("GET", "/batches", &["number"], None)
         .with("POST", "/sign-in", &[], Form(&["token", "next"]))
 }

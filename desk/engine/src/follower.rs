@@ -261,6 +261,7 @@ impl Follower {
                 return Ok(());
             }
             batches.iter().for_each(|batch| self.pulse.record_head(&batch.head));
+            batches.iter().for_each(|batch| self.pulse.record_settlements(batch));
             let has_events = batches.iter().any(|batch| !batch.events.is_empty());
             if has_events || written_at.elapsed() >= PROGRESS_INTERVAL {
                 self.record(batches).await.map_err(journal_failed)?;

@@ -1,10 +1,11 @@
-//! The last two minutes, second by second: transactions of the whole ledger, and how long this desk's instructions took.
+//! The last two minutes, second by second: transactions of the whole ledger, settlements of this desk's parties, and how long this desk's instructions took.
 
 use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use ledger::{Head, LogTime, Sequence};
+use client::BatchEvents;
+use ledger::{EventKind, Head, LogTime, Sequence};
 
 /// Seconds that are kept.
 pub const PULSE_SECONDS: u64 = 120;
@@ -20,6 +21,10 @@ struct PulseSeconds {
     /// The last head that was seen.
     head: Option<Head>,
     seconds: BTreeMap<u64, PulseSecond>,
+    /// Since the start.
+    settlements: u64,
+    /// The last batch whose settlements are counted. The follower may read one again.
+    counted_batch: u64,
 }
 
 /// The counts of one second.
@@ -27,6 +32,8 @@ struct PulseSeconds {
 pub struct PulseSecond {
     /// Transactions of the whole ledger.
     pub transactions: u64,
+    /// Settlements of the followed parties.
+    pub settlements: u64,
     /// Instructions that this desk has carried out.
     pub instructions: usize,
     /// How long the last ones of them took.
@@ -38,6 +45,25 @@ impl Pulse {
         let mut all = self.lock();
         let before = all.head.replace(*head).map_or(u64::MAX, |before| before.size.get());
         all.at(head.log_time).transactions += head.size.get().saturating_sub(before);
+    }
+
+    pub(crate) fn record_settlements(&self, batch: &BatchEvents) {
+        let mut all = self.lock();
+        if batch.head.batch <= all.counted_batch {
+            return;
+        }
+        let kinds = batch.events.iter().map(|event| event.kind);
+        let count =
+            kinds.filter(|kind| matches!(kind, EventKind::Paid | EventKind::Issued | EventKind::Settled)).count();
+        let count = u64::try_from(count).unwrap_or(u64::MAX);
+        all.counted_batch = batch.head.batch;
+        all.settlements += count;
+        all.at(batch.head.log_time).settlements += count;
+    }
+
+    /// The settlements of the followed parties that the desk has read since its start.
+    pub fn settlements(&self) -> u64 {
+        self.lock().settlements
     }
 
     pub(crate) fn record_instruction(&self, now: LogTime, latency: Duration) {

@@ -4,28 +4,54 @@ use axum::http::StatusCode;
 use axum::response::{IntoResponse, Redirect, Response};
 use ledger::identifier::canonical_bytes;
 use maud::{Markup, html};
+use proto::Problem;
 use rest::{HttpFailure, QueryParameters};
 
 use super::form::{FilledForm, FormValues};
 use super::frame::Screen;
 use super::parts::{party_markup, time};
+use super::review::Review;
 use super::visit::Visit;
 use crate::http::passes;
 use crate::http::tokens::{TokenView, register_token};
-use crate::tokens::TokenRight;
+use crate::tokens::{TokenRight, valid_token_name};
 
 pub(super) fn token_form(form: &FilledForm) -> Markup {
     let choices = |pairs: [(&str, &str); 2]| pairs.map(|(value, text)| (value.to_owned(), text.to_owned()));
     html! {
-        form #add-token .card method="post" action="/tokens" {
+        form #add-token .card method="post" action="/tokens/review" {
             h2 { "Add a sign-in" }
             (form.failure_besides(&["token", "party"]))
             .two { (form.field("token", "Its name", "", None)) (form.field("party", "Party", "", Some("parties"))) }
             (form.choice("rights", "It may", &choices([("settle", "See and settle"), ("see", "Only see")])))
             (form.choice("sight", "It sees", &choices([("own", "Only this party's business"), ("all", "All parties of the desk")])))
-            button .primary { "Add the sign-in" }
+            button .primary { "Add the sign-in…" }
         }
     }
+}
+
+pub(super) async fn review_token(visit: Visit, values: FormValues) -> Result<Response, HttpFailure> {
+    visit.by.token.may(TokenRight::Administer)?;
+    let words = match token_words(&visit, &values) {
+        Ok(words) => words,
+        Err(problem) => return super::parties::refuse_token(visit, FilledForm::failed(values, problem.into())).await,
+    };
+    let consequence = "Whoever has its token can do this, until an administrator revokes it.";
+    let back = &format!("/parties?{}#add-token", values.query());
+    let review = Review { words, consequence, button: "Add the sign-in", action: "/tokens", back, section: "/parties" };
+    Ok(review.answer(&visit, &values))
+}
+
+fn token_words(visit: &Visit, values: &FormValues) -> Result<Markup, Problem> {
+    let name = valid_token_name(values.required("token")?)?;
+    let party = party_markup(&visit.desk, &visit.desk.engine.names().party("party", values.required("party")?)?);
+    Ok(html! {
+        p .lead {
+            "The sign-in " strong { (name) } " will see "
+            @if values.get("sight") == Some("all") { strong { "all parties" } " of the desk" } @else { "only the business of " (party) }
+            @if values.get("rights") == Some("settle") { ", and may " strong { "settle any amount" } " for " (party) "." } @else { ", and may not settle." }
+        }
+    })
 }
 
 pub(super) async fn add_token(visit: Visit, values: FormValues) -> Result<Response, HttpFailure> {

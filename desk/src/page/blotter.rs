@@ -63,7 +63,7 @@ async fn render(visit: Visit, asked: FormValues) -> Result<Screen, HttpFailure> 
                 #open data-live {
                     @if !open.records.is_empty() {
                         section .card {
-                            .heading { h2 { "Waiting for an answer" } @if open.next.is_some() { a href="/?status=open" { "All open proposals" } } }
+                            .heading { h2 { "Waiting for an answer" } @if open.next.is_some() { a href="/blotter?status=open" { "All open proposals" } } }
                             (table(desk, &open.records).await?)
                         }
                     }
@@ -78,7 +78,7 @@ async fn render(visit: Visit, asked: FormValues) -> Result<Screen, HttpFailure> 
             aside #positions .card data-live { (positions(desk, &visit.sight(), party).await) }
         }
     };
-    Ok(Screen::new("Blotter", body).under("/").live(true))
+    Ok(Screen::new("Blotter", body).under("/blotter").live(true))
 }
 
 async fn newest(
@@ -93,7 +93,7 @@ async fn newest(
 fn filters(visit: &Visit, asked: &FormValues) -> Markup {
     let (book, sight) = (visit.desk.engine.names().book(), visit.sight());
     html! {
-        form .filters role="search" action="/" {
+        form .filters role="search" action="/blotter" {
             input type="search" name="reference" value=[asked.get("reference")] placeholder="Reference" aria-label="Reference";
             select name="party" aria-label="Party" {
                 option value="" { "All parties" }
@@ -127,8 +127,8 @@ async fn rows(visit: &Visit, page: &ReadPage, asked: &FormValues) -> Result<Mark
             }
         }
         .pages {
-            @if asked.get("after").is_some() { a #newest href={ "/?" (asked.with("after", "").query()) } { "← Newest" } }
-            @if let Some(older) = older { a #older href={ "/?" (older) } { "Older →" } }
+            @if asked.get("after").is_some() { a #newest href={ "/blotter?" (asked.with("after", "").query()) } { "← Newest" } }
+            @if let Some(older) = older { a #older href={ "/blotter?" (older) } { "Older →" } }
         }
     })
 }
@@ -181,7 +181,7 @@ async fn first_steps(visit: &Visit) -> Markup {
             @if super::parties::offers_example(visit).await {
                 form method="post" action="/example" {
                     button #example .primary { "Start with Alice and Bob" }
-                    p .hint { "This takes the first two steps: Alice gets dollars, and Bob gets bonds." }
+                    p .hint { "This takes the first two steps: Alice issues 100,000,000.00 USD, and Bob 1,000,000 BOND." }
                 }
             }
         }

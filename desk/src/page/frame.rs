@@ -8,7 +8,7 @@ use crate::desk::Desk;
 use crate::tokens::AccessToken;
 
 const SECTIONS: [(&str, &str); 4] =
-    [("/", "Blotter"), ("/files", "Files"), ("/parties", "Parties"), ("/ledger", "Ledger")];
+    [("/blotter", "Blotter"), ("/files", "Files"), ("/parties", "Parties"), ("/ledger", "Ledger")];
 
 #[derive(Debug)]
 pub(super) struct Screen {
@@ -39,7 +39,7 @@ pub(super) fn failure(failure: &HttpFailure) -> Screen {
         .card.narrow #failure data-live {
             h1 { (failure.0.title.trim_end_matches('.')) }
             (problem(&failure.0))
-            p { a href="/" { "Back to the blotter" } }
+            p { a href="/" { "Back to the first screen" } }
         }
     };
     Screen::new(failure.0.name, body).live(failure.0.status >= 500 && !failure.0.is_unknown())
@@ -81,12 +81,25 @@ pub(super) fn document(desk: &Desk, token: Option<&AccessToken>, screen: &Screen
     }
 }
 
+fn silent_nodes(nodes: &[u64]) -> Markup {
+    let numbers = nodes.iter().map(u64::to_string).collect::<Vec<_>>().join(", ");
+    html! {
+        @if !nodes.is_empty() {
+            p #silent .banner {
+                @if nodes.len() == 1 { "Node " (numbers) " does not answer." } @else { "Nodes " (numbers) " do not answer." }
+                " Tell the ledger's operator, and see " a href="/ledger" { "Ledger" } "."
+            }
+        }
+    }
+}
+
 /// The part that updates replace.
 pub(super) fn main(desk: &Desk, token: &AccessToken, screen: &Screen) -> Markup {
     html! {
         main #main data-updates[screen.is_live] {
             #trouble data-live role="status" {
                 @if let Some(why) = desk.engine.why_not_ready() { p .banner { "What you see may be out of date: " (why) "." } }
+                (silent_nodes(&desk.nodes.silent()))
                 @if let Some(why) = desk.engine.reader().lacking_passes(&token.sight()) {
                     p .banner { bdi { (super::parts::sentence(&why)) } " See " a href="/parties" { "Parties" } "." }
                 }

@@ -10,8 +10,10 @@ use serde_json::{Map, Value};
 
 use super::form::{FilledForm, FormValues, suggestions};
 use super::frame::Screen;
+use super::parts::{warnings, written};
+use super::review::{Review, with_amounts};
 use super::signing;
-use super::visit::Visit;
+use super::visit::{Visit, with_screen_timeout};
 use crate::problems::http_failure;
 use crate::tokens::TokenRight;
 
@@ -34,13 +36,60 @@ pub(super) async fn send(visit: Visit, values: FormValues) -> Response {
     carry_out(&visit, &values).await.unwrap_or_else(|failure| answer(&visit, &FilledForm::failed(values, failure)))
 }
 
+pub(super) async fn review(visit: Visit, values: FormValues) -> Response {
+    let reviewed = ask(&visit, &values, "/new", &format!("/new?{}", values.query())).await;
+    reviewed.unwrap_or_else(|failure| answer(&visit, &FilledForm::failed(values, failure)))
+}
+
+/// Says what the instruction would do, with a button that sends it to the route `action`.
+pub(super) async fn ask(visit: &Visit, values: &FormValues, action: &str, back: &str) -> Result<Response, HttpFailure> {
+    visit.by.token.may(TokenRight::Settle)?;
+    let instruction = instruction(values)?;
+    if is_signed_elsewhere(visit, &instruction)? {
+        // the screen for signing is the review
+        return carry_out(visit, values).await;
+    }
+    let (button, consequence) = match instruction.action {
+        InstructionAction::Pay => ("Pay", "This is final: a payment cannot be taken back."),
+        InstructionAction::Issue => ("Issue", "This is final, and adds to the asset's supply."),
+        InstructionAction::Swap => {
+            ("Swap now", "This is final: the desk signs for both, and both legs settle at once.")
+        }
+        InstructionAction::Accept => ("Accept", "This is final: all legs settle at once."),
+        InstructionAction::Propose => {
+            ("Propose", "This locks what the party delivers. It can be withdrawn until the counterparty accepts.")
+        }
+        InstructionAction::Reject => ("Reject", "Nothing settles, and the locked funds return to the proposer."),
+        InstructionAction::Withdraw => ("Withdraw", "Nothing settles, and the locked funds return."),
+    };
+    let check = async {
+        let mut dry_run = visit.desk.engine.dry_runs().begin(visit.by.clone());
+        dry_run.check(0, instruction.clone()).await.answer().await.map_err(http_failure)
+    };
+    let would = with_screen_timeout(check).await?;
+    let words = html! {
+        (warnings(&would.warnings))
+        p .lead { (with_amounts(&would.understood)) "." }
+        dl .facts {
+            @if let Some(reference) = &instruction.reference { div { dt { "Reference" } dd { (written(reference)) } } }
+            @if let Some(time) = &instruction.expires_in { div { dt { "Open for" } dd { (written(time)) } } }
+        }
+    };
+    let (button, consequence) = if would.repeats { ("Show it", "Nothing will change.") } else { (button, consequence) };
+    Ok(Review { words, consequence, button, action, back, section: "/blotter" }.answer(visit, values))
+}
+
+fn is_signed_elsewhere(visit: &Visit, instruction: &Instruction) -> Result<bool, Problem> {
+    let names = visit.desk.engine.names();
+    let party = names.party("party", &instruction.party)?;
+    Ok(!names.is_own(&party) && !names.is_key_missing(&party) && instruction.action != InstructionAction::Swap)
+}
+
 /// Redirects to the settlement, or to its signing if the desk does not hold the key.
 pub(super) async fn carry_out(visit: &Visit, values: &FormValues) -> Result<Response, HttpFailure> {
     visit.by.token.may(TokenRight::Settle)?;
     let (desk, instruction) = (&visit.desk, instruction(values)?);
-    let party = desk.engine.names().party("party", values.required("party")?)?;
-    let signs_elsewhere = !desk.engine.names().is_own(&party) && !desk.engine.names().is_key_missing(&party);
-    if signs_elsewhere && instruction.action != InstructionAction::Swap {
+    if is_signed_elsewhere(visit, &instruction)? {
         let prepared = Box::pin(desk.engine.signing().prepare(&*visit.by, &instruction)).await.map_err(http_failure)?;
         return signing::ask(visit, &prepared).await;
     }
@@ -52,8 +101,11 @@ pub(super) async fn carry_out(visit: &Visit, values: &FormValues) -> Result<Resp
     // a repeat of what only the ledger remembers has no screen of its own
     let search = FormValues::default().with("party", values.required("party")?);
     let search = search.with("reference", values.get("reference").unwrap_or_default());
-    let path =
-        if is_in_journal { format!("/settlements/{}", settlement.position) } else { format!("/?{}", search.query()) };
+    let path = if is_in_journal {
+        format!("/settlements/{}", settlement.position)
+    } else {
+        format!("/blotter?{}", search.query())
+    };
     Ok(Redirect::to(&path).into_response())
 }
 
@@ -91,7 +143,7 @@ fn answer(visit: &Visit, form: &FilledForm) -> Response {
     let is_signed_here = |party: &Party| names.is_own(party) && visit.by.token.may_act_for(party).is_ok();
     let has_two_keys = names.followed_by_name().into_values().filter(is_signed_here).nth(1).is_some();
     let body = html! {
-        form .card.narrow method="post" action="/new" {
+        form .card.narrow method="post" action="/new/review" {
             h1 { "New settlement" }
             nav .tabs aria-label="Kind of settlement" {
                 @for (other, name) in ACTIONS { a href={ "/new?action=" (other) } aria-current=[(other == action).then_some("page")] { (name) } }
@@ -117,22 +169,22 @@ fn answer(visit: &Visit, form: &FilledForm) -> Response {
                 }
                 .actions {
                     @if is_swap {
-                        button .primary name="action" value="propose" { "Propose" }
+                        button .primary name="action" value="propose" { "Propose…" }
                         span .hint { "This locks what the party delivers, until the other one answers." }
                     } @else {
-                        button .primary { @if is_issue { "Issue" } @else { "Pay" } }
-                        span .hint { "This is final." }
+                        button .primary { @if is_issue { "Issue…" } @else { "Pay…" } }
+                        span .hint { "You see what will happen before it does." }
                     }
                 }
                 @if is_swap && has_two_keys {
                     .actions {
-                        button #swap name="action" value="swap" { "Swap now" }
-                        span .hint { "If this desk holds both keys, it signs for both. This is final." }
+                        button #swap name="action" value="swap" { "Swap now…" }
+                        span .hint { "If this desk holds both keys, it signs for both." }
                     }
                 }
                 (suggestions(&visit.desk, &visit.sight()))
             }
         }
     };
-    visit.answer(form.status(), &Screen::new("New settlement", body).under("/"))
+    visit.answer(form.status(), &Screen::new("New settlement", body).under("/blotter"))
 }

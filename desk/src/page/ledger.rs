@@ -48,7 +48,9 @@ async fn render(visit: Visit) -> Result<Screen, HttpFailure> {
                 button { "Show the batch" }
             }
         }
-        #pulse .tiles data-live {
+        #pulse .tiles.several data-live {
+            // the desk counts those of all its parties
+            @if !sight.is_confined() { section #settled .card { (settlements(&seconds, desk.engine.pulse().settlements())) } }
             section .card { (rate(&seconds, desk.engine.pulse().size().get())) }
             section .card { (latency(&seconds)) }
         }
@@ -117,17 +119,30 @@ fn provers(status: &ProofStatus, newest: u64, with_words: bool) -> Markup {
     }
 }
 
+fn settlements(seconds: &[PulseSecond], total: u64) -> Markup {
+    let counts: Vec<u64> = seconds.iter().map(|second| second.settlements).collect();
+    let recent: u64 = counts.iter().rev().take(PRESENT_SECONDS.into()).sum();
+    let peak = counts.iter().copied().max().unwrap_or_default();
+    html! {
+        h2 { "Settlements" }
+        p .figure { (number(recent.div_ceil(PRESENT_SECONDS.into()))) span { " a second, " (number(total)) " since the desk's start" } }
+        (chart(&[("strong", &counts)], "Settlements in each second"))
+        p .axis { span { "2 min ago" } span { "peak " (number(peak)) "/s" } span { "now" } }
+        p .hint { "Payments, issues and swaps of this desk's parties." }
+    }
+}
+
 fn rate(seconds: &[PulseSecond], size: u64) -> Markup {
     let counts: Vec<u64> = seconds.iter().map(|second| second.transactions).collect();
     let recent: u64 = counts.iter().rev().take(PRESENT_SECONDS.into()).sum();
     let instructions: usize = seconds.iter().rev().take(PRESENT_SECONDS.into()).map(|second| second.instructions).sum();
     let peak = counts.iter().copied().max().unwrap_or_default();
     html! {
-        h2 { "Rate" }
-        p .figure { (number(recent.div_ceil(PRESENT_SECONDS.into()))) span { " " @if (1..=PRESENT_SECONDS.into()).contains(&recent) { "transaction" } @else { "transactions" } " a second, " (number(size)) " in all" } }
+        h2 { "Transactions" }
+        p .figure { (number(recent.div_ceil(PRESENT_SECONDS.into()))) span { " a second, " (number(size)) " in all" } }
         (chart(&[("strong", &counts)], "Transactions in each second"))
         p .axis { span { "2 min ago" } span { "peak " (number(peak)) "/s" } span { "now" } }
-        p .hint { "A transaction can carry many settlements. This desk answers " (counted(instructions.div_ceil(PRESENT_SECONDS.into()), "instruction", "instructions")) " a second." }
+        p .hint { "Of the whole ledger. One can carry many settlements. This desk answers " (counted(instructions.div_ceil(PRESENT_SECONDS.into()), "instruction", "instructions")) " a second." }
     }
 }
 

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use client::Total;
 use desk_engine::SettlementRecord;
-use ledger::{Body, Contract, EventKind, Intent, Leg, Position};
+use ledger::{Allocation, Body, Contract, EventKind, Intent, Leg, Position};
 use maud::{Markup, html};
 use proto::Problem;
 
@@ -36,7 +36,7 @@ pub(super) async fn life(
                     }
                     (short(record.transaction))
                     @if let Some(others @ 1..) = body.map(|body| settlements_in(body).saturating_sub(1)) {
-                        span .hint { "shared with " (counted(others, "other settlement", "other settlements")) }
+                        span .hint { "shared with " (counted(others, "other settlement", "other settlements")) ": only its own amounts are shown" }
                     }
                 }
                 (fan(outputs.len(), false))
@@ -82,10 +82,48 @@ async fn sides(desk: &Desk, record: &SettlementRecord, body: Option<&Body>) -> R
         Contract::Allocation(locked) => Some(locked.terms) == record.terms,
         Contract::Grant(_) => false,
     };
-    let inputs = side(desk, movements.inputs.iter().map(|input| &input.contract).filter(belongs).collect()).await?;
-    let outputs = side(desk, movements.outputs.iter().filter(belongs).collect()).await?;
+    let mut inputs: Vec<Contract> =
+        movements.inputs.iter().map(|input| &input.contract).filter(belongs).copied().collect();
+    let mut outputs: Vec<Contract> = movements.outputs.iter().filter(belongs).copied().collect();
+    if body.is_some_and(|body| settlements_in(body) > 1) {
+        [inputs, outputs] = own_share(record, &inputs, &outputs);
+    }
+    let (inputs, outputs) = (side(desk, inputs.iter().collect()).await?, side(desk, outputs.iter().collect()).await?);
     let nothing_in = if record.event == EventKind::Issued { "new supply" } else { "nothing" };
     Ok([inputs.unwrap_or_else(|| note(nothing_in)), outputs.unwrap_or_else(|| note("nothing"))])
+}
+
+/// A settlement's part of a shared transaction, whose positions add up all of its settlements.
+fn own_share(record: &SettlementRecord, inputs: &[Contract], outputs: &[Contract]) -> [Vec<Contract>; 2] {
+    let allocations = |contracts: &[Contract]| -> Vec<Allocation> {
+        let locked =
+            |contract: &Contract| if let Contract::Allocation(locked) = contract { Some(*locked) } else { None };
+        contracts.iter().filter_map(locked).collect()
+    };
+    let position = |owner, asset, quantity| Contract::Position(Position { asset, owner, quantity });
+    let both = |locked: Vec<Allocation>| -> (Vec<Contract>, Vec<Contract>) {
+        locked.into_iter().map(|it| (position(it.return_to, it.asset, it.quantity), Contract::Allocation(it))).unzip()
+    };
+    let received = record.legs.iter().map(|leg| position(leg.receiver, leg.asset, leg.quantity)).collect();
+    match record.event {
+        EventKind::Issued => [Vec::new(), received],
+        EventKind::Paid | EventKind::Settled => {
+            let locked = allocations(inputs);
+            let paid = (0..).zip(&record.legs).map(|(number, leg)| match locked.iter().find(|it| it.leg == number) {
+                Some(locked) => Contract::Allocation(*locked),
+                None => position(leg.payer, leg.asset, leg.quantity),
+            });
+            [paid.collect(), received]
+        }
+        EventKind::Proposed => {
+            let (free, locked) = both(allocations(outputs));
+            [free, locked]
+        }
+        EventKind::Rejected | EventKind::Withdrawn | EventKind::Expired => {
+            let (free, locked) = both(allocations(inputs));
+            [locked, free]
+        }
+    }
 }
 
 /// Positions of one owner in one asset are added up, because strategies spread a holding over many.

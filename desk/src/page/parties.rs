@@ -1,14 +1,18 @@
 //! Parties and assets: who is known, where the keys are, and forms to add more.
 
 use axum::response::{IntoResponse, Redirect, Response};
+use client::AddressBook;
+use desk_engine::EngineError;
 use futures::FutureExt;
+use ledger::Party;
 use maud::{Markup, html};
 use proto::{Problem, ProblemKind};
-use rest::HttpFailure;
+use rest::{HttpFailure, QueryParameters, parsed};
 
 use super::form::{FilledForm, FormValues, suggestions};
 use super::frame::Screen;
-use super::parts::{party_markup, written};
+use super::parts::{counted, party_markup, written};
+use super::review::Review;
 use super::visit::{Visit, with_part_timeout};
 use super::{access, instruct, signing};
 use crate::desk::Desk;
@@ -24,7 +28,7 @@ const EXAMPLE: [(&str, &str, &str, u8, &str); 2] =
     [("alice", "USD", "US dollar", 2, "100000000.00"), ("bob", "BOND", "4 % bond 2031", 0, "1000000")];
 
 /// The screen's forms, of which one may have been refused.
-#[derive(Debug, Default)]
+#[derive(Debug, Clone, Default)]
 struct PartyForms {
     party: FilledForm,
     asset: FilledForm,
@@ -36,8 +40,101 @@ pub(super) async fn refuse_token(visit: Visit, token: FilledForm) -> Result<Resp
     Ok(visit.answer(token.status(), &render(visit.clone(), PartyForms { token, ..PartyForms::default() }).await?))
 }
 
-pub(super) async fn show(visit: Visit) -> Result<Response, HttpFailure> {
-    visit.show(|visit| render(visit, PartyForms::default()).boxed()).await
+/// The parameters fill the form to which a review has led back.
+pub(super) async fn show(
+    visit: Visit,
+    QueryParameters(values): QueryParameters<FormValues>,
+) -> Result<Response, HttpFailure> {
+    let mut forms = PartyForms::default();
+    let form = match (values.get("symbol"), values.get("token")) {
+        (Some(_), _) => &mut forms.asset,
+        (None, Some(_)) => &mut forms.token,
+        (None, None) => &mut forms.party,
+    };
+    form.values = values;
+    visit.show(move |visit| render(visit, forms.clone()).boxed()).await
+}
+
+pub(super) async fn review(visit: Visit, values: FormValues) -> Result<Response, HttpFailure> {
+    visit.by.token.may(TokenRight::Administer)?;
+    let failure = match party_words(&visit.desk, &values) {
+        Ok(words) => {
+            let consequence = "A name stays with its party: only an edit of the address book changes it.";
+            let back = &format!("/parties?{}#add-party", values.query());
+            let review =
+                Review { words, consequence, button: "Add the party", action: "/parties", back, section: "/parties" };
+            return Ok(review.answer(&visit, &values));
+        }
+        Err(failure) => failure,
+    };
+    let form = FilledForm::failed(values, failure);
+    Ok(visit.answer(form.status(), &render(visit.clone(), PartyForms { party: form, ..PartyForms::default() }).await?))
+}
+
+fn party_words(desk: &Desk, values: &FormValues) -> Result<Markup, HttpFailure> {
+    let name = AddressBook::valid_name(values.required("name")?);
+    let name = name.map_err(|fault| Problem::bad_request("name", fault.to_string()))?;
+    let known = desk.engine.names().book().entry(&name).map(|(_, party)| party);
+    let taken =
+        |party: Party| http_failure(EngineError::NameTaken(format!("{name} already stands for {}", party.address())));
+    Ok(match (values.get("key").unwrap_or("desk"), known) {
+        ("desk", Some(party)) if !desk.engine.names().is_own(&party) => return Err(taken(party)),
+        ("desk", Some(_)) => html! { p .lead { "The desk has a key for " (written(&name)) " already, and keeps it." } },
+        ("desk", None) => html! {
+            p .lead { "The desk will make a key for " strong { (written(&name)) } ", keep it, and sign with it." }
+            p { "Back up the desk afterwards: funds are lost with their key." }
+        },
+        ("browser", _) => html! {
+            p .lead { "This browser will keep the key of " strong { (written(&name)) } ", and the desk will show its settlements." }
+            .field {
+                label for="key-file" { "Key file, if you have one" }
+                input #key-file type="file" data-needed[known.is_some()];
+                p .hint { "Otherwise a new key is made, and saved to your downloads. Keep that file: it is the only copy outside this browser." }
+            }
+        },
+        (_, known) => {
+            let party: Party = parsed("address", values.required("address")?)?;
+            if let Some(other) = known.filter(|known| *known != party) {
+                return Err(taken(other));
+            }
+            html! {
+                p .lead { "The name " strong { (written(&name)) } " will stand for this address, and what is paid to it goes there:" }
+                pre { (party.address()) }
+            }
+        }
+    })
+}
+
+pub(super) async fn review_asset(visit: Visit, values: FormValues) -> Result<Response, HttpFailure> {
+    visit.by.token.may(TokenRight::Administer)?;
+    let (asset, description) = match new_asset(&values).and_then(|new| new.resolve(&visit.desk)) {
+        Ok(resolved) => resolved,
+        Err(problem) => return refuse_asset(visit, FilledForm::failed(values, problem.into())).await,
+    };
+    let (desk, issuer) = (&visit.desk, party_markup(&visit.desk, &asset.issuer));
+    let other = desk.engine.names().book().assets().find(|other| other.symbol == asset.symbol && *other != asset);
+    let words = html! {
+        @if let Some(description) = &description {
+            p .lead {
+                (issuer) " will describe " strong { (asset.symbol) } " as “" (written(description.name.as_str())) "”, with "
+                strong { (counted(description.decimals, "decimal", "decimals")) } "."
+            }
+        }
+        p .lead[description.is_none()] {
+            "At this desk, " (asset.symbol) " alone "
+            @match other {
+                Some(other) => { "goes on standing for the asset of " (party_markup(desk, &other.issuer)) "." },
+                None => { "will stand for the asset of " (issuer) "." },
+            }
+        }
+    };
+    let consequence = match description {
+        Some(_) => "This is final: the ledger keeps name and decimals for ever.",
+        None => "Only the address book changes.",
+    };
+    let back = &format!("/parties?{}#add-asset", values.query());
+    let review = Review { words, consequence, button: "Add the asset", action: "/assets", back, section: "/parties" };
+    Ok(review.answer(&visit, &values))
 }
 
 pub(super) async fn add(visit: Visit, values: FormValues) -> Result<Response, HttpFailure> {
@@ -53,23 +150,28 @@ pub(super) async fn add(visit: Visit, values: FormValues) -> Result<Response, Ht
 }
 
 pub(super) async fn add_asset(visit: Visit, values: FormValues) -> Result<Response, HttpFailure> {
-    let failure = match try_add_asset(&visit, &values).await {
-        Ok(response) => return Ok(response),
-        Err(failure) => failure,
-    };
-    let form = FilledForm::failed(values, failure);
+    match try_add_asset(&visit, &values).await {
+        Ok(response) => Ok(response),
+        Err(failure) => refuse_asset(visit, FilledForm::failed(values, failure)).await,
+    }
+}
+
+async fn refuse_asset(visit: Visit, form: FilledForm) -> Result<Response, HttpFailure> {
     Ok(visit.answer(form.status(), &render(visit.clone(), PartyForms { asset: form, ..PartyForms::default() }).await?))
 }
 
-async fn try_add_asset(visit: &Visit, values: &FormValues) -> Result<Response, HttpFailure> {
+fn new_asset(values: &FormValues) -> Result<NewAsset, Problem> {
     let not_a_number = |_fault| Problem::bad_request("decimals", "is a number from 0 to 38");
-    let new = NewAsset {
+    Ok(NewAsset {
         issuer: values.required("issuer")?.to_owned(),
         symbol: values.required("symbol")?.to_owned(),
         name: values.get("name").map(str::to_owned),
         decimals: values.get("decimals").map(str::parse).transpose().map_err(not_a_number)?,
-    };
-    let desk = &visit.desk;
+    })
+}
+
+async fn try_add_asset(visit: &Visit, values: &FormValues) -> Result<Response, HttpFailure> {
+    let (desk, new) = (&visit.desk, new_asset(values)?);
     if let (asset, Some(description)) = new.resolve(desk)?
         && !desk.engine.names().is_own(&asset.issuer)
     {
@@ -132,7 +234,7 @@ async fn render(visit: Visit, PartyForms { party, asset, token }: PartyForms) ->
 fn parties(visit: &Visit) -> Markup {
     let (desk, book, sight) = (&visit.desk, visit.desk.engine.names().book(), visit.sight());
     let seen = || book.parties().filter(|(_, party)| sight.includes(party));
-    let needs_passes = |party: &ledger::Party| {
+    let needs_passes = |party: &Party| {
         let (names, may_give) =
             (desk.engine.names(), visit.may(TokenRight::Settle) && visit.by.token.may_act_for(party).is_ok());
         desk.engine.client().is_known_private() && names.is_followed(party) && !names.is_own(party) && may_give
@@ -144,7 +246,7 @@ fn parties(visit: &Visit) -> Markup {
                 tbody {
                     @for (name, party) in seen().take(ROWS_MAX) {
                         tr {
-                            td { a href={ "/?" (FormValues::default().with("party", name).query()) } { (name) }
+                            td { a href={ "/blotter?" (FormValues::default().with("party", name).query()) } { (name) }
                                 @if needs_passes(&party) {
                                     br; a href={ "/passes?" (FormValues::default().with("party", name).query()) } {
                                         @if desk.engine.client().can_read_for(&party) { "Renew its pass" } @else { "Give a pass" }
@@ -200,26 +302,20 @@ fn party_form(form: &FilledForm) -> Markup {
         ("other", "The party keeps it: a counterparty"),
     ];
     html! {
-        form #add-party .card method="post" action="/parties" {
+        form #add-party .card method="post" action="/parties/review" {
             h2 { "Add a party" }
             (form.failure_besides(&["name", "address"]))
             (form.field("name", "Name", "", None))
             (form.choice("key", "Key", &keys.map(|(value, text)| (value.to_owned(), text.to_owned()))))
             .for-other { (form.field("address", "Address", "It begins with party1.", None)) }
-            .for-browser.field {
-                label for="key-file" { "Key file, if you have one" }
-                input #key-file type="file";
-                p .hint { "Otherwise a new key is made, and saved to your downloads. Keep that file: it is the only copy outside this browser." }
-            }
-            p .wrong role="alert" data-failure {}
-            button .primary { "Add the party" }
+            button .primary { "Add the party…" }
         }
     }
 }
 
 fn asset_form(form: &FilledForm) -> Markup {
     html! {
-        form #add-asset .card method="post" action="/assets" {
+        form #add-asset .card method="post" action="/assets/review" {
             h2 { "Add an asset" }
             (form.failure_besides(&["issuer", "symbol", "name", "decimals"]))
             .two {
@@ -229,7 +325,7 @@ fn asset_form(form: &FilledForm) -> Markup {
                 (form.field("decimals", "Decimals", "", None))
             }
             p .hint { "The issuer gives name and decimals once and for ever. Leave both empty for the asset of a counterparty." }
-            button .primary { "Add the asset" }
+            button .primary { "Add the asset…" }
         }
     }
 }

@@ -128,7 +128,7 @@ pub(super) async fn legs_markup(desk: &Desk, legs: &[Leg], most: usize) -> Resul
                     span .between {
                         (party_markup(desk, &leg.payer))
                         @if leg.payer == leg.receiver { span .to { " issues" } } @else {
-                            span .to aria-label="pays" { " → " } (party_markup(desk, &leg.receiver))
+                            span .to role="img" aria-label="pays" { " → " } (party_markup(desk, &leg.receiver))
                         }
                     }
                     " " (amount)

@@ -9,7 +9,7 @@ use rest::{HttpFailure, PathParameter, parsed};
 
 use super::form::{FilledForm, FormValues};
 use super::frame::Screen;
-use super::instruct::carry_out;
+use super::instruct::{ask, carry_out};
 use super::life::life;
 use super::parts::{legs_markup, missing, party_markup, path_of, short, status, time, written};
 use super::proof::CheckedProofs;
@@ -24,21 +24,44 @@ pub(super) async fn show(visit: Visit, PathParameter(position): PathParameter) -
     visit.show(move |visit| render(visit, position, FilledForm::default()).boxed()).await
 }
 
+pub(super) async fn review(
+    visit: Visit,
+    PathParameter(position): PathParameter,
+    values: FormValues,
+) -> Result<Response, HttpFailure> {
+    let path = format!("/settlements/{}", parsed::<ReaderPosition>("position", &position)?);
+    match ask(&visit, &sent(&values), &path, &path).await {
+        Ok(review) => Ok(review),
+        Err(failure) => refuse(visit, &position, values, failure).await,
+    }
+}
+
 /// Accepts, rejects or withdraws.
 pub(super) async fn answer(
     visit: Visit,
     PathParameter(position): PathParameter,
     values: FormValues,
 ) -> Result<Response, HttpFailure> {
-    // only an acceptance has a reference
-    let sent = if values.get("action") == Some("accept") { values.clone() } else { values.with("reference", "") };
-    let failure = match carry_out(&visit, &sent).await {
-        Ok(done) => return Ok(done),
-        Err(failure) => failure,
-    };
+    match carry_out(&visit, &sent(&values)).await {
+        Ok(done) => Ok(done),
+        Err(failure) => refuse(visit, &position, values, failure).await,
+    }
+}
+
+/// Only an acceptance has a reference.
+fn sent(values: &FormValues) -> FormValues {
+    if values.get("action") == Some("accept") { values.clone() } else { values.with("reference", "") }
+}
+
+async fn refuse(
+    visit: Visit,
+    position: &str,
+    values: FormValues,
+    failure: HttpFailure,
+) -> Result<Response, HttpFailure> {
     let form = FilledForm::failed(values, failure.clone());
     // whatever else fails, the person has to learn what became of the instruction
-    let screen = with_screen_timeout(render(visit.clone(), parsed("position", &position)?, form.clone()))
+    let screen = with_screen_timeout(render(visit.clone(), parsed("position", position)?, form.clone()))
         .await
         .map_err(|_other| failure)?;
     Ok(visit.answer(form.status(), &screen.live(false)))
@@ -64,7 +87,7 @@ async fn render(visit: Visit, position: ReaderPosition, form: FilledForm) -> Res
         section #proof .card data-live { h2 { "Its proof" } (super::proof::section(record, &proofs)) }
     };
     let is_proved = proofs.as_ref().map_or_else(|why| !super::proof::is_temporary(why), CheckedProofs::are_complete);
-    Ok(Screen::new(title, body).under("/").live(record.status() == SettlementStatus::Open || !is_proved))
+    Ok(Screen::new(title, body).under("/blotter").live(record.status() == SettlementStatus::Open || !is_proved))
 }
 
 fn facts(desk: &Desk, record: &SettlementRecord) -> Markup {
@@ -91,20 +114,20 @@ fn answers(visit: &Visit, record: &SettlementRecord, sent: &FormValues) -> Marku
     let proposed_as = record.references.first().map(|(_, reference, _)| client::plain_text(reference.as_str()));
     html! {
         @for (name, party) in parties {
-            form .card.answer method="post" action=(path_of(record)) {
+            form .card.answer method="post" action={ (path_of(record)) "/review" } {
                 input type="hidden" name="party" value=(name);
                 input type="hidden" name="terms" value=[record.terms];
                 @if has_locked(&party) {
                     p { (party_markup(desk, &party)) " has locked its part, and can take it back." }
-                    .actions { button name="action" value="withdraw" { "Withdraw as " (name) } }
+                    .actions { button name="action" value="withdraw" { "Withdraw as " (name) "…" } }
                 } @else {
                     .field {
                         label for={ "reference-" (name.replace(' ', "+")) } { "Reference of " (name) }
                         input id={ "reference-" (name.replace(' ', "+")) } name="reference" value=[sent.get("reference").or(proposed_as.as_deref())] autocomplete="off";
                     }
                     .actions {
-                        button .primary name="action" value="accept" { "Accept as " (name) }
-                        button name="action" value="reject" { "Reject" }
+                        button .primary name="action" value="accept" { "Accept as " (name) "…" }
+                        button name="action" value="reject" { "Reject…" }
                     }
                 }
             }

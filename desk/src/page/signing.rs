@@ -37,7 +37,7 @@ pub(super) async fn ask(visit: &Visit, prepared: &Prepared) -> Result<Response, 
             .actions { button .primary { "Sign and send" } a href="/" { "Cancel" } }
         }
     };
-    Ok(visit.answer(StatusCode::OK, &Screen::new("Sign", markup).under("/")))
+    Ok(visit.answer(StatusCode::OK, &Screen::new("Sign", markup).under("/blotter")))
 }
 
 pub(super) async fn submit(visit: Visit, values: FormValues) -> Result<Response, HttpFailure> {
@@ -61,5 +61,5 @@ pub(super) async fn submit(visit: Visit, values: FormValues) -> Result<Response,
             .actions { button .primary { "Send it again" } span .hint { "It happens at most once." } }
         }
     };
-    Ok(visit.answer(FilledForm::failed(values, failure).status(), &Screen::new("Sign", markup).under("/")))
+    Ok(visit.answer(FilledForm::failed(values, failure).status(), &Screen::new("Sign", markup).under("/blotter")))
 }

@@ -49,6 +49,7 @@ impl FromRequestParts<Arc<Desk>> for Visit {
 
     async fn from_request_parts(parts: &mut Parts, desk: &Arc<Desk>) -> Result<Self, HttpFailure> {
         let MaySee(by) = MaySee::from_request_parts(parts, desk).await?;
+        desk.nodes.renew().await;
         let wants_updates = parts.headers.get(header::ACCEPT).is_some_and(|media| media == "text/event-stream");
         let pass = parts.extensions.get().map(|SignedIn { pass, .. }| pass.clone());
         Ok(Self { desk: Arc::clone(desk), by, pass, wants_updates })
@@ -92,6 +93,7 @@ impl Visit {
                     if let Some(pass) = &visit.pass {
                         visit.desk.sessions.token(pass, visit.desk.engine.client().now())?;
                     }
+                    visit.desk.nodes.renew().await;
                     let began = Instant::now();
                     let screen = with_screen_timeout(render(visit.clone())).await;
                     let screen = screen.unwrap_or_else(|failure| frame::failure(&failure));
@@ -109,9 +111,9 @@ impl Visit {
     }
 }
 
-pub(super) async fn with_screen_timeout(
-    screen: impl Future<Output = Result<Screen, HttpFailure>>,
-) -> Result<Screen, HttpFailure> {
+pub(super) async fn with_screen_timeout<T>(
+    screen: impl Future<Output = Result<T, HttpFailure>>,
+) -> Result<T, HttpFailure> {
     within(SCREEN_TIMEOUT, screen).await
 }
 

@@ -16,6 +16,7 @@ mod names;
 mod once;
 mod order;
 mod page;
+mod page_review;
 mod reads;
 mod receipts;
 mod references;

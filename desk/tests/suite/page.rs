@@ -190,7 +190,7 @@ fn the_blotter_shows_one_page_however_many_have_settled() {
     with_desk(async |desk, _, _| {
         desk.post_ok("settlements", (0..100).map(|number| pay(&format!("P-{number}"), "1 USD")).collect()).await;
         let cookie = cookie(&desk, &desk.token).await;
-        let (mut path, mut rows) = (Some("/".to_owned()), Vec::new());
+        let (mut path, mut rows) = (Some("/blotter".to_owned()), Vec::new());
         while let Some(next) = path {
             let page = text(visit(&desk, &next, &[("cookie", &cookie)], None).await).await;
             rows.push(page.matches("href=\"/settlements/").count());
@@ -233,10 +233,10 @@ fn the_page_spells_out_what_a_stored_text_hides() {
         crate::references::store_proposal(ledger, folder, "INV-\u{202e}1234-X").await;
         let position = desk.get("settlements/INV-1234-X").await["position"].as_str().unwrap().to_owned();
         for (path, shown) in [
-            ("/", "INV-&lt;U+202E&gt;1234-X"),
+            ("/blotter", "INV-&lt;U+202E&gt;1234-X"),
             (&format!("/settlements/{position}"), "INV-&lt;U+202E&gt;1234-X"),
             ("/parties", "US&lt;U+202E&gt;rallod"),
-            ("/parties", "/?party=A+%26+B"),
+            ("/parties", "/blotter?party=A+%26+B"),
         ] {
             let page = text(visit(&desk, path, &[("cookie", &cookie)], None).await).await;
             assert!(page.contains(shown) && !page.contains('\u{202e}'), "{path}: {page}");

@@ -35,6 +35,14 @@ impl LocalCluster {
     /// # Errors
     /// If its files cannot be written, or it does not start.
     pub async fn start_desk(&mut self) -> Result<LocalDesk, LocalFault> {
+        self.start_desk_with(None).await
+    }
+
+    /// As [`Self::start_desk`], perhaps with its keys in a directory outside the cluster's.
+    ///
+    /// # Errors
+    /// If its files cannot be written, or it does not start.
+    pub async fn start_desk_with(&mut self, keys: Option<&Path>) -> Result<LocalDesk, LocalFault> {
         let is_free = TcpListener::bind(("127.0.0.1", USUAL_PORT)).is_ok();
         let http = format!("127.0.0.1:{}", if is_free { USUAL_PORT } else { free_ports(1)?[0] });
         let data = self.directory.join("desk");
@@ -49,6 +57,7 @@ impl LocalCluster {
         ] {
             arguments.extend([flag.to_owned(), value]);
         }
+        arguments.extend(keys.into_iter().flat_map(|keys| ["--keys".to_owned(), keys.display().to_string()]));
         arguments.extend(self.tls_arguments(Role::Desk, "desk")?);
         let mut process = self.process("desk".to_owned(), arguments, http.clone(), http.clone());
         spawn(&self.program, &mut process)?;

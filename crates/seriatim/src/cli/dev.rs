@@ -1,5 +1,7 @@
 //! `seriatim dev`: runs a cluster on this machine, to develop against.
 
+mod example;
+
 use std::io::IsTerminal;
 use std::path::PathBuf;
 use std::process::ExitCode;
@@ -32,7 +34,7 @@ use super::{fresh_run, progress, view};
 /// page. Ctrl-C stops it.
 #[derive(Debug, clap::Args)]
 #[command(
-    after_help = "Examples:\n  seriatim dev\n  seriatim dev --nodes 5 --data-dir ./ledger      keep the data between runs\n  seriatim dev --tls                              with certificates for every role\n  seriatim dev --private                          a party reads only what concerns it\n  seriatim dev --governors                        with two governors, who sign every change\n  seriatim dev --pairs 32                         with settlements running all the time"
+    after_help = "Examples:\n  seriatim dev\n  seriatim dev --example                          with Alice, Bob and their assets\n  seriatim dev --nodes 5 --data-dir ./ledger      keep the data between runs\n  seriatim dev --tls                              with certificates for every role\n  seriatim dev --private                          a party reads only what concerns it\n  seriatim dev --governors                        with two governors, who sign every change\n  seriatim dev --pairs 32                         with settlements running all the time"
 )]
 pub(crate) struct DevArguments {
     /// Number of voting nodes
@@ -50,6 +52,10 @@ pub(crate) struct DevArguments {
     /// Directory that keeps data and logs; without it they are temporary
     #[arg(long)]
     data_dir: Option<PathBuf>,
+    /// Start with the manual's Alice, who has USD, and Bob, who has BOND. Their keys are in data/desk/keys, where they stay, and
+    /// where `seriatim desk` finds them
+    #[arg(long, conflicts_with = "cluster")]
+    example: bool,
     /// Pairs of parties that settle with each other continuously
     #[arg(long, default_value_t = 0)]
     pairs: usize,
@@ -73,6 +79,7 @@ pub(crate) async fn run(arguments: DevArguments) -> anyhow::Result<ExitCode> {
         !arguments.governors || arguments.validators > 0,
         "--governors requires two certificates, and a node gives only one: give --validators 1 or more"
     );
+    let is_temporary = arguments.data_dir.is_none();
     let options = LocalOptions {
         nodes: usize::from(arguments.nodes),
         validators: usize::from(arguments.validators),
@@ -102,7 +109,15 @@ pub(crate) async fn run(arguments: DevArguments) -> anyhow::Result<ExitCode> {
     let node_keys = node_keys(&cluster).await?;
     let trust = write_trust(&cluster).await?;
     // the cluster is of use without it
-    let desk = cluster.start_desk().await.inspect_err(|fault| eprintln!("There is no page: {fault}")).ok();
+    let keys = arguments.example.then(|| std::path::absolute(example::KEYS)).transpose()?;
+    let desk = cluster.start_desk_with(keys.as_deref()).await;
+    let desk = desk.inspect_err(|fault| eprintln!("There is no page: {fault}")).ok();
+    if arguments.example {
+        tokio::select! {
+            added = example::add(&cluster, desk.as_ref()) => added.context("the example was not added")?,
+            _asked = &mut stopping => return Ok(ExitCode::from(INTERRUPTED)),
+        }
+    }
     let mut footer = String::new();
     if arguments.json {
         let mut addresses = addresses(&cluster, &node_keys, &trust, desk.as_ref());
@@ -110,6 +125,12 @@ pub(crate) async fn run(arguments: DevArguments) -> anyhow::Result<ExitCode> {
         println!("{addresses}");
     } else {
         print_addresses(&cluster);
+        if is_temporary {
+            println!("the data is temporary: the ledger ends with this command. To keep it, give --data-dir DIRECTORY");
+        }
+        if arguments.example {
+            println!("alice has USD and bob has BOND. Their keys stay in {}", example::KEYS);
+        }
         print_endpoint_advice(&cluster);
         print_verification(&cluster, &trust, auditor);
         if let Some(desk) = &desk {

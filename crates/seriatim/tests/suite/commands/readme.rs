@@ -128,15 +128,27 @@ fn the_first_steps_of_the_readme_work_as_they_are_typed() {
     // ports that were in use may have been released since
     assert!(!is_free || address == "127.0.0.1:7401", "{output_text:?}");
 
+    assert!(output_text.iter().any(|line| line.starts_with("the data is temporary")), "{output_text:?}");
+
     let mut second = Terminal::open(checkout.path(), &environment);
     let mut printed = String::new();
     for line in of("accept $TERMS") {
         printed = second.done(line);
-        if line.contains("bob.key balance") {
-            assert!(printed.contains(" 100  CASH@") && printed.contains(" 45  BOND@"), "{printed}");
+        if line.contains("bob balance") {
+            assert!(printed.contains(" 1000.50  USD@") && printed.contains(" 999995  BOND@"), "{printed}");
         }
     }
     assert!(printed.contains("206"), "{printed}");
+    // the desk of the manual acts for the same Alice and Bob
+    let ready = "coproc seriatim desk --http-listen 127.0.0.1:0 --ready-json --attached; read -r READY <&${COPROC[0]}";
+    second.done(ready);
+    second.done(r#"DESK=http://$(sed -E 's/.*"http":"([^"]*)".*/\1/' <<< "$READY")"#);
+    second.done("export no_proxy=127.0.0.1");
+    let manual = fs::read_to_string(root.join("docs/desk.md")).unwrap();
+    let swap = self::blocks(&manual).into_iter().find(|block| block.contains(&"desk parties/bob/balances")).unwrap();
+    let balances = second.done(&swap.join("\n"));
+    assert!(balances.contains(r#""free":"2001.00 USD""#), "{balances}");
+    second.done("kill $COPROC_PID; wait");
     // the printed command verifies the whole ledger
     let verify = output_text.last().unwrap().strip_prefix("try: ").unwrap();
     let verified = second.done(verify);

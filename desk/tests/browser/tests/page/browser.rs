@@ -80,7 +80,7 @@ impl Browser {
         driver.goto(&link).await.unwrap();
         let address = link.split_once("/#").unwrap().0.to_owned();
         let browser = Self { driver, address, cluster: Some(cluster), _chromedriver: chromedriver, folder };
-        browser.until("h1", "Blotter").await;
+        browser.until("h1", "Today").await;
         browser
     }
 
@@ -88,6 +88,8 @@ impl Browser {
     pub async fn with_example() -> Self {
         let browser = Self::open().await;
         browser.click("#example").await;
+        browser.until("#attention", "Nothing needs a person").await;
+        browser.follow("Blotter").await;
         browser.until("#positions", "1000000 BOND").await;
         browser
     }
@@ -164,6 +166,12 @@ impl Browser {
         self.driver.active_element().await.unwrap().send_keys(Key::Enter).await.unwrap();
     }
 
+    /// Waits for a review that says this, and presses its button.
+    pub async fn confirm(&self, words: &str) {
+        self.until("#review", words).await;
+        self.click("#confirm").await;
+    }
+
     /// Waits until the first such element shows a text, and returns all that it shows.
     pub async fn until(&self, selector: &str, wanted: &str) -> String {
         eventually(&format!("{wanted:?} in {selector}"), async || match self.text(selector).await {
@@ -177,10 +185,13 @@ impl Browser {
         self.driver.find(By::Css(selector)).await.ok()?.text().await.ok()
     }
 
-    /// Checks that the screen fits each width and that every control has a name, and saves its pictures if they are wanted.
+    /// Checks that the screen fits each width and is accessible, and saves its pictures if they are wanted.
     pub async fn look(&self, name: &str) {
         let unnamed = "return [...document.querySelectorAll('input:not([type=hidden]), select')].filter((it) => !it.labels.length && !it.ariaLabel).length";
         assert_eq!(self.evaluate(unnamed).await, 0, "{name}");
+        let axe =
+            std::fs::read_to_string(std::env::var_os("SERIATIM_AXE").expect("desk/tests/browser/run installs axe"));
+        self.driver.execute(axe.unwrap(), []).await.unwrap();
         for (width, scheme) in WIDTHS.into_iter().flat_map(|width| [(width, "light"), (width, "dark")]) {
             self.devtools(
                 "Emulation.setEmulatedMedia",
@@ -195,11 +206,22 @@ impl Browser {
                 self.evaluate("return document.documentElement.scrollWidth").await <= u64::from(width),
                 "{name} at {width}"
             );
+            // both layouts and both sets of colours
+            if [(1280, "light"), (375, "dark")].contains(&(width, scheme)) {
+                assert_eq!(self.serious_violations().await, json!([]), "{name} at {width}");
+            }
             if let Some(folder) = std::env::var_os("SERIATIM_PICTURES") {
                 self.driver.screenshot(&Path::new(&folder).join(format!("{name}-{width}-{scheme}.png"))).await.unwrap();
             }
         }
         self.devtools("Emulation.clearDeviceMetricsOverride", json!({})).await;
+    }
+
+    async fn serious_violations(&self) -> serde_json::Value {
+        let script = "const { violations } = await axe.run({ preload: false, resultTypes: ['violations'] });
+            const serious = violations.filter(({ impact }) => ['serious', 'critical'].includes(impact));
+            return serious.map(({ help, nodes }) => `${help}: ${nodes[0].html} ${nodes[0].failureSummary}`);";
+        self.driver.execute(format!("return (async () => {{ {script} }})()"), []).await.unwrap().json().clone()
     }
 
     pub async fn evaluate(&self, script: &str) -> u64 {

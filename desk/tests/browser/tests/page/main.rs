@@ -8,7 +8,7 @@ use std::process::Output;
 use browser::{Browser, program};
 use thirtyfour::By;
 
-async fn propose(browser: &Browser, party: &str, reference: &str, dollars: &str) {
+async fn enter_proposal(browser: &Browser, party: &str, reference: &str, dollars: &str) {
     browser.go("/new").await;
     let delivered = [("party", party), ("deliver", dollars), ("deliver_asset", "USD")];
     browser.fill(&delivered).await;
@@ -17,7 +17,17 @@ async fn propose(browser: &Browser, party: &str, reference: &str, dollars: &str)
         .await;
 }
 
+async fn propose(browser: &Browser, party: &str, reference: &str, dollars: &str) {
+    enter_proposal(browser, party, reference, dollars).await;
+    browser.confirm("would propose").await;
+}
+
 async fn pay(browser: &Browser, party: &str, to: &str, reference: &str, dollars: &str) {
+    enter_payment(browser, party, to, reference, dollars).await;
+    browser.confirm("would pay").await;
+}
+
+async fn enter_payment(browser: &Browser, party: &str, to: &str, reference: &str, dollars: &str) {
     browser.go("/new?action=pay").await;
     browser
         .send(&[
@@ -43,16 +53,28 @@ async fn two_parties_swap_by_hand_and_the_proof_holds_offline() {
     for (party, symbol, decimals, amount) in [("alice", "USD", "2", "50000.00"), ("bob", "BOND", "0", "50")] {
         browser.follow("Parties").await;
         browser.send(&[("name", party)]).await;
+        browser.confirm("will make a key").await;
         browser.until("table", party).await;
         browser
             .send(&[("issuer", party), ("symbol", symbol), ("asset-name", "An asset"), ("decimals", decimals)])
             .await;
+        browser.confirm("for ever").await;
         browser.until(".columns + .columns table", symbol).await;
         browser.go("/new?action=issue").await;
         browser.send(&[("party", party), ("deliver", amount), ("deliver_asset", symbol)]).await;
+        browser.confirm("would issue").await;
         browser.until("h1", "settled").await;
     }
-    propose(&browser, "alice", "T-1", "1000.50").await;
+    enter_proposal(&browser, "alice", "T-1", "1000.50").await;
+    browser.until("#review", "alice pays 1000.50 USD to bob").await;
+    // a second Enter does nothing
+    browser.send(&[]).await;
+    browser.look("review").await;
+    browser.click("#back").await;
+    browser.until("h1", "New settlement").await;
+    browser.look("new").await;
+    browser.click("[value=propose]").await;
+    browser.confirm("alice pays 1000.50 USD to bob").await;
     browser.until("h1", "T-1 open").await;
     browser.look("proposal").await;
     browser.follow("Blotter").await;
@@ -60,6 +82,7 @@ async fn two_parties_swap_by_hand_and_the_proof_holds_offline() {
     browser.look("blotter").await;
     browser.follow("T-1").await;
     browser.click("[value=accept]").await;
+    browser.confirm("would accept").await;
     browser.until("h1", "T-1 settled").await;
     browser.until("#proof", "Anybody can check this file offline").await;
     let life = browser.until("#life", "Settled").await;
@@ -80,7 +103,10 @@ async fn two_parties_swap_by_hand_and_the_proof_holds_offline() {
     let said = String::from_utf8_lossy(&verified.stdout);
     assert!(verified.status.success(), "{verified:?}");
     assert_eq!(
-        (said.matches("1 of the 1 named provers proved").count(), said.starts_with("settled: ") && said.contains("1000.50 USD")),
+        (
+            said.matches("1 of the 1 named provers proved").count(),
+            said.starts_with("settled: ") && said.contains("1000.50 USD")
+        ),
         (2, true),
         "{said}"
     );
@@ -97,6 +123,7 @@ async fn the_blotter_follows_by_itself_while_the_leader_dies_and_all_restarts() 
     propose(&browser, "alice", "Before", "10").await;
     browser.until("h1", "Before open").await;
     browser.click("[value=reject]").await;
+    browser.confirm("would reject").await;
     browser.until("h1", "Before rejected").await;
     browser.follow("Ledger").await;
     let nodes = browser.until("#nodes", "leads").await;
@@ -105,8 +132,11 @@ async fn the_blotter_follows_by_itself_while_the_leader_dies_and_all_restarts() 
     browser.until(&format!("[data-node='{leader}']"), "does not answer").await;
     browser.until("#nodes", "leads").await;
     browser.look("ledger").await;
+    browser.follow("Parties").await;
+    browser.until("#silent", &format!("Node {leader} does not answer")).await;
     propose(&browser, "alice", "After", "20").await;
     browser.click("[value=withdraw]").await;
+    browser.confirm("would withdraw").await;
     browser.until("h1", "After withdrawn").await;
 
     browser.driver.switch_to_window(blotter).await.unwrap();
@@ -138,7 +168,7 @@ async fn wrong_input_is_named_and_kept_and_what_users_wrote_stays_text() {
         ("bbo", "1", "#counterparty-hint", "bbo"),
         ("bob", "999999999999", ".problem", "has 100000000.00 USD free"),
     ] {
-        pay(&browser, "alice", to, "P-1", dollars).await;
+        enter_payment(&browser, "alice", to, "P-1", dollars).await;
         browser.until(place, why).await;
         let typed = browser.driver.find(By::Id("deliver")).await.unwrap().value().await.unwrap();
         assert_eq!(typed.as_deref(), Some(dollars));
@@ -166,6 +196,7 @@ async fn a_key_stays_in_the_browser_and_a_lost_race_is_shown() {
     let browser = Browser::with_example().await;
     browser.follow("Parties").await;
     browser.send(&[("key", "browser"), ("name", "carol")]).await;
+    browser.confirm("This browser will keep").await;
     browser.until("[data-key]", "in this browser").await;
     browser.look("parties").await;
     assert_eq!(std::fs::read_to_string(browser.downloaded("carol.key").await).unwrap().len(), 65);
@@ -175,13 +206,14 @@ async fn a_key_stays_in_the_browser_and_a_lost_race_is_shown() {
 
     // both are prepared before either is signed, so they spend the same position
     let first = browser.driver.window().await.unwrap();
-    propose(&browser, "carol", "C-1", "30").await;
+    enter_proposal(&browser, "carol", "C-1", "30").await;
     browser.until(".words", "carol pays 30.00 USD to bob").await;
     browser.look("signing").await;
     browser.driver.switch_to_window(browser.driver.new_window().await.unwrap()).await.unwrap();
-    propose(&browser, "carol", "C-2", "40").await;
+    enter_proposal(&browser, "carol", "C-2", "40").await;
     browser.click("#signing button").await;
     browser.click("[value=accept]").await;
+    browser.confirm("would accept").await;
     browser.until("h1", "C-2 settled").await;
     browser.driver.switch_to_window(first).await.unwrap();
     browser.click("#signing button").await;
@@ -241,6 +273,7 @@ async fn a_spreadsheet_of_ten_thousand_trades_is_dropped_and_settles_once() {
     browser.look("full-blotter").await;
     browser.click("#settlements a").await;
     browser.until("#proof", "Anybody can check").await;
+    assert_eq!(browser.until("#life", "only its own amounts").await.matches("\n2 BOND").count(), 2);
     browser.look("shared-settlement").await;
     browser.follow("Ledger").await;
     browser.look("busy-ledger").await;

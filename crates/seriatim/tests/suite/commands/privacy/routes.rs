@@ -208,7 +208,15 @@ async fn on_a_private_ledger_every_route_shows_each_caller_only_what_is_its_own(
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn on_an_open_ledger_a_confined_token_sees_no_more() {
     let venue = Venue::start(&["--tls", "--provers", "0"]).await;
-    assert!(screen_of_shared_payment(&venue, "before").contains("with other parties."));
+    let screen = screen_of_shared_payment(&venue, "before");
+    assert!(screen.contains("with other parties."));
+    // the picture has this payment going in and coming out, and not the sums of its transaction
+    let picture = screen.split_once("id=\"life\"").unwrap().1.split_once("id=\"proof\"").unwrap().0;
+    assert_eq!(
+        ["class=\"amount\"", "<span>1</span>.00"].map(|text| picture.matches(text).count()),
+        [2, 2],
+        "{picture}"
+    );
     let faults = faults_of_desk(&venue);
     assert!(faults.is_empty(), "{}", faults.join("\n"));
     assert!(screen_of_shared_payment(&venue, "after").contains("of the same parties."));
