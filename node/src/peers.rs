@@ -203,6 +203,11 @@ impl Peers {
         Some(self.state().peers.get(&node).and_then(|peer| peer.moved_from(&known)).unwrap_or(known))
     }
 
+    /// Where a node that this one's log does not name has last said that it listens. That proves nothing.
+    pub(crate) fn claimed_address_of(&self, node: NodeId) -> Option<Address> {
+        self.state().peers.get(&node)?.hints.get(&node).cloned()
+    }
+
     /// A sentence for each member in whose name a process was refused.
     #[must_use]
     pub fn warnings(&self) -> Vec<String> {

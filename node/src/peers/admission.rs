@@ -219,6 +219,7 @@ impl Peers {
         }
         // a node that this one's log does not name cannot be looked for, and may be of another cluster if this one is empty
         if self.membership_address(node).is_none() {
+            peer.hints.insert(node, Address::new(&envelope.address));
             return Ok(true);
         }
         let counts = is_seen

@@ -44,6 +44,8 @@ impl Vouching {
         let mut status = self.dependencies.state.governance([]);
         let mut untried = self.known_addresses();
         untried.extend(offer.members.all().filter(|(node, _)| *node != own).map(|(node, at)| (node, at.clone())));
+        // every address in --members may be out of date. The leader's own word helps to find it, and adds no trust
+        untried.extend(self.dependencies.peers.claimed_address_of(offer.leader()).map(|at| (offer.leader(), at)));
         let (mut tried, mut reached, mut hint_rounds) = (BTreeSet::<(NodeId, Address)>::new(), BTreeMap::new(), 0);
         loop {
             tried.extend(untried.iter().cloned());

@@ -28,13 +28,17 @@ async fn join(cluster: &mut TestCluster, node: NodeId, listed: &[NodeId], edit: 
         edit(config);
     };
     cluster.start_node_with(node, edit).await;
+    admit(cluster, node, listed[0]).await;
+}
+
+async fn admit(cluster: &TestCluster, node: NodeId, through: NodeId) {
     let newcomer = cluster.node(node).replica().party();
-    govern(cluster, listed[0], |change| {
+    govern(cluster, through, |change| {
         change.after.voters.insert(node, newcomer);
         change.after.validators.keys.insert(newcomer);
     })
     .await;
-    let (mut admin, request) = (cluster.admin_stub(listed[0]).await, learner(cluster, node));
+    let (mut admin, request) = (cluster.admin_stub(through).await, learner(cluster, node));
     in_time(admin.add_learner(request)).await.unwrap();
 }
 
@@ -183,6 +187,25 @@ async fn an_empty_node_takes_the_state_of_two_honest_members_and_not_the_leaders
     join(&mut cluster, 4, &[1, 2, 3], |_| {}).await;
     catches_up(&cluster, 4, 2).await;
     assert_ne!(point(&cluster, 4).state, point(&cluster, 1).state);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_empty_node_gets_a_state_although_all_members_have_moved_since_its_start() {
+    let mut cluster = governed().await;
+    let members = [1, 2, 3].map(|node| (node, cluster.address(node)));
+    let edit = |config: &mut NodeConfig| {
+        (config.members, config.expects_governors) = (members.iter().cloned().collect(), true);
+    };
+    cluster.start_node_with(4, edit).await;
+    for node in 1..=3 {
+        cluster.stop_node(node).await;
+    }
+    cluster.relocate(&[1, 2, 3], true);
+    for node in 1..=3 {
+        cluster.start_node(node).await;
+    }
+    admit(&cluster, 4, 1).await;
+    catches_up(&cluster, 4, 1).await;
 }
 
 /// The leader's log begins without governors, so a false one could go on without them.
