@@ -71,7 +71,7 @@ new_cases() {
 
 planted_bugs() {
     prepare --quick
-    cargo test --locked "${ALL_FEATURES[@]}" -p chaos-tests -p sequencer -p ledger -p state --features chaos-tests/planted,sequencer/planted,ledger/planted,state/planted \
+    cargo test --locked "${ALL_FEATURES[@]}" -p chaos-tests -p sequencer -p ledger -p state -p client --features client/planted,chaos-tests/planted,sequencer/planted,ledger/planted,state/planted \
         --lib --test suite --no-fail-fast -- --nocapture flaws:: planted_bugs_are_found_here
 }
 

@@ -14,7 +14,7 @@
 //!    with its transaction's outcome, whatever that is.
 //! 3. A transaction that lost a race is never sent again: its requests go into a new one with other positions, a bounded
 //!    number of times, after pauses with jitter.
-//! 4. On a private ledger, the requests in one transaction all have the same parties.
+//! 4. On a private ledger, the requests in one transaction all have the same parties. Only [`settle_netted`] leaves that to its caller.
 //!
 //! A strategy acts for one key, and expects that nothing else spends that party's positions. If something does, it loses
 //! races, and recovers. Deliberately absent: finding proposals (a [`crate::Wallet`] shows them), and prices.
@@ -35,6 +35,7 @@ mod engine;
 mod intake;
 mod swapper;
 mod joint;
+mod netting;
 mod split;
 mod command;
 mod config;
@@ -65,6 +66,7 @@ pub use funds::Stock;
 pub use joint::{JointFault, JointSettlement, JointSwaps};
 pub use metrics::Metrics;
 pub use model::{Cost, CostModel, CostModelFault, WorkClock};
+pub use netting::{NettingFault, settle_netted};
 pub use outbox::{Outbox, OutboxDisk, OutboxFault};
 pub use plan::{PlanBounds, SplitPlan};
 pub use request::{Kept, ReferencePair, Request, Settled, Settlement, Unsettled};

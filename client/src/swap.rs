@@ -26,7 +26,7 @@ use crate::context::Context;
 use crate::outcome::Unresolved;
 use crate::prepared::{Prepared, SignatureFault};
 
-pub(crate) use check::check_terms;
+pub(crate) use check::{check_net_change, check_terms, require};
 pub use fault::SwapFault;
 
 /// What one party puts into a swap.

@@ -159,7 +159,9 @@ impl Client {
         self.shared.passes.separates_counterparties.store(true, Ordering::Relaxed);
     }
 
-    pub(crate) fn separates_counterparties(&self) -> bool {
+    /// Whether it does so: because it was asked to, or because a node has said that the ledger is private.
+    #[must_use]
+    pub fn separates_counterparties(&self) -> bool {
         (self.is_known_private() || self.shared.passes.separates_counterparties.load(Ordering::Relaxed))
             && !flaws::is_planted(flaws::Flaw::CounterpartiesMixed)
     }

@@ -32,6 +32,7 @@ use crate::build_fault::BuildFault;
 use crate::prepared::SignatureFault;
 use crate::swap::check_terms;
 
+pub(super) use batch::owner_of_cause;
 use batch::{BatchEnd, SwapBatch};
 
 /// Settles swaps among some parties of this process. Keep one for each set of strategies: only its own swaps share transactions.

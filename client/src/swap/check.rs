@@ -87,7 +87,7 @@ fn check_notes(notes: &[Note], own: &SwapShare) -> Result<(), SwapFault> {
 }
 
 /// What the party gets minus what it puts in has to be what the terms say, in every asset.
-fn check_net_change(movements: &Movements, terms: &Terms, party: &Party) -> Result<(), SwapFault> {
+pub(crate) fn check_net_change(movements: &Movements, terms: &Terms, party: &Party) -> Result<(), SwapFault> {
     let value = |contract: &Contract| contract.value().filter(|_| contract.holder() == *party);
     let found = net(
         movements.outputs.iter().filter_map(value),
@@ -133,6 +133,6 @@ fn check_positions(outputs: &[Contract], own: &SwapShare) -> Result<(), SwapFaul
     require(are_expected && pieces.next().is_none(), "this party gets other positions than it has asked for")
 }
 
-const fn require(holds: bool, otherwise: &'static str) -> Result<(), SwapFault> {
+pub(crate) const fn require(holds: bool, otherwise: &'static str) -> Result<(), SwapFault> {
     if holds { Ok(()) } else { Err(SwapFault::NotAsAgreed(otherwise)) }
 }

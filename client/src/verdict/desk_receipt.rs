@@ -150,7 +150,9 @@ impl Claims<'_> {
             match name.as_str() {
                 "legs" | "terms" => {}
                 "status" => self.status(&path, value)?,
-                "kind" if settlement.terms.is_some() => compare(&path, value, &json!("swap"))?,
+                "kind" if settlement.terms.is_some() && settlement.event != EventKind::Paid => {
+                    compare(&path, value, &json!("swap"))?
+                }
                 "kind" if settlement.event == EventKind::Issued => compare(&path, value, &json!("issue"))?,
                 "kind" => compare(&path, value, &json!("payment"))?,
                 "reference" => self.reference(&path, value, None)?,

@@ -9,6 +9,7 @@ use ledger::{
 
 use super::VerifiedTransaction;
 use super::backing::short_signers;
+use crate::netted::as_netted_payment;
 use crate::text::quoted_text;
 
 /// What a file establishes. Only `Settled` is final: a file cannot show what came after it.
@@ -74,7 +75,7 @@ pub struct ProvedSettlement {
     pub transaction: TransactionId,
     /// The log time of that transaction.
     pub time: LogTime,
-    /// The terms; `None` for a payment.
+    /// The terms; `None` for a payment, unless it was netted.
     pub terms: Option<TermsId>,
     /// Empty if the file has only a withdrawal or an expiry, which do not reveal the terms.
     pub legs: Vec<Leg>,
@@ -174,7 +175,10 @@ pub(super) fn settlements_of(transactions: &[VerifiedTransaction]) -> (Vec<Prove
     for VerifiedTransaction { receipt, events, transaction, .. } in transactions {
         let short = transaction.as_ref().map(|it| short_signers(&it.transaction().body, events)).unwrap_or_default();
         for event in events {
-            if let (None, [leg], [(_, reference)]) = (event.terms, &event.legs[..], &event.references[..])
+            let netted = as_netted_payment(event);
+            let event = netted.as_ref().unwrap_or(event);
+            if let (EventKind::Paid | EventKind::Issued, [leg], [(_, reference), ..]) =
+                (event.kind, &event.legs[..], &event.references[..])
                 && short.contains(&(leg.receiver, leg.asset))
             {
                 let reference = quoted_text(reference.as_str());

@@ -9,4 +9,5 @@ mod failures;
 mod recovery;
 mod swap_fixture;
 mod joint;
+mod netting;
 mod offers;

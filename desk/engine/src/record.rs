@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::time::{Duration, UNIX_EPOCH};
 
 use borsh::{BorshDeserialize, BorshSerialize};
-use client::look_alike;
+use client::{as_netted_payment, look_alike};
 use ledger::{
     Allocation, EventKind, Head, Leg, LogTime, Origin, Party, Sequence, SettlementEvent, SettlementReference, Terms,
     TermsId, TransactionId,
@@ -73,7 +73,7 @@ pub struct SettlementRecord {
     pub batch: u64,
     /// The log time of that batch; without one, a time by which it had happened.
     pub time: LogTime,
-    /// The terms of a swap.
+    /// The terms of a swap, or of a netted payment.
     pub terms: Option<TermsId>,
     /// What moves.
     pub legs: Vec<Leg>,
@@ -120,6 +120,8 @@ impl SettlementRecord {
 
     /// The settlement after an event. `None` if its legs are not known, or if the event changes nothing.
     pub(crate) fn after(before: Option<Self>, event: &SettlementEvent, when: EventTime) -> Option<Self> {
+        let netted = as_netted_payment(event).filter(|_| before.is_none());
+        let event = netted.as_ref().unwrap_or(event);
         let (legs, nonce, mut allocations, mut references) = match before {
             // funds that were locked twice return after the settlement, which stays what it is
             Some(before) if before.status() == SettlementStatus::Settled && event.references.is_empty() => return None,

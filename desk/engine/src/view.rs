@@ -126,9 +126,9 @@ impl Presenter {
             reference: self.nearest_reference(record, viewer).map(str::to_owned),
             status: record.status(),
             kind: match record.terms {
-                Some(_) => "swap",
+                Some(_) if record.event != EventKind::Paid => "swap",
                 None if record.event == EventKind::Issued => "issue",
-                None => "payment",
+                Some(_) | None => "payment",
             },
             legs,
             references: references.collect(),

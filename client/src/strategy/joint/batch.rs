@@ -154,7 +154,7 @@ impl SwapBatch {
 }
 
 /// The party whose position was spent, or whose grant was revoked.
-fn owner_of_cause(rejection: &Rejection, loans: &[Loan]) -> Option<Party> {
+pub(in crate::strategy) fn owner_of_cause(rejection: &Rejection, loans: &[Loan]) -> Option<Party> {
     let gone = if let Rejection::ReferenceSpent { output, .. } | Rejection::ReferenceUnknown { output, .. } = rejection
     {
         *output
