@@ -1,0 +1,34 @@
+//! Resolves one gridlock with the default budget, for `scripts/measure-netting`.
+//!
+//! Reads the most trades that may settle, then a line of balances, then a line for each trade: its weight, and for each leg the
+//! paying account, the paid account and the amount. Prints the weight of gross settlement, then the places of the chosen trades.
+
+use std::error::Error;
+
+use gridlock::{Budget, Gridlock, Movement, WeightedTrade};
+
+fn main() -> Result<(), Box<dyn Error>> {
+    let input = std::io::read_to_string(std::io::stdin())?;
+    let mut lines = input.lines();
+    let trades_max = lines.next().ok_or("the limit is missing")?.parse()?;
+    let balances = numbers(lines.next().ok_or("the balances are missing")?)?;
+    let gridlock = Gridlock { balances, trades: lines.map(trade).collect::<Result<_, _>>()? };
+    let resolution = gridlock.resolve(Budget::for_trades(gridlock.trades.len(), trades_max), &|| false);
+    let places: Vec<String> = resolution.trades.iter().map(usize::to_string).collect();
+    println!("{}\n{}", resolution.gross_weight, places.join(" "));
+    Ok(())
+}
+
+fn numbers(line: &str) -> Result<Vec<u128>, Box<dyn Error>> {
+    Ok(line.split_whitespace().map(str::parse).collect::<Result<_, _>>()?)
+}
+
+fn trade(line: &str) -> Result<WeightedTrade, Box<dyn Error>> {
+    let numbers = numbers(line)?;
+    let (weight, legs) = numbers.split_first().ok_or("a trade has no weight")?;
+    let (legs, []) = legs.as_chunks() else { return Err("a leg is not three numbers".into()) };
+    let leg = |[from, to, amount]: &[u128; 3]| -> Result<Movement, Box<dyn Error>> {
+        Ok(Movement { from: usize::try_from(*from)?, to: usize::try_from(*to)?, amount: *amount })
+    };
+    Ok(WeightedTrade { weight: u64::try_from(*weight)?, legs: legs.iter().map(leg).collect::<Result<_, _>>()? })
+}

@@ -1,0 +1,62 @@
+//! Signed integers of 192 bits, in which no sum of 128-bit amounts overflows.
+
+use std::ops::{Add, AddAssign, Neg, SubAssign};
+
+/// 2⁶⁴.
+const LOW_RANGE: f64 = 18_446_744_073_709_551_616.0;
+
+/// `high` × 2⁶⁴ + `low`.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct Amount {
+    high: i128,
+    low: u64,
+}
+
+impl Amount {
+    pub(crate) const ZERO: Self = Self { high: 0, low: 0 };
+
+    pub(crate) const fn is_negative(self) -> bool {
+        self.high < 0
+    }
+
+    #[expect(clippy::as_conversions, reason = "rounding is wanted")]
+    pub(crate) fn approximate(self) -> f64 {
+        if self.is_negative() { -(-self).approximate() } else { self.high as f64 * LOW_RANGE + self.low as f64 }
+    }
+}
+
+impl From<u128> for Amount {
+    #[expect(clippy::as_conversions, reason = "takes the low half")]
+    fn from(value: u128) -> Self {
+        Self { high: (value >> u64::BITS).cast_signed(), low: value as u64 }
+    }
+}
+
+impl Add for Amount {
+    type Output = Self;
+
+    fn add(self, other: Self) -> Self {
+        let (low, carry) = self.low.overflowing_add(other.low);
+        Self { high: self.high + other.high + i128::from(carry), low }
+    }
+}
+
+impl Neg for Amount {
+    type Output = Self;
+
+    fn neg(self) -> Self {
+        Self { high: -self.high - i128::from(self.low != 0), low: self.low.wrapping_neg() }
+    }
+}
+
+impl AddAssign for Amount {
+    fn add_assign(&mut self, other: Self) {
+        *self = *self + other;
+    }
+}
+
+impl SubAssign for Amount {
+    fn sub_assign(&mut self, other: Self) {
+        self.add_assign(-other);
+    }
+}

@@ -1,0 +1,199 @@
+//! Branch and bound on a window, depth first: fixes a trade that the relaxation settles in part, with all that follows from it.
+
+use crate::effort::Effort;
+use crate::model::{Model, Selection};
+use crate::simplex::{Relaxed, Simplex, TOLERANCE};
+use crate::window::Window;
+
+/// A share this close to 0 or 1 is taken for it.
+const WHOLE_WITHIN: f64 = 1e-7;
+/// A smaller change of a share says little about the cost of a whole one.
+const SHARE_MIN: f64 = 0.05;
+/// The work of looking at one change of a row.
+const CHANGE_STEPS: usize = 6;
+
+/// How a search has ended.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Searched {
+    /// The window has no better set.
+    Wholly,
+    Partly,
+}
+
+/// Looks for a heavier set that differs from `best` only in the window, and stores it there.
+pub(crate) fn search(
+    model: &Model,
+    window: &Window,
+    best: &mut Selection,
+    nodes_max: usize,
+    effort: &mut Effort<'_>,
+) -> Searched {
+    let most = window.rows.iter().map(|row| row.balance + row.changes.iter().map(|it| it.1.max(0.0)).sum::<f64>());
+    let mut tree = Tree {
+        model,
+        window,
+        simplex: Simplex::new(window),
+        fixed: vec![None; window.trades.len()],
+        trail: Vec::new(),
+        most: most.collect(),
+        tightened: (0..window.rows.len()).collect(),
+        losses: window.weights.iter().map(|weight| [(*weight, 1.0); 2]).collect(),
+        wanted: wanted_after(window, best),
+        best,
+    };
+    // the branches not yet taken, each with the length of the trail before it
+    let (mut open, mut taken) = (Vec::new(), None);
+    for _ in 0..nodes_max {
+        let branch = match tree.visit(taken, effort) {
+            Some(branch) => {
+                open.push((tree.trail.len(), Branch { is_in: !branch.is_in, ..branch }));
+                branch
+            }
+            None => {
+                let Some((length, branch)) = open.pop() else { return Searched::Wholly };
+                tree.undo(length);
+                branch
+            }
+        };
+        tree.fix(branch.column, branch.is_in);
+        taken = Some(branch);
+        if effort.is_exhausted() {
+            break;
+        }
+    }
+    Searched::Partly
+}
+
+/// The weight within the window that a better set has at least. Weights are whole numbers.
+fn wanted_after(window: &Window, best: &Selection) -> f64 {
+    let settled = window.trades.iter().zip(&window.weights).filter(|(trade, _)| best.has(**trade));
+    settled.map(|(_, weight)| weight).sum::<f64>() + 0.5 / window.weight_unit
+}
+
+/// A decision about one trade.
+#[derive(Debug, Clone, Copy)]
+struct Branch {
+    column: usize,
+    is_in: bool,
+    /// The bound and the trade's share before it, if that was fractional.
+    before: Option<(f64, f64)>,
+}
+
+struct Tree<'a> {
+    model: &'a Model,
+    window: &'a Window,
+    simplex: Simplex<'a>,
+    fixed: Vec<Option<bool>>,
+    /// The fixed columns, in that order.
+    trail: Vec<usize>,
+    /// The highest balance that each row can still reach.
+    most: Vec<f64>,
+    /// The rows where that has fallen, and nothing has been concluded from it yet.
+    tightened: Vec<usize>,
+    /// Pseudocosts: what leaving a column out, and taking it in, has cost the bound for each whole share, and how often.
+    losses: Vec<[(f64, f64); 2]>,
+    wanted: f64,
+    best: &'a mut Selection,
+}
+
+impl Tree<'_> {
+    /// The branch to take next. `None` if there is no better set below this node.
+    fn visit(&mut self, taken: Option<Branch>, effort: &mut Effort<'_>) -> Option<Branch> {
+        let relaxed =
+            self.propagate(effort).map_or(Relaxed::Worse, |()| self.simplex.solve(&self.fixed, self.wanted, effort));
+        if let Some(Branch { column, is_in, before: Some((before, share)) }) = taken {
+            let after = if let Relaxed::Bound(bound) = relaxed { bound } else { self.wanted };
+            let (sum, count) = &mut self.losses[column][usize::from(is_in)];
+            *sum += (before - after).max(0.0) / (f64::from(is_in) - share).abs().max(SHARE_MIN);
+            *count += 1.0;
+        }
+        match relaxed {
+            Relaxed::Worse => None,
+            Relaxed::Undecided => self.any_branch().or_else(|| self.confirm(effort)),
+            Relaxed::Bound(bound) => {
+                let is_decided = |(column, gain): &(usize, f64)| {
+                    self.fixed[*column].is_none() && bound - gain.abs() + TOLERANCE < self.wanted
+                };
+                let decided: Vec<(usize, f64)> = self.simplex.reduced_gains().filter(is_decided).collect();
+                decided.into_iter().for_each(|(column, gain)| self.fix(column, gain > 0.0));
+                self.fractional_branch(bound, effort).or_else(|| self.confirm(effort))
+            }
+        }
+    }
+
+    /// Fixes the trades that a row cannot do with, or without. `None` if a row is overdrawn whatever happens.
+    fn propagate(&mut self, effort: &mut Effort<'_>) -> Option<()> {
+        while let Some(row) = self.tightened.pop() {
+            let most = self.most[row] + TOLERANCE;
+            if most < 0.0 {
+                return None;
+            }
+            for (column, change) in self.window.rows[row].changes.iter().take_while(|it| it.1.abs() > most) {
+                effort.spend(CHANGE_STEPS);
+                if self.fixed[*column].is_none() {
+                    self.fix(*column, *change > 0.0);
+                }
+            }
+        }
+        Some(())
+    }
+
+    fn fix(&mut self, column: usize, is_in: bool) {
+        self.fixed[column] = Some(is_in);
+        self.trail.push(column);
+        for (row, change) in self.window.columns[column].iter().filter(|it| (it.1 > 0.0) != is_in) {
+            self.most[*row] -= change.abs();
+            self.tightened.push(*row);
+        }
+    }
+
+    fn undo(&mut self, length: usize) {
+        self.tightened.clear();
+        for column in self.trail.drain(length..) {
+            let is_in = self.fixed[column].take() == Some(true);
+            for (row, change) in self.window.columns[column].iter().filter(|it| (it.1 > 0.0) != is_in) {
+                self.most[*row] += change.abs();
+            }
+        }
+    }
+
+    /// The trade in part whose two branches are expected to lower the bound most. Chance makes searches of the same window differ.
+    fn fractional_branch(&self, bound: f64, effort: &mut Effort<'_>) -> Option<Branch> {
+        let (mut branch, mut highest) = (None, -1.0);
+        for (column, share) in self.simplex.shares().iter().enumerate() {
+            if share.min(1.0 - share) > WHOLE_WITHIN && self.fixed[column].is_none() {
+                let [out, taken] = self.losses[column].map(|(sum, count)| sum / count);
+                let [out, taken] = [out * share, taken * (1.0 - share)];
+                let score = out * taken * (1.0 + effort.fraction());
+                if score > highest {
+                    (branch, highest) =
+                        (Some(Branch { column, is_in: taken < out, before: Some((bound, *share)) }), score);
+                }
+            }
+        }
+        branch
+    }
+
+    fn any_branch(&self) -> Option<Branch> {
+        self.fixed.iter().position(Option::is_none).map(|column| Branch { column, is_in: true, before: None })
+    }
+
+    /// Checks the rounded relaxation in integers. If that overdraws an account by less than floating point sees, branches on one of
+    /// its trades.
+    fn confirm(&mut self, effort: &mut Effort<'_>) -> Option<Branch> {
+        let mut found = self.best.clone();
+        for ((trade, share), fixed) in self.window.trades.iter().zip(self.simplex.shares()).zip(&self.fixed) {
+            found.set(self.model, *trade, fixed.unwrap_or(*share > 0.5));
+        }
+        effort.spend((self.model.trades.len() + self.model.balances.len() + self.fixed.len()) * CHANGE_STEPS);
+        if let Some(row) = self.window.rows.iter().find(|row| found.balance(row.account).is_negative()) {
+            let (column, change) = row.changes.iter().find(|(column, _)| self.fixed[*column].is_none())?;
+            return Some(Branch { column: *column, is_in: *change > 0.0, before: None });
+        }
+        if found.weight() > self.best.weight() {
+            *self.best = found;
+            self.wanted = wanted_after(self.window, self.best);
+        }
+        None
+    }
+}

@@ -1,0 +1,54 @@
+//! Counts work, and draws the search's random numbers from a fixed sequence.
+
+/// The caller is asked after this much work.
+const ASKED_EVERY: u64 = 1_000_000;
+
+pub(crate) struct Effort<'a> {
+    spent: u64,
+    allowed: u64,
+    asked_at: u64,
+    is_interrupted: &'a dyn Fn() -> bool,
+    random_state: u64,
+}
+
+impl<'a> Effort<'a> {
+    pub(crate) const fn new(allowed: u64, is_interrupted: &'a dyn Fn() -> bool) -> Self {
+        Self { spent: 0, allowed, asked_at: 0, is_interrupted, random_state: 0 }
+    }
+
+    pub(crate) fn spend(&mut self, steps: usize) {
+        self.spent = self.spent.saturating_add(u64::try_from(steps).unwrap_or(u64::MAX));
+        if self.spent - self.asked_at >= ASKED_EVERY {
+            self.asked_at = self.spent;
+            if (self.is_interrupted)() {
+                self.allowed = 0;
+            }
+        }
+    }
+
+    pub(crate) const fn spent(&self) -> u64 {
+        self.spent
+    }
+
+    pub(crate) const fn is_exhausted(&self) -> bool {
+        self.spent >= self.allowed
+    }
+
+    /// SplitMix64.
+    fn draw(&mut self) -> u32 {
+        self.random_state = self.random_state.wrapping_add(0x9e37_79b9_7f4a_7c15);
+        let mixed = (self.random_state ^ (self.random_state >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
+        let mixed = (mixed ^ (mixed >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
+        u32::try_from(mixed >> u32::BITS).unwrap_or_default()
+    }
+
+    /// A number below `bound`, which is not 0.
+    pub(crate) fn below(&mut self, bound: usize) -> usize {
+        usize::try_from(self.draw()).unwrap_or_default() % bound
+    }
+
+    /// A number from 0 to 1.
+    pub(crate) fn fraction(&mut self) -> f64 {
+        f64::from(self.draw()) / f64::from(u32::MAX)
+    }
+}

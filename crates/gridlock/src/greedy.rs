@@ -1,0 +1,66 @@
+//! Sets that are found without a search.
+
+use std::cmp::Reverse;
+
+use crate::model::{Model, Selection};
+
+/// Gross settlement: tries the trades one by one in their order, again and again until none settles.
+pub(crate) fn gross(model: &Model) -> Selection {
+    filled(model, Selection::empty(model), (0..model.trades.len()).collect())
+}
+
+/// The best of gross settlement, the same with the heaviest trades first, and of what is left of all trades after shedding.
+pub(crate) fn best(model: &Model, gross: Selection) -> Selection {
+    let others = [Selection::empty(model), shed(model)].map(|start| completed(model, start));
+    others.into_iter().fold(gross, |best, other| if other.weight() > best.weight() { other } else { best })
+}
+
+/// Adds the trades that the set leaves funds for, the heaviest first.
+pub(crate) fn completed(model: &Model, selection: Selection) -> Selection {
+    filled(model, selection, heaviest_first(model))
+}
+
+fn heaviest_first(model: &Model) -> Vec<usize> {
+    let mut order: Vec<usize> = (0..model.trades.len()).collect();
+    order.sort_by_key(|trade| Reverse(model.trades[*trade].weight));
+    order
+}
+
+fn filled(model: &Model, mut selection: Selection, mut waiting: Vec<usize>) -> Selection {
+    loop {
+        let before = waiting.len();
+        waiting.retain(|trade| {
+            if selection.covers(&model.trades[*trade]) {
+                selection.set(model, *trade, true);
+            }
+            !selection.has(*trade)
+        });
+        if waiting.len() == before {
+            return selection;
+        }
+    }
+}
+
+/// Begins with all trades, and removes payments of overdrawn accounts: the smallest that suffices, or else the largest. While there
+/// are too many trades, it removes the lightest. This finds circles that are longer than any window.
+fn shed(model: &Model) -> Selection {
+    let mut selection = Selection::empty(model);
+    (0..model.trades.len()).for_each(|trade| selection.set(model, trade, true));
+    let (limit, mut by_weight) = (model.limit_account(), heaviest_first(model));
+    let mut doubtful: Vec<usize> = (0..limit).collect();
+    loop {
+        let dropped = match doubtful.pop() {
+            Some(account) if selection.balance(account).is_negative() => {
+                let mut payments = model.users[account].iter().filter(|it| selection.has(it.0));
+                let largest = payments.next();
+                payments.take_while(|it| it.1 <= selection.balance(account)).last().or(largest).map(|it| it.0)
+            }
+            Some(_) => continue,
+            None if selection.balance(limit).is_negative() => by_weight.pop(),
+            None => return selection,
+        };
+        let dropped = dropped.expect("only a trade overdraws an account");
+        selection.set(model, dropped, false);
+        doubtful.extend(model.trades[dropped].changes.iter().map(|it| it.0).filter(|account| *account != limit));
+    }
+}

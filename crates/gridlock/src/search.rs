@@ -1,0 +1,129 @@
+//! Large neighbourhood search: branch and bound on all trades in turn with branch and bound on windows of them.
+
+use crate::branch::{self, Searched};
+use crate::effort::Effort;
+use crate::greedy;
+use crate::model::{Model, Selection};
+use crate::simplex::{Relaxed, Simplex};
+use crate::window::Window;
+
+/// The largest tableau, in entries: 4 MB.
+const ENTRIES_MAX: usize = 500_000;
+/// Nodes of the first search of all trades. Each later one has twice as many.
+const FIRST_NODES: usize = 1_000;
+/// Windows get this many times the work of the search of all trades before them.
+const WINDOWS_SHARE: u64 = 3;
+/// Nodes of the search of one window.
+const WINDOW_NODES: usize = 300;
+/// A window grows while its searches end within their nodes, and shrinks otherwise.
+const WINDOW_TRADES_MIN: usize = 16;
+const WINDOW_TRADES_FIRST: usize = 40;
+const WINDOW_TRADES_MAX: usize = 400;
+/// Added to the loss of each trade, as a share of the greatest weight, so that chance orders those without a loss too.
+const LOSS_MIN: f64 = 0.02;
+/// The work of ranking one trade for a window.
+const RANK_STEPS: usize = 40;
+
+/// The ways to choose a window.
+#[derive(Debug, Clone, Copy)]
+enum Neighbourhood {
+    /// Trades that share accounts, beginning with one that does not settle.
+    Connected,
+    Random,
+    /// Trades that the relaxation of all would decide otherwise, or nearly so.
+    Disputed,
+}
+
+/// A set that weighs at least as much as `best`.
+pub(crate) fn improve(model: &Model, mut best: Selection, effort: &mut Effort<'_>) -> Selection {
+    let count = model.trades.len();
+    if (0..count).all(|trade| best.has(trade)) {
+        return best;
+    }
+    let all = Window::of(model, &best, (0..count).collect(), effort);
+    let all = Some(all).filter(|all| all.rows.len() * count <= ENTRIES_MAX);
+    let gains = all.as_ref().map_or_else(|| vec![0.0; count], |all| relaxed_gains(all, effort));
+    let mut kinds = [Neighbourhood::Connected, Neighbourhood::Random, Neighbourhood::Disputed]
+        .map(|kind| (kind, WINDOW_TRADES_FIRST));
+    let mut nodes = FIRST_NODES;
+    while !effort.is_exhausted() {
+        let began = effort.spent();
+        if all.as_ref().is_some_and(|all| branch::search(model, all, &mut best, nodes, effort) == Searched::Wholly) {
+            break;
+        }
+        nodes = nodes.saturating_mul(2);
+        let until = effort.spent() + (effort.spent() - began) * WINDOWS_SHARE;
+        while effort.spent() <= until && !effort.is_exhausted() {
+            let (kind, size) = &mut kinds[effort.below(3)];
+            let trades = match kind {
+                Neighbourhood::Connected => connected(model, &best, *size, effort),
+                Neighbourhood::Random => first_by(count, *size, effort, |_, chance| chance),
+                Neighbourhood::Disputed => first_by(count, *size, effort, |trade, chance| {
+                    let loss = if best.has(trade) { gains[trade] } else { -gains[trade] };
+                    (loss.max(0.0) + LOSS_MIN) * chance
+                }),
+            };
+            let window = Window::of(model, &best, trades, effort);
+            *size = match branch::search(model, &window, &mut best, WINDOW_NODES, effort) {
+                Searched::Wholly => (*size + 1).min(WINDOW_TRADES_MAX),
+                Searched::Partly => (*size - 1).max(WINDOW_TRADES_MIN),
+            };
+        }
+    }
+    // trades whose weight is too small for floating point
+    greedy::completed(model, best)
+}
+
+/// What the relaxation of a window gains by each trade: 0 if it settles in part.
+fn relaxed_gains(window: &Window, effort: &mut Effort<'_>) -> Vec<f64> {
+    let (mut simplex, mut gains) = (Simplex::new(window), vec![0.0; window.trades.len()]);
+    if matches!(simplex.solve(&vec![None; gains.len()], f64::NEG_INFINITY, effort), Relaxed::Bound(_)) {
+        simplex.reduced_gains().for_each(|(column, gain)| gains[column] = gain);
+    }
+    gains
+}
+
+/// The `size` trades of lowest rank. A rank is made of the trade and a random number from 0 to 1.
+fn first_by(count: usize, size: usize, effort: &mut Effort<'_>, rank: impl Fn(usize, f64) -> f64) -> Vec<usize> {
+    effort.spend(count * RANK_STEPS);
+    let mut ranked: Vec<(f64, usize)> = (0..count).map(|trade| (rank(trade, effort.fraction()), trade)).collect();
+    if size < count {
+        ranked.select_nth_unstable_by(size, |one, other| one.0.total_cmp(&other.0).then(one.1.cmp(&other.1)));
+        ranked.truncate(size);
+    }
+    let mut trades: Vec<usize> = ranked.into_iter().map(|(_, trade)| trade).collect();
+    trades.sort_unstable();
+    trades
+}
+
+/// Grows a window by trades that use an account of one that it has.
+fn connected(model: &Model, best: &Selection, size: usize, effort: &mut Effort<'_>) -> Vec<usize> {
+    let count = model.trades.len();
+    let start = effort.below(count);
+    let first = (start..count).chain(0..start).find(|trade| !best.has(*trade)).unwrap_or(start);
+    let (mut trades, mut is_taken) = (vec![first], vec![false; count]);
+    is_taken[first] = true;
+    // the trades of the accounts reached so far, and not yet taken
+    let (mut near, mut is_reached) = (Vec::new(), vec![false; model.balances.len()]);
+    is_reached[model.limit_account()] = true;
+    let mut expanded = 0;
+    while trades.len() < size {
+        if near.is_empty() {
+            let Some(trade) = trades.get(expanded) else { break };
+            expanded += 1;
+            for (account, _) in &model.trades[*trade].changes {
+                if !std::mem::replace(&mut is_reached[*account], true) {
+                    near.extend(model.users[*account].iter().map(|(user, _)| *user));
+                }
+            }
+            effort.spend(near.len() * 4);
+            continue;
+        }
+        let next = near.swap_remove(effort.below(near.len()));
+        if !std::mem::replace(&mut is_taken[next], true) {
+            trades.push(next);
+        }
+    }
+    effort.spend(count + size * RANK_STEPS);
+    trades
+}

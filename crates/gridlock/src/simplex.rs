@@ -1,0 +1,183 @@
+//! The linear relaxation of a window, in which a trade may settle in part: the dual simplex method on a dense tableau.
+//!
+//! The variables are the window's columns, from 0 to 1, and then the balances of its rows, from 0 up. Each column has two bounds,
+//! so every basis stays dual feasible whichever of them are fixed, and a search never has to restore one.
+
+use crate::effort::Effort;
+use crate::window::Window;
+
+/// A bound counts as met within this much.
+pub(crate) const TOLERANCE: f64 = 1e-9;
+/// Smaller entries are taken for rounding errors.
+const PIVOT_MIN: f64 = 1e-9;
+/// The tableau is made anew after this many pivots, before rounding errors add up.
+const PIVOTS_MAX: usize = 2_000;
+/// The work of looking at one column or row, compared with updating one entry.
+const SCAN_STEPS: usize = 12;
+
+#[derive(Debug, Clone, Copy, PartialEq)]
+pub(crate) enum Relaxed {
+    /// No set weighs more than this.
+    Bound(f64),
+    /// There is no set that weighs more than was asked for.
+    Worse,
+    /// The method has not ended.
+    Undecided,
+}
+
+#[derive(Debug)]
+pub(crate) struct Simplex<'a> {
+    window: &'a Window,
+    /// By rows: how each basic variable changes with each of the others.
+    tableau: Vec<f64>,
+    /// How the weight changes with each variable that is not basic.
+    gains: Vec<f64>,
+    basic: Vec<usize>,
+    nonbasic: Vec<usize>,
+    values: Vec<f64>,
+    bounds: Vec<(f64, f64)>,
+    pivots: usize,
+    /// Kept for their memory.
+    entering: Vec<(f64, usize)>,
+    pivot_row: Vec<f64>,
+}
+
+impl<'a> Simplex<'a> {
+    pub(crate) fn new(window: &'a Window) -> Self {
+        let (columns, rows) = (window.trades.len(), window.rows.len());
+        let mut tableau = vec![0.0; rows * columns];
+        for (entries, row) in tableau.chunks_mut(columns).zip(&window.rows) {
+            row.changes.iter().for_each(|(column, change)| entries[*column] = *change);
+        }
+        Self {
+            window,
+            tableau,
+            gains: window.weights.clone(),
+            basic: (columns..columns + rows).collect(),
+            nonbasic: (0..columns).collect(),
+            values: std::iter::repeat_n(0.0, columns).chain(window.rows.iter().map(|row| row.balance)).collect(),
+            bounds: [vec![(0.0, 1.0); columns], vec![(0.0, f64::INFINITY); rows]].concat(),
+            pivots: 0,
+            entering: Vec::new(),
+            pivot_row: Vec::new(),
+        }
+    }
+
+    /// The share of each column that settles.
+    pub(crate) fn shares(&self) -> &[f64] {
+        &self.values[..self.nonbasic.len()]
+    }
+
+    /// The columns that settle wholly or not at all, each with what the bound gains by a greater share.
+    pub(crate) fn reduced_gains(&self) -> impl Iterator<Item = (usize, f64)> {
+        let all = self.nonbasic.iter().copied().zip(self.gains.iter().copied());
+        all.filter(|(variable, _)| *variable < self.nonbasic.len())
+    }
+
+    /// Solves it with these columns fixed. Gives up as soon as the bound is below `wanted`.
+    pub(crate) fn solve(&mut self, fixed: &[Option<bool>], wanted: f64, effort: &mut Effort<'_>) -> Relaxed {
+        if self.pivots >= PIVOTS_MAX {
+            *self = Self::new(self.window);
+        }
+        for (bounds, fixed) in self.bounds.iter_mut().zip(fixed) {
+            *bounds = fixed.map_or((0.0, 1.0), |is_in| (f64::from(is_in), f64::from(is_in)));
+        }
+        for place in 0..self.nonbasic.len() {
+            let (variable, gain) = (self.nonbasic[place], self.gains[place]);
+            let (lower, upper) = self.bounds[variable];
+            let is_upper = gain > TOLERANCE || (gain >= -TOLERANCE && self.values[variable] >= upper);
+            self.move_to(place, if is_upper && upper.is_finite() { upper } else { lower }, effort);
+        }
+        for _ in 0..PIVOTS_MAX {
+            effort.spend(self.values.len() * SCAN_STEPS);
+            let bound = self.shares().iter().zip(&self.window.weights).map(|(share, weight)| share * weight).sum();
+            if bound < wanted {
+                return Relaxed::Worse;
+            }
+            let Some((row, target)) = self.leaving() else { return Relaxed::Bound(bound) };
+            let Some(place) = self.entering(row, target, effort) else { return Relaxed::Worse };
+            self.pivot(row, place, target, effort);
+            if effort.is_exhausted() {
+                break;
+            }
+        }
+        Relaxed::Undecided
+    }
+
+    /// The row whose variable is furthest beyond a bound, and that bound.
+    fn leaving(&self) -> Option<(usize, f64)> {
+        let (mut worst, mut furthest) = (None, TOLERANCE);
+        for (row, variable) in self.basic.iter().enumerate() {
+            let (value, (lower, upper)) = (self.values[*variable], self.bounds[*variable]);
+            let target = value.max(lower).min(upper);
+            if (value - target).abs() > furthest {
+                (worst, furthest) = (Some((row, target)), (value - target).abs());
+            }
+        }
+        worst
+    }
+
+    /// The place of the variable that brings the row to its bound at the least loss. Cheaper ones that do not suffice go to their
+    /// other bounds (the bound-flipping ratio test).
+    fn entering(&mut self, row: usize, target: f64, effort: &mut Effort<'_>) -> Option<usize> {
+        let (width, missing) = (self.nonbasic.len(), target - self.values[self.basic[row]]);
+        let mut helpful = std::mem::take(&mut self.entering);
+        helpful.clear();
+        for (place, (entry, variable)) in self.tableau[row * width..][..width].iter().zip(&self.nonbasic).enumerate() {
+            let (lower, upper) = self.bounds[*variable];
+            let direction = if self.values[*variable] <= lower { missing.signum() } else { -missing.signum() };
+            if lower < upper && entry * direction > PIVOT_MIN {
+                // among equal losses, the largest entry is the safest pivot
+                helpful.push(((self.gains[place].abs() + TOLERANCE * TOLERANCE) / entry.abs(), place));
+            }
+        }
+        let (mut missing, mut found) = (missing.abs(), None);
+        while let Some(cheapest) = (0..helpful.len()).min_by(|one, other| helpful[*one].0.total_cmp(&helpful[*other].0))
+        {
+            effort.spend(helpful.len() * 2);
+            let (_, place) = helpful.swap_remove(cheapest);
+            let (value, (lower, upper)) = (self.values[self.nonbasic[place]], self.bounds[self.nonbasic[place]]);
+            missing -= self.tableau[row * width + place].abs() * (upper - lower);
+            if missing <= TOLERANCE {
+                found = Some(place);
+                break;
+            }
+            self.move_to(place, if value <= lower { upper } else { lower }, effort);
+        }
+        self.entering = helpful;
+        found
+    }
+
+    /// Sets a variable that is not basic.
+    fn move_to(&mut self, place: usize, value: f64, effort: &mut Effort<'_>) {
+        let step = value - std::mem::replace(&mut self.values[self.nonbasic[place]], value);
+        if step != 0.0 {
+            for (entries, variable) in self.tableau.chunks_exact(self.nonbasic.len()).zip(&self.basic) {
+                self.values[*variable] += entries[place] * step;
+            }
+            effort.spend(self.basic.len() * 4);
+        }
+    }
+
+    fn pivot(&mut self, row: usize, place: usize, target: f64, effort: &mut Effort<'_>) {
+        let (width, leaving, entering) = (self.nonbasic.len(), self.basic[row], self.nonbasic[place]);
+        let pivot = self.tableau[row * width + place];
+        self.move_to(place, self.values[entering] + (target - self.values[leaving]) / pivot, effort);
+        self.values[leaving] = target;
+        self.pivot_row.clear();
+        self.pivot_row.extend(self.tableau[row * width..][..width].iter().map(|entry| entry * (-1.0 / pivot)));
+        self.pivot_row[place] = 1.0 / pivot;
+        let mut updated = 0;
+        for entries in self.tableau.chunks_exact_mut(width).chain([self.gains.as_mut_slice()]) {
+            let factor = std::mem::take(&mut entries[place]);
+            if factor.abs() > f64::EPSILON {
+                entries.iter_mut().zip(&self.pivot_row).for_each(|(entry, of_pivot)| *entry += factor * of_pivot);
+                updated += width;
+            }
+        }
+        self.tableau[row * width..][..width].copy_from_slice(&self.pivot_row);
+        (self.basic[row], self.nonbasic[place]) = (entering, leaving);
+        self.pivots += 1;
+        effort.spend(updated);
+    }
+}

@@ -1,0 +1,132 @@
+//! The solver against brute force, and on days whose best set is known.
+#![expect(clippy::unwrap_used, reason = "tests")]
+
+use std::cell::Cell;
+
+use gridlock::{Budget, Gridlock, Movement, Resolution, WeightedTrade};
+use proptest::collection::vec;
+use proptest::prelude::*;
+use proptest::test_runner::{RngAlgorithm, TestRng};
+
+const ACCOUNTS: usize = 5;
+
+fn payment(from: usize, to: usize, amount: u128) -> WeightedTrade {
+    WeightedTrade { legs: vec![Movement { from, to, amount }], weight: u64::try_from(amount).unwrap_or(u64::MAX) }
+}
+
+fn resolved(gridlock: &Gridlock, trades_max: usize) -> Resolution {
+    gridlock.resolve(Budget::for_trades(gridlock.trades.len(), trades_max), &|| false)
+}
+
+/// The weight of a set, if it overdraws no account. Shares no code with the solver.
+fn weight_of(gridlock: &Gridlock, set: &[usize]) -> Option<u128> {
+    let legs = || set.iter().flat_map(|place| &gridlock.trades[*place].legs);
+    let is_covered = |(account, balance): (usize, &u128)| {
+        let received: u128 = legs().filter(|leg| leg.to == account).map(|leg| leg.amount).sum();
+        balance + received >= legs().filter(|leg| leg.from == account).map(|leg| leg.amount).sum()
+    };
+    let weight = set.iter().map(|place| u128::from(gridlock.trades[*place].weight)).sum();
+    gridlock.balances.iter().enumerate().all(is_covered).then_some(weight)
+}
+
+fn gross_weight(gridlock: &Gridlock, trades_max: usize) -> u128 {
+    let (mut settled, count) = (Vec::new(), gridlock.trades.len());
+    for place in (0..count).cycle().take(count * count) {
+        let more = [settled.as_slice(), &[place]].concat();
+        if !settled.contains(&place) && more.len() <= trades_max && weight_of(gridlock, &more).is_some() {
+            settled = more;
+        }
+    }
+    weight_of(gridlock, &settled).unwrap()
+}
+
+fn best_weight(gridlock: &Gridlock, trades_max: usize) -> u128 {
+    let count = gridlock.trades.len();
+    let sets = (0..1_u32 << count).map(|bits| (0..count).filter(|place| bits >> place & 1 == 1).collect::<Vec<_>>());
+    sets.filter(|set| set.len() <= trades_max).filter_map(|set| weight_of(gridlock, &set)).max().unwrap()
+}
+
+fn gridlocks(amounts: impl Strategy<Value = u128> + Clone) -> impl Strategy<Value = Gridlock> {
+    let leg = (0..ACCOUNTS, 0..ACCOUNTS, amounts.clone()).prop_map(|(from, to, amount)| Movement { from, to, amount });
+    let trade = (vec(leg, 1..=2), 0..1_000_u64).prop_map(|(legs, weight)| WeightedTrade { legs, weight });
+    (vec(prop_oneof![Just(0), amounts], ACCOUNTS), vec(trade, 0..=10))
+        .prop_map(|(balances, trades)| Gridlock { balances, trades })
+}
+
+/// Amounts that floating point cannot tell apart, beside small ones.
+fn extreme_amounts() -> impl Strategy<Value = u128> + Clone {
+    (0..3_u128, 0..4_u128).prop_map(|(large, small)| (large << 120) + small)
+}
+
+proptest! {
+    #[test]
+    fn a_small_gridlock_gets_the_best_set(gridlock in gridlocks(1..30_u128), trades_max in 0..16_usize) {
+        let found = resolved(&gridlock, trades_max);
+        prop_assert_eq!(weight_of(&gridlock, &found.trades), Some(found.weight));
+        prop_assert_eq!(found.weight, best_weight(&gridlock, trades_max));
+    }
+
+    #[test]
+    fn amounts_beyond_floating_point_overdraw_nothing(gridlock in gridlocks(extreme_amounts())) {
+        let found = resolved(&gridlock, usize::MAX);
+        prop_assert_eq!(weight_of(&gridlock, &found.trades), Some(found.weight));
+        prop_assert_eq!(found.weight, best_weight(&gridlock, usize::MAX));
+    }
+
+    #[test]
+    fn no_budget_is_worse_than_gross(gridlock in gridlocks(1..30_u128), work in 0..30_000_u64, trades_max in 0..16_usize) {
+        let found = gridlock.resolve(Budget { work, trades_max }, &|| false);
+        prop_assert_eq!(weight_of(&gridlock, &found.trades), Some(found.weight));
+        prop_assert_eq!(found.gross_weight, gross_weight(&gridlock, trades_max));
+        prop_assert!(found.weight >= found.gross_weight && found.trades.len() <= trades_max);
+    }
+}
+
+/// Random payments among the first `accounts`.
+fn payments(count: usize, accounts: usize) -> Vec<WeightedTrade> {
+    let mut dice = TestRng::deterministic_rng(RngAlgorithm::ChaCha);
+    let mut below = |bound: usize| usize::try_from(dice.next_u32()).unwrap() % bound;
+    let mut next = || {
+        let from = below(accounts);
+        payment(from, (from + 1 + below(accounts - 1)) % accounts, u128::try_from(1 + below(1_000_000)).unwrap())
+    };
+    (0..count).map(|_| next()).collect()
+}
+
+#[test]
+fn a_long_circle_is_found_among_thousands_of_other_trades() {
+    let circle = (0..200).map(|step| payment(1_000 + step, 1_000 + (step + 1) % 200, 5_000_000));
+    let gridlock =
+        Gridlock { balances: vec![0; 1_200], trades: payments(3_000, 1_000).into_iter().chain(circle).collect() };
+    let found = gridlock.resolve(Budget { work: 10_000_000, trades_max: 256 }, &|| false);
+    assert!((3_000..3_200).all(|place| found.trades.contains(&place)));
+    assert_eq!(resolved(&Gridlock { trades: gridlock.trades[3_000..].to_vec(), ..gridlock }, 199).trades, [0; 0]);
+}
+
+#[test]
+fn a_chain_in_the_wrong_order_settles_as_far_as_the_limit_allows() {
+    let trades = (0..1_000).rev().map(|step| payment(step, step + 1, 7)).collect();
+    let gridlock = Gridlock { balances: [vec![7], vec![0; 1_000]].concat(), trades };
+    let found = gridlock.resolve(Budget { work: 10_000_000, trades_max: 256 }, &|| false);
+    assert_eq!(found.trades, (744..1_000).collect::<Vec<_>>());
+}
+
+#[test]
+fn sums_beyond_128_bits_are_exact() {
+    let trades =
+        [(0, 1, 0), (0, 1, 0), (1, 0, 0), (1, 0, 1)].map(|(from, to, less)| payment(from, to, u128::MAX - less));
+    let with = |balance| resolved(&Gridlock { balances: vec![balance, 0], trades: trades.to_vec() }, 4).trades.len();
+    assert_eq!([with(0), with(1)], [2, 4]);
+}
+
+#[test]
+fn the_same_budget_gives_the_same_set_and_an_interruption_ends_the_search() {
+    let gridlock = Gridlock { balances: vec![1_000; 10], trades: payments(200, 10) };
+    let budget = Budget { work: 20_000_000, trades_max: 256 };
+    let found = gridlock.resolve(budget, &|| false);
+    assert!(found.weight > found.gross_weight);
+    assert_eq!(gridlock.resolve(budget, &|| false), found);
+    let asked = Cell::new(0);
+    let interrupted = gridlock.resolve(Budget { work: u64::MAX, ..budget }, &|| asked.replace(asked.get() + 1) >= 3);
+    assert!(asked.get() <= 5 && weight_of(&gridlock, &interrupted.trades).is_some());
+}
