@@ -127,10 +127,11 @@ impl Desk {
         self.engine.journal().vouch_for_past().await.map_err(DeskFault::Journal)
     }
 
-    /// Fetches the last proofs, for a few seconds at most: the ledger may have pruned them by the next start.
+    /// Fetches the last proofs and movements, for a few seconds at most: the ledger may have pruned them by the next start.
     pub async fn keep_last_proofs(&self) {
         if self.engine.why_not_ready().is_none() {
-            drop(tokio::time::timeout(LAST_PROOFS_TIMEOUT, self.engine.proofs().keep_all()).await);
+            let last = futures::future::join(self.engine.proofs().keep_all(), self.engine.statements().record_all());
+            drop(tokio::time::timeout(LAST_PROOFS_TIMEOUT, last).await);
         }
     }
 

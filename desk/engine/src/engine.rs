@@ -31,6 +31,7 @@ use crate::recovery::Recovery;
 use crate::references::References;
 use crate::settle::{Committer, Settler};
 use crate::signing::ExternalSigning;
+use crate::statements::{MovementStore, Statements};
 use crate::strategies::{Strategies, StrategyChoice};
 use crate::view::Presenter;
 use crate::warnings::Warnings;
@@ -68,6 +69,7 @@ pub struct Engine {
     dry_runs: Arc<DryRuns>,
     signing: ExternalSigning,
     holdings: Arc<Holdings>,
+    statements: Statements,
     spool: Arc<Spool>,
     files: Files,
     reader: Reader,
@@ -120,6 +122,8 @@ impl Engine {
         let matcher = Matcher::new(&client, Standings::new(&journal, &lookup), &follower, &names, &presenter, &settler);
         let lines = LineRunner::new(&spool, planner, matcher, &journal, &presenter, &settler, &stopping);
         let holdings = Holdings::new(&client, &pulse);
+        let set_aside_at = new_journal.then(|| client.now());
+        let movements = MovementStore::open(&*disk, &folder, set_aside_at)?;
         let dry_runs = Arc::new(DryRuns {
             client: client.clone(),
             names: Arc::clone(&names),
@@ -138,6 +142,7 @@ impl Engine {
             recovery: Recovery::new(&client, &disk, &outbox, &journal, &names, &follower, &strategies),
             reader: Reader::new(&journal, &names, &follower, started.subscribe()),
             proofs: ProofKeeper::new(&client, &journal, &follower),
+            statements: Statements::new(&client, &journal, &names, &follower, &holdings, movements),
             started,
             client,
             journal,
@@ -163,8 +168,9 @@ impl Engine {
             if let Err(fault) = self.recovery.run().await {
                 return fault;
             }
+            let recording = Box::pin(self.statements.record_for_ever(self.statements.start().await));
             self.started.send_replace(true);
-            futures::future::join(self.names.reload_for_ever(), self.proofs.keep_for_ever()).await.0
+            futures::future::join3(self.names.reload_for_ever(), self.proofs.keep_for_ever(), recording).await.0
         };
         let fault = tokio::select! {
             // in a fixed order, so that a simulation replays
@@ -280,6 +286,11 @@ impl Engine {
     /// What parties hold.
     pub fn holdings(&self) -> &Arc<Holdings> {
         &self.holdings
+    }
+
+    /// Balances at any moment, and the movements between two.
+    pub fn statements(&self) -> &Statements {
+        &self.statements
     }
 
     /// Keeps files while they are read.

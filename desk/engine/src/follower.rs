@@ -12,7 +12,7 @@ use std::time::Duration;
 use client::{BatchEvents, Client, Consistency, Key, LedgerMismatch};
 use flaws::{Flaw, is_planted};
 use futures::StreamExt;
-use ledger::{EventKind, Party, TermsId};
+use ledger::{EventKind, Head, Party, TermsId};
 use proto::{Problem, ProblemKind};
 use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, sleep, timeout};
@@ -27,6 +27,7 @@ use crate::record::first_position_of;
 use crate::shared_read::SharedRead;
 
 pub(crate) use continuity::kept_beginning;
+use continuity::{JournalEnd, LedgerContinuity};
 use resume::Resumption;
 
 /// After this much silence, the follower asks whether its node has fallen behind.
@@ -143,6 +144,33 @@ impl Follower {
         let is_recorded = self.recorded.borrow().contains(party) || (self.is_verified() && self.names.is_own(party));
         let gaps = self.journal.gaps();
         is_recorded && !gaps.iter().any(|gap| gap.from.batch < before_batch && gap.may_hide_reference_of(party))
+    }
+
+    /// Follows the parties whose events the journal gets, and whose gaps it has noted.
+    pub(crate) fn watch_recorded(&self) -> watch::Receiver<BTreeSet<Party>> {
+        self.recorded.subscribe()
+    }
+
+    /// A party whose streams report only progress.
+    pub(crate) const fn nobody(&self) -> Party {
+        self.nobody
+    }
+
+    /// Whether the ledger's history up to `newest` has a head; `None` if it has pruned what would tell.
+    pub(crate) async fn has_head(
+        &self,
+        head: Head,
+        is_same_life: bool,
+        newest: &Head,
+    ) -> Result<Option<bool>, Problem> {
+        let end = JournalEnd { head: Some(head), last: None, is_same_life: Some(is_same_life) };
+        Ok(match continuity::check(&self.client, &end, newest).await? {
+            LedgerContinuity::Head => Some(true),
+            // the number of a pruned batch no longer matters
+            LedgerContinuity::Transactions => Some(head.batch < kept_beginning(&self.client).await?.batch),
+            LedgerContinuity::Events | LedgerContinuity::Unchecked => None,
+            LedgerContinuity::Other => Some(false),
+        })
     }
 
     /// Takes the operator's word that the ledger has all events of the journal, if it has pruned what would tell.

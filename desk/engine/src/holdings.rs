@@ -8,7 +8,7 @@ use client::{Client, Consistency, Total, Watch};
 use flaws::{Flaw, is_planted};
 use futures::StreamExt;
 use ledger::view::LiveOutput;
-use ledger::{Allocation, AssetType, Contract, LogTime, OutputId, Party, Quantity, Sequence};
+use ledger::{Allocation, AssetType, Contract, Head, LogTime, OutputId, Party, Quantity, Sequence};
 use proto::{Problem, ProblemKind};
 use tokio::time::{Instant, timeout};
 
@@ -141,25 +141,30 @@ impl Holdings {
     /// # Errors
     /// If no node answers.
     pub async fn sums(&self, party: &Party) -> Result<HeldAssets, Problem> {
+        Ok(self.sums_with_head(party).await?.0)
+    }
+
+    /// The same, with the head of that moment.
+    pub(crate) async fn sums_with_head(&self, party: &Party) -> Result<(HeldAssets, Head), Problem> {
         let mut page = self.client.holdings(party, None, PAGE_OUTPUTS, Consistency::Linearizable).await?;
-        let (mut tally, mut batch) = (HoldingTally::default().with(&page.outputs), page.head.batch);
+        let (mut tally, mut head) = (HoldingTally::default().with(&page.outputs), page.head);
         while let Some(after) = page.next {
             page =
                 self.client.holdings(party, Some(&after), PAGE_OUTPUTS, Consistency::AtLeast(page.head.size)).await?;
             tally = tally.with(&page.outputs);
         }
-        if batch < page.head.batch {
-            let watch = Watch { from_batch: batch + 1, parties: vec![*party], with_records: false };
+        if head.batch < page.head.batch {
+            let watch = Watch { from_batch: head.batch + 1, parties: vec![*party], with_records: false };
             let mut updates = self.client.updates(&watch).await?;
-            while batch < page.head.batch {
+            while head.batch < page.head.batch {
                 let silent = || Err(Problem::new(ProblemKind::StaleRead, "the node sends no updates"));
                 let update = timeout(UPDATE_TIMEOUT, updates.next()).await.ok().flatten().unwrap_or_else(silent)?;
                 tally = tally.with(&update.created);
                 update.consumed.iter().for_each(|consumed| tally.set_live(&consumed.output, false));
-                batch = update.head.batch;
+                head = update.head;
             }
         }
-        Ok(tally.into_sums())
+        Ok((tally.into_sums(), head))
     }
 
     /// Begins a count in the background if one is needed and due.

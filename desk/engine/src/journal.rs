@@ -12,6 +12,7 @@ mod search;
 mod tables;
 mod zeros;
 
+use std::ops::Range;
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, PoisonError};
@@ -30,7 +31,7 @@ pub use gaps::{GapCause, HistoryPoint, JournalGap};
 pub(crate) use origin::ClusterLife;
 pub(crate) use proofs::{PendingProof, ProofPass};
 pub use search::{JournalPage, JournalSearch, SettlementFilter};
-pub(crate) use tables::FollowedLedger;
+pub(crate) use tables::{FollowedLedger, decoded, integer};
 use tables::{JournalTables, ReferenceState};
 
 /// The events of the followed parties. Calls are carried out in their order.
@@ -91,6 +92,15 @@ impl Journal {
     /// If the journal cannot be read.
     pub async fn history_of(&self, position: u64) -> Result<Vec<SettlementRecord>, Problem> {
         self.run(move |tables| tables.history_of(position)).await
+    }
+
+    /// The first `limit` events with these positions.
+    pub(crate) async fn events_in(
+        &self,
+        positions: Range<u64>,
+        limit: usize,
+    ) -> Result<Vec<SettlementRecord>, Problem> {
+        self.run(move |tables| tables.events_in(positions, limit)).await
     }
 
     /// The position of the newest event, if there is any.
@@ -155,6 +165,12 @@ impl Journal {
         self.is_verified.store(is_verified, Ordering::Relaxed);
     }
 
+    /// Fails unless the ledger is known to continue the journal.
+    pub(crate) fn expect_verified(&self) -> Result<(), Problem> {
+        let unknown = || Problem::new(ProblemKind::Starting, "the ledger is not known to continue the desk's journal");
+        self.is_verified.load(Ordering::Relaxed).then_some(()).ok_or_else(unknown)
+    }
+
     /// Adds the events of the next batches.
     pub(crate) async fn add(&self, batches: Vec<BatchEvents>) -> Result<(), Problem> {
         let head = batches.last().map(|last| last.head);
@@ -207,9 +223,7 @@ impl Journal {
         &self,
         job: impl FnOnce(&JournalTables<'_>) -> rusqlite::Result<T> + Send + 'static,
     ) -> Result<T, Problem> {
-        if !self.is_verified.load(Ordering::Relaxed) {
-            return Err(Problem::new(ProblemKind::Starting, "the ledger is not known to continue the desk's journal"));
-        }
+        self.expect_verified()?;
         self.run_unverified(job).await
     }
 

@@ -51,6 +51,7 @@ mod decimals;
 mod settle;
 mod signing;
 mod holdings;
+mod statements;
 mod dry_run;
 mod files;
 mod recovery;
@@ -92,6 +93,10 @@ pub use results::{
 pub use settle::{PendingInstruction, Settler};
 pub use sight::Sight;
 pub use signing::ExternalSigning;
+pub use statements::{
+    AssetBalance, AssetBalances, MinorUnits, Movement, MovementGap, MovementKind, Posting, Statement, StatementRequest,
+    Statements,
+};
 pub use strategies::StrategyChoice;
 pub use trades::{
     DateOrder, DecimalMark, FileQuestion, FileQuestions, LineStatus, QuestionReading, TableReading, workbook_limits,

@@ -81,7 +81,7 @@ fn create(disk: &dyn DeskDisk, path: &Path) -> Result<(), DeskFault> {
 }
 
 /// Renames those files of a database that exist.
-fn rename(disk: &dyn DeskDisk, from: &Path, to: &Path) -> Result<(), DeskFault> {
+pub(crate) fn rename(disk: &dyn DeskDisk, from: &Path, to: &Path) -> Result<(), DeskFault> {
     for extension in ["sqlite", "sqlite-wal", "sqlite-shm"] {
         let (from, to) = (from.with_extension(extension), to.with_extension(extension));
         if disk.exists(&from) {

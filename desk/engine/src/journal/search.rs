@@ -1,5 +1,7 @@
 //! Pages of settlements and of events. A page costs the same, however long the journal is.
 
+use std::ops::Range;
+
 use client::{look_alike, plain_text};
 use ledger::{AssetType, LogTime, Party, SettlementReference};
 use rusqlite::{Result, ToSql};
@@ -117,6 +119,12 @@ impl JournalTables<'_> {
             page.records.extend(Some(record).filter(|record| filter.matches(record)));
         }
         Ok(page)
+    }
+
+    pub(super) fn events_in(&self, positions: Range<u64>, limit: usize) -> Result<Vec<SettlementRecord>> {
+        let query = "SELECT record FROM events WHERE position >= ? AND position < ? ORDER BY position";
+        let mut statement = self.connection.prepare_cached(query)?;
+        statement.query_map([integer(positions.start), integer(positions.end)], decoded)?.take(limit).collect()
     }
 
     /// The last events of the settlement that has an event at this position, oldest first.

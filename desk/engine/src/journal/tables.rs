@@ -241,13 +241,13 @@ impl JournalTables<'_> {
 }
 
 /// Decodes the first column.
-pub(super) fn decoded<T: BorshDeserialize>(row: &Row<'_>) -> Result<T> {
+pub(crate) fn decoded<T: BorshDeserialize>(row: &Row<'_>) -> Result<T> {
     let wrong = |fault| rusqlite::Error::FromSqlConversionFailure(0, Type::Blob, fault);
     let bytes = row.get_ref(0)?.as_blob().map_err(|fault| wrong(fault.into()))?;
     T::try_from_slice(bytes).map_err(|fault| wrong(fault.into()))
 }
 
 /// SQLite's integers are signed. No ledger reaches the positions and times that are cut off here.
-pub(super) fn integer(number: u64) -> i64 {
+pub(crate) fn integer(number: u64) -> i64 {
     i64::try_from(number).unwrap_or(i64::MAX)
 }

@@ -1,0 +1,194 @@
+//! Balances and their changes. Unlike a quantity, they have no largest size; unlike a [`Total`], they can be subtracted and stored.
+
+use std::collections::BTreeMap;
+use std::fmt;
+use std::io::{self, Read, Write};
+use std::ops::{Add, AddAssign, Neg, Sub};
+
+use borsh::{BorshDeserialize, BorshSerialize};
+use client::Total;
+use ledger::{AssetType, Quantity};
+
+/// The digits of the low part, and the weight of the high part in minor units.
+const LOW_DIGITS: usize = 19;
+const BASE: i128 = 10_000_000_000_000_000_000;
+
+/// A signed number of minor units, of any size. The encoding is part of the format of the movements.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub struct MinorUnits {
+    /// The number is `high` times [`BASE`] plus `low`, which is from 0 to below [`BASE`].
+    high: i128,
+    low: i128,
+}
+
+impl MinorUnits {
+    /// Nothing.
+    pub const ZERO: Self = Self { high: 0, low: 0 };
+
+    const fn new(high: i128, low: i128) -> Self {
+        Self { high: high + low.div_euclid(BASE), low: low.rem_euclid(BASE) }
+    }
+
+    /// The number, if it fits in 128 bits.
+    pub fn to_i128(self) -> Option<i128> {
+        // the product alone may be below the smallest number
+        let borrowed = i128::from(self.high < 0);
+        (self.high + borrowed).checked_mul(BASE)?.checked_add(self.low - borrowed * BASE)
+    }
+}
+
+impl From<Quantity> for MinorUnits {
+    fn from(quantity: Quantity) -> Self {
+        Self::new(0, quantity.minor_units())
+    }
+}
+
+impl From<Total> for MinorUnits {
+    fn from(total: Total) -> Self {
+        let text = total.to_string();
+        let digits = text.trim_start_matches('-');
+        let (high, low) = digits.split_at(digits.len().saturating_sub(LOW_DIGITS));
+        let size = Self::new(high.parse().unwrap_or_default(), low.parse().expect("a total is written in digits"));
+        if digits.len() < text.len() { -size } else { size }
+    }
+}
+
+impl Add for MinorUnits {
+    type Output = Self;
+
+    fn add(self, other: Self) -> Self {
+        Self::new(self.high + other.high, self.low + other.low)
+    }
+}
+
+impl AddAssign for MinorUnits {
+    fn add_assign(&mut self, other: Self) {
+        *self = *self + other;
+    }
+}
+
+impl Neg for MinorUnits {
+    type Output = Self;
+
+    fn neg(self) -> Self {
+        Self::new(-self.high, -self.low)
+    }
+}
+
+impl Sub for MinorUnits {
+    type Output = Self;
+
+    fn sub(self, other: Self) -> Self {
+        Self::new(self.high - other.high, self.low - other.low)
+    }
+}
+
+impl fmt::Display for MinorUnits {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match *self {
+            Self { high: ..0, .. } => write!(formatter, "-{}", -*self),
+            Self { high: 0, low } => write!(formatter, "{low}"),
+            Self { high, low } => write!(formatter, "{high}{low:0LOW_DIGITS$}"),
+        }
+    }
+}
+
+/// Most numbers are small, and every movement has two.
+#[derive(BorshSerialize, BorshDeserialize)]
+enum StoredUnits {
+    Zero,
+    Small(i64),
+    Large(i128, i128),
+}
+
+impl BorshSerialize for MinorUnits {
+    fn serialize<W: Write>(&self, writer: &mut W) -> io::Result<()> {
+        match self.to_i128().and_then(|units| i64::try_from(units).ok()) {
+            Some(0) => StoredUnits::Zero,
+            Some(units) => StoredUnits::Small(units),
+            None => StoredUnits::Large(self.high, self.low),
+        }
+        .serialize(writer)
+    }
+}
+
+impl BorshDeserialize for MinorUnits {
+    fn deserialize_reader<R: Read>(reader: &mut R) -> io::Result<Self> {
+        Ok(match StoredUnits::deserialize_reader(reader)? {
+            StoredUnits::Zero => Self::ZERO,
+            StoredUnits::Small(units) => Self::new(0, units.into()),
+            StoredUnits::Large(high, low) => Self::new(high, low),
+        })
+    }
+}
+
+/// What a party holds of one asset, or by how much that changes. The encoding is part of the format of the movements.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
+pub struct AssetBalance {
+    /// What it can pay.
+    pub free: MinorUnits,
+    /// What its open proposals lock.
+    pub locked: MinorUnits,
+}
+
+impl AssetBalance {
+    pub(super) const fn of_free(free: MinorUnits) -> Self {
+        Self { free, locked: MinorUnits::ZERO }
+    }
+
+    pub(super) const fn of_locked(locked: MinorUnits) -> Self {
+        Self { free: MinorUnits::ZERO, locked }
+    }
+
+    /// Free and locked together.
+    pub fn total(self) -> MinorUnits {
+        self.free + self.locked
+    }
+}
+
+impl AddAssign for AssetBalance {
+    fn add_assign(&mut self, other: Self) {
+        self.free += other.free;
+        self.locked += other.locked;
+    }
+}
+
+impl Neg for AssetBalance {
+    type Output = Self;
+
+    fn neg(self) -> Self {
+        Self { free: -self.free, locked: -self.locked }
+    }
+}
+
+/// The balances of a party. An asset of which it has nothing is absent.
+pub type AssetBalances = BTreeMap<AssetType, AssetBalance>;
+
+pub(super) fn add_to(balances: &mut AssetBalances, asset: AssetType, change: AssetBalance) {
+    let balance = balances.entry(asset).or_default();
+    *balance += change;
+    if *balance == AssetBalance::default() {
+        balances.remove(&asset);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use ledger::identifier::canonical_bytes;
+
+    use super::*;
+
+    #[test]
+    fn sums_of_any_size_are_those_of_a_total_and_survive_storage() {
+        let values = [0, 1, -1, BASE, -BASE, BASE - 1, i64::MAX.into(), i128::MAX, i128::MIN];
+        for (one, other) in values.into_iter().flat_map(|one| values.map(|other| (one, other))) {
+            let mut total = Total::default();
+            [one, other].into_iter().for_each(|units| total.add(Quantity::new(units)));
+            let [first, second] = [one, other].map(|units| MinorUnits::from(Quantity::new(units)));
+            let sum = first + second;
+            assert_eq!((sum.to_string(), sum, sum - second), (total.to_string(), total.into(), first));
+            assert_eq!(sum.to_i128(), one.checked_add(other));
+            assert_eq!(MinorUnits::try_from_slice(&canonical_bytes(&sum)).ok(), Some(sum));
+        }
+    }
+}
