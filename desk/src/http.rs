@@ -10,6 +10,7 @@ pub(crate) mod mappings;
 mod settlements;
 mod events;
 pub(crate) mod parties;
+mod statements;
 pub(crate) mod assets;
 pub(crate) mod signing;
 pub(crate) mod passes;
@@ -46,6 +47,7 @@ pub(crate) fn router(desk: &Arc<Desk>) -> Router<Arc<Desk>> {
         .route("/v1/events", get(events::watch_events))
         .route("/v1/parties", get(parties::list_parties).post(parties::add_party))
         .route("/v1/parties/{party}/balances", get(parties::get_balances))
+        .route("/v1/parties/{party}/statement", get(statements::get_statement))
         .route("/v1/assets", get(assets::list_assets).post(assets::add_asset))
         .route("/v1/assets/{asset}", get(assets::get_asset))
         .route("/v1/prepare", post(signing::prepare))

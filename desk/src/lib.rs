@@ -20,6 +20,8 @@ mod node_watch;
 mod uploads;
 mod trust;
 mod desk;
+mod moments;
+mod statements;
 mod http;
 mod page;
 mod routes;

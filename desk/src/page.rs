@@ -15,6 +15,8 @@ mod session;
 mod frame;
 mod parts;
 mod blotter;
+mod export;
+mod statement;
 mod positions;
 mod form;
 mod review;
@@ -76,6 +78,9 @@ pub(crate) fn router(desk: &Arc<Desk>) -> Router<Arc<Desk>> {
         .route("/assets", post(parties::add_asset))
         .route("/assets/review", post(parties::review_asset))
         .route("/example", post(parties::add_example))
+        .route("/blotter/export", get(export::download))
+        .route("/statements", get(statement::show))
+        .route("/statements/download", get(statement::download))
         .route("/ledger", get(ledger::show))
         .route("/batches", get(batch::find))
         .route("/batches/{number}", get(batch::show));
@@ -119,7 +124,7 @@ fn declared() -> DeclaredRoutes {
         "mapping-saved",
         "save_mapping",
     ];
-    const BLOTTER: &[&str] = &["reference", "party", "status", "after"];
+    const BLOTTER: &[&str] = blotter::PARAMETERS;
     const PROPOSAL_ANSWER: &[&str] = &["action", "party", "terms", "reference"];
     const PARTY: &[&str] = &["name", "key", "address"];
     const TOKEN: &[&str] = &["token", "party", "rights", "sight"];
@@ -154,6 +159,9 @@ fn declared() -> DeclaredRoutes {
         .with("POST", "/passes", &[], Form(&["content", "signature"]))
         .with("POST", "/assets", &[], Form(ASSET))
         .with("POST", "/assets/review", &[], Form(ASSET))
+        .with("GET", "/blotter/export", blotter::EXPORT_PARAMETERS, None)
+        .with("GET", "/statements", statement::PARAMETERS, None)
+        .with("GET", "/statements/download", statement::DOWNLOAD_PARAMETERS, None)
         .with("GET", "/batches", &["number"], None)
         .with("POST", "/sign-in", &[], Form(&["token", "next"]))
 }

@@ -1,5 +1,5 @@
 //! ISO 20022: reads settlement instructions (sese.023) and their cancellations (sese.020), and answers with status advices
-//! (sese.024) and confirmations (sese.025).
+//! (sese.024) and confirmations (sese.025). Writes statements (semt.002 and semt.017).
 //!
 //! ```text
 //! XML ─► messages ─► shape and treatments: is every element understood? ─► instruction ─► (the caller settles) ─► advice
@@ -13,6 +13,8 @@ mod treatments;
 mod shape;
 mod instruction;
 mod advice;
+mod statement;
 
 pub(crate) use advice::{answer_end, answer_start};
 pub(crate) use messages::IsoMessages;
+pub use statement::TooManyDigits;

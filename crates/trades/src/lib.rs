@@ -1,4 +1,5 @@
 //! Reads files of trades as people have them, CSV, workbooks and ISO 20022, and writes the answer as a file of the same kind.
+//! Also writes statements.
 //!
 //! ```text
 //! bytes ─► review: encoding, layout, conventions ─► questions, or a FileReview ─► lines ─► (the caller settles) ─► answer
@@ -27,12 +28,16 @@ mod table;
 mod iso;
 mod review;
 mod answer;
+mod csv_writer;
+mod statement;
 mod fault;
 
 pub use answer::AnswerWriter;
 pub use conventions::{DateOrder, DecimalMark, FileQuestion, QuestionReading, ReadingOptions};
+pub use csv_writer::{CsvCell, CsvWriter};
 pub use date::CalendarDay;
 pub use fault::{LineFault, UnreadableFile};
+pub use iso::TooManyDigits;
 pub use line::{
     FileLine, FurtherName, LineDue, LineOrder, MessageKeys, NamedThing, TradeScope, WrittenAmount, WrittenInstruction,
     WrittenTrade,
@@ -40,5 +45,6 @@ pub use line::{
 pub use mapping::{FileMapping, HiddenRows, KnownNames, NamedMapping, NumberCells, TableReading};
 pub use outcome::{LineOutcome, LineReason, LineStatus, TradeDifference};
 pub use review::{FileLines, FileQuestions, FileReview, ReviewFault, review};
+pub use statement::{WrittenAccount, WrittenBalance, WrittenHead, WrittenMovement, WrittenStatement};
 pub use table::ColumnMeaning;
 pub use workbook::{Workbook, WorkbookLimit, is_workbook, unpack, workbook_limits};

@@ -27,6 +27,7 @@ mod results;
 pub use columns::ColumnMeaning;
 pub(crate) use examine::{examine, examine_workbook, header_keys};
 pub(crate) use layout::TableLayout;
+pub(crate) use results::escape_formulas;
 pub(crate) use rows::TableRows;
 pub(crate) use status::is_stopping_remark;
 pub(crate) use words::key_of;

@@ -140,7 +140,7 @@ impl Engine {
             signing: ExternalSigning::new(&client, &assets, &decimals, &follower, &lookup, &proposals, &presenter),
             files: Files::new(&client, &spool, &folder, &follower, &warnings, &holdings, lines),
             recovery: Recovery::new(&client, &disk, &outbox, &journal, &names, &follower, &strategies),
-            reader: Reader::new(&journal, &names, &follower, started.subscribe()),
+            reader: Reader::new(&journal, &names, &assets, &follower, started.subscribe()),
             proofs: ProofKeeper::new(&client, &journal, &follower),
             statements: Statements::new(&client, &journal, &names, &follower, &holdings, movements),
             started,

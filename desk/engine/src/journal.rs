@@ -30,7 +30,7 @@ pub(crate) use former::former_parties;
 pub use gaps::{GapCause, HistoryPoint, JournalGap};
 pub(crate) use origin::ClusterLife;
 pub(crate) use proofs::{PendingProof, ProofPass};
-pub use search::{JournalPage, JournalSearch, SettlementFilter};
+pub use search::{JournalPage, JournalSearch, ReferencePart, SettlementFilter, SoughtAmount};
 pub(crate) use tables::{FollowedLedger, decoded, integer};
 use tables::{JournalTables, ReferenceState};
 

@@ -77,7 +77,10 @@ pub use files::{
 pub use follower::Follower;
 pub use holdings::{HeldAsset, HeldAssets, Holdings, KnownSums};
 pub use instruction::{FurtherReferences, Instruction, InstructionAction};
-pub use journal::{GapCause, HistoryPoint, Journal, JournalGap, JournalPage, JournalSearch, SettlementFilter};
+pub use journal::{
+    GapCause, HistoryPoint, Journal, JournalGap, JournalPage, JournalSearch, ReferencePart, SettlementFilter,
+    SoughtAmount,
+};
 pub use keys::KeyService;
 pub use lookup::{FoundSettlement, Lookup};
 pub use names::{NameWarning, Names, WarningSubject};

@@ -13,8 +13,9 @@ use serde::Serialize;
 use tokio::sync::watch;
 use utoipa::ToSchema;
 
+use crate::assets::Assets;
 use crate::follower::Follower;
-use crate::journal::{GapCause, Journal, JournalGap, JournalSearch, SettlementFilter};
+use crate::journal::{GapCause, Journal, JournalGap, JournalSearch, SettlementFilter, SoughtAmount};
 use crate::names::Names;
 use crate::position::{ReaderPosition, event_tag};
 use crate::record::{SettlementRecord, SettlementStatus, time_text};
@@ -84,6 +85,7 @@ pub struct GapView {
 pub struct Reader {
     journal: Arc<Journal>,
     names: Arc<Names>,
+    assets: Arc<Assets>,
     follower: Arc<Follower>,
     started: watch::Receiver<bool>,
 }
@@ -103,10 +105,12 @@ impl Reader {
     pub(crate) fn new(
         journal: &Arc<Journal>,
         names: &Arc<Names>,
+        assets: &Arc<Assets>,
         follower: &Arc<Follower>,
         started: watch::Receiver<bool>,
     ) -> Self {
-        Self { journal: Arc::clone(journal), names: Arc::clone(names), follower: Arc::clone(follower), started }
+        let (names, assets) = (Arc::clone(names), Arc::clone(assets));
+        Self { journal: Arc::clone(journal), names, assets, follower: Arc::clone(follower), started }
     }
 
     /// The events after a position.
@@ -165,7 +169,29 @@ impl Reader {
             true => ReaderPosition::Page(end.position, event_tag(&end)),
             false => ReaderPosition::of(&end),
         });
-        Ok(ReadPage { records: page.records, next, gaps, warning })
+        let records = match &filter.amount {
+            Some(amount) => self.with_amount(page.records, amount).await?,
+            None => page.records,
+        };
+        Ok(ReadPage { records, next, gaps, warning })
+    }
+
+    /// Those that have the amount, and not only its digits.
+    async fn with_amount(
+        &self,
+        found: Vec<SettlementRecord>,
+        amount: &SoughtAmount,
+    ) -> Result<Vec<SettlementRecord>, Problem> {
+        let mut records = Vec::new();
+        for record in found {
+            let mut has_amount = false;
+            for leg in record.legs.iter().filter(|leg| amount.may_be(leg)) {
+                let description = self.assets.description(&leg.asset).await?;
+                has_amount |= amount.is(leg, description.map_or(0, |description| description.decimals));
+            }
+            records.extend(has_amount.then_some(record));
+        }
+        Ok(records)
     }
 
     /// The last events of the settlement that has an event at this position, oldest first. Never empty.
@@ -379,8 +405,9 @@ fn is_harmless(gap: &JournalGap, position: Option<ReaderPosition>) -> bool {
 
 /// Whether a list may lack something because of a gap. What is open comes from the ledger's state, but without its references.
 fn may_hide(gap: &JournalGap, filter: &SettlementFilter) -> bool {
-    let SettlementFilter { status, reference, since, until, .. } = filter;
-    let is_whole = *status == Some(SettlementStatus::Open) && reference.is_none() && since.or(*until).is_none();
+    let SettlementFilter { status, reference, reference_part, since, until, .. } = filter;
+    let needs_references = reference.is_some() || reference_part.is_some();
+    let is_whole = *status == Some(SettlementStatus::Open) && !needs_references && since.or(*until).is_none();
     !is_whole && since.is_none_or(|since| since <= gap.until.time) && until.is_none_or(|until| until > gap.from.time)
 }
 

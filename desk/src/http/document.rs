@@ -31,6 +31,7 @@ use super::{assets, events, files, instructions, mappings, parties, passes, sett
         settlements::get_receipt,
         settlements::get_proof,
         parties::get_balances,
+        super::statements::get_statement,
         events::watch_events,
         parties::list_parties,
         parties::add_party,

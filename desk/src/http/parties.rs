@@ -4,15 +4,16 @@ use std::sync::Arc;
 
 use axum::Json;
 use axum::extract::State;
-use desk_engine::HeldAsset;
+use desk_engine::{MinorUnits, StatementRequest};
 use ledger::Party;
-use rest::{HttpFailure, PathParameter, parsed};
+use rest::{HttpFailure, PathParameter, QueryParameters, parsed};
 use serde::{Deserialize, Serialize};
-use utoipa::ToSchema;
+use utoipa::{IntoParams, ToSchema};
 
 use super::guard::{JsonBody, MayAdminister, MaySee};
 use super::{Answered, DeskState};
 use crate::desk::Desk;
+use crate::moments::period_end;
 use crate::principal::Principal;
 use crate::problems::http_failure;
 
@@ -116,22 +117,45 @@ pub(super) struct BalanceView {
     locked_minor_units: String,
 }
 
+#[derive(Debug, Deserialize, IntoParams)]
+#[into_params(parameter_in = Query)]
+#[serde(deny_unknown_fields)]
+pub(super) struct BalancesQuery {
+    /// What it held at this time, or at the end of this day, if the desk follows it. Its statement also names the signed head.
+    at: Option<String>,
+}
+
 /// What a party holds
 ///
 /// On an open ledger any party, unless the token is confined.
-#[utoipa::path(get, path = "/v1/parties/{party}/balances", tag = "settlements", params(("party" = String, Path, example = "alice")),
+#[utoipa::path(get, path = "/v1/parties/{party}/balances", tag = "settlements", params(("party" = String, Path, example = "alice"), BalancesQuery),
     responses((status = 200, description = "One entry for each asset", body = Vec<BalanceView>)))]
 pub(super) async fn get_balances(
     State(desk): DeskState,
     MaySee(by): MaySee,
     PathParameter(party): PathParameter,
+    QueryParameters(asked): QueryParameters<BalancesQuery>,
 ) -> Answered<Vec<BalanceView>> {
     let party = desk.engine.names().party("party", &party)?;
     by.token.may_see(&party)?;
     desk.engine.names().expect_readable(&party)?;
-    let sums = desk.engine.holdings().sums(&party).await?;
+    let sums: Vec<(_, MinorUnits, MinorUnits)> = match asked
+        .at
+        .map(|text| period_end(&desk, "at", &text))
+        .transpose()?
+    {
+        Some(at) => {
+            let held =
+                desk.engine.statements().statement(&by.token.sight(), StatementRequest::at(party, Some(at))).await?;
+            held.closing.into_iter().map(|(asset, held)| (asset, held.free, held.locked)).collect()
+        }
+        None => {
+            let sums = desk.engine.holdings().sums(&party).await?;
+            sums.into_iter().map(|(asset, held)| (asset, held.free.into(), held.locked.into())).collect()
+        }
+    };
     let mut balances = Vec::new();
-    for (asset, HeldAsset { free, locked, .. }) in sums {
+    for (asset, free, locked) in sums {
         balances.push(BalanceView {
             free: desk.engine.assets().amount_text(&asset, free).await?,
             locked: desk.engine.assets().amount_text(&asset, locked).await?,

@@ -3,8 +3,8 @@
 use axum::Json;
 use axum::extract::State;
 use desk_engine::{
-    GapView, ReadPage, ReadRequest, ReaderPosition, SettlementFilter, SettlementRecord, SettlementStatus,
-    SettlementView, Sight,
+    GapView, ReadPage, ReadRequest, ReaderPosition, ReferencePart, SettlementFilter, SettlementRecord,
+    SettlementStatus, SettlementView, Sight, SoughtAmount,
 };
 use ledger::identifier::canonical_bytes;
 use proto::{Problem, ProblemKind};
@@ -15,6 +15,7 @@ use utoipa::{IntoParams, ToSchema};
 use super::guard::MaySee;
 use super::{Answered, DeskState};
 use crate::desk::Desk;
+use crate::moments::within;
 
 const PAGE_DEFAULT: usize = 100;
 const PAGE_MAX: usize = 1_000;
@@ -29,6 +30,10 @@ pub(super) struct SettlementsQuery {
     asset: Option<String>,
     /// Only those to which any party has given this reference.
     reference: Option<String>,
+    /// Only those with a reference that contains this, in any letter case.
+    reference_contains: Option<String>,
+    /// Only those with a leg of this amount, such as `1000.50 USD`. A number alone is of `asset`, or else of any asset.
+    amount: Option<String>,
     #[param(inline)]
     status: Option<SettlementStatus>,
     /// Only those whose last event was at this time or later, such as `2026-12-24` or `2026-12-24T21:00:00+04:00`.
@@ -36,6 +41,10 @@ pub(super) struct SettlementsQuery {
     since: Option<String>,
     /// Only those whose last event was before this time.
     until: Option<String>,
+    /// As `since`, but without an offset it is in the desk's time zone.
+    from: Option<String>,
+    /// As `until`, but without an offset it is in the desk's time zone, and a date includes that day.
+    to: Option<String>,
     /// Whether the newest come first. Then a settlement that changes while you turn the pages may be missed.
     #[serde(default)]
     newest_first: bool,
@@ -74,12 +83,18 @@ pub(super) async fn list_settlements(
     MaySee(by): MaySee,
     QueryParameters(asked): QueryParameters<SettlementsQuery>,
 ) -> Answered<SettlementPage> {
+    let named = desk.engine.lookup().filter(&by.token.sight(), asked.party, asked.asset, asked.reference)?;
+    let amount = |text: String| SoughtAmount::read(desk.engine.names(), "amount", &text, named.asset);
+    let part = |text: String| ReferencePart::read("reference_contains", &text);
     let filter = SettlementFilter {
         status: asked.status,
         since: asked.since.map(|text| parsed_time("since", &text)).transpose()?,
         until: asked.until.map(|text| parsed_time("until", &text)).transpose()?,
-        ..desk.engine.lookup().filter(&by.token.sight(), asked.party, asked.asset, asked.reference)?
+        reference_part: asked.reference_contains.map(part).transpose()?,
+        amount: asked.amount.map(amount).transpose()?,
+        ..named
     };
+    let filter = within(&desk, filter, asked.from.as_deref(), asked.to.as_deref())?;
     let (party, limit) = (filter.party, asked.limit.unwrap_or(PAGE_DEFAULT));
     if !(1..=PAGE_MAX).contains(&limit) {
         return Err(Problem::bad_request("limit", format!("is a number from 1 to {PAGE_MAX}")).into());

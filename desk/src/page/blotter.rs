@@ -1,7 +1,14 @@
 //! The blotter: settlements as they come, newest first, and the positions beside them.
 
+use std::cmp::Reverse;
+
+use axum::http::StatusCode;
 use axum::response::Response;
-use desk_engine::{ReadPage, ReadRequest, ReaderPosition, SettlementFilter, SettlementRecord, SettlementStatus};
+use client::look_alike;
+use desk_engine::{
+    GapView, ReadPage, ReadRequest, ReaderPosition, ReferencePart, SettlementFilter, SettlementRecord,
+    SettlementStatus, SoughtAmount,
+};
 use futures::FutureExt;
 use maud::{Markup, html};
 use proto::Problem;
@@ -9,13 +16,19 @@ use rest::{HttpFailure, QueryParameters, parsed};
 
 use super::form::FormValues;
 use super::frame::Screen;
-use super::parts::{legs_markup, path_of, status, time, written};
+use super::parts::{legs_markup, path_of, problem, status, time, written};
 use super::positions::positions;
 use super::visit::Visit;
 use crate::desk::Desk;
+use crate::moments::within;
 use crate::tokens::TokenRight;
 
+pub(super) const PARAMETERS: &[&str] = &["reference", "amount", "asset", "party", "status", "from", "to", "after"];
+pub(super) const EXPORT_PARAMETERS: &[&str] = &["reference", "amount", "asset", "party", "status", "from", "to"];
+
 const ROWS: usize = 30;
+/// Reads of the journal for one screen. Each looks at 10,000 settlements at most.
+const READS_MAX: usize = 10;
 /// Open proposals that stand above all else.
 const OPEN_ROWS: usize = 5;
 /// Gaps of the journal that are named below the list: the newest ones.
@@ -33,25 +46,48 @@ pub(super) async fn show(
     visit: Visit,
     QueryParameters(asked): QueryParameters<FormValues>,
 ) -> Result<Response, HttpFailure> {
+    // the form stays, with what was typed
+    if let Err(wrong) = filter(&visit, &asked).map_err(HttpFailure::from) {
+        let body = html! { h1 { "Blotter" } section .card { (filters(&visit, &asked)) (problem(&wrong.0)) } };
+        return Ok(visit.answer(StatusCode::BAD_REQUEST, &Screen::new("Blotter", body).under("/blotter")));
+    }
     visit.show(move |visit| render(visit, asked.clone()).boxed()).await
 }
 
-async fn render(visit: Visit, asked: FormValues) -> Result<Screen, HttpFailure> {
-    let desk = &visit.desk;
-    let owned = |name| asked.get(name).map(str::to_owned);
+/// Reads the conditions of the blotter's form.
+pub(super) fn filter(visit: &Visit, asked: &FormValues) -> Result<SettlementFilter, Problem> {
+    let (desk, owned) = (&visit.desk, |name| asked.get(name).map(str::to_owned));
     let status = |name| {
         let unknown = || Problem::bad_request("status", "is open, settled, rejected, withdrawn or expired");
         STATUSES.into_iter().find(|status| status.name() == name).ok_or_else(unknown)
     };
+    let named = desk.engine.lookup().filter(&visit.sight(), owned("party"), owned("asset"), None)?;
+    let amount = |text| SoughtAmount::read(desk.engine.names(), "amount", text, named.asset);
     let filter = SettlementFilter {
         status: asked.get("status").map(status).transpose()?,
-        ..desk.engine.lookup().filter(&visit.sight(), owned("party"), None, owned("reference"))?
+        reference_part: asked.get("reference").map(|text| ReferencePart::read("reference", text)).transpose()?,
+        amount: asked.get("amount").map(amount).transpose()?,
+        ..named
     };
+    within(desk, filter, asked.get("from"), asked.get("to"))
+}
+
+pub(super) fn gap_text(gap: &GapView) -> String {
+    let GapView { from_batch, until_batch, until, cause, .. } = gap;
+    format!(
+        "Settlements from batch {from_batch} until batch {until_batch} ({until}) may be missing: {}.",
+        cause.words()
+    )
+}
+
+async fn render(visit: Visit, asked: FormValues) -> Result<Screen, HttpFailure> {
+    let desk = &visit.desk;
+    let filter = filter(&visit, &asked)?;
     let after = asked.get("after").map(|after| parsed("after", after)).transpose()?;
-    let is_whole = filter.status.is_none() && filter.reference.is_none() && after.is_none();
+    let is_whole = asked.given().all(|(name, _)| name == "party");
     let open = SettlementFilter { status: Some(SettlementStatus::Open), ..filter.clone() };
     let open = if is_whole { newest(desk, open, None, OPEN_ROWS).await? } else { ReadPage::default() };
-    let (party, page) = (filter.party, newest(desk, filter, after, ROWS).await?);
+    let (party, (page, is_costly)) = (filter.party, search(desk, filter, asked.get("reference"), after).await?);
     let is_new = is_whole && party.is_none() && page.records.is_empty() && page.gaps.is_empty();
     let body = html! {
         .heading {
@@ -78,7 +114,31 @@ async fn render(visit: Visit, asked: FormValues) -> Result<Screen, HttpFailure> 
             aside #positions .card data-live { (positions(desk, &visit.sight(), party).await) }
         }
     };
-    Ok(Screen::new("Blotter", body).under("/blotter").live(true))
+    Ok(Screen::new("Blotter", body).under("/blotter").live(!is_costly))
+}
+
+/// One screen of settlements, and whether finding them has cost too much to do it again and again.
+async fn search(
+    desk: &Desk,
+    filter: SettlementFilter,
+    reference: Option<&str>,
+    after: Option<ReaderPosition>,
+) -> Result<(ReadPage, bool), Problem> {
+    let (mut page, mut reads) = (newest(desk, filter.clone(), after, ROWS).await?, 1);
+    while page.next.is_some() && page.records.len() < ROWS && reads < READS_MAX {
+        let older = newest(desk, filter.clone(), page.next, ROWS - page.records.len()).await?;
+        page.records.extend(older.records);
+        (page.next, reads) = (older.next, reads + 1);
+    }
+    // a whole reference has an index, so it is on the first screen however old it is
+    let whole = desk.engine.lookup().filter(&filter.sight, None, None, reference.map(str::to_owned));
+    if let Some(whole) = whole.ok().and_then(|whole| whole.reference).filter(|_| after.is_none()) {
+        let filter = SettlementFilter { reference: Some(whole), reference_part: None, ..filter };
+        page.records.extend(newest(desk, filter, None, ROWS).await?.records);
+        page.records.sort_by_key(|record| Reverse(record.position));
+        page.records.dedup_by_key(|record| record.position);
+    }
+    Ok((page, reads > 1))
 }
 
 async fn newest(
@@ -93,8 +153,11 @@ async fn newest(
 fn filters(visit: &Visit, asked: &FormValues) -> Markup {
     let (book, sight) = (visit.desk.engine.names().book(), visit.sight());
     html! {
-        form .filters role="search" action="/blotter" {
-            input type="search" name="reference" value=[asked.get("reference")] placeholder="Reference" aria-label="Reference";
+        form .filters.search role="search" action="/blotter" {
+            input type="search" name="reference" value=[asked.get("reference")] placeholder="Part of a reference" aria-label="Part of a reference";
+            input name="amount" value=[asked.get("amount")] placeholder="Amount" aria-label="Amount" inputmode="decimal" autocomplete="off";
+            input name="asset" value=[asked.get("asset")] placeholder="Asset" aria-label="Asset" list="assets" autocomplete="off";
+            datalist #assets { @for asset in book.assets() { option value=(book.asset_text(&asset)) {} } }
             select name="party" aria-label="Party" {
                 option value="" { "All parties" }
                 @for (name, _) in book.parties().filter(|(_, party)| sight.includes(party)) { option selected[asked.get("party") == Some(name)] { (name) } }
@@ -102,6 +165,9 @@ fn filters(visit: &Visit, asked: &FormValues) -> Markup {
             select name="status" aria-label="Status" {
                 option value="" { "Any status" }
                 @for name in STATUSES.map(SettlementStatus::name) { option selected[asked.get("status") == Some(name)] { (name) } }
+            }
+            @for (name, label) in [("from", "From"), ("to", "To")] {
+                label .day { (label) input type="date" name=(name) value=[asked.get(name)]; }
             }
             button { "Find" }
         }
@@ -111,34 +177,39 @@ fn filters(visit: &Visit, asked: &FormValues) -> Markup {
 async fn rows(visit: &Visit, page: &ReadPage, asked: &FormValues) -> Result<Markup, Problem> {
     let desk = &visit.desk;
     let older = page.next.map(|end| asked.with("after", &end.to_string()).query());
+    let is_whole = |record: &SettlementRecord| {
+        record
+            .references
+            .iter()
+            .any(|(_, given, _)| asked.get("reference").is_some_and(|it| look_alike(given.as_str(), it)))
+    };
+    let may_be_in_gap = !page.gaps.is_empty()
+        && asked.get("reference").is_some()
+        && asked.given().all(|(name, _)| matches!(name, "reference" | "party"))
+        && !page.records.iter().any(is_whole);
     Ok(html! {
+        @if may_be_in_gap { (remembered(visit, asked, page.records.is_empty()).await?) }
         @match (page.records.is_empty(), &older) {
             (false, _) => (table(desk, &page.records).await?),
-            (true, None) if !page.gaps.is_empty() && asked.get("reference").is_some() && asked.get("status").is_none() => {
-                (remembered(visit, asked).await?)
-            },
             (true, Some(_)) => p .empty { "None in this part of the journal. There may be older ones." },
-            (true, None) => p .empty { "No settlement matches. A reference has to be whole, and letter case matters." },
+            (true, None) if may_be_in_gap => {},
+            (true, None) => p .empty { "No settlement matches." },
         }
-        @for gap in page.gaps.iter().rev().take(GAPS_MAX) {
-            p .hint.gap {
-                "Settlements from batch " (gap.from_batch) " until batch " (gap.until_batch) " (" (gap.until) ") may be missing: "
-                (gap.cause.words()) "."
-            }
-        }
+        @for gap in page.gaps.iter().rev().take(GAPS_MAX) { p .hint.gap { (gap_text(gap)) } }
         .pages {
             @if asked.get("after").is_some() { a #newest href={ "/blotter?" (asked.with("after", "").query()) } { "← Newest" } }
+            @if !page.records.is_empty() { a #export href={ "/blotter/export?" (asked.with("after", "").query()) } { "Export all that match as CSV" } }
             @if let Some(older) = older { a #older href={ "/blotter?" (older) } { "Older →" } }
         }
     })
 }
 
 /// What the ledger remembers of a reference that the journal lacks.
-async fn remembered(visit: &Visit, asked: &FormValues) -> Result<Markup, Problem> {
+async fn remembered(visit: &Visit, asked: &FormValues, says_absence: bool) -> Result<Markup, Problem> {
     let (desk, party) = (&visit.desk, asked.get("party").map(str::to_owned));
     let record = match desk.engine.lookup().by_reference(&visit.sight(), asked.required("reference")?, party).await {
         Ok(found) => found.record,
-        Err(absent) => return Ok(html! { p .empty { bdi { (absent.message) } } }),
+        Err(absent) => return Ok(html! { @if says_absence { p .empty { bdi { (absent.message) } } } }),
     };
     Ok(html! {
         section #remembered .summary {

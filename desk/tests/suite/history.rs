@@ -18,14 +18,14 @@ use crate::fixture::{TestDesk, accept, answer, changed, options, pay, propose, r
 use crate::once::crash_while_paying;
 use crate::reads::{events, listed};
 
-fn ledger(incarnation: Option<u8>) -> LocalLedger {
+pub(crate) fn ledger(incarnation: Option<u8>) -> LocalLedger {
     let ledger = LocalLedger::new("desk");
     incarnation.into_iter().for_each(|byte| ledger.set_incarnation([byte; 16]));
     ledger
 }
 
 /// A ledger with the first batches of another, and an incarnation of its own if that has one.
-async fn restored(from: &LocalLedger, batches: u64, incarnation: Option<u8>) -> LocalLedger {
+pub(crate) async fn restored(from: &LocalLedger, batches: u64, incarnation: Option<u8>) -> LocalLedger {
     let (old, new) = (from.client(), ledger(incarnation));
     let mut updates = old.updates(&Watch { from_batch: 1, parties: Vec::new(), with_records: true }).await.unwrap();
     for _ in 0..batches {
@@ -39,7 +39,7 @@ async fn restored(from: &LocalLedger, batches: u64, incarnation: Option<u8>) -> 
 }
 
 /// Lets a stranger order transactions, and prunes all but the last.
-async fn prune(ledger: &LocalLedger, transactions: usize) {
+pub(crate) async fn prune(ledger: &LocalLedger, transactions: usize) {
     prune_behind(ledger, transactions, &[]).await;
 }
 
@@ -83,7 +83,7 @@ async fn refusal(desk: &TestDesk, position: &str) -> Value {
     of_events["resource"]["name"].clone()
 }
 
-fn new_journal(folder: &Path) -> DeskOptions {
+pub(crate) fn new_journal(folder: &Path) -> DeskOptions {
     DeskOptions { new_journal: true, ..options(folder, "first") }
 }
 

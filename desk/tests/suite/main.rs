@@ -23,6 +23,8 @@ mod references;
 mod requests;
 mod results;
 mod rights;
+mod search;
 mod signing;
+mod statements;
 mod swaps;
 mod trust;

@@ -9,15 +9,15 @@ use crate::mapping::TableReading;
 use crate::outcome::{LineOutcome, LineReason, LineStatus, TradeDifference};
 
 /// The lengths of the schema's `Max35Text` and `Max210Text`.
-const ID_CHARACTERS_MAX: usize = 35;
+pub(super) const ID_CHARACTERS_MAX: usize = 35;
 const REASON_CHARACTERS_MAX: usize = 210;
 /// Short enough to stand beside the id of a transaction.
 const MAY_REPEAT: &str =
     ". WARNING: the ledger has forgotten references, and this one may have settled before. Check your own books";
 const CODE_CHARACTERS_MAX: usize = 4;
 /// The digits of the schema's amounts and units, and how many of an amount's may be decimals.
-const DIGITS_MAX: usize = 18;
-const AMOUNT_DECIMALS_MAX: usize = 5;
+pub(super) const DIGITS_MAX: usize = 18;
+pub(super) const AMOUNT_DECIMALS_MAX: usize = 5;
 
 /// One answer is a document by itself. Several need a root element, for which the standard has none.
 /// Nor has it a place for what was read, so that is a comment.
@@ -160,24 +160,24 @@ fn shortened(text: &str) -> String {
     text.chars().take(half - 1).chain(['…']).chain(text.chars().skip(length - half)).collect()
 }
 
-fn is_isin(text: &str) -> bool {
+pub(super) fn is_isin(text: &str) -> bool {
     matches!(text.as_bytes(), [b'A'..=b'Z', b'A'..=b'Z', middle @ .., b'0'..=b'9']
         if middle.len() == 9 && middle.iter().all(|byte| byte.is_ascii_uppercase() || byte.is_ascii_digit()))
 }
 
-fn has_digits(number: &str, decimals_max: usize) -> bool {
+pub(super) fn has_digits(number: &str, decimals_max: usize) -> bool {
     let (whole, fraction) = number.split_once('.').unwrap_or((number, ""));
     let decimals = fraction.trim_end_matches('0').len();
     decimals <= decimals_max && whole.trim_start_matches('0').len() + decimals <= DIGITS_MAX
 }
 
-fn leaf(path: &str, text: &str, characters_max: usize) -> String {
+pub(super) fn leaf(path: &str, text: &str, characters_max: usize) -> String {
     let is_allowed = |character: &char| !character.is_control() && !matches!(character, '\u{fffe}' | '\u{ffff}');
     let text: String = text.chars().filter(is_allowed).take(characters_max).collect();
     nested(path, &escape(if text.is_empty() { "-" } else { &text }))
 }
 
 /// Markup inside the elements of a path.
-fn nested(path: &str, markup: &str) -> String {
+pub(super) fn nested(path: &str, markup: &str) -> String {
     path.rsplit('/').fold(markup.to_owned(), |inner, name| format!("<{name}>{inner}</{name}>"))
 }

@@ -67,7 +67,7 @@ fn with_one_reading(cell: &str, decimal_mark: char) -> String {
 }
 
 /// Text that no spreadsheet takes for a formula, not even one that splits the row at another delimiter.
-fn escape_formulas(text: &str) -> String {
+pub(crate) fn escape_formulas(text: &str) -> String {
     let (mut written, mut may_begin_cell) = (String::with_capacity(text.len()), true);
     for character in text.chars() {
         if may_begin_cell && matches!(character, '=' | '+' | '-' | '@') {

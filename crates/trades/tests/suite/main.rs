@@ -13,4 +13,5 @@ mod workbooks;
 mod iso;
 mod schema;
 mod answers;
+mod statements;
 mod memory;

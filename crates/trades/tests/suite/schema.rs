@@ -9,7 +9,7 @@ use trades::{LineOutcome, LineReason, LineStatus, TradeDifference, review};
 
 use crate::reading::{MESSAGES, answer, options, outcome, read};
 
-const SCHEMAS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../../shared/data/iso20022");
+pub(crate) const SCHEMAS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../../shared/data/iso20022");
 const ORDINARY: &str = include_str!("ordinary.sese.023.xml");
 
 /// For each group, its members as `Name*|` (repeated, in a choice), each with its own group.

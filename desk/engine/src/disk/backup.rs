@@ -22,7 +22,7 @@ use crate::journal::file::{FILE, LOCK_TIMEOUT, format_of, is_locked};
 
 const OUTBOX: &str = "outbox";
 /// The databases besides the journal. Each is copied as of one moment.
-const DATABASES: [&str; 2] = ["instructions.sqlite", "results.sqlite"];
+const DATABASES: [&str; 3] = ["instructions.sqlite", "results.sqlite", "movements.sqlite"];
 const KEYS: &str = "keys";
 /// Where the desk has noted what it keeps elsewhere: in each line a usual name, a space and a path.
 const LOCATIONS: &str = "locations.txt";

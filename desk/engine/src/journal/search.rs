@@ -2,11 +2,14 @@
 
 use std::ops::Range;
 
-use client::{look_alike, plain_text};
-use ledger::{AssetType, LogTime, Party, SettlementReference};
+use client::{DecimalAmount, look_alike, plain_text};
+use ledger::{AssetType, Leg, LogTime, Party, SettlementReference};
+use proto::Problem;
 use rusqlite::{Result, ToSql};
 
 use super::tables::{JournalTables, decoded, integer};
+use crate::error::parsed;
+use crate::names::Names;
 use crate::record::{SettlementRecord, SettlementStatus};
 use crate::sight::Sight;
 
@@ -26,12 +29,82 @@ pub struct SettlementFilter {
     pub asset: Option<AssetType>,
     /// Any party has given this reference, or one that looks like it.
     pub reference: Option<SettlementReference>,
+    /// Any party's reference contains this.
+    pub reference_part: Option<ReferencePart>,
+    /// A leg has this amount. The journal does not know decimals: [`crate::Reader::page`] drops what has only the same digits.
+    pub amount: Option<SoughtAmount>,
     /// It has this status.
     pub status: Option<SettlementStatus>,
     /// The event was at this time or later.
     pub since: Option<LogTime>,
     /// The event was before this time.
     pub until: Option<LogTime>,
+}
+
+/// A part of a reference, in any letter case and in any spelling that looks like it.
+#[derive(Debug, Clone)]
+pub struct ReferencePart {
+    /// Both in capitals. The plain form of a part may have another script than that of the whole, so the written one is kept.
+    written: String,
+    plain: String,
+}
+
+impl ReferencePart {
+    /// Reads what a person has typed.
+    ///
+    /// # Errors
+    /// If nothing of it can be seen.
+    pub fn read(field: &str, text: &str) -> std::result::Result<Self, Problem> {
+        let part = Self { written: text.trim().to_uppercase(), plain: plain_text(text).to_uppercase() };
+        (!part.plain.is_empty()).then_some(part).ok_or_else(|| Problem::bad_request(field, "is empty"))
+    }
+
+    /// Whether a reference contains it.
+    pub fn is_in(&self, reference: &str) -> bool {
+        plain_text(reference).to_uppercase().contains(&self.plain)
+            || (!reference.is_ascii() && reference.to_uppercase().contains(&self.written))
+    }
+}
+
+/// An amount as people read it, of one asset or of any.
+#[derive(Debug, Clone)]
+pub struct SoughtAmount {
+    number: DecimalAmount,
+    asset: Option<AssetType>,
+    /// Without the point, and without zeros at either end.
+    digits: String,
+}
+
+impl SoughtAmount {
+    /// Reads `1000.50` or `1000.50 USD`. A number alone is of `usual`, if that is given.
+    ///
+    /// # Errors
+    /// If it is no amount, or its asset is not known.
+    pub fn read(
+        names: &Names,
+        field: &str,
+        text: &str,
+        usual: Option<AssetType>,
+    ) -> std::result::Result<Self, Problem> {
+        let (number, asset) = match text.contains(char::is_alphabetic) {
+            true => names
+                .split_amount(field, text)
+                .and_then(|(number, asset)| Ok((number, Some(names.asset(field, asset)?))))?,
+            false => (text, usual),
+        };
+        let digits: String = number.chars().filter(char::is_ascii_digit).collect();
+        Ok(Self { number: parsed(field, number)?, asset, digits: digits.trim_matches('0').to_owned() })
+    }
+
+    /// Whether a leg has this amount if its asset has the right number of decimals.
+    pub(crate) fn may_be(&self, leg: &Leg) -> bool {
+        self.asset.is_none_or(|asset| asset == leg.asset)
+            && leg.quantity.to_string().trim_end_matches('0') == self.digits
+    }
+
+    pub(crate) fn is(&self, leg: &Leg, decimals: u8) -> bool {
+        self.number.quantity(Some(decimals)) == Ok(leg.quantity)
+    }
 }
 
 /// The request for a page.
@@ -68,6 +141,11 @@ impl SettlementFilter {
             && self.reference.as_ref().is_none_or(|wanted| {
                 record.references.iter().any(|(_, given, _)| look_alike(given.as_str(), wanted.as_str()))
             })
+            && self
+                .reference_part
+                .as_ref()
+                .is_none_or(|part| record.references.iter().any(|(_, given, _)| part.is_in(given.as_str())))
+            && self.amount.as_ref().is_none_or(|amount| record.legs.iter().any(|leg| amount.may_be(leg)))
             && self.status.is_none_or(|status| record.status() == status)
             && self.since.is_none_or(|since| record.time >= since)
             && self.until.is_none_or(|until| record.time < until)

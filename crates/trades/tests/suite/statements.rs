@@ -1,0 +1,126 @@
+//! Statements as CSV, semt.002 and semt.017.
+
+use std::process::Command;
+
+use trades::{WrittenAccount, WrittenBalance, WrittenHead, WrittenMovement, WrittenStatement};
+
+use crate::schema::SCHEMAS;
+
+fn balance(total: &str, free: &str, locked: &str) -> WrittenBalance {
+    WrittenBalance { total: total.to_owned(), free: free.to_owned(), locked: locked.to_owned() }
+}
+
+/// Alice delivers `amount` of an asset against dollars, after it was locked. Others have written `text`.
+fn statement(symbol: &str, amount: &str, text: &str) -> WrittenStatement {
+    let (time, less) = ("2027-01-04T10:00:00.000Z".to_owned(), format!("-{amount}"));
+    let lock = WrittenMovement {
+        kind: "lock",
+        time: time.clone(),
+        change: balance("0", &less, amount),
+        balance: amount.to_owned(),
+        reference: text.to_owned(),
+        counterparty: "bob".to_owned(),
+        transaction: "cd".repeat(32),
+        batch: 6,
+        ..WrittenMovement::default()
+    };
+    let swap = WrittenMovement {
+        kind: "swap",
+        change: balance(&less, "0", &less),
+        balance: "0".to_owned(),
+        against: Some(("USD".to_owned(), "100.50".to_owned())),
+        ..lock.clone()
+    };
+    let gap = WrittenMovement {
+        kind: "gap",
+        time: time.clone(),
+        change: balance("-1", "-1", "0"),
+        balance: "-1".to_owned(),
+        ..WrittenMovement::default()
+    };
+    WrittenStatement {
+        party: "alice".to_owned(),
+        address: "party1".repeat(11),
+        from: "2027-01-04T00:00:00.000Z".to_owned(),
+        to: "2027-01-05T00:00:00.000Z".to_owned(),
+        head: WrittenHead { batch: 7, time, hash: "ab".repeat(32), canonical: "0123".to_owned() },
+        accounts: vec![WrittenAccount {
+            asset: symbol.to_owned(),
+            symbol: symbol.to_owned(),
+            identifier: format!("{symbol}@ef"),
+            opening: balance(amount, amount, "0"),
+            movements: vec![lock, swap, gap],
+            closing: balance("-1", "-1", "0"),
+        }],
+        remarks: vec!["A gap -- of two batches".to_owned()],
+        has_more: false,
+    }
+}
+
+#[test]
+fn a_statement_is_one_table_whose_numbers_are_numbers_and_whose_texts_are_no_formulas() {
+    let file = statement("BOND", "5", "=1+1,@x\"").csv();
+    let rows: Vec<&str> = file.split_terminator("\r\n").collect();
+    assert_eq!(rows[1], "opening,2027-01-04T00:00:00.000Z,alice,BOND,5,5,0,5,,,,,,BOND@ef");
+    assert!(
+        rows[3].starts_with("swap,2027-01-04T10:00:00.000Z,alice,BOND,-5,0,-5,0,\"'=1+1,'@x\"\"\",bob,,cdcd"),
+        "{file}"
+    );
+    assert_eq!(
+        rows[7],
+        format!("head,2027-01-04T10:00:00.000Z,alice,,,,,,,,,,7,hash {} signed 0123", "ab".repeat(32))
+    );
+    assert!(statement("BOND", "5", "plain").csv().lines().all(|row| row.split(',').count() == 14));
+    assert!(rows[0].starts_with("kind,") && statement("BOND", "5", "Zürich").csv().starts_with("\u{feff}kind,"));
+}
+
+#[test]
+fn postings_change_a_total_and_have_the_cash_that_they_were_against() {
+    let report = statement("DE0001102580", "5", "T-1").postings_report().unwrap();
+    assert_eq!(report.matches("<Tx>").count(), 2, "{report}");
+    for part in [
+        "<ISIN>DE0001102580</ISIN>",
+        "<AcctOwnrTxId>T-1</AcctOwnrTxId>",
+        "DELI</SctiesMvmntTp><Pmt>APMT</Pmt><PstngQty><Qty><Unit>5<",
+        "<Amt Ccy=\"USD\">100.50</Amt><CdtDbt>CRDT",
+        "<AcctOwnrTxId>NONREF",
+        "<ClsgBal><ShrtLngInd>SHOR</ShrtLngInd><ClsgBal><Fnl><Qty><Unit>1<",
+        "<Canonical>0123</Canonical>",
+    ] {
+        assert!(report.contains(part), "{part}: {report}");
+    }
+}
+
+#[test]
+fn a_number_that_the_standard_cannot_hold_is_refused_and_never_rounded() {
+    let report = |amount: &str| statement("X", amount, "T").postings_report();
+    assert!(report(&"9".repeat(30)).unwrap().contains(&format!("<DgtlTknUnit>{}<", "9".repeat(30))));
+    assert!(report(&format!("10.5{}", "0".repeat(37))).unwrap().contains("<Unit>10.5<"));
+    assert!(report(&"9".repeat(31)).is_err() && report(&format!("0.{}1", "0".repeat(29))).is_err());
+}
+
+#[test]
+fn statements_are_valid_against_the_published_schema() {
+    let wild = "<a & \u{1}> ]]> ü".repeat(30);
+    let statements = [
+        statement("DE0001102580", "250000.00", "T-1"),
+        statement("USD", "0.000000000000000001", ""),
+        statement("x", &"9".repeat(20), &wild),
+        WrittenStatement { party: wild.clone(), accounts: Vec::new(), has_more: true, ..statement("x", "1", "") },
+    ];
+    let file = tempfile::NamedTempFile::new().unwrap();
+    for statement in statements {
+        for (version, report) in
+            [("002.001.11", statement.holdings_report()), ("017.001.12", statement.postings_report())]
+        {
+            let report = report.unwrap();
+            assert!(report.contains("<StmtId>7-abab") && report.contains("signed 0123"), "{report}");
+            std::fs::write(file.path(), report).unwrap();
+            let mut xmllint = Command::new("xmllint");
+            let checked =
+                xmllint.args(["--noout", "--schema", &format!("{SCHEMAS}/semt.{version}.xsd")]).arg(file.path());
+            let checked = checked.output().unwrap();
+            assert!(checked.status.success(), "{}", String::from_utf8_lossy(&checked.stderr));
+        }
+    }
+}

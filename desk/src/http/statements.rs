@@ -1,0 +1,76 @@
+//! Statements.
+
+use axum::extract::State;
+use axum::response::Response;
+use desk_engine::StatementRequest;
+use proto::Problem;
+use rest::{HttpFailure, PathParameter, QueryParameters};
+use serde::Deserialize;
+use utoipa::IntoParams;
+
+use super::DeskState;
+use super::guard::MaySee;
+use crate::moments::{period_end, period_start};
+use crate::statements::{NamedStatement, StatementFormat, StatementView};
+
+const LIMIT_MAX: usize = 100_000;
+
+#[derive(Debug, Deserialize, IntoParams)]
+#[into_params(parameter_in = Query)]
+#[serde(deny_unknown_fields)]
+pub(super) struct StatementQuery {
+    /// The first day, such as `2026-12-24`, or a time such as `2026-12-24T09:00:00+01:00`. Without an offset, it is in the
+    /// desk's time zone. The default is the ledger's beginning.
+    from: Option<String>,
+    /// The last day, or the time before which the statement ends. The default is now.
+    to: Option<String>,
+    /// In the place of both: only the balances at this time, or at the end of this day.
+    at: Option<String>,
+    #[param(inline)]
+    format: Option<StatementFormat>,
+    /// Ends the statement after about so many movements. Ask for the rest with its `next` as `from`. Without it, one with more
+    /// than 100,000 is refused.
+    #[param(minimum = 1, maximum = 100_000)]
+    limit: Option<usize>,
+    /// Whether to shorten a period that begins or ends in a gap, instead of getting error 308.
+    #[serde(default)]
+    skip_gaps: bool,
+}
+
+/// A party's balances and movements
+///
+/// For the parties whose keys the desk holds, and those that it follows. It has every movement, also those without a reference.
+#[utoipa::path(get, path = "/v1/parties/{party}/statement", tag = "settlements",
+    params(("party" = String, Path, example = "alice"), StatementQuery),
+    responses((status = 200, description = "The statement",
+        content((StatementView = "application/json"), (String = "text/csv"), (String = "application/xml")))))]
+pub(super) async fn get_statement(
+    State(desk): DeskState,
+    MaySee(by): MaySee,
+    PathParameter(party): PathParameter,
+    QueryParameters(asked): QueryParameters<StatementQuery>,
+) -> Result<Response, HttpFailure> {
+    let party = desk.engine.names().party("party", &party)?;
+    by.token.may_see(&party)?;
+    let from = asked.from.map(|text| period_start(&desk, "from", &text)).transpose()?;
+    let to = asked.to.map(|text| period_end(&desk, "to", &text)).transpose()?;
+    let (at, format) =
+        (asked.at.map(|text| period_end(&desk, "at", &text)).transpose()?, asked.format.unwrap_or_default());
+    if at.is_some() && from.or(to).is_some() {
+        return Err(
+            Problem::bad_request("at", "stands in the place of `from` and `to`: leave out one or the others").into()
+        );
+    }
+    if asked.limit.is_some_and(|limit| !(1..=LIMIT_MAX).contains(&limit)) {
+        return Err(Problem::bad_request("limit", format!("is a number from 1 to {LIMIT_MAX}")).into());
+    }
+    let request = match at.is_some() || format == StatementFormat::Holdings {
+        true => StatementRequest::at(party, at.or(to)),
+        false => StatementRequest {
+            limit: asked.limit,
+            skip_gaps: asked.skip_gaps,
+            ..StatementRequest::between(party, from, to)
+        },
+    };
+    NamedStatement::make(&desk, &by.token.sight(), request).await?.answer(&desk, format).await
+}

@@ -1,0 +1,99 @@
+//! What the blotter finds, on all its pages, as CSV.
+
+use axum::response::Response;
+use client::with_decimals;
+use desk_engine::{ReadRequest, SettlementRecord, time_text};
+use ledger::{EventKind, Leg, Party};
+use proto::Problem;
+use rest::{HttpFailure, QueryParameters};
+use trades::CsvCell::{Number, Text};
+use trades::CsvWriter;
+
+use super::form::FormValues;
+use super::visit::Visit;
+use crate::desk::Desk;
+use crate::moments::date_text;
+use crate::statements::attachment;
+
+/// The file is made in memory, of at most so many pages of the journal. Each page looks at 10,000 settlements at most.
+const PAGES_MAX: usize = 100;
+const PAGE_ROWS: usize = 1_000;
+const HEADINGS: [&str; 14] = [
+    "time",
+    "reference",
+    "status",
+    "kind",
+    "payer",
+    "receiver",
+    "amount",
+    "asset",
+    "return_amount",
+    "return_asset",
+    "payer_reference",
+    "receiver_reference",
+    "transaction",
+    "detail",
+];
+
+pub(super) async fn download(
+    visit: Visit,
+    QueryParameters(asked): QueryParameters<FormValues>,
+) -> Result<Response, HttpFailure> {
+    let (desk, filter) = (&visit.desk, super::blotter::filter(&visit, &asked)?);
+    let (mut table, mut after, mut remarks) = (CsvWriter::new(&HEADINGS), None, Vec::new());
+    for _ in 0..PAGES_MAX {
+        let request = ReadRequest { filter: filter.clone(), after, skip_gaps: true };
+        let page = desk.engine.reader().page(request, true, PAGE_ROWS).await?;
+        for record in &page.records {
+            add_rows(desk, &mut table, record).await?;
+        }
+        remarks.extend(page.warning.filter(|warning| !remarks.contains(warning)));
+        remarks.extend(page.gaps.iter().filter(|_| after.is_none()).map(super::blotter::gap_text));
+        after = page.next;
+        if after.is_none() {
+            for remark in &remarks {
+                table.row(["", "", "", "remark"].into_iter().chain([""; 9]).chain([remark.as_str()]).map(Text));
+            }
+            let stem = format!("blotter {}", date_text(desk, desk.engine.client().now()));
+            return Ok(attachment(CsvWriter::MEDIA_TYPE, &stem, "csv", table.finish()));
+        }
+    }
+    let why = "leaves too many settlements for one file: choose a shorter period with From and To";
+    Err(Problem::bad_request("from", why).into())
+}
+
+/// One row for a payment and for a swap of two legs. Other terms have a row for each leg.
+async fn add_rows(desk: &Desk, table: &mut CsvWriter, record: &SettlementRecord) -> Result<(), Problem> {
+    let book = desk.engine.names().book();
+    let rows: Vec<(&Leg, Option<&Leg>)> = match record.legs.as_slice() {
+        [leg, back] if (leg.payer, leg.receiver) == (back.receiver, back.payer) => vec![(leg, Some(back))],
+        legs => legs.iter().map(|leg| (leg, None)).collect(),
+    };
+    let kinds = [(EventKind::Paid, "payment"), (EventKind::Issued, "issue")];
+    let kind = kinds.into_iter().find(|(event, _)| *event == record.event).map_or("swap", |(_, kind)| kind);
+    let reference_of = |party: Party| {
+        record.references.iter().rfind(|(by, ..)| *by == party).map_or("", |(_, given, _)| given.as_str())
+    };
+    for (leg, back) in rows {
+        let mut amounts = [const { (String::new(), String::new()) }; 2];
+        for (cells, leg) in amounts.iter_mut().zip([leg].into_iter().chain(back)) {
+            let decimals =
+                desk.engine.assets().description(&leg.asset).await?.map_or(0, |described| described.decimals);
+            *cells = (with_decimals(&leg.quantity, decimals), book.asset_text(&leg.asset));
+        }
+        let (time, transaction) = (time_text(record.time), record.transaction.to_string());
+        let [payer, receiver] = [leg.payer, leg.receiver].map(|party| book.party_text(&party));
+        let reference = desk.engine.presenter().nearest_reference(record, None).unwrap_or_default();
+        let detail =
+            if record.is_from_state() { "it happened by that time: the ledger has pruned its batch" } else { "" };
+        let first = [&time, reference, record.status().name(), kind, &payer, &receiver].map(Text);
+        let last = [reference_of(leg.payer), reference_of(leg.receiver), &transaction, detail].map(Text);
+        table.row(
+            first
+                .into_iter()
+                .chain(amounts.iter().flat_map(|(number, asset)| [Number(number), Text(asset)]))
+                .chain(last),
+        );
+    }
+    Ok(())
+}

@@ -1,0 +1,328 @@
+//! Statements as callers get them: with names and decimals, as JSON or as a file.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use axum::http::header;
+use axum::response::{IntoResponse, Response};
+use client::{AddressBook, with_decimals};
+use desk_engine::{
+    AssetBalance, MinorUnits, Movement, MovementGap, MovementKind, Posting, Sight, Statement, StatementRequest,
+    time_text,
+};
+use ledger::identifier::canonical_bytes;
+use ledger::{AssetType, LogTime};
+use proto::Problem;
+use rest::HttpFailure;
+use serde::{Deserialize, Serialize};
+use trades::{CsvWriter, WrittenAccount, WrittenBalance, WrittenHead, WrittenMovement, WrittenStatement};
+use utoipa::ToSchema;
+
+use crate::desk::Desk;
+use crate::moments::date_text;
+
+/// The form of a statement. `semt.002` has the closing balances, and `semt.017` the movements.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Deserialize, ToSchema)]
+#[serde(rename_all = "lowercase")]
+pub(crate) enum StatementFormat {
+    #[default]
+    Json,
+    Csv,
+    #[serde(rename = "semt.002")]
+    Holdings,
+    #[serde(rename = "semt.017")]
+    Postings,
+}
+
+/// What a party held at two moments, and all that has moved between them. Opening plus movements is closing.
+#[derive(Debug, Serialize, ToSchema)]
+#[schema(as = Statement)]
+pub(crate) struct StatementView {
+    party: String,
+    /// The moment of the opening balances. Movements at this very time are in the statement.
+    from: String,
+    /// The moment of the closing balances. Movements at this very time are not.
+    to: String,
+    /// Whether the ledger's time has passed `to`, so that no later batch can add a movement.
+    is_final: bool,
+    head: StatementHeadView,
+    /// One for each asset that was held or has moved.
+    balances: Vec<StatementBalanceView>,
+    /// In the ledger's order.
+    movements: Vec<MovementView>,
+    /// Where the desk knows only the sum of the movements. Absent if there is no such time.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    #[schema(required = false)]
+    gaps: Vec<MovementGapView>,
+    /// With `limit`: `from` of the next part, or null after the last.
+    next: Option<String>,
+}
+
+/// The signed head that a statement holds for.
+#[derive(Debug, Serialize, ToSchema)]
+#[schema(as = StatementHead)]
+struct StatementHeadView {
+    batch: u64,
+    time: String,
+    hash: String,
+    /// The keys of the nodes that have signed it.
+    signers: Vec<String>,
+    /// The head with its signatures, in hexadecimal.
+    canonical: String,
+}
+
+#[derive(Debug, Serialize, ToSchema)]
+#[schema(as = StatementBalance)]
+struct StatementBalanceView {
+    /// `SYMBOL@ISSUER` with the issuer's key.
+    asset: String,
+    opening: FundsView,
+    closing: FundsView,
+}
+
+/// A balance, or a change of it. What leaves is negative.
+#[derive(Debug, Serialize, ToSchema)]
+#[schema(as = Funds)]
+struct FundsView {
+    /// Free and locked together, such as `1000.50 USD`.
+    total: String,
+    free: String,
+    locked: String,
+    minor_units: String,
+    free_minor_units: String,
+    locked_minor_units: String,
+}
+
+#[derive(Debug, Serialize, ToSchema)]
+#[schema(as = Movement)]
+struct MovementView {
+    kind: MovementKind,
+    time: String,
+    /// `SYMBOL@ISSUER` with the issuer's key.
+    asset: String,
+    change: FundsView,
+    /// The party's own reference.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    reference: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    counterparty: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    counterparty_reference: Option<String>,
+    /// Absent for a gap.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    transaction: Option<String>,
+    batch: u64,
+}
+
+/// Batches that the ledger pruned before the desk had read them.
+#[derive(Debug, Serialize, ToSchema)]
+#[schema(as = MovementGap)]
+struct MovementGapView {
+    /// The first batch of the gap.
+    from_batch: u64,
+    /// The first batch after it.
+    until_batch: u64,
+    /// Nothing in it is earlier.
+    since: String,
+    /// Nothing in it is later.
+    until: String,
+}
+
+/// A statement with all that is needed to write it.
+#[derive(Debug)]
+pub(crate) struct NamedStatement {
+    pub(crate) statement: Statement,
+    /// All that it names, in alphabetical order.
+    pub(crate) assets: Vec<AssetType>,
+    /// The decimals and the name of each.
+    units: BTreeMap<AssetType, (u8, String)>,
+    book: Arc<AddressBook>,
+}
+
+impl NamedStatement {
+    pub(crate) async fn make(desk: &Desk, sight: &Sight, request: StatementRequest) -> Result<Self, Problem> {
+        let (statement, book) = (desk.engine.statements().statement(sight, request).await?, desk.engine.names().book());
+        let moved = statement.movements().map(|(_, movement)| movement.asset);
+        let assets: BTreeSet<AssetType> = statement.opening.keys().copied().chain(moved).collect();
+        let mut units = BTreeMap::new();
+        for asset in &assets {
+            let decimals = desk.engine.assets().description(asset).await?.map_or(0, |described| described.decimals);
+            units.insert(*asset, (decimals, book.asset_text(asset)));
+        }
+        let mut assets: Vec<AssetType> = assets.into_iter().collect();
+        assets.sort_by_key(|asset| &units[asset].1);
+        Ok(Self { statement, assets, units, book })
+    }
+
+    /// The statement in a format. A long one takes too long for the runtime.
+    pub(crate) async fn answer(self, desk: &Arc<Desk>, format: StatementFormat) -> Result<Response, HttpFailure> {
+        let write = move |desk: &Desk| {
+            let (xml, too_long) =
+                ("application/xml", |fault: trades::TooManyDigits| Problem::bad_request("format", fault.to_string()));
+            let (media, extension, content) = match format {
+                StatementFormat::Json => return Ok(axum::Json(self.view()).into_response()),
+                StatementFormat::Csv => (CsvWriter::MEDIA_TYPE, "csv", self.written().csv()),
+                StatementFormat::Holdings => (xml, "semt.002.xml", self.written().holdings_report().map_err(too_long)?),
+                StatementFormat::Postings => (xml, "semt.017.xml", self.written().postings_report().map_err(too_long)?),
+            };
+            let last = LogTime::from_unix_millis(self.statement.to.unix_millis().saturating_sub(1));
+            let stem = format!("statement {} {}", self.book.party_text(&self.statement.party), date_text(desk, last));
+            Ok(attachment(media, &stem, extension, content))
+        };
+        desk.blocking(write).await
+    }
+
+    /// What a reader has to know beyond the figures.
+    pub(crate) fn remarks(&self) -> Vec<String> {
+        let Statement { from, to, gaps, has_more, .. } = &self.statement;
+        let of_gap = |MovementGap { from: first, until, .. }: &MovementGap| {
+            let effect = match *from <= first.time && until.time < *to {
+                true => "Their movements are missing, and stand as one sum of the kind gap for each asset",
+                false => "The period is shortened to leave them out",
+            };
+            let (last, until) = (until.batch - 1, time_text(until.time));
+            format!(
+                "The ledger pruned batches {} to {last}, up to {until}, before this desk had read them. {effect}.",
+                first.batch
+            )
+        };
+        let next = has_more.then(|| format!("This is a part. The next one begins at {}.", time_text(*to)));
+        gaps.iter().map(of_gap).chain(next).collect()
+    }
+
+    pub(crate) fn number(&self, asset: &AssetType, units: MinorUnits) -> String {
+        with_decimals(&units, self.units[asset].0)
+    }
+
+    /// The opening and the closing balance.
+    pub(crate) fn ends(&self, asset: &AssetType) -> [AssetBalance; 2] {
+        [&self.statement.opening, &self.statement.closing].map(|held| held.get(asset).copied().unwrap_or_default())
+    }
+
+    /// The movements of each asset, each with its posting and the total after it.
+    pub(crate) fn by_asset(&self) -> BTreeMap<AssetType, Vec<(&Posting, &Movement, MinorUnits)>> {
+        let mut lines = BTreeMap::<_, Vec<_>>::new();
+        for (posting, movement) in self.statement.movements() {
+            let lines = lines.entry(movement.asset).or_default();
+            let before = lines.last().map_or_else(|| self.ends(&movement.asset)[0].total(), |(_, _, total)| *total);
+            lines.push((posting, movement, before + movement.change.total()));
+        }
+        lines
+    }
+
+    fn view(&self) -> StatementView {
+        let Statement { party, from, to, head, gaps, has_more, .. } = &self.statement;
+        let funds = |asset: &AssetType, funds: AssetBalance| {
+            let parts = [funds.total(), funds.free, funds.locked];
+            let [total, free, locked] =
+                parts.map(|units| format!("{} {}", self.number(asset, units), self.units[asset].1));
+            let [minor_units, free_minor_units, locked_minor_units] = parts.map(|units| units.to_string());
+            FundsView { total, free, locked, minor_units, free_minor_units, locked_minor_units }
+        };
+        let balance = |asset: &AssetType| {
+            let [opening, closing] = self.ends(asset).map(|held| funds(asset, held));
+            StatementBalanceView { asset: asset.to_string(), opening, closing }
+        };
+        let movement = |(posting, movement): (&Posting, &Movement)| MovementView {
+            kind: movement.kind,
+            time: time_text(posting.time),
+            asset: movement.asset.to_string(),
+            change: funds(&movement.asset, movement.change),
+            reference: movement.reference.as_ref().map(ToString::to_string),
+            counterparty: movement.counterparty.map(|other| self.book.party_text(&other)),
+            counterparty_reference: movement.counterparty_reference.as_ref().map(ToString::to_string),
+            transaction: posting.transaction.map(|id| id.to_string()),
+            batch: posting.batch,
+        };
+        let gap = |MovementGap { from, until, .. }: &MovementGap| MovementGapView {
+            from_batch: from.batch,
+            until_batch: until.batch,
+            since: time_text(from.time),
+            until: time_text(until.time),
+        };
+        let WrittenHead { batch, time, hash, canonical } = self.written_head();
+        let signers = head.signatures.iter().map(|signature| signature.node.to_string()).collect();
+        StatementView {
+            party: self.book.party_text(party),
+            from: time_text(*from),
+            to: time_text(*to),
+            is_final: self.statement.is_final(),
+            head: StatementHeadView { batch, time, hash, signers, canonical },
+            balances: self.assets.iter().map(balance).collect(),
+            movements: self.statement.movements().map(movement).collect(),
+            gaps: gaps.iter().map(gap).collect(),
+            next: has_more.then(|| time_text(*to)),
+        }
+    }
+
+    fn written(&self) -> WrittenStatement {
+        let (Statement { party, from, to, has_more, .. }, mut lines) = (&self.statement, self.by_asset());
+        let account = |asset: &AssetType| {
+            let [opening, closing] = self.ends(asset).map(|held| self.written_balance(asset, held));
+            let lines = lines.remove(asset).unwrap_or_default().into_iter();
+            WrittenAccount {
+                asset: self.units[asset].1.clone(),
+                symbol: asset.symbol.to_string(),
+                identifier: asset.to_string(),
+                opening,
+                movements: lines.map(|(posting, moved, total)| self.written_movement(posting, moved, total)).collect(),
+                closing,
+            }
+        };
+        WrittenStatement {
+            party: self.book.party_text(party),
+            address: party.address(),
+            from: time_text(*from),
+            to: time_text(*to),
+            head: self.written_head(),
+            accounts: self.assets.iter().map(account).collect(),
+            remarks: self.remarks(),
+            has_more: *has_more,
+        }
+    }
+
+    fn written_head(&self) -> WrittenHead {
+        let signed = &self.statement.head;
+        WrittenHead {
+            batch: signed.head.batch,
+            time: time_text(signed.head.log_time),
+            hash: signed.head.hash().to_string(),
+            canonical: hex::encode(canonical_bytes(signed)),
+        }
+    }
+
+    fn written_balance(&self, asset: &AssetType, funds: AssetBalance) -> WrittenBalance {
+        let [total, free, locked] = [funds.total(), funds.free, funds.locked].map(|units| self.number(asset, units));
+        WrittenBalance { total, free, locked }
+    }
+
+    fn written_movement(&self, posting: &Posting, moved: &Movement, total: MinorUnits) -> WrittenMovement {
+        let is_leg = |other: &&Movement| other.kind == MovementKind::Swap && other.event == moved.event;
+        let leaves = |movement: &Movement| movement.change.total() < MinorUnits::ZERO;
+        let legs: Vec<&Movement> =
+            if is_leg(&moved) { posting.movements.iter().filter(is_leg).collect() } else { Vec::new() };
+        let against = legs.iter().find(|other| legs.len() == 2 && leaves(other) != leaves(moved)).map(|other| {
+            (other.asset.symbol.to_string(), self.number(&other.asset, other.change.total()).replace('-', ""))
+        });
+        WrittenMovement {
+            kind: moved.kind.name(),
+            time: time_text(posting.time),
+            change: self.written_balance(&moved.asset, moved.change),
+            balance: self.number(&moved.asset, total),
+            reference: moved.reference.as_ref().map(ToString::to_string).unwrap_or_default(),
+            counterparty: moved.counterparty.map(|other| self.book.party_text(&other)).unwrap_or_default(),
+            counterparty_reference: moved.counterparty_reference.as_ref().map(ToString::to_string).unwrap_or_default(),
+            against,
+            transaction: posting.transaction.map(|id| id.to_string()).unwrap_or_default(),
+            sequence: posting.sequence.get(),
+            batch: posting.batch,
+        }
+    }
+}
+
+/// A download, under a name that is safe in a header and in a shell.
+pub(crate) fn attachment(media_type: &str, stem: &str, extension: &str, content: String) -> Response {
+    let stem = stem.replace(|character: char| !character.is_ascii_alphanumeric(), "-");
+    let disposition = format!("attachment; filename=\"{stem}.{extension}\"");
+    ([(header::CONTENT_TYPE, media_type), (header::CONTENT_DISPOSITION, &disposition)], content).into_response()
+}

@@ -1,0 +1,340 @@
+//! Statements have every movement, add up, end with what the ledger holds, and say what they lack.
+
+use std::collections::BTreeMap;
+use std::path::Path;
+use std::time::Duration;
+
+use client::testkit::LocalLedger;
+use client::{Account, Key};
+use desk::DeskFault;
+use desk_engine::{DeskLocations, back_up};
+use ledger::{AssetType, Quantity};
+use serde_json::{Value, json};
+
+use crate::fixture::{TestDesk, accept, changed, options, pay, propose, run_process, swap, texts, with_desk};
+use crate::history::{ledger, new_journal, prune, restored};
+use crate::page::{cookie, text, visit};
+
+const DAY: Duration = Duration::from_secs(86_400);
+
+/// A statement that adds up.
+async fn statement(desk: &TestDesk, party: &str, query: &str) -> Value {
+    let statement = desk.get(&format!("parties/{party}/statement?{query}")).await;
+    assert!(statement.get("code").is_none(), "{statement}");
+    for part in ["minor_units", "free_minor_units", "locked_minor_units"] {
+        let units = |funds: &Value| funds[part].as_str().unwrap().parse::<i128>().unwrap();
+        let mut moved = BTreeMap::<&str, i128>::new();
+        for movement in statement["movements"].as_array().unwrap() {
+            *moved.entry(movement["asset"].as_str().unwrap()).or_default() += units(&movement["change"]);
+        }
+        for balance in statement["balances"].as_array().unwrap() {
+            let moved = moved.remove(balance["asset"].as_str().unwrap()).unwrap_or_default();
+            assert_eq!(units(&balance["opening"]) + moved, units(&balance["closing"]), "{statement}");
+        }
+        assert!(moved.is_empty(), "{statement}");
+    }
+    statement
+}
+
+/// All movements of a party in words, after checking that they end with what the ledger holds.
+async fn movements(desk: &TestDesk, party: &str) -> Vec<String> {
+    let path = format!("parties/{party}/balances");
+    assert_eq!(desk.get(&format!("{path}?at=2200-01-01")).await, desk.get(&path).await);
+    words(&statement(desk, party, "").await)
+}
+
+fn words(statement: &Value) -> Vec<String> {
+    let words = |movement: &Value| {
+        let parts = ["/kind", "/change/free", "/change/locked_minor_units", "/reference", "/counterparty"];
+        let parts = parts.iter().filter_map(|pointer| movement.pointer(pointer)?.as_str());
+        parts.filter(|part| *part != "0").collect::<Vec<_>>().join(" ")
+    };
+    statement["movements"].as_array().unwrap().iter().map(words).collect()
+}
+
+fn key(folder: &Path, name: &str) -> Key {
+    Key::load(&folder.join(format!("keys/{name}.key"))).unwrap()
+}
+
+/// Alice pays a stranger with her own wallet, past the desk and without a reference. Returns the batch.
+async fn pay_by_wallet(ledger: &LocalLedger, folder: &Path, minor_units: i128) -> u64 {
+    let (client, alice) = (ledger.client(), key(folder, "alice"));
+    let dollars = AssetType { issuer: alice.party(), symbol: "USD".parse().unwrap() };
+    let account = Account::open(&client, alice).await.unwrap();
+    let outcome = account.transfer(Key::from_seed([7; 32]).party(), dollars, Quantity::new(minor_units)).await;
+    assert!(outcome.unwrap().is_committed());
+    client.position(client::Consistency::Linearizable).await.unwrap().batch
+}
+
+#[test]
+fn every_movement_is_there_with_its_cause_also_without_a_reference() {
+    with_desk(async |desk, ledger, folder| {
+        desk.settle(pay("P", "1 USD")).await;
+        pay_by_wallet(ledger, folder, 250).await;
+        desk.settle(propose("T-1")).await;
+        desk.settle(changed(&accept("B-1"), json!({ "counterparty_reference": "T-1" }))).await;
+        desk.settle(propose("T-2")).await;
+        desk.settle(json!({ "action": "withdraw", "party": "alice", "reference": "T-2" })).await;
+        desk.settle(swap("T-3")).await;
+        desk.settle(propose("T-4")).await;
+        let stranger = Account::open(&ledger.client(), Key::from_seed([7; 32])).await.unwrap();
+        stranger.issue("X".parse().unwrap(), key(folder, "bob").party(), Quantity::new(9)).await.unwrap();
+        let mut of_alice = movements(&desk, "alice").await;
+        // the order of a swap's legs follows the parties' keys
+        of_alice[4..6].sort();
+        of_alice[8..10].sort();
+        assert_eq!(
+            of_alice,
+            [
+                "issue 1000.00 USD USD",
+                "payment -1.00 USD P bob",
+                "transfer -2.50 USD",
+                "lock -100.50 USD 10050 T-1 bob",
+                "swap 0.00 USD -10050 T-1 bob",
+                "swap 5 BOND T-1 bob",
+                "lock -100.50 USD 10050 T-2 bob",
+                "unlock 100.50 USD -10050 T-2 bob",
+                "swap -100.50 USD T-3 bob",
+                "swap 5 BOND T-3 bob",
+                "lock -100.50 USD 10050 T-4 bob",
+            ]
+        );
+        let of_bob = movements(&desk, "bob").await;
+        assert!(of_bob.len() == 7 && of_bob[6].starts_with("transfer 9 X@party1"), "{of_bob:?}");
+        let of_bob = statement(&desk, "bob", "").await;
+        assert_eq!(texts(&of_bob["movements"], "/counterparty_reference")[1..4], ["P", "T-1", "T-1"]);
+        let signed =
+            client::verdict::read_signed_head(of_bob["head"]["canonical"].as_str().unwrap().as_bytes()).unwrap();
+        assert_eq!((signed.signers_among(&[ledger.node_key()]), signed.head.size.get()), (1, ledger.size()));
+        assert_eq!(of_bob["head"]["hash"], signed.head.hash().to_string());
+    });
+}
+
+#[test]
+fn a_transfer_that_leaves_no_change_still_names_its_transaction() {
+    with_desk(async |desk, ledger, folder| {
+        pay_by_wallet(ledger, folder, 100_000).await;
+        assert_eq!(movements(&desk, "alice").await, ["issue 1000.00 USD USD", "transfer -1000.00 USD"]);
+        assert_eq!(texts(&statement(&desk, "alice", "").await["movements"], "/transaction")[1].len(), 64);
+    });
+}
+
+#[test]
+fn payments_that_share_a_transaction_are_one_movement_each() {
+    with_desk(async |desk, _, _| {
+        desk.post_ok("settlements", (0..600).map(|number| pay(&format!("P-{number}"), "1 USD")).collect()).await;
+        for party in ["alice", "bob"] {
+            let moved = movements(&desk, party).await;
+            assert_eq!((moved.len(), moved.iter().filter(|words| words.starts_with("payment")).count()), (601, 600));
+        }
+    });
+}
+
+#[test]
+fn a_period_has_its_own_movements_and_the_next_opens_with_its_closing() {
+    with_desk(async |desk, ledger, _| {
+        for (reference, amount) in [("2", "2 USD"), ("3", "3 USD"), ("4", "4 USD")] {
+            ledger.clock().advance(DAY);
+            desk.settle(pay(reference, amount)).await;
+        }
+        let day = statement(&desk, "alice", "from=2026-01-03&to=2026-01-03").await;
+        assert_eq!(words(&day), ["payment -3.00 USD 3 bob"]);
+        assert_eq!(
+            [&day["balances"][0]["opening"]["total"], &day["balances"][0]["closing"]["total"]],
+            ["998.00 USD", "995.00 USD"]
+        );
+        assert_eq!((&day["to"], &day["is_final"]), (&json!("2026-01-04T00:00:00.000Z"), &json!(true)));
+        assert_eq!(statement(&desk, "alice", "from=2026-01-04").await["is_final"], false);
+        for (at, free) in [
+            ("2025-12-31", vec![]),
+            ("2026-01-02", vec!["998.00 USD"]),
+            ("2026-01-03T01:00:00%2B01:00", vec!["998.00 USD"]),
+            ("2026-01-03T01:00:00.001%2B01:00", vec!["995.00 USD"]),
+        ] {
+            assert_eq!(texts(&desk.get(&format!("parties/alice/balances?at={at}")).await, "/free"), free, "{at}");
+            assert_eq!(texts(&statement(&desk, "alice", &format!("at={at}")).await["balances"], "/closing/free"), free);
+        }
+        let (mut parts, mut from) = (Vec::new(), Some("2026-01-01".to_owned()));
+        while let Some(next) = from {
+            let part = statement(&desk, "alice", &format!("limit=3&from={next}")).await;
+            from = part["next"].as_str().map(str::to_owned);
+            parts.push(words(&part));
+        }
+        assert_eq!((parts.len(), parts.concat()), (2, movements(&desk, "alice").await));
+        for wrong in
+            ["from=2026-01-03&to=2026-01-01", "at=2026-01-03&to=2026-01-03", "at=today", "format=pdf", "limit=0"]
+        {
+            assert_eq!(desk.get(&format!("parties/alice/statement?{wrong}")).await["status"], 400, "{wrong}");
+        }
+    });
+}
+
+#[test]
+fn what_moved_while_the_desk_was_down_is_read_once() {
+    let (ledger, folder) = (ledger(Some(1)), tempfile::tempdir().unwrap());
+    run_process(async {
+        let desk = TestDesk::funded(&ledger, folder.path()).await;
+        movements(&desk, "alice").await;
+        desk.settle(pay("unrecorded", "1 USD")).await;
+    });
+    run_process(pay_by_wallet(&ledger, folder.path(), 200));
+    for name in ["first", "first", "second"] {
+        run_process(async {
+            let expected = ["issue 1000.00 USD USD", "payment -1.00 USD unrecorded bob", "transfer -2.00 USD"];
+            assert_eq!(movements(&TestDesk::open(&ledger, folder.path(), name).await, "alice").await, expected);
+        });
+    }
+}
+
+#[test]
+fn what_was_pruned_unread_is_a_gap_with_its_sum_and_no_statement_ends_inside_it() {
+    let (ledger, folder) = (ledger(Some(1)), tempfile::tempdir().unwrap());
+    run_process(async { movements(&TestDesk::funded(&ledger, folder.path()).await, "alice").await });
+    run_process(async {
+        for minor_units in [100, 200] {
+            ledger.clock().advance(DAY);
+            pay_by_wallet(&ledger, folder.path(), minor_units).await;
+        }
+        prune(&ledger, 2).await;
+        ledger.clock().advance(DAY);
+        pay_by_wallet(&ledger, folder.path(), 400).await;
+        let desk = TestDesk::open(&ledger, folder.path(), "first").await;
+        assert_eq!(movements(&desk, "alice").await, ["issue 1000.00 USD USD", "gap -3.00 USD", "transfer -4.00 USD"]);
+        assert_eq!(texts(&statement(&desk, "bob", "").await["gaps"], "/until"), ["2026-01-03T00:00:00.000Z"]);
+        for inside in ["balances?at=2026-01-01", "statement?from=2026-01-02", "statement?to=2026-01-02"] {
+            let refusal = desk.get(&format!("parties/alice/{inside}")).await;
+            assert_eq!((&refusal["code"], &refusal["resource"]["name"]), (&json!(308), &json!("gap")), "{refusal}");
+        }
+        let shortened = statement(&desk, "alice", "from=2026-01-02&skip_gaps=true").await;
+        assert_eq!((&shortened["from"], words(&shortened).len()), (&json!("2026-01-03T00:00:00.001Z"), 1));
+        assert!(
+            shortened.get("gaps").is_some() && statement(&desk, "alice", "from=2026-01-04").await.get("gaps").is_none()
+        );
+        for format in ["csv", "semt.017"] {
+            let file = text(desk.send("GET", &format!("parties/alice/statement?format={format}"), &[], ()).await).await;
+            assert!(file.contains("The ledger pruned batches") && file.contains("3.00"), "{file}");
+        }
+
+        let new = TestDesk::open(&ledger, folder.path(), "second").await;
+        assert_eq!(movements(&new, "alice").await, ["gap 997.00 USD", "transfer -4.00 USD"]);
+        // a key that the desk makes has no past
+        new.post_ok("parties", json!({ "name": "carol" })).await;
+        assert_eq!(statement(&new, "carol", "").await.get("gaps"), None);
+    });
+}
+
+#[test]
+fn what_was_recorded_outlasts_pruning_and_is_in_the_backup() {
+    let (ledger, folder) = (ledger(Some(1)), tempfile::tempdir().unwrap());
+    let recorded = run_process(async {
+        let desk = TestDesk::funded(&ledger, folder.path()).await;
+        pay_by_wallet(&ledger, folder.path(), 100).await;
+        let recorded = movements(&desk, "alice").await;
+        back_up(&folder.path().join("first"), DeskLocations::default(), &folder.path().join("copy"), &|_, _| {})
+            .unwrap();
+        recorded
+    });
+    assert!(!folder.path().join("copy/movements.sqlite-wal").exists());
+    run_process(async {
+        prune(&ledger, 1).await;
+        assert_eq!(movements(&TestDesk::open(&ledger, folder.path(), "copy").await, "alice").await, recorded);
+    });
+}
+
+#[test]
+fn a_restore_takes_back_movements_also_if_it_has_undone_no_event() {
+    for has_undone_event in [false, true] {
+        let (old, folder) = (ledger(Some(1)), tempfile::tempdir().unwrap());
+        let new = run_process(async {
+            let desk = TestDesk::funded(&old, folder.path()).await;
+            let kept = pay_by_wallet(&old, folder.path(), 100).await;
+            movements(&desk, "alice").await;
+            if has_undone_event {
+                desk.settle(pay("undone", "2 USD")).await;
+            } else {
+                pay_by_wallet(&old, folder.path(), 200).await;
+            }
+            assert_eq!(movements(&desk, "alice").await.len(), 3);
+            restored(&old, kept, Some(2)).await
+        });
+        run_process(async {
+            for minor_units in [300, 400] {
+                pay_by_wallet(&new, folder.path(), minor_units).await;
+            }
+            let options = if has_undone_event { new_journal(folder.path()) } else { options(folder.path(), "first") };
+            let moved = movements(&TestDesk::with(&new, options).await.unwrap(), "alice").await;
+            assert_eq!(moved[1..], ["transfer -1.00 USD", "transfer -3.00 USD", "transfer -4.00 USD"]);
+        });
+        let names = std::fs::read_dir(folder.path().join("first")).unwrap().map(|entry| entry.unwrap().file_name());
+        assert_eq!(
+            names.into_iter().any(|name| name.to_string_lossy().starts_with("movements.until-")),
+            has_undone_event
+        );
+    }
+}
+
+#[test]
+fn a_file_of_a_later_format_is_refused() {
+    let (ledger, folder) = (ledger(None), tempfile::tempdir().unwrap());
+    run_process(async { drop(TestDesk::funded(&ledger, folder.path()).await) });
+    let file = folder.path().join("first/movements.sqlite");
+    let mut bytes = std::fs::read(&file).unwrap();
+    // the last byte of SQLite's `user_version`
+    assert_eq!(std::mem::replace(&mut bytes[63], 2), 1);
+    std::fs::write(&file, bytes).unwrap();
+    let refused: Option<DeskFault> = run_process(TestDesk::with(&ledger, options(folder.path(), "first"))).err();
+    assert!(refused.unwrap().to_string().contains("it has format 2, and this program reads 1"));
+}
+
+#[test]
+fn a_party_that_is_followed_later_gets_its_past() {
+    with_desk(async |desk, ledger, _| {
+        let carol = Account::open(&ledger.client(), Key::from_seed([7; 32])).await.unwrap();
+        let mut named = json!({ "name": "carol", "address": carol.party().address() });
+        desk.post_ok("parties", named.clone()).await;
+        carol.issue("X".parse().unwrap(), carol.party(), Quantity::new(1)).await.unwrap();
+        desk.settle(changed(&pay("P", "1 USD"), json!({ "counterparty": "carol" }))).await;
+        assert_eq!(desk.get("parties/carol/statement").await["status"], 404);
+        named["follow"] = true.into();
+        desk.post_ok("parties", named).await;
+        assert_eq!(movements(&desk, "carol").await, ["unknown 1 X@carol", "payment 1.00 USD alice"]);
+        carol.issue("X".parse().unwrap(), carol.party(), Quantity::new(2)).await.unwrap();
+        assert_eq!(movements(&desk, "carol").await[2..], ["transfer 2 X@carol"]);
+    });
+}
+
+#[test]
+fn the_page_shows_a_statement_and_its_files_only_to_those_who_see_the_party() {
+    with_desk(async |desk, _, _| {
+        desk.settle(swap("=SUM(A1)")).await;
+        let token = json!({ "name": "bobs", "rights": ["see"], "parties": ["bob"], "confined": true });
+        let bobs = desk.as_token(&desk.post_ok("tokens", token).await["secret"]);
+        let cookie = cookie(&desk, &bobs.token).await;
+        let open = async |path: &str| visit(&desk, path, &[("cookie", &cookie)], None).await;
+        let screen = text(open("/statements").await).await;
+        for part in ["Closing balance", "=SUM(A1)", "/statements/download?format=csv&amp;from=2026-01-01&amp;party=bob"]
+        {
+            assert!(screen.contains(part), "{part}: {screen}");
+        }
+        assert!(text(open("/statements?from=2026-01-01+00%3A01").await).await.contains("Opening balance"));
+        assert!(text(open("/statements?from=soon").await).await.contains("This is a date or a time"));
+        for (format, part) in [
+            ("csv", ",bob,BOND,-5,-5,0,45,'=SUM(A1),alice,"),
+            ("semt.002", "<AggtBal><ShrtLngInd>LONG</ShrtLngInd><Qty><Qty><Qty><Unit>45<"),
+            ("semt.017", "<Amt Ccy=\"USD\">100.50</Amt><CdtDbt>CRDT"),
+        ] {
+            let file = text(open(&format!("/statements/download?party=bob&format={format}")).await).await;
+            assert!(file.contains(part), "{file}");
+            assert_eq!(
+                file,
+                text(bobs.send("GET", &format!("parties/bob/statement?format={format}"), &[], ()).await).await
+            );
+        }
+        for path in ["/statements?party=alice", "/statements/download?party=alice&format=csv"] {
+            assert_eq!(open(path).await.status(), 403, "{path}");
+        }
+        for path in ["parties/alice/statement", "parties/alice/balances?at=2026-01-01"] {
+            assert_eq!(bobs.get(path).await["status"], 403, "{path}");
+        }
+    });
+}
