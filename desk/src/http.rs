@@ -4,6 +4,7 @@ pub(crate) mod guard;
 mod dry_run;
 mod repeats;
 mod instructions;
+mod kept;
 mod files;
 pub(crate) mod results;
 pub(crate) mod mappings;
@@ -42,6 +43,16 @@ pub(crate) fn router(desk: &Arc<Desk>) -> Router<Arc<Desk>> {
         .route("/v1/files/{id}/answer", get(results::get_file_answer))
         .route("/v1/failures", get(results::list_failures))
         .route("/v1/failures/{id}/dismiss", post(results::dismiss_failure))
+        .route("/v1/instructions", post(kept::keep_instruction).get(kept::list_instructions))
+        .route("/v1/instructions/{reference}", get(kept::get_instruction))
+        .route("/v1/instructions/{reference}/hold", post(kept::hold_instruction))
+        .route("/v1/instructions/{reference}/release", post(kept::release_instruction))
+        .route("/v1/instructions/{reference}/approve", post(kept::approve_instruction))
+        .route("/v1/instructions/{reference}/amend", post(kept::amend_instruction))
+        .route("/v1/instructions/{reference}/cancel", post(kept::cancel_instruction))
+        .route("/v1/day", get(kept::get_day))
+        .route("/v1/day/release", post(kept::release_day))
+        .route("/v1/settings", get(kept::get_settings).post(kept::change_settings))
         .route("/v1/mappings", get(mappings::list_mappings).post(mappings::save_mapping))
         .route("/v1/mappings/{name}", get(mappings::get_mapping).delete(mappings::remove_mapping))
         .route("/v1/events", get(events::watch_events))

@@ -62,6 +62,14 @@ impl Caller for Principal {
         self.log(&AccessEntry::Instruction { index, instruction })
     }
 
+    fn record_change(&self, what: &str, to: serde_json::Value) -> Result<(), Problem> {
+        self.log(&AccessEntry::Change { what, to })
+    }
+
+    fn name(&self) -> &str {
+        &self.token.name
+    }
+
     fn still_valid(&self) -> Result<(), Problem> {
         self.tokens.still_valid(&self.token)
     }

@@ -19,6 +19,7 @@ pub(crate) fn http_failure(error: EngineError) -> HttpFailure {
         | EngineError::NotProposed(_)
         | EngineError::NameTaken(_)
         | EngineError::ProposalEnded(_)
+        | EngineError::InstructionEnded(_)
         | EngineError::FileUnreadable(_)
         | EngineError::TradeMismatch(_) => HttpFailure::numbered(error.code(), error.detail()),
     }

@@ -209,6 +209,13 @@ impl Assets {
         ))
     }
 
+    /// The asset of an amount such as `0.00 USD`, which [`Self::amount`] refuses.
+    pub(crate) fn asset_of_zero(&self, text: &str) -> Option<AssetType> {
+        let (number, asset) = self.names.split_amount("amount", text).ok()?;
+        let is_zero = number.starts_with('0') && number.replacen('.', "", 1).bytes().all(|digit| digit == b'0');
+        self.names.asset("amount", asset).ok().filter(|_| is_zero)
+    }
+
     fn parts(&self, field: &str, text: &str) -> Result<(DecimalAmount, AssetType), Problem> {
         let wrong = |why: &dyn Display| Problem::bad_request(field, why.to_string());
         let (number, asset) = self.names.split_amount(field, text)?;

@@ -15,6 +15,16 @@ pub trait Caller: Send + Sync + Debug + 'static {
     /// Records an instruction before it is carried out. `index` is its place in the request, or its line in the file.
     fn record_start(&self, index: usize, instruction: &Instruction) -> Result<(), Problem>;
 
+    /// Records that an instruction is about to be kept or changed.
+    fn record_change(&self, _what: &str, _to: serde_json::Value) -> Result<(), Problem> {
+        Ok(())
+    }
+
+    /// Its name in the history of a kept instruction. An approval needs another name than the author's.
+    fn name(&self) -> &str {
+        "owner"
+    }
+
     /// Refuses a caller that has lost its rights since its request began.
     fn still_valid(&self) -> Result<(), Problem>;
 

@@ -25,6 +25,7 @@ use crate::error::EngineError;
 use crate::follower::Follower;
 use crate::holdings::Holdings;
 use crate::instruction::{Commitment, DeskOperation, Instruction, ProposalName, Resolution, Resolver};
+use crate::kept::KeptGate;
 use crate::lookup::Lookup;
 use crate::names::Names;
 use crate::proposals::Proposals;
@@ -71,6 +72,7 @@ pub struct DryRuns {
     pub(crate) names: Arc<Names>,
     pub(crate) resolver: Arc<Resolver>,
     pub(crate) decimals: Arc<DecimalsGuard>,
+    pub(crate) gate: Arc<KeptGate>,
     pub(crate) follower: Arc<Follower>,
     pub(crate) lookup: Arc<Lookup>,
     pub(crate) proposals: Arc<Proposals>,
@@ -114,6 +116,7 @@ struct LedgerFindings {
 impl DryRuns {
     /// A dry run for the instructions of one request.
     pub fn begin(self: &Arc<Self>, caller: Arc<dyn Caller>) -> DryRun {
+        let caller = self.gate.without_approval(&caller);
         let request = Arc::new(DryRequest { desk: Arc::clone(self), caller, is_current: OnceCell::new() });
         DryRun { request, lookups: Arc::new(Semaphore::new(LOOKUPS_MAX)), forecast: None }
     }
@@ -173,7 +176,9 @@ impl DryRequest {
         let DryRuns { names, resolver, decimals, follower, lookup, proposals, .. } = &*self.desk;
         self.caller.still_valid()?;
         self.is_current.get_or_try_init(async || follower.until_current().await.map(drop)).await?;
-        let Resolution { party, operation } = decimals.try_out(&*self.caller, instruction).await?;
+        let resolution = decimals.try_out(&*self.caller, instruction).await?;
+        self.desk.gate.expect_not_kept(&*self.caller, &resolution)?;
+        let Resolution { party, operation } = resolution;
         if let DeskOperation::Referenced(_, Commitment::Swap(swap)) = &operation {
             swap_signers(names, &*self.caller, swap.parties)?;
         }

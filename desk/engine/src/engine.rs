@@ -6,6 +6,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use client::Client;
+use futures::FutureExt;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
@@ -20,6 +21,7 @@ use crate::follower::Follower;
 use crate::holdings::Holdings;
 use crate::instruction::Resolver;
 use crate::journal::{self, Journal, former_parties};
+use crate::kept::{Day, DayDependencies, DayFile};
 use crate::keys::KeyService;
 use crate::lookup::Lookup;
 use crate::names::Names;
@@ -67,6 +69,7 @@ pub struct Engine {
     direct: Arc<DirectSender>,
     settler: Arc<Settler>,
     dry_runs: Arc<DryRuns>,
+    day: Arc<Day>,
     signing: ExternalSigning,
     holdings: Arc<Holdings>,
     statements: Statements,
@@ -102,6 +105,7 @@ impl Engine {
         };
         let names = Names::open(&client, &disk, address_book, &folder, keys, former)?;
         let strategies = Strategies::new(&client, &outbox, strategies, &names.book())?;
+        let day_file = DayFile::open(&*disk, &folder, new_journal || !disk.exists(&folder.join(journal::file::FILE)))?;
         let journal = Journal::open(&*disk, &folder.join(journal::file::FILE), new_journal.then(|| client.now()))?;
 
         let pulse = Arc::new(Pulse::default());
@@ -116,7 +120,7 @@ impl Engine {
         let proposals = Proposals::new(&client, &journal, &names, &follower, &lookup, &direct, &presenter);
         let committer = Committer::new(&journal, &follower, &lookup, &proposals, &strategies, &direct, &presenter);
         let decimals = DecimalsGuard::new(&client, &names, &assets, &resolver, &lookup, &presenter);
-        let settler = Settler::new(&client, &names, &decimals, committer, &proposals, &presenter, &pulse);
+        let settler = Settler::new(&client, &names, &decimals, &day_file.gate, committer, &presenter, &pulse);
         let spool = Spool::new(&client, &disk, folder.clone());
         let planner = Planner::new(&names, &assets, &resolver, &presenter);
         let matcher = Matcher::new(&client, Standings::new(&journal, &lookup), &follower, &names, &presenter, &settler);
@@ -129,6 +133,7 @@ impl Engine {
             names: Arc::clone(&names),
             resolver: Arc::clone(&resolver),
             decimals: Arc::clone(&decimals),
+            gate: Arc::clone(&day_file.gate),
             follower: Arc::clone(&follower),
             lookup: Arc::clone(&lookup),
             proposals: Arc::clone(&proposals),
@@ -136,6 +141,21 @@ impl Engine {
             strategies: Arc::clone(&strategies),
             presenter: Arc::clone(&presenter),
         });
+        let parts = DayDependencies {
+            client: client.clone(),
+            disk: Arc::clone(&disk),
+            outbox: outbox.clone(),
+            journal: Arc::clone(&journal),
+            names: Arc::clone(&names),
+            assets: Arc::clone(&assets),
+            follower: Arc::clone(&follower),
+            lookup: Arc::clone(&lookup),
+            proposals: Arc::clone(&proposals),
+            settler: Arc::clone(&settler),
+            holdings: Arc::clone(&holdings),
+            presenter: Arc::clone(&presenter),
+        };
+        let day = Day::new(day_file, parts);
         Ok(Arc::new(Self {
             signing: ExternalSigning::new(&client, &assets, &decimals, &follower, &lookup, &proposals, &presenter),
             files: Files::new(&client, &spool, &folder, &follower, &warnings, &holdings, lines),
@@ -155,6 +175,7 @@ impl Engine {
             direct,
             settler,
             dry_runs,
+            day,
             holdings,
             spool,
             stopping,
@@ -169,8 +190,16 @@ impl Engine {
                 return fault;
             }
             let recording = Box::pin(self.statements.record_for_ever(self.statements.start().await));
+            if let Err(fault) = self.day.start().boxed().await {
+                return fault;
+            }
             self.started.send_replace(true);
-            futures::future::join3(self.names.reload_for_ever(), self.proofs.keep_for_ever(), recording).await.0
+            let upkeep = futures::future::join3(self.names.reload_for_ever(), self.proofs.keep_for_ever(), recording);
+            tokio::select! {
+                biased;
+                (never, ..) = upkeep => never,
+                fault = self.day.run().boxed() => fault,
+            }
         };
         let fault = tokio::select! {
             // in a fixed order, so that a simulation replays
@@ -271,6 +300,11 @@ impl Engine {
     /// Carries out instructions.
     pub fn settler(&self) -> &Arc<Settler> {
         &self.settler
+    }
+
+    /// Keeps instructions until they can settle.
+    pub fn day(&self) -> &Arc<Day> {
+        &self.day
     }
 
     /// Says what instructions would do.

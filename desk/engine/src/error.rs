@@ -35,6 +35,8 @@ pub enum EngineError {
     NameTaken(String),
     /// The proposal was rejected or withdrawn, or has expired.
     ProposalEnded(String),
+    /// The kept instruction has settled, was cancelled or has expired.
+    InstructionEnded(String),
     /// The file is no file of trades.
     FileUnreadable(String),
     /// The counterparty has proposed something else under the reference.
@@ -56,6 +58,7 @@ impl EngineError {
             Self::NotProposed(_) => codes::NOT_PROPOSED,
             Self::NameTaken(_) => codes::NAME_TAKEN,
             Self::ProposalEnded(_) => codes::PROPOSAL_ENDED,
+            Self::InstructionEnded(_) => codes::INSTRUCTION_ENDED,
             Self::FileUnreadable(_) => codes::FILE_UNREADABLE,
             Self::TradeMismatch(_) => codes::TRADE_MISMATCH,
         }
@@ -81,6 +84,7 @@ impl EngineError {
             | Self::NotProposed(detail)
             | Self::NameTaken(detail)
             | Self::ProposalEnded(detail)
+            | Self::InstructionEnded(detail)
             | Self::FileUnreadable(detail)
             | Self::TradeMismatch(detail) => detail.clone(),
         };
@@ -106,6 +110,7 @@ impl EngineError {
             | Self::NotProposed(_)
             | Self::NameTaken(_)
             | Self::ProposalEnded(_)
+            | Self::InstructionEnded(_)
             | Self::TradeMismatch(_) => true,
             Self::Problem(_) | Self::ValidTooLong(_) | Self::NoKey(_) | Self::FileUnreadable(_) => false,
         }

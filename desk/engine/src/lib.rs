@@ -53,6 +53,7 @@ mod signing;
 mod holdings;
 mod statements;
 mod dry_run;
+mod kept;
 mod files;
 mod recovery;
 mod engine;
@@ -80,6 +81,11 @@ pub use instruction::{FurtherReferences, Instruction, InstructionAction};
 pub use journal::{
     GapCause, HistoryPoint, Journal, JournalGap, JournalPage, JournalSearch, ReferencePart, SettlementFilter,
     SoughtAmount,
+};
+pub use kept::{
+    Amendment, CashTolerance, Day, DaySettings, DaySums, DeskTimeZone, FieldDifference, KeptAction, KeptChange,
+    KeptName, KeptPage, KeptPreview, KeptRequest, KeptSearch, KeptSettlement, KeptState, KeptStep, KeptView, NearMatch,
+    SettlementDate, StateSum,
 };
 pub use keys::KeyService;
 pub use lookup::{FoundSettlement, Lookup};

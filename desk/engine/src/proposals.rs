@@ -244,7 +244,7 @@ fn terms_of(record: &SettlementRecord) -> Terms {
 }
 
 /// A transaction does not name the place of its input, so that is left at 0.
-fn output_of((origin, locked): &(Origin, Allocation)) -> LiveOutput {
+pub(crate) fn output_of((origin, locked): &(Origin, Allocation)) -> LiveOutput {
     let contract = Contract::Allocation(*locked);
     let place = Place { sequence: Sequence::default(), index: origin.index };
     LiveOutput { id: origin.output_id(&contract), origin: *origin, place, contract }

@@ -160,7 +160,7 @@ fn is_forgotten(outcome: &Outcome) -> bool {
     matches!(outcome, Outcome::Unknown { problem, .. } if problem.kind == ProblemKind::PositionUnavailable)
 }
 
-fn references_of(transaction: &SignedTransaction) -> Vec<(Party, SettlementReference)> {
+pub(crate) fn references_of(transaction: &SignedTransaction) -> Vec<(Party, SettlementReference)> {
     let notes = ReceivedTransaction::decode(transaction.bytes()).map(|received| received.into_transaction().body.notes);
     let reference = |note| match note {
         Note::Reference { party, reference, .. } => Some((party, reference)),

@@ -6,6 +6,7 @@
 //! ```
 
 mod swaps;
+mod kept;
 
 use std::mem::ManuallyDrop;
 use std::sync::Arc;
@@ -29,6 +30,7 @@ use crate::instruction::{
     Commitment, DeskOperation, Instruction, InstructionAction, ProposalName, Resolution, Resolver,
 };
 use crate::journal::Journal;
+use crate::kept::KeptGate;
 use crate::keyed::Keyed;
 use crate::lookup::Lookup;
 use crate::names::Names;
@@ -69,6 +71,7 @@ pub struct Settler {
     names: Arc<Names>,
     resolver: Arc<Resolver>,
     decimals: Arc<DecimalsGuard>,
+    gate: Arc<KeptGate>,
     committer: Committer,
     proposals: Arc<Proposals>,
     presenter: Arc<Presenter>,
@@ -82,8 +85,8 @@ impl Settler {
         client: &Client,
         names: &Arc<Names>,
         decimals: &Arc<DecimalsGuard>,
+        gate: &Arc<KeptGate>,
         committer: Committer,
-        proposals: &Arc<Proposals>,
         presenter: &Arc<Presenter>,
         pulse: &Arc<Pulse>,
     ) -> Arc<Self> {
@@ -92,8 +95,9 @@ impl Settler {
             names: Arc::clone(names),
             resolver: Arc::clone(decimals.resolver()),
             decimals: Arc::clone(decimals),
+            gate: Arc::clone(gate),
+            proposals: Arc::clone(&committer.proposals),
             committer,
-            proposals: Arc::clone(proposals),
             presenter: Arc::clone(presenter),
             pulse: Arc::clone(pulse),
             permits: Arc::new(Semaphore::new(IN_FLIGHT_MAX)),
@@ -211,7 +215,7 @@ impl Settler {
         let due = self.await_turn(&mut turn, caller, instruction).await;
         recorded?;
         let result = match due {
-            Ok(()) => self.carry_out(&**caller, instruction).await,
+            Ok(()) => self.carry_out(&*self.gate.without_approval(caller), instruction).await,
             Err(problem) => Err(problem.into()),
         };
         if result.as_ref().is_err_and(EngineError::is_unknown) {
@@ -233,7 +237,7 @@ impl Settler {
     ) -> Result<(Party, SettlementRecord), EngineError> {
         caller.still_valid()?;
         let Resolution { party, operation } = match self.decimals.read(caller, instruction).await? {
-            Reading::Resolved(resolution) => resolution,
+            Reading::Resolved(resolution) => self.gate.expect_not_kept(caller, &resolution).map(|()| resolution)?,
             Reading::Repeated(resolution, record) => return Ok((resolution.party, *record)),
         };
         let signer = || {

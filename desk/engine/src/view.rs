@@ -11,6 +11,7 @@ use utoipa::ToSchema;
 
 use crate::assets::Assets;
 use crate::error::EngineError;
+use crate::kept::offer::OfferReference;
 use crate::lookup::FoundSettlement;
 use crate::names::Names;
 use crate::position::ReaderPosition;
@@ -156,7 +157,10 @@ impl Presenter {
     /// The reference of the party that asks; else one of the desk's parties; else any.
     pub fn nearest_reference<'a>(&self, record: &'a SettlementRecord, viewer: Option<Party>) -> Option<&'a str> {
         let distance = |party: &Party| (Some(*party) != viewer, !self.names.is_followed(party));
-        record.references.iter().min_by_key(|(party, ..)| distance(party)).map(|(_, reference, _)| reference.as_str())
+        let own = OfferReference::of(record).filter(|_| record.status() == SettlementStatus::Settled);
+        let given = record.references.iter().map(|(party, reference, _)| (*party, reference.as_str()));
+        let nearest = own.map(|(seller, offer)| (seller, offer.own)).into_iter().chain(given);
+        nearest.min_by_key(|(party, _)| distance(party)).map(|(_, reference)| reference)
     }
 
     /// As [`Self::view`], for several.

@@ -4,7 +4,7 @@ use utoipa::openapi::path::{ParameterBuilder, ParameterIn};
 use utoipa::openapi::security::{Http, HttpAuthScheme, SecurityScheme};
 use utoipa::{OpenApi, PartialSchema};
 
-use super::{assets, events, files, instructions, mappings, parties, passes, settlements, signing, tokens};
+use super::{assets, events, files, instructions, kept, mappings, parties, passes, settlements, signing, tokens};
 
 #[derive(OpenApi)]
 #[openapi(
@@ -22,6 +22,18 @@ use super::{assets, events, files, instructions, mappings, parties, passes, sett
         super::results::get_file_answer,
         super::results::list_failures,
         super::results::dismiss_failure,
+        kept::keep_instruction,
+        kept::list_instructions,
+        kept::get_instruction,
+        kept::hold_instruction,
+        kept::release_instruction,
+        kept::approve_instruction,
+        kept::amend_instruction,
+        kept::cancel_instruction,
+        kept::get_day,
+        kept::release_day,
+        kept::get_settings,
+        kept::change_settings,
         mappings::list_mappings,
         mappings::get_mapping,
         mappings::save_mapping,
@@ -47,7 +59,7 @@ use super::{assets, events, files, instructions, mappings, parties, passes, sett
         tokens::add_token,
         tokens::revoke_token,
     ),
-    tags((name = "settlements"), (name = "mappings"), (name = "streams"), (name = "names"), (name = "signing"), (name = "tokens"))
+    tags((name = "settlements"), (name = "instructions"), (name = "mappings"), (name = "streams"), (name = "names"), (name = "signing"), (name = "tokens"))
 )]
 struct DeskDocument;
 

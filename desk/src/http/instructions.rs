@@ -46,7 +46,7 @@ const LINES_PER_CHUNK: usize = 256;
 pub(super) struct SettleQuery {
     /// Only check what would happen, and change nothing.
     #[param(value_type = Option<bool>)]
-    dry_run: Option<String>,
+    pub(super) dry_run: Option<String>,
 }
 
 /// One instruction, or several.
@@ -113,7 +113,7 @@ pub(super) async fn settle(
         return Ok(settle_lines(handling, request.into_body()).await);
     }
     let body = read_body(request.into_body()).await?;
-    if body.strip_prefix("\u{feff}".as_bytes()).unwrap_or(&body).trim_ascii_start().starts_with(b"[") {
+    if is_array(&body) {
         return settle_array(handling, &body).await;
     }
     let instruction =
@@ -145,6 +145,10 @@ impl Handling {
             Self::Check(dry_run) => BegunInstruction::Checking(dry_run.check(index, instruction).await),
         })
     }
+}
+
+pub(super) fn is_array(body: &[u8]) -> bool {
+    body.strip_prefix("\u{feff}".as_bytes()).unwrap_or(body).trim_ascii_start().starts_with(b"[")
 }
 
 fn suggest_json_lines(problem: Problem) -> Problem {

@@ -10,6 +10,8 @@ mod files;
 mod history;
 mod holds;
 mod messages;
+mod kept;
+mod matching;
 mod mappings;
 mod instructions;
 mod names;

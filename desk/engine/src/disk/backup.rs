@@ -19,10 +19,11 @@ use serde::Serialize;
 
 use crate::error::DeskFault;
 use crate::journal::file::{FILE, LOCK_TIMEOUT, format_of, is_locked};
+use crate::kept;
 
 const OUTBOX: &str = "outbox";
 /// The databases besides the journal. Each is copied as of one moment.
-const DATABASES: [&str; 3] = ["instructions.sqlite", "results.sqlite", "movements.sqlite"];
+const DATABASES: [&str; 3] = [kept::store::FILE, "results.sqlite", "movements.sqlite"];
 const KEYS: &str = "keys";
 /// Where the desk has noted what it keeps elsewhere: in each line a usual name, a space and a path.
 const LOCATIONS: &str = "locations.txt";
@@ -209,7 +210,12 @@ impl DeskBackup {
 
     fn copy_database(&mut self, from: &Path, to: &Path) -> Result<(), DeskFault> {
         create(to).map_err(|fault| DeskFault::file(to, fault))?;
+        let mark = |()| match from.ends_with(kept::store::FILE) {
+            true => Connection::open(to)?.execute_batch(kept::store::MARK_AS_BACKUP),
+            false => Ok(()),
+        };
         vacuum_into(from, to)
+            .and_then(mark)
             .map_err(|fault| DeskFault::file(from, format!("cannot be copied to {}: {fault}", to.display())))?;
         (self.files, self.bytes) = (self.files + 1, self.bytes + fs::metadata(to).map_or(0, |file| file.len()));
         sync(to)

@@ -12,6 +12,7 @@ use rusqlite::{Connection, OptionalExtension, Params, Result, Row, params};
 
 use super::alike;
 use super::gaps::{GapCause, HistoryPoint, JournalGap};
+use crate::kept::offer::OfferReference;
 use crate::record::{SettlementRecord, SettlementStatus};
 
 /// The version of the tables and of the encodings in them.
@@ -165,7 +166,7 @@ impl JournalTables<'_> {
         for (party, reference) in &event.references {
             self.add_given(party, reference, position)?;
         }
-        Ok(())
+        OfferReference::used_by(&record).map_or(Ok(()), |(seller, own)| self.add_given(&seller, &own, position))
     }
 
     pub(super) fn of_terms(&self, terms: &TermsId) -> Result<Option<SettlementRecord>> {

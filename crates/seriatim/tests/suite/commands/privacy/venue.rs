@@ -66,6 +66,11 @@ impl Venue {
         settle("pay", "MARK-PAID", both, &["712345.01 USD"]);
         let settled = settle("swap", "MARK-SETTLED", both, &["723456.02 USD", "74567804 BOND"]);
         let open = settle("propose", "MARK-OPEN", both, &["734567.03 USD", "75678905 BOND"]);
+        let kept = json!({
+            "action": "trade", "reference": "MARK-KEPT", "party": both[0], "counterparty": both[1],
+            "deliver": "712345.01 USD", "receive": "74567804 BOND",
+        });
+        venue.administer("POST /v1/instructions", &kept);
         settle("pay", LAST_REFERENCE, ["carol", "bank"], &["1 BOND"]);
         settle("issue", LAST_REFERENCE, ["bank", "marked-alice"], &["1 BOND"]);
         (venue.open, venue.settled) = (open, settled);
@@ -135,8 +140,9 @@ impl Venue {
 
     /// Everything that Carol must not learn, each in every encoding that an answer could have.
     pub(super) fn marks(&self) -> Vec<Vec<u8>> {
-        let mut texts =
-            ["MARK-PAID", "MARK-SETTLED", "MARK-OPEN", "marked-alice", "marked-bob"].map(str::to_owned).to_vec();
+        let mut texts = ["MARK-PAID", "MARK-SETTLED", "MARK-OPEN", "MARK-KEPT", "marked-alice", "marked-bob"]
+            .map(str::to_owned)
+            .to_vec();
         let mut binary: Vec<Vec<u8>> = texts.iter().map(|text| text.clone().into_bytes()).collect();
         for units in AMOUNTS {
             binary.push(units.to_le_bytes()[..8].to_vec());

@@ -1,0 +1,158 @@
+//! What the parties of waiting instructions have free, and when that has to be read again.
+//!
+//! It is an estimate: the ledger decides. Too much lets an attempt fail, too little is corrected when an attempt ends.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use ledger::{AssetType, Party};
+use tokio::time::Instant;
+
+/// Reads under way at most.
+const READS_MAX: usize = 8;
+/// Unless an instruction has asked for it, the pause after a read is this many times as long, so that payments are not slowed.
+const PAUSE_FACTOR: u32 = 9;
+/// The shortest such pause.
+const PAUSE_MIN: Duration = Duration::from_millis(50);
+
+/// A party's holding of one asset.
+pub(super) type Account = (Party, AssetType);
+/// Minor units by asset.
+pub(super) type Amounts = BTreeMap<AssetType, i128>;
+
+/// What an attempt takes from an account.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) struct Need {
+    pub(super) account: Account,
+    pub(super) quantity: i128,
+}
+
+#[derive(Debug, Default)]
+struct PartyFunds {
+    /// The needs that wait or are under way.
+    users: usize,
+    /// What was read, less what attempts may have taken since.
+    free: Option<Amounts>,
+    /// The tick at which that read began.
+    as_of: u64,
+    /// What the attempts under way take.
+    reserved: Amounts,
+    /// The tick of the read under way, and what it may not show.
+    reading: Option<(u64, Amounts)>,
+    rests_until: Option<Instant>,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Funds {
+    parties: BTreeMap<Party, PartyFunds>,
+    /// Those to read at once, and those to read after their pause.
+    urgent: BTreeSet<Party>,
+    stale: BTreeSet<Party>,
+    reads: usize,
+    /// Counts the reads that have begun.
+    tick: u64,
+}
+
+impl Funds {
+    pub(super) const fn tick(&self) -> u64 {
+        self.tick
+    }
+
+    pub(super) fn len(&self) -> usize {
+        self.parties.len()
+    }
+
+    pub(super) fn free(&self, (party, asset): &Account) -> Option<i128> {
+        Some(self.parties.get(party)?.free.as_ref()?.get(asset).copied().unwrap_or_default().max(0))
+    }
+
+    /// Whether a read has ended that began after this tick.
+    pub(super) fn is_newer(&self, party: &Party, tick: u64) -> bool {
+        self.parties.get(party).is_some_and(|funds| funds.as_of > tick)
+    }
+
+    /// Follows a party's funds until [`Self::unwatch`], and has them read.
+    pub(super) fn watch(&mut self, party: Party) {
+        self.parties.entry(party).or_default().users += 1;
+        self.urgent.insert(party);
+    }
+
+    pub(super) fn unwatch(&mut self, party: Party) {
+        self.parties.entry(party).and_modify(|funds| funds.users -= 1);
+        self.forget_if_unused(party);
+    }
+
+    pub(super) fn reserve(&mut self, Need { account: (party, asset), quantity }: Need) {
+        let funds = self.parties.entry(party).or_default();
+        funds.users += 1;
+        *funds.reserved.entry(asset).or_default() += quantity;
+        funds.free.iter_mut().for_each(|free| *free.entry(asset).or_default() -= quantity);
+        funds.reading.iter_mut().for_each(|(_, unseen)| *unseen.entry(asset).or_default() += quantity);
+    }
+
+    /// Ends a reservation, whether the funds were spent or not.
+    pub(super) fn release(&mut self, Need { account: (party, asset), quantity }: Need) {
+        *self.parties.entry(party).or_default().reserved.entry(asset).or_default() -= quantity;
+        self.urgent.insert(party);
+        self.unwatch(party);
+    }
+
+    /// Notes that a party may have received something.
+    pub(super) fn suspect(&mut self, party: Party) {
+        if self.parties.contains_key(&party) {
+            self.stale.insert(party);
+        }
+    }
+
+    pub(super) fn suspect_all(&mut self) {
+        self.stale.extend(self.parties.keys());
+    }
+
+    pub(super) fn has_reads_to_begin(&self) -> bool {
+        !self.urgent.is_empty() || !self.stale.is_empty()
+    }
+
+    /// The parties to read now.
+    pub(super) fn begin_reads(&mut self) -> Vec<Party> {
+        let now = Instant::now();
+        let is_idle = |party: &&Party| self.parties.get(party).is_some_and(|funds| funds.reading.is_none());
+        let has_rested = |party: &&Party| self.parties.get(party).is_some_and(|it| it.rests_until <= Some(now));
+        let stale = self.stale.difference(&self.urgent).filter(has_rested);
+        let mut due: Vec<Party> = self.urgent.iter().chain(stale).filter(is_idle).copied().collect();
+        due.sort_by_key(|party| self.parties.get(party).map(|funds| funds.as_of));
+        due.truncate(READS_MAX - self.reads);
+        for party in &due {
+            (self.tick, self.reads) = (self.tick + 1, self.reads + 1);
+            self.urgent.remove(party);
+            self.stale.remove(party);
+            self.parties.entry(*party).and_modify(|funds| funds.reading = Some((self.tick, funds.reserved.clone())));
+        }
+        due
+    }
+
+    /// `None` if the read has failed.
+    pub(super) fn end_read(&mut self, party: Party, read: Option<Amounts>, took: Duration) {
+        self.reads -= 1;
+        let funds = self.parties.entry(party).or_default();
+        let (tick, unseen) = funds.reading.take().unwrap_or_default();
+        match read {
+            Some(mut free) => {
+                unseen.into_iter().for_each(|(asset, quantity)| *free.entry(asset).or_default() -= quantity);
+                (funds.free, funds.as_of) = (Some(free), tick);
+                // a slow read says more about an outage than about its cost
+                let pause = (took.min(Duration::from_secs(1)) * PAUSE_FACTOR).max(PAUSE_MIN);
+                funds.rests_until = Some(Instant::now() + pause);
+            }
+            None => _ = self.urgent.insert(party),
+        }
+        self.forget_if_unused(party);
+    }
+
+    fn forget_if_unused(&mut self, party: Party) {
+        if self.parties.get(&party).is_some_and(|funds| funds.users == 0 && funds.reading.is_none()) {
+            self.parties.remove(&party);
+            self.urgent.remove(&party);
+            self.stale.remove(&party);
+        }
+    }
+}

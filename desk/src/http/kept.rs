@@ -1,0 +1,267 @@
+//! Instructions that the desk keeps until they can settle, the day's sums, and their settings.
+
+use std::sync::Arc;
+
+use axum::Json;
+use axum::extract::{Request, State};
+use desk_engine::{
+    Amendment, Caller, DaySettings, DaySums, EngineError, KeptChange, KeptName, KeptPage, KeptPreview, KeptRequest,
+    KeptSearch, KeptView,
+};
+use proto::{Problem, ProblemKind};
+use rest::{HttpFailure, PathParameter, ProblemDetails, QueryParameters, Transient, json_body, json_items};
+use serde::{Deserialize, Serialize};
+use utoipa::{IntoParams, ToSchema};
+
+use super::dry_run::{is_dry_run, misplaced_dry_run};
+use super::guard::{JsonBody, MayAdminister, MaySee, MaySettle, read_body};
+use super::instructions::{SettleQuery, is_array};
+use super::{Answered, DeskState};
+use crate::desk::Desk;
+use crate::principal::Principal;
+use crate::problems::http_failure;
+
+/// Most instructions in an array, whose results are all kept until the last one.
+const ARRAY_MAX: usize = 10_000;
+
+/// One instruction to keep, or several.
+#[derive(Debug, Serialize, ToSchema)]
+#[serde(untagged)]
+#[expect(dead_code, reason = "it describes the body, whose items are read one by one so that each fails by itself")]
+pub(super) enum InstructionsToKeep {
+    One(Box<KeptRequest>),
+    Many(Vec<KeptRequest>),
+}
+
+/// The instruction as it is now, or in a dry run what it would be; for an array, a result for each.
+#[derive(Debug, Serialize, ToSchema)]
+#[serde(untagged)]
+pub(super) enum KeptAnswer {
+    One(Box<KeptView>),
+    DryRun(KeptPreview),
+    Many(Vec<KeptResult>),
+}
+
+/// What became of one of several instructions. It has an `instruction`, a `problem`, or in a dry run `would`.
+#[derive(Debug, Serialize, ToSchema)]
+pub(super) struct KeptResult {
+    /// Its place in the request, from 0.
+    index: usize,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    instruction: Option<Box<KeptView>>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    would: Option<KeptPreview>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    problem: Option<Box<ProblemDetails>>,
+}
+
+#[derive(Debug, Deserialize, IntoParams)]
+#[serde(deny_unknown_fields)]
+#[into_params(parameter_in = Query)]
+pub(super) struct OwnerQuery {
+    /// Whose reference it is. It is needed only if several parties use it.
+    party: Option<String>,
+}
+
+#[derive(Debug, Deserialize, IntoParams)]
+#[serde(deny_unknown_fields)]
+#[into_params(parameter_in = Query)]
+pub(super) struct ChangeQuery {
+    /// Whose reference it is. It is needed only if several parties use it.
+    party: Option<String>,
+    /// Refuse the change if the instruction has been amended since it had this version.
+    version: Option<u32>,
+    /// Only check what would happen, and change nothing.
+    #[param(value_type = Option<bool>)]
+    dry_run: Option<String>,
+}
+
+/// How many instructions were released.
+#[derive(Debug, Serialize, ToSchema)]
+pub(super) struct Released {
+    released: usize,
+}
+
+/// Keep an instruction until it can settle
+///
+/// It settles by itself once it is approved, due, matched and funded. The answer comes when it is durable, and has settled or is known
+/// to wait. Sending it again gives its present state. The items of an array are kept in their order.
+#[utoipa::path(post, path = "/v1/instructions", tag = "instructions", params(SettleQuery), request_body = InstructionsToKeep,
+    responses((status = 200, description = "It is kept", body = KeptAnswer)))]
+pub(super) async fn keep_instruction(
+    State(desk): DeskState,
+    MaySettle(by): MaySettle,
+    QueryParameters(query): QueryParameters<SettleQuery>,
+    request: Request,
+) -> Result<(Option<axum::Extension<Transient>>, Json<KeptAnswer>), HttpFailure> {
+    let (is_trial, body) = (is_dry_run(query.dry_run.as_deref())?, read_body(request.into_body()).await?);
+    if !is_array(&body) {
+        let request = json_body(&body).map_err(|problem| misplaced_dry_run(&body).unwrap_or(problem))?;
+        let answer = keep_all(&desk, by, vec![request], is_trial).await.pop().expect("each instruction has a result");
+        return Ok((None, Json(answer.map_err(http_failure)?)));
+    }
+    let too_many =
+        || Problem::new(ProblemKind::MessageTooLarge, format!("an array has at most {ARRAY_MAX} instructions"));
+    let items = json_items(&body, ARRAY_MAX)?.ok_or_else(too_many)?;
+    // it may be meant for the other items, too
+    if let Some(problem) = items.iter().find_map(|item| misplaced_dry_run(item)) {
+        return Err(problem.into());
+    }
+    let read: Vec<Result<KeptRequest, Problem>> = items.iter().map(|item| json_body(item)).collect();
+    let mut answers = keep_all(&desk, by, read.iter().flatten().cloned().collect(), is_trial).await.into_iter();
+    let mut results = Vec::with_capacity(read.len());
+    for (index, item) in read.into_iter().enumerate() {
+        let mut result = KeptResult { index, instruction: None, would: None, problem: None };
+        match item.map_err(EngineError::from).and_then(|_| answers.next().expect("each instruction has a result")) {
+            Ok(KeptAnswer::One(view)) => result.instruction = Some(view),
+            Ok(KeptAnswer::DryRun(preview)) => result.would = Some(preview),
+            Ok(KeptAnswer::Many(_)) => unreachable!("an item is one instruction"),
+            Err(error) => result.problem = Some(http_failure(error).0),
+        }
+        results.push(result);
+    }
+    let is_transient =
+        results.iter().filter_map(|result| result.problem.as_ref()).any(|problem| problem.is_transient());
+    Ok((is_transient.then_some(axum::Extension(Transient)), Json(KeptAnswer::Many(results))))
+}
+
+async fn keep_all(
+    desk: &Desk,
+    by: Arc<Principal>,
+    requests: Vec<KeptRequest>,
+    is_trial: bool,
+) -> Vec<Result<KeptAnswer, EngineError>> {
+    let (day, caller): (_, Arc<dyn Caller>) = (desk.engine.day(), by);
+    if !is_trial {
+        let kept = day.keep_all(&caller, requests).await;
+        return kept.into_iter().map(|view| view.map(|view| KeptAnswer::One(Box::new(view)))).collect();
+    }
+    let mut previews = Vec::new();
+    for request in &requests {
+        previews.push(day.preview(&*caller, request).await.map(KeptAnswer::DryRun));
+    }
+    previews
+}
+
+/// Find kept instructions
+#[utoipa::path(get, path = "/v1/instructions", tag = "instructions", params(KeptSearch),
+    responses((status = 200, description = "A page, newest first", body = KeptPage)))]
+pub(super) async fn list_instructions(
+    State(desk): DeskState,
+    MaySee(by): MaySee,
+    QueryParameters(search): QueryParameters<KeptSearch>,
+) -> Answered<KeptPage> {
+    Ok(Json(desk.engine.day().list(&by.token.sight(), &search).await?))
+}
+
+/// Get a kept instruction
+#[utoipa::path(get, path = "/v1/instructions/{reference}", tag = "instructions",
+    params(("reference" = String, Path, example = "K-1"), OwnerQuery),
+    responses((status = 200, description = "As it is now", body = KeptView)))]
+pub(super) async fn get_instruction(
+    State(desk): DeskState,
+    MaySee(by): MaySee,
+    PathParameter(reference): PathParameter,
+    QueryParameters(OwnerQuery { party }): QueryParameters<OwnerQuery>,
+) -> Answered<KeptView> {
+    Ok(Json(desk.engine.day().get(&by.token.sight(), &KeptName { reference, party, version: None }).await?))
+}
+
+macro_rules! changes {
+    ($($(#[doc = $text:literal])+ $name:ident $path:literal => $change:ident;)+) => {$(
+        $(#[doc = $text])+
+        #[utoipa::path(post, path = $path, tag = "instructions", params(("reference" = String, Path, example = "K-1"), ChangeQuery),
+            responses((status = 200, description = "The instruction after the change", body = KeptAnswer)))]
+        pub(super) async fn $name(
+            State(desk): DeskState,
+            MaySettle(by): MaySettle,
+            PathParameter(reference): PathParameter,
+            QueryParameters(query): QueryParameters<ChangeQuery>,
+        ) -> Answered<KeptAnswer> {
+            change(&desk, by, reference, query, KeptChange::$change).await
+        }
+    )+};
+}
+
+changes! {
+    /// Put a kept instruction on hold
+    ///
+    /// If it is settling just then, the answer waits. If it has settled, that is 423 InstructionEnded.
+    hold_instruction "/v1/instructions/{reference}/hold" => Hold;
+    /// Release a kept instruction from its hold
+    release_instruction "/v1/instructions/{reference}/release" => Release;
+    /// Approve a kept instruction
+    ///
+    /// It needs another token than those that have written or amended it. Give the `version` that you have seen.
+    approve_instruction "/v1/instructions/{reference}/approve" => Approve;
+    /// Cancel a kept instruction
+    ///
+    /// If it is settling just then, the answer waits. If it has settled, that is 423 InstructionEnded.
+    cancel_instruction "/v1/instructions/{reference}/cancel" => Cancel;
+}
+
+/// Amend a kept instruction
+///
+/// Unless only its priority changes, it is matched and approved anew. If it has settled, that is 423 InstructionEnded.
+#[utoipa::path(post, path = "/v1/instructions/{reference}/amend", tag = "instructions", request_body = Amendment,
+    params(("reference" = String, Path, example = "K-1"), ChangeQuery),
+    responses((status = 200, description = "The instruction after the change", body = KeptAnswer)))]
+pub(super) async fn amend_instruction(
+    State(desk): DeskState,
+    MaySettle(by): MaySettle,
+    PathParameter(reference): PathParameter,
+    QueryParameters(query): QueryParameters<ChangeQuery>,
+    JsonBody(amendment): JsonBody<Amendment>,
+) -> Answered<KeptAnswer> {
+    change(&desk, by, reference, query, KeptChange::Amend(Box::new(amendment))).await
+}
+
+async fn change(
+    desk: &Desk,
+    by: Arc<dyn Caller>,
+    reference: String,
+    ChangeQuery { party, version, dry_run }: ChangeQuery,
+    change: KeptChange,
+) -> Answered<KeptAnswer> {
+    let (day, name) = (desk.engine.day(), KeptName { reference, party, version });
+    let answer = match is_dry_run(dry_run.as_deref())? {
+        true => day.preview_change(&*by, &name, &change).await.map(KeptAnswer::DryRun),
+        false => day.change(&by, name, change).await.map(|view| KeptAnswer::One(Box::new(view))),
+    };
+    Ok(Json(answer.map_err(http_failure)?))
+}
+
+/// Get the sums of the day
+#[utoipa::path(get, path = "/v1/day", tag = "instructions",
+    responses((status = 200, description = "The open instructions, and those that have ended today", body = DaySums)))]
+pub(super) async fn get_day(State(desk): DeskState, MaySee(by): MaySee) -> Answered<DaySums> {
+    Ok(Json(desk.engine.day().sums(&by.token.sight()).await?))
+}
+
+/// Release what a restore has put on hold
+///
+/// A desk that starts from a backup or with a new journal holds all its open instructions. This releases those of the token's parties.
+#[utoipa::path(post, path = "/v1/day/release", tag = "instructions",
+    responses((status = 200, description = "They are released", body = Released)))]
+pub(super) async fn release_day(State(desk): DeskState, MaySettle(by): MaySettle) -> Answered<Released> {
+    Ok(Json(Released { released: desk.engine.day().release_after_restore(&*by).await? }))
+}
+
+/// Get the settings of kept instructions
+#[utoipa::path(get, path = "/v1/settings", tag = "instructions",
+    responses((status = 200, description = "As far as they concern the token's parties", body = DaySettings)))]
+pub(super) async fn get_settings(State(desk): DeskState, MaySee(by): MaySee) -> Answered<DaySettings> {
+    Ok(Json(desk.engine.day().settings(&by.token.sight()).await?))
+}
+
+/// Change the settings of kept instructions
+#[utoipa::path(post, path = "/v1/settings", tag = "instructions", request_body = DaySettings,
+    responses((status = 200, description = "All of them, after the change", body = DaySettings)))]
+pub(super) async fn change_settings(
+    State(desk): DeskState,
+    MayAdminister(by): MayAdminister,
+    JsonBody(change): JsonBody<DaySettings>,
+) -> Answered<DaySettings> {
+    by.log_change("settings", &change)?;
+    Ok(Json(desk.engine.day().change_settings(&change, false).await?))
+}

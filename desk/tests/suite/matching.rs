@@ -1,0 +1,134 @@
+//! Two firms send a trade under their own references, to one desk or to two.
+
+use std::path::Path;
+use std::sync::Arc;
+
+use client::testkit::LocalLedger;
+use desk::{DeskOptions, KeyFolder};
+use serde_json::{Value, json};
+
+use crate::fixture::{TestDesk, changed, options, run_process, texts, with_desk};
+
+fn buy(reference: &str, changes: Value) -> Value {
+    let trade = json!({
+        "action": "trade", "reference": reference, "party": "alice", "counterparty": "bob",
+        "deliver": "100.00 USD", "receive": "5 BOND",
+    });
+    changed(&trade, changes)
+}
+
+fn sell(reference: &str, changes: Value) -> Value {
+    let side = json!({ "party": "bob", "counterparty": "alice", "deliver": "5 BOND", "receive": "100.00 USD" });
+    changed(&buy(reference, side), changes)
+}
+
+/// Alice's desk and Bob's, each with only its own key.
+async fn two_desks(ledger: &LocalLedger, folder: &Path) -> [TestDesk; 2] {
+    let mut desks = Vec::new();
+    for name in ["alice", "bob"] {
+        let own = folder.join(name);
+        let keys = Arc::new(KeyFolder(own.join("keys")));
+        let options = DeskOptions { keys, address_book: own.join("book.toml"), ..options(folder, name) };
+        desks.push(TestDesk::with(ledger, options).await.unwrap());
+    }
+    for (own, name, symbol, decimals, amount) in [(0, "alice", "USD", 2, "1000 USD"), (1, "bob", "BOND", 0, "50 BOND")]
+    {
+        let address = desks[own].post_ok("parties", json!({ "name": name })).await["address"].clone();
+        desks[own]
+            .post_ok("assets", json!({ "issuer": name, "symbol": symbol, "name": symbol, "decimals": decimals }))
+            .await;
+        desks[own].settle(json!({ "action": "issue", "reference": symbol, "party": name, "deliver": amount })).await;
+        desks[1 - own].post_ok("parties", json!({ "name": name, "address": address })).await;
+        desks[1 - own].post_ok("assets", json!({ "issuer": name, "symbol": symbol })).await;
+    }
+    desks.try_into().ok().unwrap()
+}
+
+/// Runs a test with the buyer's and the seller's desk: first as one desk, then as two.
+fn at_one_desk_and_at_two(test: impl AsyncFn(&TestDesk, &TestDesk)) {
+    with_desk(async |desk, _, _| test(&desk, &desk).await);
+    with_two_desks(test);
+}
+
+fn with_two_desks(test: impl AsyncFnOnce(&TestDesk, &TestDesk)) {
+    let (ledger, folder) = (LocalLedger::new("desk"), tempfile::tempdir().unwrap());
+    run_process(async {
+        let [buyer, seller] = two_desks(&ledger, folder.path()).await;
+        test(&buyer, &seller).await;
+    });
+}
+
+#[test]
+fn a_common_reference_decides_first_and_equal_trades_match_once_in_order() {
+    at_one_desk_and_at_two(async |buyer, seller| {
+        for (reference, common) in [("S-1", json!(null)), ("S-2", json!(null)), ("S-3", json!("X-9"))] {
+            assert_eq!(seller.keep(sell(reference, json!({ "common_reference": common }))).await["state"], "unmatched");
+        }
+        for (reference, common, theirs) in
+            [("B-1", json!("X-9"), "S-3"), ("B-2", json!(null), "S-1"), ("B-3", json!(null), "S-2")]
+        {
+            buyer.keep(buy(reference, json!({ "common_reference": common }))).await;
+            assert_eq!(buyer.until_state(reference, "settled").await["counterparty_reference"], theirs);
+            assert_eq!(seller.until_state(theirs, "settled").await["counterparty_reference"], reference);
+            assert_eq!(seller.get(&format!("settlements/{theirs}?party=bob")).await["reference"], theirs);
+        }
+        assert_eq!(buyer.keep(buy("B-4", json!({}))).await["state"], "unmatched");
+        assert_eq!(buyer.free("alice").await, ["15 BOND", "700.00 USD"]);
+        let again = json!({ "action": "pay", "reference": "S-1", "party": "bob", "counterparty": "alice", "deliver": "1 BOND" });
+        assert_eq!(seller.refusal(again).await, 419);
+    });
+}
+
+#[test]
+fn what_nearly_matches_is_shown_and_settles_within_the_buyers_tolerance() {
+    at_one_desk_and_at_two(async |buyer, seller| {
+        seller.keep(sell("S-1", json!({ "receive": "100.25 USD", "settlement_date": "2024-01-02" }))).await;
+        let near = buyer.keep(buy("B-1", json!({ "tolerance": "0.24 USD" }))).await;
+        let cash = json!([{ "field": "cash", "ours": "100.00 USD", "theirs": "100.25 USD" }]);
+        assert_eq!(near["near_matches"], json!([{ "reference": "S-1", "differences": cash }]));
+        let amendment = json!({ "tolerance": "", "settlement_date": "2024-01-03" });
+        buyer.post_ok("settings", json!({ "tolerances": [{ "party": "alice", "amount": "0.25 USD" }] })).await;
+        let near = buyer.post_ok("instructions/B-1/amend", amendment).await;
+        assert_eq!(texts(&near["near_matches"][0]["differences"], "/theirs"), ["2024-01-02"]);
+        buyer.post_ok("instructions/B-1/amend", json!({ "settlement_date": "" })).await;
+        assert_eq!(buyer.until_state("B-1", "settled").await["settlement"]["delivered"], "100.25 USD");
+    });
+}
+
+#[test]
+fn a_seller_that_has_stopped_its_side_delivers_nothing() {
+    at_one_desk_and_at_two(async |buyer, seller| {
+        seller.keep(sell("S-1", json!({}))).await;
+        assert_eq!(seller.change("S-1/hold").await["state"], "on_hold");
+        assert_eq!(seller.free("bob").await, ["50 BOND"]);
+        buyer.keep(buy("B-1", json!({}))).await;
+        seller.post_ok("instructions/S-1/amend", json!({ "deliver": "6 BOND" })).await;
+        seller.change("S-1/release").await;
+        assert_eq!(seller.change("S-1/cancel").await["state"], "cancelled");
+        assert_eq!(seller.free("bob").await, ["50 BOND"]);
+        buyer.until_state("B-1", "unmatched").await;
+
+        seller.keep(sell("S-2", json!({ "hold": true }))).await;
+        seller.change("S-2/release").await;
+        assert_eq!(buyer.until_state("B-1", "settled").await["counterparty_reference"], "S-2");
+        assert_eq!(seller.change("S-2/cancel").await["code"], 423);
+    });
+}
+
+#[test]
+fn an_offer_is_made_again_under_another_reference_and_a_rejected_one_waits_for_a_person() {
+    with_two_desks(async |buyer, seller| {
+        seller.keep(sell("S-1", json!({}))).await;
+        seller.change("S-1/hold").await;
+        seller.change("S-1/release").await;
+        let rejection =
+            json!({ "action": "reject", "party": "alice", "counterparty": "bob", "reference": "S-1 (offer 2)" });
+        buyer.settle(rejection).await;
+        assert_eq!(seller.until_state("S-1", "on_hold").await["reason"], "its offer was rejected");
+        buyer.keep(buy("B-1", json!({}))).await;
+        seller.change("S-1/release").await;
+        seller.until_state("S-1", "settled").await;
+        let references = texts(&seller.get("settlements/S-1").await["references"], "/reference");
+        assert_eq!(references, ["S-1 (offer 1)", "S-1 (offer 2)", "S-1 (offer 3)", "B-1"]);
+    });
+}
