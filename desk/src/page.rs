@@ -14,6 +14,7 @@ mod visit;
 mod session;
 mod frame;
 mod parts;
+mod today;
 mod blotter;
 mod export;
 mod statement;
@@ -21,6 +22,11 @@ mod positions;
 mod form;
 mod review;
 mod instruct;
+mod keep;
+mod kept;
+mod kept_change;
+mod kept_list;
+mod settings;
 mod signing;
 mod settlement;
 mod life;
@@ -57,7 +63,15 @@ const POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; i
 
 pub(crate) fn router(desk: &Arc<Desk>) -> Router<Arc<Desk>> {
     let screens = Router::new()
-        .route("/", get(blotter::show))
+        .route("/", get(today::show))
+        .route("/instructions", get(kept_list::show).post(keep::send))
+        .route("/instructions/new", get(keep::show))
+        .route("/instructions/review", post(keep::review))
+        .route("/instruction", get(kept::show).post(kept_change::send))
+        .route("/instruction/amend", get(kept_change::show_amendment))
+        .route("/instruction/review", post(kept_change::review))
+        .route("/settings", get(settings::show).post(settings::send))
+        .route("/settings/review", post(settings::review))
         .route("/blotter", get(blotter::show))
         .route("/new", get(instruct::show).post(instruct::send))
         .route("/new/review", post(instruct::review))
@@ -137,6 +151,17 @@ fn declared() -> DeclaredRoutes {
         .with("GET", "/new", INSTRUCTION, None)
         .with("POST", "/new", &[], Form(INSTRUCTION))
         .with("POST", "/new/review", &[], Form(INSTRUCTION))
+        .with("GET", "/instructions", kept_list::PARAMETERS, None)
+        .with("POST", "/instructions", &[], Form(keep::FIELDS))
+        .with("GET", "/instructions/new", keep::FIELDS, None)
+        .with("POST", "/instructions/review", &[], Form(keep::FIELDS))
+        .with("GET", "/instruction", &["party", "reference"], None)
+        .with("POST", "/instruction", &[], Form(kept_change::FIELDS))
+        .with("GET", "/instruction/amend", kept_change::FIELDS, None)
+        .with("POST", "/instruction/review", &[], Form(kept_change::FIELDS))
+        .with("GET", "/settings", settings::FIELDS, None)
+        .with("POST", "/settings", &[], Form(settings::FIELDS))
+        .with("POST", "/settings/review", &[], Form(settings::FIELDS))
         .with("POST", "/submit", &[], Form(&["body", "signature-*"]))
         .with(
             "GET",

@@ -141,7 +141,7 @@ async fn search(
     Ok((page, reads > 1))
 }
 
-async fn newest(
+pub(super) async fn newest(
     desk: &Desk,
     filter: SettlementFilter,
     after: Option<ReaderPosition>,
@@ -221,7 +221,7 @@ async fn remembered(visit: &Visit, asked: &FormValues, says_absence: bool) -> Re
     })
 }
 
-async fn table(desk: &Desk, records: &[SettlementRecord]) -> Result<Markup, Problem> {
+pub(super) async fn table(desk: &Desk, records: &[SettlementRecord]) -> Result<Markup, Problem> {
     let now = desk.engine.client().now();
     Ok(html! {
         table .blotter {
@@ -240,7 +240,7 @@ async fn table(desk: &Desk, records: &[SettlementRecord]) -> Result<Markup, Prob
     })
 }
 
-async fn first_steps(visit: &Visit) -> Markup {
+pub(super) async fn first_steps(visit: &Visit) -> Markup {
     html! {
         .welcome {
             h2 { "Nothing has settled yet" }

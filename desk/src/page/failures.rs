@@ -35,7 +35,6 @@ pub(super) async fn dismiss(visit: Visit, PathParameter(id): PathParameter) -> R
 }
 
 /// The newest open failures and the files that need attention, as one card. `None` if there are none.
-#[expect(dead_code, reason = "the first screen is to show it")]
 pub(super) async fn attention(visit: &Visit) -> Result<Option<Markup>, Problem> {
     let store = &visit.desk.results;
     let open = FailureFilter { sight: visit.sight(), state: Some(FailureState::Open), ..FailureFilter::default() };
@@ -96,7 +95,7 @@ async fn render(visit: Visit, asked: FormValues) -> Result<Screen, HttpFailure> 
             }
         }
     };
-    Ok(Screen::new("Failures", body).under("/failures").live(true))
+    Ok(Screen::new("Failures", body).under("/").live(true))
 }
 
 fn filters(asked: &FormValues) -> Markup {

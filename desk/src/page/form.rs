@@ -45,6 +45,23 @@ impl FormValues {
         self.0.keys().filter_map(|name| Some((name.as_str(), self.get(name)?)))
     }
 
+    /// Whether it was sent, perhaps empty.
+    pub(super) fn has(&self, name: &str) -> bool {
+        self.0.contains_key(name)
+    }
+
+    /// All names and values, as they were sent.
+    pub(super) fn all(&self) -> impl Iterator<Item = (&str, &str)> {
+        self.0.iter().map(|(name, value)| (name.as_str(), value.as_str()))
+    }
+
+    /// A number with the asset of another field, unless it names one itself.
+    pub(super) fn amount_text(&self, number: &str, asset: &str) -> Option<String> {
+        let number = self.get(number)?;
+        let asset = self.get(asset).filter(|_| !number.contains(char::is_alphabetic));
+        Some(asset.map_or_else(|| number.to_owned(), |asset| format!("{number} {asset}")))
+    }
+
     pub(super) fn required(&self, name: &str) -> Result<&str, Problem> {
         self.get(name).ok_or_else(|| Problem::bad_request(name, "is missing"))
     }
@@ -53,6 +70,11 @@ impl FormValues {
         let mut values = self.0.clone();
         values.insert(name.to_owned(), value.to_owned());
         Self(values)
+    }
+
+    /// With the empty fields too.
+    pub(super) fn whole_query(&self) -> String {
+        serde_urlencoded::to_string(&self.0).unwrap_or_default()
     }
 
     pub(super) fn query(&self) -> String {
@@ -100,6 +122,23 @@ impl FilledForm {
             }
         };
         self.labelled(name, label, "", &inputs)
+    }
+
+    pub(super) fn date(&self, name: &str, label: &str, hint: &str) -> Markup {
+        let input = html! {
+            input type="date" id=(name) name=(name) value=[self.values.get(name)]
+                aria-invalid=[self.error_of(name).map(|_| "true")] aria-describedby={ (name) "-hint" };
+        };
+        self.labelled(name, label, hint, &input)
+    }
+
+    /// A field for several lines.
+    pub(super) fn lines(&self, name: &str, label: &str, hint: &str) -> Markup {
+        let area = html! {
+            textarea id=(name) name=(name) rows="3" spellcheck="false" aria-invalid=[self.error_of(name).map(|_| "true")]
+                aria-describedby={ (name) "-hint" } { (self.values.get(name).unwrap_or_default()) }
+        };
+        self.labelled(name, label, hint, &area)
     }
 
     /// A choice among values, each with its text.

@@ -5,10 +5,17 @@ use rest::HttpFailure;
 
 use super::parts::problem;
 use crate::desk::Desk;
-use crate::tokens::AccessToken;
+use crate::tokens::{AccessToken, TokenRight};
 
-const SECTIONS: [(&str, &str); 4] =
-    [("/blotter", "Blotter"), ("/files", "Files"), ("/parties", "Parties"), ("/ledger", "Ledger")];
+const SECTIONS: [(&str, &str); 7] = [
+    ("/", "Today"),
+    ("/instructions", "Instructions"),
+    ("/blotter", "Blotter"),
+    ("/files", "Files"),
+    ("/statements", "Statements"),
+    ("/parties", "Parties"),
+    ("/ledger", "Ledger"),
+];
 
 #[derive(Debug)]
 pub(super) struct Screen {
@@ -39,7 +46,7 @@ pub(super) fn failure(failure: &HttpFailure) -> Screen {
         .card.narrow #failure data-live {
             h1 { (failure.0.title.trim_end_matches('.')) }
             (problem(&failure.0))
-            p { a href="/" { "Back to the first screen" } }
+            p { a href="/" { "Back to today" } }
         }
     };
     Screen::new(failure.0.name, body).live(failure.0.status >= 500 && !failure.0.is_unknown())
@@ -63,7 +70,7 @@ pub(super) fn document(desk: &Desk, token: Option<&AccessToken>, screen: &Screen
                     a .brand href="/" { img src="/page/icon.svg" alt="" width="22" height="22"; "Seriatim" }
                     @if let Some(token) = token {
                         nav aria-label="Sections" {
-                            @for (path, name) in SECTIONS {
+                            @for (path, name) in SECTIONS.into_iter().chain(token.may(TokenRight::Administer).ok().map(|()| ("/settings", "Settings"))) {
                                 a href=(path) aria-current=[(path == screen.section).then_some("page")] { (name) }
                             }
                             a href="/docs/" { "API" }

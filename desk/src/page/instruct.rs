@@ -3,8 +3,9 @@
 use axum::response::{IntoResponse, Redirect, Response};
 use desk_engine::{Instruction, InstructionAction};
 use ledger::Party;
-use maud::html;
+use maud::{Markup, html};
 use proto::Problem;
+use proto::problem::codes;
 use rest::{HttpFailure, QueryParameters};
 use serde_json::{Map, Value};
 
@@ -25,11 +26,14 @@ pub(super) async fn show(
     QueryParameters(values): QueryParameters<FormValues>,
 ) -> Result<Response, HttpFailure> {
     visit.by.token.may(TokenRight::Settle)?;
-    // made with the form, so that sending it twice settles once
-    let reference = format!("T-{:010X}", visit.desk.engine.client().nonce() >> 24);
-    let values = values.with("reference", values.get("reference").unwrap_or(&reference));
+    let values = values.with("reference", values.get("reference").unwrap_or(&new_reference(&visit)));
     let values = values.with("expires_in", values.get("expires_in").unwrap_or("1h"));
     Ok(answer(&visit, &FilledForm { values, failure: None }))
+}
+
+/// Made with the form, so that sending it twice settles once.
+pub(super) fn new_reference(visit: &Visit) -> String {
+    format!("T-{:010X}", visit.desk.engine.client().nonce() >> 24)
 }
 
 pub(super) async fn send(visit: Visit, values: FormValues) -> Response {
@@ -135,6 +139,29 @@ pub(super) fn actors(visit: &Visit) -> Vec<(String, String)> {
     named.collect()
 }
 
+/// Leads to the form that settles at once, and to the one that keeps.
+pub(super) fn when_choice(keeps: bool) -> Markup {
+    html! {
+        nav .switch aria-label="When it settles" {
+            a href="/new" aria-current=[(!keeps).then_some("page")] { "At once" }
+            a href="/instructions/new" aria-current=[keeps.then_some("page")] { "When it can" }
+        }
+    }
+}
+
+/// After a refusal for lack of funds or of an approval: the same as an instruction to keep.
+fn keep_instead(form: &FilledForm) -> Option<String> {
+    let failure = &form.failure.as_ref()?.0;
+    let action = match form.values.get("action")? {
+        "propose" => "trade",
+        action @ ("pay" | "issue" | "swap") => action,
+        _ => return None,
+    };
+    let values = form.values.with("action", action).with("expires_in", "").with("terms", "");
+    let may_help = failure.code == codes::INSUFFICIENT || failure.detail.contains("approval");
+    may_help.then(|| format!("/instructions/new?{}", values.query()))
+}
+
 fn answer(visit: &Visit, form: &FilledForm) -> Response {
     let known = ACTIONS.into_iter().find(|(action, _)| form.values.get("action") == Some(action));
     let ((action, _), actors) = (known.unwrap_or(ACTIONS[0]), actors(visit));
@@ -144,7 +171,7 @@ fn answer(visit: &Visit, form: &FilledForm) -> Response {
     let has_two_keys = names.followed_by_name().into_values().filter(is_signed_here).nth(1).is_some();
     let body = html! {
         form .card.narrow method="post" action="/new/review" {
-            h1 { "New settlement" }
+            .heading { h1 { "New settlement" } (when_choice(false)) }
             nav .tabs aria-label="Kind of settlement" {
                 @for (other, name) in ACTIONS { a href={ "/new?action=" (other) } aria-current=[(other == action).then_some("page")] { (name) } }
             }
@@ -152,6 +179,7 @@ fn answer(visit: &Visit, form: &FilledForm) -> Response {
                 p .empty { "You can act for no party yet. " a href="/parties" { "Add a party" } " first." }
             } @else {
                 (form.failure_besides(&FIELDS))
+                @if let Some(path) = keep_instead(form) { p { a #keep href=(path) { "Keep it instead" } ", and it settles as soon as it can." } }
                 @if !is_swap { input type="hidden" name="action" value=(action); }
                 .two {
                     (form.choice("party", if is_issue { "Issuer" } else { "Party" }, &actors))

@@ -35,7 +35,7 @@ impl Review<'_> {
                 p .hint { "Nothing has happened yet." }
                 (self.words)
                 p .consequence { (self.consequence) }
-                @for (name, value) in values.given() { input type="hidden" name=(name) value=(value); }
+                @for (name, value) in values.all() { input type="hidden" name=(name) value=(value); }
                 p .wrong role="alert" data-failure {}
                 .actions { button #confirm .primary { (self.button) } a #back href=(self.back) { "Go back" } }
             }
@@ -50,14 +50,16 @@ pub(super) fn with_amounts(sentence: &str) -> Markup {
     let words: Vec<&str> = sentence.split(' ').collect();
     // a name may be digits too
     let is_amount = |index: usize| {
-        index.checked_sub(1).is_some_and(|before| ["pays", "issues", "delivers", "for"].contains(&words[before]))
+        index
+            .checked_sub(1)
+            .is_some_and(|before| ["pays", "issues", "deliver", "has", "its", "by"].contains(&words[before]))
             && words[index].bytes().all(|byte| byte.is_ascii_digit() || byte == b'.')
     };
     html! {
         bdi {
             @for (index, word) in words.iter().enumerate() {
                 @if index > 0 { " " }
-                @if is_amount(index) { strong { (number(word)) } } @else { (word) }
+                @if is_amount(index) { (number(word)) } @else { (word) }
             }
         }
     }

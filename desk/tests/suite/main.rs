@@ -18,6 +18,7 @@ mod names;
 mod once;
 mod order;
 mod page;
+mod page_day;
 mod page_review;
 mod reads;
 mod receipts;

@@ -288,3 +288,85 @@ async fn a_spreadsheet_of_ten_thousand_trades_is_dropped_and_settles_once() {
     browser.until(".problem", "CSV").await;
     browser.close().await;
 }
+
+/// Keeps what the form is given as parameters.
+async fn keep(browser: &Browser, reference: &str, parameters: &str, state: &str) {
+    browser.go(&format!("/instructions/new?{parameters}")).await;
+    browser.send(&[("reference", reference)]).await;
+    browser.confirm("will keep").await;
+    browser.until("h1", &format!("{reference} {state}")).await;
+}
+
+#[tokio::test]
+async fn a_person_clears_what_today_shows() {
+    let browser = Browser::with_example().await;
+    browser.follow("Settings").await;
+    browser.fill(&[("approval_above", "1000000.00 USD")]).await;
+    browser.look("settings").await;
+    browser.send(&[("time_zone", "Europe/Zurich")]).await;
+    browser.until("#review", "Europe/Zurich").await;
+    browser.look("settings-review").await;
+    browser.confirm("1000000.00 USD").await;
+    browser.until("h1", "Settings").await;
+    browser.follow("Parties").await;
+    browser.send(&[("token", "checker"), ("party", "alice")]).await;
+    browser.confirm("only the business of alice").await;
+    let checker = browser.until("#secret", "seriatim_").await;
+
+    enter_payment(&browser, "alice", "bob", "PAY-7", "50000000").await;
+    browser.click("#keep").await;
+    browser.until("#last_day-hint", "30 days").await;
+    browser.look("keep").await;
+    browser.click("main button.primary").await;
+    browser.confirm("another token has approved it").await;
+    browser.until("h1", "PAY-7 awaiting approval").await;
+    let trade = |party: &str, other: &str, [deliver, receive]: [&str; 2]| {
+        let [deliver, receive] = [deliver, receive].map(|amount| amount.split_once(' ').unwrap());
+        format!(
+            "party={party}&counterparty={other}&deliver={}&deliver_asset={}&receive={}&receive_asset={}",
+            deliver.0, deliver.1, receive.0, receive.1
+        )
+    };
+    keep(&browser, "A-1", &trade("alice", "bob", ["1000.50 USD", "5 BOND"]), "unmatched").await;
+    keep(&browser, "B-1", &trade("bob", "alice", ["5 BOND", "1000.00 USD"]), "unmatched").await;
+    browser.look("instruction").await;
+    keep(
+        &browser,
+        "B-2",
+        "action=pay&party=bob&counterparty=alice&deliver=400&deliver_asset=USD",
+        "lacking funds",
+    )
+    .await;
+    browser.follow("Today").await;
+    browser.until("#lacking_funds", "has 0.00 USD free").await;
+    browser.look("today").await;
+
+    browser.click("[aria-label='Amend B-1']").await;
+    browser.fill(&[("receive", "1000.50 USD")]).await;
+    browser.look("amend").await;
+    browser.send(&[]).await;
+    browser.confirm("You amend").await;
+    browser.until("h1", "B-1 settled").await;
+    browser.click("#settlement").await;
+    browser.until("#life", "Settled").await;
+    browser.follow("Today").await;
+    // the trade has brought the cash that B-2 waited for
+    browser.until("#sums", "3 of 4 settled").await;
+    browser.click(".who button").await;
+    browser.until("h1", "Sign in").await;
+    browser.send(&[("token", &checker)]).await;
+    browser.until("#sums", "1 of 2 settled").await;
+    browser.click("[value=approve]").await;
+    browser.confirm("alice pays 50000000.00 USD to bob").await;
+    browser.until("#history", "checker approved it").await;
+    browser.until("h1", "PAY-7 settled").await;
+    browser.follow("Instructions").await;
+    browser.until("#found", "A-1").await;
+    browser.look("instructions").await;
+    browser.follow("Statements").await;
+    browser.until("main", "PAY-7").await;
+    browser.look("statement").await;
+    browser.go("/failures").await;
+    browser.look("failures").await;
+    browser.close().await;
+}

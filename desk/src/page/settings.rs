@@ -1,0 +1,143 @@
+//! The settings of the day, for administrators. A list is written with one item a line.
+
+use axum::response::{IntoResponse, Redirect, Response};
+use desk_engine::{CashTolerance, DaySettings};
+use maud::html;
+use proto::Problem;
+use rest::{HttpFailure, QueryParameters};
+
+use super::form::{FilledForm, FormValues};
+use super::frame::Screen;
+use super::parts::written;
+use super::review::Review;
+use super::visit::{Visit, with_screen_timeout};
+use crate::tokens::TokenRight;
+
+pub(super) const FIELDS: &[&str] = &["time_zone", "approval_above", "tolerances", "netting_groups"];
+/// For each field, its title and what it does.
+const TEXTS: [(&str, &str); 4] = [
+    ("Time zone", "Where the desk's days begin, such as Europe/Zurich."),
+    (
+        "Approval amounts",
+        "To deliver more needs a second sign-in's approval. One a line, such as 1000000.00 USD.",
+    ),
+    (
+        "Cash tolerances",
+        "By how much a seller's cash may differ from a buyer's. One a line, such as alice = 25.00 USD.",
+    ),
+    (
+        "Netting groups",
+        "On a private ledger, parties that agree to see each other's trades. One group a line, such as alice; bob; carol.",
+    ),
+];
+/// No name has these signs.
+const TOLERANCE_SIGN: char = '=';
+const GROUP_SIGN: char = ';';
+
+/// The parameters replace the present values, so that a review can lead back.
+pub(super) async fn show(
+    visit: Visit,
+    QueryParameters(asked): QueryParameters<FormValues>,
+) -> Result<Response, HttpFailure> {
+    visit.by.token.may(TokenRight::Administer)?;
+    let present = with_screen_timeout(present(&visit)).await?;
+    let present = FIELDS.iter().zip(present).filter(|(name, _)| !asked.has(name));
+    let values = present.fold(asked.clone(), |values, (name, lines)| values.with(name, &lines.join("\n")));
+    Ok(answer(&visit, &FilledForm { values, failure: None }))
+}
+
+pub(super) async fn review(visit: Visit, values: FormValues) -> Result<Response, HttpFailure> {
+    visit.by.token.may(TokenRight::Administer)?;
+    let asked = with_screen_timeout(ask(&visit, &values)).await;
+    Ok(asked.unwrap_or_else(|failure| answer(&visit, &FilledForm::failed(values, failure))))
+}
+
+pub(super) async fn send(visit: Visit, values: FormValues) -> Result<Response, HttpFailure> {
+    visit.by.token.may(TokenRight::Administer)?;
+    let changed = async {
+        let change = change(&values)?;
+        visit.by.log_change("settings", &change)?;
+        Box::pin(visit.desk.engine.day().change_settings(&change, false)).await
+    };
+    Ok(match changed.await {
+        Ok(_) => Redirect::to("/settings").into_response(),
+        Err(problem) => answer(&visit, &FilledForm::failed(values, problem.into())),
+    })
+}
+
+async fn present(visit: &Visit) -> Result<[Vec<String>; 4], HttpFailure> {
+    Ok(lines(visit.desk.engine.day().settings(&visit.sight()).await?))
+}
+
+async fn ask(visit: &Visit, values: &FormValues) -> Result<Response, HttpFailure> {
+    let after = lines(Box::pin(visit.desk.engine.day().change_settings(&change(values)?, true)).await?);
+    let before = present(visit).await?;
+    let list = |lines: &[String]| html! { @for line in lines { p { (written(line)) } } @if lines.is_empty() { span .hint { "none" } } };
+    let words = html! {
+        @if before != after {
+            p .lead { "These settings will change, for all parties of the desk:" }
+            table .near {
+                thead { tr { th { "Setting" } th { "Now" } th { "Then" } } }
+                tbody {
+                    @for ((title, _), (before, after)) in TEXTS.iter().zip(before.iter().zip(&after)) {
+                        @if before != after { tr { th scope="row" { (title) } td { (list(before)) } td { (list(after)) } } }
+                    }
+                }
+            }
+        }
+    };
+    let consequence = match before == after {
+        true => "Nothing will change.",
+        false => {
+            "Approval amounts and tolerances count for what is sent or amended from now on. Another time zone may make waiting \
+             instructions due, or end their last day, at once."
+        }
+    };
+    let back = &format!("/settings?{}", values.whole_query());
+    let review =
+        Review { words, consequence, button: "Save the settings", action: "/settings", back, section: "/settings" };
+    Ok(review.answer(visit, values))
+}
+
+/// In the order of [`FIELDS`].
+fn lines(settings: DaySettings) -> [Vec<String>; 4] {
+    let tolerance = |CashTolerance { party, amount }| format!("{party} {TOLERANCE_SIGN} {amount}");
+    [
+        settings.time_zone.into_iter().collect(),
+        settings.approval_above.unwrap_or_default(),
+        settings.tolerances.into_iter().flatten().map(tolerance).collect(),
+        settings.netting_groups.into_iter().flatten().map(|group| group.join(&format!("{GROUP_SIGN} "))).collect(),
+    ]
+}
+
+/// A field that is not sent stays as it is, and an empty one is emptied.
+fn change(values: &FormValues) -> Result<DaySettings, Problem> {
+    let items = |text: &str, sign: char| -> Vec<String> {
+        text.split(sign).map(str::trim).filter(|item| !item.is_empty()).map(str::to_owned).collect()
+    };
+    let lines = |name| values.has(name).then(|| items(values.get(name).unwrap_or_default(), '\n'));
+    let tolerance = |line: &String| match <[String; 2]>::try_from(items(line, TOLERANCE_SIGN)) {
+        Ok([party, amount]) => Ok(CashTolerance { party, amount }),
+        Err(_) => Err(Problem::bad_request("tolerances", format!("write {line:?} as a party, = and an amount"))),
+    };
+    Ok(DaySettings {
+        time_zone: values.has("time_zone").then(|| values.required("time_zone").map(str::to_owned)).transpose()?,
+        approval_above: lines("approval_above"),
+        tolerances: lines("tolerances").map(|lines| lines.iter().map(tolerance).collect()).transpose()?,
+        netting_groups: lines("netting_groups").map(|lines| lines.iter().map(|line| items(line, GROUP_SIGN)).collect()),
+    })
+}
+
+fn answer(visit: &Visit, form: &FilledForm) -> Response {
+    let body = html! {
+        form .card.narrow method="post" action="/settings/review" {
+            h1 { "Settings" }
+            (form.failure_besides(FIELDS))
+            @for (name, (title, hint)) in FIELDS.iter().zip(TEXTS) {
+                @if *name == "time_zone" { (form.field(name, title, hint, None)) } @else { (form.lines(name, title, hint)) }
+            }
+            .actions { button .primary { "Save…" } span .hint { "You see what will change before it does." } }
+        }
+    };
+    visit.answer(form.status(), &Screen::new("Settings", body).under("/settings"))
+}

@@ -1,0 +1,179 @@
+//! The first screen: what needs a person, and then the sums of the day.
+
+use axum::response::Response;
+use desk_engine::{DaySums, KeptSearch, KeptState, SettlementFilter, SettlementStatus, StateSum};
+use futures::FutureExt;
+use maud::{Markup, html};
+use proto::Problem;
+use rest::{HttpFailure, QueryParameters};
+
+use super::file_results::amount;
+use super::form::FormValues;
+use super::frame::Screen;
+use super::parts::{counted, missing, number};
+use super::visit::{Visit, with_part_timeout};
+use super::{blotter, failures, kept_list};
+use crate::tokens::TokenRight;
+
+/// Instructions of each state, and settlements of each list.
+const ROWS: usize = 3;
+const ASSETS_MAX: usize = 8;
+/// The width of the picture in its own units.
+const BAR_WIDTH: u64 = 1_000;
+/// So that one instruction among thousands is seen.
+const PART_WIDTH_MIN: u64 = 12;
+const NEED_A_PERSON: [(KeptState, &str); 5] = [
+    (KeptState::AwaitingApproval, "Awaiting approval"),
+    (KeptState::OnHold, "On hold"),
+    (KeptState::Unmatched, "Unmatched"),
+    (KeptState::LackingFunds, "Lacking funds"),
+    (KeptState::Expired, "Expired today"),
+];
+
+/// With any parameter it is the blotter, which had this address.
+pub(super) async fn show(
+    visit: Visit,
+    QueryParameters(asked): QueryParameters<FormValues>,
+) -> Result<Response, HttpFailure> {
+    match asked.all().count() {
+        0 => visit.show(|visit| render(visit).boxed()).await,
+        _ => blotter::show(visit, QueryParameters(asked)).await,
+    }
+}
+
+async fn render(visit: Visit) -> Result<Screen, HttpFailure> {
+    let (desk, sight) = (&visit.desk, visit.sight());
+    let day = with_part_timeout(desk.engine.day().sums(&sight)).await;
+    let all = desk.engine.lookup().filter(&sight, None, None, None)?;
+    let open = SettlementFilter { status: Some(SettlementStatus::Open), ..all.clone() };
+    let (open, latest) =
+        (blotter::newest(desk, open, None, ROWS).await?, blotter::newest(desk, all, None, ROWS).await?);
+    let mut exceptions = Vec::new();
+    for (state, title) in NEED_A_PERSON {
+        if let Ok(count @ 1..) = day.as_ref().map(|day| count_of(day, state)) {
+            exceptions.push(waiting(&visit, state, title, count).await?);
+        }
+    }
+    exceptions.extend(failures::attention(&visit).await?);
+    if !open.records.is_empty() {
+        exceptions.push(html! {
+            section #proposals .card {
+                .heading { h2 { "Proposals that wait for an answer" } a href="/blotter?status=open" { "All open proposals" } }
+                (blotter::table(desk, &open.records).await?)
+            }
+        });
+    }
+    let is_new = latest.records.is_empty() && latest.gaps.is_empty() && latest.next.is_none();
+    let body = html! {
+        .heading {
+            h1 #date data-live { "Today" @if let Ok(day) = &day { " " span .name { (day.date) ", " (day.time_zone) } } }
+            .actions {
+                a href="/failures" { "Failures" }
+                @if visit.may(TokenRight::Settle) { a .button.primary #new href="/new" { "New settlement" } }
+            }
+        }
+        .columns {
+            div {
+                #attention .stack data-live {
+                    @for exception in &exceptions { (exception) }
+                    @if exceptions.is_empty() && day.is_ok() && !is_new { section .card { p .empty { "Nothing needs a person." } } }
+                }
+                section #latest .card data-live {
+                    @if is_new { (blotter::first_steps(&visit).await) } @else {
+                        .heading { h2 { "Latest settlements" } a href="/blotter" { "All settlements" } }
+                        (blotter::table(desk, &latest.records).await?)
+                    }
+                }
+            }
+            aside #sums .card data-live aria-label="The day's sums" {
+                h2 { "Kept instructions" }
+                @match &day { Ok(day) => (sums(&visit, day)), Err(why) => (missing(why)) }
+            }
+        }
+    };
+    Ok(Screen::new("Today", body).under("/").live(true))
+}
+
+fn count_of(day: &DaySums, state: KeptState) -> u64 {
+    day.states.iter().find(|sum| sum.state == state).map_or(0, |sum| sum.instructions)
+}
+
+async fn waiting(visit: &Visit, state: KeptState, title: &str, count: u64) -> Result<Markup, Problem> {
+    let limit = Some(usize::try_from(count).map_or(ROWS, |count| count.min(ROWS)));
+    let search = KeptSearch { state: Some(state), limit, ..KeptSearch::default() };
+    let page = visit.desk.engine.day().list(&visit.sight(), &search).await?;
+    Ok(html! {
+        section .card id=(state.name()) {
+            .heading {
+                h2 { (title) " " span class={ "badge " (state.name()) } { (number(count)) } }
+                @if page.next.is_some() { a href={ "/instructions?state=" (state.name()) } aria-label={ "Show all: " (title) } { "Show all" } }
+            }
+            (kept_list::exceptions(visit, &page.instructions).await)
+        }
+    })
+}
+
+fn sums(visit: &Visit, day: &DaySums) -> Markup {
+    let total: u64 = day.states.iter().map(|sum| sum.instructions).sum();
+    let matched: u64 = day.states.iter().map(|sum| sum.matched).sum();
+    let mut states: Vec<&StateSum> = day.states.iter().filter(|sum| sum.instructions > 0).collect();
+    states.sort_by_key(|sum| sum.state != KeptState::Settled);
+    let settled = states.first().filter(|sum| sum.state == KeptState::Settled);
+    html! {
+        @if total == 0 {
+            p .hint { "None is open, and none has ended today. A kept instruction waits for its date, its match and its funds." }
+            @if visit.may(TokenRight::Settle) { a href="/instructions/new" { "Keep an instruction" } }
+        } @else {
+            p .figure { (number(count_of(day, KeptState::Settled))) span { " of " (number(total)) " settled today" } }
+            (bar(&states, day.netted.instructions, total))
+            ul .states {
+                @for sum in &states {
+                    li data-state=(sum.state.name()) {
+                        a href={ "/instructions?state=" (sum.state.name()) } { span class={ "dot " (sum.state.name()) } {} (sum.state.words()) }
+                        (number(sum.instructions))
+                    }
+                    @if sum.state == KeptState::Settled && day.netted.instructions > 0 {
+                        li .part { span { span .dot.netted {} "of these by netting" } (number(day.netted.instructions)) }
+                    }
+                }
+            }
+            p #matched .hint { (counted(matched, "side of a trade has", "sides of trades have")) " matched." }
+            @if let Some(settled) = settled { (amounts("delivered", "Delivered", settled)) }
+            @if day.netted.instructions > 0 { (amounts("netted", "Freed by netting", &day.netted)) }
+            @if let Some(lacking) = states.iter().find(|sum| sum.state == KeptState::LackingFunds) {
+                (amounts("stuck", "Waiting for funds", lacking))
+            }
+        }
+    }
+}
+
+fn amounts(id: &str, title: &str, sum: &StateSum) -> Markup {
+    html! {
+        .holder id=(id) {
+            h3 { (title) }
+            ul .held {
+                @for text in sum.amounts.iter().take(ASSETS_MAX) { li { (amount(text)) } }
+                @if sum.amounts.len() > ASSETS_MAX { li .hint { "and " (counted(sum.amounts.len() - ASSETS_MAX, "more asset", "more assets")) } }
+            }
+        }
+    }
+}
+
+/// One bar with a part for each state. The list below it has the same numbers.
+fn bar(states: &[&StateSum], netted: u64, total: u64) -> Markup {
+    let parts = states.iter().flat_map(|sum| {
+        let netted = if sum.state == KeptState::Settled { netted } else { 0 };
+        [(sum.state.name(), sum.instructions.saturating_sub(netted)), ("netted", netted)]
+    });
+    let (mut end, mut placed) = (0, Vec::new());
+    for (class, count) in parts.filter(|(_, count)| *count > 0) {
+        let width = (count * BAR_WIDTH / total).max(PART_WIDTH_MIN);
+        placed.push((class, end, width));
+        end += width;
+    }
+    html! {
+        svg .bar viewBox={ "0 0 " (end) " 1" } preserveAspectRatio="none" aria-hidden="true" {
+            @for (class, start, width) in placed { rect class=(class) x=(start) width=(width) height="1" {} }
+        }
+    }
+}
