@@ -32,7 +32,7 @@ def before_call(context, case, kwargs):
 @schemathesis.check
 def invalid_instruction_fails(context, response, case):
     """Stands for `negative_data_rejection` where instructions are sent: in an array, each fails by itself under the status 200."""
-    if case.operation.label != "POST /v1/settlements" or response.status_code != 200:
+    if case.operation.label not in ["POST /v1/settlements", "POST /v1/instructions"] or response.status_code != 200:
         return
     body = case.meta.components.get(ParameterLocation.BODY) if case.meta else None
     if body and body.mode.is_negative:

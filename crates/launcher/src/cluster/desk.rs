@@ -77,6 +77,18 @@ impl LocalCluster {
         let scheme = if self.certificates.is_some() { "https" } else { "http" };
         Ok(LocalDesk { page: format!("{scheme}://{http}/#token={token}"), http, token_file })
     }
+
+    /// Kills the desk with SIGKILL, and starts it again with its data.
+    ///
+    /// # Errors
+    /// If the process cannot be started.
+    pub async fn restart_desk(&mut self) -> Result<(), LocalFault> {
+        let Some(desk) = &mut self.desk else { return Ok(()) };
+        if let Some(child) = desk.child.take() {
+            child.kill().await;
+        }
+        spawn(&self.program, desk)
+    }
 }
 
 /// Shorter than the one that a desk would make, so that the page's address fits into a line of a terminal.

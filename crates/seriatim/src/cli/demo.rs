@@ -1,5 +1,7 @@
 //! `seriatim demo`: runs settlements, kills the leader in the middle, and proves that nothing was lost.
 
+mod day;
+
 use std::path::PathBuf;
 use std::process::ExitCode;
 use std::sync::Arc;
@@ -25,9 +27,12 @@ use super::{fresh_run, output, progress, typed, view};
 /// provers are verified from the evidence.
 #[derive(Debug, clap::Args)]
 #[command(
-    after_help = "Examples:\n  seriatim demo\n  seriatim demo --seconds 60 --nodes 5 --report demo.json\n  seriatim demo --keep      leave the cluster running and print its addresses"
+    after_help = "Examples:\n  seriatim demo\n  seriatim demo --seconds 60 --nodes 5 --report demo.json\n  seriatim demo --keep      leave the cluster running and print its addresses\n  seriatim demo day         a settlement day at a desk, with its page",
+    args_conflicts_with_subcommands = true
 )]
 pub(crate) struct DemoArguments {
+    #[command(subcommand)]
+    other: Option<OtherDemo>,
     /// How long to run settlements, in seconds
     #[arg(long, default_value_t = 20, value_parser = typed::seconds(4..=86_400))]
     seconds: u64,
@@ -57,7 +62,15 @@ pub(crate) struct DemoArguments {
     keep: bool,
 }
 
+#[derive(Debug, clap::Subcommand)]
+enum OtherDemo {
+    Day(day::DayArguments),
+}
+
 pub(crate) async fn run(arguments: DemoArguments) -> anyhow::Result<ExitCode> {
+    if let Some(OtherDemo::Day(arguments)) = &arguments.other {
+        return day::run(arguments).await;
+    }
     let mut stopping = std::pin::pin!(super::signals::asked_to_stop(false));
     let (cluster, trust, report) = tokio::select! {
         finished = Box::pin(demonstrate(&arguments)) => finished?,
@@ -137,6 +150,7 @@ fn print_next() {
     println!("\nTry next:");
     for (command, what) in [
         ("dev", "a cluster that keeps running, for the first steps in the README"),
+        ("demo day", "a settlement day with matching and netting, and its page"),
         ("demo --keep", "this demo again; the cluster keeps running, with a trust file to verify it"),
         ("bench load", "how many settlements per second this machine can do"),
         ("--help", "all commands"),

@@ -1,0 +1,184 @@
+//! `seriatim demo day`: plays a settlement day at a desk, kills the desk and the leader meanwhile, and checks the books.
+
+mod books;
+mod desk_client;
+mod plan;
+
+use std::process::ExitCode;
+use std::time::Duration;
+
+use launcher::{LocalCluster, LocalOptions};
+use serde::Serialize;
+use serde_json::{Value, json};
+use tokio::time::{Instant, sleep};
+
+use crate::cli::{progress, signals};
+use desk_client::DeskClient;
+use plan::{ASSETS, DEPOSITORY, DayPlan, FIRMS};
+
+/// Instructions in one request.
+const REQUEST_INSTRUCTIONS: usize = 200;
+/// A process is killed this long after the work has begun that it is to interrupt.
+const KILL_AFTER: Duration = Duration::from_millis(300);
+/// Nothing more settles once the sums have stayed the same for this long. Netting takes less.
+const QUIET: Duration = Duration::from_secs(6);
+const POLL_PAUSE: Duration = Duration::from_millis(200);
+
+/// Play a settlement day among ten firms with scarce funds, and leave its page open
+///
+/// Both firms of each trade send their side under their own reference. They begin with 30 % of what they lack for the day, and at noon
+/// eight of them get the rest. The desk is killed in the morning, and the leader at noon. In the end, balances and statements are
+/// compared with the trades that have settled.
+#[derive(Debug, clap::Args)]
+#[command(after_help = "Examples:\n  seriatim demo day\n  seriatim demo day --trades 200 --exit --json")]
+pub(super) struct DayArguments {
+    /// Number of trades
+    #[arg(long, default_value_t = 1_000, value_parser = clap::value_parser!(u16).range(100..=10_000))]
+    trades: u16,
+    /// Another number gives other trades
+    #[arg(long, default_value_t = 1)]
+    seed: u64,
+    /// End after the report, instead of leaving the page open
+    #[arg(long)]
+    exit: bool,
+    /// Print the report as JSON
+    #[arg(long)]
+    json: bool,
+}
+
+#[derive(Debug, Serialize)]
+struct DayReport {
+    trades: u16,
+    /// The desk's sums before the funds of noon, and in the end.
+    morning: Value,
+    evening: Value,
+    faults: Vec<String>,
+    /// The movements in all statements.
+    movements: usize,
+    /// What is wrong with the books.
+    problems: Vec<String>,
+    page: String,
+}
+
+pub(super) async fn run(arguments: &DayArguments) -> anyhow::Result<ExitCode> {
+    let mut stopping = std::pin::pin!(signals::asked_to_stop(false));
+    let (cluster, report) = tokio::select! {
+        finished = Box::pin(play(arguments)) => finished?,
+        // dropping the run removes its cluster
+        () = &mut stopping => return Ok(signals::interrupted()),
+    };
+    if arguments.json {
+        println!("{}", json!(report));
+    } else {
+        print(&report);
+    }
+    if !arguments.exit {
+        eprintln!("\nThe data is temporary, and Ctrl-C ends the day. Open {}", report.page);
+        stopping.await;
+    }
+    cluster.stop().await?;
+    Ok(if report.problems.is_empty() { ExitCode::SUCCESS } else { ExitCode::FAILURE })
+}
+
+async fn play(arguments: &DayArguments) -> anyhow::Result<(LocalCluster, DayReport)> {
+    eprintln!("Starting three nodes, a validator, a prover and a desk");
+    let (name, directory) = ("day".to_owned(), None);
+    let options = LocalOptions { nodes: 3, validators: 1, provers: 1, name, usual_ports: false, directory, tls: false };
+    let mut cluster = LocalCluster::start(&options).await?;
+    let started = cluster.start_desk().await?;
+    let (desk, plan) = (DeskClient::of(&started)?, DayPlan::generate(arguments.trades, arguments.seed));
+    let clerk = open_books(&desk).await?;
+    desk.post_all("settlements", plan.funding(false)).await?;
+    let later = desk.get("day").await?["date"].as_str().unwrap_or_default().parse::<desk_engine::SettlementDate>();
+    let sides = plan.sides(&later.map_err(anyhow::Error::msg)?.plus(2).to_string());
+
+    let mut faults = vec!["the desk was killed with SIGKILL while instructions came in".to_owned()];
+    let (early, late) = sides.split_at(sides.len() / 2);
+    let bar = progress::bar("Sending both sides of each trade; half-way, the desk is killed", "instructions");
+    bar.set_length(u64::from(arguments.trades) * 2);
+    let send = async |sides: &[Value]| {
+        for request in sides.chunks(REQUEST_INSTRUCTIONS) {
+            clerk.post_all("instructions", request.to_vec()).await?;
+            bar.inc(u64::try_from(request.len())?);
+        }
+        anyhow::Ok(())
+    };
+    send(early).await?;
+    let crash = async {
+        sleep(KILL_AFTER).await;
+        anyhow::Ok(cluster.restart_desk().await?)
+    };
+    tokio::try_join!(send(late), crash)?;
+    bar.finish_and_clear();
+    let morning = until_quiet(&desk, "Morning: settling what the scarce funds allow").await?;
+
+    let leader = cluster.leader().await.ok_or_else(|| anyhow::anyhow!("no leader was found to kill"))?;
+    desk.post_all("settlements", plan.funding(true)).await?;
+    cluster.kill(leader).await;
+    faults.push(format!("node {} (leader) was killed with SIGKILL while trades settled", leader + 1));
+    let evening = until_quiet(&desk, "Noon: funds have arrived, and the leader is killed").await?;
+    cluster.restart(leader)?;
+
+    eprintln!("Comparing balances and statements with the trades that have settled");
+    let (movements, problems) = books::check(&desk, &plan).await?;
+    let (trades, page) = (arguments.trades, started.page);
+    Ok((cluster, DayReport { trades, morning, evening, faults, movements, problems, page }))
+}
+
+/// Makes the firms and the assets. Returns a caller other than the administrator, who can then approve on the page.
+async fn open_books(desk: &DeskClient) -> anyhow::Result<DeskClient> {
+    for name in FIRMS.into_iter().chain([DEPOSITORY]) {
+        desk.post("parties", &json!({ "name": name })).await?;
+    }
+    for (symbol, name, decimals) in ASSETS {
+        desk.post("assets", &json!({ "issuer": DEPOSITORY, "symbol": symbol, "name": name, "decimals": decimals })).await?;
+    }
+    desk.post("settings", &plan::settings()).await?;
+    let token = desk.post("tokens", &json!({ "name": "back-office", "rights": ["see", "settle"] })).await?;
+    Ok(desk.with_token(token["secret"].as_str().unwrap_or_default()))
+}
+
+/// Returns the day's sums once nothing more settles.
+async fn until_quiet(desk: &DeskClient, what: &'static str) -> anyhow::Result<Value> {
+    let (bar, mut sums, mut changed_at) = (progress::bar(what, "instructions"), Value::Null, Instant::now());
+    while changed_at.elapsed() < QUIET {
+        sleep(POLL_PAUSE).await;
+        let now = desk.get("day").await?;
+        if now != sums || count(&now, "settling") > 0 {
+            bar.set_length(states(&now).map(|(_, instructions, _)| instructions).sum());
+            bar.set_position(count(&now, "settled"));
+            (sums, changed_at) = (now, Instant::now());
+        }
+    }
+    bar.finish_and_clear();
+    Ok(sums)
+}
+
+/// Each state with its instructions, and the matched ones among them.
+fn states(sums: &Value) -> impl Iterator<Item = (&str, u64, u64)> {
+    sums["states"].as_array().into_iter().flatten().map(|sum| {
+        let number = |field: &str| sum[field].as_u64().unwrap_or_default();
+        (sum["state"].as_str().unwrap_or_default(), number("instructions"), number("matched"))
+    })
+}
+
+fn count(sums: &Value, wanted: &str) -> u64 {
+    states(sums).filter(|(state, ..)| *state == wanted).map(|(_, instructions, _)| instructions).sum()
+}
+
+fn print(report: &DayReport) {
+    let DayReport { trades, morning, evening, .. } = report;
+    let matched = states(evening).map(|(.., matched)| matched).sum::<u64>() / 2;
+    println!("\n{trades} trades among {} firms, of which {matched} have matched\n", FIRMS.len());
+    println!("{:<22}{:>12}{:>12}", "instructions", "before noon", "evening");
+    for (state, instructions, _) in states(evening).filter(|(state, it, _)| it + count(morning, state) > 0) {
+        println!("{:<22}{:>12}{instructions:>12}", state.replace('_', " "), count(morning, state));
+    }
+    let [early, late] = [morning, evening].map(|sums| sums["netted"]["instructions"].to_string());
+    println!("{:<22}{early:>12}{late:>12}\n", "  of these by netting");
+    report.faults.iter().chain(&report.problems).for_each(|line| println!("{line}"));
+    if report.problems.is_empty() {
+        println!("nothing has settled twice: every balance is its funds plus the settled trades, each once");
+        println!("the {} statements add up, with {} movements", FIRMS.len(), report.movements);
+    }
+}

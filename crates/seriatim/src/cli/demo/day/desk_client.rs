@@ -1,0 +1,68 @@
+//! Calls a desk as a back office does: what has no definite answer is sent again.
+
+use std::time::Duration;
+
+use anyhow::{Context as _, bail};
+use http_body_util::Full;
+use hyper::{Method, Request, header};
+use launcher::LocalDesk;
+use serde_json::Value;
+use tokio::time::{Instant, sleep};
+
+use crate::cli::http::{ServerTrust, send};
+
+/// How long a call is repeated at most.
+const CALL_TIMEOUT: Duration = Duration::from_secs(180);
+const RETRY_PAUSE: Duration = Duration::from_millis(200);
+
+#[derive(Debug)]
+pub(super) struct DeskClient {
+    address: String,
+    token: String,
+}
+
+impl DeskClient {
+    pub(super) fn of(desk: &LocalDesk) -> anyhow::Result<Self> {
+        let token = std::fs::read_to_string(&desk.token_file).context("reading the desk's token")?;
+        Ok(Self { address: desk.http.clone(), token: token.trim().to_owned() })
+    }
+
+    pub(super) fn with_token(&self, token: &str) -> Self {
+        Self { address: self.address.clone(), token: token.to_owned() }
+    }
+
+    pub(super) async fn get(&self, path: &str) -> anyhow::Result<Value> {
+        self.call(Method::GET, path, String::new()).await
+    }
+
+    pub(super) async fn post(&self, path: &str, body: &Value) -> anyhow::Result<Value> {
+        self.call(Method::POST, path, body.to_string()).await
+    }
+
+    /// Fails unless every item succeeds.
+    pub(super) async fn post_all(&self, path: &str, items: Vec<Value>) -> anyhow::Result<()> {
+        self.post(path, &items.into()).await.map(drop)
+    }
+
+    async fn call(&self, method: Method, path: &str, body: String) -> anyhow::Result<Value> {
+        let began = Instant::now();
+        loop {
+            let request = Request::builder().method(&method).uri(format!("/v1/{path}"));
+            let request = request.header(header::AUTHORIZATION, format!("Bearer {}", self.token));
+            let why = match send(ServerTrust::Anybody, &self.address, request.body(Full::from(body.clone()))?).await {
+                Ok((status, answer)) => {
+                    let answer: Value = serde_json::from_slice(&answer)?;
+                    let mut problems = answer.as_array().into_iter().flatten().filter_map(|item| item.get("problem"));
+                    match problems.next().or((!status.is_success()).then_some(&answer)) {
+                        None => return Ok(answer),
+                        Some(problem) if problem["status"].as_u64() < Some(500) => bail!("{method} {path}: {problem}"),
+                        Some(problem) => problem.to_string(),
+                    }
+                }
+                Err(fault) => fault.to_string(),
+            };
+            anyhow::ensure!(began.elapsed() < CALL_TIMEOUT, "{method} {path} keeps failing: {why}");
+            sleep(RETRY_PAUSE).await;
+        }
+    }
+}

@@ -1,0 +1,149 @@
+//! The trades of a day, and the funds of its firms. Both follow from a seed.
+
+use std::collections::BTreeMap;
+
+use serde_json::{Value, json};
+
+pub(super) const FIRMS: [&str; 10] = ["alder", "birch", "cedar", "elm", "fir", "hazel", "larch", "maple", "oak", "rowan"];
+/// The issuer of all assets.
+pub(super) const DEPOSITORY: &str = "depository";
+/// Symbol, name and decimals. The first is the cash.
+pub(super) const ASSETS: [(&str, &str, u8); 4] =
+    [("USD", "US dollar", 2), ("BOND31", "4 % bond 2031", 0), ("BOND35", "3 % bond 2035", 0), ("SHARE", "Example share", 0)];
+/// The last firms get no funds at noon.
+const SHORT_FIRMS: usize = 2;
+/// In cents.
+const TOLERANCE: i128 = 2_500;
+const APPROVAL_ABOVE: i128 = 100_000_000;
+
+/// The places of a firm and of an asset.
+pub(super) type Holding = (usize, usize);
+
+/// What is unusual about a trade.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Twist {
+    /// The buyer's cash is less by so many cents.
+    CashDiffers(i128),
+    DueLater,
+    SellerHolds,
+    NeedsApproval,
+}
+
+#[derive(Debug, Clone)]
+pub(super) struct PlannedTrade {
+    number: u16,
+    buyer: usize,
+    seller: usize,
+    security: usize,
+    quantity: i128,
+    /// The seller's amount, in cents.
+    cash: i128,
+    twist: Option<Twist>,
+}
+
+impl PlannedTrade {
+    /// The buyer's and the seller's.
+    pub(super) fn references(&self) -> [String; 2] {
+        [(self.buyer, 'B'), (self.seller, 'S')]
+            .map(|(firm, side)| format!("{}-{side}{}", FIRMS[firm].to_uppercase(), self.number))
+    }
+
+    /// Whether only funds can keep it from settling today.
+    pub(super) fn may_settle(&self) -> bool {
+        self.twist.is_none_or(|twist| matches!(twist, Twist::CashDiffers(cents) if cents <= TOLERANCE))
+    }
+
+    pub(super) fn changes(&self) -> [(Holding, i128); 4] {
+        let Self { buyer, seller, security, quantity, cash, .. } = *self;
+        [((buyer, 0), -cash), ((seller, 0), cash), ((seller, security), -quantity), ((buyer, security), quantity)]
+    }
+}
+
+#[derive(Debug)]
+pub(super) struct DayPlan {
+    pub(super) trades: Vec<PlannedTrade>,
+    /// What each firm lacks if all trades settle that may.
+    shortfalls: BTreeMap<Holding, i128>,
+}
+
+impl DayPlan {
+    pub(super) fn generate(count: u16, seed: u64) -> Self {
+        let trades: Vec<PlannedTrade> = (1..=count).map(|number| trade(number, seed)).collect();
+        let mut shortfalls = BTreeMap::<Holding, i128>::new();
+        for (holding, change) in trades.iter().filter(|trade| trade.may_settle()).flat_map(PlannedTrade::changes) {
+            *shortfalls.entry(holding).or_default() -= change;
+        }
+        Self { trades, shortfalls }
+    }
+
+    /// What the firms get in the morning, or at noon.
+    pub(super) fn funds(&self, is_noon: bool) -> impl Iterator<Item = (Holding, i128)> {
+        let share = move |(holding, lacking): (&Holding, &i128)| match lacking * 3 / 10 {
+            morning if !is_noon => (*holding, morning),
+            morning => (*holding, if holding.0 < FIRMS.len() - SHORT_FIRMS { lacking - morning } else { 0 }),
+        };
+        self.shortfalls.iter().map(share).filter(|(_, quantity)| *quantity > 0)
+    }
+
+    /// The same as instructions.
+    pub(super) fn funding(&self, is_noon: bool) -> Vec<Value> {
+        let issue = |((firm, asset), quantity): (Holding, i128)| {
+            let reference = format!("{}-{}-{}", if is_noon { "noon" } else { "opening" }, FIRMS[firm], ASSETS[asset].0);
+            json!({
+                "action": "issue", "reference": reference, "party": DEPOSITORY, "counterparty": FIRMS[firm],
+                "deliver": amount(asset, quantity),
+            })
+        };
+        self.funds(is_noon).map(issue).collect()
+    }
+
+    /// Both sides of all trades. A seller's comes some time after its buyer's.
+    pub(super) fn sides(&self, later_date: &str) -> Vec<Value> {
+        let mut sides = Vec::new();
+        for trade in &self.trades {
+            let less = if let Some(Twist::CashDiffers(cents)) = trade.twist { cents } else { 0 };
+            let (security, [buyers, sellers]) = (amount(trade.security, trade.quantity), trade.references());
+            let side = |reference, [party, other]: [usize; 2], deliver: &str, receive: &str| {
+                json!({
+                    "action": "trade", "reference": reference, "party": FIRMS[party], "counterparty": FIRMS[other],
+                    "deliver": deliver, "receive": receive, "common_reference": format!("TRADE-{}", trade.number),
+                    "settlement_date": (trade.twist == Some(Twist::DueLater)).then_some(later_date),
+                })
+            };
+            let purchase = side(buyers, [trade.buyer, trade.seller], &amount(0, trade.cash - less), &security);
+            let mut sale = side(sellers, [trade.seller, trade.buyer], &security, &amount(0, trade.cash));
+            sale["hold"] = (trade.twist == Some(Twist::SellerHolds)).into();
+            sides.extend([(trade.number, purchase), (trade.number + 40, sale)]);
+        }
+        sides.sort_by_key(|(place, _)| *place);
+        sides.into_iter().map(|(_, side)| side).collect()
+    }
+}
+
+fn trade(number: u16, seed: u64) -> PlannedTrade {
+    let drawn = blake3::hash(&[&seed.to_le_bytes()[..], &number.to_le_bytes()].concat());
+    let [buyer, seller, security, lots, cents, ..] = *drawn.as_bytes();
+    let twist = match number % 100 {
+        11 | 61 => Some(Twist::CashDiffers(1_250)),
+        23 => Some(Twist::CashDiffers(9_000)),
+        37 | 87 => Some(Twist::DueLater),
+        _ if number % 250 == 49 => Some(Twist::SellerHolds),
+        _ if number % 250 == 73 => Some(Twist::NeedsApproval),
+        _ => None,
+    };
+    let (buyer, security) = (usize::from(buyer) % FIRMS.len(), 1 + usize::from(security) % (ASSETS.len() - 1));
+    let seller = (buyer + 1 + usize::from(seller) % (FIRMS.len() - 1)) % FIRMS.len();
+    let quantity = if twist == Some(Twist::NeedsApproval) { 25_000 } else { 10 * (1 + i128::from(lots)) };
+    let cash = quantity * ([10_150, 9_625, 4_780][security - 1] + i128::from(cents % 64));
+    PlannedTrade { number, buyer, seller, security, quantity, cash, twist }
+}
+
+pub(super) fn amount(asset: usize, minor_units: i128) -> String {
+    let (symbol, _, decimals) = ASSETS[asset];
+    format!("{} {symbol}", client::with_decimals(&minor_units, decimals))
+}
+
+pub(super) fn settings() -> Value {
+    let tolerances = FIRMS.map(|party| json!({ "party": party, "amount": amount(0, TOLERANCE) }));
+    json!({ "approval_above": [amount(0, APPROVAL_ABOVE)], "tolerances": tolerances })
+}
