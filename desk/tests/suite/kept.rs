@@ -188,6 +188,8 @@ fn a_search_finds_by_a_part_and_a_confined_token_only_its_own() {
             (&desk, "search=VOICE", vec!["invoice-18", "Invoice-17"]),
             (&desk, "state=lacking_funds&amount=3000.00%20USD", vec!["Invoice-17"]),
             (&desk, "state=settled&asset=USD&from=2020-01-01", vec!["other"]),
+            (&desk, "amount=2000", vec!["invoice-18"]),
+            (&desk, "amount=20", vec![]),
             (&desk, "to=2020-01-01", vec![]),
             (&desk, "limit=1&before=3", vec!["invoice-18"]),
             (&bobs, "", vec!["Invoice-17"]),
@@ -222,6 +224,7 @@ fn what_cannot_be_kept_is_refused_with_its_field() {
             assert_eq!(refusal["violations"][0]["field"], field, "{refusal}");
         }
         assert_eq!(desk.get("instructions").await, json!({ "instructions": [] }));
+        assert_eq!(desk.get("failures").await["failures"][0]["reference"], "x".repeat(89));
     });
 }
 

@@ -12,6 +12,8 @@ use tokio::time::Instant;
 const READS_MAX: usize = 8;
 /// Unless an instruction has asked for it, the pause after a read is this many times as long, so that payments are not slowed.
 const PAUSE_FACTOR: u32 = 9;
+/// What a party's first read is taken to cost at most.
+const FIRST_COST_MAX: Duration = Duration::from_millis(500);
 /// The shortest such pause.
 const PAUSE_MIN: Duration = Duration::from_millis(50);
 
@@ -39,6 +41,8 @@ struct PartyFunds {
     reserved: Amounts,
     /// The tick of the read under way, and what it may not show.
     reading: Option<(u64, Amounts)>,
+    /// How long the last read took.
+    took: Option<Duration>,
     rests_until: Option<Instant>,
 }
 
@@ -139,8 +143,9 @@ impl Funds {
             Some(mut free) => {
                 unseen.into_iter().for_each(|(asset, quantity)| *free.entry(asset).or_default() -= quantity);
                 (funds.free, funds.as_of) = (Some(free), tick);
-                // a slow read says more about an outage than about its cost
-                let pause = (took.min(Duration::from_secs(1)) * PAUSE_FACTOR).max(PAUSE_MIN);
+                // one slow read says more about an outage than about their cost
+                let cost = took.min(funds.took.replace(took).unwrap_or(FIRST_COST_MAX));
+                let pause = (cost * PAUSE_FACTOR).max(PAUSE_MIN);
                 funds.rests_until = Some(Instant::now() + pause);
             }
             None => _ = self.urgent.insert(party),

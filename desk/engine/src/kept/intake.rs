@@ -62,6 +62,11 @@ impl Day {
         for together in requests.chunks(TOGETHER_MAX) {
             numbers.extend(self.admit_all(&**caller, together).await);
         }
+        for (index, (request, number)) in requests.iter().zip(&numbers).enumerate() {
+            if let Err(refusal) = number {
+                caller.record_end(index, &request.as_instruction(), Err(refusal));
+            }
+        }
         self.until_examined(numbers.iter().flatten().copied().collect()).await;
         let (sight, mut views) = (caller.sight(), Vec::with_capacity(numbers.len()));
         for together in numbers.chunks(TOGETHER_MAX) {

@@ -12,6 +12,7 @@ use super::offer::TRADE_REFERENCE_BYTES_MAX;
 use super::settings::amount_from_zero;
 use crate::caller::Caller;
 use crate::error::{EngineError, parsed};
+use crate::instruction::{FurtherReferences, Instruction, InstructionAction};
 use crate::references::forms;
 use crate::swap::swap_signers;
 
@@ -100,6 +101,28 @@ impl KeptRequest {
             hold: false,
             file: None,
             needs_approval: false,
+        }
+    }
+
+    /// As its refusal is recorded.
+    pub(super) fn as_instruction(&self) -> Instruction {
+        Instruction {
+            action: match self.action {
+                KeptAction::Pay => InstructionAction::Pay,
+                KeptAction::Issue => InstructionAction::Issue,
+                KeptAction::Trade => InstructionAction::Propose,
+                KeptAction::Swap => InstructionAction::Swap,
+            },
+            party: self.party.clone(),
+            reference: Some(self.reference.clone()),
+            counterparty: self.counterparty.clone(),
+            deliver: Some(self.deliver.clone()),
+            receive: self.receive.clone(),
+            expires_in: None,
+            counterparty_reference: self.counterparty_reference.clone(),
+            terms: None,
+            earlier_references: Vec::new(),
+            further: FurtherReferences::default(),
         }
     }
 }

@@ -1,7 +1,7 @@
 //! Finds kept instructions, and adds up the day.
 
-use client::{plain_text, visible_text};
-use ledger::{AssetType, Party, Quantity};
+use client::visible_text;
+use ledger::{AssetType, Party};
 use proto::Problem;
 use serde::{Deserialize, Serialize};
 use utoipa::{IntoParams, ToSchema};
@@ -14,6 +14,7 @@ use super::store::StoreScan;
 use super::sums::Sum;
 use super::view::{KeptSnapshot, KeptView};
 use crate::error::{disk_failed, parsed};
+use crate::journal::{ReferencePart, SoughtAmount};
 use crate::references::forms;
 use crate::sight::Sight;
 
@@ -34,7 +35,7 @@ pub struct KeptSearch {
     pub party: Option<String>,
     /// A part of any of its references, in any case.
     pub search: Option<String>,
-    /// It delivers or receives this amount, such as `1000.50 USD`.
+    /// It delivers or receives this amount, such as `1000.50` or `1000.50 USD`.
     pub amount: Option<String>,
     /// It delivers or receives this asset.
     pub asset: Option<String>,
@@ -95,8 +96,8 @@ pub struct StateSum {
 struct KeptFilter<'a> {
     sight: &'a Sight,
     party: Option<Party>,
-    text: Option<String>,
-    amount: Option<(AssetType, Quantity)>,
+    text: Option<ReferencePart>,
+    amount: Option<SoughtAmount>,
     asset: Option<AssetType>,
     days: [Option<SettlementDate>; 2],
     file: Option<u64>,
@@ -116,7 +117,7 @@ impl Day {
     /// # Errors
     /// If a condition is invalid, or the store fails.
     pub async fn list(&self, sight: &Sight, search: &KeptSearch) -> Result<KeptPage, Problem> {
-        let (filter, before) = (self.filter(sight, search).await?, search.before.unwrap_or(u64::MAX));
+        let (filter, before) = (self.filter(sight, search)?, search.before.unwrap_or(u64::MAX));
         let limit = Some(search.limit.unwrap_or(USUAL_LIMIT)).filter(|limit| (1..=LIMIT_MAX).contains(limit));
         let limit = limit.ok_or_else(|| Problem::bad_request("limit", format!("is from 1 to {LIMIT_MAX}")))?;
         let (mut numbers, mut next) = (Vec::new(), None);
@@ -144,6 +145,9 @@ impl Day {
         if numbers.len() > limit {
             numbers.truncate(limit);
             next = numbers.last().copied();
+        }
+        if let Some(amount) = &filter.amount {
+            numbers = self.with_amount(numbers, amount).await?;
         }
         Ok(KeptPage { instructions: self.views(sight, numbers).await?, next })
     }
@@ -208,17 +212,19 @@ impl Day {
         Ok(views)
     }
 
-    async fn filter<'a>(&self, sight: &'a Sight, search: &KeptSearch) -> Result<KeptFilter<'a>, Problem> {
+    fn filter<'a>(&self, sight: &'a Sight, search: &KeptSearch) -> Result<KeptFilter<'a>, Problem> {
         let day = |field, text: &Option<String>| text.as_deref().map(|text| parsed(field, text)).transpose();
+        let asset = search.asset.as_deref().map(|text| self.names.asset("asset", text)).transpose()?;
         Ok(KeptFilter {
             sight,
             party: search.party.as_deref().map(|text| self.names.party("party", text)).transpose()?,
-            text: search.search.as_deref().map(|text| plain_text(text).to_lowercase()),
-            amount: match &search.amount {
-                Some(text) => Some(self.assets.read("amount", text, true).await?),
-                None => None,
-            },
-            asset: search.asset.as_deref().map(|text| self.names.asset("asset", text)).transpose()?,
+            text: search.search.as_deref().map(|text| ReferencePart::read("search", text)).transpose()?,
+            amount: search
+                .amount
+                .as_deref()
+                .map(|it| SoughtAmount::read(&self.names, "amount", it, asset))
+                .transpose()?,
+            asset,
             days: [day("from", &search.from)?, day("to", &search.to)?],
             file: search.file,
         })
@@ -237,10 +243,23 @@ impl Day {
             && filter.party.is_none_or(|party| signers.contains(&party))
             && filter.file.is_none_or(|file| entry.file == Some(file))
             && filter.asset.is_none_or(|asset| legs.iter().any(|leg| leg.asset == asset))
-            && filter.amount.is_none_or(|amount| legs.iter().any(|leg| (leg.asset, leg.quantity) == amount))
+            && filter.amount.as_ref().is_none_or(|amount| legs.iter().any(|leg| amount.may_be(leg)))
             && (from.is_none() || day() >= from)
             && (to.is_none() || day() <= to)
-            && filter.text.as_ref().is_none_or(|text| references.any(|it| it.as_str().to_lowercase().contains(text)))
+            && filter.text.as_ref().is_none_or(|text| references.any(|it| text.is_in(it.as_str())))
+    }
+
+    /// Those that have the amount, by the decimals of their assets.
+    async fn with_amount(&self, numbers: Vec<u64>, amount: &SoughtAmount) -> Result<Vec<u64>, Problem> {
+        let mut found = Vec::new();
+        for number in numbers {
+            for leg in self.entry(number).await?.details.legs().iter().filter(|leg| amount.may_be(leg)) {
+                let decimals = self.assets.description(&leg.asset).await?.map_or(0, |it| it.decimals);
+                found.extend(amount.is(leg, decimals).then_some(number));
+            }
+        }
+        found.dedup();
+        Ok(found)
     }
 
     async fn state_sum(&self, state: KeptState, sum: &Sum) -> Result<StateSum, Problem> {

@@ -131,7 +131,8 @@ async fn open_books(desk: &DeskClient) -> anyhow::Result<DeskClient> {
         desk.post("parties", &json!({ "name": name })).await?;
     }
     for (symbol, name, decimals) in ASSETS {
-        desk.post("assets", &json!({ "issuer": DEPOSITORY, "symbol": symbol, "name": name, "decimals": decimals })).await?;
+        desk.post("assets", &json!({ "issuer": DEPOSITORY, "symbol": symbol, "name": name, "decimals": decimals }))
+            .await?;
     }
     desk.post("settings", &plan::settings()).await?;
     let token = desk.post("tokens", &json!({ "name": "back-office", "rights": ["see", "settle"] })).await?;

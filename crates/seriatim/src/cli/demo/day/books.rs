@@ -31,7 +31,7 @@ pub(super) async fn check(desk: &DeskClient, plan: &DayPlan) -> anyhow::Result<(
         }
         let statement = desk.get(&format!("parties/{name}/statement")).await?;
         let listed = items(&statement["movements"]).count();
-        let closing = amounts(items(&statement["balances"]).map(|it| text(&it["closing"]["amount"])));
+        let closing = amounts(items(&statement["balances"]).map(|it| text(&it["closing"]["total"])));
         if listed != own.len() || closing != wanted || !adds_up(&statement) {
             problems.push(format!("the statement of {name} has {listed} of {} movements, to {closing:?}", own.len()));
         }

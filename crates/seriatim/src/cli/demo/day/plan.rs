@@ -4,12 +4,17 @@ use std::collections::BTreeMap;
 
 use serde_json::{Value, json};
 
-pub(super) const FIRMS: [&str; 10] = ["alder", "birch", "cedar", "elm", "fir", "hazel", "larch", "maple", "oak", "rowan"];
+pub(super) const FIRMS: [&str; 10] =
+    ["alder", "birch", "cedar", "elm", "fir", "hazel", "larch", "maple", "oak", "rowan"];
 /// The issuer of all assets.
 pub(super) const DEPOSITORY: &str = "depository";
 /// Symbol, name and decimals. The first is the cash.
-pub(super) const ASSETS: [(&str, &str, u8); 4] =
-    [("USD", "US dollar", 2), ("BOND31", "4 % bond 2031", 0), ("BOND35", "3 % bond 2035", 0), ("SHARE", "Example share", 0)];
+pub(super) const ASSETS: [(&str, &str, u8); 4] = [
+    ("USD", "US dollar", 2),
+    ("BOND31", "4 % bond 2031", 0),
+    ("BOND35", "3 % bond 2035", 0),
+    ("SHARE", "Example share", 0),
+];
 /// The last firms get no funds at noon.
 const SHORT_FIRMS: usize = 2;
 /// In cents.
