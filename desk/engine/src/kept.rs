@@ -28,6 +28,7 @@ mod changes;
 mod start;
 mod scheduler;
 mod attempt;
+mod netting;
 mod view;
 mod search;
 
@@ -58,6 +59,7 @@ use crate::sight::Sight;
 use crate::view::Presenter;
 
 use book::{Book, OpenEntry};
+use netting::Netting;
 use scheduler::RETRY_PAUSE;
 use settings::DayRules;
 use store::{KeptStore, StoreDoubt, StoredDay};
@@ -130,6 +132,7 @@ pub struct Day {
     book: Mutex<Book>,
     /// Wakes the scheduler.
     wake: Notify,
+    netting: Netting,
     /// The number of the newest instruction. It is locked while new ones are admitted, and while the settings change.
     last_number: tokio::sync::Mutex<u64>,
     /// One change at a time for each instruction.
@@ -159,6 +162,7 @@ impl Day {
             doubt: stored.doubt,
             gate,
             wake: Notify::new(),
+            netting: Netting::default(),
             last_number: tokio::sync::Mutex::new(stored.last_number),
             changes: Keyed::default(),
             events_read: tokio::sync::Mutex::default(),
@@ -206,6 +210,9 @@ impl Day {
             // in this order, because the write goes on if the caller leaves
             let stored = self.store.set_settings(rules.encode());
             self.gate.set_rules(rules);
+            if change.netting_groups.is_some() {
+                self.with_book(|book| book.queues.reseed_all());
+            }
             stored.await?;
             self.wake.notify_one();
         }
@@ -232,6 +239,7 @@ impl Day {
             biased;
             fault = self.store.until_failed() => fault,
             never = self.schedule_for_ever() => never,
+            never = self.net_for_ever() => never,
         }
     }
 
@@ -243,6 +251,7 @@ impl Day {
         let result = work(&mut book);
         changed.extend(book.refresh());
         self.store.write(changed);
+        self.netting.notice(&book.queues);
         if book.has_work() || (was_empty && !book.entries.is_empty()) {
             self.wake.notify_one();
         }

@@ -7,6 +7,7 @@
 
 mod swaps;
 mod kept;
+mod netting;
 
 use std::mem::ManuallyDrop;
 use std::sync::Arc;
@@ -40,6 +41,8 @@ use crate::pulse::Pulse;
 use crate::record::SettlementRecord;
 use crate::strategies::Strategies;
 use crate::view::{Presenter, SettlementView};
+
+pub(crate) use netting::NettingFailure;
 
 /// How long a caller waits for an answer. Longer than a strategy waits for funds or for a node.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(45);

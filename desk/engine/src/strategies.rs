@@ -5,8 +5,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, PoisonError};
 
 use client::strategy::{
-    AssetScope, JointSwaps, OpenFault, Outbox, Strategy, StrategyConfig, StrategyOptions, StrategyOwner, Unsettled,
-    open_for,
+    AssetScope, JointSwaps, OpenFault, Outbox, Strategy, StrategyConfig, StrategyOptions, StrategyOwner, Swapper,
+    Unsettled, open_for,
 };
 use client::{AddressBook, Client, Signer, Submitter, SubmitterOptions};
 use ledger::{AssetType, Party};
@@ -130,6 +130,20 @@ impl Strategies {
             Entry::Occupied(known) => known.get().clone(),
             Entry::Vacant(unknown) => unknown.insert(JointSwaps::open(swappers)?).clone(),
         })
+    }
+
+    /// What lends for these parties' assets: one for each strategy, always in the same order.
+    pub(crate) async fn swappers(
+        &self,
+        accounts: Vec<(Arc<dyn Signer>, AssetType)>,
+    ) -> Result<Vec<Swapper>, Unsettled> {
+        let mut swappers = BTreeMap::<StrategyKey, Swapper>::new();
+        for (signer, asset) in accounts {
+            if let Entry::Vacant(unknown) = swappers.entry((signer.party(), self.if_named(asset))) {
+                unknown.insert(Box::pin(self.of(&signer, &[asset])).await?.swapper()?);
+            }
+        }
+        Ok(swappers.into_values().collect())
     }
 
     fn if_named(&self, asset: AssetType) -> Option<AssetType> {

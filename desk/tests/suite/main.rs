@@ -11,6 +11,7 @@ mod history;
 mod holds;
 mod messages;
 mod kept;
+mod netting;
 mod matching;
 mod mappings;
 mod instructions;

@@ -5,6 +5,7 @@
 
 mod attempts;
 mod events;
+mod netting;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

@@ -26,11 +26,12 @@ const NEAR_MAX: usize = 3;
 
 /// Tells the cash of a trade from its security. It is the currency; of two or none, the later symbol in the alphabet.
 pub(super) fn security_and_cash(mut legs: [Leg; 2]) -> [Leg; 2] {
-    legs.sort_by_cached_key(|leg| {
-        let symbol = leg.asset.symbol.to_string();
-        (symbol.len() == 3 && CURRENCIES.contains(&symbol), symbol, leg.asset.issuer, leg.payer)
-    });
+    legs.sort_by_cached_key(|leg| (is_currency(&leg.asset), leg.asset.symbol, leg.asset.issuer, leg.payer));
     legs
+}
+
+pub(super) fn is_currency(asset: &ledger::AssetType) -> bool {
+    asset.symbol.as_str().len() == 3 && CURRENCIES.contains(asset.symbol.as_str())
 }
 
 /// What is compared of a reference. It is short enough to stand in an offer.

@@ -6,6 +6,8 @@
 //!
 //! A settlement stands only in the queues that it has not been examined in, or lacks funds in. So planning costs what can move.
 
+mod netting;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound::{Excluded, Unbounded};
 use std::time::Duration;
@@ -14,6 +16,8 @@ use flaws::{Flaw, is_planted};
 use ledger::{AssetType, Party};
 
 use super::funds::{Account, Amounts, Funds, Need};
+
+use netting::NettingSeeds;
 
 /// The smallest settlements that may pass a saver in one plan. More follow when they have ended.
 const PASSING_MAX: usize = 1_024;
@@ -49,6 +53,7 @@ pub(super) struct Queues {
     /// Those that need no funds.
     unfunded: BTreeSet<Rank>,
     has_new_funds: bool,
+    seeds: NettingSeeds,
 }
 
 /// Why a settlement cannot have what it needs of an account.
@@ -80,12 +85,14 @@ impl Queues {
             self.unfunded.insert(rank);
         }
         self.unexamined.insert(rank);
+        self.seeds.arrivals += 1;
         self.waiting.insert(rank, Waiting { needs, since: self.funds.tick() });
     }
 
     pub(super) fn remove(&mut self, rank: Rank) {
         self.unexamined.remove(&rank);
         self.unfunded.remove(&rank);
+        self.seeds.lacking.remove(&(rank.1, rank));
         for need in self.waiting.remove(&rank).map(|waiting| waiting.needs).unwrap_or_default() {
             self.leave(rank, &need);
             self.changed.insert(need.account);
@@ -113,13 +120,19 @@ impl Queues {
 
     /// As [`Funds::end_read`].
     pub(super) fn end_read(&mut self, party: Party, read: Option<Amounts>, took: Duration) {
+        let accounts = self.queues.get(&party).into_iter().flatten().map(|(asset, _)| (party, *asset));
+        let before: Vec<_> = accounts.map(|account| (account, self.funds.free(&account))).collect();
         self.funds.end_read(party, read, took);
-        self.changed.extend(self.queues.get(&party).into_iter().flatten().map(|(asset, _)| (party, *asset)));
-        self.has_new_funds = true;
+        for (account, free) in before {
+            self.changed.insert(account);
+            self.seeds.funded.extend((self.funds.free(&account) > free).then_some(account));
+        }
+        (self.has_new_funds, self.seeds.has_read) = (true, true);
     }
 
     pub(super) fn has_changed(&self) -> bool {
-        self.has_new_funds || !self.changed.is_empty() || !self.unfunded.is_empty()
+        let has_news = self.has_new_funds || !self.changed.is_empty();
+        !self.unfunded.is_empty() || if self.holds_gross() { self.seeds.has_news() } else { has_news }
     }
 
     /// Takes out at most `room` settlements that can be paid, in the order of their ranks.
@@ -127,6 +140,9 @@ impl Queues {
         let mut plan = QueuePlan::default();
         for rank in self.unfunded.iter().take(room).copied().collect::<Vec<_>>() {
             plan.due.push((rank, self.take(rank)));
+        }
+        if !self.seeds.begin_plan() {
+            return plan;
         }
         // each with whether it has come by passing the saver
         let first = |account: &Account| Some((*self.queue(account)?.by_rank.first()?, *account, false));
@@ -155,6 +171,7 @@ impl Queues {
         if plan.due.len() < room && std::mem::take(&mut self.has_new_funds) {
             plan.lacking = self.unexamined.iter().copied().filter(|rank| self.is_examined(*rank)).collect();
             plan.lacking.iter().for_each(|rank| _ = self.unexamined.remove(rank));
+            self.reseed(plan.lacking.iter().copied());
         }
         plan
     }
@@ -224,6 +241,7 @@ impl Queues {
         queue.by_quantity.remove(&(*quantity, rank));
         if queue.saver.take_if(|(saver, _)| *saver == rank).is_some() {
             self.changed.insert((*party, *asset));
+            self.seeds.funded.insert((*party, *asset));
         }
         if queue.by_rank.is_empty() {
             queues.remove(asset);

@@ -51,7 +51,7 @@ impl Book {
             let side = open.entry.partner.as_ref().map_or(SideId::Offer(record.position), |(side, _)| *side);
             open.entry.partner = Some((side, theirs));
         }
-        let (position, is_netted) = (ReaderPosition::of(record).to_string(), open.attempt == Some(AttemptKind::Netted));
+        let (position, is_netted) = (ReaderPosition::of(record).to_string(), open.is_being_netted());
         self.end(number, DESK, KeptEnd::Settled { transaction, position, legs: record.legs.clone(), is_netted });
     }
 
