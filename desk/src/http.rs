@@ -41,6 +41,7 @@ pub(crate) fn router(desk: &Arc<Desk>) -> Router<Arc<Desk>> {
         .route("/v1/files", post(files::settle_file).get(results::list_files))
         .route("/v1/files/{id}", get(results::get_file))
         .route("/v1/files/{id}/answer", get(results::get_file_answer))
+        .route("/v1/files/{id}/approve", post(results::approve_file))
         .route("/v1/failures", get(results::list_failures))
         .route("/v1/failures/{id}/dismiss", post(results::dismiss_failure))
         .route("/v1/instructions", post(kept::keep_instruction).get(kept::list_instructions))

@@ -34,6 +34,7 @@ mod proof;
 mod columns;
 mod files;
 mod file_results;
+mod file_approval;
 mod failures;
 mod parties;
 mod access;
@@ -82,6 +83,7 @@ pub(crate) fn router(desk: &Arc<Desk>) -> Router<Arc<Desk>> {
         .route("/files", get(files::show_all).post(files::receive))
         .route("/files/{id}", get(files::show).post(files::decide))
         .route("/files/{id}/answer", get(files::download))
+        .route("/files/{id}/approve", get(file_approval::show).post(file_approval::approve))
         .route("/failures", get(failures::show))
         .route("/failures/{id}/dismiss", post(failures::dismiss))
         .route("/parties", get(parties::show).post(parties::add))
@@ -125,6 +127,7 @@ fn declared() -> DeclaredRoutes {
     ];
     const ANSWERS: &[&str] = &[
         "action",
+        "keep",
         "party",
         "decimal_mark",
         "date_order",
@@ -174,6 +177,7 @@ fn declared() -> DeclaredRoutes {
         .with("POST", "/settlements/{position}/review", &[], Form(PROPOSAL_ANSWER))
         .with("POST", "/files", &["name"], Other)
         .with("GET", "/files/{id}", &["status", "after"], None)
+        .with("POST", "/files/{id}/approve", &[], Form(&["digest"]))
         .with("POST", "/files/{id}", &[], Form(ANSWERS))
         .with("GET", "/parties", PARTY_FORMS, None)
         .with("POST", "/parties", &[], Form(PARTY))

@@ -1,10 +1,10 @@
 //! The one place where the engine's errors become problems with an HTTP status, also in the report on a line of a file.
 
-use desk_engine::{EngineError, FileFault, FileSumView, LineReport, LineStatus, SettlementView, TableReading};
+use desk_engine::{EngineError, FileFault, FileSumView, KeptView, LineReport, SettlementView, TableReading};
 use proto::Problem;
 use proto::problem::codes;
 use rest::{HttpFailure, ProblemDetails};
-use serde::{Serialize, Serializer};
+use serde::Serialize;
 use utoipa::ToSchema;
 
 pub(crate) fn http_failure(error: EngineError) -> HttpFailure {
@@ -58,10 +58,12 @@ pub struct LineReportView {
     #[serde(skip_serializing_if = "Option::is_none")]
     understood: Option<String>,
     /// `understood` (in a dry run), `settled`, `open`, `not due` or `failed`. A withdrawal or rejection that was carried out
-    /// is `settled`.
-    #[serde(serialize_with = "status_name")]
-    #[schema(value_type = String)]
-    status: LineStatus,
+    /// is `settled`. A line that is kept may also be `awaiting approval`, `on hold`, `unmatched`, `lacking funds`, `settling`,
+    /// `cancelled` or `expired`.
+    status: &'static str,
+    /// Its kept instruction, as it is now.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    instruction: Option<Box<KeptView>>,
     #[serde(skip_serializing_if = "Option::is_none")]
     settlement: Option<SettlementView>,
     /// Why its reference may have settled before, as in a settlement.
@@ -112,19 +114,18 @@ impl From<TableReading> for ColumnsView {
     }
 }
 
-fn status_name<S: Serializer>(status: &LineStatus, serializer: S) -> Result<S::Ok, S::Error> {
-    serializer.serialize_str(status.name())
-}
-
 impl From<LineReport> for LineReportView {
     fn from(report: LineReport) -> Self {
-        let LineReport { line, reference, understood, status, settlement, warnings, error, reading, sums, .. } = report;
+        let status = report.status_name();
+        let LineReport { line, reference, understood, instruction, settlement, warnings, error, reading, sums, .. } =
+            report;
         let columns = reading.map(|reading| (*reading).into());
         Self {
             line,
             reference,
             understood,
             status,
+            instruction,
             settlement,
             warnings,
             problem: error.map(|error| http_failure(error).0),

@@ -13,7 +13,7 @@ use futures::TryStreamExt;
 use proto::Problem;
 use rest::{HttpFailure, ProblemDetails};
 use tokio_util::sync::CancellationToken;
-use trades::{CalendarDay, FileQuestion, LineStatus, TableReading};
+use trades::{CalendarDay, FileQuestion, KeptStatus, LineStatus, TableReading};
 
 use crate::desk::Desk;
 use crate::http::mappings;
@@ -57,6 +57,10 @@ pub(crate) struct UploadPass {
     pub(crate) settled_before: u64,
     pub(crate) first: Vec<LineResult>,
     pub(crate) failed: Vec<LineResult>,
+    /// Whether its new instructions wait for an approval.
+    pub(crate) needs_approval: bool,
+    /// The file with which its lines wait for that: itself, or the one that has brought them first.
+    pub(crate) awaited: Option<u64>,
     /// What a check has found that it would move.
     pub(crate) sums: Vec<FileSumView>,
     pub(crate) end: Option<PassEnd>,
@@ -145,7 +149,12 @@ impl Upload {
     ) -> Result<PassEnd, HttpFailure> {
         let (engine, files) = (&desk.engine, desk.engine.files());
         let reviewed = match files
-            .review(&*by, self.file.clone(), FileOptions { with_sums: true, ..options.clone() }, files.mappings())
+            .review(
+                &*by,
+                self.file.clone(),
+                FileOptions { with_sums: true, id: Some(self.id), ..options.clone() },
+                files.mappings(),
+            )
             .await
         {
             Err(FileFault::Questions(asked)) => {
@@ -168,6 +177,7 @@ impl Upload {
         }
         let origin = FileOrigin { id: self.id, name: Some(self.name.clone()), owner: by.owner() };
         let run = files.begin(by.of_file(), reviewed).await.map_err(file_failure)?;
+        self.lock().needs_approval = run.needs_approval;
         let RecordedFile { lines, media_type, extension, parts } = desk.results.record(origin, run);
         self.lock().lines = Some(lines);
         let bytes = parts.map_ok(|part| {
@@ -194,7 +204,9 @@ impl UploadPass {
     }
 
     fn record(&mut self, report: &LineReport) {
-        *self.counts.entry(report.status.name()).or_default() += 1;
+        *self.counts.entry(report.status_name()).or_default() += 1;
+        let awaits = report.kept.is_some_and(|kept| kept.status == KeptStatus::AwaitingApproval);
+        self.awaited = self.awaited.max(report.instruction.as_ref().filter(|_| awaits).and_then(|it| it.file));
         self.settled_before += u64::from(report.has_settled_before);
         let shown = if report.status == LineStatus::Failed { &mut self.failed } else { &mut self.first };
         if shown.len() < SHOWN_LINES_MAX {

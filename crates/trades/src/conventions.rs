@@ -34,6 +34,9 @@ pub struct ReadingOptions {
     pub saved: Vec<NamedMapping>,
     /// By which parties and assets are recognised in columns that are not read.
     pub names: Option<Arc<dyn KnownNames>>,
+    /// Whether the lines are going to be kept. Then a row may amend, may have a priority and a last day, and speaks only for its own
+    /// party unless it names buyer and seller or is a swap.
+    pub is_kept: bool,
 }
 
 impl ReadingOptions {
@@ -41,7 +44,17 @@ impl ReadingOptions {
     #[must_use]
     pub fn new(today: CalendarDay, owners: Vec<String>) -> Self {
         let (answers, saved) = (FileMapping::default(), Vec::new());
-        Self { today, decimal_mark: None, date_order: None, owners, answers, mapping: None, saved, names: None }
+        Self {
+            today,
+            decimal_mark: None,
+            date_order: None,
+            owners,
+            answers,
+            mapping: None,
+            saved,
+            names: None,
+            is_kept: false,
+        }
     }
 }
 
@@ -270,6 +283,7 @@ impl Convention {
 #[derive(Debug, Clone)]
 pub(crate) struct Conventions {
     pub(crate) today: CalendarDay,
+    pub(crate) is_kept: bool,
     decimal_mark: Convention,
     date_order: Convention,
     owners: Vec<String>,
@@ -282,6 +296,7 @@ impl Conventions {
         let order = options.date_order.map(|order| usize::from(order == DateOrder::MonthFirst));
         Self {
             today: options.today,
+            is_kept: options.is_kept,
             decimal_mark: Convention::new("decimal_mark", ["point", "comma"], mark),
             date_order: Convention::new("date_order", ["dmy", "mdy"], order),
             owners: options.owners,

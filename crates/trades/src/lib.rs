@@ -39,11 +39,11 @@ pub use date::CalendarDay;
 pub use fault::{LineFault, UnreadableFile};
 pub use iso::TooManyDigits;
 pub use line::{
-    FileLine, FurtherName, LineDue, LineOrder, MessageKeys, NamedThing, TradeScope, WrittenAmount, WrittenInstruction,
-    WrittenTrade,
+    FileLine, FurtherName, KeptTerms, LineDue, LineOrder, MessageKeys, NamedThing, TradeScope, WrittenAmount,
+    WrittenInstruction, WrittenTrade,
 };
 pub use mapping::{FileMapping, HiddenRows, KnownNames, NamedMapping, NumberCells, TableReading};
-pub use outcome::{LineOutcome, LineReason, LineStatus, TradeDifference};
+pub use outcome::{KeptOutcome, KeptStatus, LineOutcome, LineReason, LineStatus, TradeDifference};
 pub use review::{FileLines, FileQuestions, FileReview, ReviewFault, review};
 pub use statement::{WrittenAccount, WrittenBalance, WrittenHead, WrittenMovement, WrittenStatement};
 pub use table::ColumnMeaning;

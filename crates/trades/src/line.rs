@@ -20,6 +20,23 @@ pub struct FileLine {
     pub order: Result<LineOrder, LineFault>,
     /// What a message has besides. `None` for a row.
     pub message: Option<MessageKeys>,
+    /// What counts if it is kept.
+    pub kept: KeptTerms,
+}
+
+/// What a line says beyond its order, for a reader that keeps it until it can settle.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct KeptTerms {
+    /// Its settlement date, also one that has come.
+    pub date: Option<CalendarDay>,
+    /// In milliseconds since 1970, if that date has a time with a zone.
+    pub instant: Option<u64>,
+    /// The last day on which it may settle.
+    pub last_day: Option<CalendarDay>,
+    /// From 1, which gets funds first, to 9.
+    pub priority: Option<u8>,
+    /// Whether it replaces what its reference has stood for.
+    pub is_amendment: bool,
 }
 
 /// What tells a message from the others of its trade.

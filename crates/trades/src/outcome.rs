@@ -75,11 +75,74 @@ pub enum TradeDifference {
     Date,
 }
 
+/// Where a line stands that was kept, and has not settled.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum KeptStatus {
+    /// A second person has to approve it.
+    AwaitingApproval,
+    /// It waits for a release.
+    OnHold,
+    /// It settles on its date.
+    NotDue,
+    /// It waits for the counterparty's side.
+    Unmatched,
+    /// It settles when the funds come.
+    LackingFunds,
+    /// It is under way.
+    Settling,
+    /// It was called off.
+    Cancelled,
+    /// Its last day has passed.
+    Expired,
+}
+
+impl KeptStatus {
+    /// In the order of a life.
+    pub const ALL: [Self; 8] = [
+        Self::AwaitingApproval,
+        Self::OnHold,
+        Self::NotDue,
+        Self::Unmatched,
+        Self::LackingFunds,
+        Self::Settling,
+        Self::Cancelled,
+        Self::Expired,
+    ];
+
+    /// As people read it.
+    #[must_use]
+    pub const fn name(self) -> &'static str {
+        match self {
+            Self::AwaitingApproval => "awaiting approval",
+            Self::OnHold => "on hold",
+            Self::NotDue => "not due",
+            Self::Unmatched => "unmatched",
+            Self::LackingFunds => "lacking funds",
+            Self::Settling => "settling",
+            Self::Cancelled => "cancelled",
+            Self::Expired => "expired",
+        }
+    }
+}
+
+/// What the answer says about a line that was kept, and has not settled.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct KeptOutcome {
+    /// Where it stands.
+    pub status: KeptStatus,
+    /// Whether the counterparty's side is found. `None` if it needs none.
+    pub is_matched: Option<bool>,
+    /// Whether it is the counterparty that holds it or lacks the funds.
+    pub is_counterpartys: bool,
+}
+
 /// What the answer says about a line.
 #[derive(Debug, Clone)]
 pub struct LineOutcome {
     /// What became of it.
     pub status: LineStatus,
+    /// If it was kept, this counts instead of `status`.
+    pub kept: Option<KeptOutcome>,
     /// What was understood, or the problem.
     pub detail: String,
     /// The number of the problem.

@@ -124,7 +124,6 @@ impl Engine {
         let spool = Spool::new(&client, &disk, folder.clone());
         let planner = Planner::new(&names, &assets, &resolver, &presenter);
         let matcher = Matcher::new(&client, Standings::new(&journal, &lookup), &follower, &names, &presenter, &settler);
-        let lines = LineRunner::new(&spool, planner, matcher, &journal, &presenter, &settler, &stopping);
         let holdings = Holdings::new(&client, &pulse);
         let set_aside_at = new_journal.then(|| client.now());
         let movements = MovementStore::open(&*disk, &folder, set_aside_at)?;
@@ -156,6 +155,7 @@ impl Engine {
             presenter: Arc::clone(&presenter),
         };
         let day = Day::new(day_file, parts);
+        let lines = LineRunner::new(&spool, planner, matcher, &journal, &settler, &day, &stopping);
         Ok(Arc::new(Self {
             signing: ExternalSigning::new(&client, &assets, &decimals, &follower, &lookup, &proposals, &presenter),
             files: Files::new(&client, &spool, &folder, &follower, &warnings, &holdings, lines),

@@ -23,6 +23,7 @@ mod stops;
 mod standing;
 mod matching;
 mod joint;
+mod kept;
 mod sums;
 mod report;
 
@@ -48,8 +49,8 @@ use crate::names::Names;
 use crate::sight::Sight;
 use crate::warnings::Warnings;
 
-use lines::FileSender;
 pub(crate) use lines::LineRunner;
+use lines::{FileSender, LineSource};
 pub(crate) use matching::Matcher;
 pub(crate) use plan::{Planner, written_asset};
 use spool::spool_failed;
@@ -68,6 +69,10 @@ type LineReports = BoxStream<'static, Result<LineReport, Problem>>;
 pub struct FileOptions {
     /// Only report what is understood.
     pub dry_run: bool,
+    /// Whether its lines become kept instructions.
+    pub keep: bool,
+    /// What its kept instructions know it by.
+    pub id: Option<u64>,
     /// Whether the last report of a dry run has the sums by party and asset, with the funds.
     pub with_sums: bool,
     /// The party of lines that name only a counterparty. Not needed if the caller can act for only one.
@@ -89,6 +94,7 @@ impl FileOptions {
     /// If the option does not take this value.
     pub fn answer(&mut self, option: &str, value: &str) -> Result<(), Problem> {
         match option {
+            "keep" => self.keep = value.parse().map_err(|_other| Problem::bad_request(option, "is true or false"))?,
             "party" => self.party = Some(value.to_owned()),
             "mapping" => self.mapping = Some(value.trim().to_ascii_lowercase()),
             _ => self.answers.answer(option, value).map_err(|why| Problem::bad_request(option, why))?,
@@ -104,8 +110,16 @@ pub struct ReviewedFile {
     /// For a workbook, its unpacked sheets.
     file: SpooledFile,
     owners: Vec<Party>,
+    wishes: FileWishes,
+}
+
+/// Those of the options that count once the file is read.
+#[derive(Debug, Clone, Copy)]
+struct FileWishes {
     dry_run: bool,
     with_sums: bool,
+    keep: bool,
+    id: Option<u64>,
 }
 
 impl ReviewedFile {
@@ -148,6 +162,8 @@ pub struct FileRun {
     pub reports: BoxStream<'static, Result<LineReport, Problem>>,
     /// Turns the reports into the answer file.
     pub answer: FileAnswer,
+    /// Whether its sums are so large that its new instructions wait for an approval.
+    pub needs_approval: bool,
     pub(crate) course: FileCourse,
 }
 
@@ -234,7 +250,8 @@ impl Files {
         options: FileOptions,
         mappings: &Arc<Mappings>,
     ) -> Result<ReviewedFile, FileFault> {
-        let FileOptions { dry_run, with_sums, party, decimal_mark, date_order, answers, mapping } = options;
+        let FileOptions { dry_run, keep, id, with_sums, party, decimal_mark, date_order, answers, mapping } = options;
+        let wishes = FileWishes { dry_run, with_sums, keep, id };
         let (today, owners) =
             (CalendarDay::at(self.client.now().unix_millis()), self.owners(caller, party.as_deref())?);
         let names: Arc<dyn KnownNames> = Arc::new(BookNames(self.names.book()));
@@ -243,6 +260,7 @@ impl Files {
             date_order,
             answers,
             names: Some(names),
+            is_kept: keep,
             ..ReadingOptions::new(today, owners)
         };
         let owners = reading.owners.iter().filter_map(|name| self.names.party("party", name).ok()).collect();
@@ -253,16 +271,10 @@ impl Files {
                 reading.mapping = mapping.map(|name| saved_as(&reading, &name)).transpose()?;
             }
             if !trades::is_workbook(&mut file.reader())? {
-                return Ok(ReviewedFile {
-                    review: trades::review(file.reader(), reading)?,
-                    file,
-                    owners,
-                    dry_run,
-                    with_sums,
-                });
+                return Ok(ReviewedFile { review: trades::review(file.reader(), reading)?, file, owners, wishes });
             }
             let (workbook, file) = spool.write(&scratch, |text| trades::unpack(file.reader(), text))?;
-            Ok(ReviewedFile { review: workbook.review(file.reader(), reading)?, file, owners, dry_run, with_sums })
+            Ok(ReviewedFile { review: workbook.review(file.reader(), reading)?, file, owners, wishes })
         };
         self.disk.run(review).await?
     }
@@ -272,7 +284,7 @@ impl Files {
     /// # Errors
     /// If a node or the disk fails.
     pub async fn begin(&self, caller: Arc<dyn Caller>, reviewed: ReviewedFile) -> Result<FileRun, FileFault> {
-        let ReviewedFile { review, file, owners, dry_run, with_sums } = reviewed;
+        let ReviewedFile { review, file, owners, wishes: FileWishes { dry_run, with_sums, keep, id } } = reviewed;
         // another desk, or the counterparty, may just have done its part
         self.follower.until_current().await?;
         // a line may name any party of the caller
@@ -280,16 +292,15 @@ impl Files {
             self.names.own_parties().into_iter().filter(|it| caller.may_act_for(it).is_ok()).collect();
         let of_unused = self.warnings.of_unused(parties).await;
         let answer = FileAnswer::new(&self.disk, &review, &file)?;
-        let course = FileCourse { is_dry_run: dry_run, is_kept: false, batch: self.follower.reached() };
-        let sight = caller.sight();
-        let sender = FileSender { caller, owners, dry_run, began: self.client.now() };
-        let passes = [review.read(file.reader())?, review.read(file.reader())?, review.read(file.reader())?];
-        let reports = self.lines.begin(sender, passes).await?;
+        let (batch, sight) = (self.follower.reached(), caller.sight());
+        let sender = FileSender { caller, owners, dry_run, keep, id, began: self.client.now() };
+        let (reports, needs_approval) = self.lines.begin(sender, LineSource { review: review.clone(), file }).await?;
+        let course = FileCourse { is_dry_run: dry_run, is_kept: keep || needs_approval, batch };
         let mut reading = review.reading().cloned().map(Box::new);
         let reports =
             reports.map(move |report| Ok(LineReport { reading: reading.take(), ..report?.warned(&of_unused) })).boxed();
         let reports = if dry_run && with_sums { self.summed(reports, review.lines(), sight) } else { reports };
-        Ok(FileRun { lines: review.lines(), reports, answer, course })
+        Ok(FileRun { lines: review.lines(), reports, answer, needs_approval, course })
     }
 
     /// Gives the last report the sums of all.

@@ -31,6 +31,7 @@ mod attempt;
 mod netting;
 mod view;
 mod search;
+mod of_files;
 
 use std::path::Path;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -68,6 +69,8 @@ pub use calendar::{DeskTimeZone, SettlementDate};
 pub use changes::{KeptChange, KeptName};
 pub use entry::{KeptAction, KeptState};
 pub(crate) use gate::KeptGate;
+pub use of_files::{FileApproval, FileInstructions, PartyAmount};
+pub(crate) use of_files::{FileMark, LineWish, StatedTerms};
 pub use request::{Amendment, KeptRequest};
 pub use search::{DaySums, KeptPage, KeptSearch, StateSum};
 pub use settings::{CashTolerance, DaySettings};

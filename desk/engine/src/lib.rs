@@ -83,9 +83,9 @@ pub use journal::{
     SoughtAmount,
 };
 pub use kept::{
-    Amendment, CashTolerance, Day, DaySettings, DaySums, DeskTimeZone, FieldDifference, KeptAction, KeptChange,
-    KeptName, KeptPage, KeptPreview, KeptRequest, KeptSearch, KeptSettlement, KeptState, KeptStep, KeptView, NearMatch,
-    SettlementDate, StateSum,
+    Amendment, CashTolerance, Day, DaySettings, DaySums, DeskTimeZone, FieldDifference, FileApproval, FileInstructions,
+    KeptAction, KeptChange, KeptName, KeptPage, KeptPreview, KeptRequest, KeptSearch, KeptSettlement, KeptState,
+    KeptStep, KeptView, NearMatch, PartyAmount, SettlementDate, StateSum,
 };
 pub use keys::KeyService;
 pub use lookup::{FoundSettlement, Lookup};
@@ -97,7 +97,8 @@ pub use reader::{EventCursor, GapView, ReadEvents, ReadPage, ReadRequest, Reader
 pub use record::{SettlementRecord, SettlementStatus, time_text};
 pub use results::{
     FailureFilter, FailurePage, FailureState, FailureView, FileFilter, FileOrigin, FilePart, FileState, FileSummary,
-    FileSummaryPage, LineResult, LineResultPage, PastProblem, RecordedFile, ResultOwner, Results, WrittenTerms,
+    FileSummaryPage, KeptUnder, LineResult, LineResultPage, PastProblem, RecordedFile, ResultOwner, Results,
+    WrittenTerms,
 };
 pub use settle::{PendingInstruction, Settler};
 pub use sight::Sight;

@@ -33,7 +33,7 @@ use crate::journal::file::format_of;
 use crate::sight::Sight;
 
 pub use failures::{FailureFilter, FailurePage, FailureState, FailureView};
-pub use files::{FileFilter, FileState, FileSummary, FileSummaryPage, LineResult, LineResultPage};
+pub use files::{FileFilter, FileState, FileSummary, FileSummaryPage, KeptUnder, LineResult, LineResultPage};
 pub use recording::{FileOrigin, FilePart, RecordedFile};
 pub use terms::WrittenTerms;
 

@@ -20,6 +20,7 @@ use super::{assets, events, files, instructions, kept, mappings, parties, passes
         super::results::list_files,
         super::results::get_file,
         super::results::get_file_answer,
+        super::results::approve_file,
         super::results::list_failures,
         super::results::dismiss_failure,
         kept::keep_instruction,

@@ -27,6 +27,9 @@ pub(super) struct FileQuery {
     /// Only report what is understood: `true` or `false`.
     #[param(value_type = Option<bool>)]
     dry_run: Option<String>,
+    /// Keep each line as an instruction, which settles when it is due, matched and funded: `true` or `false`.
+    #[param(value_type = Option<bool>)]
+    keep: Option<String>,
     /// A name by which people find the file's results.
     name: Option<String>,
     /// The party of lines that name only a counterparty.
@@ -83,11 +86,12 @@ pub(super) async fn settle_file(
     }
     let name = query.name.as_deref().map(|name| name.chars().take(NAME_CHARACTERS_MAX).collect());
     let wants_reports = lowercase(&parts.headers, header::ACCEPT).contains("ndjson");
-    let options = FileOptions { with_sums: wants_reports, ..query.options()? };
+    let id = desk.results.next_id();
+    let options = FileOptions { with_sums: wants_reports, id: Some(id), ..query.options()? };
     check_headers(&parts.headers)?;
     let file = desk.engine.spool().receive(body.into_data_stream()).await?;
     let (files, is_dry_run) = (desk.engine.files(), options.dry_run);
-    let origin = FileOrigin { id: desk.results.next_id(), name, owner: by.owner() };
+    let origin = FileOrigin { id, name, owner: by.owner() };
     let refused = |fault| {
         if !is_dry_run {
             desk.results.note_refusal(&origin, &fault);
@@ -99,7 +103,7 @@ pub(super) async fn settle_file(
         super::mappings::save(&desk, &by, reviewed.mapping(&name)?).await?;
     }
     let run = files.begin(by.of_file(), reviewed).await.map_err(refused)?;
-    let id = (!is_dry_run).then(|| [("x-file-id", origin.id.to_string())]);
+    let id = (!is_dry_run).then(|| [("x-file-id", id.to_string())]);
     let RecordedFile { lines, media_type, extension, parts } = desk.results.record(origin, run);
     let count = [("x-lines", lines.to_string())];
     if wants_reports {
@@ -124,6 +128,8 @@ pub(super) async fn settle_file(
 impl FileQuery {
     fn options(self) -> Result<FileOptions, Problem> {
         let mut options = FileOptions { dry_run: is_dry_run(self.dry_run.as_deref())?, ..FileOptions::default() };
+        // not with the others, so that an empty value is refused
+        self.keep.iter().try_for_each(|keep| options.answer("keep", keep))?;
         for (option, value) in [
             ("party", self.party),
             ("decimal_mark", self.decimal_mark),

@@ -8,12 +8,14 @@ use axum::extract::State;
 use axum::http::header;
 use axum::response::{IntoResponse, Response};
 use desk_engine::{
-    FailureFilter, FailurePage, FailureState, FailureView, FileFilter, FileSummary, FileSummaryPage, LineResult, Sight,
+    FailureFilter, FailurePage, FailureState, FailureView, FileFilter, FileInstructions, FileSummary, FileSummaryPage,
+    LineResult, Sight,
 };
 use ledger::LogTime;
 use proto::Problem;
 use rest::{HttpFailure, PathParameter, QueryParameters, parsed, parsed_time};
 use serde::{Deserialize, Serialize};
+use trades::KeptStatus;
 use utoipa::{IntoParams, ToSchema};
 
 use super::guard::{MaySee, MaySettle};
@@ -161,6 +163,9 @@ pub(super) struct LinesQuery {
 #[derive(Debug, Serialize, ToSchema)]
 pub(super) struct FileResults {
     file: FileSummary,
+    /// If it was kept: what has become of the instructions that it brought or amended. Only the first page has it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    instructions: Option<FileInstructions>,
     lines: Vec<LineResult>,
     /// `after` of the next page, or null after the last.
     next: Option<String>,
@@ -178,7 +183,64 @@ pub(super) async fn get_file(
     let (after, limit) = (number("after", asked.after.as_deref())?.unwrap_or_default(), limit(asked.limit)?);
     let file = desk.results.file(&by.token.sight(), known_id("file", &id)?).await?;
     let page = desk.results.lines(&file, line_status(asked.status.as_deref())?, after, limit).await?;
-    Ok(Json(FileResults { file, lines: page.lines, next: page.next.map(|next| next.to_string()) }))
+    let instructions = kept_of(&desk, &by.token.sight(), &file, after).await?;
+    Ok(Json(FileResults {
+        file,
+        instructions,
+        lines: page.lines,
+        next: page.next.map(|next| next.to_string()),
+    }))
+}
+
+/// They take a read of each, so they are not on every page.
+pub(crate) async fn kept_of(
+    desk: &Desk,
+    sight: &Sight,
+    file: &FileSummary,
+    after: u64,
+) -> Result<Option<FileInstructions>, Problem> {
+    match file.is_kept && after == 0 {
+        true => desk.engine.day().of_file(sight, known_id("file", &file.id)?).await.map(Some),
+        false => Ok(None),
+    }
+}
+
+#[derive(Debug, Deserialize, IntoParams)]
+#[into_params(parameter_in = Query)]
+#[serde(deny_unknown_fields)]
+pub(super) struct ApprovalQuery {
+    /// The `digest` that you have seen with the file. If its instructions have changed since, nothing is approved.
+    digest: Option<String>,
+}
+
+/// What an approval of a file has done.
+#[derive(Debug, Serialize, ToSchema)]
+pub(super) struct ApprovedFile {
+    /// How many instructions this call has approved.
+    approved: usize,
+    instructions: FileInstructions,
+}
+
+/// Approve a file
+///
+/// Approves all its instructions that wait for it, or none. The token must not have written or amended any of them, and has to be
+/// permitted to send each.
+#[utoipa::path(post, path = "/v1/files/{id}/approve", tag = "settlements", params(("id" = String, Path), ApprovalQuery),
+    responses((status = 200, description = "Its instructions as they are now", body = ApprovedFile)))]
+pub(super) async fn approve_file(
+    State(desk): DeskState,
+    MaySettle(by): MaySettle,
+    PathParameter(id): PathParameter,
+    QueryParameters(asked): QueryParameters<ApprovalQuery>,
+) -> Answered<ApprovedFile> {
+    let (day, sight, file) = (desk.engine.day(), by.token.sight(), known_id("file", &id)?);
+    let approved = day.approve_file(&*by, file, asked.digest.as_deref()).await?;
+    let instructions = day.of_file(&sight, file).await?;
+    if instructions.states.is_empty() {
+        // a file that has brought none is no error, but an unknown one is
+        desk.results.file(&sight, file).await?;
+    }
+    Ok(Json(ApprovedFile { approved, instructions }))
 }
 
 /// The answer to a file
@@ -218,10 +280,10 @@ pub(crate) fn failure_state(name: Option<&str>) -> Result<Option<FailureState>, 
 }
 
 pub(crate) fn line_status(name: Option<&str>) -> Result<Option<&str>, Problem> {
-    const STATUSES: [&str; 4] = ["settled", "open", "not due", "failed"];
-    match name.is_none_or(|name| STATUSES.contains(&name)) {
+    let statuses = [["settled", "open", "failed"].as_slice(), &KeptStatus::ALL.map(KeptStatus::name)].concat();
+    match name.is_none_or(|name| statuses.contains(&name)) {
         true => Ok(name),
-        false => Err(Problem::bad_request("status", format!("is one of {}", STATUSES.join(", ")))),
+        false => Err(Problem::bad_request("status", format!("is one of {}", statuses.join(", ")))),
     }
 }
 
@@ -229,7 +291,7 @@ pub(crate) fn number(field: &str, text: Option<&str>) -> Result<Option<u64>, Pro
     text.filter(|text| !text.is_empty()).map(|text| parsed(field, text)).transpose()
 }
 
-pub(crate) fn moment(field: &str, text: Option<&str>) -> Result<Option<LogTime>, Problem> {
+fn moment(field: &str, text: Option<&str>) -> Result<Option<LogTime>, Problem> {
     text.map(|text| parsed_time(field, text)).transpose()
 }
 

@@ -3,7 +3,6 @@
 use axum::response::{Redirect, Response};
 use desk_engine::{FailureFilter, FailureState, FailureView, FileFilter, WrittenTerms};
 use futures::FutureExt;
-use ledger::LogTime;
 use maud::{Markup, html};
 use proto::Problem;
 use rest::{HttpFailure, PathParameter, QueryParameters};
@@ -13,13 +12,13 @@ use super::form::FormValues;
 use super::frame::Screen;
 use super::parts::{sentence, written};
 use super::visit::Visit;
-use crate::http::results::{self, failure_state, moment, number};
+use crate::http::results::{self, failure_state, number};
+use crate::moments::{period_end, period_start};
 use crate::tokens::TokenRight;
 
 const ROWS: usize = 30;
 /// Failures, and again files, on the first screen.
 const ATTENTION_ROWS: usize = 5;
-const DAY_MS: u64 = 24 * 3_600 * 1_000;
 
 pub(super) async fn show(
     visit: Visit,
@@ -34,16 +33,18 @@ pub(super) async fn dismiss(visit: Visit, PathParameter(id): PathParameter) -> R
     Ok(Redirect::to("/failures"))
 }
 
-/// The newest open failures and the files that need attention, as one card. `None` if there are none.
+/// The newest open failures and the files that need attention or an approval, as one card. `None` if there are none.
 pub(super) async fn attention(visit: &Visit) -> Result<Option<Markup>, Problem> {
     let store = &visit.desk.results;
     let open = FailureFilter { sight: visit.sight(), state: Some(FailureState::Open), ..FailureFilter::default() };
     let page = store.failures(&open, None, ATTENTION_ROWS).await?;
     let unfinished = FileFilter { sight: visit.sight(), needs_attention: true, ..FileFilter::default() };
     let files = store.files(&unfinished, None, ATTENTION_ROWS).await?.files;
-    Ok((!page.failures.is_empty() || !files.is_empty()).then(|| {
+    let waiting = super::file_approval::waiting(visit).await;
+    Ok((!page.failures.is_empty() || !files.is_empty() || waiting.is_some()).then(|| {
         html! {
             section #failures .card {
+                @if let Some(waiting) = waiting { (waiting) }
                 @if !page.failures.is_empty() {
                     .heading { h2 { "Failed" } a href="/failures" { @if page.next.is_some() { "More failures" } @else { "Search failures" } } }
                     (table(visit, &page.failures))
@@ -59,10 +60,6 @@ pub(super) async fn attention(visit: &Visit) -> Result<Option<Markup>, Problem> 
 
 async fn render(visit: Visit, asked: FormValues) -> Result<Screen, HttpFailure> {
     let owned = |name| asked.get(name).map(str::to_owned);
-    // people mean the whole of the last day
-    let is_day = asked.get("until").is_some_and(|text| !text.contains(':'));
-    let end_of =
-        |time: LogTime| LogTime::from_unix_millis(time.unix_millis().saturating_add(if is_day { DAY_MS } else { 0 }));
     let filter = FailureFilter {
         sight: visit.sight(),
         state: failure_state(asked.get("state"))?,
@@ -71,8 +68,8 @@ async fn render(visit: Visit, asked: FormValues) -> Result<Screen, HttpFailure> 
         amount: owned("amount"),
         asset: owned("asset"),
         file: number("file", asked.get("file"))?,
-        since: moment("since", asked.get("since"))?,
-        until: moment("until", asked.get("until"))?.map(end_of),
+        since: asked.get("since").map(|text| period_start(&visit.desk, "since", text)).transpose()?,
+        until: asked.get("until").map(|text| period_end(&visit.desk, "until", text)).transpose()?,
     };
     let page = visit.desk.results.failures(&filter, number("after", asked.get("after"))?, ROWS).await?;
     let body = html! {

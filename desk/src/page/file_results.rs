@@ -1,6 +1,6 @@
 //! The results of files, as the desk has stored them: the list, and the lines of one.
 
-use desk_engine::{FileState, FileSummary, LineResult, PastProblem};
+use desk_engine::{FileInstructions, FileState, FileSummary, KeptUnder, LineResult, PastProblem};
 use maud::{Markup, html};
 use rest::HttpFailure;
 
@@ -17,6 +17,7 @@ pub(super) async fn screen(visit: Visit, id: String, asked: FormValues) -> Resul
     let file = store.file(&visit.sight(), results::known_id("file", &id)?).await?;
     let (status, after) = (results::line_status(asked.get("status"))?, results::number("after", asked.get("after"))?);
     let page = store.lines(&file, status, after.unwrap_or_default(), ROWS).await?;
+    let kept = results::kept_of(&visit.desk, &visit.sight(), &file, after.unwrap_or_default()).await?;
     let link = |status: &str, after: u64| {
         format!("{path}?{}", asked.with("status", status).with("after", &after.to_string()).query())
     };
@@ -32,9 +33,13 @@ pub(super) async fn screen(visit: Visit, id: String, asked: FormValues) -> Resul
                     }
                 }
             }
+            @if let Some(kept) = &kept { (present_states(kept)) }
             @if file.state == FileState::Interrupted { p .wrong { "It broke off, and later lines may have settled too. Send it again: nothing settles twice." } }
             @if file.is_cut { p .hint { "It is too long to be stored whole: its later lines are only counted. All its failures can be found." } }
             .actions {
+                @if kept.as_ref().is_some_and(|kept| kept.approval.is_some()) {
+                    a #approve .button.primary href=(super::file_approval::path_of(&id)) { "See what waits for approval" }
+                }
                 @if file.has_answer() { a #answer .button href={ (path) "/answer" } download { "Download the answer" } }
                 @if file.results.contains_key("failed") { a href={ "/failures?state=any&file=" (id) } { "What became of its failures" } }
             }
@@ -75,6 +80,18 @@ pub(super) fn table(files: &[FileSummary]) -> Markup {
     }
 }
 
+pub(super) fn present_states(kept: &FileInstructions) -> Markup {
+    html! {
+        @if !kept.states.is_empty() {
+            p #now {
+                "Its instructions now: "
+                @for (index, (state, count)) in kept.states.iter().enumerate() { @if index > 0 { ", " } (number(count)) " " (state.replace('_', " ")) }
+                "."
+            }
+        }
+    }
+}
+
 fn name(file: &FileSummary) -> Markup {
     html! { @match &file.name { Some(name) => (written(name)), None => { "File " (file.id) } } }
 }
@@ -104,14 +121,33 @@ fn row(line: &LineResult) -> Markup {
     html! {
         tr {
             td .hint { (line.line) }
-            td { @match &line.position { Some(position) => a href={ "/settlements/" (position) } { (reference) }, None => (reference) } }
+            td { @match (&line.position, &line.instruction) {
+                (Some(position), _) => a href={ "/settlements/" (position) } { (reference) },
+                (None, Some(kept)) => a href=(instruction_path(kept)) { (reference) },
+                (None, None) => (reference),
+            } }
             td {
                 bdi { (line.understood.as_deref().unwrap_or_default()) }
                 @for warning in &line.warnings { p .wrong { "Warning: " (written(warning)) } }
                 @if let Some(why) = &line.problem { p .wrong { (written(&why.detail)) " (" (why.code) " " (why.name) ")" } }
             }
-            td .right { span class={ "badge " (line.status) } { (line.status) } }
+            td .right { span class={ "badge " (tone(&line.status)) } { (line.status) } }
         }
+    }
+}
+
+fn instruction_path(kept: &KeptUnder) -> String {
+    let name = [("party", &kept.party), ("reference", &kept.reference)];
+    format!("/instruction?{}", serde_urlencoded::to_string(name).unwrap_or_default())
+}
+
+/// The class of a status. What needs somebody else is like an open proposal.
+fn tone(status: &str) -> &str {
+    match status {
+        "settled" | "failed" => status,
+        "expired" => "failed",
+        "open" | "unmatched" | "lacking funds" | "awaiting approval" => "open",
+        _ => "",
     }
 }
 

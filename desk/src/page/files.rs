@@ -39,6 +39,7 @@ pub(super) async fn show_all(
 async fn drop_screen(visit: Visit, after: Option<u64>) -> Result<Screen, HttpFailure> {
     let filter = FileFilter { sight: visit.sight(), ..FileFilter::default() };
     let past = visit.desk.results.files(&filter, after, LISTED_FILES).await?;
+    let waiting = super::file_approval::waiting(&visit).await;
     let mut uploads = visit.desk.uploads.of(&visit.by);
     uploads.retain(|upload| after.is_none() && past.files.iter().all(|file| file.id != upload.id.to_string()));
     let body = html! {
@@ -66,6 +67,7 @@ async fn drop_screen(visit: Visit, after: Option<u64>) -> Result<Screen, HttpFai
                 } }
             }
         }
+        @if let Some(waiting) = waiting { section #waiting .card { (waiting) } }
         @if !past.files.is_empty() || !visit.may(TokenRight::Settle) {
             section #past .card {
                 h2 { "Results of files" }
@@ -90,7 +92,7 @@ pub(super) async fn receive(
     let name = asked.get("name").unwrap_or("trades").chars().take(NAME_CHARACTERS_MAX).collect();
     let file = desk.engine.spool().receive(request.into_body().into_data_stream()).await?;
     let upload = desk.uploads.add(by, desk.results.next_id(), name, file)?;
-    upload.begin(desk, by, FileOptions { dry_run: true, ..FileOptions::default() }, None);
+    upload.begin(desk, by, FileOptions { dry_run: true, keep: true, ..FileOptions::default() }, None);
     Ok(Redirect::to(&path_of(&upload)))
 }
 
@@ -119,7 +121,12 @@ pub(super) async fn decide(
 ) -> Result<Redirect, HttpFailure> {
     visit.by.token.may(TokenRight::Settle)?;
     let upload = found(&visit, &id)?;
-    let before = if values.get("action") == Some("forget") { FileOptions::default() } else { upload.pass().options };
+    let before = upload.pass().options;
+    let before = if values.get("action") == Some("forget") {
+        FileOptions { keep: before.keep, ..FileOptions::default() }
+    } else {
+        before
+    };
     let mut options = FileOptions { dry_run: values.get("action") != Some("settle"), ..before };
     for (field, value) in values.given().filter(|_| values.get("action") != Some("forget")) {
         // several questions may be about columns, and each has a field of its own
@@ -181,8 +188,14 @@ fn state(pass: &UploadPass) -> Markup {
             ("settled", "settled before")
         }
         (Some(PassEnd::Answered { .. }), true) => ("open", "checked, not settled"),
+        (Some(PassEnd::Answered { .. }), false) if pass.awaited.is_some() => ("open", "waits for approval"),
         (Some(PassEnd::Answered { .. }), false) if pass.count(LineStatus::Failed) > 0 => {
             ("failed", "done, with failures")
+        }
+        (Some(PassEnd::Answered { .. }), false)
+            if pass.options.keep && pass.lines > Some(pass.count(LineStatus::Settled)) =>
+        {
+            ("open", "kept")
         }
         (Some(PassEnd::Answered { .. }), false) => ("settled", "done"),
         (Some(PassEnd::Failed(_)), _) => ("failed", "failed"),
@@ -230,6 +243,7 @@ fn next_step(pass: &UploadPass, path: &str, choices: &MappingChoices) -> Markup 
         html! { @if has_answers { button name="action" value="forget" formnovalidate { "Forget my answers" } } };
     html! {
         @if pass.is_repeated { p .wrong role="alert" { "The day or the address book has changed, so the file was checked again. Nothing has settled." } }
+        @if matches!(pass.end, Some(PassEnd::Answered { .. })) && pass.options.dry_run { (consequence(pass)) }
         @match &pass.end {
             None => .actions {
                 // not during a check, where the button that settles would take its place under the pointer
@@ -249,16 +263,42 @@ fn next_step(pass: &UploadPass, path: &str, choices: &MappingChoices) -> Markup 
                         @if new == 0 { "Report on each line" } @else { "Settle\u{a0}" (number(new)) "\u{a0}" @if new == 1 { "line" } @else { "lines" } }
                     }
                 }
+                @if let Some(file) = pass.awaited { a #approve .button href=(super::file_approval::path_of(file)) { "See what waits for approval" } }
                 a #answer .button.primary[!pass.options.dry_run] href={ (path) "/answer" } download { "Download all results" }
                 (again)
-                @if pass.options.dry_run { (forget) } @else { a href={ (path) "?after=0" } { "Browse all lines" } }
+                @if pass.options.dry_run { (other_way(pass)) (forget) } @else { a href={ (path) "?after=0" } { "Browse all lines" } }
                 @if pass.options.dry_run && new > 0 { span .hint { "The check has settled nothing, and reserves nothing." } }
             },
-            Some(PassEnd::Failed(why)) => { (problem(why)) (own_answers(choices, pass.save_as.as_deref())) .actions { (again) (forget) a href="/files" { "Drop another file" } } },
+            Some(PassEnd::Failed(why)) => { (problem(why)) (own_answers(choices, pass.save_as.as_deref())) .actions { (again) @if pass.options.dry_run { (other_way(pass)) } (forget) a href="/files" { "Drop another file" } } },
             Some(PassEnd::Stopped) => .actions {
                 (again)
                 @if !pass.options.dry_run { span .hint { "Lines that were under way may still have settled. A check shows which." } }
             },
+        }
+    }
+}
+
+/// What the button that settles will do.
+fn consequence(pass: &UploadPass) -> Markup {
+    html! {
+        p #consequence {
+            @if pass.options.keep {
+                "Each line is kept, and settles by itself as soon as it is due, matched and funded. "
+                "A trade that names a counterparty instead of buyer and seller waits for that firm's side. "
+            } @else if !pass.needs_approval {
+                "Each line settles now or not at all: one that is dated later or lacks funds has to be sent again. "
+            }
+            @if pass.needs_approval { strong { "Its sums are so large that its new lines wait until somebody else has approved the file. " } }
+            "What has settled cannot be undone."
+        }
+    }
+}
+
+/// Checks the file again, for the other way of settling it.
+fn other_way(pass: &UploadPass) -> Markup {
+    html! {
+        button #keep name="keep" value=(!pass.options.keep) formnovalidate {
+            @if pass.options.keep { "Check without keeping lines" } @else { "Check with lines kept" }
         }
     }
 }

@@ -9,6 +9,7 @@ mod amounts;
 mod files;
 mod history;
 mod holds;
+mod kept_files;
 mod messages;
 mod kept;
 mod netting;

@@ -14,7 +14,7 @@ const CANCELLED: &str = include_str!("../cases/cancel-ignored.xml");
 const ISIN: &str = "DE0001102580";
 
 /// Runs a test in which Bob and firma have 100 of the security each, and Alice and firmb 5000.00 EUR.
-fn with_market(test: impl AsyncFnOnce(TestDesk, &LocalLedger, &Path)) {
+pub(crate) fn with_market(test: impl AsyncFnOnce(TestDesk, &LocalLedger, &Path)) {
     with_desk(async |desk, ledger, folder| {
         let mut addresses = String::new();
         for name in ["firma", "firmb"] {
@@ -42,7 +42,7 @@ fn with_market(test: impl AsyncFnOnce(TestDesk, &LocalLedger, &Path)) {
 }
 
 /// The files' day is before that of every test ledger.
-fn dated(file: &str) -> String {
+pub(crate) fn dated(file: &str) -> String {
     file.replace("2026-12-23", "2025-11-17")
 }
 

@@ -6,7 +6,7 @@ use super::instruction::{COMMON_ID, CURRENCY, FACE_AMOUNT, MOVEMENT, PAYMENT, TO
 use super::messages::IsoMessage;
 use crate::date::CalendarDay;
 use crate::mapping::TableReading;
-use crate::outcome::{LineOutcome, LineReason, LineStatus, TradeDifference};
+use crate::outcome::{KeptOutcome, KeptStatus, LineOutcome, LineReason, LineStatus, TradeDifference};
 
 /// The lengths of the schema's `Max35Text` and `Max210Text`.
 pub(super) const ID_CHARACTERS_MAX: usize = 35;
@@ -50,6 +50,41 @@ impl IsoMessage {
             (|code| reason("MtchgSts/Umtchd/Rsn", code), |code| reason("SttlmSts/Pdg/Rsn", code));
         let by_direction =
             |delivering, receiving| if self.first(MOVEMENT) == Some("DELI") { delivering } else { receiving };
+        let code_of = |difference| match difference {
+            TradeDifference::Counterparty => "ICAG",
+            TradeDifference::Payment => "FRAP",
+            TradeDifference::Direction => "DELN",
+            TradeDifference::GivenAsset => by_direction("DSEC", "NCRR"),
+            TradeDifference::ReceivedAsset => by_direction("NCRR", "DSEC"),
+            TradeDifference::GivenQuantity => by_direction("DQUA", "DMON"),
+            TradeDifference::ReceivedQuantity => by_direction("DMON", "DQUA"),
+            TradeDifference::BothQuantities | TradeDifference::QuantityKind => "DQUA",
+            TradeDifference::Date => "DDAT",
+        };
+        let identification = nested("TxId", &(self.owner_id() + &self.copied(COMMON_ID, "CmonId")));
+        if let Some(KeptOutcome { status, is_matched, is_counterpartys }) = outcome.kept {
+            let matching = match (is_matched, outcome.reason) {
+                (None, _) => String::new(),
+                (Some(true), _) => nested("MtchgSts/Mtchd", ""),
+                (Some(false), Some(LineReason::Differs(difference))) => unmatched(code_of(difference)),
+                (Some(false), Some(LineReason::OtherReference)) => unmatched("IIND"),
+                (Some(false), _) => unmatched("CMIS"),
+            };
+            let waits = |code| format!("{accepted}{matching}{}", pending(code));
+            return identification
+                + &match (status, is_counterpartys) {
+                    (KeptStatus::AwaitingApproval, false) => reason("PrcgSts/PdgPrcg/Rsn", "OTHR"),
+                    (KeptStatus::OnHold, false) => waits("PREA"),
+                    (KeptStatus::AwaitingApproval | KeptStatus::OnHold, true) => waits("PRCY"),
+                    (KeptStatus::NotDue, _) => waits("FUTU"),
+                    (KeptStatus::Unmatched, _) => format!("{accepted}{matching}"),
+                    (KeptStatus::LackingFunds, false) => waits(by_direction("LACK", "MONY")),
+                    (KeptStatus::LackingFunds, true) => waits(by_direction("CMON", "CLAC")),
+                    (KeptStatus::Settling, _) => waits("OTHR"),
+                    (KeptStatus::Cancelled, _) => reason("PrcgSts/Canc/Rsn", "CANI"),
+                    (KeptStatus::Expired, _) => reason("PrcgSts/Canc/Rsn", "CANS"),
+                };
+        }
         let status = match (outcome.status, outcome.reason) {
             // no code of the standard says that nothing was done
             (LineStatus::Understood | LineStatus::Settled, _) => nested(
@@ -59,17 +94,7 @@ impl IsoMessage {
             (LineStatus::Failed, _) if outcome.is_unknown => reason("PrcgSts/PdgPrcg/Rsn", "OTHR"),
             (_, Some(LineReason::Lacks)) => pending(by_direction("LACK", "MONY")),
             (_, Some(LineReason::CounterpartyLacks)) => accepted + &pending(by_direction("CMON", "CLAC")),
-            (_, Some(LineReason::Differs(difference))) => unmatched(match difference {
-                TradeDifference::Counterparty => "ICAG",
-                TradeDifference::Payment => "FRAP",
-                TradeDifference::Direction => "DELN",
-                TradeDifference::GivenAsset => by_direction("DSEC", "NCRR"),
-                TradeDifference::ReceivedAsset => by_direction("NCRR", "DSEC"),
-                TradeDifference::GivenQuantity => by_direction("DQUA", "DMON"),
-                TradeDifference::ReceivedQuantity => by_direction("DMON", "DQUA"),
-                TradeDifference::BothQuantities | TradeDifference::QuantityKind => "DQUA",
-                TradeDifference::Date => "DDAT",
-            }),
+            (_, Some(LineReason::Differs(difference))) => unmatched(code_of(difference)),
             (LineStatus::Open, Some(LineReason::OtherReference)) => {
                 let reasons = reason("Rsn", "IIND") + &nested("Rsn/Cd/Cd", "CMIS");
                 accepted + &nested("MtchgSts/Umtchd", &reasons)
@@ -81,7 +106,7 @@ impl IsoMessage {
             (LineStatus::Failed, Some(LineReason::Reference)) => reason("PrcgSts/Rjctd/Rsn", "REFE"),
             (LineStatus::Failed, _) => reason("PrcgSts/Rjctd/Rsn", "OTHR"),
         };
-        nested("TxId", &(self.owner_id() + &self.copied(COMMON_ID, "CmonId"))) + &status
+        identification + &status
     }
 
     fn confirmation(&self, outcome: &LineOutcome, today: CalendarDay) -> String {

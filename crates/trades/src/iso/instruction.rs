@@ -5,8 +5,8 @@ use crate::conventions::Conventions;
 use crate::date::{self, CalendarDay};
 use crate::fault::{LineFault, quoted};
 use crate::line::{
-    FileLine, FurtherName, LineDue, LineOrder, MessageKeys, NamedThing, TradeScope, WrittenAmount, WrittenInstruction,
-    WrittenTrade,
+    FileLine, FurtherName, KeptTerms, LineDue, LineOrder, MessageKeys, NamedThing, TradeScope, WrittenAmount,
+    WrittenInstruction, WrittenTrade,
 };
 use crate::number;
 
@@ -59,10 +59,12 @@ impl IsoMessage {
             }
             (understood, order) => understood.and(order).and_then(|order| due.clone().map(|_| order)),
         };
+        let (date, instant) =
+            self.date("TradDtls/SttlmDt/Dt").map_or((None, None), |(day, instant)| (Some(day), instant));
         let keys = self.first("TxId").map(|instruction| MessageKeys {
             instruction: instruction.to_owned(),
             has_common_id: self.first(COMMON_ID).is_some(),
-            date: self.date("TradDtls/SttlmDt/Dt").ok().map(|(day, _)| day),
+            date,
             is_face_amount: self.first(FACE_AMOUNT).is_some(),
             further_names: self.further_names(),
         });
@@ -74,6 +76,7 @@ impl IsoMessage {
             due: due.unwrap_or(LineDue::Now),
             order,
             message: keys,
+            kept: KeptTerms { date, instant, ..KeptTerms::default() },
         }
     }
 
@@ -101,7 +104,15 @@ impl IsoMessage {
     fn about(&self, due: LineDue, order: Result<LineOrder, LineFault>) -> FileLine {
         let reference = self.instruction_id().map(str::to_owned);
         let message = reference.clone().map(|instruction| MessageKeys { instruction, ..MessageKeys::default() });
-        FileLine { number: self.line, reference, earlier_references: Vec::new(), due, order, message }
+        FileLine {
+            number: self.line,
+            reference,
+            earlier_references: Vec::new(),
+            due,
+            order,
+            message,
+            kept: KeptTerms::default(),
+        }
     }
 
     fn is_in_namespace(&self, kind: &str) -> bool {

@@ -39,6 +39,9 @@ pub(crate) enum TableColumn {
     Added,
     Deducted,
     Factor,
+    /// This one and the next count for lines that are kept, and only then are they known by their headings.
+    Priority,
+    LastDay,
 }
 
 /// How the values of a column are to be taken.
@@ -68,7 +71,7 @@ pub struct ColumnMeaning {
 
 /// Each column with the name of its meaning, and its headings as [`key_of`] writes them. If a header has several of one column, the
 /// earliest here counts. So a heading of references is only ever added at the end.
-const COLUMNS: [(TableColumn, &str, &str); 28] = [
+const COLUMNS: [(TableColumn, &str, &str); 30] = [
     (
         TableColumn::Reference,
         "reference",
@@ -169,6 +172,15 @@ const COLUMNS: [(TableColumn, &str, &str); 28] = [
     (TableColumn::Added, "added_amount", ""),
     (TableColumn::Deducted, "deducted_amount", ""),
     (TableColumn::Factor, "price_factor", ""),
+    (TableColumn::Priority, "priority", ""),
+    (TableColumn::LastDay, "last_day", ""),
+];
+/// Further headings of a file that is kept, each with its meaning.
+pub(super) const KEPT_HEADINGS: [(&str, &str); 4] = [
+    ("priority", "priority"),
+    ("settlementpriority", "priority"),
+    ("lastday", "last_day"),
+    ("lastsettlementdate", "last_day"),
 ];
 const FORMS: [(&str, TableColumn, ValueForm); 8] = [
     ("reference_as_written", TableColumn::Reference, ValueForm::AsWritten),

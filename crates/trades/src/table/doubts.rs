@@ -3,8 +3,8 @@
 
 use super::columns::TableColumn::{
     self, Action, Added, Amount, Buyer, Cancelled, Counterparty, CounterpartyReference, Currency, DebitCredit,
-    Deducted, Deliver, ExpiresIn, Factor, Hold, Party, Payee, Payer, Price, Quantity, Receive, Reference, Security,
-    Seller, SettlementDate, Side, Status, Terms, TradeDate,
+    Deducted, Deliver, ExpiresIn, Factor, Hold, LastDay, Party, Payee, Payer, Price, Priority, Quantity, Receive,
+    Reference, Security, Seller, SettlementDate, Side, Status, Terms, TradeDate,
 };
 use super::columns::{ColumnHeading, ValueForm};
 use super::facts::RowFacts;
@@ -327,7 +327,7 @@ impl RowFacts<'_> {
             Security => self.amounts.iter().any(|amount| self.is_asset_of(amount, value)),
             CounterpartyReference => self.layout.shape() == RowShape::Payments,
             Action | Deliver | Receive | Quantity | Amount | Price | Currency | SettlementDate | ExpiresIn | Terms
-            | Status | Hold | Cancelled | DebitCredit | Added | Deducted | Factor => false,
+            | Priority | LastDay | Status | Hold | Cancelled | DebitCredit | Added | Deducted | Factor => false,
         }
     }
 

@@ -111,7 +111,7 @@ fn choose_sheet<'a>(
     }
     let mut likely = Vec::new();
     for sheet in sheets {
-        let layout = TableLayout::find(source, &TextForm::of_sheet(&sheet.bytes), &mapping.answers)?;
+        let layout = TableLayout::find(source, &TextForm::of_sheet(&sheet.bytes), &mapping.answers, false)?;
         likely.extend(
             layout.filter(|it| it.missing_column().is_none() || it.headings.len() >= LIKELY_HEADINGS).map(|_| sheet),
         );
@@ -145,10 +145,13 @@ fn examine_table(
     let no_header = "the file has no header: one of its first 100 rows has to name the columns, such as reference, buyer, \
                      seller, quantity, security, amount, currency, separated by commas, semicolons or tabs. The option \
                      columns gives other headings a meaning, as in Deal:reference,Who:payee";
-    let layout = TableLayout::find(&mut source, &form, &mapping.answers)?.ok_or_else(|| match mapping.name {
-        Some(_) => mapping.misfit(no_header),
-        None => UnreadableFile::Content(no_header.to_owned()).into(),
-    })?;
+    let layout =
+        TableLayout::find(&mut source, &form, &mapping.answers, options.is_kept)?.ok_or_else(|| {
+            match mapping.name {
+                Some(_) => mapping.misfit(no_header),
+                None => UnreadableFile::Content(no_header.to_owned()).into(),
+            }
+        })?;
     let layout = TableLayout { names: options.names.clone(), ..layout };
     mapping.check_fit(&layout)?;
     let reading = TableReading { mapping: mapping.name, ..layout.listed(reading) };

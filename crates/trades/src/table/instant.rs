@@ -31,23 +31,29 @@ const UNKNOWN: &str = "has a time or zone that is not understood: write it as 20
 /// When a cell with this day is due. A time with a zone is an instant, and one without is only its day.
 pub(super) fn due(text: &str, day: CalendarDay, today: CalendarDay) -> Result<LineDue, &'static str> {
     let on = |day| if day > today { LineDue::On(day) } else { LineDue::Now };
-    let Some((before, after)) = text.split_once(':') else { return Ok(on(day)) };
+    match of(text, day) {
+        Ok(None) => Ok(on(day)),
+        Ok(Some(instant)) if CalendarDay::at(instant) == today => Ok(LineDue::At(instant)),
+        Ok(Some(instant)) => Ok(on(CalendarDay::at(instant))),
+        // no zone is a day away from UTC
+        Err(_) if (day.start_millis() - today.start_millis()).abs() > MILLIS_PER_DAY => Ok(on(day)),
+        Err(why) => Err(why),
+    }
+}
+
+/// The instant of a cell with this day, in milliseconds since 1970, if it has a time with a zone.
+pub(super) fn of(text: &str, day: CalendarDay) -> Result<Option<u64>, &'static str> {
+    let Some((before, after)) = text.split_once(':') else { return Ok(None) };
     let rest = after.trim_start_matches(|it: char| it.is_ascii_digit() || matches!(it, ':' | '.' | ','));
     let clock = &after[..after.len() - rest.len()];
     let rest = rest.to_ascii_uppercase().replace([' ', '.', '(', ')', '\u{202f}'], "").replace("UHR", "");
     let (half, zone) = rest.split_at_checked(2).filter(|(half, _)| matches!(*half, "AM" | "PM")).unwrap_or(("", &rest));
     if zone.is_empty() {
-        return Ok(on(day));
+        return Ok(None);
     }
     let hour = before.rsplit([' ', 'T']).next().unwrap_or_default();
     let seconds = seconds_of(hour, clock, half).zip(minutes_east(zone)).map(|(seconds, east)| seconds - 60 * east);
-    match seconds.and_then(|seconds| u64::try_from(day.start_millis() + 1_000 * seconds).ok()) {
-        Some(instant) if CalendarDay::at(instant) == today => Ok(LineDue::At(instant)),
-        Some(instant) => Ok(on(CalendarDay::at(instant))),
-        // no zone is a day away from UTC
-        None if (day.start_millis() - today.start_millis()).abs() > MILLIS_PER_DAY => Ok(on(day)),
-        None => Err(UNKNOWN),
-    }
+    seconds.and_then(|seconds| u64::try_from(day.start_millis() + 1_000 * seconds).ok()).map(Some).ok_or(UNKNOWN)
 }
 
 fn seconds_of(hour: &str, clock: &str, half: &str) -> Option<i64> {

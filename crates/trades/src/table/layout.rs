@@ -6,10 +6,10 @@ use std::sync::Arc;
 
 use super::columns::TableColumn::{
     self, Action, Added, Amount, Buyer, Cancelled, Counterparty, CounterpartyReference, Currency, DebitCredit,
-    Deducted, Deliver, ExpiresIn, Factor, Hold, Party, Payee, Payer, Price, Quantity, Receive, Reference, Security,
-    Seller, SettlementDate, Side, Status, Terms, TradeDate,
+    Deducted, Deliver, ExpiresIn, Factor, Hold, LastDay, Party, Payee, Payer, Price, Priority, Quantity, Receive,
+    Reference, Security, Seller, SettlementDate, Side, Status, Terms, TradeDate,
 };
-use super::columns::{ColumnHeading, ColumnMeaning};
+use super::columns::{ColumnHeading, ColumnMeaning, KEPT_HEADINGS};
 use super::rows::{TableRow, TableRows, value_of};
 use super::unread::UnreadColumn;
 use super::words::{WordList, key_of, words_of};
@@ -79,8 +79,14 @@ impl TableLayout {
         source: &mut (impl Read + Seek),
         form: &TextForm,
         mapping: &FileMapping,
+        is_kept: bool,
     ) -> Result<Option<Self>, UnreadableFile> {
-        let meanings = mapping.columns.iter().map(|(heading, meaning)| (key_of(heading), *meaning)).collect();
+        let usual = KEPT_HEADINGS
+            .into_iter()
+            .filter(|_| is_kept)
+            .filter_map(|(key, meaning)| Some((key.to_owned(), meaning.parse().ok()?)));
+        let meanings =
+            usual.chain(mapping.columns.iter().map(|(heading, meaning)| (key_of(heading), *meaning))).collect();
         let mut nearest: Option<Self> = None;
         let whole = find_in_first_rows(source, form, |delimiter, row| {
             let layout = Self::with_header(delimiter, row, &meanings);
@@ -208,7 +214,9 @@ impl TableLayout {
     /// Whether rows of this shape read such a column.
     pub(super) fn uses(&self, column: TableColumn) -> bool {
         match (self.shape(), column) {
-            (_, Reference | Action | SettlementDate | TradeDate | Status | Hold | Cancelled) => true,
+            (_, Reference | Action | SettlementDate | TradeDate | Status | Hold | Cancelled | Priority | LastDay) => {
+                true
+            }
             (RowShape::Instructions, _) => {
                 matches!(column, Party | Counterparty | Deliver | Receive | ExpiresIn | CounterpartyReference | Terms)
             }

@@ -3,25 +3,27 @@
 use super::columns::ColumnHeading;
 use super::columns::TableColumn::{
     self, Action, Amount, Buyer, Cancelled, Counterparty, CounterpartyReference, Currency, DebitCredit, Deliver,
-    ExpiresIn, Hold, Party, Payee, Payer, Price, Quantity, Receive, Reference, Security, Seller, SettlementDate, Side,
-    Status, Terms, TradeDate,
+    ExpiresIn, Hold, LastDay, Party, Payee, Payer, Price, Priority, Quantity, Receive, Reference, Security, Seller,
+    SettlementDate, Side, Status, Terms, TradeDate,
 };
 use super::instant;
 use super::kinds::names_a_sum;
 use super::layout::{RowShape, TableLayout};
 use super::rows::{TableRow, value_of};
-use super::status::{RowStatus, flag, is_buy, is_marked_debit, is_objection};
+use super::status::{RowStatus, flag, is_amendment, is_buy, is_marked_debit, is_objection};
 use crate::conventions::{Conventions, LocatedValue};
 use crate::fault::LineFault;
-use crate::line::{FileLine, LineDue, LineOrder, TradeScope, WrittenInstruction, WrittenTrade};
+use crate::line::{FileLine, KeptTerms, LineDue, LineOrder, TradeScope, WrittenInstruction, WrittenTrade};
 use crate::{encoding, number};
 
+const PRIORITIES: std::ops::RangeInclusive<u8> = 1..=9;
 const ACTIONS: [&str; 8] = ["pay", "issue", "swap", "propose", "accept", "reject", "withdraw", "trade"];
 
 impl TableLayout {
     pub(crate) fn line(&self, row: &TableRow, conventions: &mut Conventions) -> FileLine {
         let mut reader = RowReader { layout: self, row, conventions };
-        let order = reader.interpret();
+        let mut kept = KeptTerms::default();
+        let order = reader.interpret().and_then(|order| reader.read_kept(&mut kept).map(|()| order));
         let due = if order.is_ok() { reader.due() } else { Ok(LineDue::Now) };
         let (due, order) = match reader.status() {
             // its cells may be shifted, so that it would withdraw another trade
@@ -53,6 +55,7 @@ impl TableLayout {
             due,
             order,
             message: None,
+            kept,
         }
     }
 
@@ -95,6 +98,48 @@ impl<'a> RowReader<'a> {
         let Some(value) = self.cell(SettlementDate) else { return Ok(LineDue::Now) };
         let day = self.conventions.date(value)?;
         instant::due(value.text, day, self.conventions.today).map_err(|why| value.fault(why))
+    }
+
+    fn read_kept(&mut self, kept: &mut KeptTerms) -> Result<(), LineFault> {
+        let is_kept = self.conventions.is_kept;
+        kept.is_amendment = self
+            .layout
+            .all(Status)
+            .chain(self.layout.all(Action))
+            .filter_map(|it| self.located(it))
+            .any(|it| self.amends(it.text));
+        if let Some(value) = self.cell(LastDay) {
+            let day = self.conventions.date(value)?;
+            if day < self.conventions.today && !is_kept {
+                return Err(value.fault("has passed"));
+            }
+            kept.last_day = Some(day);
+        }
+        if let Some(value) = self.cell(Priority) {
+            let priority = value.text.parse().ok().filter(|priority| PRIORITIES.contains(priority));
+            kept.priority = Some(
+                priority.ok_or_else(|| value.fault("is no number from 1 to 9: correct it, or ignore the column"))?,
+            );
+        }
+        // otherwise the date of a row that is on hold is not read, and that of any other is judged as it falls due
+        let Some(value) = self.cell(SettlementDate).filter(|_| is_kept || self.status().is_none()) else {
+            return Ok(());
+        };
+        let date = self.conventions.date(value).and_then(|day| {
+            kept.date = Some(day);
+            instant::of(value.text, day).map_err(|why| value.fault(why))
+        });
+        kept.instant = if is_kept { date? } else { date.unwrap_or_default() };
+        Ok(())
+    }
+
+    fn amends(&self, word: &str) -> bool {
+        self.conventions.is_kept && is_amendment(word)
+    }
+
+    /// For whom a row speaks that names its own party and a counterparty.
+    const fn own_scope(&self) -> TradeScope {
+        if self.conventions.is_kept { TradeScope::OwnSide } else { TradeScope::BothSides }
     }
 
     fn check_references(&self) -> Result<(), LineFault> {
@@ -144,6 +189,7 @@ impl<'a> RowReader<'a> {
             let status = match (heading.column == Hold, heading.column == Cancelled) {
                 (true, _) => of_flag(value.text, RowStatus::Held),
                 (_, true) => of_flag(value.text, RowStatus::Cancelled),
+                _ if self.amends(value.text) => RowStatus::Agreed,
                 _ => RowStatus::of(value.text),
             };
             // an action is checked where it is needed
@@ -169,7 +215,7 @@ impl<'a> RowReader<'a> {
             };
             if heading.column.has_numbers() {
                 self.conventions.learn_number(number::split_unit(value).0);
-            } else if matches!(heading.column, SettlementDate | TradeDate) {
+            } else if matches!(heading.column, SettlementDate | TradeDate | LastDay) {
                 self.conventions.learn_date(value);
             }
         }
@@ -177,6 +223,13 @@ impl<'a> RowReader<'a> {
 
     fn instruction(&mut self) -> Result<LineOrder, LineFault> {
         let action = match self.layout.has(Action) {
+            true if self.cell(Action).is_some_and(|it| self.amends(it.text)) => {
+                if self.cell(Receive).is_some() {
+                    "trade"
+                } else {
+                    "pay"
+                }
+            }
             true => self.action(&ACTIONS)?,
             false => "trade",
         };
@@ -191,7 +244,7 @@ impl<'a> RowReader<'a> {
                 receive: self.amount(Receive, None)?,
                 expires_in,
                 counterparty_reference,
-                scope: if action == "swap" { TradeScope::Swap } else { TradeScope::BothSides },
+                scope: if action == "swap" { TradeScope::Swap } else { self.own_scope() },
             }));
         }
         Ok(LineOrder::Instruction(WrittenInstruction {
@@ -228,7 +281,7 @@ impl<'a> RowReader<'a> {
             receive,
             expires_in: self.text(ExpiresIn),
             counterparty_reference: self.text(CounterpartyReference),
-            scope: TradeScope::BothSides,
+            scope: if self.layout.names_both_sides() { TradeScope::BothSides } else { self.own_scope() },
         }))
     }
 
@@ -243,7 +296,7 @@ impl<'a> RowReader<'a> {
         let (number, asset, payee) =
             (first_of(Amount, Quantity), first_of(Security, Currency), first_of(Payee, Counterparty));
         let action = match self.layout.has(Action)
-            && self.cell(Action).is_none_or(|it| RowStatus::of(it.text) == RowStatus::Other)
+            && self.cell(Action).is_none_or(|it| RowStatus::of(it.text) == RowStatus::Other && !self.amends(it.text))
         {
             true => self.action(&["pay", "issue"])?,
             false => "pay",

@@ -23,7 +23,7 @@ impl TableLayout {
         }
         let results = match outcome {
             Some(outcome) => Some([
-                outcome.status.name().to_owned(),
+                outcome.kept.map_or(outcome.status.name(), |kept| kept.status.name()).to_owned(),
                 outcome.code.map(|code| code.to_string()).unwrap_or_default(),
                 escape_formulas(&outcome.detail),
                 outcome.transaction.as_ref().map(|(id, _)| escape_formulas(id)).unwrap_or_default(),

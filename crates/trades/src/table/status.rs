@@ -64,6 +64,12 @@ impl RowStatus {
     }
 }
 
+/// Whether a status or an action says that the row replaces an earlier one.
+pub(super) fn is_amendment(value: &str) -> bool {
+    WordList("amend amended amendment amnd modify modified modi correct corrected correction replace")
+        .has(&key_of(value))
+}
+
 /// Such as `Fully filled` or `Ready to settle`, but not `Settlement done`.
 fn is_agreed_phrase(value: &str) -> bool {
     let mut words = words_of(value);

@@ -89,6 +89,7 @@ fn described(line: FileLine) -> String {
 pub(crate) fn outcome(status: LineStatus, detail: &str) -> LineOutcome {
     let transaction = ("ab".repeat(32), "2027-01-15T08:00:00.000Z".to_owned());
     LineOutcome {
+        kept: None,
         status,
         detail: detail.to_owned(),
         code: (status == LineStatus::Failed).then_some(307),

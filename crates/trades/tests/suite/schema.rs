@@ -5,7 +5,7 @@ use std::io::Cursor;
 use std::process::Command;
 
 use quick_xml::events::Event;
-use trades::{LineOutcome, LineReason, LineStatus, TradeDifference, review};
+use trades::{KeptOutcome, KeptStatus, LineOutcome, LineReason, LineStatus, TradeDifference, review};
 
 use crate::reading::{MESSAGES, answer, options, outcome, read};
 
@@ -193,6 +193,18 @@ fn answers_are_valid_against_the_published_schema() {
     ];
     for status in [LineStatus::Open, LineStatus::NotDue, LineStatus::Failed] {
         outcomes.extend(reasons.iter().map(|reason| LineOutcome { reason: *reason, ..outcome(status, &detail) }));
+    }
+    for (status, is_counterpartys) in KeptStatus::ALL.into_iter().flat_map(|status| [(status, false), (status, true)]) {
+        for (is_matched, reason) in
+            [(None, None), (Some(true), None), (Some(false), None), (Some(false), Some(LineReason::OtherReference))]
+        {
+            let kept = KeptOutcome {
+                status,
+                is_matched: is_matched.or((status == KeptStatus::Unmatched).then_some(false)),
+                is_counterpartys,
+            };
+            outcomes.push(LineOutcome { kept: Some(kept), reason, ..outcome(LineStatus::Open, &detail) });
+        }
     }
     let mut answers: Vec<Vec<u8>> = outcomes.iter().map(|outcome| answer(MESSAGES, outcome)).collect();
     answers.push(answer("<Document><Other/></Document>", &outcome(LineStatus::Failed, "no")));

@@ -24,7 +24,10 @@ use crate::view::SettlementView;
 
 impl FileSession {
     pub(super) async fn report(&self, line: &PlannedLine) -> LineReport {
-        let mut report = self.at_once(line).await;
+        let mut report = match self.report_kept(line).await {
+            Some(report) => report,
+            None => self.name_as_kept(self.at_once(line).await),
+        };
         if report.error.is_some() {
             report.written = Some(Box::new((line.own_reference().map(str::to_owned), line.written.clone())));
         }
@@ -106,14 +109,7 @@ impl FileSession {
         if line.others.different.is_some() || line.counterpart.is_some() {
             Box::pin(self.expect_no_contradiction(line, plan, report)).await?;
         }
-        if line.message.is_none()
-            && line.reference.as_deref().is_some_and(|it| it.bytes().all(|it| it.is_ascii_digit()))
-        {
-            Box::pin(self.expect_no_lost_zeros(line, plan)).await?;
-        }
-        if line.message.is_none() && line.may_be_delivered {
-            Box::pin(self.expect_no_delivery(line)).await?;
-        }
+        self.expect_no_other_name(line, plan).await?;
         if let Some(earlier) = line.others.same {
             report.remark(&format!("repeats line {earlier}, and settles once"));
         }
@@ -123,6 +119,19 @@ impl FileSession {
         }
         if matches!(report.status, LineStatus::Open | LineStatus::Understood) && !report.has_settled_before {
             self.add_hint(line, report);
+        }
+        Ok(())
+    }
+
+    /// Fails if a row may have settled under another reference.
+    pub(super) async fn expect_no_other_name(&self, line: &PlannedLine, plan: &LinePlan) -> Result<(), EngineError> {
+        if line.message.is_none()
+            && line.reference.as_deref().is_some_and(|it| it.bytes().all(|it| it.is_ascii_digit()))
+        {
+            Box::pin(self.expect_no_lost_zeros(line, plan)).await?;
+        }
+        if line.message.is_none() && line.may_be_delivered {
+            Box::pin(self.expect_no_delivery(line)).await?;
         }
         Ok(())
     }
@@ -159,7 +168,7 @@ impl FileSession {
         Ok(())
     }
 
-    async fn is_cancelled(&self, names: &[LineName]) -> Result<bool, EngineError> {
+    pub(super) async fn is_cancelled(&self, names: &[LineName]) -> Result<bool, EngineError> {
         for name in names {
             if self.runner.journal.is_cancelled(name.id()).await? {
                 return Ok(true);

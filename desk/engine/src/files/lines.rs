@@ -16,18 +16,20 @@ use tokio::sync::{Mutex, Semaphore, mpsc};
 use tokio::task::JoinHandle;
 use tokio_stream::wrappers::ReceiverStream;
 use tokio_util::sync::CancellationToken;
-use trades::{FileLine, FileLines, LineReason, LineStatus};
+use trades::{FileLine, FileLines, FileReview, LineReason, LineStatus};
 
+use super::kept::{Keeping, KeptPass};
 use super::matching::Matcher;
 use super::plan::{LinePlan, LineStage, Planner};
 use super::planned::PlannedLine;
 use super::repeats::{FileIndex, FileTraits, names_of};
 use super::report::LineReport;
-use super::spool::{Spool, SpoolReader, spool_failed};
+use super::spool::{Spool, SpoolReader, SpooledFile, spool_failed};
 use super::stops::LineStop;
 use crate::caller::Caller;
 use crate::error::EngineError;
 use crate::journal::{Journal, JournalSearch, SettlementFilter};
+use crate::kept::{Day, FileMark};
 use crate::keyed::Keyed;
 use crate::record::SettlementStatus;
 use crate::settle::Settler;
@@ -47,7 +49,22 @@ pub(super) struct FileSender {
     /// The parties whose file it may be.
     pub(super) owners: Vec<Party>,
     pub(super) dry_run: bool,
+    pub(super) keep: bool,
+    pub(super) id: Option<u64>,
     pub(super) began: LogTime,
+}
+
+/// A reviewed file, whose lines can be read any number of times.
+#[derive(Debug)]
+pub(super) struct LineSource {
+    pub(super) review: FileReview,
+    pub(super) file: SpooledFile,
+}
+
+impl LineSource {
+    fn lines(&self) -> Result<FileLines<SpoolReader>, Problem> {
+        self.review.read(self.file.reader()).map_err(spool_failed)
+    }
 }
 
 /// One file of one caller.
@@ -57,6 +74,8 @@ pub(super) struct FileSession {
     pub(super) caller: Arc<dyn Caller>,
     pub(super) owners: Vec<Party>,
     pub(super) dry_run: bool,
+    pub(super) keeping: Keeping,
+    pub(super) mark: FileMark,
     /// The runner's, or in a dry run its trial.
     pub(super) planner: Planner,
     pub(super) began: LogTime,
@@ -75,7 +94,8 @@ pub(crate) struct LineRunner {
     pub(super) journal: Arc<Journal>,
     pub(super) presenter: Arc<Presenter>,
     pub(super) settler: Arc<Settler>,
-    stopping: CancellationToken,
+    pub(super) day: Arc<Day>,
+    pub(super) stopping: CancellationToken,
     pub(super) trade_locks: Keyed<Mutex<()>>,
 }
 
@@ -85,42 +105,65 @@ impl LineRunner {
         planner: Planner,
         matcher: Matcher,
         journal: &Arc<Journal>,
-        presenter: &Arc<Presenter>,
         settler: &Arc<Settler>,
+        day: &Arc<Day>,
         stopping: &CancellationToken,
     ) -> Arc<Self> {
         Arc::new(Self {
             spool: Arc::clone(spool),
+            presenter: Arc::clone(planner.presenter()),
             planner,
             matcher,
             journal: Arc::clone(journal),
-            presenter: Arc::clone(presenter),
+            day: Arc::clone(day),
             settler: Arc::clone(settler),
             stopping: stopping.clone(),
             trade_locks: Keyed::default(),
         })
     }
 
+    /// Returns the reports, and whether the file waits for an approval.
     pub(super) async fn begin(
         self: &Arc<Self>,
-        FileSender { caller, owners, dry_run, began }: FileSender,
-        [counted, surveyed, lines]: [FileLines<SpoolReader>; 3],
-    ) -> Result<BoxStream<'static, Result<LineReport, Problem>>, Problem> {
-        let (disk, path) = (Arc::clone(self.spool.disk()), self.spool.scratch_path());
+        FileSender { caller, owners, dry_run, keep, id, began }: FileSender,
+        source: LineSource,
+    ) -> Result<(BoxStream<'static, Result<LineReport, Problem>>, bool), Problem> {
+        let (disk, path, counted) = (Arc::clone(self.spool.disk()), self.spool.scratch_path(), source.lines()?);
         let count = move || FileIndex::open(&*disk, &path).and_then(|index| Ok((index.count(counted)?, index)));
         let (traits, index) = self.spool.disk().run(count).await??;
         let index = Arc::new(index.into());
         let dry_run = dry_run && !is_planted(Flaw::DryRunSettles);
         let planner = if dry_run { self.planner.trial() } else { self.planner.clone() };
-        let session =
-            Arc::new(FileSession { runner: Arc::clone(self), caller, owners, dry_run, planner, began, traits, index });
+        let (keeping, mark) = (if keep { Keeping::Asked } else { Keeping::No }, FileMark { id, needs_approval: false });
+        let mut session = FileSession {
+            runner: Arc::clone(self),
+            caller,
+            owners,
+            dry_run,
+            keeping,
+            mark,
+            planner,
+            began,
+            traits,
+            index,
+        };
+        let needs_approval = self.day.has_approvals() && Box::pin(session.is_above_approval(source.lines()?)).await?;
+        if needs_approval {
+            (session.keeping, session.mark.needs_approval) =
+                (if keep { Keeping::Asked } else { Keeping::ForApproval }, true);
+        }
+        let session = Arc::new(session);
         if traits.has_repeats || traits.has_messages {
-            Box::pin(session.survey(surveyed)).await?;
+            Box::pin(session.survey(source.lines()?)).await?;
         }
         let (begun, in_flight) = mpsc::channel(usize::from(IN_FLIGHT_MAX));
         let feeding = Arc::clone(&session);
         drop(seams::tasks::spawn(async move {
-            if let Err(problem) = feeding.feed(lines, &begun).await {
+            let fed = async {
+                Box::pin(feeding.keep_all(&source, &begun)).await?;
+                feeding.feed(source.lines()?, &begun).await
+            };
+            if let Err(problem) = fed.await {
                 // if the reader has left, nobody needs to know
                 drop(begun.send(Err(problem)).await);
             }
@@ -131,7 +174,7 @@ impl LineRunner {
             let has_settled = has_settled || report.as_ref().is_ok_and(|report| report.status == LineStatus::Settled);
             Some((report, (in_flight, session, has_settled)))
         });
-        Ok(reports.fuse().boxed())
+        Ok((reports.fuse().boxed(), needs_approval))
     }
 }
 
@@ -146,7 +189,7 @@ impl FileSession {
     }
 
     /// The next lines, each with whether another line may concern it.
-    async fn read(
+    pub(super) async fn read(
         &self,
         mut lines: FileLines<SpoolReader>,
     ) -> Result<(Vec<(FileLine, bool)>, FileLines<SpoolReader>), Problem> {
@@ -189,17 +232,22 @@ impl FileSession {
     }
 
     /// Plans lines, and looks up what the rest of the file says. Each comes with the references whose order it keeps.
-    async fn prepare(&self, read: Vec<(FileLine, bool)>) -> Result<Vec<(PlannedLine, Vec<String>)>, Problem> {
+    pub(super) async fn prepare(
+        &self,
+        read: Vec<(FileLine, bool)>,
+    ) -> Result<Vec<(PlannedLine, Vec<String>)>, Problem> {
         let (mut planned, may_be_stopped) = (Vec::new(), self.runner.journal.has_stops().await?);
         let may_be_delivered = self.runner.journal.has_deliveries().await?;
         for (line, is_shared) in read {
             let names = if is_shared { names_of(&line) } else { Vec::new() };
             planned.push((PlannedLine { may_be_stopped, may_be_delivered, ..self.planned(line).await }, names));
         }
+        let has_amendments = self.traits.has_amendments;
         let look_up = move |index: &FileIndex| {
             for (line, names) in &mut planned {
                 if !names.is_empty() {
                     line.others = index.other_lines(line)?;
+                    line.amended_by = if has_amendments { index.amended(line)? } else { None };
                 }
                 if let ([name], Some(_)) = (line.names.as_slice(), &line.message) {
                     line.counterpart = index.counterpart(name)?;
@@ -210,12 +258,31 @@ impl FileSession {
             }
             Ok(planned)
         };
-        let planned = self.with_index(look_up).await?;
+        let mut planned = self.with_index(look_up).await?;
+        Box::pin(self.find_kept(&mut planned)).await?;
         if planned.iter().any(|(line, _)| LineStop::of(line).is_some()) {
             // another desk may have proposed them while the file was under way
             self.runner.matcher.follower().until_current().await?;
         }
         Ok(planned)
+    }
+
+    /// The passes that come before the reports, if the file is kept. They end when the reader of the reports has left.
+    async fn keep_all(&self, source: &LineSource, begun: &mpsc::Sender<BegunLine>) -> Result<(), Problem> {
+        if self.keeping == Keeping::No || self.dry_run {
+            return Ok(());
+        }
+        let has_left = || begun.is_closed();
+        for (pass, is_needed) in
+            [(KeptPass::Stop, self.traits.has_holds), (KeptPass::Amend, self.traits.has_amendments)]
+        {
+            if is_needed {
+                self.keep(pass, source.lines()?, has_left).await?;
+            }
+        }
+        let numbers = self.keep(KeptPass::Begin, source.lines()?, has_left).await?;
+        self.runner.day.until_at_rest(numbers).await;
+        Ok(())
     }
 
     /// Begins each line as soon as it gets a permit. Ends with the file, or when the reader of the reports has left.

@@ -22,7 +22,7 @@ use crate::swap::swap_signers;
 use crate::view::Presenter;
 
 /// How long a trade waits for the counterparty's file, unless its line says so. Firms send their files once a day.
-const TRADE_EXPIRES_IN: &str = "24h";
+pub(super) const TRADE_EXPIRES_IN: &str = "24h";
 
 #[derive(Debug)]
 pub(super) struct LinePlan {
@@ -302,6 +302,10 @@ impl Planner {
 
     pub(super) const fn assets(&self) -> &Arc<Assets> {
         &self.assets
+    }
+
+    pub(super) const fn presenter(&self) -> &Arc<Presenter> {
+        &self.presenter
     }
 
     pub(super) fn references(&self) -> &References {

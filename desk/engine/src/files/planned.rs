@@ -3,7 +3,7 @@
 use client::{look_alike, plain_text, quoted_text};
 use ledger::{LogTime, Party};
 use proto::{Problem, ProblemKind};
-use trades::{FileLine, FurtherName, LineDue, LineOrder, MessageKeys, NamedThing};
+use trades::{FileLine, FurtherName, KeptTerms, LineDue, LineOrder, MessageKeys, NamedThing};
 
 use super::counterparts::Counterpart;
 use super::lines::FileSession;
@@ -23,6 +23,13 @@ pub(super) struct PlannedLine {
     pub(super) plan: Result<LinePlan, EngineError>,
     pub(super) message: Option<MessageKeys>,
     pub(super) written: WrittenTerms,
+    pub(super) kept: KeptTerms,
+    /// Whether it is kept unless it is already.
+    pub(super) is_keepable: bool,
+    /// The kept instructions that have its references, by their numbers.
+    pub(super) known: Vec<(Party, u64)>,
+    /// The last line that amends its reference.
+    pub(super) amended_by: Option<u64>,
     /// One for each party that it acts for.
     pub(super) names: Vec<LineName>,
     pub(super) others: OtherLines,
@@ -41,6 +48,7 @@ impl PlannedLine {
         Some(match self.due {
             LineDue::Cancelled => ReferenceUse::Cancels,
             LineDue::Held => ReferenceUse::Holds,
+            LineDue::On(_) | LineDue::At(_) if self.is_keepable => ReferenceUse::Settles,
             LineDue::On(_) | LineDue::At(_) => ReferenceUse::Delays,
             LineDue::Now if self.is_of_somebody_else() => return None,
             LineDue::Now if self.plan.is_err() => ReferenceUse::IsUnreadable,
@@ -73,7 +81,7 @@ impl PlannedLine {
 
 impl FileSession {
     pub(super) async fn planned(&self, line: FileLine) -> PlannedLine {
-        let FileLine { number, reference, earlier_references, due, order, mut message } = line;
+        let FileLine { number, reference, earlier_references, due, order, mut message, kept } = line;
         let has_come = matches!(due, LineDue::At(instant) if LogTime::from_unix_millis(instant) <= self.began);
         let written = order.as_ref().map(WrittenTerms::of_line).unwrap_or_default();
         let planned = async {
@@ -95,6 +103,10 @@ impl FileSession {
             number,
             reference,
             due: if has_come { LineDue::Now } else { due },
+            is_keepable: plan.as_ref().is_ok_and(|plan| self.is_keepable(plan, due)),
+            kept,
+            known: Vec::new(),
+            amended_by: None,
             plan,
             message,
             written,

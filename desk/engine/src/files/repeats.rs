@@ -24,7 +24,9 @@ const TABLES: &str = "
     CREATE TABLE uses (
         name TEXT, party BLOB, kind INTEGER, content BLOB, line INTEGER NOT NULL, PRIMARY KEY (name, party, kind, content)
     ) WITHOUT ROWID;
-    CREATE TABLE answered (name TEXT PRIMARY KEY, line INTEGER NOT NULL) WITHOUT ROWID;";
+    CREATE TABLE answered (name TEXT PRIMARY KEY, line INTEGER NOT NULL) WITHOUT ROWID;
+    -- the last line that amends each
+    CREATE TABLE amended (name TEXT, party BLOB, line INTEGER NOT NULL, PRIMARY KEY (name, party)) WITHOUT ROWID;";
 
 /// What a line says about its reference.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -55,6 +57,9 @@ pub(super) struct FileTraits {
     pub(super) has_receipts: bool,
     /// Whether some line is not due at once.
     pub(super) has_stops: bool,
+    /// Whether some line holds or cancels.
+    pub(super) has_holds: bool,
+    pub(super) has_amendments: bool,
 }
 
 /// All methods block on the disk.
@@ -76,6 +81,8 @@ impl FileIndex {
             traits.has_messages |= line.message.is_some();
             traits.has_receipts |= matches!(line.order, Ok(LineOrder::Receipt { .. }));
             traits.has_stops |= line.due != LineDue::Now;
+            traits.has_holds |= matches!(line.due, LineDue::Held | LineDue::Cancelled);
+            traits.has_amendments |= line.kept.is_amendment;
             for name in names_of(&line) {
                 if self.execute("INSERT OR IGNORE INTO names VALUES (?, 1)", [&name]).map_err(spool_failed)? == 0 {
                     traits.has_repeats = true;
@@ -104,6 +111,10 @@ impl FileIndex {
         let Some(kind) = line.reference_use() else { return Ok(()) };
         let content = if kind == ReferenceUse::Settles { content_of(line) } else { [0; 32] };
         for (name, party) in line.keys() {
+            if line.kept.is_amendment && party.is_some() {
+                let row = params![name, bytes_of(party.as_ref()), integer(line.number)];
+                self.execute("INSERT OR REPLACE INTO amended VALUES (?, ?, ?)", row)?;
+            }
             let row = params![name, bytes_of(party.as_ref()), kind.number(), content, integer(line.number)];
             self.execute("INSERT OR IGNORE INTO uses VALUES (?, ?, ?, ?, ?)", row)?;
         }
@@ -143,6 +154,16 @@ impl FileIndex {
             }
         }
         Ok(found)
+    }
+
+    /// The last line that amends what a line is about.
+    pub(super) fn amended(&self, line: &PlannedLine) -> rusqlite::Result<Option<u64>> {
+        let mut query = self.0.prepare_cached("SELECT line FROM amended WHERE name = ? AND party = ?")?;
+        line.keys().into_iter().try_fold(None, |last, (name, party)| {
+            let found =
+                query.query_row(params![name, bytes_of(party.as_ref())], |row| row.get::<_, i64>(0)).optional()?;
+            Ok(last.max(found.map(i64::unsigned_abs)))
+        })
     }
 
     /// The first line that accepts, rejects or withdraws a proposal with this reference.

@@ -6,12 +6,15 @@ use bytes::Bytes;
 use client::strategy::Unsettled;
 use futures::{Stream, StreamExt, stream};
 use proto::Problem;
-use trades::{AnswerWriter, FileReview, LineOutcome, LineReason, LineStatus, TableReading, UnreadableFile};
+use trades::{
+    AnswerWriter, FileReview, KeptOutcome, LineOutcome, LineReason, LineStatus, TableReading, UnreadableFile,
+};
 
 use super::spool::{SpoolReader, SpooledFile, spool_failed};
 use super::sums::{FileSumView, LineMovement};
 use crate::disk::DeskDisk;
 use crate::error::EngineError;
+use crate::kept::KeptView;
 use crate::record::SettlementStatus;
 use crate::results::WrittenTerms;
 use crate::view::SettlementView;
@@ -30,6 +33,10 @@ pub struct LineReport {
     pub understood: Option<String>,
     /// How far it has come.
     pub status: LineStatus,
+    /// If it is kept and has not settled, this says more than `status`.
+    pub kept: Option<KeptOutcome>,
+    /// Its kept instruction.
+    pub instruction: Option<Box<KeptView>>,
     /// The settlement that it has reached.
     pub settlement: Option<SettlementView>,
     /// Known only in a dry run.
@@ -51,6 +58,12 @@ pub struct LineReport {
 }
 
 impl LineReport {
+    /// Its status as people read it.
+    #[must_use]
+    pub fn status_name(&self) -> &'static str {
+        self.kept.map_or(self.status.name(), |kept| kept.status.name())
+    }
+
     /// What was understood and what is wrong, as one text.
     #[must_use]
     pub fn detail(&self) -> String {
@@ -72,6 +85,7 @@ impl LineReport {
     fn outcome(&self) -> LineOutcome {
         LineOutcome {
             status: self.status,
+            kept: self.kept,
             detail: self
                 .reading
                 .iter()
@@ -91,6 +105,8 @@ impl LineReport {
             reference,
             understood: None,
             status: LineStatus::Understood,
+            kept: None,
+            instruction: None,
             settlement: None,
             has_settled_before: false,
             warnings: Vec::new(),
@@ -126,7 +142,7 @@ impl LineReport {
             || matches!(&error, EngineError::NotSent(why) if matches!(**why, Unsettled::Shortage(_)));
         let is_taken = matches!(&error, EngineError::ReferenceTaken(_));
         let reason = lacks.then_some(LineReason::Lacks).or(is_taken.then_some(LineReason::Reference)).or(self.reason);
-        Self { status: LineStatus::Failed, error: Some(error), reason, ..self }
+        Self { status: LineStatus::Failed, kept: None, error: Some(error), reason, ..self }
     }
 }
 

@@ -16,6 +16,7 @@ use ledger::Party;
 use proto::Problem;
 use trades::{LineDue, LineReason};
 
+use super::kept::Keeping;
 use super::lines::FileSession;
 use super::plan::{LineWork, reference_taken};
 use super::planned::PlannedLine;
@@ -81,7 +82,9 @@ impl FileSession {
             self.runner.planner.check_acts_for(&*self.caller, &name.party)?;
             found.extend(self.withdraw(line.number, name, stop).await?.map(|own| (name, own)));
         }
-        let mut is_known = is_in_file;
+        // a row of a kept file may call off another row of it
+        let has_row = self.keeping == Keeping::Asked && line.others.same.or(line.others.different).is_some();
+        let mut is_known = is_in_file || has_row;
         if let Some(name) = names.first() {
             is_known |= is_cancellation && self.runner.journal.is_unreleased(name.id()).await?;
             if stop.reason != LineReason::Cancelled && !self.dry_run {

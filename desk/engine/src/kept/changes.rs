@@ -15,6 +15,7 @@ use tokio::time::timeout;
 use super::Day;
 use super::book::Book;
 use super::entry::{Approval, KeptDetails, KeptEnd, KeptEntry};
+use super::of_files::{FileMark, hold_by_file};
 use super::request::Amendment;
 use super::start::{AFTER_BACKUP, AFTER_NEW_JOURNAL};
 use super::view::{KeptPreview, KeptView};
@@ -41,7 +42,7 @@ pub enum KeptChange {
 }
 
 impl KeptChange {
-    const fn participle(&self) -> &'static str {
+    pub(crate) const fn participle(&self) -> &'static str {
         match self {
             Self::Hold => "held",
             Self::Release => "released",
@@ -77,15 +78,47 @@ impl Day {
         caller.record_change("kept instruction", json!({ "instruction": name, "change": change }))?;
         caller.still_valid()?;
         let number = self.number_of(&caller.sight(), &name).await?;
+        self.make_change(caller, number, name.version, change, None).await?;
+        self.until_examined(vec![number]).await;
+        Ok(self.view(&caller.sight(), number).await.map_err(outcome_unknown)?)
+    }
+
+    /// The same for a line of a file, which does not wait for what follows from it. A trial only checks it.
+    pub(crate) async fn change_by_file(
+        self: &Arc<Self>,
+        caller: &Arc<dyn Caller>,
+        number: u64,
+        change: &KeptChange,
+        file: FileMark,
+        is_trial: bool,
+    ) -> Result<(), EngineError> {
+        let entry = self.entry(number).await?;
+        if is_trial {
+            return self.changed(&**caller, &entry, None, change, true).await.map(drop);
+        }
+        let party = Some(self.names.book().party_text(&entry.party()));
+        let name = KeptName { reference: entry.reference.to_string(), party, version: None };
+        caller.record_change("kept instruction", json!({ "instruction": name, "change": change }))?;
+        caller.still_valid()?;
+        self.make_change(caller, number, None, change.clone(), Some(file)).await
+    }
+
+    /// Returns when the change is durable.
+    async fn make_change(
+        self: &Arc<Self>,
+        caller: &Arc<dyn Caller>,
+        number: u64,
+        version: Option<u32>,
+        change: KeptChange,
+        file: Option<FileMark>,
+    ) -> Result<(), EngineError> {
         let (day, by) = (Arc::clone(self), Arc::clone(caller));
-        let task = seams::tasks::spawn(async move { day.change_in_turn(&*by, number, name.version, &change).await });
+        let task = seams::tasks::spawn(async move { day.change_in_turn(&*by, number, version, &change, file).await });
         let late = || outcome_unknown("it is settling just now. If it does not settle, the change takes effect");
         let changed = timeout(ANSWER_TIMEOUT, task).await.ok().and_then(Result::ok).ok_or_else(late)?;
         // a refusal, too, may tell of what is not durable yet
         self.store.sync().await.map_err(outcome_unknown)?;
-        changed?;
-        self.until_examined(vec![number]).await;
-        Ok(self.view(&caller.sight(), number).await.map_err(outcome_unknown)?)
+        changed
     }
 
     /// Says what the instruction would be after [`Self::change`], and changes nothing.
@@ -131,11 +164,19 @@ impl Day {
         number: u64,
         version: Option<u32>,
         change: &KeptChange,
+        file: Option<FileMark>,
     ) -> Result<(), EngineError> {
         let lock = self.changes.of(*blake3::hash(&number.to_le_bytes()).as_bytes());
         let _guard = lock.lock().await;
         let before = self.entry(number).await?;
-        let Some(after) = self.changed(caller, &before, version, change, false).await? else { return Ok(()) };
+        let Some(mut after) = self.changed(caller, &before, version, change, false).await? else { return Ok(()) };
+        if file.is_some() && *change == KeptChange::Hold {
+            after.hold = Some(hold_by_file(caller.name()));
+        }
+        if let Some(file) = file.filter(|_| is_amended_beyond_priority(&before.details, &after.details)) {
+            after.file = file.id;
+            after.approval = if file.needs_approval { Approval::Awaited } else { after.approval };
+        }
         let stops = usize::from(!matches!(change, KeptChange::Release | KeptChange::Approve));
         self.with_book(|book| book.touch(number).into_iter().for_each(|open| open.stops += stops));
         if stops > 0 && !is_planted(Flaw::StopAnsweredAtOnce) {
@@ -213,13 +254,18 @@ fn apply(book: &mut Book, by: &str, change: &KeptChange, before: &KeptDetails, a
             if is_amended_beyond_priority(before, &after.details) {
                 book.unmatch(number);
             }
-            book.edit(number, by, format!("amended it: {}", json!(amendment)), |entry| {
+            book.edit(number, by, amendment_step(amendment), |entry| {
                 (entry.details, entry.version, entry.last_day) = (after.details, after.version, after.last_day);
                 (entry.tolerance, entry.is_remote) = (after.tolerance, after.is_remote);
-                (entry.approval, entry.authors) = (after.approval, after.authors);
+                (entry.approval, entry.authors, entry.file) = (after.approval, after.authors, after.file);
             });
         }
     }
+}
+
+/// As the history has it.
+pub(super) fn amendment_step(amendment: &Amendment) -> String {
+    format!("amended it: {}", json!(amendment))
 }
 
 fn is_amended_beyond_priority(before: &KeptDetails, after: &KeptDetails) -> bool {
@@ -232,7 +278,7 @@ fn may_let_go(caller: &dyn Caller, entry: &KeptEntry) -> Result<(), Problem> {
     entry.details.signers().iter().try_for_each(may)
 }
 
-fn may_approve(caller: &dyn Caller, entry: &KeptEntry) -> Result<(), Problem> {
+pub(super) fn may_approve(caller: &dyn Caller, entry: &KeptEntry) -> Result<(), Problem> {
     let name = caller.name();
     if entry.authors.iter().any(|author| author == name) && !is_planted(Flaw::AuthorApproves) {
         let why = format!("token {name} has written or amended this instruction: another token has to approve it");

@@ -116,6 +116,10 @@ impl Funds {
         !self.urgent.is_empty() || !self.stale.is_empty()
     }
 
+    pub(super) fn is_being_read(&self) -> bool {
+        self.reads > 0 || self.has_reads_to_begin()
+    }
+
     /// The parties to read now.
     pub(super) fn begin_reads(&mut self) -> Vec<Party> {
         let now = Instant::now();

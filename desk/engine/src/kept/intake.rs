@@ -11,6 +11,7 @@ use serde_json::json;
 use super::Day;
 use super::calendar::SettlementDate;
 use super::entry::{Approval, KeptEntry, KeptState};
+use super::of_files::hold_by_file;
 use super::request::KeptRequest;
 use super::view::{KeptPreview, KeptView};
 use crate::caller::Caller;
@@ -93,7 +94,11 @@ impl Day {
         }
     }
 
-    async fn admit_all(&self, caller: &dyn Caller, requests: &[KeptRequest]) -> Vec<Result<u64, EngineError>> {
+    pub(crate) async fn admit_all(
+        &self,
+        caller: &dyn Caller,
+        requests: &[KeptRequest],
+    ) -> Vec<Result<u64, EngineError>> {
         let drafts = requests.iter().map(|request| self.recorded_draft(caller, request)).collect::<Vec<_>>();
         let drafts: Vec<Result<Draft, EngineError>> = stream::iter(drafts).buffered(READING_MAX).collect().await;
         if drafts.iter().flatten().any(|draft| draft.entry.is_remote && draft.entry.details.is_purchase()) {
@@ -167,7 +172,10 @@ impl Day {
             file: request.file,
             approval: if request.needs_approval { Approval::Awaited } else { Approval::NotNeeded },
             authors: Vec::new(),
-            hold: request.hold.then(|| format!("{} has kept it on hold", caller.name())),
+            hold: request.hold.then(|| match request.file {
+                Some(_) => hold_by_file(caller.name()),
+                None => format!("{} has kept it on hold", caller.name()),
+            }),
             partner: None,
             is_offered: false,
             state: KeptState::Settling,

@@ -22,7 +22,7 @@ pub(super) const QUANTITY_MAX: Quantity = Quantity::new(10_i128.pow(30));
 const DAYS_TRIED: u32 = 30;
 /// How far a date may be ahead, in days. A later one is mistyped.
 const DAYS_AHEAD_MAX: u32 = 3_660;
-const USUAL_PRIORITY: u8 = 5;
+pub(super) const USUAL_PRIORITY: u8 = 5;
 
 /// An instruction that the desk keeps until it can settle.
 ///

@@ -28,7 +28,7 @@ const EXAMINED_MAX: usize = 2_000;
 /// The fewest that are read together.
 const READ_TOGETHER_MIN: usize = 8;
 
-/// `open` needs a person. `resolved` has settled or was proposed since, under its reference. `dismissed` was put aside by a person.
+/// `open` needs a person. `resolved` has settled, or was proposed or kept since, under its reference. `dismissed` was put aside by a person.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "lowercase")]
 #[expect(missing_docs, reason = "comments would enter the OpenAPI document")]
@@ -320,10 +320,12 @@ impl Results {
         .await
     }
 
-    async fn is_resolved(&self, FailureRow { audience, batch, view, .. }: &FailureRow) -> Result<bool, Problem> {
+    async fn is_resolved(&self, FailureRow { id, audience, batch, view }: &FailureRow) -> Result<bool, Problem> {
         let reference = view.reference.as_deref().and_then(|text| forms("reference", text).ok());
         // then the reference stands for something else
-        let Some(reference) = reference.filter(|_| view.problem.code != codes::REFERENCE_TAKEN) else {
+        let Some(reference) =
+            reference.filter(|_| ![codes::REFERENCE_TAKEN, codes::INSTRUCTION_ENDED].contains(&view.problem.code))
+        else {
             return Ok(false);
         };
         let (journal, book, terms) = (self.engine.journal(), self.engine.names().book(), &view.instruction);
@@ -336,7 +338,12 @@ impl Results {
             (None, _) => journal.users_of(reference.plain().clone()).await?,
         };
         let is_seen = |party: Party| is_shown(audience.as_deref(), Some(&party.to_string()));
+        let time = LogTime::from_unix_millis(id / super::IDS_PER_MILLISECOND);
         for user in users {
+            // then it is among the kept instructions, which say what it waits for
+            if is_seen(user) && self.engine.day().was_instructed_since(user, reference.plain().clone(), time).await? {
+                return Ok(true);
+            }
             // one whose outcome is lost stays open
             let Ok(Some(record)) = journal.of_reference(user, reference.plain()).await else { continue };
             let is_done = match action {

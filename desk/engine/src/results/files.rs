@@ -89,6 +89,9 @@ pub struct LineResult {
     pub understood: Option<String>,
     /// As in the report on a line.
     pub status: String,
+    /// The party and the reference of its kept instruction, which has its present state.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub instruction: Option<KeptUnder>,
     /// The position of its settlement.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub position: Option<String>,
@@ -100,13 +103,26 @@ pub struct LineResult {
     pub problem: Option<PastProblem>,
 }
 
+/// The name of a kept instruction.
+#[derive(Debug, Clone, Serialize, Deserialize, ToSchema)]
+pub struct KeptUnder {
+    /// Its party.
+    pub party: String,
+    /// That party's reference.
+    pub reference: String,
+}
+
 impl From<&LineReport> for LineResult {
     fn from(report: &LineReport) -> Self {
         Self {
             line: report.line,
             reference: report.reference.as_deref().map(shortened),
             understood: report.understood.clone(),
-            status: report.status.name().to_owned(),
+            status: report.status_name().to_owned(),
+            instruction: report
+                .instruction
+                .as_ref()
+                .map(|it| KeptUnder { party: it.party.clone(), reference: it.reference.clone() }),
             position: report.settlement.as_ref().map(|settlement| settlement.position.clone()),
             warnings: report.warnings.clone(),
             problem: report.error.as_ref().map(PastProblem::from),

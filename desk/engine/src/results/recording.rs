@@ -63,7 +63,7 @@ impl std::fmt::Debug for RecordedFile {
 impl Results {
     /// Turns a file's reports into its answer, and notes both. A dry run leaves no note.
     pub fn record(self: &Arc<Self>, origin: FileOrigin, run: FileRun) -> RecordedFile {
-        let FileRun { lines, reports, answer, course } = run;
+        let FileRun { lines, reports, answer, course, .. } = run;
         let (media_type, extension) = (answer.media_type.clone(), answer.extension);
         let recorder = (!course.is_dry_run).then(|| {
             let summary = FileSummary {
@@ -169,7 +169,7 @@ struct Recorder {
 impl Recorder {
     async fn add(&mut self, part: &FilePart) {
         for report in &part.reports {
-            *self.summary.results.entry(report.status.name().to_owned()).or_default() += 1;
+            *self.summary.results.entry(report.status_name().to_owned()).or_default() += 1;
             self.lines.push(report.into());
             if let Some(error) = &report.error {
                 let (reference, terms) = report.written.as_deref().cloned().unwrap_or_default();
