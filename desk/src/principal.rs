@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use desk_engine::{Caller, EngineError, Instruction, ResultOwner, Results, Sight};
+use desk_engine::{Caller, EngineError, Instruction, KeptRequest, ResultOwner, Results, Sight};
 use ledger::{Leg, Party, TransactionId};
 use proto::Problem;
 
@@ -64,6 +64,10 @@ impl Caller for Principal {
 
     fn record_change(&self, what: &str, to: serde_json::Value) -> Result<(), Problem> {
         self.log(&AccessEntry::Change { what, to })
+    }
+
+    fn record_refusal(&self, request: &KeptRequest, error: &EngineError) {
+        self.results.iter().for_each(|results| results.note_unkept(&self.owner(), request, error));
     }
 
     fn name(&self) -> &str {

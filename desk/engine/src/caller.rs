@@ -7,6 +7,7 @@ use proto::Problem;
 
 use crate::error::EngineError;
 use crate::instruction::Instruction;
+use crate::kept::KeptRequest;
 use crate::sight::Sight;
 
 /// The sender of instructions. A problem that it returns is the answer to the instruction, which then has no effect.
@@ -19,6 +20,9 @@ pub trait Caller: Send + Sync + Debug + 'static {
     fn record_change(&self, _what: &str, _to: serde_json::Value) -> Result<(), Problem> {
         Ok(())
     }
+
+    /// Records that an instruction was not kept, or may not have been.
+    fn record_refusal(&self, _request: &KeptRequest, _error: &EngineError) {}
 
     /// Its name in the history of a kept instruction. An approval needs another name than the author's.
     fn name(&self) -> &str {

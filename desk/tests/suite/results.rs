@@ -87,6 +87,16 @@ fn a_failure_ends_when_its_reference_settles_or_a_person_dismisses_it() {
 }
 
 #[test]
+fn an_instruction_that_is_not_kept_is_a_failure_until_it_is() {
+    with_desk(async |desk, _, _| {
+        assert_eq!(desk.post("instructions", pay("K-1", "5000.001 USD")).await["code"], 307);
+        assert!(screen(&desk, "/").await.contains("K-1"));
+        assert_eq!(desk.keep(pay("K-1", "5000.00 USD")).await["state"], "lacking_funds");
+        assert_eq!(found(&desk, "state=resolved").await, ["K-1"]);
+    });
+}
+
+#[test]
 fn results_outlive_a_restart_and_a_backup_for_thirty_days() {
     let (ledger, folder) = (LocalLedger::new("desk"), tempfile::tempdir().unwrap());
     let rows: String = (0..300).map(|number| format!("P-{number},alice,bob,0.01,USD\n")).collect();

@@ -78,6 +78,11 @@ impl Day {
                 Ok(view.ok_or_else(|| outcome_unknown("the file of instructions lacks it"))?)
             }));
         }
+        for (request, view) in requests.iter().zip(&views) {
+            if let Err(error) = view {
+                caller.record_refusal(request, error);
+            }
+        }
         views
     }
 

@@ -1,6 +1,6 @@
 //! Instructions and lines that have failed.
 //!
-//! A failure is `open` until its reference settles, or a person dismisses it. The journal is asked about that when the failure is
+//! A failure is `open` until its reference is kept or settles, or a person dismisses it. The journal is asked about that when the failure is
 //! read, so that a settlement costs nothing here, and one at another desk counts too.
 
 use client::plain_text;
@@ -15,6 +15,7 @@ use super::terms::{WrittenTerms, amount_mark, asset_mark, folded, party_mark, sh
 use super::{PastProblem, ResultOwner, Results, audience_of, decoded, encoded, first_id_at, integer, is_shown, lock};
 use crate::error::EngineError;
 use crate::instruction::Instruction;
+use crate::kept::KeptRequest;
 use crate::record::{SettlementStatus, time_text};
 use crate::references::forms;
 use crate::sight::Sight;
@@ -146,6 +147,12 @@ impl Results {
     /// Notes that an instruction has failed. It does not wait for the disk.
     pub fn note_failure(&self, owner: &ResultOwner, instruction: &Instruction, error: &EngineError) {
         let (reference, terms) = (instruction.reference.as_deref(), WrittenTerms::of_instruction(instruction));
+        self.note(owner, FailedWork { reference, terms, error, place: None, batch: self.engine.follower().reached() });
+    }
+
+    /// The same for an instruction that was to be kept.
+    pub fn note_unkept(&self, owner: &ResultOwner, request: &KeptRequest, error: &EngineError) {
+        let (reference, terms) = (Some(request.reference.as_str()), WrittenTerms::of_request(request));
         self.note(owner, FailedWork { reference, terms, error, place: None, batch: self.engine.follower().reached() });
     }
 
@@ -341,7 +348,10 @@ impl Results {
         let time = LogTime::from_unix_millis(id / super::IDS_PER_MILLISECOND);
         for user in users {
             // then it is among the kept instructions, which say what it waits for
-            if is_seen(user) && self.engine.day().was_instructed_since(user, reference.plain().clone(), time).await? {
+            if is_seen(user)
+                && party.is_none_or(|party| party == user || view.file.is_some())
+                && self.engine.day().was_instructed_since(user, reference.plain().clone(), time).await?
+            {
                 return Ok(true);
             }
             // one whose outcome is lost stays open

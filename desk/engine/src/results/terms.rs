@@ -6,6 +6,7 @@ use trades::{LineOrder, WrittenAmount};
 use utoipa::ToSchema;
 
 use crate::instruction::Instruction;
+use crate::kept::KeptRequest;
 use crate::names::Names;
 
 /// The longest text that is kept, in characters. No valid field is as long.
@@ -40,6 +41,16 @@ impl WrittenTerms {
             counterparty: instruction.counterparty.as_deref().map(shortened),
             deliver: instruction.deliver.as_deref().map(shortened),
             receive: instruction.receive.as_deref().map(shortened),
+        }
+    }
+
+    pub(super) fn of_request(request: &KeptRequest) -> Self {
+        Self {
+            action: Some(request.action.name().to_owned()),
+            party: Some(shortened(&request.party)),
+            counterparty: request.counterparty.as_deref().map(shortened),
+            deliver: Some(shortened(&request.deliver)),
+            receive: request.receive.as_deref().map(shortened),
         }
     }
 
