@@ -111,6 +111,20 @@ fn a_chain_in_the_wrong_order_settles_from_one_upload() {
 }
 
 #[test]
+fn a_circle_is_answered_when_netting_has_settled_it() {
+    with_desk(async |desk, _, _| {
+        for name in ["carol", "dave"] {
+            desk.post_ok("parties", json!({ "name": name })).await;
+        }
+        let file = "ref,from,to,amount\nC-1,bob,carol,10.00 USD\nC-2,carol,dave,10.00 USD\nC-3,dave,bob,10.00 USD\n";
+        let circle = reports(&desk, KEEP, file).await;
+        assert_eq!(texts(&circle, "/status"), ["settled"; 3]);
+        assert_eq!(circle[0]["instruction"]["settlement"]["netted"], true);
+        assert_eq!(circle[0]["settlement"]["transaction"], circle[2]["settlement"]["transaction"]);
+    });
+}
+
+#[test]
 fn priority_decides_among_the_lines_and_is_only_read_if_they_are_kept() {
     with_desk(async |desk, _, _| {
         let file = "ref,from,to,amount,priority,last day\nA,alice,bob,600.00 USD,,\nB,alice,bob,600.00 USD,1,2030-01-31\nC,alice,bob,1.00 USD,high,\n";

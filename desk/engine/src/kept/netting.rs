@@ -10,6 +10,7 @@ mod weights;
 mod choice;
 
 use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
@@ -89,6 +90,8 @@ pub(super) struct Netting {
     /// Notified while gross settlement waits for it.
     held: Notify,
     backoff: Mutex<Option<Backoff>>,
+    /// Whether sets are being chosen.
+    is_looking: AtomicBool,
 }
 
 /// What follows from the attempts that have failed since the last success.
@@ -108,6 +111,11 @@ impl Netting {
         if queues.holds_gross() {
             self.held.notify_one();
         }
+    }
+
+    /// Whether it may be about to settle something.
+    pub(super) fn is_pending(&self, queues: &Queues) -> bool {
+        queues.may_net() || self.is_looking.load(Ordering::Relaxed)
     }
 
     fn backoff(&self) -> MutexGuard<'_, Option<Backoff>> {
@@ -135,6 +143,7 @@ impl Day {
                 self.with_book(|book| book.queues.hold_gross());
             }
             let began = Instant::now();
+            self.netting.is_looking.store(true, Ordering::Relaxed);
             let (is_held, sets) = self.choose_sets().await;
             let attempts: Vec<Option<Attempt>> = self.with_book(|book| {
                 // a hold that has begun meanwhile is for settlements that this look has not seen
@@ -143,6 +152,7 @@ impl Day {
                 }
                 sets.iter().map(|set| book.begin_netting(set)).collect()
             });
+            self.netting.is_looking.store(false, Ordering::Relaxed);
             was_stale = attempts.iter().any(Option::is_none);
             rests_until = Instant::now() + began.elapsed() * if sets.is_empty() { PAUSE_FACTOR } else { 0 };
             for (attempt, set) in attempts.into_iter().zip(sets).filter_map(|(attempt, set)| Some((attempt?, set))) {

@@ -230,7 +230,7 @@ impl Day {
             let before = numbers.len();
             let is_moving = self.with_book(|book| {
                 numbers.retain(|number| book.entries.contains_key(number));
-                let is_busy = book.is_busy();
+                let is_busy = book.is_busy() || self.netting.is_pending(&book.queues);
                 let mut states = numbers.iter().filter_map(|number| Some(book.entries.get(number)?.counted.state));
                 states.any(|state| state == KeptState::Settling || (is_busy && state == KeptState::LackingFunds))
             });
