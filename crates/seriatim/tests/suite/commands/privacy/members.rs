@@ -125,7 +125,12 @@ async fn a_desk_reads_for_a_party_that_signs_elsewhere_while_it_has_its_pass() {
     let refusal = |call: &str, body: &str| String::from_utf8(venue.desk(&token, call, body).body).unwrap();
     assert!(refusal("POST /v1/passes", &give().await.to_string()).contains("does not follow its party"));
     venue.administer("POST /v1/parties", &json!({ "name": "dave", "address": dave.party().address(), "follow": true }));
-    for call in ["GET /v1/parties/dave/balances", "GET /v1/settlements/own?party=dave", "GET /v1/settlements"] {
+    for call in [
+        "GET /v1/parties/dave/balances",
+        "GET /v1/parties/dave/statement",
+        "GET /v1/settlements/own?party=dave",
+        "GET /v1/settlements",
+    ] {
         assert!(refusal(call, "").contains("no valid pass of dave"), "{call}: {}", refusal(call, ""));
     }
 
@@ -146,6 +151,14 @@ async fn a_desk_reads_for_a_party_that_signs_elsewhere_while_it_has_its_pass() {
     assert!(account.issue("DAVE".parse().unwrap(), dave.party(), Quantity::new(7)).await.unwrap().is_committed());
     assert_eq!(venue.administer("GET /v1/settlements/own?party=dave", &Value::Null)["status"], "settled");
     assert_eq!(venue.administer("GET /v1/parties/dave/balances", &Value::Null)[0]["free_minor_units"], "7");
+    let plain = Account::open(&client(&venue), dave.clone()).await.unwrap();
+    assert!(plain.redeem("DAVE".parse().unwrap(), Quantity::new(7)).await.unwrap().is_committed());
+    let moved = &venue.administer("GET /v1/parties/dave/statement", &Value::Null)["movements"];
+    assert_eq!(
+        [&moved[0]["reference"], &moved[1]["kind"], &moved[1]["change"]["minor_units"]],
+        ["own", "transfer", "-7"]
+    );
+    assert!(moved[1]["transaction"].is_string(), "{moved}");
     assert!(venue.administer("GET /v1/settlements", &Value::Null).get("warnings").is_none());
 }
 
