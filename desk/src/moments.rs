@@ -1,11 +1,13 @@
 //! The ends of a period as people type them: a date of the desk's time zone, or a time.
 
-use desk_engine::{SettlementFilter, time_text};
+use desk_engine::{DeskTimeZone, SettlementFilter};
 use ledger::LogTime;
 use proto::Problem;
 use rest::parsed_time;
 
 use crate::desk::Desk;
+
+const DAY_MS: u64 = 86_400_000;
 
 /// The moment at which a period begins. A date stands for its first moment.
 pub(crate) fn period_start(desk: &Desk, field: &str, text: &str) -> Result<LogTime, Problem> {
@@ -32,19 +34,21 @@ pub(crate) fn within(
     Ok(SettlementFilter { since: filter.since.max(from), until: filter.until.into_iter().chain(to).min(), ..filter })
 }
 
-pub(crate) fn date_text(_desk: &Desk, time: LogTime) -> String {
-    time_text(time).chars().take(10).collect()
+/// The desk's date at a time.
+pub(crate) fn date_text(desk: &Desk, time: LogTime) -> String {
+    desk.engine.day().time_zone().date_at(time).to_string()
 }
 
-pub(crate) fn clock_text(_desk: &Desk, time: LogTime) -> String {
-    time_text(time).replace('T', " ").chars().take(19).collect()
-}
-
-pub(crate) fn zone_name(_desk: &Desk) -> String {
-    "UTC".to_owned()
-}
-
-fn moment(_desk: &Desk, field: &str, text: &str, days_later: u32) -> Result<LogTime, Problem> {
-    let (time, is_date) = (parsed_time(field, text)?, parsed_time(field, &format!("{}T00", text.trim())).is_ok());
-    Ok(time.plus_millis(if is_date { u64::from(days_later) * 86_400_000 } else { 0 }))
+fn moment(desk: &Desk, field: &str, text: &str, days_later: u32) -> Result<LogTime, Problem> {
+    let (zone, time) = (desk.engine.day().time_zone(), parsed_time(field, text)?);
+    let can_take = |part: &str| parsed_time(field, &format!("{}{part}", text.trim())).is_ok();
+    if can_take("T00") {
+        return Ok(zone.start_of(DeskTimeZone::default().date_at(time).plus(days_later)));
+    }
+    if !can_take("Z") {
+        let is_date_with_offset = !text.trim().contains(['T', 't', ' ']);
+        return Ok(time.plus_millis(if is_date_with_offset { u64::from(days_later) * DAY_MS } else { 0 }));
+    }
+    let why = || format!("is a time that the clocks of {zone} skip or show twice: add an offset, such as +01:00");
+    zone.when_clocks_show(time).ok_or_else(|| Problem::bad_request(field, why()))
 }

@@ -13,6 +13,8 @@ use proto::{Problem, ProblemKind};
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
+use crate::kept::offer::OfferReference;
+
 /// The last millisecond that RFC 3339 can write.
 const TIME_MS_MAX: u64 = 253_402_300_799_999;
 /// The bits of a position that number the events of one transaction.
@@ -166,6 +168,13 @@ impl SettlementRecord {
     /// Whether the party pays or receives in it.
     pub fn involves(&self, party: &Party) -> bool {
         self.legs.iter().any(|leg| leg.payer == *party || leg.receiver == *party)
+    }
+
+    /// What a party calls it in its own books: its last reference, or the one from which its offer's is derived.
+    pub fn reference_of(&self, party: &Party) -> Option<SettlementReference> {
+        let offered = OfferReference::of(self).filter(|(seller, _)| seller == party);
+        let last = || self.references.iter().rfind(|(by, ..)| by == party).map(|(_, given, _)| given.clone());
+        offered.and_then(|(_, offer)| offer.own.parse().ok()).or_else(last)
     }
 
     /// Whether it has exactly these legs, in any order.

@@ -3,7 +3,7 @@
 use axum::response::Response;
 use client::with_decimals;
 use desk_engine::{ReadRequest, SettlementRecord, time_text};
-use ledger::{EventKind, Leg, Party};
+use ledger::{EventKind, Leg};
 use proto::Problem;
 use rest::{HttpFailure, QueryParameters};
 use trades::CsvCell::{Number, Text};
@@ -71,9 +71,6 @@ async fn add_rows(desk: &Desk, table: &mut CsvWriter, record: &SettlementRecord)
     };
     let kinds = [(EventKind::Paid, "payment"), (EventKind::Issued, "issue")];
     let kind = kinds.into_iter().find(|(event, _)| *event == record.event).map_or("swap", |(_, kind)| kind);
-    let reference_of = |party: Party| {
-        record.references.iter().rfind(|(by, ..)| *by == party).map_or("", |(_, given, _)| given.as_str())
-    };
     for (leg, back) in rows {
         let mut amounts = [const { (String::new(), String::new()) }; 2];
         for (cells, leg) in amounts.iter_mut().zip([leg].into_iter().chain(back)) {
@@ -87,7 +84,9 @@ async fn add_rows(desk: &Desk, table: &mut CsvWriter, record: &SettlementRecord)
         let detail =
             if record.is_from_state() { "it happened by that time: the ledger has pruned its batch" } else { "" };
         let first = [&time, reference, record.status().name(), kind, &payer, &receiver].map(Text);
-        let last = [reference_of(leg.payer), reference_of(leg.receiver), &transaction, detail].map(Text);
+        let given = [leg.payer, leg.receiver].map(|party| record.reference_of(&party));
+        let [of_payer, of_receiver] = given.each_ref().map(|given| given.as_ref().map_or("", |given| given.as_str()));
+        let last = [of_payer, of_receiver, &transaction, detail].map(Text);
         table.row(
             first
                 .into_iter()

@@ -13,7 +13,7 @@ use super::frame::Screen;
 use super::parts::{asset_markup, counted, number, party_markup, short, written};
 use super::visit::Visit;
 use crate::desk::Desk;
-use crate::moments::{clock_text, date_text, period_end, period_start, zone_name};
+use crate::moments::{date_text, period_end, period_start};
 use crate::statements::{NamedStatement, StatementFormat};
 
 pub(super) const PARAMETERS: &[&str] = &["party", "from", "to"];
@@ -120,7 +120,7 @@ fn statement(desk: &Desk, made: &NamedStatement, asked: &FormValues) -> Markup {
             .pages { a #later href={ "/statements?" (asked.with("from", &time_text(statement.to)).query()) } { "Later movements →" } }
         }
         p #head .hint {
-            "Times are in " (zone_name(desk)) ". This holds for the head " (short(head.hash())) " of batch " (number(head.batch))
+            "Times are in " (desk.engine.day().time_zone()) ". This holds for the head " (short(head.hash())) " of batch " (number(head.batch))
             ", signed by " (counted(signatures, "node", "nodes")) "."
             @if !statement.is_final() { " Later batches may add movements to this period." }
         }
@@ -138,7 +138,7 @@ fn account(
     let sum = |leaves| {
         changes().filter(|units| (*units < MinorUnits::ZERO) == leaves).fold(MinorUnits::ZERO, |sum, units| sum + units)
     };
-    let moment = |at: LogTime| html! { time datetime=(time_text(at)) title=(time_text(at)) { (clock_text(desk, at)) } };
+    let moment = |at: LogTime| html! { time datetime=(time_text(at)) title=(time_text(at)) { (desk.engine.day().time_zone().clock_text(at)) } };
     html! {
         section .card {
             .heading {

@@ -9,7 +9,7 @@ use serde_json::{Value, json};
 
 use crate::fixture::{TestDesk, changed, options, run_process, texts, with_desk};
 
-fn buy(reference: &str, changes: Value) -> Value {
+pub(crate) fn buy(reference: &str, changes: Value) -> Value {
     let trade = json!({
         "action": "trade", "reference": reference, "party": "alice", "counterparty": "bob",
         "deliver": "100.00 USD", "receive": "5 BOND",
@@ -17,7 +17,7 @@ fn buy(reference: &str, changes: Value) -> Value {
     changed(&trade, changes)
 }
 
-fn sell(reference: &str, changes: Value) -> Value {
+pub(crate) fn sell(reference: &str, changes: Value) -> Value {
     let side = json!({ "party": "bob", "counterparty": "alice", "deliver": "5 BOND", "receive": "100.00 USD" });
     changed(&buy(reference, side), changes)
 }
@@ -50,7 +50,7 @@ fn at_one_desk_and_at_two(test: impl AsyncFn(&TestDesk, &TestDesk)) {
     with_two_desks(test);
 }
 
-fn with_two_desks(test: impl AsyncFnOnce(&TestDesk, &TestDesk)) {
+pub(crate) fn with_two_desks(test: impl AsyncFnOnce(&TestDesk, &TestDesk)) {
     let (ledger, folder) = (LocalLedger::new("desk"), tempfile::tempdir().unwrap());
     run_process(async {
         let [buyer, seller] = two_desks(&ledger, folder.path()).await;

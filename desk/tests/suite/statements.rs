@@ -13,6 +13,7 @@ use serde_json::{Value, json};
 
 use crate::fixture::{TestDesk, accept, changed, options, pay, propose, run_process, swap, texts, with_desk};
 use crate::history::{ledger, new_journal, prune, restored};
+use crate::matching::{buy, sell, with_two_desks};
 use crate::page::{cookie, text, visit};
 
 const DAY: Duration = Duration::from_secs(86_400);
@@ -165,6 +166,47 @@ fn a_period_has_its_own_movements_and_the_next_opens_with_its_closing() {
             ["from=2026-01-03&to=2026-01-01", "at=2026-01-03&to=2026-01-03", "at=today", "format=pdf", "limit=0"]
         {
             assert_eq!(desk.get(&format!("parties/alice/statement?{wrong}")).await["status"], 400, "{wrong}");
+        }
+    });
+}
+
+#[test]
+fn dates_and_times_without_an_offset_are_in_the_desks_time_zone() {
+    with_desk(async |desk, ledger, _| {
+        ledger.clock().advance(DAY * 100);
+        desk.post_ok("settings", json!({ "time_zone": "America/New_York" })).await;
+        for (query, from, to) in [
+            ("from=2026-03-08&to=2026-03-08", "2026-03-08T05:00:00.000Z", "2026-03-09T04:00:00.000Z"),
+            (
+                "from=2026-03-08T01:30&to=2026-03-08T09:00:00Z",
+                "2026-03-08T06:30:00.000Z",
+                "2026-03-08T09:00:00.000Z",
+            ),
+            (
+                "from=2026-03-08%2B01:00&to=2026-03-08%2B01:00",
+                "2026-03-07T23:00:00.000Z",
+                "2026-03-08T23:00:00.000Z",
+            ),
+        ] {
+            let statement = statement(&desk, "alice", query).await;
+            assert_eq!([&statement["from"], &statement["to"]], [from, to], "{query}");
+        }
+        let skipped = desk.get("parties/alice/statement?at=2026-03-08T02:30").await;
+        assert!(skipped["detail"].as_str().unwrap().contains("add an offset"), "{skipped}");
+        assert_eq!(texts(&desk.get("settlements?to=2025-12-31").await["settlements"], "/reference"), ["USD", "BOND"]);
+    });
+}
+
+#[test]
+fn a_trade_between_two_desks_has_the_firms_own_references() {
+    with_two_desks(async |buyer, seller| {
+        seller.keep(sell("S-1", json!({}))).await;
+        buyer.keep(buy("B-1", json!({}))).await;
+        seller.until_state("S-1", "settled").await;
+        for (desk, party, own, other) in [(seller, "bob", "S-1", "B-1"), (buyer, "alice", "B-1", "S-1")] {
+            let moved = statement(desk, party, "").await["movements"].clone();
+            assert!(texts(&moved, "/reference")[1..].iter().all(|reference| reference == own), "{moved}");
+            assert!(texts(&moved, "/counterparty_reference").ends_with(&[other, other].map(str::to_owned)), "{moved}");
         }
     });
 }

@@ -81,6 +81,13 @@ impl DeskTimeZone {
         format!("{} {:02}:{:02}:{:02}", local.date_naive(), local.hour(), local.minute(), local.second())
     }
 
+    /// The moment at which the clocks of the zone show what those of UTC show at `shown`; `None` if they never do, or do twice.
+    pub fn when_clocks_show(self, shown: LogTime) -> Option<LogTime> {
+        let clock = DateTime::from_timestamp_millis(i64::try_from(shown.unix_millis()).ok()?)?.naive_utc();
+        let moment = clock.and_local_timezone(self.0).single()?.timestamp_millis();
+        Some(LogTime::from_unix_millis(u64::try_from(moment).unwrap_or_default()))
+    }
+
     fn local(self, time: LogTime) -> DateTime<Tz> {
         let utc = i64::try_from(time.unix_millis()).ok().and_then(DateTime::from_timestamp_millis);
         utc.unwrap_or_default().with_timezone(&self.0)

@@ -81,13 +81,10 @@ impl Movement {
         let Some(event) = event else { return self };
         let other = event.legs.get(leg).map(|leg| if leg.payer == *party { leg.receiver } else { leg.payer });
         let counterparty = other.filter(|other| other != party);
-        // the last, because a proposal may have been made under another reference than its settlement
-        let reference_of =
-            |party: &Party| event.references.iter().rfind(|(by, ..)| by == party).map(|(_, given, _)| given.clone());
         Self {
             counterparty,
-            reference: reference_of(party),
-            counterparty_reference: counterparty.as_ref().and_then(reference_of),
+            reference: event.reference_of(party),
+            counterparty_reference: counterparty.and_then(|other| event.reference_of(&other)),
             event: Some(event.position),
             ..self
         }
