@@ -52,7 +52,6 @@ pub(super) async fn download(
 fn request(visit: &Visit, asked: &FormValues) -> Result<StatementRequest, Problem> {
     let desk = &visit.desk;
     let party = desk.engine.names().party("party", asked.required("party")?)?;
-    visit.by.token.may_see(&party)?;
     // a form escapes a plus, so the space before a time of day is no offset
     let typed = |name| asked.get(name).map(|text| text.replacen(' ', "T", usize::from(!text.contains(['T', 't']))));
     let from = typed("from").map(|text| period_start(desk, "from", &text)).transpose()?;
@@ -75,12 +74,14 @@ async fn render(visit: Visit, mut asked: FormValues) -> Result<Screen, HttpFailu
         let last = asked.get("to").and_then(|to| to.get(.."2027-03-31".len())).map(str::to_owned);
         asked = asked.with("from", &last.unwrap_or_else(|| date_text(desk, desk.engine.client().now())));
     }
+    if let Ok(party) = desk.engine.names().party("party", asked.required("party")?) {
+        visit.by.token.may_see(&party)?;
+    }
     let made = async {
         NamedStatement::make(desk, &sight, StatementRequest { limit: Some(ROWS), ..request(&visit, &asked)? }).await
     };
     let (made, form) = match made.await {
         Ok(made) => (Some(made), FilledForm { values: asked.clone(), failure: None }),
-        Err(refusal) if refusal.kind == proto::ProblemKind::Forbidden => return Err(refusal.into()),
         Err(problem) => (None, FilledForm::failed(asked.clone(), problem.into())),
     };
     let body = html! {
@@ -96,7 +97,7 @@ async fn render(visit: Visit, mut asked: FormValues) -> Result<Screen, HttpFailu
         }
         form .card.period action="/statements" {
             (form.choice("party", "Party", &parties))
-            (form.field("from", "From", "A date, perhaps with a time: 2027-03-31 09:00", None))
+            (form.field("from", "From", "2027-03-31, or 2027-03-31 09:00", None))
             (form.field("to", "To", "A date includes that day. Empty is now", None))
             button { "Show" }
         }
@@ -158,14 +159,13 @@ fn account(
                     @for (posting, moved, total) in lines {
                         tr {
                             td { (moment(posting.time)) }
-                            td { (cause(desk, moved)) }
-                            td { (reference(posting, moved)) }
-                            td .right {
-                                @match moved.change.total() {
-                                    MinorUnits::ZERO => span .hint { (figure(moved.change.locked.max(moved.change.free))) },
-                                    units => (figure(units)),
-                                }
+                            @let is_lock = moved.change.total() == MinorUnits::ZERO;
+                            td {
+                                (cause(desk, moved))
+                                @if is_lock { ": " (figure(moved.change.locked.max(moved.change.free))) }
                             }
+                            td { (reference(posting, moved)) }
+                            td .right { @if !is_lock { (figure(moved.change.total())) } }
                             td .right { (figure(*total)) }
                         }
                     }
@@ -183,7 +183,7 @@ fn cause(desk: &Desk, moved: &Movement) -> Markup {
         MovementKind::Issue => ("Issue", direction),
         MovementKind::Swap => ("Swap", " with "),
         MovementKind::Lock => ("Locked", " for "),
-        MovementKind::Unlock => ("Free again", ", was locked for "),
+        MovementKind::Unlock => ("No longer locked", " for "),
         MovementKind::Transfer => ("Transfer without a reference", direction),
         MovementKind::Unknown => ("Transaction that the journal lacks", direction),
         MovementKind::Gap => ("Sum of pruned movements", direction),

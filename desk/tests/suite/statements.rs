@@ -212,6 +212,33 @@ fn a_trade_between_two_desks_has_the_firms_own_references() {
 }
 
 #[test]
+fn netted_payments_are_all_there_although_they_cancel_and_no_position_moves() {
+    with_desk(async |desk, _, _| {
+        let back = changed(&pay("back", "5000 USD"), json!({ "party": "bob", "counterparty": "alice" }));
+        desk.keep(json!([pay("there", "5000 USD"), back])).await;
+        desk.until_state("back", "settled").await;
+        let mut moved = movements(&desk, "alice").await.split_off(1);
+        moved.sort();
+        assert_eq!(moved, ["payment -5000.00 USD there bob", "payment 5000.00 USD bob"]);
+    });
+}
+
+#[test]
+fn a_balance_beyond_128_bits_is_exact_and_iso_20022_refuses_it() {
+    with_desk(async |desk, ledger, folder| {
+        let issuer = Account::open(&ledger.client(), Key::from_seed([7; 32])).await.unwrap();
+        for _ in 0..3 {
+            let issued = issuer.issue("X".parse().unwrap(), key(folder, "bob").party(), Quantity::new(i128::MAX)).await;
+            assert!(issued.unwrap().is_committed());
+        }
+        let balances = desk.get("parties/bob/statement").await["balances"].clone();
+        assert_eq!(texts(&balances, "/closing/minor_units"), ["50", "510423550381407695195061911147652317181"]);
+        let refusal = desk.get("parties/bob/statement?format=semt.002").await;
+        assert!(refusal["detail"].as_str().unwrap().contains("nothing is rounded"), "{refusal}");
+    });
+}
+
+#[test]
 fn what_moved_while_the_desk_was_down_is_read_once() {
     let (ledger, folder) = (ledger(Some(1)), tempfile::tempdir().unwrap());
     run_process(async {
@@ -359,6 +386,8 @@ fn the_page_shows_a_statement_and_its_files_only_to_those_who_see_the_party() {
             assert!(screen.contains(part), "{part}: {screen}");
         }
         assert!(text(open("/statements?from=2026-01-01+00%3A01").await).await.contains("Opening balance"));
+        let link = screen.rsplit("href=\"/settlements/").next().unwrap().split('"').next().unwrap();
+        assert!(text(open(&format!("/settlements/{link}")).await).await.contains("=SUM(A1)"));
         assert!(text(open("/statements?from=soon").await).await.contains("This is a date or a time"));
         for (format, part) in [
             ("csv", ",bob,BOND,-5,-5,0,45,'=SUM(A1),alice,"),

@@ -22,7 +22,7 @@ use crate::record::SettlementRecord;
 /// `unlock`. `transfer` is the net effect of a transaction that has no reference for it, such as a wallet's payment or issue.
 /// `unknown` is the same where the desk's journal has a gap, so that it may have had one. `gap` is the net change in batches that the
 /// ledger pruned before the desk had read them.
-// The encoding is part of the format of the movements.
+// the encoding is part of the format of the movements
 #[derive(Debug, Clone, Copy, PartialEq, Eq, BorshSerialize, BorshDeserialize, Serialize, ToSchema)]
 #[serde(rename_all = "lowercase")]
 #[expect(missing_docs, reason = "comments would enter the OpenAPI document")]
