@@ -96,7 +96,7 @@ async fn render(visit: Visit, asked: FormValues) -> Result<Screen, HttpFailure> 
 }
 
 fn filters(asked: &FormValues) -> Markup {
-    let texts = [("reference", "Part of a reference"), ("party", "Party"), ("amount", "Amount"), ("asset", "Asset")];
+    let texts = [("reference", "Reference"), ("party", "Party"), ("amount", "Amount"), ("asset", "Asset")];
     html! {
         form .filters role="search" action="/failures" {
             @for (name, label) in texts { input type="search" name=(name) value=[asked.get(name)] placeholder=(label) aria-label=(label) size="10"; }

@@ -100,6 +100,7 @@ fn state(file: &FileSummary) -> Markup {
     let (class, text) = match file.state {
         FileState::Running => ("open", "settling"),
         FileState::Done if file.needs_attention => ("failed", "done, with failures"),
+        FileState::Done if file.is_kept && file.results.keys().any(|status| status != "settled") => ("", "kept"),
         FileState::Done => ("settled", "done"),
         FileState::Interrupted => ("failed", "interrupted"),
         FileState::Refused => ("failed", "refused"),
