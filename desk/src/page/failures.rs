@@ -96,17 +96,17 @@ async fn render(visit: Visit, asked: FormValues) -> Result<Screen, HttpFailure> 
 }
 
 fn filters(asked: &FormValues) -> Markup {
-    let texts = [("reference", "Reference"), ("party", "Party"), ("amount", "Amount"), ("asset", "Asset")];
+    let texts = [("reference", "Part of a reference"), ("amount", "Amount"), ("asset", "Asset"), ("party", "Party")];
     html! {
-        form .filters role="search" action="/failures" {
+        form .filters.search role="search" action="/failures" {
             @for (name, label) in texts { input type="search" name=(name) value=[asked.get(name)] placeholder=(label) aria-label=(label) size="10"; }
-            @for (name, label) in [("since", "From"), ("until", "To")] {
-                label .hint { (label) " " input type="date" name=(name) value=[asked.get(name)]; }
-            }
             select name="state" aria-label="State" {
                 @for (name, label) in [("open", "Open"), ("resolved", "Resolved"), ("dismissed", "Dismissed"), ("any", "Any state")] {
                     option value=(name) selected[asked.get("state") == Some(name)] { (label) }
                 }
+            }
+            @for (name, label) in [("since", "From"), ("until", "To")] {
+                label .day { (label) input type="date" name=(name) value=[asked.get(name)]; }
             }
             @if let Some(file) = asked.get("file") { input type="hidden" name="file" value=(file); }
             button { "Find" }

@@ -71,7 +71,7 @@ async fn find(visit: &Visit, asked: &FormValues) -> Result<KeptPage, Problem> {
 
 fn filters(visit: &Visit, asked: &FormValues) -> Markup {
     let (parties, sight) = (visit.desk.engine.names().followed_by_name(), visit.sight());
-    let texts = [("search", "Part of a reference"), ("amount", "Amount, such as 1000.50 USD"), ("asset", "Asset")];
+    let texts = [("search", "Part of a reference"), ("amount", "Amount"), ("asset", "Asset")];
     html! {
         form .filters.search role="search" action="/instructions" {
             @for (name, label) in texts { input type="search" name=(name) value=[asked.get(name)] placeholder=(label) aria-label=(label); }

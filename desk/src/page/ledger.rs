@@ -51,7 +51,7 @@ async fn render(visit: Visit) -> Result<Screen, HttpFailure> {
         #pulse .tiles.several data-live {
             // the desk counts those of all its parties
             @if !sight.is_confined() { section #settled .card { (settlements(&seconds, desk.engine.pulse().settlements())) } }
-            section .card { (rate(&seconds, desk.engine.pulse().size().get())) }
+            section .card { (rate(&seconds, desk.engine.pulse().size().get(), !sight.is_confined())) }
             section .card { (latency(&seconds)) }
         }
         .tiles {
@@ -132,7 +132,7 @@ fn settlements(seconds: &[PulseSecond], total: u64) -> Markup {
     }
 }
 
-fn rate(seconds: &[PulseSecond], size: u64) -> Markup {
+fn rate(seconds: &[PulseSecond], size: u64, with_instructions: bool) -> Markup {
     let counts: Vec<u64> = seconds.iter().map(|second| second.transactions).collect();
     let recent: u64 = counts.iter().rev().take(PRESENT_SECONDS.into()).sum();
     let instructions: usize = seconds.iter().rev().take(PRESENT_SECONDS.into()).map(|second| second.instructions).sum();
@@ -142,7 +142,10 @@ fn rate(seconds: &[PulseSecond], size: u64) -> Markup {
         p .figure { (number(recent.div_ceil(PRESENT_SECONDS.into()))) span { " a second, " (number(size)) " in all" } }
         (chart(&[("strong", &counts)], "Transactions in each second"))
         p .axis { span { "2 min ago" } span { "peak " (number(peak)) "/s" } span { "now" } }
-        p .hint { "Of the whole ledger. One can carry many settlements. This desk answers " (counted(instructions.div_ceil(PRESENT_SECONDS.into()), "instruction", "instructions")) " a second." }
+        p .hint {
+            "Of the whole ledger. One can carry many settlements."
+            @if with_instructions { " This desk answers " (counted(instructions.div_ceil(PRESENT_SECONDS.into()), "instruction", "instructions")) " a second." }
+        }
     }
 }
 

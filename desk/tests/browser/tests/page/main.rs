@@ -352,10 +352,23 @@ async fn a_person_clears_what_today_shows() {
     browser.follow("Today").await;
     // the trade has brought the cash that B-2 waited for
     browser.until("#sums", "3 of 4 settled").await;
+    let file = b"reference,payer,payee,amount\nF-1,alice,bob,600000.00 USD\nF-2,alice,bob,600000.00 USD\n";
+    drop_file(&browser, "large.csv", file).await;
+    browser.until("h1", "checked, not settled").await;
+    browser.click("[value=settle]").await;
+    browser.until("h1", "waits for approval").await;
     browser.click(".who button").await;
     browser.until("h1", "Sign in").await;
     browser.send(&[("token", &checker)]).await;
-    browser.until("#sums", "1 of 2 settled").await;
+    browser.until("#sums", "1 of 4 settled").await;
+    browser.look("today-of-a-member").await;
+    browser.click("#attention a[href$='/approve']").await;
+    browser.until("#approval", "1200000.00 USD").await;
+    browser.look("file-approval").await;
+    browser.click("#confirm").await;
+    browser.until("#approval", "Nothing of this file waits").await;
+    browser.follow("Today").await;
+    browser.until("#sums", "3 of 4 settled").await;
     browser.click("[value=approve]").await;
     browser.confirm("alice pays 50000000.00 USD to bob").await;
     browser.until("#history", "checker approved it").await;
