@@ -3,13 +3,13 @@
 //! Invariants:
 //! 1. A set has only parties that may see each other's trades, and falls into no parts without a common party.
 //! 2. No set could settle gross. What can is left to the queues, which go by priority and age.
-//! 3. A set uses funds that are saved for another settlement only if it weighs more than that one.
+//! 3. A set uses funds that are saved for another settlement only for a circle that weighs more than that one.
 //! 4. The funds cover all sets in any order.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use gridlock::{Budget, Gridlock, Movement, WeightedTrade};
-use ledger::Party;
+use ledger::{Leg, Party};
 use tokio::time::Instant;
 
 use super::weights::weights_of;
@@ -76,17 +76,24 @@ fn scopes<'a>(candidates: &'a [NettingCandidate], groups: Option<&[BTreeSet<Part
 
 /// The parts that have no party in common, each in the order of the set.
 fn connected(set: Set<'_>) -> Vec<Set<'_>> {
-    let mut parents = BTreeMap::<Party, Party>::new();
-    let root = |parents: &BTreeMap<Party, Party>, party| {
-        std::iter::successors(Some(party), |it| parents.get(it).copied()).last()
-    };
-    for leg in set.iter().flat_map(|candidate| &candidate.legs) {
-        let roots = root(&parents, leg.payer).zip(root(&parents, leg.receiver));
-        parents.extend(roots.filter(|(one, other)| one != other).map(|(one, other)| (one.max(other), one.min(other))));
+    connected_by(set, |leg| [leg.payer, leg.receiver])
+}
+
+/// The parts whose legs have no key in common.
+fn connected_by<K: Ord + Copy>(set: Set<'_>, keys_of: impl Fn(&Leg) -> [K; 2]) -> Vec<Set<'_>> {
+    let mut parents = BTreeMap::<K, K>::new();
+    let root = |parents: &BTreeMap<K, K>, key| std::iter::successors(key, |it| parents.get(it).copied()).last();
+    let first_key = |candidate: &NettingCandidate| candidate.legs.iter().flat_map(&keys_of).next();
+    for candidate in &set {
+        for key in candidate.legs.iter().flat_map(&keys_of) {
+            let roots = root(&parents, first_key(candidate)).zip(root(&parents, Some(key)));
+            parents
+                .extend(roots.filter(|(one, other)| one != other).map(|(one, other)| (one.max(other), one.min(other))));
+        }
     }
     let mut parts = BTreeMap::<_, Set<'_>>::new();
     for candidate in set {
-        parts.entry(candidate.legs.first().and_then(|leg| root(&parents, leg.payer))).or_default().push(candidate);
+        parts.entry(root(&parents, first_key(candidate))).or_default().push(candidate);
     }
     parts.into_values().collect()
 }
@@ -162,11 +169,18 @@ impl<'a> Chooser<'a> {
         Some(self.window.accounts.get(account)?.saving.as_ref()?.0.rank)
     }
 
+    /// Each part that shares no account with the rest is judged alone. Otherwise any circle would carry small settlements past a saver.
     fn is_fair(&self, set: &[&NettingCandidate]) -> bool {
-        let weight = self.weight_of(set);
-        let is_outweighed = |saver: Rank| set.iter().any(|it| it.rank == saver) || weight > self.weights[&saver].into();
-        net_debits(set.iter().copied()).iter().all(|Need { account, quantity }| {
-            quantity.unsigned_abs() <= self.funds(account)[1] || self.saver_of(account).is_none_or(is_outweighed)
+        let parts = connected_by(set.to_vec(), |leg| [(leg.payer, leg.asset), (leg.receiver, leg.asset)]);
+        parts.iter().all(|part| {
+            let weight = self.weight_of(part);
+            let is_outweighed = |saver: Rank| {
+                part.iter().any(|it| it.rank == saver)
+                    || (weight > self.weights[&saver].into() && has_circle(&self.gridlock(part, Savings::Open)))
+            };
+            net_debits(part.iter().copied()).iter().all(|Need { account, quantity }| {
+                quantity.unsigned_abs() <= self.funds(account)[1] || self.saver_of(account).is_none_or(is_outweighed)
+            })
         })
     }
 
