@@ -6,14 +6,13 @@ use std::time::Duration;
 use client::strategy::Unsettled;
 use client::{Consistency, Outcome, SignedTransaction};
 use flaws::{Flaw, is_planted};
-use ledger::{EventKind, Rejection, SettlementReference, Terms};
+use ledger::{EventKind, Rejection, Terms};
 use proto::{Problem, ProblemKind};
 use tokio::time::sleep;
 
 use super::Day;
 use super::book::{Attempt, AttemptWork};
 use super::entry::KeptEntry;
-use super::matching::link_of;
 use super::offer::OfferReference;
 use super::scheduler::RETRY_PAUSE;
 use crate::error::{EngineError, disk_failed};
@@ -121,12 +120,11 @@ impl Day {
         {
             return Err(Rejection::TermsSettled { terms: terms.id(), winner }.into());
         }
-        let (date, common) = (entry.details.date, entry.details.common_reference.as_ref().map(link_of));
-        let number = offered.as_ref().and_then(OfferReference::of).map_or(0, |(_, last)| last.number);
-        let mut offer = OfferReference { own: entry.reference.as_str(), number, date, common };
+        let first = OfferReference::before_first(entry);
+        let last = offered.as_ref().and_then(OfferReference::of).map(|(_, last)| last);
+        let mut offer = last.filter(|last| OfferReference { number: 0, ..*last } == first).unwrap_or(first);
         let reference = loop {
-            offer.number = offer.number.wrapping_add(1);
-            let reference: SettlementReference = crate::error::parsed("reference", &offer.text())?;
+            let reference = offer.advance()?;
             if self.lookup.recall(party, party, &reference).await?.is_none() {
                 break reference;
             }
@@ -174,7 +172,7 @@ impl Day {
     }
 
     /// Gives the book what the journal has of these instructions. Returns whether a reference of theirs is used.
-    async fn compare(&self, entries: &[KeptEntry]) -> Result<bool, Problem> {
+    pub(super) async fn compare(&self, entries: &[KeptEntry]) -> Result<bool, Problem> {
         let mut found = Vec::new();
         for entry in entries {
             found.push((entry.number, self.on_record(entry).await?));

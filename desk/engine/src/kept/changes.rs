@@ -168,7 +168,11 @@ impl Day {
     ) -> Result<(), EngineError> {
         let lock = self.changes.of(*blake3::hash(&number.to_le_bytes()).as_bytes());
         let _guard = lock.lock().await;
-        let before = self.entry(number).await?;
+        let mut before = self.entry(number).await?;
+        if before.end.is_none() && self.may_have_missed(&before) {
+            Box::pin(self.compare(&[before])).await?;
+            before = self.entry(number).await?;
+        }
         let Some(mut after) = self.changed(caller, &before, version, change, false).await? else { return Ok(()) };
         if file.is_some() && *change == KeptChange::Hold {
             after.hold = Some(hold_by_file(caller.name()));

@@ -5,9 +5,12 @@
 //! reference, and the ledger lets terms settle once.
 
 use ledger::{Allocation, EventKind, LogTime, Origin, Party, Quantity, SettlementReference, Terms};
+use proto::Problem;
 
 use super::calendar::SettlementDate;
+use super::entry::KeptEntry;
 use super::matching::{Side, link_of, security_and_cash};
+use crate::error::parsed;
 use crate::record::{SettlementRecord, SettlementStatus};
 
 /// The longest reference of a trade, in bytes. The rest is for what an offer adds.
@@ -25,6 +28,18 @@ pub(crate) struct OfferReference<'a> {
 }
 
 impl<'a> OfferReference<'a> {
+    /// The offers with one date and one common reference are numbered from 1 without a hole, so that the ledger can be asked for all.
+    pub(super) fn before_first(entry: &'a KeptEntry) -> Self {
+        let (date, common) = (entry.details.date, entry.details.common_reference.as_ref().map(link_of));
+        Self { own: entry.reference.as_str(), number: 0, date, common }
+    }
+
+    /// Becomes the next offer, and returns its reference.
+    pub(super) fn advance(&mut self) -> Result<SettlementReference, Problem> {
+        self.number = self.number.wrapping_add(1);
+        parsed("reference", &self.text())
+    }
+
     pub(super) fn text(&self) -> String {
         let date = self.date.map(|date| format!(", {date}")).unwrap_or_default();
         let common = self.common.map(|link| format!(", #{link:016x}")).unwrap_or_default();

@@ -7,9 +7,10 @@ use proto::Problem;
 use super::Day;
 use super::entry::{DESK, KeptEntry, KeptState};
 use super::matching::SideId;
+use super::offer::OfferReference;
 use super::store::{StoreDoubt, StoreScan};
 use super::sums::{Summand, Sums};
-use crate::record::SettlementRecord;
+use crate::record::{SettlementRecord, SettlementStatus};
 
 /// Why an instruction is on hold after a restore.
 pub(super) const AFTER_BACKUP: &str = "the desk has started from a backup, which lacks the holds, amendments and cancellations since. \
@@ -78,7 +79,27 @@ impl Day {
         entry: &KeptEntry,
     ) -> Result<(Option<SettlementRecord>, Option<SettlementRecord>), Problem> {
         let offered = if entry.makes_offers() { self.journal.of_terms(entry.terms().id()).await? } else { None };
-        Ok((self.lookup.recall_all(&entry.references()).await?.into_iter().flatten().next(), offered))
+        let mut used = self.lookup.recall_all(&entry.references()).await?.into_iter().flatten().next();
+        if used.is_none() && self.may_have_missed(entry) {
+            used = Box::pin(self.accepted_offer(entry)).await?;
+        }
+        Ok((used, offered))
+    }
+
+    /// Whether an offer of it may have settled without the journal's knowledge. That uses none of its references on the ledger.
+    pub(super) fn may_have_missed(&self, entry: &KeptEntry) -> bool {
+        entry.makes_offers() && self.lookup.has_gaps(&entry.party())
+    }
+
+    /// Asks for one offer after another. A private ledger tells nobody about pruned terms, but remembers each reference with its end.
+    async fn accepted_offer(&self, entry: &KeptEntry) -> Result<Option<SettlementRecord>, Problem> {
+        let mut offer = OfferReference::before_first(entry);
+        loop {
+            match self.lookup.recall(entry.party(), entry.party(), &offer.advance()?).await? {
+                Some(record) if record.status() != SettlementStatus::Settled => {}
+                found => return Ok(found),
+            }
+        }
     }
 
     /// Whether the ledger is known to lack the settlement of an instruction.
