@@ -21,6 +21,8 @@ pub(super) const PAUSE_MIN: Duration = Duration::from_millis(50);
 const PAUSE_MAX: Duration = Duration::from_secs(1);
 /// How long an attempt waits for members that are hashing, before it looks for members again.
 const HASHING_WAIT: Duration = Duration::from_secs(5);
+/// A member that stays behind a copy for this long is not waited for. It may need a state itself, or a commit that needs this node.
+const BEHIND_WAIT: Duration = Duration::from_secs(3);
 /// Time between two log lines about a wait or a transfer.
 const REPORT_INTERVAL: Duration = Duration::from_secs(10);
 /// How often each source is asked for a chunk before all that was fetched is given up.
@@ -40,6 +42,16 @@ struct VoucherPoll {
     leader: Option<Voucher>,
     hashing: BTreeSet<NodeId>,
     absent: BTreeSet<NodeId>,
+    behind: BTreeSet<NodeId>,
+}
+
+/// What the attempts at one state have learned.
+#[derive(Debug, Default)]
+struct FetchProgress {
+    /// Rises above copies that too few members have.
+    index_min: u64,
+    /// The members that have not reached a copy, with its index and the time at which they first said so.
+    behind: BTreeMap<NodeId, (u64, Instant)>,
 }
 
 impl Vouching {
@@ -47,9 +59,10 @@ impl Vouching {
     pub(super) async fn fetch_when_offered(self: Arc<Self>) {
         let mut offers = self.deferred.subscribe();
         while offers.changed().await.is_ok() {
-            let (mut pause, mut index_min, mut report_due) = (PAUSE_MIN, 0, Instant::now() + PAUSE_MAX);
+            let (mut pause, mut report_due) = (PAUSE_MIN, Instant::now() + PAUSE_MAX);
+            let mut progress = FetchProgress::default();
             while let Some(offer) = self.needed_offer() {
-                let Err(obstacle) = self.attempt(&offer, &mut index_min).await else { break };
+                let Err(obstacle) = self.attempt(&offer, &mut progress).await else { break };
                 if Instant::now() >= report_due {
                     report_due = Instant::now() + REPORT_INTERVAL;
                     tracing::warn!("this node waits for a state that it can trust: {obstacle}");
@@ -62,12 +75,13 @@ impl Vouching {
         }
     }
 
-    /// `index_min` rises above copies that too few members have. The error says what is in the way, and what to do.
-    async fn attempt(&self, offer: &StateOffer, index_min: &mut u64) -> Result<(), String> {
-        let (witnesses, leader) = (self.find_witnesses(offer).await, offer.leader());
-        let is_common = witnesses.trusted_and_reached() >= VOUCHERS_MIN;
+    /// The error says what is in the way, and what to do.
+    async fn attempt(&self, offer: &StateOffer, progress: &mut FetchProgress) -> Result<(), String> {
+        let (mut witnesses, leader) = (self.find_witnesses(offer).await, offer.leader());
+        witnesses.stuck = self.stuck_members(&witnesses, progress).await;
+        let is_common = witnesses.able_to_vouch() >= VOUCHERS_MIN;
         let request = match is_common {
-            true => VouchRequest::CommonCopy { index_min: offer.index.max(*index_min) },
+            true => VouchRequest::CommonCopy { index_min: offer.index.max(progress.index_min) },
             false => VouchRequest::OwnCopy,
         };
         let Some(at) = witnesses.reached.get(&leader) else {
@@ -94,7 +108,10 @@ impl Vouching {
         };
         let Some(plan) = plan else {
             if is_common && !poll.absent.is_empty() && poll.hashing.is_empty() {
-                *index_min = index.saturating_add(1);
+                progress.index_min = index.saturating_add(1);
+            }
+            for node in &poll.behind {
+                progress.behind.entry(*node).or_insert((index, Instant::now()));
             }
             return Err(poll.obstacle(&witnesses, leader, index));
         };
@@ -103,6 +120,18 @@ impl Vouching {
         let vouchers = plan.get(&StatePart::Ledger).map(|(_, nodes)| nodes);
         tracing::info!(index, ?vouchers, "installed a state that was vouched for");
         Ok(())
+    }
+
+    /// The members that are still behind a copy after [`BEHIND_WAIT`]. Forgets those that have reached it.
+    async fn stuck_members(&self, witnesses: &Witnesses, progress: &mut FetchProgress) -> BTreeSet<NodeId> {
+        for (node, (index, since)) in std::mem::take(&mut progress.behind) {
+            if let Some(at) = witnesses.reached.get(&node)
+                && let Some(VouchAnswer::Behind) = self.ask(node, at, VouchRequest::Voucher { index }).await
+            {
+                progress.behind.insert(node, (index, since));
+            }
+        }
+        progress.behind.iter().filter(|(_, (_, since))| since.elapsed() >= BEHIND_WAIT).map(|(node, _)| *node).collect()
     }
 
     async fn poll(&self, witnesses: &Witnesses, leader: NodeId, index: u64) -> VoucherPoll {
@@ -122,6 +151,7 @@ impl Vouching {
                     poll.add(node, voucher, witnesses, leader);
                 }
                 Some(VouchAnswer::Hashing) => drop(poll.hashing.insert(node)),
+                Some(VouchAnswer::Behind) => drop(poll.behind.insert(node)),
                 Some(VouchAnswer::Absent) => drop(poll.absent.insert(node)),
                 Some(_) | None => {}
             }
@@ -276,11 +306,17 @@ impl VoucherPoll {
             );
         }
         let offered = self.leader.as_ref().and_then(|voucher| voucher.hashes.get(&StatePart::Ledger));
+        let remedy = match Vec::from_iter(&witnesses.stuck) {
+            stuck if stuck.is_empty() => "Start another one, or add it to --members".to_owned(),
+            stuck => format!(
+                "Nodes {stuck:?} are behind, too: wait if `seriatim admin status` shows them catching up, or start another member"
+            ),
+        };
         match offered {
             _ if !self.hashing.is_empty() => format!("nodes {:?} are hashing theirs", Vec::from_iter(&self.hashing)),
-            Some(hash) if witnesses.trusted_and_reached() < VOUCHERS_MIN => format!(
-                "two members have to vouch for it, and of those that it trusts, {trusted:?}, only {vouchers:?} answer. Start another \
-                 one, or add it to --members. If there is none: node {leader} offers the state {hash}. Check that against the \
+            Some(hash) if witnesses.able_to_vouch() < VOUCHERS_MIN => format!(
+                "two members have to vouch for it, and of those that it trusts, {trusted:?}, only {vouchers:?} answer. {remedy}. \
+                 If there is none: node {leader} offers the state {hash}. Check that against the \
                  governors' approval or a backup, and start this node with --accept-state. It is the state of that node's last \
                  snapshot: `seriatim admin snapshot` there renews it"
             ),

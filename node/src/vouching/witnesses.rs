@@ -22,11 +22,13 @@ pub(super) struct Witnesses {
     pub(super) trusted: BTreeMap<NodeId, Option<Party>>,
     /// The nodes that have answered with a state that has governors, trusted or not.
     pub(super) reached: BTreeMap<NodeId, Address>,
+    /// Those of them that stay behind, and so cannot vouch.
+    pub(super) stuck: BTreeSet<NodeId>,
 }
 
 impl Witnesses {
-    pub(super) fn trusted_and_reached(&self) -> usize {
-        self.reached.keys().filter(|node| self.trusted.contains_key(node)).count()
+    pub(super) fn able_to_vouch(&self) -> usize {
+        self.reached.keys().filter(|node| self.trusted.contains_key(node) && !self.stuck.contains(node)).count()
     }
 }
 
@@ -73,7 +75,7 @@ impl Vouching {
                     untried = anywhere.filter(|guess| is_short && !tried.contains(guess)).collect();
                 }
                 if untried.is_empty() || hint_rounds > HINT_ROUNDS_MAX {
-                    return Witnesses { trusted, reached };
+                    return Witnesses { trusted, reached, stuck: BTreeSet::new() };
                 }
             }
         }

@@ -246,6 +246,27 @@ async fn a_member_that_the_majority_needs_gets_the_leaders_state_by_its_hash() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_member_does_not_wait_for_the_voucher_of_one_that_needs_a_state_too() {
+    let mut cluster = governed().await;
+    join(&mut cluster, 4, &[1, 2], |_| {}).await;
+    catches_up(&cluster, 4, 1).await;
+    cluster.stop_node(4).await;
+    leave_behind(&mut cluster, 3, &[1, 2]).await;
+    lead(&cluster, 1).await;
+    cluster.stop_node(2).await;
+    for node in [3, 4] {
+        cluster.start_node(node).await;
+    }
+    let warning = waits(&cluster, 3, "Nodes [4] are behind, too").await;
+    let hash: Hash = warning.split([' ', '.']).find_map(|word| word.parse().ok()).unwrap();
+    cluster.stop_node(3).await;
+    cluster.start_node_with(3, |config| config.accepted_state = Some(hash)).await;
+    for node in [3, 4] {
+        catches_up(&cluster, node, 1).await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_restored_ledger_grows_from_the_state_that_its_governors_have_signed() {
     let (directory, mut cluster) = (tempfile::tempdir().unwrap(), governed().await);
     commit_something(&cluster.client()).await;
