@@ -7,7 +7,7 @@ use seams::Clock;
 
 use crate::sim::world::Simulation;
 
-/// The time at which simulations begin: in January 2027.
+/// The time at which simulations usually begin: 2027-01-15T08:00:00Z.
 const EPOCH_MILLIS: i64 = 1_800_000_000_000;
 
 /// One machine's wall clock.
@@ -48,7 +48,9 @@ impl Clock for NodeClock {
     fn unix_millis(&self) -> u64 {
         let elapsed = i64::try_from(self.world.now().as_millis()).unwrap_or(i64::MAX);
         let drifted = elapsed.saturating_add(elapsed.saturating_mul(self.drift_per_mille) / 1000);
-        let shown = EPOCH_MILLIS.saturating_add(drifted).saturating_add(self.offset_millis.load(Ordering::Relaxed));
+        let start =
+            EPOCH_MILLIS.saturating_sub(i64::try_from(self.world.calendar_back().as_millis()).unwrap_or_default());
+        let shown = start.saturating_add(drifted).saturating_add(self.offset_millis.load(Ordering::Relaxed));
         u64::try_from(shown).unwrap_or_default()
     }
 }

@@ -22,5 +22,6 @@ mod files;
 mod readers;
 mod nemesis;
 mod run;
+pub(super) mod day;
 
 pub(super) use run::run;

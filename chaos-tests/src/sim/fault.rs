@@ -103,6 +103,15 @@ pub enum SimFault {
 }
 
 impl SimFault {
+    /// Whether a settlement day can have it: its model knows no lost instructions, no restore, and one period of history.
+    #[must_use]
+    pub const fn suits_a_day(self) -> bool {
+        !matches!(
+            self,
+            Self::LoseDeskDisk | Self::RollBackDeskDisk | Self::Restore | Self::RaiseProtocol | Self::ChangeHistory
+        )
+    }
+
     /// Whether it happens only in simulations with desks.
     #[must_use]
     pub const fn affects_desks(self) -> bool {

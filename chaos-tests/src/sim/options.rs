@@ -18,6 +18,8 @@ pub struct SimulationOptions {
     pub steps: u32,
     /// Whether the clients are firms with desks, and the checks are those of their books.
     pub desks: bool,
+    /// Whether the firms' desks keep instructions over a midnight. It goes before `desks`.
+    pub day: bool,
     /// Whether parties also swap in one transaction, with the SDK's strategies.
     pub swaps: bool,
     /// Whether the ledger is private, or becomes so. Without desks, parties swap on it and an outsider asks for their business.
@@ -46,6 +48,7 @@ impl SimulationOptions {
             seed,
             steps: STEPS,
             desks: false,
+            day: false,
             swaps: false,
             private: false,
             governors: false,
@@ -62,7 +65,9 @@ impl SimulationOptions {
     #[must_use]
     pub fn command(&self) -> String {
         let mut command = format!("seriatim chaos sim --seed {} --steps {}", self.seed, self.steps);
-        if self.desks {
+        if self.day {
+            command.push_str(" --day");
+        } else if self.desks {
             command.push_str(" --desks");
         }
         if self.swaps {

@@ -204,6 +204,7 @@ pub fn simulate_with_history(options: &SimulationOptions) -> (SeedReport, Vec<Op
     crate::sim::panics::collect();
     let artifacts = RunArtifacts::default();
     let whole = || match options.desks {
+        _ if options.day => runtime.block_on(Box::pin(desks::day::run(options.clone(), &artifacts))),
         true => runtime.block_on(Box::pin(desks::run(options.clone(), &artifacts))),
         false => runtime.block_on(run(options.clone(), &artifacts)),
     };

@@ -137,6 +137,8 @@ pub struct Simulation(Arc<SimulationInner>);
 #[derive(Debug)]
 struct SimulationInner {
     began: Instant,
+    /// By how much all wall clocks are set back.
+    calendar_back: OnceLock<Duration>,
     dice: Dice,
     trace: Mutex<EventTrace>,
     findings: Mutex<CheckResults>,
@@ -166,6 +168,7 @@ impl Simulation {
         let trace = EventTrace { hasher: blake3::Hasher::new(), text: String::new(), events: 0, faults: 0, printed };
         Self(Arc::new(SimulationInner {
             began: Instant::now(),
+            calendar_back: OnceLock::new(),
             dice: Dice::new(seed),
             trace: Mutex::new(trace),
             findings: Mutex::default(),
@@ -179,6 +182,15 @@ impl Simulation {
     #[must_use]
     pub fn now(&self) -> Duration {
         self.0.began.elapsed()
+    }
+
+    /// Lets the run begin so much earlier in the calendar. Call it once, before any clock is read.
+    pub(super) fn set_calendar_back(&self, by: Duration) {
+        assert!(self.0.calendar_back.set(by).is_ok(), "the calendar is set once");
+    }
+
+    pub(super) fn calendar_back(&self) -> Duration {
+        self.0.calendar_back.get().copied().unwrap_or_default()
     }
 
     /// Adds an event to the trace.

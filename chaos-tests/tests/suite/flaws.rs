@@ -9,8 +9,12 @@ use chaos_tests::sim::thief::StolenKey;
 use chaos_tests::{SeedReport, SimulationOptions, simulate};
 use flaws::Flaw;
 
-/// Restricts the test to the bug with this name.
+/// Restricts the test to the bugs with these names, which commas separate.
 const ONLY_VARIABLE: &str = "SERIATIM_SIM_BUG";
+
+fn is_wanted(search: &BugSearch) -> bool {
+    env::var(ONLY_VARIABLE).ok().is_none_or(|only| only.split(',').any(|name| name == search.name))
+}
 
 /// The check that has to find a bug.
 struct ExpectedDetection {
@@ -107,7 +111,6 @@ const fn expected_detection(flaw: Flaw) -> Option<ExpectedDetection> {
         | Flaw::OfferHasOwnTerms
         | Flaw::ArrivalUnnoticed
         | Flaw::LargeOnesStarve
-        | Flaw::NettingUnchecked
         | Flaw::StatementLacksMovements => None,
         // those who swap find these: see `SWAPPED`
         Flaw::SwapNetUnchecked | Flaw::AcceptanceGivenUp => None,
@@ -121,6 +124,7 @@ const fn expected_detection(flaw: Flaw) -> Option<ExpectedDetection> {
         Flaw::TruncationBeforeSync
         | Flaw::OldSnapshotInstalled
         | Flaw::MembersInOneStep
+        | Flaw::NettingUnchecked
         | Flaw::OldEpochAccepted
         | Flaw::AttestationLinkUnchecked => None,
     }
@@ -187,6 +191,29 @@ fn private((flaw, words, desks): (Flaw, &'static str, bool)) -> BugSearch {
     BugSearch { name, sentence, layer: "private ledgers", found_by, words, stopped_by: &[], seeds: 100, simulate }
 }
 
+/// Bugs that a settlement day has to find, with the check and its words.
+const KEPT: [(Flaw, &[Property], &str); 8] = [
+    (Flaw::SettledBeforeDate, &[AsWritten], "before its date"),
+    (Flaw::StopAnsweredAtOnce, &[AsWritten], "settles"),
+    (Flaw::AuthorApproves, &[AsWritten], "an author approves"),
+    (Flaw::ToleranceUnlimited, &[AsWritten], "other than they are written"),
+    (Flaw::OfferHasOwnTerms, &[Once], "and again"),
+    (Flaw::ArrivalUnnoticed, &[Recovery], "stays LackingFunds"),
+    (Flaw::LargeOnesStarve, &[Recovery], "takes the funds"),
+    (Flaw::StatementLacksMovements, &[Balances], "does not add up"),
+];
+
+fn kept((flaw, found_by, words): (Flaw, &'static [Property], &'static str)) -> BugSearch {
+    let simulate = Box::new(move |seed| {
+        flaws::plant(Some(flaw));
+        let report = simulate(&crate::day::day(seed));
+        flaws::plant(None);
+        report
+    });
+    let (name, sentence) = (flaw.to_string(), flaw.sentence());
+    BugSearch { name, sentence, layer: "settlement days", found_by, words, stopped_by: &[], seeds: 100, simulate }
+}
+
 fn stolen((flaw, key, found_by, words): (Flaw, StolenKey, &'static [Property], &'static str)) -> BugSearch {
     let simulate = Box::new(move |seed| {
         flaws::plant(Some(flaw));
@@ -200,9 +227,7 @@ fn stolen((flaw, key, found_by, words): (Flaw, StolenKey, &'static [Property], &
 
 #[test]
 fn every_bug_of_governance_is_found_by_a_thief_with_one_key() {
-    let only = env::var(ONLY_VARIABLE).ok();
-    let wanted = |search: &BugSearch| only.as_ref().is_none_or(|only| search.name == *only);
-    let searches: Vec<BugSearch> = STOLEN.map(stolen).into_iter().filter(wanted).collect();
+    let searches: Vec<BugSearch> = STOLEN.map(stolen).into_iter().filter(is_wanted).collect();
     if !searches.is_empty() {
         find_bugs(&searches);
     }
@@ -242,17 +267,16 @@ fn proved((flaw, seeds): (Flaw, u64)) -> BugSearch {
 
 #[test]
 fn every_bug_of_production_code_is_found_by_the_check_meant_for_it() {
-    let only = env::var(ONLY_VARIABLE).ok();
-    let wanted = |search: &BugSearch| only.as_ref().is_none_or(|only| search.name == *only);
     let searches = Flaw::ALL
         .iter()
         .copied()
         .filter_map(simulated)
         .chain(PROVED.map(proved))
         .chain(SWAPPED.map(swapped))
-        .chain(PRIVATE.map(private));
-    if STOLEN.map(stolen).iter().any(|search| only.as_ref() == Some(&search.name)) {
-        return;
+        .chain(PRIVATE.map(private))
+        .chain(KEPT.map(kept));
+    let searches: Vec<BugSearch> = searches.filter(is_wanted).collect();
+    if !searches.is_empty() || !STOLEN.map(stolen).iter().any(is_wanted) {
+        find_bugs(&searches);
     }
-    find_bugs(&searches.filter(wanted).collect::<Vec<_>>());
 }

@@ -5,6 +5,7 @@
 mod check;
 mod disks;
 mod simulation;
+mod day;
 mod desks;
 mod swaps;
 mod privacy;

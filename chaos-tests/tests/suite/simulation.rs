@@ -139,16 +139,25 @@ fn a_delayed_fault_does_not_fire_after_faults_have_ended() {
 fn seeds_that_failed_once_stay_sound() {
     let kept = include_str!("../kept_seeds.txt");
     for line in kept.lines().filter(|line| !line.starts_with('#')) {
-        let (desks, governors) = (line.starts_with("desks "), line.starts_with("governors "));
-        let swaps = line.starts_with("swaps ");
-        let mut words = line.split(' ').skip(usize::from(desks || governors || swaps));
+        let (modes, numbers) = line.split_at(line.find(|it: char| it.is_ascii_digit()).unwrap());
+        let [desks, day, swaps, governors, private] =
+            ["desks", "day", "swaps", "governors", "private"].map(|mode| modes.contains(mode));
+        let mut words = numbers.split(' ');
         let seed = words.next().unwrap().parse().unwrap();
         let steps = words.next().unwrap().parse().unwrap();
         let kinds = words.next().map_or(Vec::new(), |kinds| {
             kinds.split(',').map(|kind| SimFault::from_str(kind, false).unwrap()).collect()
         });
-        let report =
-            simulate(&SimulationOptions { steps, desks, swaps, governors, kinds, ..SimulationOptions::new(seed) });
+        let report = simulate(&SimulationOptions {
+            steps,
+            desks,
+            day,
+            swaps,
+            governors,
+            private,
+            kinds,
+            ..SimulationOptions::new(seed)
+        });
         assert!(report.is_sound(), "{report}");
     }
 }

@@ -11,6 +11,7 @@ use seams::{Address, TaskGroup};
 use tokio::time::sleep;
 
 use super::connection::VenueEndpoint;
+use super::day;
 use super::orders::{Trader, asset, symbols};
 use super::venue::Venue;
 use crate::check::Property;
@@ -46,6 +47,7 @@ struct HostState {
     /// The era in which the journal was begun.
     journal_era: usize,
     wants_new_journal: bool,
+    has_had_new_journal: bool,
     process: Option<(TaskGroup, Arc<Engine>)>,
     /// Counts starts and crashes, so that a restart that was overtaken does nothing.
     life: u64,
@@ -68,7 +70,15 @@ impl KeyService for FirmKeys {
 impl DeskHost {
     pub(super) fn new(world: &Simulation, venue: &Venue, name: &str, traders: &'static [Trader]) -> Self {
         let disk = MemoryDisk::with_delays(Arc::new(world.branch()));
-        let state = HostState { disk, copy: None, journal_era: 0, wants_new_journal: false, process: None, life: 0 };
+        let state = HostState {
+            disk,
+            copy: None,
+            journal_era: 0,
+            wants_new_journal: false,
+            has_had_new_journal: false,
+            process: None,
+            life: 0,
+        };
         Self(Arc::new(DeskHostInner {
             world: world.clone(),
             venue: venue.clone(),
@@ -127,7 +137,7 @@ impl DeskHost {
         let mut state = self.state();
         state.process = Some((group, engine));
         if new_journal {
-            state.journal_era = era;
+            (state.journal_era, state.has_had_new_journal) = (era, true);
         }
         let host = self.clone();
         drop(tokio::spawn(async move {
@@ -148,8 +158,8 @@ impl DeskHost {
         };
         let engine = Engine::open(self.client(), options)?;
         engine.names().change(|book| {
-            Trader::ALL.iter().try_for_each(|trader| book.name_party(trader.name(), trader.party()))?;
-            symbols().try_for_each(|symbol| book.name_asset(asset(symbol)))
+            Trader::NAMED.iter().try_for_each(|trader| book.name_party(trader.name(), trader.party()))?;
+            symbols().chain(day::SYMBOLS).try_for_each(|symbol| book.name_asset(asset(symbol)))
         })?;
         Ok(engine)
     }
@@ -217,6 +227,15 @@ impl DeskHost {
         if let Some(earlier) = state.copy.replace(present) {
             (state.disk, state.journal_era) = earlier;
         }
+    }
+
+    pub(super) fn has_had_new_journal(&self) -> bool {
+        self.state().has_had_new_journal
+    }
+
+    /// Changes with every start and every crash.
+    pub(super) fn life(&self) -> u64 {
+        self.state().life
     }
 
     /// Whether it takes requests.

@@ -66,7 +66,8 @@ impl DeskNemesis {
     pub(super) async fn run(self, until: Duration) {
         let dice = self.world.branch();
         let of_desks = SimFault::value_variants().iter().copied().filter(|kind| kind.affects_desks());
-        let drawn = of_desks.chain(OF_THE_CLUSTER).filter(|_| dice.chance(KIND_PER_MILLE)).collect();
+        let suitable = of_desks.chain(OF_THE_CLUSTER).filter(|kind| !self.options.day || kind.suits_a_day());
+        let drawn = suitable.filter(|_| dice.chance(KIND_PER_MILLE)).collect();
         let kinds: Vec<SimFault> = if self.options.kinds.is_empty() { drawn } else { self.options.kinds.clone() };
         let left_out: &BTreeSet<usize> = &self.options.left_out;
         for number in 0.. {

@@ -33,16 +33,23 @@ pub(super) enum Trader {
     Alice,
     Bob,
     Bank,
+    Carol,
+    Dave,
 }
 
 impl Trader {
+    /// All that send orders.
     pub(super) const ALL: [Self; 3] = [Self::Alice, Self::Bob, Self::Bank];
+    /// Those, and the ones that only a settlement day has.
+    pub(super) const NAMED: [Self; 5] = [Self::Alice, Self::Bob, Self::Bank, Self::Carol, Self::Dave];
 
     pub(super) const fn name(self) -> &'static str {
         match self {
             Self::Alice => "alice",
             Self::Bob => "bob",
             Self::Bank => "bank",
+            Self::Carol => "carol",
+            Self::Dave => "dave",
         }
     }
 
@@ -51,13 +58,15 @@ impl Trader {
     }
 
     pub(super) fn party(self) -> Party {
-        static PARTIES: std::sync::LazyLock<[Party; 3]> =
-            std::sync::LazyLock::new(|| Trader::ALL.map(|trader| trader.key().party()));
-        let [alice, bob, bank] = *PARTIES;
+        static PARTIES: std::sync::LazyLock<[Party; 5]> =
+            std::sync::LazyLock::new(|| Trader::NAMED.map(|trader| trader.key().party()));
+        let [alice, bob, bank, carol, dave] = *PARTIES;
         match self {
             Self::Alice => alice,
             Self::Bob => bob,
             Self::Bank => bank,
+            Self::Carol => carol,
+            Self::Dave => dave,
         }
     }
 }

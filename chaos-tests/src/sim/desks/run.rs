@@ -25,7 +25,7 @@ use crate::sim::world::Simulation;
 /// Virtual time of one step: a run has to outlast the shortest history several times.
 const STEP: Duration = Duration::from_millis(1_250);
 /// How long desks and callers may take to recover after the last fault.
-const RECOVERY_TIMEOUT: Duration = Duration::from_secs(300);
+pub(super) const RECOVERY_TIMEOUT: Duration = Duration::from_secs(300);
 /// Share of ledgers that begin with the last protocol that forgets references, in thousandths.
 const OLDER_PER_MILLE: u32 = 150;
 
@@ -115,7 +115,7 @@ async fn pay_at_every_desk(callers: &Callers) {
 }
 
 /// A small cluster, because its own faults have a simulation of their own.
-fn draw_cluster(world: &Simulation) -> ClusterOptions {
+pub(super) fn draw_cluster(world: &Simulation) -> ClusterOptions {
     ClusterOptions {
         nodes: if world.chance(400) { 3 } else { 1 },
         validators: 0,

@@ -29,6 +29,7 @@ Examples:
   seriatim chaos sim --seed 7 --faults SplitVote,CrashAll            with only these kinds of faults
   seriatim chaos sim --seed 1 --count 500          seeds 1 to 500, on every core
   seriatim chaos sim --desks --count 1000          firms that settle through desks
+  seriatim chaos sim --day --count 1000            desks that keep, match and net instructions
   seriatim chaos sim --swaps --count 500           also swaps in one transaction, some with a cheat
   seriatim chaos sim --governors --count 500       ledgers with governors, and thieves with one key
   seriatim chaos sim --steal node --calm           the same thief where there are no governors: this fails
@@ -49,10 +50,13 @@ pub(crate) struct SimArguments {
     /// Simulate firms with desks and a wallet, and check their books. A fault of desks in --faults implies it
     #[arg(long)]
     desks: bool,
+    /// Simulate a settlement day: desks keep instructions over a midnight, while firms change them and funds are scarce
+    #[arg(long, conflicts_with_all = ["desks", "swaps", "governors", "steal"])]
+    day: bool,
     /// Also let parties swap in one transaction, with counterparties that cheat or vanish, and check their books
     #[arg(long, conflicts_with_all = ["desks", "governors"])]
     swaps: bool,
-    /// Make every ledger private. Parties swap on it while an outsider asks for their business, or with --desks, firms use desks
+    /// Make every ledger private. Parties swap on it while an outsider asks for their business, or with --desks or --day, firms use desks
     #[arg(long, conflicts_with_all = ["governors", "steal"])]
     private: bool,
     /// Give every ledger governors, and require two of them and two certificates. Some seeds have them anyway
@@ -128,6 +132,12 @@ pub(crate) fn run(arguments: &SimArguments) -> anyhow::Result<ExitCode> {
     {
         eprintln!(
             "error: the simulation of desks has neither governors nor thieves, and takes no --swaps: leave out the faults of desks"
+        );
+        return Ok(ExitCode::from(2));
+    }
+    if let Some(kind) = arguments.faults.iter().find(|kind| arguments.day && !kind.suits_a_day()) {
+        eprintln!(
+            "error: the model of a settlement day does not know the fault {kind:?}: leave it out, or use --desks"
         );
         return Ok(ExitCode::from(2));
     }
@@ -230,6 +240,8 @@ impl SeedRunner<'_> {
 fn keep(file: &mut File, options: &SimulationOptions) -> anyhow::Result<()> {
     let kinds: Vec<String> = options.kinds.iter().map(|kind| format!("{kind:?}")).collect();
     let kind = match (options.desks, options.governors) {
+        _ if options.day && options.private => "private day ",
+        _ if options.day => "day ",
         (true, _) if options.private => "private desks ",
         (true, _) => "desks ",
         (false, _) if options.private => "private ",
@@ -247,6 +259,7 @@ fn options(arguments: &SimArguments, seed: u64) -> SimulationOptions {
     SimulationOptions {
         steps: arguments.steps,
         desks: arguments.desks || arguments.faults.iter().any(|kind| kind.affects_desks()),
+        day: arguments.day,
         swaps: arguments.swaps,
         private: arguments.private,
         governors: arguments.governors,

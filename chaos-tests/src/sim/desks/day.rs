@@ -1,0 +1,23 @@
+//! A settlement day: firms give their desks instructions to keep, and change them, while midnight passes.
+//!
+//! ```text
+//! scenes ─► clerks ─► desks ─► venue ─► transfers
+//!             └─ calls, answers ─► model ◄──┘
+//! ```
+//! Alice, Carol and Dave have one desk, Bob and the bank another. The bank also issues from a wallet, with and without references.
+//! The model has no matcher, queue or solver. It knows what each instruction may say by now, and holds the ledger against that.
+//!
+//! Deliberately absent: faults that take a desk's instructions or the ledger back in time.
+
+mod written;
+mod transfers;
+mod model;
+mod views;
+mod clerks;
+mod scenes;
+mod statements;
+mod close;
+mod run;
+
+pub(in crate::sim) use run::run;
+pub(super) use written::SYMBOLS;

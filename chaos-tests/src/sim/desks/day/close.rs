@@ -1,0 +1,125 @@
+//! The end of a day, after the last fault: whatever can settle has to, first with the funds that there are, then with enough.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use desk_engine::{KeptAction, KeptState};
+use futures::future::join_all;
+use tokio::time::sleep;
+
+use super::clerks::{AUTHORS, CHECKER, Clerks, RETRY_PAUSE};
+use super::model::{DayModel, Dossier};
+use super::scenes::FIRMS;
+use super::written::{Amount, CalendarDay, DayStep, UNHELD, Written};
+use crate::check::Property;
+use crate::sim::desks::orders::Trader;
+
+/// The time between two looks at the open instructions.
+const LOOK_INTERVAL: Duration = Duration::from_secs(2);
+/// Looks after which nothing may be left that could settle.
+const LOOKS_MAX: usize = 30;
+
+impl Clerks {
+    pub(super) async fn close(&self) {
+        let count = self.model().dossiers.len();
+        join_all((0..count).map(|number| self.let_go(number))).await;
+        self.until_at_rest().await;
+        let mut needed = BTreeMap::<(Trader, &'static str), u64>::new();
+        for (payer, amount) in self.model().open().flat_map(|(_, _, written)| funded(&written)) {
+            *needed.entry((payer, amount.symbol)).or_default() += amount.units;
+        }
+        needed.retain(|(_, symbol), _| !UNHELD.contains(symbol));
+        join_all(needed.into_iter().map(|((payer, symbol), units)| self.fund(payer, Amount { symbol, units }))).await;
+        self.until_at_rest().await;
+        for trader in FIRMS {
+            while self.statement(trader, None, None).await.is_none() {
+                sleep(RETRY_PAUSE).await;
+            }
+        }
+    }
+
+    /// Approves an instruction, and mostly releases it. The answers leave the model with one version of it.
+    async fn let_go(&self, number: usize) {
+        while self.look(number).await.is_none() {
+            sleep(RETRY_PAUSE).await;
+        }
+        let stays_held = self.dice.chance(200) && self.model().dossiers[number].versions().all(|it| it.is_held);
+        let steps = [(DayStep::Approve, CHECKER), (DayStep::Release, AUTHORS[0])];
+        for (step, token) in steps.into_iter().take(if stays_held { 1 } else { 2 }) {
+            while self.model().dossiers[number].is_open() && self.send(number, step, token).await.is_none() {
+                sleep(RETRY_PAUSE).await;
+            }
+        }
+    }
+
+    async fn until_at_rest(&self) {
+        let mut stuck = None;
+        for _ in (0..LOOKS_MAX).take_while(|_| self.world.violated().is_none()) {
+            sleep(LOOK_INTERVAL).await;
+            let open: Vec<usize> = self.model().open().map(|(number, ..)| number).collect();
+            join_all(open.into_iter().map(|number| self.look(number))).await;
+            stuck = self.model().stuck();
+            if stuck.is_none() {
+                break;
+            }
+        }
+        self.model().check(Property::Recovery, stuck.is_none(), || stuck.unwrap_or_default());
+    }
+}
+
+impl DayModel {
+    fn open(&self) -> impl Iterator<Item = (usize, &Dossier, Written)> {
+        let open = self.dossiers.iter().enumerate().filter(|(_, dossier)| dossier.is_open());
+        open.filter_map(|(number, dossier)| Some((number, dossier, dossier.versions().next()?.written)))
+    }
+
+    /// An instruction that waits without a reason.
+    fn stuck(&self) -> Option<String> {
+        let (number, dossier, written) =
+            self.open().find(|(_, dossier, written)| !self.has_reason(dossier, written))?;
+        Some(format!("instruction {number} could settle, and stays {:?}: {written:?}", dossier.shown?))
+    }
+
+    fn has_reason(&self, dossier: &Dossier, written: &Written) -> bool {
+        let Some(state) = dossier.shown else { return true };
+        match state {
+            _ if dossier.settled_in.is_some() => false,
+            KeptState::AwaitingApproval | KeptState::OnHold | KeptState::NotDue => {
+                let members = [Some(dossier), dossier.shown_partner.and_then(|partner| self.dossiers.get(partner))];
+                members
+                    .into_iter()
+                    .flatten()
+                    .flat_map(Dossier::versions)
+                    .any(|it| it.obstacle(CalendarDay::Second).is_some())
+            }
+            KeptState::Unmatched => !dossier.is_in_circle && !self.has_free_match(written),
+            KeptState::LackingFunds => !dossier.is_in_circle && funded(written).any(|need| self.is_short(need)),
+            KeptState::Settling => false,
+            KeptState::Settled | KeptState::Cancelled | KeptState::Expired => true,
+        }
+    }
+
+    /// Whether it is a purchase for which a sale is left. A seller at another desk does not know that a buyer has taken its offer.
+    fn has_free_match(&self, purchase: &Written) -> bool {
+        let is_unmatched = |dossier: &Dossier| dossier.shown == Some(KeptState::Unmatched);
+        let is_taken = |sale: usize| self.open().any(|(_, other, _)| other.shown_partner == Some(sale));
+        self.open().any(|(number, dossier, sale)| is_unmatched(dossier) && purchase.buys(&sale) && !is_taken(number))
+    }
+
+    /// Whether any instruction lacks funds in this account, so that others may wait behind it.
+    fn is_short(&self, (payer, Amount { symbol, .. }): (Trader, Amount)) -> bool {
+        let lacking = self.open().filter(|(_, dossier, _)| dossier.shown == Some(KeptState::LackingFunds));
+        let (mut needs, free) =
+            (lacking.flat_map(|(_, _, written)| funded(&written)), self.free(payer.party(), symbol));
+        needs.any(|(other, need)| (other, need.symbol) == (payer, symbol) && i128::from(need.units) > free)
+    }
+}
+
+/// The most that an instruction's own desk has to fund.
+fn funded(written: &Written) -> impl Iterator<Item = (Trader, Amount)> + use<> {
+    written.deliveries().take(if written.action == KeptAction::Issue {
+        0
+    } else {
+        1 + usize::from(written.is_in_house())
+    })
+}

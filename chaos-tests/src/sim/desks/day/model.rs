@@ -1,0 +1,279 @@
+//! The naive model of a day: every version that each instruction may have, and the check of each settlement against those.
+//!
+//! A call adds the versions that it would make. Its answer takes away those that it rules out, and no answer leaves them all. The
+//! calls about one instruction come one after another, and the ledger is read before each of them begins or ends.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use desk_engine::{KeptAction, KeptState};
+use ledger::{EventKind, Limits, Party, SettlementEvent, TermsId, TransactionId};
+use state::BatchRecord;
+
+use super::transfers::{self, Transfer};
+use super::written::{CalendarDay, DayStep, KeptVersion, Written, number_of};
+use crate::check::Property;
+use crate::sim::desks::hosts::DeskHost;
+use crate::sim::desks::orders::{Trader, asset};
+use crate::sim::observations::Observations;
+use crate::sim::world::Simulation;
+
+/// How long after midnight a transaction that was sent before it may commit, if nothing fails.
+const IN_FLIGHT: Duration = Duration::from_secs(3);
+
+/// `None` stands for an instruction that was not kept.
+pub(super) type Versions = Vec<Option<KeptVersion>>;
+
+/// All that the model knows of an instruction.
+#[derive(Debug)]
+pub(super) struct Dossier {
+    /// As it was first sent.
+    pub(super) first: Written,
+    pub(super) desk: DeskHost,
+    pub(super) possible: Versions,
+    pub(super) settled_in: Option<TransactionId>,
+    /// The last state that its desk has shown.
+    pub(super) shown: Option<KeptState>,
+    /// The instruction that its desk has last shown as its match.
+    pub(super) shown_partner: Option<usize>,
+    /// The only trade that it may match.
+    pub(super) partner: Option<usize>,
+    /// The instruction that gets funds first, and the life of the desk in which that holds.
+    pub(super) yields_to: Option<(usize, u64)>,
+    /// Whether it is part of a circle that netting has to settle.
+    pub(super) is_in_circle: bool,
+}
+
+impl Dossier {
+    pub(super) fn versions(&self) -> impl Iterator<Item = &KeptVersion> {
+        self.possible.iter().flatten()
+    }
+
+    pub(super) fn is_open(&self) -> bool {
+        self.shown.is_some_and(|state| !state.is_final())
+    }
+}
+
+#[derive(Debug)]
+pub(super) struct DayModel {
+    pub(super) world: Simulation,
+    observations: Observations,
+    /// The virtual time at which the second day begins.
+    pub(super) midnight: Duration,
+    /// Whether the ledger prunes, so that a desk may not know what has become of an instruction, and may hold it.
+    pub(super) may_have_gaps: bool,
+    pub(super) dossiers: Vec<Dossier>,
+    pub(super) transfers: Vec<Transfer>,
+    /// The seller's instruction of each offer.
+    offers: BTreeMap<TermsId, usize>,
+    /// The last batch that was read.
+    batch: u64,
+}
+
+impl DayModel {
+    pub(super) fn new(world: &Simulation, observations: Observations, midnight: Duration, may_have_gaps: bool) -> Self {
+        let (dossiers, transfers, offers) = Default::default();
+        Self { world: world.clone(), observations, midnight, may_have_gaps, dossiers, transfers, offers, batch: 0 }
+    }
+
+    /// Counts a check, and reports it if it fails.
+    pub(super) fn check(&self, property: Property, holds: bool, what: impl FnOnce() -> String) {
+        self.world.count_checks(property, 1);
+        if !holds {
+            self.world.violation(property, what());
+        }
+    }
+
+    /// The earliest and the latest day that a desk's clock can show: it is off by half a second, and drifts by one per cent.
+    pub(super) fn today(&self) -> [CalendarDay; 2] {
+        let (now, slack) = (self.world.now(), Duration::from_millis(550) + self.midnight / 90);
+        [now.saturating_sub(slack), now + slack]
+            .map(|time| if time < self.midnight { CalendarDay::First } else { CalendarDay::Second })
+    }
+
+    /// Returns the number of a new instruction.
+    pub(super) fn add(&mut self, first: Written, desk: DeskHost) -> usize {
+        let (settled_in, shown, shown_partner, partner, yields_to) = Default::default();
+        let (possible, is_in_circle) = (vec![None], false);
+        let dossier =
+            Dossier { first, desk, possible, settled_in, shown, shown_partner, partner, yields_to, is_in_circle };
+        self.dossiers.push(dossier);
+        self.dossiers.len() - 1
+    }
+
+    /// Notes that a step may take effect from now on. Returns the versions without it, and those with it.
+    pub(super) fn begin(&mut self, number: usize, step: DayStep, token: &'static str) -> [Versions; 2] {
+        let dossier = &mut self.dossiers[number];
+        let before = dossier.possible.clone();
+        let after: Versions =
+            before.iter().map(|it| KeptVersion::after(it.as_ref(), step, token)).filter(Option::is_some).collect();
+        for version in after.iter().filter(|_| dossier.settled_in.is_none()) {
+            if !dossier.possible.contains(version) {
+                dossier.possible.push(version.clone());
+            }
+        }
+        [before, after]
+    }
+
+    /// Keeps only the versions that an answer allows. It is false if there are none.
+    pub(super) fn narrow(&mut self, number: usize, is_allowed: impl Fn(&Option<KeptVersion>) -> bool, answer: &str) {
+        let Dossier { possible, settled_in, .. } = &self.dossiers[number];
+        let allowed: Versions = possible.iter().filter(|it| is_allowed(it)).cloned().collect();
+        self.check(Property::TrueAnswers, !allowed.is_empty(), || {
+            format!("instruction {number} {answer}, but it is one of {possible:?}, and has settled in {settled_in:?}")
+        });
+        if !allowed.is_empty() {
+            self.dossiers[number].possible = allowed;
+        }
+    }
+
+    /// Checks the batches that are new.
+    pub(super) fn read_ledger(&mut self) {
+        while let Some(batch) = self.observations.batch(self.batch + 1) {
+            self.batch += 1;
+            self.read_batch(&batch);
+        }
+    }
+
+    fn read_batch(&mut self, batch: &BatchRecord) {
+        let transactions = batch.records.iter().zip(batch.transactions(&Limits::V1).unwrap_or_default());
+        for (record, received) in transactions.filter(|(record, _)| record.outcome.is_committed()) {
+            let transfer = Transfer::of(self.batch, record.log_time, &received.transaction().body);
+            let (settlements, others): (Vec<_>, Vec<_>) = record
+                .events(&received)
+                .into_iter()
+                .partition(|event| matches!(event.kind, EventKind::Paid | EventKind::Issued | EventKind::Settled));
+            self.check_net_changes(&transfer, &settlements);
+            self.transfers.push(transfer);
+            for offer in others.iter().filter(|event| event.kind == EventKind::Proposed) {
+                self.offers.extend(offer.terms.zip(named(offer).next()));
+            }
+            settlements.iter().for_each(|event| self.check_settlement(event));
+        }
+    }
+
+    /// The ledger does not hold signers to their legs. Only the issuer's holdings may change by something else.
+    fn check_net_changes(&self, transfer: &Transfer, settlements: &[SettlementEvent]) {
+        let Some(first) = settlements.first() else { return };
+        let [mut legs, mut moved] =
+            [transfers::of_legs(settlements.iter().flat_map(|it| &it.legs)), transfer.held.clone()];
+        for changes in [&mut legs, &mut moved] {
+            changes.retain(|(party, _), _| *party != Trader::Bank.party());
+        }
+        self.check(Property::AsWritten, legs == moved, || {
+            format!("the net changes of transaction {} differ from its legs: {moved:?}, {legs:?}", first.transaction)
+        });
+    }
+
+    fn check_settlement(&mut self, event: &SettlementEvent) {
+        let seller = event.terms.and_then(|terms| self.offers.get(&terms).copied());
+        let numbers = Vec::from_iter(named(event).chain(seller).collect::<BTreeSet<usize>>());
+        let changes = transfers::of_legs(&event.legs);
+        let allowed: Vec<Vec<KeptVersion>> =
+            numbers.iter().map(|number| self.check_may_settle(*number, event)).collect();
+        let mut fitting: Vec<Versions> = vec![Vec::new(); numbers.len()];
+        match allowed.as_slice() {
+            [] => {
+                let is_funding = event.legs.iter().all(|leg| leg.payer == Trader::Bank.party());
+                return self.check(Property::AsWritten, is_funding, || format!("nobody has asked for {event:?}"));
+            }
+            [versions] => {
+                let fits =
+                    |it: &&KeptVersion| it.written.action != KeptAction::Trade && it.written.changes() == changes;
+                fitting[0].extend(versions.iter().filter(fits).cloned().map(Some));
+            }
+            [ones, others] => {
+                let fits = |buyer: &Written, seller: &Written| buyer.buys(seller) && seller.changes() == changes;
+                for (one, other) in ones.iter().flat_map(|one| others.iter().map(move |other| (one, other))) {
+                    if fits(&one.written, &other.written) || fits(&other.written, &one.written) {
+                        fitting[0].push(Some(one.clone()));
+                        fitting[1].push(Some(other.clone()));
+                    }
+                }
+                self.check_match(&numbers, seller.is_some());
+            }
+            _ => {}
+        }
+        let is_as_written = allowed.iter().any(Vec::is_empty) || fitting.iter().all(|versions| !versions.is_empty());
+        self.check(Property::AsWritten, is_as_written, || {
+            format!("instructions {numbers:?} settle other than they are written: {:?}, {allowed:?}", event.legs)
+        });
+        for (number, versions) in numbers.into_iter().zip(fitting) {
+            let dossier = &mut self.dossiers[number];
+            dossier.settled_in = Some(event.transaction);
+            if !versions.is_empty() {
+                dossier.possible.retain(|version| versions.contains(version));
+            }
+        }
+    }
+
+    /// Returns the versions of an instruction that may settle now.
+    fn check_may_settle(&self, number: usize, event: &SettlementEvent) -> Vec<KeptVersion> {
+        let (dossier, [_, today]) = (&self.dossiers[number], self.today());
+        self.check(Property::Once, dossier.settled_in.is_none(), || {
+            format!("instruction {number} settles in {:?}, and again in {}", dossier.settled_in, event.transaction)
+        });
+        let has_ended = matches!(dossier.shown, Some(KeptState::Cancelled | KeptState::Expired));
+        self.check(Property::TrueAnswers, !has_ended, || {
+            format!("instruction {number} settles after {:?}", dossier.shown)
+        });
+        let allowed: Vec<KeptVersion> = dossier.versions().filter(|it| it.obstacle(today).is_none()).cloned().collect();
+        self.check(Property::AsWritten, !allowed.is_empty(), || {
+            let why = dossier.versions().find_map(|it| it.obstacle(today)).unwrap_or("although it was refused");
+            format!("instruction {number} settles {why}: {:?}", dossier.possible)
+        });
+        // a fault can delay what was sent in time. Then the desk must not show any other state than `settling`
+        let is_late =
+            dossier.first.last_day == Some(CalendarDay::First) && self.world.now() > self.midnight + IN_FLIGHT;
+        self.check(Property::AsWritten, !is_late || self.world.faults() > 0, || {
+            format!("instruction {number} settles after its last day")
+        });
+        self.check_turn(number, dossier);
+        for (is_so, what) in [
+            (true, "an instruction settles"),
+            (dossier.shown == Some(KeptState::LackingFunds), "an instruction settles after it has lacked funds"),
+            (allowed.iter().any(|it| it.is_approved.is_some()), "an instruction settles after its approval"),
+            (dossier.shown == Some(KeptState::NotDue), "an instruction settles when its date has come"),
+            (dossier.is_in_circle, "a part of a circle settles"),
+        ] {
+            is_so.then(|| self.world.tally(what));
+        }
+        allowed
+    }
+
+    /// Funds that arrive are saved for the first in the queue. A desk that restarts forgets what it has saved.
+    fn check_turn(&self, number: usize, dossier: &Dossier) {
+        let Some((ahead, _)) = dossier.yields_to.filter(|(_, life)| *life == dossier.desk.life()) else { return };
+        let Dossier { first, settled_in, .. } = &self.dossiers[ahead];
+        let (left, _) = transfers::balance(&self.transfers, (first.party.party(), asset(first.deliver.symbol)));
+        self.world.tally("a small payment waits for a large one");
+        self.check(Property::Recovery, settled_in.is_some() || left >= first.deliver.units.into(), || {
+            format!("instruction {number} takes the funds that {ahead} waits for")
+        });
+    }
+
+    fn check_match(&self, numbers: &[usize], has_offer: bool) {
+        self.world.tally(if has_offer { "a trade settles between two desks" } else { "a trade settles at one desk" });
+        for partner in numbers.iter().filter_map(|number| self.dossiers[*number].partner) {
+            self.world.tally("a trade finds its match among equal ones");
+            self.check(Property::AsWritten, numbers.contains(&partner), || {
+                format!("trades {numbers:?} have matched, although {partner} comes first")
+            });
+        }
+    }
+
+    pub(super) const fn newest_batch(&self) -> u64 {
+        self.batch
+    }
+
+    /// What a party has free now.
+    pub(super) fn free(&self, party: Party, symbol: &str) -> i128 {
+        let (held, locked) = transfers::balance(&self.transfers, (party, asset(symbol)));
+        held - locked
+    }
+}
+
+/// The instructions whose references an event has.
+fn named(event: &SettlementEvent) -> impl Iterator<Item = usize> {
+    event.references.iter().filter_map(|(_, reference)| number_of(reference.as_str()))
+}

@@ -1,0 +1,64 @@
+//! Holds a party's statements against what the ledger's transactions have moved.
+
+use desk_engine::{AssetBalance, Sight, Statement, StatementRequest};
+use ledger::LogTime;
+
+use super::clerks::Clerks;
+use super::model::DayModel;
+use super::transfers::balance;
+use super::written::SYMBOLS;
+use crate::check::Property;
+use crate::sim::desks::orders::{Trader, asset};
+
+impl Clerks {
+    /// Asks for a statement between the moments of any two transactions.
+    pub(super) async fn ask_for_statement(&self, trader: Trader) {
+        let moment = || self.dice.pick(&self.model().transfers).map(|it| it.time.plus_millis(self.dice.between(0..=1)));
+        let (one, other) = (moment(), moment());
+        self.statement(trader, one.min(other), one.max(other).filter(|_| self.dice.chance(600))).await;
+    }
+
+    /// Returns `None` if the desk makes none.
+    pub(super) async fn statement(&self, trader: Trader, from: Option<LogTime>, to: Option<LogTime>) -> Option<()> {
+        let (request, acknowledged) =
+            (StatementRequest::between(trader.party(), from, to), self.model().newest_batch());
+        let asked =
+            self.desk_of(trader).ask(|engine| async move { engine.statements().statement(&Sight::ALL, request).await });
+        let statement = asked.await?.ok()?;
+        let model = self.model();
+        model.check(Property::Balances, statement.head.head.batch >= acknowledged, || {
+            format!("a statement holds for batch {}, and was asked for after {acknowledged}", statement.head.head.batch)
+        });
+        SYMBOLS.into_iter().for_each(|symbol| model.check_statement(trader, symbol, &statement));
+        self.world.tally("a statement is checked");
+        Some(())
+    }
+}
+
+impl DayModel {
+    fn check_statement(&self, trader: Trader, symbol: &str, statement: &Statement) {
+        let asset = asset(symbol);
+        let on_ledger = [statement.from, statement.to].map(|moment| {
+            let before = self.transfers.iter().filter(|it| it.batch <= statement.head.head.batch && it.time < moment);
+            balance(before, (trader.party(), asset))
+        });
+        let stated = [&statement.opening, &statement.closing].map(|it| it.get(&asset).map(numbers).unwrap_or_default());
+        self.check(Property::Balances, stated == on_ledger, || {
+            format!("{trader:?} opens and closes with {on_ledger:?} of {symbol}, but a statement says {stated:?}")
+        });
+        let moved = statement.movements().filter(|(_, it)| it.asset == asset).map(|(_, it)| numbers(&it.change));
+        let sum = moved.fold(stated[0], |sum, moved| (sum.0 + moved.0, sum.1 + moved.1));
+        self.check(Property::Balances, sum == stated[1], || {
+            format!(
+                "a statement does not add up: {trader:?} has {stated:?} of {symbol}, and its movements lead to {sum:?}"
+            )
+        });
+    }
+}
+
+/// What is held, and how much of it is locked.
+fn numbers(balance: &AssetBalance) -> (i128, i128) {
+    let [free, locked] =
+        [balance.free, balance.locked].map(|it| it.to_string().parse::<i128>().expect("amounts here are small"));
+    (free + locked, locked)
+}

@@ -1,0 +1,74 @@
+//! What transactions have really moved, by their inputs and outputs.
+
+use std::collections::BTreeMap;
+
+use ledger::{AssetType, Body, Command, Contract, Intent, Leg, LogTime, Party};
+
+/// Minor units by party and asset. None is zero.
+pub(super) type Changes = BTreeMap<(Party, AssetType), i128>;
+
+pub(super) fn add(changes: &mut Changes, account: (Party, AssetType), units: i128) {
+    let sum = changes.remove(&account).unwrap_or_default() + units;
+    changes.extend((sum != 0).then_some((account, sum)));
+}
+
+pub(super) fn add_leg(changes: &mut Changes, [payer, receiver]: [Party; 2], asset: AssetType, units: i128) {
+    add(changes, (payer, asset), -units);
+    add(changes, (receiver, asset), units);
+}
+
+pub(super) fn of_legs<'a>(legs: impl IntoIterator<Item = &'a Leg>) -> Changes {
+    let mut changes = Changes::new();
+    for leg in legs {
+        add_leg(&mut changes, [leg.payer, leg.receiver], leg.asset, leg.quantity.minor_units());
+    }
+    changes
+}
+
+/// A committed transaction.
+#[derive(Debug)]
+pub(super) struct Transfer {
+    pub(super) batch: u64,
+    pub(super) time: LogTime,
+    /// What it does to the parties' holdings, locked or not.
+    pub(super) held: Changes,
+    /// The locked part of that.
+    pub(super) locked: Changes,
+}
+
+impl Transfer {
+    pub(super) fn of(batch: u64, time: LogTime, body: &Body) -> Self {
+        let (mut held, mut locked) = (Changes::new(), Changes::new());
+        match &body.intent {
+            Intent::Movements(movements) => {
+                let consumed = movements.inputs.iter().map(|input| (-1, &input.contract));
+                for (sign, contract) in consumed.chain(movements.outputs.iter().map(|output| (1, output))) {
+                    match contract {
+                        Contract::Position(it) => {
+                            add(&mut held, (it.owner, it.asset), sign * it.quantity.minor_units())
+                        }
+                        Contract::Allocation(it) => {
+                            add(&mut held, (it.payer, it.asset), sign * it.quantity.minor_units());
+                            add(&mut locked, (it.payer, it.asset), sign * it.quantity.minor_units());
+                        }
+                        Contract::Grant(_) => {}
+                    }
+                }
+            }
+            Intent::Command(Command::Transfer { asset, from, to, quantity }) => {
+                add_leg(&mut held, [*from, *to], *asset, quantity.minor_units());
+            }
+            Intent::Command(Command::Settle { terms }) => held = of_legs(&terms.legs),
+        }
+        Self { batch, time, held, locked }
+    }
+}
+
+/// What a party holds of an asset after these transactions, and how much of it is locked.
+pub(super) fn balance<'a>(
+    transfers: impl IntoIterator<Item = &'a Transfer>,
+    account: (Party, AssetType),
+) -> (i128, i128) {
+    let of = |changes: &Changes| changes.get(&account).copied().unwrap_or_default();
+    transfers.into_iter().fold((0, 0), |(held, locked), it| (held + of(&it.held), locked + of(&it.locked)))
+}

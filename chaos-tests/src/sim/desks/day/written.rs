@@ -1,0 +1,257 @@
+//! Instructions as firms write them, and what a change makes of one.
+
+use std::collections::BTreeSet;
+use std::fmt;
+
+use desk_engine::{Amendment, KeptAction, KeptChange, KeptRequest};
+
+use super::transfers::{Changes, add_leg};
+use crate::sim::desks::orders::{BOND, CASH, Trader, asset};
+
+/// A currency and a security that nobody ever holds, so that only netting settles them.
+pub(super) const UNHELD: [&str; 2] = ["EUR", "GILT"];
+/// Only the scene about queues uses it.
+pub(super) const GOLD: &str = "GOLD";
+/// All have two decimals.
+pub(in crate::sim::desks) const SYMBOLS: [&str; 5] = [CASH, BOND, GOLD, UNHELD[0], UNHELD[1]];
+/// The parties of the first desk.
+pub(super) const HOUSE: [Trader; 3] = [Trader::Alice, Trader::Carol, Trader::Dave];
+/// To deliver more needs an approval.
+pub(super) const APPROVAL_ABOVE: Amount = Amount { symbol: CASH, units: 40_000 };
+/// The tolerance that a desk's settings give to a party.
+pub(super) const USUAL_TOLERANCE: (Trader, Amount) = (Trader::Carol, Amount { symbol: CASH, units: 50 });
+
+/// Minor units of an asset.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) struct Amount {
+    pub(super) symbol: &'static str,
+    pub(super) units: u64,
+}
+
+impl Amount {
+    pub(super) const fn plus(self, units: u64) -> Self {
+        Self { units: self.units + units, ..self }
+    }
+
+    fn is_cash(self) -> bool {
+        [CASH, UNHELD[0]].contains(&self.symbol)
+    }
+}
+
+impl fmt::Display for Amount {
+    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(out, "{}.{:02} {}", self.units / 100, self.units % 100, self.symbol)
+    }
+}
+
+/// A run begins on the first day, and ends on the second.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum CalendarDay {
+    First,
+    Second,
+    Third,
+}
+
+impl CalendarDay {
+    pub(super) fn text(self) -> String {
+        match self {
+            Self::First => "2027-01-14",
+            Self::Second => "2027-01-15",
+            Self::Third => "2027-01-16",
+        }
+        .to_owned()
+    }
+}
+
+/// What an instruction says.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) struct Written {
+    pub(super) action: KeptAction,
+    pub(super) party: Trader,
+    pub(super) counterparty: Trader,
+    pub(super) deliver: Amount,
+    pub(super) receive: Option<Amount>,
+    /// The number in its common reference.
+    pub(super) common: Option<u64>,
+    pub(super) tolerance: Option<u64>,
+    pub(super) date: Option<CalendarDay>,
+    pub(super) last_day: Option<CalendarDay>,
+    pub(super) priority: u8,
+}
+
+impl Written {
+    pub(super) const fn new(
+        action: KeptAction,
+        [party, counterparty]: [Trader; 2],
+        deliver: Amount,
+        receive: Option<Amount>,
+    ) -> Self {
+        let (common, tolerance, date, last_day) = (None, None, None, None);
+        Self { action, party, counterparty, deliver, receive, common, tolerance, date, last_day, priority: 5 }
+    }
+
+    /// The seller's side and the buyer's.
+    pub(super) const fn sides([seller, buyer]: [Trader; 2], security: Amount, cash: Amount) -> [Self; 2] {
+        [
+            Self::new(KeptAction::Trade, [seller, buyer], security, Some(cash)),
+            Self::new(KeptAction::Trade, [buyer, seller], cash, Some(security)),
+        ]
+    }
+
+    pub(super) fn is_purchase(&self) -> bool {
+        self.action == KeptAction::Trade && self.deliver.is_cash()
+    }
+
+    pub(super) fn is_in_house(&self) -> bool {
+        HOUSE.contains(&self.party) && HOUSE.contains(&self.counterparty)
+    }
+
+    /// By how much its cash may differ, in minor units.
+    pub(super) fn tolerated(&self) -> u64 {
+        let (party, usual) = USUAL_TOLERANCE;
+        let has_usual = self.is_purchase() && self.party == party && self.deliver.symbol == usual.symbol;
+        self.tolerance.unwrap_or(if has_usual { usual.units } else { 0 })
+    }
+
+    /// The most that each party gives.
+    pub(super) fn deliveries(&self) -> impl Iterator<Item = (Trader, Amount)> + use<> {
+        let theirs = self.receive.map(|amount| (self.counterparty, amount));
+        [(self.party, self.deliver.plus(self.tolerated()))].into_iter().chain(theirs)
+    }
+
+    /// What it does to the parties' holdings.
+    pub(super) fn changes(&self) -> Changes {
+        let (mut changes, parties) = (Changes::new(), [self.party.party(), self.counterparty.party()]);
+        add_leg(&mut changes, parties, asset(self.deliver.symbol), self.deliver.units.into());
+        if let Some(receive) = self.receive {
+            add_leg(&mut changes, parties, asset(receive.symbol), -i128::from(receive.units));
+        }
+        changes
+    }
+
+    /// Whether it is a purchase that matches this sale.
+    pub(super) fn buys(&self, sale: &Self) -> bool {
+        let is_tolerated = |cash: Amount| {
+            cash.symbol == self.deliver.symbol && cash.units.abs_diff(self.deliver.units) <= self.tolerated()
+        };
+        self.is_purchase()
+            && sale.action == KeptAction::Trade
+            && [self.party, self.counterparty] == [sale.counterparty, sale.party]
+            && self.receive == Some(sale.deliver)
+            && sale.receive.is_some_and(is_tolerated)
+            && self.date.zip(sale.date).is_none_or(|(ours, theirs)| ours == theirs)
+            && self.common.zip(sale.common).is_none_or(|(ours, theirs)| ours == theirs)
+    }
+
+    fn needs_approval(&self) -> bool {
+        let mut signed = self.deliveries().filter(|(payer, _)| *payer == self.party || self.action == KeptAction::Swap);
+        signed.any(|(_, it)| it.symbol == APPROVAL_ABOVE.symbol && it.units > APPROVAL_ABOVE.units)
+    }
+
+    pub(super) fn request(&self, number: usize, hold: bool) -> KeptRequest {
+        let party = self.party.name().to_owned();
+        KeptRequest {
+            counterparty: Some(self.counterparty.name().to_owned()),
+            receive: self.receive.map(|amount| amount.to_string()),
+            common_reference: self.common.map(|common| format!("DEAL-{common}")),
+            tolerance: self.tolerance.map(|units| Amount { units, ..self.deliver }.to_string()),
+            settlement_date: self.date.map(CalendarDay::text),
+            last_day: self.last_day.map(CalendarDay::text),
+            priority: Some(self.priority),
+            hold,
+            ..KeptRequest::new(self.action, party, reference(number), self.deliver.to_string())
+        }
+    }
+}
+
+/// Each instruction has a reference of its own.
+pub(super) fn reference(number: usize) -> String {
+    format!("K-{number}")
+}
+
+/// The instruction that a reference, or that of an offer, stands for.
+pub(super) fn number_of(reference: &str) -> Option<usize> {
+    reference.strip_prefix("K-")?.split(' ').next()?.parse().ok()
+}
+
+/// What a clerk asks for an instruction.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum DayStep {
+    Keep { written: Written, hold: bool },
+    Hold,
+    Release,
+    Approve,
+    Cancel,
+    AmendDeliver(Amount),
+    AmendDate(CalendarDay),
+    AmendPriority(u8),
+}
+
+impl DayStep {
+    /// `None` for [`Self::Keep`].
+    pub(super) fn change(self) -> Option<KeptChange> {
+        let (amend, blank) = (|amendment| KeptChange::Amend(Box::new(amendment)), Amendment::default());
+        Some(match self {
+            Self::Keep { .. } => return None,
+            Self::Hold => KeptChange::Hold,
+            Self::Release => KeptChange::Release,
+            Self::Approve => KeptChange::Approve,
+            Self::Cancel => KeptChange::Cancel,
+            Self::AmendDeliver(amount) => amend(Amendment { deliver: Some(amount.to_string()), ..blank }),
+            Self::AmendDate(day) => amend(Amendment { settlement_date: Some(day.text()), ..blank }),
+            Self::AmendPriority(priority) => amend(Amendment { priority: Some(priority), ..blank }),
+        })
+    }
+}
+
+/// What a desk may have of an instruction.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) struct KeptVersion {
+    pub(super) written: Written,
+    pub(super) is_held: bool,
+    pub(super) is_cancelled: bool,
+    /// `None` if it has never needed an approval.
+    pub(super) is_approved: Option<bool>,
+    pub(super) authors: BTreeSet<&'static str>,
+}
+
+impl KeptVersion {
+    /// What a token's step makes of a version, or of no instruction. `None` if the step has to be refused.
+    pub(super) fn after(before: Option<&Self>, step: DayStep, token: &'static str) -> Option<Self> {
+        let mut after = match (before, step) {
+            (None, DayStep::Keep { written, hold }) => {
+                let (is_approved, authors) = (written.needs_approval().then_some(false), [token].into());
+                return Some(Self { written, is_held: hold, is_cancelled: false, is_approved, authors });
+            }
+            (Some(before), DayStep::Keep { .. } | DayStep::Cancel) => before.clone(),
+            (before, _) => before.filter(|before| !before.is_cancelled)?.clone(),
+        };
+        let written = after.written;
+        match step {
+            DayStep::Keep { .. } => {}
+            DayStep::Hold | DayStep::Release => after.is_held = step == DayStep::Hold,
+            DayStep::Approve if after.is_approved.is_some() && after.authors.contains(token) => return None,
+            DayStep::Approve => after.is_approved = after.is_approved.map(|_| true),
+            DayStep::Cancel => after.is_cancelled = true,
+            DayStep::AmendDeliver(amount) => after.written.deliver = amount,
+            DayStep::AmendDate(day) => after.written.date = Some(day),
+            DayStep::AmendPriority(priority) => after.written.priority = priority,
+        }
+        if (after.written.deliver, after.written.date) != (written.deliver, written.date) {
+            after.authors.insert(token);
+            after.is_approved = (after.is_approved.is_some() || after.written.needs_approval()).then_some(false);
+        }
+        Some(after)
+    }
+
+    /// Why it must not settle on a day.
+    pub(super) fn obstacle(&self, today: CalendarDay) -> Option<&'static str> {
+        let obstacles = [
+            (self.is_cancelled, "after its cancellation"),
+            (self.is_held, "on hold"),
+            (self.is_approved == Some(false), "without an approval"),
+            (self.written.date > Some(today), "before its date"),
+        ];
+        obstacles.into_iter().find_map(|(holds, why)| holds.then_some(why))
+    }
+}

@@ -1,0 +1,48 @@
+//! Desks keep instructions over a midnight on simulated clusters, and a naive model checks what settles.
+
+use chaos_tests::{SeedReport, SimulationOptions, simulate};
+
+use crate::simulation::{seeds, simulate_many};
+
+pub(crate) fn day(seed: u64) -> SimulationOptions {
+    SimulationOptions { day: true, ..SimulationOptions::new(seed) }
+}
+
+fn tally(reports: &[SeedReport], what: &str) -> u64 {
+    reports.iter().filter_map(|report| report.tallies.get(what)).sum()
+}
+
+#[test]
+fn kept_instructions_settle_once_as_written_and_in_their_time_through_crashes() {
+    let reports = simulate_many(seeds().div_ceil(4), &day(1));
+    for (what, floor) in [
+        ("an instruction settles", 100),
+        ("an instruction settles after it has lacked funds", 30),
+        ("an instruction settles after its approval", 3),
+        ("an instruction settles when its date has come", 1),
+        ("an instruction is cancelled", 3),
+        ("an instruction expires", 1),
+        ("an author is refused the approval", 1),
+        ("a change comes too late by a moment", 1),
+        ("a trade settles at one desk", 10),
+        ("a trade settles between two desks", 10),
+        ("a trade finds its match among equal ones", 1),
+        ("a small payment waits for a large one", 2),
+        ("a part of a circle settles", 4),
+        ("a statement is checked", 40),
+    ] {
+        assert!(tally(&reports, what) >= floor, "{what}: {} times", tally(&reports, what));
+    }
+    assert!(reports.iter().map(|report| report.faults).sum::<u64>() >= 50);
+}
+
+#[test]
+fn a_day_keeps_its_promises_on_a_private_ledger() {
+    let reports = simulate_many(seeds().div_ceil(12), &SimulationOptions { private: true, ..day(101) });
+    assert!(tally(&reports, "a trade settles between two desks") > 0);
+}
+
+#[test]
+fn a_seed_of_a_day_has_one_trace() {
+    assert_eq!(simulate(&day(1)).trace_hash, simulate(&day(1)).trace_hash);
+}
