@@ -100,7 +100,7 @@ fn count_of(day: &DaySums, state: KeptState) -> u64 {
 
 async fn waiting(visit: &Visit, state: KeptState, title: &str, count: u64) -> Result<Markup, Problem> {
     let limit = Some(usize::try_from(count).map_or(ROWS, |count| count.min(ROWS)));
-    let search = KeptSearch { state: Some(state), limit, ..KeptSearch::default() };
+    let search = KeptSearch { state: Some(state), limit, is_of_today: true, ..KeptSearch::default() };
     let page = visit.desk.engine.day().list(&visit.sight(), &search).await?;
     Ok(html! {
         section .card id=(state.name()) {
@@ -139,7 +139,7 @@ fn sums(visit: &Visit, day: &DaySums) -> Markup {
             }
             p #matched .hint { (counted(matched, "side of a trade has", "sides of trades have")) " matched." }
             @if let Some(settled) = settled { (amounts("delivered", "Delivered", settled)) }
-            @if day.netted.instructions > 0 { (amounts("netted", "Freed by netting", &day.netted)) }
+            @if day.netted.instructions > 0 { (amounts("netted", "Settled by netting", &day.netted)) }
             @if let Some(lacking) = states.iter().find(|sum| sum.state == KeptState::LackingFunds) {
                 (amounts("stuck", "Waiting for funds", lacking))
             }

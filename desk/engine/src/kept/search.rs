@@ -1,7 +1,7 @@
 //! Finds kept instructions, and adds up the day.
 
 use client::visible_text;
-use ledger::{AssetType, Party};
+use ledger::{AssetType, LogTime, Party};
 use proto::Problem;
 use serde::{Deserialize, Serialize};
 use utoipa::{IntoParams, ToSchema};
@@ -52,6 +52,10 @@ pub struct KeptSearch {
     #[serde(skip)]
     #[param(ignore)]
     pub file: Option<u64>,
+    /// It is open, or has ended today.
+    #[serde(skip)]
+    #[param(ignore)]
+    pub is_of_today: bool,
 }
 
 /// A page of kept instructions.
@@ -101,6 +105,7 @@ struct KeptFilter<'a> {
     asset: Option<AssetType>,
     days: [Option<SettlementDate>; 2],
     file: Option<u64>,
+    ended_since: Option<LogTime>,
 }
 
 impl Day {
@@ -227,6 +232,7 @@ impl Day {
             asset,
             days: [day("from", &search.from)?, day("to", &search.to)?],
             file: search.file,
+            ended_since: search.is_of_today.then(|| self.time_zone().start_of(self.today())),
         })
     }
 
@@ -242,6 +248,7 @@ impl Day {
         signers.iter().any(|party| filter.sight.includes(party))
             && filter.party.is_none_or(|party| signers.contains(&party))
             && filter.file.is_none_or(|file| entry.file == Some(file))
+            && entry.end.as_ref().is_none_or(|(_, time)| Some(*time) >= filter.ended_since)
             && filter.asset.is_none_or(|asset| legs.iter().any(|leg| leg.asset == asset))
             && filter.amount.as_ref().is_none_or(|amount| legs.iter().any(|leg| amount.may_be(leg)))
             && (from.is_none() || day() >= from)

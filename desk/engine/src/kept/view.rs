@@ -94,7 +94,7 @@ pub struct KeptSettlement {
     pub position: String,
     /// What the party has given. Cash is the seller's amount.
     pub delivered: String,
-    /// Whether it could settle only together with others.
+    /// Whether it has settled in a set that could not settle one by one.
     pub netted: bool,
 }
 
