@@ -273,3 +273,15 @@ fn a_settlement_that_another_ledger_lacks_is_put_on_hold() {
         assert_eq!(desk.get("day").await["states"][6]["instructions"], 0);
     });
 }
+
+#[test]
+fn what_another_desk_has_just_settled_cannot_be_cancelled() {
+    with_desk(async |desk, ledger, folder| {
+        let other = TestDesk::open(ledger, folder, "second").await;
+        for reference in ["P-1", "P-2", "P-3", "P-4"] {
+            desk.keep(changed(&pay(reference, "1 USD"), json!({ "hold": true }))).await;
+            other.settle(pay(reference, "1 USD")).await;
+            assert_eq!(desk.change(&format!("{reference}/cancel")).await["code"], 423);
+        }
+    });
+}

@@ -393,3 +393,14 @@ fn the_page_keeps_a_file_and_another_person_approves_it_with_one_button() {
         desk.until_state("B", "lacking_funds").await;
     });
 }
+
+#[test]
+fn a_row_that_amends_leaves_a_hold() {
+    with_desk(async |desk, _, _| {
+        for row in [("A", "1.00", "on hold"), ("A", "2.00", "amended")] {
+            text(&desk, KEEP, &[], &payments(&[row])).await;
+        }
+        let kept = desk.get("instructions/A").await;
+        assert_eq!([&kept["state"], &kept["deliver"]], ["on_hold", "2.00 USD"]);
+    });
+}

@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use client::testkit::LocalLedger;
 use desk::{DeskOptions, KeyFolder};
+use desk_engine::{DeskLocations, back_up};
 use serde_json::{Value, json};
 
 use crate::fixture::{TestDesk, changed, options, run_process, texts, with_desk};
@@ -22,14 +23,18 @@ pub(crate) fn sell(reference: &str, changes: Value) -> Value {
     changed(&buy(reference, side), changes)
 }
 
+/// A desk with the key of one party.
+async fn desk_of(ledger: &LocalLedger, folder: &Path, party: &str, name: &str) -> TestDesk {
+    let keys = Arc::new(KeyFolder(folder.join(party).join("keys")));
+    let options = DeskOptions { keys, address_book: folder.join(party).join("book.toml"), ..options(folder, name) };
+    TestDesk::with(ledger, options).await.unwrap()
+}
+
 /// Alice's desk and Bob's, each with only its own key.
 async fn two_desks(ledger: &LocalLedger, folder: &Path) -> [TestDesk; 2] {
     let mut desks = Vec::new();
     for name in ["alice", "bob"] {
-        let own = folder.join(name);
-        let keys = Arc::new(KeyFolder(own.join("keys")));
-        let options = DeskOptions { keys, address_book: own.join("book.toml"), ..options(folder, name) };
-        desks.push(TestDesk::with(ledger, options).await.unwrap());
+        desks.push(desk_of(ledger, folder, name, name).await);
     }
     for (own, name, symbol, decimals, amount) in [(0, "alice", "USD", 2, "1000 USD"), (1, "bob", "BOND", 0, "50 BOND")]
     {
@@ -130,5 +135,43 @@ fn an_offer_is_made_again_under_another_reference_and_a_rejected_one_waits_for_a
         seller.until_state("S-1", "settled").await;
         let references = texts(&seller.get("settlements/S-1").await["references"], "/reference");
         assert_eq!(references, ["S-1 (offer 1)", "S-1 (offer 2)", "S-1 (offer 3)", "B-1"]);
+    });
+}
+
+#[test]
+fn a_sellers_reference_has_one_offer_at_all_desks_and_after_a_backup() {
+    let (ledger, folder) = (LocalLedger::new("desk"), tempfile::tempdir().unwrap());
+    let folder = folder.path();
+    run_process(async {
+        let [buyer, seller] = two_desks(&ledger, folder).await;
+        seller.keep(sell("S-1", json!({}))).await;
+        back_up(&folder.join("bob"), DeskLocations::default(), &folder.join("copy"), &|_, _| {}).unwrap();
+        seller.post_ok("instructions/S-1/amend", json!({ "deliver": "6 BOND" })).await;
+
+        let second = desk_of(&ledger, folder, "bob", "second").await;
+        assert_eq!(second.post("instructions", sell("S-1", json!({}))).await["code"], 419);
+        buyer.settle(buy("other", json!({ "action": "propose", "receive": "9 BOND" }))).await;
+        let acceptance = json!({ "action": "accept", "deliver": "9 BOND", "counterparty_reference": "other" });
+        assert_eq!(second.refusal(sell("S-1", acceptance)).await, 419);
+    });
+    run_process(async {
+        let restored = desk_of(&ledger, folder, "bob", "copy").await;
+        assert_eq!(restored.change("S-1/cancel").await["state"], "cancelled");
+        assert_eq!(restored.free("bob").await, ["50 BOND"]);
+        // nothing has used it
+        restored.settle(sell("S-1", json!({ "action": "pay", "receive": null }))).await;
+    });
+}
+
+#[test]
+fn a_kept_sale_settles_with_a_buyer_that_does_not_keep() {
+    at_one_desk_and_at_two(async |buyer, seller| {
+        seller.keep(sell("S-1", json!({}))).await;
+        buyer.settle(buy("B-1", json!({ "action": "propose" }))).await;
+        assert_eq!(seller.until_state("S-1", "settled").await["counterparty_reference"], "B-1");
+        buyer.settle(buy("B-2", json!({ "action": "propose" }))).await;
+        seller.keep(sell("S-2", json!({}))).await;
+        seller.until_state("S-2", "settled").await;
+        assert_eq!(seller.free("bob").await, ["200.00 USD", "40 BOND"]);
     });
 }

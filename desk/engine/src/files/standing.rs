@@ -19,6 +19,7 @@ use proto::Problem;
 use crate::error::EngineError;
 use crate::instruction::FurtherReferences;
 use crate::journal::Journal;
+use crate::kept::offer::OfferReference;
 use crate::lookup::Lookup;
 use crate::record::{SettlementRecord, SettlementStatus};
 
@@ -283,6 +284,7 @@ pub(super) fn matched(first: &SettlementReference) -> SettlementReference {
 /// The message by which a party has come to a settlement.
 pub(super) fn instruction_of<'a>(record: &'a SettlementRecord, party: &Party) -> Option<&'a str> {
     let second = references_of(record, party).nth(1).filter(|second| !is_release(second))?.as_str();
+    let second = Some(second).filter(|second| OfferReference::read(second).is_none())?;
     Some(second.strip_suffix(" (TxId)").unwrap_or(second))
 }
 

@@ -7,6 +7,7 @@ use ledger::{Party, SettlementReference};
 use rusqlite::{Connection, Result, params};
 
 use super::tables::JournalTables;
+use crate::kept::offer::OfferReference;
 use crate::record::SettlementRecord;
 
 impl JournalTables<'_> {
@@ -23,11 +24,14 @@ impl JournalTables<'_> {
         Ok(())
     }
 
-    /// Whether the row of this reference leads to one that only looks like it.
+    /// Whether the row of this reference leads to one that only looks like it, or to an offer.
     fn is_second_row(&self, party: &Party, reference: &SettlementReference) -> Result<bool> {
         let query = "SELECT record FROM given JOIN events USING (position) WHERE reference = ? AND party = ?";
         let record: Option<SettlementRecord> = self.one(query, params![reference.as_str(), party.as_bytes()])?;
-        Ok(record.is_some_and(|record| record.given_as(party, reference).is_some_and(|(given, _)| given != reference)))
+        Ok(record.is_some_and(|record| match record.given_as(party, reference) {
+            Some((given, _)) => given != reference,
+            None => OfferReference::of(&record).is_some(),
+        }))
     }
 }
 

@@ -166,7 +166,26 @@ impl JournalTables<'_> {
         for (party, reference) in &event.references {
             self.add_given(party, reference, position)?;
         }
-        OfferReference::used_by(&record).map_or(Ok(()), |(seller, own)| self.add_given(&seller, &own, position))
+        self.note_offer(&record)
+    }
+
+    /// A seller's own reference stands for its offer while that is open, and for good once it has settled.
+    fn note_offer(&self, record: &SettlementRecord) -> Result<()> {
+        let Some((seller, own)) = OfferReference::own_of(record) else { return Ok(()) };
+        match record.status() {
+            SettlementStatus::Open if !matches!(self.of_reference(&seller, &own)?, ReferenceState::Unused) => Ok(()),
+            SettlementStatus::Open | SettlementStatus::Settled => {
+                self.add_given(&seller, &own, integer(record.position))
+            }
+            SettlementStatus::Unknown => Ok(()),
+            SettlementStatus::Rejected | SettlementStatus::Withdrawn | SettlementStatus::Expired => {
+                let ended = "DELETE FROM given WHERE reference = ? AND party = ?
+                             AND position IN (SELECT position FROM events WHERE terms = ?)";
+                let is_its_own = record.given_to(&seller, &own).is_some();
+                let row = params![own.as_str(), seller.as_bytes(), record.terms.as_ref().map(TermsId::as_bytes)];
+                if is_its_own { Ok(()) } else { self.execute(ended, row) }
+            }
+        }
     }
 
     pub(super) fn of_terms(&self, terms: &TermsId) -> Result<Option<SettlementRecord>> {

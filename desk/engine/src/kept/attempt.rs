@@ -13,7 +13,7 @@ use tokio::time::sleep;
 use super::Day;
 use super::book::{Attempt, AttemptWork};
 use super::entry::KeptEntry;
-use super::offer::OfferReference;
+use super::offer::{OfferReference, is_locked_by};
 use super::scheduler::RETRY_PAUSE;
 use crate::error::{EngineError, disk_failed};
 use crate::instruction::{Commitment, ProposalName};
@@ -101,7 +101,10 @@ impl Day {
                 self.settler.accept_kept(party, reference, &offer.terms, &offer.locked).await.map(Some)
             }
             AttemptWork::Offer(entry) => self.offer(entry).await.map(Some),
-            AttemptWork::Retract(entry) => self.retract(entry).await,
+            AttemptWork::Retract((party, terms)) => {
+                let (signer, name) = (self.names.signer(party)?, ProposalName::Terms(*terms));
+                self.proposals.cancel(&Sight::ALL, &signer, EventKind::Withdrawn, &name).await.map(Some)
+            }
         }
     }
 
@@ -111,8 +114,7 @@ impl Day {
         if used.is_some() {
             return Err(EngineError::ReferenceTaken("its reference is used".to_owned()));
         }
-        let is_open = |record: &&SettlementRecord| record.allocations.iter().any(|(_, locked)| locked.payer == party);
-        if let Some(open) = offered.as_ref().filter(is_open) {
+        if let Some(open) = offered.as_ref().filter(|record| is_locked_by(record, &party)) {
             return Ok(open.clone());
         }
         if self.lookup.has_gaps(&party)
@@ -125,8 +127,11 @@ impl Day {
         let mut offer = last.filter(|last| OfferReference { number: 0, ..*last } == first).unwrap_or(first);
         let reference = loop {
             let reference = offer.advance()?;
-            if self.lookup.recall(party, party, &reference).await?.is_none() {
-                break reference;
+            match self.lookup.recall(party, party, &reference).await? {
+                None => break reference,
+                // another desk has just made it
+                Some(made) if is_locked_by(&made, &party) => return Ok(made),
+                Some(_ended) => {}
             }
         };
         if is_planted(Flaw::OfferHasOwnTerms) {
@@ -135,11 +140,6 @@ impl Day {
         let end = self.gate.rules().zone.start_of(entry.last_day.plus(1));
         let open_for = Duration::from_millis(end.unix_millis().saturating_sub(self.client.now().unix_millis()).max(1));
         self.settler.commit_kept(&party, &reference, &Commitment::Propose(terms, open_for)).await
-    }
-
-    async fn retract(&self, entry: &KeptEntry) -> Result<Option<SettlementRecord>, EngineError> {
-        let (signer, name) = (self.names.signer(&entry.party())?, ProposalName::Terms(entry.terms().id()));
-        self.proposals.cancel(&Sight::ALL, &signer, EventKind::Withdrawn, &name).await.map(Some)
     }
 
     /// Sends the transactions of these instructions again until each has an outcome, and waits for the journal to have it. Returns

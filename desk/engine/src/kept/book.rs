@@ -43,8 +43,10 @@ pub(super) struct OpenEntry {
     is_pooled: bool,
     /// The date on which it has to be looked at again.
     wake_on: SettlementDate,
-    /// The position of the last event of its offers that was applied.
-    offer_position: u64,
+    /// All terms that were offered under its reference, by whichever desk: the position of the last event, and whether they are open.
+    offered: BTreeMap<TermsId, (u64, bool)>,
+    /// How it has settled, while an offer on other terms still has to be withdrawn.
+    settled: Option<KeptEnd>,
     /// They are told when it has been refreshed, or has ended.
     waiters: Vec<oneshot::Sender<()>>,
 }
@@ -53,6 +55,10 @@ impl OpenEntry {
     /// Whether the ledger may settle it without any further step of this desk.
     pub(super) const fn may_settle(&self) -> bool {
         self.attempt.is_some() || self.entry.is_offered
+    }
+
+    fn open_offers(&self) -> impl Iterator<Item = TermsId> {
+        self.offered.iter().filter(|(_, (_, is_open))| *is_open).map(|(terms, _)| *terms)
     }
 }
 
@@ -128,9 +134,9 @@ impl Book {
         self.sums.add(&counted, 1);
         self.stale.insert(number);
         let (rank, attempt, failure, waiters) = (None, None, None, Vec::new());
-        let (stops, is_pooled, offer_position) = (0, false, 0);
+        let (stops, is_pooled, offered, settled) = (0, false, BTreeMap::new(), None);
         let open =
-            OpenEntry { entry, counted, rank, attempt, failure, stops, is_pooled, wake_on, offer_position, waiters };
+            OpenEntry { entry, counted, rank, attempt, failure, stops, is_pooled, wake_on, offered, settled, waiters };
         self.entries.insert(number, open);
     }
 
@@ -210,7 +216,7 @@ impl Book {
         while self.is_started
             && let Some(number) = self.stale.pop_first()
         {
-            self.expire_if_late(number);
+            self.end_if_over(number);
             self.find_match(number);
             let members = self.members(number);
             self.enqueue(number, &members);
@@ -250,10 +256,23 @@ impl Book {
     }
 
     fn may_go_on(&self, open: &OpenEntry) -> bool {
-        self.obstacle(&open.entry).is_none() && open.stops == 0 && open.entry.last_day >= self.today
+        self.obstacle(&open.entry).is_none()
+            && open.stops == 0
+            && open.entry.last_day >= self.today
+            && open.settled.is_none()
     }
 
-    fn expire_if_late(&mut self, number: u64) {
+    /// An offer is withdrawn also if its terms are not those of the instruction, or the buyer has proposed the trade itself.
+    fn may_stay_offered(&self, open: &OpenEntry) -> bool {
+        let terms = open.entry.terms().id();
+        self.may_go_on(open) && open.entry.partner.is_none() && open.open_offers().all(|offered| offered == terms)
+    }
+
+    fn end_if_over(&mut self, number: u64) {
+        let unoffered = self.entries.get_mut(&number).filter(|open| !open.entry.is_offered);
+        if let Some(settled) = unoffered.and_then(|open| open.settled.take()) {
+            return self.end(number, DESK, settled);
+        }
         let is_late = |open: &&OpenEntry| open.entry.last_day < self.today && !open.may_settle();
         if let Some(state) = self.entries.get(&number).filter(is_late).map(|open| open.entry.state) {
             self.end(number, DESK, KeptEnd::Expired(state));
@@ -280,7 +299,7 @@ impl Book {
         }
         let Some(open) = self.entries.get_mut(&number) else { return };
         let entry = &open.entry;
-        if open.is_pooled || entry.partner.is_some() || entry.makes_offers() || entry.approval == Approval::Awaited {
+        if open.is_pooled || entry.partner.is_some() || entry.approval == Approval::Awaited {
             return;
         }
         let Some(side) = entry.side() else { return };
@@ -348,10 +367,10 @@ impl Book {
         let obstacle = members.iter().find_map(|member| self.obstacle(&self.entries.get(member)?.entry));
         match (obstacle, open.rank) {
             _ if open.attempt.is_some() => KeptState::Settling,
-            _ if entry.is_offered && self.may_go_on(open) => KeptState::Unmatched,
+            _ if entry.is_offered && self.may_stay_offered(open) => KeptState::Unmatched,
             _ if entry.is_offered => KeptState::Settling,
             (Some(obstacle), _) => obstacle,
-            (None, _) if open.is_pooled => KeptState::Unmatched,
+            (None, _) if open.is_pooled && !entry.makes_offers() => KeptState::Unmatched,
             (None, Some(rank)) if self.queues.is_lacking(rank) => KeptState::LackingFunds,
             (None, _) => KeptState::Settling,
         }
@@ -359,7 +378,7 @@ impl Book {
 
     fn set_state(&mut self, number: u64) {
         let Some((state, must_retract)) = self.entries.get(&number).map(|open| {
-            (self.state_of(open), open.entry.is_offered && open.attempt.is_none() && !self.may_go_on(open))
+            (self.state_of(open), open.entry.is_offered && open.attempt.is_none() && !self.may_stay_offered(open))
         }) else {
             return;
         };

@@ -184,6 +184,9 @@ impl Day {
         let stops = usize::from(!matches!(change, KeptChange::Release | KeptChange::Approve));
         self.with_book(|book| book.touch(number).into_iter().for_each(|open| open.stops += stops));
         if stops > 0 && !is_planted(Flaw::StopAnsweredAtOnce) {
+            // another desk may have settled or offered it. While the ledger is down, a stop takes effect all the same
+            drop(self.follower.confirm().await);
+            drop(self.read_events().await);
             self.until(number, |open| !open.may_settle()).await;
         }
         let is_applied = self.with_book(|book| {

@@ -106,7 +106,7 @@ impl Day {
     ) -> Vec<Result<u64, EngineError>> {
         let drafts = requests.iter().map(|request| self.recorded_draft(caller, request)).collect::<Vec<_>>();
         let drafts: Vec<Result<Draft, EngineError>> = stream::iter(drafts).buffered(READING_MAX).collect().await;
-        if drafts.iter().flatten().any(|draft| draft.entry.is_remote && draft.entry.details.is_purchase()) {
+        if drafts.iter().flatten().any(|draft| draft.entry.is_remote && draft.entry.side().is_some()) {
             // so that it can choose among all offers that have been made. Without them it is kept all the same
             drop(self.follower.confirm().await);
             drop(self.read_events().await);
@@ -203,7 +203,8 @@ impl Day {
             return expect_repeat(&self.entry(number).await?, &draft.entry).map(Admission::Repeat);
         }
         self.complete(caller, &mut draft.entry, self.today())?;
-        match &draft.used {
+        let is_other = |offer: &&SettlementRecord| offer.terms != Some(draft.entry.terms().id());
+        match draft.used.as_ref().or(draft.offered.as_ref().filter(is_other)) {
             Some(record) if !draft.entry.has_settled_as(record) => Err(EngineError::ReferenceTaken(format!(
                 "{:?} stands for another instruction: see transaction {}",
                 draft.entry.reference.as_str(),

@@ -143,9 +143,11 @@ const LAST: SideId = SideId::Offer(u64::MAX);
 impl UnmatchedSides {
     /// Takes the side's match out, or else keeps the side.
     pub(super) fn match_or_insert(&mut self, id: SideId, side: Side) -> Option<SideId> {
-        let is_match = |(_, other): &(SideId, &Side)| side.differences(other).next().is_none();
+        // two proposals are for their senders to settle
+        let newest = if matches!(id, SideId::Offer(_)) { SideId::Kept(u64::MAX) } else { LAST };
+        let is_match = |(id, other): &(SideId, &Side)| *id <= newest && side.differences(other).next().is_none();
         let linked = self.linked(&side).find(is_match).map(|(other, _)| other);
-        if let Some(found) = linked.or_else(|| self.oldest_equal(&side)) {
+        if let Some(found) = linked.or_else(|| self.oldest_equal(&side, newest)) {
             self.remove(found);
             return Some(found);
         }
@@ -188,12 +190,14 @@ impl UnmatchedSides {
         ids.filter_map(|(_, _, id)| Some((*id, self.sides.get(id)?)))
     }
 
-    fn oldest_equal(&self, side: &Side) -> Option<SideId> {
+    fn oldest_equal(&self, side: &Side, newest: SideId) -> Option<SideId> {
         let bucket = (side.other_pair(), !side.is_buyer, side.security.asset, side.security.quantity, side.cash.asset);
         let fitting = self.buckets.get(&bucket)?.iter().filter(|((cash, tolerance, date, has_common), _)| {
             side.tolerates(*cash, *tolerance) && !differ(side.date, *date) && !(*has_common && side.common.is_some())
         });
-        let oldest = fitting.filter_map(|((cash, ..), ids)| Some((*cash != side.cash.quantity, *ids.first()?))).min();
+        let oldest = fitting
+            .filter_map(|((cash, ..), ids)| Some((*cash != side.cash.quantity, *ids.range(..=newest).next()?)))
+            .min();
         oldest.map(|(_, id)| id)
     }
 }

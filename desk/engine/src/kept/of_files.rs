@@ -189,7 +189,8 @@ impl Day {
         let is_held_by_file = entry.hold.as_deref().is_some_and(|why| why.starts_with(HELD_BY_FILE));
         let may_release = entry.details.signers().iter().all(|party| caller.may_act_for(party).is_ok());
         changes.extend(
-            (is_held_by_file && may_release && !wish.holds && entry.end.is_none()).then_some(KeptChange::Release),
+            (is_held_by_file && may_release && !wish.holds && !wish.amends && entry.end.is_none())
+                .then_some(KeptChange::Release),
         );
         Ok(changes)
     }

@@ -4,14 +4,14 @@
 //! date and the link of the common reference: `S-1 (offer 2, 2027-03-31, #9f86d081884c7d65)`. Its terms are those of the seller's own
 //! reference, and the ledger lets terms settle once.
 
-use ledger::{Allocation, EventKind, LogTime, Origin, Party, Quantity, SettlementReference, Terms};
+use ledger::{Allocation, EventKind, Leg, LogTime, Origin, Party, Quantity, SettlementReference, Terms};
 use proto::Problem;
 
 use super::calendar::SettlementDate;
 use super::entry::KeptEntry;
 use super::matching::{Side, link_of, security_and_cash};
 use crate::error::parsed;
-use crate::record::{SettlementRecord, SettlementStatus};
+use crate::record::SettlementRecord;
 
 /// The longest reference of a trade, in bytes. The rest is for what an offer adds.
 pub(super) const TRADE_REFERENCE_BYTES_MAX: usize = 88;
@@ -46,7 +46,7 @@ impl<'a> OfferReference<'a> {
         format!("{}{MARK}{}{date}{common})", self.own, self.number)
     }
 
-    pub(super) fn read(text: &'a str) -> Option<Self> {
+    pub(crate) fn read(text: &'a str) -> Option<Self> {
         let (own, rest) = text.strip_suffix(')')?.rsplit_once(MARK)?;
         let parts = || rest.split(", ");
         let common = parts().find_map(|part| u64::from_str_radix(part.strip_prefix('#')?, 16).ok());
@@ -63,19 +63,19 @@ impl<'a> OfferReference<'a> {
         })
     }
 
-    /// The seller's own reference, which counts as used once an offer has settled.
-    pub(crate) fn used_by(record: &'a SettlementRecord) -> Option<(Party, SettlementReference)> {
-        let (seller, offer) = Self::of(record).filter(|_| record.status() == SettlementStatus::Settled)?;
+    /// The seller's own reference for a settlement that it has offered.
+    pub(crate) fn own_of(record: &'a SettlementRecord) -> Option<(Party, SettlementReference)> {
+        let (seller, offer) = Self::of(record)?;
         Some((seller, offer.own.parse().ok()?))
     }
 }
 
-/// An open proposal in which a seller has locked its security, whether it has kept the trade or has only proposed it.
+/// An open proposal in which one side of a trade has locked its leg: the offer of a kept trade, or a plain proposal.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Offer {
     pub(super) terms: Terms,
     pub(super) locked: (Origin, Allocation),
-    /// The seller's own reference.
+    /// The proposer's own reference.
     pub(super) reference: SettlementReference,
     pub(super) side: Side,
 }
@@ -83,22 +83,36 @@ pub(super) struct Offer {
 impl Offer {
     pub(super) fn of(record: &SettlementRecord, now: LogTime) -> Option<Self> {
         let [security, cash] = security_and_cash(record.legs.as_slice().try_into().ok()?);
-        let seller = security.payer;
-        let is_sellers = |locked: &Allocation| {
-            [locked.payer, locked.return_to] == [seller; 2]
-                && record.legs.get(usize::from(locked.leg)) == Some(&security)
-                && locked.expires_at > now
+        let locked_for = |leg: Leg| {
+            let is_payers = |locked: &Allocation| {
+                [locked.payer, locked.return_to] == [leg.payer; 2]
+                    && record.legs.get(usize::from(locked.leg)) == Some(&leg)
+                    && locked.expires_at > now
+            };
+            record.allocations.iter().rfind(|(_, locked)| is_payers(locked)).copied()
         };
-        let locked = *record.allocations.iter().rfind(|(_, locked)| is_sellers(locked))?;
-        let (reference, date, common) = match OfferReference::of(record).filter(|(party, _)| *party == seller) {
+        let locked = locked_for(security).or_else(|| locked_for(cash))?;
+        let proposer = locked.1.payer;
+        let (reference, date, common) = match OfferReference::of(record).filter(|(party, _)| *party == proposer) {
             Some((_, offer)) => (offer.own.parse().ok()?, offer.date, offer.common),
-            None => (record.references.iter().find(|(party, ..)| *party == seller)?.1.clone(), None, None),
+            None => (record.references.iter().find(|(party, ..)| *party == proposer)?.1.clone(), None, None),
         };
-        let own = link_of(&reference);
-        let side = Side { is_buyer: false, security, cash, tolerance: Quantity::ZERO, date, own, common };
+        let (own, is_buyer) = (link_of(&reference), proposer != security.payer);
+        let side = Side { is_buyer, security, cash, tolerance: Quantity::ZERO, date, own, common };
         let terms = Terms { legs: record.legs.clone(), nonce: record.nonce };
-        ([cash.payer, cash.receiver] == [security.receiver, seller]).then_some(Self { terms, locked, reference, side })
+        let is_trade = [cash.payer, cash.receiver] == [security.receiver, security.payer];
+        is_trade.then_some(Self { terms, locked, reference, side })
     }
+
+    /// What whoever accepts it pays.
+    pub(super) const fn open_leg(&self) -> Leg {
+        if self.side.is_buyer { self.side.security } else { self.side.cash }
+    }
+}
+
+/// Whether a party has funds locked to the terms.
+pub(super) fn is_locked_by(record: &SettlementRecord, party: &Party) -> bool {
+    record.allocations.iter().any(|(_, locked)| locked.payer == *party)
 }
 
 #[cfg(test)]

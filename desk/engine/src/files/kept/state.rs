@@ -104,7 +104,7 @@ fn explanation(view: &KeptView) -> String {
     let near = view.near_matches.first().map(|near| {
         let fields =
             near.differences.iter().map(|it| format!("{} {}, not {}", it.field.replace('_', " "), it.theirs, it.ours));
-        format!("; its {:?} has {}", near.reference, fields.collect::<Vec<_>>().join(", and "))
+        format!("; {}'s {:?} has {}", view.counterparty, near.reference, fields.collect::<Vec<_>>().join(", and "))
     });
     let file =
         view.file.filter(|_| view.state == KeptState::AwaitingApproval).map(|file| format!(", with file {file}"));

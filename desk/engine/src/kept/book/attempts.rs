@@ -1,6 +1,6 @@
 //! What the book hands out to be tried on the ledger, and how it takes that back.
 
-use ledger::{Leg, Party, SettlementReference};
+use ledger::{Leg, Party, SettlementReference, TermsId};
 
 use super::Book;
 use crate::instruction::{Commitment, FurtherReferences};
@@ -29,7 +29,7 @@ pub(in crate::kept) enum AttemptWork {
     Offer(Box<KeptEntry>),
     Accept(Party, SettlementReference, Box<Offer>),
     /// Withdraws an offer.
-    Retract(Box<KeptEntry>),
+    Retract((Party, TermsId)),
 }
 
 /// Instructions that nothing else touches until [`Book::end_attempt`].
@@ -52,10 +52,11 @@ impl Book {
         while self.attempts < ATTEMPTS_MAX
             && let Some(number) = self.to_retract.pop_first()
         {
-            let Some(entry) = self.entries.get(&number).map(|open| Box::new(open.entry.clone())) else { continue };
+            let Some(open) = self.entries.get(&number) else { continue };
+            let offer = (open.entry.party(), open.open_offers().next().unwrap_or_else(|| open.entry.terms().id()));
             begun.push((
                 self.begin_attempt(&[number], Vec::new(), AttemptKind::Retraction),
-                AttemptWork::Retract(entry),
+                AttemptWork::Retract(offer),
             ));
         }
         let plan = self.queues.plan(ATTEMPTS_MAX.saturating_sub(self.attempts));
@@ -125,7 +126,7 @@ impl Book {
             AttemptWork::Commit(..) | AttemptWork::Retract(_) => Vec::new(),
             AttemptWork::Swap(swap) => swap.terms.legs,
             AttemptWork::Offer(entry) => vec![entry.details.deliver],
-            AttemptWork::Accept(_, _, offer) => vec![offer.side.cash],
+            AttemptWork::Accept(_, _, offer) => vec![offer.open_leg()],
         })
     }
 }

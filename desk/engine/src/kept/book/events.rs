@@ -6,7 +6,7 @@ use ledger::{EventKind, NoteId};
 use super::{AttemptKind, Book};
 use crate::kept::entry::{DESK, KeptEnd};
 use crate::kept::matching::SideId;
-use crate::kept::offer::{Offer, OfferReference};
+use crate::kept::offer::{Offer, OfferReference, is_locked_by};
 use crate::position::ReaderPosition;
 use crate::record::{SettlementRecord, SettlementStatus};
 
@@ -26,8 +26,9 @@ impl Book {
                 self.apply_use(*number, record);
             }
         }
-        let own = OfferReference::of(record).and_then(|(seller, offer)| Some((seller, offer.own.parse().ok()?)));
-        if let Some(number) = own.and_then(|(seller, own)| self.by_note.get(&NoteId::of_reference(&seller, &own))) {
+        if let Some(number) = OfferReference::own_of(record)
+            .and_then(|(seller, own)| self.by_note.get(&NoteId::of_reference(&seller, &own)))
+        {
             match record.status() == SettlementStatus::Settled {
                 true => self.apply_use(*number, record),
                 false => self.apply_to_seller(*number, record),
@@ -39,12 +40,17 @@ impl Book {
     pub(in crate::kept) fn apply_use(&mut self, number: u64, record: &SettlementRecord) {
         let Some(open) = self.entries.get_mut(&number) else { return };
         let transaction = record.transaction;
+        if let Some(terms) = record.terms.filter(|_| record.status() == SettlementStatus::Settled) {
+            open.offered.insert(terms, (record.position, false));
+            open.entry.is_offered = open.open_offers().count() > 0;
+            self.stale.insert(number);
+        }
         if !open.entry.has_settled_as(record) {
             let why = format!("its reference was used for something else, in transaction {transaction}. Cancel it");
             return self.suspend(number, &why);
         }
         let counterparty = open.entry.details.counterparty();
-        let theirs = OfferReference::used_by(record).into_iter();
+        let theirs = OfferReference::own_of(record).into_iter();
         let mut theirs =
             theirs.chain(record.references.iter().map(|(party, reference, _)| (*party, reference.clone())));
         if let Some((_, theirs)) = theirs.find(|(party, _)| *party == counterparty && open.entry.side().is_some()) {
@@ -52,7 +58,11 @@ impl Book {
             open.entry.partner = Some((side, theirs));
         }
         let (position, is_netted) = (ReaderPosition::of(record).to_string(), open.is_being_netted());
-        self.end(number, DESK, KeptEnd::Settled { transaction, position, legs: record.legs.clone(), is_netted });
+        let settled = KeptEnd::Settled { transaction, position, legs: record.legs.clone(), is_netted };
+        match open.entry.is_offered {
+            true => self.touch(number).into_iter().for_each(|open| open.settled = Some(settled.clone())),
+            false => self.end(number, DESK, settled),
+        }
     }
 
     /// Forgets the offers, while no instruction is open and no event is read.
@@ -69,7 +79,7 @@ impl Book {
         let known = self.offers_by_terms.get(&terms).copied();
         let is_open = record.status() == SettlementStatus::Open;
         let offer = is_open.then(|| Offer::of(record, self.now)).flatten();
-        let offer = offer.filter(|offer| self.names.is_own(&offer.side.cash.payer));
+        let offer = offer.filter(|offer| self.names.is_own(&offer.open_leg().payer));
         let is_same = |position| self.offers.get(&position).map(|(known, _)| known) == offer.as_ref();
         if known.is_some_and(|position| position > record.position || is_same(position)) {
             return;
@@ -87,12 +97,12 @@ impl Book {
     }
 
     fn apply_to_seller(&mut self, number: u64, record: &SettlementRecord) {
-        let Some(open) = self.entries.get_mut(&number) else { return };
-        if record.position < open.offer_position || record.terms != Some(open.entry.terms().id()) {
+        let (Some(open), Some(terms)) = (self.touch(number), record.terms) else { return };
+        if open.offered.get(&terms).is_some_and(|(position, _)| record.position < *position) {
             return;
         }
-        open.offer_position = record.position;
-        let is_offered = record.allocations.iter().any(|(_, locked)| locked.payer == open.entry.party());
+        open.offered.insert(terms, (record.position, is_locked_by(record, &open.entry.party())));
+        let is_offered = open.open_offers().count() > 0;
         if is_offered == open.entry.is_offered {
             return;
         }
