@@ -353,7 +353,7 @@ fn neither_proposals_nor_amendments_carry_a_large_sum_past_the_approval() {
         assert_eq!(desk.free("alice").await, ["1000.00 USD"]);
         let second = token(&desk, json!({ "name": "second" })).await;
         assert_eq!(approve(&second, &newest_file(&desk).await, "").await["approved"], 2);
-        desk.until_state("B", "settled").await;
+        assert_eq!(results(&desk, KEEP, &payments(&[("A", "60.00", ""), ("B", "60.00", "")])).await, ["settled"; 2]);
     });
 }
 
