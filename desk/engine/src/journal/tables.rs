@@ -173,10 +173,11 @@ impl JournalTables<'_> {
     fn note_offer(&self, record: &SettlementRecord) -> Result<()> {
         let Some((seller, own)) = OfferReference::own_of(record) else { return Ok(()) };
         match record.status() {
-            SettlementStatus::Open if !matches!(self.of_reference(&seller, &own)?, ReferenceState::Unused) => Ok(()),
-            SettlementStatus::Open | SettlementStatus::Settled => {
-                self.add_given(&seller, &own, integer(record.position))
+            SettlementStatus::Open => {
+                let row = params![own.as_str(), seller.as_bytes(), integer(record.position)];
+                self.execute("INSERT OR IGNORE INTO given VALUES (?, ?, ?)", row)
             }
+            SettlementStatus::Settled => self.add_given(&seller, &own, integer(record.position)),
             SettlementStatus::Unknown => Ok(()),
             SettlementStatus::Rejected | SettlementStatus::Withdrawn | SettlementStatus::Expired => {
                 let ended = "DELETE FROM given WHERE reference = ? AND party = ?

@@ -8,6 +8,7 @@ use utoipa::ToSchema;
 
 use super::calendar::SettlementDate;
 use super::matching::{Side, SideId, link_of, security_and_cash};
+use super::offer::OfferReference;
 use crate::record::{SettlementRecord, SettlementStatus};
 
 /// The steps of a history that are kept: the first, and the newest.
@@ -239,6 +240,16 @@ impl KeptEntry {
     /// Whether it reaches its counterparty by an offer on the ledger.
     pub(super) fn makes_offers(&self) -> bool {
         self.is_remote && self.details.action == KeptAction::Trade && !self.details.is_purchase()
+    }
+
+    /// Whether the settlement under its reference is an offer that has not settled. One that the journal has from the ledger's state,
+    /// and a plain proposal, are known by their terms.
+    pub(super) fn is_offered_by(&self, record: &SettlementRecord) -> bool {
+        let is_derived =
+            record.given_to(&self.party(), &self.reference).is_none() && OfferReference::of(record).is_some();
+        self.makes_offers()
+            && record.status() != SettlementStatus::Settled
+            && (is_derived || record.terms == Some(self.terms().id()))
     }
 
     /// Its side of a trade.

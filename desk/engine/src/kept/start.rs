@@ -81,14 +81,10 @@ impl Day {
         let mut offered = if entry.makes_offers() { self.journal.of_terms(entry.terms().id()).await? } else { None };
         let mut used = self.lookup.recall_all(&entry.references()).await?.into_iter().flatten().next();
         // it may have other terms, from another desk or from after a backup
-        let is_offer = |record: &mut SettlementRecord| {
-            let is_unsettled = record.status() != SettlementStatus::Settled;
-            entry.makes_offers()
-                && is_unsettled
-                && record.given_to(&entry.party(), &entry.reference).is_none()
-                && OfferReference::of(record).is_some()
-        };
-        offered = used.take_if(is_offer).filter(|record| is_locked_by(record, &entry.party())).or(offered);
+        offered = used
+            .take_if(|record| entry.is_offered_by(record))
+            .filter(|record| is_locked_by(record, &entry.party()))
+            .or(offered);
         if used.is_none() && self.may_have_missed(entry) {
             used = Box::pin(self.accepted_offer(entry)).await?;
         }

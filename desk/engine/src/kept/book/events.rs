@@ -39,6 +39,9 @@ impl Book {
     /// Applies the settlement that has used up a reference of an instruction.
     pub(in crate::kept) fn apply_use(&mut self, number: u64, record: &SettlementRecord) {
         let Some(open) = self.entries.get_mut(&number) else { return };
+        if open.entry.is_offered_by(record) {
+            return self.apply_to_seller(number, record);
+        }
         let transaction = record.transaction;
         if let Some(terms) = record.terms.filter(|_| record.status() == SettlementStatus::Settled) {
             open.offered.insert(terms, (record.position, false));
