@@ -14,7 +14,7 @@ mod zeros;
 
 use std::ops::Range;
 use std::path::Path;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, PoisonError};
 
 use client::BatchEvents;
@@ -48,6 +48,8 @@ pub struct Journal {
     is_verified: AtomicBool,
     /// Whether events have been added since the last checkpoint.
     has_grown: AtomicBool,
+    /// Counts the gaps after which proposals were taken from the ledger's state, perhaps behind what a reader has read.
+    adoptions: AtomicU64,
 }
 
 impl Journal {
@@ -75,6 +77,7 @@ impl Journal {
             gaps: watch::Sender::new(Arc::new(gaps)),
             is_verified: AtomicBool::new(false),
             has_grown: AtomicBool::new(false),
+            adoptions: AtomicU64::new(0),
         }))
     }
 

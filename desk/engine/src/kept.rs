@@ -34,6 +34,7 @@ mod search;
 mod of_files;
 
 use std::path::Path;
+use std::sync::atomic::AtomicU64;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
@@ -142,6 +143,8 @@ pub struct Day {
     changes: Keyed<tokio::sync::Mutex<()>>,
     /// The position after which the journal's events are new to the book; `None` while it does not follow them.
     events_read: tokio::sync::Mutex<Option<Option<u64>>>,
+    /// The adoptions of the journal that the book has seen.
+    adoptions_read: AtomicU64,
 }
 
 impl Day {
@@ -169,6 +172,7 @@ impl Day {
             last_number: tokio::sync::Mutex::new(stored.last_number),
             changes: Keyed::default(),
             events_read: tokio::sync::Mutex::default(),
+            adoptions_read: AtomicU64::new(0),
         })
     }
 

@@ -23,7 +23,12 @@ impl Journal {
             tables.execute("UPDATE origin SET adopted_at = ?", [integer(batch)])?;
             transaction.commit()
         };
-        self.run_unverified(write).await
+        self.run_unverified(write).await.map(|()| _ = self.adoptions.fetch_add(1, Ordering::Relaxed))
+    }
+
+    /// Changes when [`Self::adopt`] has run.
+    pub(crate) fn adoptions(&self) -> u64 {
+        self.adoptions.load(Ordering::Relaxed)
     }
 
     /// Notes what the ledger's state says of settlements. One that has ended gets an event of its own, at a free position before

@@ -1,14 +1,16 @@
 //! The task that moves the book on: it reads events and funds, and begins what is due.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use flaws::{Flaw, is_planted};
 use ledger::Party;
-use proto::Problem;
+use proto::{Problem, ProblemKind};
 use tokio::time::{Instant, sleep, timeout};
 
 use super::Day;
+use super::entry::KeptEntry;
 use super::funds::Amounts;
 use crate::journal::JournalSearch;
 
@@ -51,6 +53,9 @@ impl Day {
         let (mut swept_at, mut swept_batch, mut open_at) = (Instant::now(), 0, Instant::now());
         while open_at.elapsed() < LINGER {
             let batch = *reached.borrow_and_update();
+            if self.journal.adoptions() != self.adoptions_read.load(Ordering::Relaxed) {
+                Box::pin(self.read_after_gap()).await?;
+            }
             self.read_events().await?;
             let (attempts, reads, has_more) = self.with_book(|book| {
                 let funds = &mut book.queues.funds;
@@ -83,6 +88,24 @@ impl Day {
         if self.with_book(|book| book.entries.is_empty().then(|| book.forget_offers())).is_some() {
             *position = None;
         }
+        Ok(())
+    }
+
+    /// Offers that were made or have ended in a gap are no new events.
+    async fn read_after_gap(&self) -> Result<(), Problem> {
+        let adoptions = self.journal.adoptions();
+        self.read_offers().await?;
+        let offered: Vec<KeptEntry> = self.with_book(|book| {
+            book.entries.values().map(|open| &open.entry).filter(|entry| entry.is_offered).cloned().collect()
+        });
+        for entry in offered.chunks(1) {
+            match self.compare(entry).await {
+                // one lost outcome must not stop all other instructions
+                Err(lost) if lost.kind == ProblemKind::OutcomeUnknown => {}
+                compared => _ = compared?,
+            }
+        }
+        self.adoptions_read.store(adoptions, Ordering::Relaxed);
         Ok(())
     }
 
