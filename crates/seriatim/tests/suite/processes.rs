@@ -34,11 +34,11 @@ fn the_demo_kills_the_leader_and_loses_nothing() {
 
 #[test]
 fn the_demo_of_a_day_kills_the_desk_and_the_leader_and_its_books_add_up() {
-    let report = report(&seriatim(&["demo", "day", "--trades", "100", "--exit", "--json"]));
+    let report = report(&seriatim(&["demo", "day", "--exit", "--json"]));
     let instructions = |state: usize| report["evening"]["states"][state]["instructions"].as_u64().unwrap();
-    // awaiting approval, on hold, not due, and unmatched: a trade whose cash differs, and the seller of the unapproved one
-    assert_eq!([0, 1, 2, 3].map(instructions), [1, 2, 4, 3]);
-    assert_eq!(instructions(4) + instructions(6), 190);
+    // awaiting approval, on hold, not due, and unmatched: the trades whose cash differs, and the sellers of the unapproved ones
+    assert_eq!([0, 1, 2, 3].map(instructions), [2, 8, 40, 22]);
+    assert_eq!(instructions(4) + instructions(6), 1_928);
     assert!(instructions(6) > 0 && report["evening"]["netted"]["instructions"].as_u64() > Some(0));
     assert_eq!(report["faults"].as_array().unwrap().len(), 2);
 }

@@ -87,19 +87,24 @@ impl DayPlan {
             morning if !is_noon => (*holding, morning),
             morning => (*holding, if holding.0 < FIRMS.len() - SHORT_FIRMS { lacking - morning } else { 0 }),
         };
-        self.shortfalls.iter().map(share).filter(|(_, quantity)| *quantity > 0)
+        // in parts that need no approval
+        let parts = |(holding, quantity): (Holding, i128)| {
+            let left = std::iter::successors(Some(quantity), |left| Some(left - APPROVAL_ABOVE));
+            left.take_while(|left| *left > 0).map(move |left| (holding, left.min(APPROVAL_ABOVE)))
+        };
+        self.shortfalls.iter().map(share).flat_map(parts)
     }
 
     /// The same as instructions.
     pub(super) fn funding(&self, is_noon: bool) -> Vec<Value> {
-        let issue = |((firm, asset), quantity): (Holding, i128)| {
-            let reference = format!("{}-{}-{}", if is_noon { "noon" } else { "opening" }, FIRMS[firm], ASSETS[asset].0);
+        let issue = |(number, ((firm, asset), quantity)): (usize, (Holding, i128))| {
+            let reference = format!("{}-{}", if is_noon { "NOON" } else { "OPENING" }, number + 1);
             json!({
                 "action": "issue", "reference": reference, "party": DEPOSITORY, "counterparty": FIRMS[firm],
                 "deliver": amount(asset, quantity),
             })
         };
-        self.funds(is_noon).map(issue).collect()
+        self.funds(is_noon).enumerate().map(issue).collect()
     }
 
     /// Both sides of all trades. A seller's comes some time after its buyer's.
