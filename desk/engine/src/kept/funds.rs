@@ -10,10 +10,12 @@ use tokio::time::Instant;
 
 /// Reads under way at most.
 const READS_MAX: usize = 8;
-/// Unless an instruction has asked for it, the pause after a read is this many times as long, so that payments are not slowed.
+/// A read for an arrival waits this many times as long as the last one took, so that payments are not slowed.
 const PAUSE_FACTOR: u32 = 9;
+/// The same for a read that no event has called for.
+const SWEEP_PAUSE_FACTOR: u32 = 99;
 /// What a party's first read is taken to cost at most.
-const FIRST_COST_MAX: Duration = Duration::from_millis(500);
+const FIRST_COST_MAX: Duration = Duration::from_millis(100);
 /// The shortest such pause.
 const PAUSE_MIN: Duration = Duration::from_millis(50);
 
@@ -43,15 +45,19 @@ struct PartyFunds {
     reading: Option<(u64, Amounts)>,
     /// How long the last read took.
     took: Option<Duration>,
-    rests_until: Option<Instant>,
+    /// When it ended, and what a read is taken to cost.
+    rest: Option<(Instant, Duration)>,
+    /// The assets that have been needed.
+    assets: BTreeSet<AssetType>,
 }
 
 #[derive(Debug, Default)]
 pub(super) struct Funds {
     parties: BTreeMap<Party, PartyFunds>,
-    /// Those to read at once, and those to read after their pause.
+    /// Those to read at once, those to read after their pause, and those to read after the longer one.
     urgent: BTreeSet<Party>,
     stale: BTreeSet<Party>,
+    swept: BTreeSet<Party>,
     reads: usize,
     /// Counts the reads that have begun.
     tick: u64,
@@ -76,8 +82,10 @@ impl Funds {
     }
 
     /// Follows a party's funds until [`Self::unwatch`], and has them read.
-    pub(super) fn watch(&mut self, party: Party) {
-        self.parties.entry(party).or_default().users += 1;
+    pub(super) fn watch(&mut self, (party, asset): Account) {
+        let funds = self.parties.entry(party).or_default();
+        funds.users += 1;
+        funds.assets.insert(asset);
         self.urgent.insert(party);
     }
 
@@ -101,19 +109,19 @@ impl Funds {
         self.unwatch(party);
     }
 
-    /// Notes that a party may have received something.
-    pub(super) fn suspect(&mut self, party: Party) {
-        if self.parties.contains_key(&party) {
+    /// Notes that an account may have received something.
+    pub(super) fn suspect(&mut self, (party, asset): Account) {
+        if self.parties.get(&party).is_some_and(|funds| funds.assets.contains(&asset)) {
             self.stale.insert(party);
         }
     }
 
     pub(super) fn suspect_all(&mut self) {
-        self.stale.extend(self.parties.keys());
+        self.swept.extend(self.parties.keys());
     }
 
     pub(super) fn has_reads_to_begin(&self) -> bool {
-        !self.urgent.is_empty() || !self.stale.is_empty()
+        !self.urgent.is_empty() || !self.stale.is_empty() || !self.swept.is_empty()
     }
 
     pub(super) fn is_being_read(&self) -> bool {
@@ -124,15 +132,21 @@ impl Funds {
     pub(super) fn begin_reads(&mut self) -> Vec<Party> {
         let now = Instant::now();
         let is_idle = |party: &&Party| self.parties.get(party).is_some_and(|funds| funds.reading.is_none());
-        let has_rested = |party: &&Party| self.parties.get(party).is_some_and(|it| it.rests_until <= Some(now));
-        let stale = self.stale.difference(&self.urgent).filter(has_rested);
-        let mut due: Vec<Party> = self.urgent.iter().chain(stale).filter(is_idle).copied().collect();
+        let has_rested = |party: &Party, factor: u32| {
+            let rest = self.parties.get(party).and_then(|funds| funds.rest);
+            rest.is_none_or(|(since, cost)| since + (cost * factor).max(PAUSE_MIN) <= now)
+        };
+        let stale = self.stale.iter().filter(|party| has_rested(party, PAUSE_FACTOR));
+        let swept = self.swept.iter().filter(|party| has_rested(party, SWEEP_PAUSE_FACTOR));
+        let due: BTreeSet<Party> = self.urgent.iter().chain(stale).chain(swept).filter(is_idle).copied().collect();
+        let mut due = Vec::from_iter(due);
         due.sort_by_key(|party| self.parties.get(party).map(|funds| funds.as_of));
         due.truncate(READS_MAX - self.reads);
         for party in &due {
             (self.tick, self.reads) = (self.tick + 1, self.reads + 1);
             self.urgent.remove(party);
             self.stale.remove(party);
+            self.swept.remove(party);
             self.parties.entry(*party).and_modify(|funds| funds.reading = Some((self.tick, funds.reserved.clone())));
         }
         due
@@ -149,8 +163,7 @@ impl Funds {
                 (funds.free, funds.as_of) = (Some(free), tick);
                 // one slow read says more about an outage than about their cost
                 let cost = took.min(funds.took.replace(took).unwrap_or(FIRST_COST_MAX));
-                let pause = (cost * PAUSE_FACTOR).max(PAUSE_MIN);
-                funds.rests_until = Some(Instant::now() + pause);
+                funds.rest = Some((Instant::now(), cost));
             }
             None => _ = self.urgent.insert(party),
         }
@@ -162,6 +175,7 @@ impl Funds {
             self.parties.remove(&party);
             self.urgent.remove(&party);
             self.stale.remove(&party);
+            self.swept.remove(&party);
         }
     }
 }

@@ -77,7 +77,7 @@ pub(super) struct QueuePlan {
 impl Queues {
     pub(super) fn insert(&mut self, rank: Rank, needs: Vec<Need>) {
         for need in &needs {
-            self.funds.watch(need.account.0);
+            self.funds.watch(need.account);
             self.join(rank, need);
             self.changed.insert(need.account);
         }

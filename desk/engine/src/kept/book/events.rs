@@ -15,10 +15,9 @@ impl Book {
     pub(in crate::kept) fn apply(&mut self, record: &SettlementRecord) {
         if record.event != EventKind::Proposed && !is_planted(Flaw::ArrivalUnnoticed) {
             let is_refund = record.status() != SettlementStatus::Settled;
-            record
-                .legs
-                .iter()
-                .for_each(|leg| self.queues.funds.suspect(if is_refund { leg.payer } else { leg.receiver }));
+            record.legs.iter().for_each(|leg| {
+                self.queues.funds.suspect((if is_refund { leg.payer } else { leg.receiver }, leg.asset))
+            });
         }
         self.apply_to_offers(record);
         for (party, reference, _) in &record.references {
