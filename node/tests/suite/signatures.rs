@@ -67,10 +67,13 @@ async fn a_node_that_spoils_a_signature_is_named_and_nothing_is_refuted() {
     let (client, nodes) = (cluster.client(), with_liar(&cluster, spoiling(&transaction)).await);
     let directory = tempfile::tempdir().unwrap();
     let prover = start(&nodes, 7, directory.path());
-    let newest = attested(&client).await;
+    let awaited = attested(&client).await;
     let faulty = prover.metrics().faulty_nodes;
     assert!(faulty.len() == 1 && faulty[&nodes[0]].contains(&transaction.id().to_string()), "{faulty:?}");
     prover.stop().await;
+    // a further batch may have been attested meanwhile
+    let newest = client.proof_status(Consistency::Linearizable).await.unwrap().attested_batch;
+    assert!(newest >= awaited);
     // one honest node is enough, because its signature is valid
     for given in [&nodes[..], &nodes[..2]] {
         let report = audit(&cluster, given, &[7]).await.unwrap();
