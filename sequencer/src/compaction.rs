@@ -11,7 +11,7 @@ use std::time::Duration;
 use flaws::{Flaw, is_planted};
 use seams::Compute;
 use tokio::sync::watch;
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, timeout};
 
 use crate::log_store;
 use crate::machine::Machine;
@@ -22,8 +22,8 @@ use crate::transfers::Transfers;
 
 /// Pause between two attempts. Long compared with the cost of a snapshot, short compared with the growth of the log.
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
-/// Time after which a snapshot is requested again. The request has no effect while one is being made.
-const SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(60);
+/// Time between two warnings about a snapshot that takes long.
+const WARNING_INTERVAL: Duration = Duration::from_secs(60);
 
 /// The dependencies of compaction.
 pub(crate) struct Compaction {
@@ -38,7 +38,7 @@ pub(crate) struct Compaction {
 
 impl Compaction {
     /// Runs until the node stops.
-    pub(crate) async fn run(mut self) {
+    pub(crate) async fn run(self) {
         let mut live_bytes = self.log.watch_live_bytes();
         let bytes_max = self.options.log_bytes_max;
         while live_bytes.wait_for(|bytes| *bytes > bytes_max).await.is_ok() {
@@ -52,13 +52,15 @@ impl Compaction {
 
     /// Makes one attempt. `excess` is the number of bytes by which the log exceeds its limit. `None` if the node has
     /// stopped.
-    async fn compact(&mut self, excess: u64) -> Option<()> {
+    async fn compact(&self, excess: u64) -> Option<()> {
         let (log, keep) = (Arc::clone(&self.log), self.options.log_bytes_keep);
         let position = seams::offload(&*self.compute, move || log.purge_position(keep)).await;
         let Ok(Some(position)) = position else { return Some(()) };
         let position = {
             let status = self.status.borrow();
-            let purge_limit = self.transfers.purge_limit(position, &status.replicated, excess);
+            // a snapshot cannot include what is not applied, and such entries may never be
+            let Some(applied) = status.applied else { return Some(()) };
+            let purge_limit = self.transfers.purge_limit(position, &status.replicated, excess).min(applied.index);
             if Some(purge_limit) <= status.purged {
                 return Some(());
             }
@@ -66,21 +68,30 @@ impl Compaction {
         };
         let durable = || self.machine.durable_index().max(is_planted(Flaw::PurgeBeforeFlush).then_some(position));
         if self.status.borrow().snapshot < Some(position) || durable() < Some(position) {
-            // waits for this snapshot however long it takes, because a new attempt would require a newer one
-            loop {
-                self.raft.trigger().snapshot().await.ok()?;
-                let made = self.status.wait_for(|status| status.snapshot >= Some(position));
-                match timeout(SNAPSHOT_TIMEOUT, made).await {
-                    Ok(Ok(_)) => break,
-                    Ok(Err(_closed)) => return None,
-                    Err(_elapsed) => tracing::warn!("a snapshot is taking long; the log grows until it is finished"),
-                }
-            }
+            self.snapshot_through(position).await?;
         }
         let Some(through) = durable().map(|durable| durable.min(position)) else {
             return Some(());
         };
         tracing::info!(through, "purging the log up to this entry");
         self.raft.trigger().purge_log(through).await.ok()
+    }
+
+    /// Waits for a snapshot that includes an applied entry, however long it takes, because a new attempt would require
+    /// a newer one. `None` if the node has stopped.
+    async fn snapshot_through(&self, index: u64) -> Option<()> {
+        let (mut status, mut warning_due) = (self.status.clone(), Instant::now() + WARNING_INTERVAL);
+        loop {
+            // the request has no effect while a snapshot is being made, which may be an older one
+            self.raft.trigger().snapshot().await.ok()?;
+            let made = status.wait_for(|status| status.snapshot >= Some(index));
+            if let Ok(made) = timeout(RETRY_INTERVAL, made).await {
+                return made.ok().map(drop);
+            }
+            if Instant::now() >= warning_due {
+                warning_due += WARNING_INTERVAL;
+                tracing::warn!("a snapshot is taking long; the log grows until it is finished");
+            }
+        }
     }
 }

@@ -131,6 +131,50 @@ fn a_snapshot_that_takes_long_under_load_is_made_once_and_shortens_the_log() {
 }
 
 #[test]
+fn a_log_that_fills_during_an_older_snapshot_is_shortened_by_the_next() {
+    simulate(1, async {
+        let mut cluster = ToyCluster::with(1, 1, bounded).await;
+        cluster.crash(1);
+        cluster.compute = Arc::new(Threads);
+        cluster.start(1).await;
+        cluster.write("first").await;
+        let machine = Arc::clone(&cluster.nodes[&1].machine);
+        machine.slow_snapshots(Duration::from_millis(4_500));
+        let node = cluster.node(1).clone();
+        drop(cluster.nodes[&1].group.spawn(async move { node.trigger_snapshot().await }));
+        eventually("the first snapshot to begin", || machine.snapshots() == 1).await;
+        for number in 0..300 {
+            cluster.write(&format!("{number:0100}")).await;
+        }
+        assert_eq!(cluster.status(1).snapshot, None);
+        tokio::time::sleep(Duration::from_secs(12)).await;
+        assert!(cluster.status(1).purged.is_some());
+    });
+}
+
+#[test]
+fn entries_that_are_never_committed_do_not_delay_compaction() {
+    simulate(1, async {
+        let cluster = ToyCluster::with(1, 3, bounded).await;
+        cluster.write("first").await;
+        let old = cluster.leader().await;
+        cluster.isolate(old);
+        let large = "x".repeat(100);
+        let proposals = (0..1_000).map(|_| propose(cluster.node(old), &large));
+        assert!(futures::future::join_all(proposals).await.iter().all(Result::is_err));
+        assert!(cluster.status(old).last_log > Some(600), "{:?}", cluster.status(old));
+        cluster.hub.heal();
+        cluster.agreement().await;
+        // fewer entries than were lost, and more than the log holds
+        for number in 0..300 {
+            cluster.write(&format!("{number:0100}")).await;
+        }
+        tokio::time::sleep(Duration::from_secs(3)).await;
+        assert!(cluster.status(old).purged > Some(100), "{:?}", cluster.status(old));
+    });
+}
+
+#[test]
 fn a_follower_that_lags_beyond_the_log_gets_a_snapshot() {
     for seed in 0..10 {
         simulate(seed, async {
