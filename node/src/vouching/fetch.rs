@@ -21,8 +21,8 @@ pub(super) const PAUSE_MIN: Duration = Duration::from_millis(50);
 const PAUSE_MAX: Duration = Duration::from_secs(1);
 /// How long an attempt waits for members that are hashing, before it looks for members again.
 const HASHING_WAIT: Duration = Duration::from_secs(5);
-/// A member that stays behind a copy for this long is not waited for. It may need a state itself, or a commit that needs this node.
-const BEHIND_WAIT: Duration = Duration::from_secs(3);
+/// A member whose [`Gap`] lasts this long is not waited for. It may need a state itself, or the gap a commit that needs this node.
+const GAP_WAIT: Duration = Duration::from_secs(3);
 /// Time between two log lines about a wait or a transfer.
 const REPORT_INTERVAL: Duration = Duration::from_secs(10);
 /// How often each source is asked for a chunk before all that was fetched is given up.
@@ -50,8 +50,42 @@ struct VoucherPoll {
 struct FetchProgress {
     /// Rises above copies that too few members have.
     index_min: u64,
-    /// The members that have not reached a copy, with its index and the time at which they first said so.
-    behind: BTreeMap<NodeId, (u64, Instant)>,
+    /// The members that had passed the last copy without making it.
+    passed: BTreeSet<NodeId>,
+    gaps: BTreeMap<NodeId, Gap>,
+}
+
+/// A member and the leader have applied different entries, so they cannot vouch for the same state.
+#[derive(Debug)]
+struct Gap {
+    /// The entry that only one of them has reached.
+    index: u64,
+    /// Whether that is the member. It may know of commits of an earlier leader, which this one learns only by a commit of its own.
+    is_ahead: bool,
+    since: Instant,
+}
+
+impl FetchProgress {
+    /// The members have not vouched for the copy with this index.
+    fn note_poll(&mut self, poll: &VoucherPoll, leader: NodeId, index: u64, is_common: bool) {
+        if is_common && poll.hashing.is_empty() {
+            self.passed = poll.absent.iter().copied().filter(|node| *node != leader).collect();
+            if !self.passed.is_empty() {
+                self.index_min = index.saturating_add(1);
+            }
+        }
+        for node in &poll.behind {
+            self.gaps.entry(*node).or_insert(Gap { index, is_ahead: false, since: Instant::now() });
+        }
+    }
+
+    /// The leader cannot make a newer copy, so the older one is tried again.
+    fn note_standstill(&mut self) {
+        let index = std::mem::take(&mut self.index_min);
+        for node in std::mem::take(&mut self.passed) {
+            self.gaps.entry(node).or_insert(Gap { index, is_ahead: true, since: Instant::now() });
+        }
+    }
 }
 
 impl Vouching {
@@ -78,7 +112,7 @@ impl Vouching {
     /// The error says what is in the way, and what to do.
     async fn attempt(&self, offer: &StateOffer, progress: &mut FetchProgress) -> Result<(), String> {
         let (mut witnesses, leader) = (self.find_witnesses(offer).await, offer.leader());
-        witnesses.stuck = self.stuck_members(&witnesses, progress).await;
+        witnesses.stuck = self.stuck_members(&witnesses, leader, progress).await;
         let is_common = witnesses.able_to_vouch() >= VOUCHERS_MIN;
         let request = match is_common {
             true => VouchRequest::CommonCopy { index_min: offer.index.max(progress.index_min) },
@@ -90,7 +124,11 @@ impl Vouching {
                  --accept-state if this node has one"
             ));
         };
-        let Some(VouchAnswer::Copy { index }) = self.ask(leader, at, request).await else {
+        let answer = self.ask(leader, at, request).await;
+        let Some(VouchAnswer::Copy { index }) = answer else {
+            if answer.is_some() {
+                progress.note_standstill();
+            }
             return Err(format!(
                 "the leader, node {leader}, has not copied its state. If that lasts, transfer leadership"
             ));
@@ -107,12 +145,7 @@ impl Vouching {
             pause = PAUSE_MAX.min(pause * 2);
         };
         let Some(plan) = plan else {
-            if is_common && !poll.absent.is_empty() && poll.hashing.is_empty() {
-                progress.index_min = index.saturating_add(1);
-            }
-            for node in &poll.behind {
-                progress.behind.entry(*node).or_insert((index, Instant::now()));
-            }
+            progress.note_poll(&poll, leader, index, is_common);
             return Err(poll.obstacle(&witnesses, leader, index));
         };
         let import = self.download(&witnesses, index, &plan).await?;
@@ -122,16 +155,23 @@ impl Vouching {
         Ok(())
     }
 
-    /// The members that are still behind a copy after [`BEHIND_WAIT`]. Forgets those that have reached it.
-    async fn stuck_members(&self, witnesses: &Witnesses, progress: &mut FetchProgress) -> BTreeSet<NodeId> {
-        for (node, (index, since)) in std::mem::take(&mut progress.behind) {
-            if let Some(at) = witnesses.reached.get(&node)
-                && let Some(VouchAnswer::Behind) = self.ask(node, at, VouchRequest::Voucher { index }).await
+    /// The members whose gap has lasted for [`GAP_WAIT`]. Forgets the gaps that have closed.
+    async fn stuck_members(
+        &self,
+        witnesses: &Witnesses,
+        leader: NodeId,
+        progress: &mut FetchProgress,
+    ) -> BTreeSet<NodeId> {
+        for (node, gap) in std::mem::take(&mut progress.gaps) {
+            let lagging = if gap.is_ahead { leader } else { node };
+            if let Some(at) = witnesses.reached.get(&lagging)
+                && let Some(VouchAnswer::Behind) =
+                    self.ask(lagging, at, VouchRequest::Voucher { index: gap.index }).await
             {
-                progress.behind.insert(node, (index, since));
+                progress.gaps.insert(node, gap);
             }
         }
-        progress.behind.iter().filter(|(_, (_, since))| since.elapsed() >= BEHIND_WAIT).map(|(node, _)| *node).collect()
+        progress.gaps.iter().filter(|(_, gap)| gap.since.elapsed() >= GAP_WAIT).map(|(node, _)| *node).collect()
     }
 
     async fn poll(&self, witnesses: &Witnesses, leader: NodeId, index: u64) -> VoucherPoll {
@@ -309,7 +349,8 @@ impl VoucherPoll {
         let remedy = match Vec::from_iter(&witnesses.stuck) {
             stuck if stuck.is_empty() => "Start another one, or add it to --members".to_owned(),
             stuck => format!(
-                "Nodes {stuck:?} are behind, too: wait if `seriatim admin status` shows them catching up, or start another member"
+                "Nodes {stuck:?} are at another log entry than the leader: wait if `seriatim admin status` shows them catching up, or \
+                 start another member"
             ),
         };
         match offered {

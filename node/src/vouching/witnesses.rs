@@ -22,7 +22,7 @@ pub(super) struct Witnesses {
     pub(super) trusted: BTreeMap<NodeId, Option<Party>>,
     /// The nodes that have answered with a state that has governors, trusted or not.
     pub(super) reached: BTreeMap<NodeId, Address>,
-    /// Those of them that stay behind, and so cannot vouch.
+    /// Those of them that stay behind the leader or ahead of it, and so cannot vouch.
     pub(super) stuck: BTreeSet<NodeId>,
 }
 

@@ -257,7 +257,7 @@ async fn a_member_does_not_wait_for_the_voucher_of_one_that_needs_a_state_too() 
     for node in [3, 4] {
         cluster.start_node(node).await;
     }
-    let warning = waits(&cluster, 3, "Nodes [4] are behind, too").await;
+    let warning = waits(&cluster, 3, "Nodes [4] are at another log entry").await;
     let hash: Hash = warning.split([' ', '.']).find_map(|word| word.parse().ok()).unwrap();
     cluster.stop_node(3).await;
     cluster.start_node_with(3, |config| config.accepted_state = Some(hash)).await;
