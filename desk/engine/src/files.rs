@@ -15,6 +15,7 @@ mod mappings;
 mod plan;
 mod planned;
 mod repeats;
+mod amendments;
 mod counterparts;
 mod lines;
 mod execution;

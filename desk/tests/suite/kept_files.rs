@@ -404,3 +404,71 @@ fn a_row_that_amends_leaves_a_hold() {
         assert_eq!([&kept["state"], &kept["deliver"]], ["on_hold", "2.00 USD"]);
     });
 }
+
+#[test]
+fn an_amendment_keeps_what_the_other_rows_of_its_file_state() {
+    with_desk(async |desk, _, _| {
+        let header = "reference,payer,payee,amount,currency,status,settlement date,priority\n";
+        desk.post_ok("settings", json!({ "time_zone": "Etc/GMT-14" })).await;
+        let later = desk.get("day").await["date"].as_str().unwrap().to_owned();
+        desk.post_ok("settings", json!({ "time_zone": "Etc/GMT+12" })).await;
+        let file = format!(
+            "{header}A,alice,bob,1.00,USD,,{later},1\nA,alice,bob,2.00,USD,amended,,2\nA,alice,bob,3.00,USD,amended,,\n\
+             B,alice,bob,1.00,USD,on hold,,\nB,alice,bob,2.00,USD,amended,,\n\
+             C,alice,bob,1.00,USD,amended,,\nC,alice,bob,2.00,USD,amended,,\n"
+        );
+        for amount in ["3.00 USD", "4.00 USD"] {
+            let expected = ["not due", "not due", "not due", "on hold", "on hold", "307", "307"];
+            assert_eq!(results(&desk, KEEP, &file).await, expected);
+            let kept = desk.get("instructions/A").await;
+            assert_eq!(json!([kept["deliver"], kept["settlement_date"], kept["priority"]]), json!([amount, later, 2]));
+            // the same file does not undo this
+            desk.post_ok("instructions/A/amend", json!({ "deliver": "4.00 USD" })).await;
+        }
+        assert_eq!(desk.get("instructions/B").await["deliver"], "2.00 USD");
+        assert_eq!(desk.free("alice").await, ["1000.00 USD"]);
+    });
+}
+
+#[test]
+fn a_stop_withdraws_what_another_desk_has_proposed_under_the_reference() {
+    for (held, other, party, reference) in [(HELD_SELLER, BUYER, "firma", "HS-1"), (BUYER, SELLER, "firmb", "HB-1")] {
+        for (change, state) in [("cancel", "cancelled"), ("hold", "on_hold")] {
+            with_market(async |desk, ledger, folder| {
+                let (second, before) = (firm(ledger, folder, party).await, desk.free(party).await);
+                codes(&desk, held).await;
+                let plain = if party == "firma" { SELLER } else { BUYER };
+                assert_eq!(results(&second, "", &dated(plain)).await, ["open"]);
+                assert_eq!(desk.change(&format!("{reference}/{change}")).await["state"], state);
+                assert_eq!(desk.free(party).await, before);
+                let counterparty = firm(ledger, folder, if party == "firma" { "firmb" } else { "firma" }).await;
+                assert_ne!(results(&counterparty, "", &dated(other)).await, ["settled"]);
+                if change == "hold" {
+                    desk.change(&format!("{reference}/release")).await;
+                    let ended = desk.until_state(reference, "on_hold").await;
+                    assert!(ended["reason"].as_str().unwrap().contains("a proposal that has ended"), "{ended}");
+                }
+                assert_eq!(desk.free(party).await, before);
+            });
+        }
+    }
+}
+
+#[test]
+fn a_cancelled_instruction_does_not_hide_a_later_payment_under_its_reference() {
+    with_desk(async |desk, _, _| {
+        results(&desk, KEEP, &payments(&[("A", "3.00", "on hold")])).await;
+        assert_eq!(desk.change("A/cancel").await["reason"], "admin has cancelled it");
+        let transaction = desk.settle(pay("A", "3.00 USD")).await["transaction"].clone();
+        let reason = desk.change("A/cancel").await["reason"].to_string();
+        assert!(
+            reason.contains(&format!("is settled: see transaction {}", transaction.as_str().unwrap())),
+            "{reason}"
+        );
+        for query in [KEEP, ""] {
+            assert_eq!(results(&desk, query, &payments(&[("A", "3.00", "")])).await, ["settled"]);
+            assert_eq!(results(&desk, query, &payments(&[("A", "3.00", "cancelled")])).await, ["419"]);
+        }
+        assert_eq!(desk.free("alice").await, ["997.00 USD"]);
+    });
+}

@@ -164,6 +164,41 @@ fn a_sellers_reference_has_one_offer_at_all_desks_and_after_a_backup() {
 }
 
 #[test]
+fn a_backup_says_that_its_trade_has_settled_on_amended_terms() {
+    let (ledger, folder) = (LocalLedger::new("desk"), tempfile::tempdir().unwrap());
+    let folder = folder.path();
+    run_process(async {
+        let [buyer, seller] = two_desks(&ledger, folder).await;
+        seller.keep(sell("S-1", json!({}))).await;
+        back_up(&folder.join("bob"), DeskLocations::default(), &folder.join("copy"), &|_, _| {}).unwrap();
+        seller.post_ok("instructions/S-1/amend", json!({ "deliver": "6 BOND" })).await;
+        buyer.keep(buy("B-1", json!({ "receive": "6 BOND" }))).await;
+        seller.until_state("S-1", "settled").await;
+    });
+    run_process(async {
+        let restored = desk_of(&ledger, folder, "bob", "copy").await;
+        let held = restored.get("instructions/S-1").await;
+        assert!(held["reason"].as_str().unwrap().contains("its reference was used"), "{held}");
+        let cancelled = restored.change("S-1/cancel").await;
+        assert!(cancelled["reason"].as_str().unwrap().contains("under its reference is settled"), "{cancelled}");
+    });
+}
+
+#[test]
+fn a_row_cancels_an_offer_at_a_desk_that_does_not_keep_it() {
+    let (ledger, folder) = (LocalLedger::new("desk"), tempfile::tempdir().unwrap());
+    run_process(async {
+        let [_buyer, seller] = two_desks(&ledger, folder.path()).await;
+        seller.keep(sell("S-1", json!({}))).await;
+        let second = desk_of(&ledger, folder.path(), "bob", "second").await;
+        let file = "reference,side,counterparty,quantity,security,amount,currency,status\nS-1,sell,alice,5,BOND,100.00,USD,cancelled\n";
+        let report = &crate::files::reports(&second, "party=bob", file).await[0];
+        assert_eq!((&report["settlement"]["status"], report.get("problem")), (&json!("withdrawn"), None), "{report}");
+        assert_eq!(second.free("bob").await, ["50 BOND"]);
+    });
+}
+
+#[test]
 fn a_kept_sale_settles_with_a_buyer_that_does_not_keep() {
     at_one_desk_and_at_two(async |buyer, seller| {
         seller.keep(sell("S-1", json!({}))).await;

@@ -88,8 +88,12 @@ impl FileSession {
         let is_named =
             |line: &PlannedLine| line.plan.as_ref().is_ok_and(|plan| !matches!(plan.work, LineWork::Await(..)));
         let names = lines.iter().filter(|(line, _)| is_named(line)).flat_map(|(line, _)| &line.names);
-        let mut numbers =
-            self.runner.day.numbers_of(names.map(|name| (name.party, name.own().clone())).collect()).await?.into_iter();
+        let mut numbers = self
+            .runner
+            .day
+            .numbers_in_force(names.map(|name| (name.party, name.own().clone())).collect())
+            .await?
+            .into_iter();
         for (line, _) in lines {
             if is_named(line) {
                 line.known = line
@@ -177,13 +181,16 @@ impl FileSession {
         let mut numbers: Vec<u64> = line.known.iter().map(|(_, number)| *number).collect();
         numbers.dedup();
         // a line stops its instruction whatever else it says
-        let stop = LineWish { cancels: line.is_cancelled(), holds: line.is_held(), amends: false, terms: None };
+        let stop =
+            LineWish { cancels: line.is_cancelled(), holds: line.is_held(), amends: false, terms: None, as_new: None };
         let has_terms =
             !stop.cancels && line.superseded_by().is_none() && !line.is_contradicted() && only != Some(KeptPass::Stop);
         for is_stop in [true, false].into_iter().filter(|is_stop| !numbers.is_empty() && (*is_stop || has_terms)) {
             let terms =
                 line.plan.as_ref().ok().filter(|_| !is_stop).map(|plan| self.stated_terms(line, plan)).transpose()?;
-            let wish = LineWish { amends: line.kept.is_amendment, terms, ..stop.clone() };
+            let as_new =
+                line.amended.original.as_ref().zip(terms.clone()).map(|(original, terms)| original.fill(terms));
+            let wish = LineWish { amends: line.kept.is_amendment, terms, as_new, ..stop.clone() };
             for number in &numbers {
                 let mut changes = day.changes_for(&*self.caller, *number, &wish).await?;
                 changes.retain(|change| (KeptPass::of(change) == KeptPass::Stop) == is_stop);

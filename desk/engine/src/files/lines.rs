@@ -18,6 +18,7 @@ use tokio_stream::wrappers::ReceiverStream;
 use tokio_util::sync::CancellationToken;
 use trades::{FileLine, FileLines, FileReview, LineReason, LineStatus};
 
+use super::amendments::RowOptions;
 use super::kept::{Keeping, KeptPass};
 use super::matching::Matcher;
 use super::plan::{LinePlan, LineStage, Planner};
@@ -224,9 +225,13 @@ impl FileSession {
                 return Ok(());
             }
             for (line, _) in read.into_iter().filter(|(_, is_shared)| *is_shared) {
-                planned.push(self.planned(line).await);
+                let line = self.planned(line).await;
+                planned.push((self.row_options(&line), line));
             }
-            let note = |index: &FileIndex, line| index.note(&line).and_then(|()| index.note_side(&line));
+            let note = |index: &FileIndex, (options, line): (Option<RowOptions>, PlannedLine)| {
+                options.iter().try_for_each(|options| index.note_options(&line, options))?;
+                index.note(&line).and_then(|()| index.note_side(&line))
+            };
             self.with_index(move |index| planned.into_iter().try_for_each(|line| note(index, line))).await?;
         }
     }
@@ -248,6 +253,9 @@ impl FileSession {
                 if !names.is_empty() {
                     line.others = index.other_lines(line)?;
                     line.amended_by = if has_amendments { index.amended(line)? } else { None };
+                }
+                if line.amended_by == Some(line.number) {
+                    line.amended = index.amended_rows(line)?;
                 }
                 if let ([name], Some(_)) = (line.names.as_slice(), &line.message) {
                     line.counterpart = index.counterpart(name)?;

@@ -5,6 +5,7 @@ use ledger::{LogTime, Party};
 use proto::{Problem, ProblemKind};
 use trades::{FileLine, FurtherName, KeptTerms, LineDue, LineOrder, MessageKeys, NamedThing};
 
+use super::amendments::AmendedRows;
 use super::counterparts::Counterpart;
 use super::lines::FileSession;
 use super::plan::{LinePlan, LineWork};
@@ -30,6 +31,8 @@ pub(super) struct PlannedLine {
     pub(super) known: Vec<(Party, u64)>,
     /// The last line that amends its reference.
     pub(super) amended_by: Option<u64>,
+    /// Empty unless that is this one.
+    pub(super) amended: AmendedRows,
     /// One for each party that it acts for.
     pub(super) names: Vec<LineName>,
     pub(super) others: OtherLines,
@@ -107,6 +110,7 @@ impl FileSession {
             kept,
             known: Vec::new(),
             amended_by: None,
+            amended: AmendedRows::default(),
             plan,
             message,
             written,

@@ -11,9 +11,9 @@ use proto::Problem;
 use rusqlite::{Connection, OptionalExtension, Params, params};
 use trades::{FileLine, FileLines, LineDue, LineOrder};
 
-use super::counterparts;
 use super::planned::PlannedLine;
 use super::spool::{SpoolReader, spool_failed};
+use super::{amendments, counterparts};
 use crate::disk::DeskDisk;
 
 /// One transaction that never ends, without a journal: pages go to the file only when 2 MiB of cache are full.
@@ -68,7 +68,9 @@ pub(super) struct FileIndex(pub(super) Connection);
 
 impl FileIndex {
     pub(super) fn open(disk: &dyn DeskDisk, path: &Path) -> Result<Self, Problem> {
-        let connection = disk.scratch_database(path, &[TABLES, counterparts::TABLES].concat()).map_err(spool_failed)?;
+        let connection = disk
+            .scratch_database(path, &[TABLES, amendments::TABLES, counterparts::TABLES].concat())
+            .map_err(spool_failed)?;
         connection.set_prepared_statement_cache_capacity(32);
         Ok(Self(connection))
     }

@@ -187,6 +187,12 @@ impl FileSession {
         }
         match standings.own(name, false).await? {
             Some(own) if own.status() == SettlementStatus::Open => Err(still_open(failure)),
+            // a reference no longer stands for an offer that has ended
+            None => {
+                let Some(terms) = open.record.terms else { return Ok(None) };
+                let ended = self.runner.journal.of_terms(terms).await?;
+                Ok(ended.map(|record| Standing { reference: open.reference.clone(), record }))
+            }
             ended => Ok(ended),
         }
     }

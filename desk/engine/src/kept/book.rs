@@ -45,6 +45,8 @@ pub(super) struct OpenEntry {
     wake_on: SettlementDate,
     /// All terms that were offered under its reference, by whichever desk: the position of the last event, and whether they are open.
     offered: BTreeMap<TermsId, (u64, bool)>,
+    /// Those of them that were proposed with its legs by a desk that does not keep it.
+    proposed: Option<TermsId>,
     /// How it has settled, while an offer on other terms still has to be withdrawn.
     settled: Option<KeptEnd>,
     /// They are told when it has been refreshed, or has ended.
@@ -134,9 +136,21 @@ impl Book {
         self.sums.add(&counted, 1);
         self.stale.insert(number);
         let (rank, attempt, failure, waiters) = (None, None, None, Vec::new());
-        let (stops, is_pooled, offered, settled) = (0, false, BTreeMap::new(), None);
-        let open =
-            OpenEntry { entry, counted, rank, attempt, failure, stops, is_pooled, wake_on, offered, settled, waiters };
+        let (stops, is_pooled, offered, proposed, settled) = (0, false, BTreeMap::new(), None, None);
+        let open = OpenEntry {
+            entry,
+            counted,
+            rank,
+            attempt,
+            failure,
+            stops,
+            is_pooled,
+            wake_on,
+            offered,
+            proposed,
+            settled,
+            waiters,
+        };
         self.entries.insert(number, open);
     }
 
@@ -265,7 +279,9 @@ impl Book {
     /// An offer is withdrawn also if its terms are not those of the instruction, or the buyer has proposed the trade itself.
     fn may_stay_offered(&self, open: &OpenEntry) -> bool {
         let terms = open.entry.terms().id();
-        self.may_go_on(open) && open.entry.partner.is_none() && open.open_offers().all(|offered| offered == terms)
+        let is_its = |offered| offered == open.proposed.unwrap_or(terms);
+        let is_needed = open.entry.partner.is_none() || open.proposed.is_some();
+        self.may_go_on(open) && is_needed && open.open_offers().all(is_its)
     }
 
     fn end_if_over(&mut self, number: u64) {

@@ -2,7 +2,7 @@
 
 use borsh::{BorshDeserialize, BorshSerialize};
 use flaws::{Flaw, is_planted};
-use ledger::{Leg, LogTime, NoteId, Party, Quantity, SettlementReference, Terms, TransactionId};
+use ledger::{EventKind, Leg, LogTime, NoteId, Party, Quantity, SettlementReference, Terms, TransactionId};
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
@@ -250,6 +250,17 @@ impl KeptEntry {
         self.makes_offers()
             && record.status() != SettlementStatus::Settled
             && (is_derived || record.terms == Some(self.terms().id()))
+    }
+
+    /// Whether its party has proposed its legs without keeping them. The terms may have the nonce of another reference.
+    pub(super) fn is_proposed_by(&self, record: &SettlementRecord) -> bool {
+        record.given_to(&self.party(), &self.reference) == Some(EventKind::Proposed)
+            && record.has_legs(&self.details.legs())
+    }
+
+    /// Whether a token has asked for its hold, and not the desk.
+    pub(super) fn is_held_on_request(&self) -> bool {
+        self.hold.as_deref().is_some_and(|why| why.ends_with(" on hold"))
     }
 
     /// Its side of a trade.

@@ -21,6 +21,7 @@ use super::view::KeptView;
 use super::{Day, EXAMINATION_TIMEOUT};
 use crate::caller::Caller;
 use crate::error::EngineError;
+use crate::record::{SettlementRecord, SettlementStatus};
 use crate::sight::Sight;
 
 /// How the reason of a hold begins that a file has asked for. Only such a hold is released by a file.
@@ -57,6 +58,8 @@ pub(crate) struct LineWish {
     pub(crate) amends: bool,
     /// `None` if they do not count.
     pub(crate) terms: Option<StatedTerms>,
+    /// Those with which its file would keep it anew, if that has the amended row, too.
+    pub(crate) as_new: Option<StatedTerms>,
 }
 
 /// The kept instructions that a file has brought or amended, as they are now.
@@ -129,17 +132,40 @@ impl StatedTerms {
 }
 
 impl Day {
-    /// The instruction that has each of these references, also one that has ended.
-    pub(crate) async fn numbers_of(
+    /// The instruction that has each of these references. One that is cancelled or has expired counts until its reference is used.
+    pub(crate) async fn numbers_in_force(
         &self,
         references: Vec<(Party, SettlementReference)>,
     ) -> Result<Vec<Option<u64>>, Problem> {
-        self.store.numbers_of(references).await
+        let mut numbers = Vec::with_capacity(references.len());
+        for (reference, found) in references.iter().zip(self.store.states_of(references.clone()).await?) {
+            numbers.push(match found {
+                Some((_, true)) if self.use_of(reference).await?.is_some() => None,
+                found => found.map(|(number, _)| number),
+            });
+        }
+        Ok(numbers)
+    }
+
+    /// What is open or has settled under a reference, as far as the journal knows.
+    pub(super) async fn use_of(
+        &self,
+        (party, reference): &(Party, SettlementReference),
+    ) -> Result<Option<SettlementRecord>, Problem> {
+        let record = match self.journal.of_reference(*party, reference).await {
+            // its instruction has said so, and a person has ended it
+            Err(lost) if lost.kind == ProblemKind::OutcomeUnknown => None,
+            record => record?,
+        };
+        Ok(record.filter(|record| matches!(record.status(), SettlementStatus::Open | SettlementStatus::Settled)))
     }
 
     /// The parties that have kept something under a reference, with its number.
     pub(crate) async fn keepers_of(&self, reference: SettlementReference) -> Result<Vec<(Party, u64)>, Problem> {
-        self.store.users_of(reference).await
+        let users = self.store.users_of(reference.clone()).await?;
+        let numbers =
+            self.numbers_in_force(users.iter().map(|(party, _)| (*party, reference.clone())).collect()).await?;
+        Ok(users.into_iter().zip(numbers).filter_map(|((party, _), number)| Some((party, number?))).collect())
     }
 
     /// Whether a person has kept or changed an instruction under a party's reference at this time or later.
@@ -149,7 +175,9 @@ impl Day {
         reference: SettlementReference,
         time: ledger::LogTime,
     ) -> Result<bool, Problem> {
-        let Some(number) = self.numbers_of(vec![(party, reference)]).await?.pop().flatten() else { return Ok(false) };
+        let Some(number) = self.store.numbers_of(vec![(party, reference)]).await?.pop().flatten() else {
+            return Ok(false);
+        };
         Ok(self.entry(number).await?.history.iter().any(|step| step.time >= time && step.by != super::entry::DESK))
     }
 
@@ -166,13 +194,14 @@ impl Day {
             return Ok(if is_over { Vec::new() } else { vec![KeptChange::Cancel] });
         }
         // a hold that the desk has put after a restore is released in bulk, so it does not stand for this one
-        let is_held = entry.hold.as_deref().is_some_and(|why| why.ends_with(" on hold"));
+        let is_held = entry.is_held_on_request();
         let mut changes: Vec<_> =
             (wish.holds && !is_held && entry.end.is_none()).then_some(KeptChange::Hold).into_iter().collect();
         let Some(terms) = &wish.terms else { return Ok(changes) };
         let taken = |why: &str| EngineError::ReferenceTaken(format!("{:?} {why}", entry.reference.as_str()));
         match terms.over(&entry.details) {
             Some(stated) if stated == entry.details => {}
+            _ if wish.as_new.as_ref().is_some_and(|new| new.were_first(&entry)) => {}
             Some(stated) if wish.amends => {
                 let amendment = self.amendment_to(terms, &stated).await?;
                 if entry.history.iter().any(|step| step.what == amendment_step(&amendment)) {

@@ -156,12 +156,24 @@ impl KeptStore {
         &self,
         references: Vec<(Party, SettlementReference)>,
     ) -> Result<Vec<Option<u64>>, Problem> {
+        Ok(self.states_of(references).await?.into_iter().map(|found| found.map(|(number, _)| number)).collect())
+    }
+
+    /// The same, each with whether it is cancelled or has expired.
+    pub(super) async fn states_of(
+        &self,
+        references: Vec<(Party, SettlementReference)>,
+    ) -> Result<Vec<Option<(u64, bool)>>, Problem> {
         self.run(move |connection| {
-            let mut query = connection.prepare_cached("SELECT number FROM given WHERE reference = ? AND party = ?")?;
-            let mut number_of = |(party, reference): &(Party, SettlementReference)| {
-                query.query_row(params![reference.as_str(), party.as_bytes()], number_in).optional()
+            let mut query = connection.prepare_cached(
+                "SELECT number, state IN ('cancelled', 'expired') FROM given JOIN instructions USING (number)
+                 WHERE reference = ? AND party = ?",
+            )?;
+            let mut state_of = |(party, reference): &(Party, SettlementReference)| {
+                let key = params![reference.as_str(), party.as_bytes()];
+                query.query_row(key, |row| Ok((number_in(row)?, row.get(1)?))).optional()
             };
-            references.iter().map(&mut number_of).collect()
+            references.iter().map(&mut state_of).collect()
         })
         .await
     }

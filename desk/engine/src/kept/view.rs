@@ -194,7 +194,7 @@ impl Day {
             reference: text(&entry.reference),
             party: book.party_text(&entry.party()),
             state,
-            reason: self.reason(sight, &snapshot).await?,
+            reason: self.reason(sight, &snapshot).await? + &self.other_use(sight, entry).await?,
             understood: self.understood(entry).await?,
             action: details.action,
             counterparty: book.party_text(&details.counterparty()),
@@ -279,6 +279,22 @@ impl Day {
                 None => "it is being tried".to_owned(),
             },
         })
+    }
+
+    /// An instruction that has ended unsettled has not used up its references. Says what else has.
+    async fn other_use(&self, sight: &Sight, entry: &KeptEntry) -> Result<String, Problem> {
+        if !matches!(entry.state, KeptState::Cancelled | KeptState::Expired) {
+            return Ok(String::new());
+        }
+        for reference in entry.references().iter().filter(|(party, _)| sight.includes(party)) {
+            if let Some(record) = self.use_of(reference).await? {
+                let (status, transaction) = (record.status().name(), record.transaction);
+                return Ok(format!(
+                    ". But a settlement under its reference is {status}: see transaction {transaction}"
+                ));
+            }
+        }
+        Ok(String::new())
     }
 
     async fn lack(&self, sight: &Sight, snapshot: &KeptSnapshot) -> Result<String, Problem> {

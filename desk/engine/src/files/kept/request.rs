@@ -6,6 +6,7 @@ use trades::{CalendarDay, LineDue};
 
 use super::{Keeping, contradiction};
 use crate::error::{EngineError, parsed};
+use crate::files::amendments::RowOptions;
 use crate::files::lines::FileSession;
 use crate::files::plan::{LinePlan, LineWork, TRADE_EXPIRES_IN};
 use crate::files::planned::PlannedLine;
@@ -23,6 +24,13 @@ impl FileSession {
         is_of_kind && (self.keeping == Keeping::Asked || (self.keeping == Keeping::ForApproval && due != LineDue::Held))
     }
 
+    /// What a line may leave to an amendment in its file.
+    pub(in crate::files) fn row_options(&self, line: &PlannedLine) -> Option<RowOptions> {
+        let plan = line.plan.as_ref().ok().filter(|plan| self.traits.has_amendments && !plan.legs.is_empty())?;
+        self.stated_terms(line, plan).ok().map(RowOptions::of)
+    }
+
+    /// With what the file's earlier amendments state.
     pub(super) fn stated_terms(&self, line: &PlannedLine, plan: &LinePlan) -> Result<StatedTerms, Problem> {
         let day = |field, day: Option<CalendarDay>| {
             day.map(|day| parsed::<SettlementDate>(field, &day.to_string())).transpose()
@@ -32,14 +40,14 @@ impl FileSession {
             Some(instant) => Some(zone.date_at(instant)),
             None => day("settlement_date", line.kept.date)?,
         };
-        Ok(StatedTerms {
+        Ok(line.amended.amendments.fill(StatedTerms {
             legs: plan.legs.clone(),
             is_issue: matches!(&plan.work, LineWork::Instruct(it) if it.action == InstructionAction::Issue),
             common_reference: common_reference(line, plan),
             date,
             last_day: day("last_day", line.kept.last_day)?,
             priority: line.kept.priority,
-        })
+        }))
     }
 
     /// What a line has to keep that is not kept yet.
@@ -57,6 +65,7 @@ impl FileSession {
         }
         self.expect_keepable(line, plan).await?;
         let (terms, book) = (self.stated_terms(line, plan)?, self.planner.names().book());
+        let terms = line.amended.original.clone().unwrap_or_default().fill(terms);
         let mut amounts = [None, None];
         for leg in &plan.legs {
             amounts[usize::from(leg.payer != own.party)] =
@@ -108,7 +117,7 @@ impl FileSession {
         if let Some(other) = line.others.different.filter(|_| line.is_contradicted()) {
             return Err(contradiction(other));
         }
-        if line.kept.is_amendment && line.others.different.or(line.others.same).is_none() {
+        if line.kept.is_amendment && line.amended.original.is_none() {
             let why = "is not kept, so there is nothing to amend: send a new trade without the word that amends";
             return Err(Problem::bad_request("reference", why).into());
         }

@@ -41,14 +41,31 @@ impl Book {
         if open.entry.is_offered_by(record) {
             return self.apply_to_seller(number, record);
         }
-        let transaction = record.transaction;
-        if let Some(terms) = record.terms.filter(|_| record.status() == SettlementStatus::Settled) {
-            open.offered.insert(terms, (record.position, false));
+        let (transaction, is_settled) = (record.transaction, record.status() == SettlementStatus::Settled);
+        // an amendment may have changed its legs since
+        let is_proposal =
+            open.entry.is_proposed_by(record) || (open.proposed.is_some() && open.proposed == record.terms);
+        if let Some(terms) = record.terms.filter(|_| is_settled || is_proposal) {
+            if open.offered.get(&terms).is_some_and(|(position, _)| record.position < *position && !is_settled) {
+                return;
+            }
+            let is_open = !is_settled && is_locked_by(record, &open.entry.party());
+            open.offered.insert(terms, (record.position, is_open));
             open.entry.is_offered = open.open_offers().count() > 0;
             self.stale.insert(number);
+            if is_open {
+                // it stands for an offer, so that a stop withdraws it
+                open.proposed = Some(terms);
+                return;
+            }
         }
         if !open.entry.has_settled_as(record) {
-            let why = format!("its reference was used for something else, in transaction {transaction}. Cancel it");
+            let what = if is_proposal && !is_settled { "a proposal that has ended" } else { "something else" };
+            let why = format!("its reference was used for {what}, in transaction {transaction}. Cancel it");
+            // this says more than any other hold of the desk's
+            if !open.entry.is_held_on_request() && open.entry.hold.as_ref() != Some(&why) {
+                open.entry.hold = None;
+            }
             return self.suspend(number, &why);
         }
         let counterparty = open.entry.details.counterparty();

@@ -1,0 +1,89 @@
+//! What the rows of one file with the same reference add up to. An amendment keeps what it leaves out.
+
+use borsh::{BorshDeserialize, BorshSerialize};
+use ledger::SettlementReference;
+use ledger::identifier::canonical_bytes;
+use rusqlite::types::Type;
+use rusqlite::{OptionalExtension, params};
+
+use super::planned::PlannedLine;
+use super::repeats::FileIndex;
+use crate::kept::{SettlementDate, StatedTerms};
+
+pub(super) const TABLES: &str = "
+    CREATE TABLE options (
+        name TEXT, party BLOB, is_amendment INTEGER, options BLOB NOT NULL, PRIMARY KEY (name, party, is_amendment)
+    ) WITHOUT ROWID;";
+
+/// The terms that a row may leave out.
+#[derive(Debug, Clone, Default, BorshSerialize, BorshDeserialize)]
+pub(super) struct RowOptions {
+    common_reference: Option<SettlementReference>,
+    date: Option<SettlementDate>,
+    last_day: Option<SettlementDate>,
+    priority: Option<u8>,
+}
+
+/// What a file states about a reference, for the last row that amends it.
+#[derive(Debug, Clone, Default)]
+pub(super) struct AmendedRows {
+    /// In the rows that do not amend, if there are any.
+    pub(super) original: Option<RowOptions>,
+    pub(super) amendments: RowOptions,
+}
+
+impl RowOptions {
+    pub(super) fn of(terms: StatedTerms) -> Self {
+        let StatedTerms { common_reference, date, last_day, priority, .. } = terms;
+        Self { common_reference, date, last_day, priority }
+    }
+
+    /// The terms, with these options for those that they leave out.
+    pub(super) fn fill(&self, terms: StatedTerms) -> StatedTerms {
+        let Self { common_reference, date, last_day, priority } = Self::of(terms.clone()).or(self.clone());
+        StatedTerms { common_reference, date, last_day, priority, ..terms }
+    }
+
+    fn or(self, earlier: Self) -> Self {
+        Self {
+            common_reference: self.common_reference.or(earlier.common_reference),
+            date: self.date.or(earlier.date),
+            last_day: self.last_day.or(earlier.last_day),
+            priority: self.priority.or(earlier.priority),
+        }
+    }
+}
+
+impl FileIndex {
+    /// Call it in the order of the lines.
+    pub(super) fn note_options(&self, line: &PlannedLine, options: &RowOptions) -> rusqlite::Result<()> {
+        let is_amendment = line.kept.is_amendment;
+        let sum = options.clone().or(self.options(line, is_amendment)?.unwrap_or_default());
+        for (name, party) in line.keys() {
+            let row = params![name, party.as_ref().map(|party| party.as_bytes()), is_amendment, canonical_bytes(&sum)];
+            self.execute("INSERT OR REPLACE INTO options VALUES (?, ?, ?, ?)", row)?;
+        }
+        Ok(())
+    }
+
+    pub(super) fn amended_rows(&self, line: &PlannedLine) -> rusqlite::Result<AmendedRows> {
+        Ok(AmendedRows {
+            original: self.options(line, false)?,
+            amendments: self.options(line, true)?.unwrap_or_default(),
+        })
+    }
+
+    fn options(&self, line: &PlannedLine, is_amendment: bool) -> rusqlite::Result<Option<RowOptions>> {
+        let mut query =
+            self.0.prepare_cached("SELECT options FROM options WHERE name = ? AND party = ? AND is_amendment = ?")?;
+        for (name, party) in line.keys() {
+            let key = params![name, party.as_ref().map(|party| party.as_bytes()), is_amendment];
+            if let Some(bytes) = query.query_row(key, |row| row.get::<_, Vec<u8>>(0)).optional()? {
+                let wrong =
+                    |fault: std::io::Error| rusqlite::Error::FromSqlConversionFailure(0, Type::Blob, fault.into());
+                return RowOptions::try_from_slice(&bytes).map(Some).map_err(wrong);
+            }
+        }
+        Ok(None)
+    }
+}
