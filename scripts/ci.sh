@@ -9,7 +9,7 @@ typed() {
     bash -euo pipefail -c "$commands"
 }
 
-results=() failures=0
+results=() failures=0 replays="$target_dir/failed-seeds.txt"
 # part SECONDS NAME [ARGUMENT...]: runs one of the functions below. If it is not done in time, it has failed.
 part() {
     local seconds="$1" began=$SECONDS code=124 result=passed
@@ -30,6 +30,7 @@ part() {
 finish() {
     say "Parts"
     printf '%s\n' "${results[@]}" >&2
+    [ ! -f "$replays" ] || { cat "$replays" >&2 && rm "$replays"; }
     [ $failures -eq 0 ] || stop "$failures of ${#results[@]} parts failed"
 }
 
@@ -44,7 +45,7 @@ long_tests() { ./test --long; }
 compatibility() { scripts/check-compatibility; }
 
 # new_seeds SECONDS: a quarter of them with split votes alone, an eighth with governors, an eighth with swaps, an eighth private, the rest as the seeds draw
-# A second argument gives so many of the seconds to desks.
+# A second argument gives so many of the seconds to desks, half of them to a settlement day.
 new_seeds() {
     local program="$target_dir/debug/seriatim-lab" reports code=0
     prepare --quick
@@ -54,10 +55,13 @@ new_seeds() {
     "$program" chaos sim --seed "$(date +%s)" --for "$(($1 / 8))s" --governors --json >>"$reports" || code=$?
     "$program" chaos sim --seed "$(date +%s)" --for "$(($1 / 8))s" --swaps --json >>"$reports" || code=$?
     "$program" chaos sim --seed "$(date +%s)" --for "$(($1 / 8))s" --private --json >>"$reports" || code=$?
-    [ -z "${2:-}" ] || "$program" chaos sim --seed "$(date +%s)" --for "$2s" --desks --json >>"$reports" || code=$?
+    for workload in ${2:+--desks --day}; do
+        "$program" chaos sim --seed "$(date +%s)" --for "$(($2 / 2))s" "$workload" --json >>"$reports" || code=$?
+    done
     "$program" chaos sim --seed "$(date +%s)" --for "$(($1 / 4))s" --faults SplitVote --json >>"$reports" || code=$?
-    # what failed, with the command that runs it again
-    [ $code -eq 0 ] || grep -v '"verdict":"sound"' "$reports" >&2
+    # what failed; the commands that run it again come last in the log
+    grep '"verdict":"violated"' "$reports" >&2 || true
+    sed -n '/"verdict":"violated"/s/.*"replay":"\([^"]*\)".*/failed: \1/p' "$reports" >"$replays"
     rm "$reports"
     return $code
 }
