@@ -18,6 +18,7 @@ pub mod updates;
 pub mod upgrade;
 
 mod faults;
+mod formation;
 mod greeting;
 mod privacy;
 mod rates;
@@ -99,6 +100,8 @@ pub struct NodeInfo {
     pub fresh: bool,
     /// Whether it was started with `--initialize` and without `--members`, and so forms a ledger of its own on an empty disk.
     pub forms_alone: bool,
+    /// Whether it was started with `--initialize` as one of the first members, so that its cluster forms without an operator.
+    pub is_founding_member: bool,
     /// The data directory; `None` in a simulation.
     pub data_dir: Option<PathBuf>,
 }
@@ -113,6 +116,7 @@ struct ApiInner {
     member_status: OnceLock<MemberStatusSource>,
     tasks: TaskGroup,
     replica: OnceLock<Replica>,
+    forming: AtomicBool,
     stopping: AtomicBool,
     recent: RecentUpdates,
     passes: VerifiedPasses,
@@ -141,6 +145,7 @@ impl Api {
             member_status: OnceLock::new(),
             tasks: TaskGroup::current().unwrap_or_default(),
             replica: OnceLock::new(),
+            forming: AtomicBool::new(false),
             stopping: AtomicBool::new(false),
             recent: RecentUpdates::default(),
             passes: VerifiedPasses::default(),

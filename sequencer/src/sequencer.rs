@@ -161,6 +161,18 @@ impl Sequencer {
         })))
     }
 
+    /// Waits until [`Self::status`] shows the members that are stored on disk. Right after the start it shows none, like the
+    /// status of a node that has never been a member.
+    #[compiled_once]
+    pub async fn wait_for_stored_members(&self) {
+        let has_voters =
+            self.0.raft.with_raft_state(|state| state.membership_state.effective().voter_ids().next().is_some());
+        // both fail only if the node has stopped, which `fatal` reports
+        if has_voters.await.unwrap_or_default() {
+            drop(self.watch().wait_for(|status| !status.members.voters.is_empty()).await);
+        }
+    }
+
     /// Writes the first members, once in a cluster's life. Call it on one of them, or on several with the same
     /// members.
     ///

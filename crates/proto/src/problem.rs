@@ -122,7 +122,7 @@ problems! {
     /// The requested change would endanger the cluster.
     310 MembershipUnsafe (Never, None, FailedPrecondition, 409) => "Read which condition fails. Make one change at a time, and keep a majority alive after it. Promote a learner only when it has caught up. Never use a node id twice. Upgrade every program before you raise the protocol.";
     /// The cluster has not been initialized.
-    311 NotInitialized (Later, None, FailedPrecondition, 503) => "Initialize it once, at one node: `seriatim admin initialize`.";
+    311 NotInitialized (Later, None, FailedPrecondition, 503) => "If the cluster exists, use one of its members, or add this node with `seriatim admin join`. A restored ledger with governors needs `seriatim admin approve-restore`. To form a new cluster, run `seriatim admin initialize` once, at one node.";
     /// The cluster has already been initialized.
     312 AlreadyInitialized (Never, None, AlreadyExists, 409) => "Nothing, or add nodes as learners.";
     /// The node computed a different state than its peers and stopped itself.
@@ -147,7 +147,7 @@ problems! {
     322 Cancelled (Never, Unknown, Cancelled, 499) => "Until valid_until has passed, send the same bytes again or ask for the transaction.";
     /// The node or desk cannot read or write its data.
     323 StorageFailed (Elsewhere, Unknown, Internal, 500) => "Use another node or desk. The log names the file. Correct a file that was edited by hand. If a node's disk is faulty, replace the node.";
-    /// The node is starting: it is reading its disks or looking for the other members.
+    /// The node is starting: it is reading its disks, looking for the other members, or forming a new cluster with them.
     324 Starting (Elsewhere, None, Unavailable, 503) => "Use another node, or wait. If it takes long, the node's log says what it is waiting for.";
     /// The attestation was refused: it does not continue the chain of a configured prover.
     325 AttestationRefused (Never, None, FailedPrecondition, 409) => "Read the reason. The prover's key must be configured (`seriatim admin add-prover`). The prover then continues after its last attestation in the ledger.";

@@ -7,6 +7,7 @@ use std::time::Duration;
 use client::{Access, Client, TlsFiles, TlsIdentity};
 use ledger::Party;
 use ledger::protocol::Protocol;
+use node::api::status::Health;
 use node::config::{NodeConfig, NodeSettings};
 use node::roles::RunningNode;
 use proto::wire::admin_client::AdminClient;
@@ -17,6 +18,7 @@ use tempfile::TempDir;
 use tls::{Authority, Issued, Role};
 use tonic::transport::Channel;
 
+use crate::addresses::free_addresses;
 pub use crate::clients::{asset, commit, commit_something, eventually, in_time, issue, key};
 
 pub const CLUSTER: &str = "test";
@@ -38,7 +40,7 @@ pub struct TestCluster {
 pub const VALID: Duration = Duration::from_secs(86_400);
 
 impl TestCluster {
-    /// Starts nodes 1 to `count`, forms the cluster, and waits until every node knows all keys.
+    /// Starts nodes 1 to `count`, forms the cluster, and waits until every node is ready.
     pub async fn start(count: u64) -> Self {
         Self::start_with(count, |_| None, BTreeMap::new()).await
     }
@@ -68,6 +70,9 @@ impl TestCluster {
         let members = (1..=count).map(|node| (node, cluster.address(node))).collect();
         cluster.node(1).api().initialize(members).await.unwrap();
         cluster.wait_for_keys(usize::try_from(count).unwrap()).await;
+        for node in cluster.nodes.values() {
+            wait_until_ready(node).await;
+        }
         cluster
     }
 
@@ -82,27 +87,26 @@ impl TestCluster {
         }
     }
 
-    /// Starts a node for the first time, or again.
+    /// Starts a node for the first time, or again. It is not ready before it is a member and has a quorum: see [`wait_until_ready`].
     pub async fn start_node(&mut self, node: NodeId) {
         self.start_node_with(node, |_| {}).await;
     }
 
     /// The same, with other settings for this start.
     pub async fn start_node_with(&mut self, node: NodeId, edit: impl Fn(&mut NodeConfig)) {
-        // while the node was stopped, an outgoing connection may have taken its port, and a thread of this process may still be
-        // closing its disks
-        let is_transient =
+        self.sockets.entry(node).or_insert_with(reserve_sockets);
+        // a thread of this process may still be closing the stopped node's sockets and disks
+        let is_closing =
             |fault: &str| ["cannot be listened on", "is in use by process"].iter().any(|it| fault.contains(it));
         let started = eventually(|| async {
             let mut config = self.config(node);
             edit(&mut config);
             match RunningNode::start(config).await {
-                Err(fault) if is_transient(&format!("{fault:#}")) => None,
+                Err(fault) if is_closing(&format!("{fault:#}")) => None,
                 started => Some(started),
             }
         });
         let running = started.await.unwrap();
-        self.sockets.insert(node, (running.ready().grpc, running.ready().http));
         self.nodes.insert(node, running);
     }
 
@@ -152,11 +156,7 @@ impl TestCluster {
     /// Gives stopped nodes new addresses. With `listed`, `--members` has them.
     pub fn relocate(&mut self, nodes: &[NodeId], listed: bool) {
         self.listed = listed;
-        let free = || std::net::TcpListener::bind("127.0.0.1:0").unwrap();
-        let sockets: Vec<_> = nodes.iter().map(|node| (*node, free(), free())).collect();
-        for (node, grpc, http) in sockets {
-            self.sockets.insert(node, (grpc.local_addr().unwrap(), http.local_addr().unwrap()));
-        }
+        self.sockets.extend(nodes.iter().map(|node| (*node, reserve_sockets())));
     }
 
     /// Gives each of two stopped nodes the other's addresses.
@@ -226,6 +226,17 @@ impl TestCluster {
         let any = self.nodes.values().next().unwrap();
         any.replica().state().configuration().nodes.values().copied().collect()
     }
+}
+
+/// A gRPC and an HTTP address, which stay reserved while their node is stopped.
+fn reserve_sockets() -> (SocketAddr, SocketAddr) {
+    let addresses = free_addresses(2);
+    (addresses[0], addresses[1])
+}
+
+/// Waits until the node passes its readiness probe.
+pub async fn wait_until_ready(node: &RunningNode) {
+    eventually(|| async { (node.api().health() == Health::Ready).then_some(()) }).await;
 }
 
 /// Waits until the node knows a leader, and returns it.

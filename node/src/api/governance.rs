@@ -36,6 +36,10 @@ impl Api {
         consistency: Consistency,
     ) -> Result<(GovernanceStatus, Vec<SignedChange>), Problem> {
         self.initialized()?;
+        if consistency == Consistency::Linearizable {
+            // a change that is prepared from the settings of a forming cluster would be out of date at once
+            self.await_formation().await?;
+        }
         self.await_freshness(consistency).await?;
         let status = self.governance_status()?;
         let Some(first) = first.map(|first| first.max(1)) else { return Ok((status, Vec::new())) };
@@ -57,7 +61,7 @@ impl Api {
     /// # Errors
     /// If it would have no effect, or no leader confirms it.
     pub async fn submit_change(&self, signed: &SignedChange, submitter: Submitter) -> Result<String, Problem> {
-        self.initialized()?;
+        self.await_formation().await?;
         self.refuse_clock_leap()?;
         self.await_freshness(Consistency::Linearizable).await?;
         if let Some(done) = self.effect_of(signed).await? {

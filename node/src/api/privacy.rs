@@ -15,7 +15,7 @@ impl Api {
     /// # Errors
     /// If the node has no TLS, protocol 9 is not active, it needs a confirmation or governors, or no leader confirms it.
     pub async fn make_private(&self, is_confirmed: bool) -> Result<String, Problem> {
-        self.initialized()?;
+        self.await_formation().await?;
         self.refuse_clock_leap()?;
         self.await_freshness(Consistency::Linearizable).await?;
         let state = self.replica()?.state();

@@ -63,7 +63,7 @@ impl Api {
     /// If protocol 7 is not active, the period is shorter than that of history, it is shorter than before without
     /// `allow_repeats`, or no leader confirms the change.
     pub async fn keep_references(&self, keep_ms: Option<u64>, allow_repeats: bool) -> Result<String, Problem> {
-        self.initialized()?;
+        self.await_formation().await?;
         self.refuse_clock_leap()?;
         self.await_freshness(Consistency::Linearizable).await?;
         self.refuse_unsigned()?;

@@ -33,6 +33,8 @@ pub enum Health {
     NoLeader,
     /// The node has this many committed entries left to apply.
     Lagging(u64),
+    /// The cluster is new, and is still activating its protocol version and registering its members.
+    Forming,
     /// The cluster has not recorded the node's start yet.
     Registering,
     /// The node is the only voter, and its clock is too far ahead.
@@ -58,6 +60,7 @@ impl fmt::Display for Health {
             Self::NotInitialized => formatter.write_str("not initialized"),
             Self::NoLeader => formatter.write_str("no leader"),
             Self::Lagging(entries) => write!(formatter, "lagging by {entries} entries"),
+            Self::Forming => formatter.write_str("forming the cluster"),
             Self::Registering => formatter.write_str("registering its start"),
             Self::ClockLeap(leap) => leap.fmt(formatter),
             Self::Disputed => formatter.write_str("its ledger is disputed"),
@@ -111,6 +114,9 @@ impl Api {
             return Health::Disputed;
         }
         let health = health_of(&replica.sequencer().status(), replica.sequencer().is_led());
+        if health == Health::Ready && self.is_forming() {
+            return Health::Forming;
+        }
         if health == Health::Ready && !replica.peers().is_registered() {
             return Health::Registering;
         }

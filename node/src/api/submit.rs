@@ -203,7 +203,7 @@ impl Api {
             let message = "references and descriptions need protocol version 5, which is not active yet: an operator runs \
                            `seriatim admin raise-protocol`";
             // a new ledger activates the version by itself within moments, so its first client should try again
-            let is_new = replica.state().head().size == Sequence::default();
+            let is_new = self.is_forming() || replica.state().head().size == Sequence::default();
             return Err(Problem::new(if is_new { ProblemKind::Starting } else { ProblemKind::Unsupported }, message));
         }
         if replica.state().is_private() {
@@ -239,17 +239,6 @@ impl Api {
     pub(super) fn refuse_clock_leap(&self) -> Result<(), Problem> {
         let leap = self.replica()?.clock_leap();
         leap.map_or(Ok(()), |leap| Err(Problem::new(ProblemKind::NoLeader, leap.to_string())))
-    }
-
-    /// # Errors
-    /// If the node is not a member of a cluster yet.
-    pub(super) fn initialized(&self) -> Result<(), Problem> {
-        let replica = self.replica()?;
-        if replica.sequencer().watch().borrow().members.voters.is_empty() {
-            let message = "this node is not a member of a cluster yet";
-            return Err(Problem::new(ProblemKind::NotInitialized, message).after(Duration::from_secs(1)));
-        }
-        Ok(())
     }
 }
 

@@ -8,16 +8,12 @@ use ledger::entry::ConfigurationChange;
 use ledger::protocol::Protocol;
 use proto::convert::Consistency;
 use proto::{Problem, ProblemKind};
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::timeout;
 
 use super::Api;
 
 /// How long a member may take to report the version that it supports.
 const MEMBER_TIMEOUT: Duration = Duration::from_secs(5);
-/// How long, and with which pauses, a new ledger tries to raise its version, because some members may still be starting. After
-/// that, it is left to an operator.
-const ACTIVATION_TIMEOUT: Duration = Duration::from_secs(10);
-const ACTIVATION_RETRY_PAUSE: Duration = Duration::from_millis(100);
 
 impl Api {
     /// Activates all protocol versions up to the newest one that this node supports, one after another. Safe to repeat: it
@@ -26,6 +22,12 @@ impl Api {
     /// # Errors
     /// If a member does not support the version or does not answer, or no leader confirms the change.
     pub async fn raise_protocol(&self) -> Result<String, Problem> {
+        self.await_formation().await?;
+        self.raise_to_newest().await
+    }
+
+    /// As [`Self::raise_protocol`], but also while the cluster is forming.
+    pub(super) async fn raise_to_newest(&self) -> Result<String, Problem> {
         let mut raised = None;
         while let Some(next) = self.raise_by_one().await? {
             raised = Some(next);
@@ -39,23 +41,6 @@ impl Api {
         Ok(format!(
             "version {raised} of the protocol is active; programs that do not know it can no longer take part"
         ))
-    }
-
-    /// Starts a new ledger with the newest version that all its members support. Nothing is lost by that, because there is no
-    /// older state to return to.
-    pub async fn activate_newest_protocol(self) {
-        let deadline = Instant::now() + ACTIVATION_TIMEOUT;
-        let why = loop {
-            match self.raise_protocol().await {
-                Ok(text) => return tracing::info!("{text}"),
-                Err(problem) if Instant::now() >= deadline => break problem,
-                Err(_) => sleep(ACTIVATION_RETRY_PAUSE).await,
-            }
-        };
-        tracing::info!(
-            %why,
-            "the new ledger uses an older version of the protocol: raise it with `seriatim admin raise-protocol`"
-        );
     }
 
     /// Activates the next version. Returns it, or `None` if there is none to activate.

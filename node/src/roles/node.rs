@@ -109,6 +109,8 @@ impl RunningNode {
             http_address: Some(advertised(config.http_advertise.as_deref(), http_address)?.as_str().to_owned()),
             fresh,
             forms_alone: config.initialize && config.members.is_empty(),
+            is_founding_member: config.initialize
+                && (config.members.is_empty() || config.members.get(config.id).is_some()),
             data_dir: Some(config.data_dir.clone()),
         };
         let channels = Channels::secured(identity.clone());
@@ -133,6 +135,9 @@ impl RunningNode {
             replica.shutdown().await;
             anyhow::bail!("the ledger is private, and needs TLS: give --tls-ca, --tls-certificate and --tls-key");
         }
+        // otherwise a restarted member would briefly tell clients and peers that it has no cluster
+        replica.sequencer().wait_for_stored_members().await;
+        api.track_formation(&replica);
         api.started(replica.clone());
         drop(seams::tasks::spawn(api.clone().evict_idle_clients()));
         if config.initialize {

@@ -6,17 +6,18 @@ use std::time::Duration;
 
 use client::Client;
 use futures::future::try_join_all;
+use ledger::protocol::Protocol;
 use node::api::status::Health;
 use node::config::{NodeConfig, NodeSettings};
 use node::roles::RunningNode;
-use proto::wire;
 use proto::wire::admin_client::AdminClient;
+use proto::{ProblemKind, wire};
 use seams::Address;
 use service::settings::MemberList;
 use tokio::time::timeout;
 
 use crate::addresses::free_addresses;
-use crate::support::{commit_something, eventually, in_time, wait_for_leader};
+use crate::support::{TestCluster, commit_something, eventually, in_time, wait_for_leader, wait_until_ready};
 
 fn config(directory: &Path, id: u64, addresses: &[SocketAddr]) -> NodeConfig {
     let members: MemberList =
@@ -185,4 +186,47 @@ async fn a_data_directory_belongs_to_one_node_of_one_cluster() {
         let refused = format!("{:#}", in_time(start(settings(id, cluster))).await.unwrap_err());
         assert!(refused.contains("belongs to node \"a node 1\""), "{refused}");
     }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_founding_member_asks_clients_to_wait_and_is_ready_only_when_the_cluster_is_complete() {
+    let (directory, addresses) = (tempfile::tempdir().unwrap(), free_addresses(3));
+    // node 1 runs without --initialize, so the cluster forms only when the test says so
+    let start = |id| RunningNode::start(NodeConfig { initialize: id != 1, ..config(directory.path(), id, &addresses) });
+    let nodes = in_time(try_join_all((1..=3).map(start))).await.unwrap();
+    for (node, expected) in
+        nodes.iter().zip([ProblemKind::NotInitialized, ProblemKind::Starting, ProblemKind::Starting])
+    {
+        assert_eq!(node.api().keep_history(None).await.unwrap_err().kind, expected);
+    }
+    let members = config(directory.path(), 1, &addresses).members;
+    nodes[0].api().initialize(members.as_map().clone()).await.unwrap();
+    for node in &nodes {
+        wait_until_ready(node).await;
+        let state = node.replica().state();
+        assert_eq!((state.protocol(), state.configuration().nodes.len()), (state.protocol_newest(), 3));
+        assert!(node.api().incarnation().is_some());
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_new_cluster_with_an_older_member_becomes_ready_with_the_older_protocol() {
+    let (directory, addresses) = (tempfile::tempdir().unwrap(), free_addresses(2));
+    let older = NodeConfig { protocol_newest: Protocol::NOTES, ..config(directory.path(), 2, &addresses) };
+    let configs = [config(directory.path(), 1, &addresses), older];
+    let nodes = in_time(try_join_all(configs.map(RunningNode::start))).await.unwrap();
+    let founder = nodes[0].api();
+    eventually(|| async { (founder.health() == Health::Forming).then_some(()) }).await;
+    wait_until_ready(&nodes[0]).await;
+    assert_eq!(nodes[0].replica().state().protocol(), Protocol::NOTES);
+    founder.keep_history(None).await.unwrap();
+}
+
+/// On a single thread, Raft's task cannot publish its status unless the start waits for it.
+#[tokio::test]
+async fn a_restarted_member_never_reports_that_it_has_no_cluster() {
+    let mut cluster = TestCluster::start(1).await;
+    cluster.stop_node(1).await;
+    cluster.start_node(1).await;
+    assert_eq!(cluster.node(1).api().cluster().unwrap().members.len(), 1);
 }

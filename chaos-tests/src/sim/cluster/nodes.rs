@@ -235,6 +235,7 @@ impl SimCluster {
             http_address: None,
             fresh: false,
             forms_alone: false,
+            is_founding_member: false,
             data_dir: None,
         }
     }

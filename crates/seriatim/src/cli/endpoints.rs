@@ -6,13 +6,13 @@ use std::time::Duration;
 
 use ::node::network::MESSAGE_BYTES_MAX;
 use anyhow::anyhow;
-use client::{Access, Addressee, Client, ClientBuilder, TlsFault, TlsFiles, TlsIdentity, TlsOwnFiles};
+use client::{Access, Addressee, Client, ClientBuilder, LedgerMismatch, TlsFault, TlsFiles, TlsIdentity, TlsOwnFiles};
 use ledger::ClusterId;
-use proto::problem::Retry;
+use proto::problem::{Effect, Retry};
 use proto::wire::admin_client::AdminClient;
 use proto::wire::ledger_client::LedgerClient;
 use proto::{Problem, ProblemKind};
-use tokio::time::timeout;
+use tokio::time::{Instant, sleep, timeout};
 use tonic::service::Interceptor;
 use tonic::service::interceptor::InterceptedService;
 use tonic::transport::Channel;
@@ -23,6 +23,11 @@ use super::typed;
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long a command retries if no node can be reached: enough for a node to restart.
 const CONTACT_TIMEOUT: Duration = Duration::from_secs(3);
+/// How long a command waits for nodes that are starting or forming their cluster.
+const STARTUP_TIMEOUT: Duration = Duration::from_secs(15);
+/// How long a command waits before it prints the reason.
+pub(super) const QUIET_WAIT: Duration = Duration::from_secs(2);
+const RETRY_PAUSE: Duration = Duration::from_millis(100);
 /// Longer than a node takes for any request.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(40);
 /// A node that is silent for twice this time during a request is considered dead.
@@ -186,27 +191,31 @@ impl Endpoints {
     }
 
     /// Sends a request to the ledger's nodes in turn, until one answers or reports a problem that the others would have as well.
+    /// Waits briefly if all of them are starting or unreachable.
     pub(crate) async fn ask<C: ServiceConnection, T, F>(&self, ask: impl Fn(C) -> F) -> Result<T, Problem>
     where
         F: Future<Output = Result<Response<T>, Status>>,
     {
         let access = self.access().map_err(|fault| Problem::new(ProblemKind::CertificateRefused, fault.to_string()))?;
-        let mut last = Problem::new(ProblemKind::Unreachable, "no endpoint is given");
-        let mut unreachable = Vec::new();
-        for (address, addressing) in self.addresses.iter().zip(self.survey().await?) {
-            match async { ask_addressed(&access, address, addressing?, &ask).await }.await {
-                Ok(answer) => return Ok(answer),
-                Err(problem) if problem.kind == ProblemKind::Unreachable => {
-                    unreachable.push(problem.message);
-                    if last.kind == ProblemKind::Unreachable {
-                        last.message = unreachable.join("; ");
-                    }
+        let (started, mut has_reported) = (Instant::now(), false);
+        loop {
+            let mut problems = Vec::new();
+            for (address, addressing) in self.addresses.iter().zip(self.survey().await?) {
+                match async { ask_addressed(&access, address, addressing?, &ask).await }.await {
+                    Err(problem) if problem.retry() == Retry::Elsewhere => problems.push(problem),
+                    answer => return answer,
                 }
-                Err(problem) if problem.retry() == Retry::Elsewhere => last = problem,
-                Err(problem) => return Err(problem),
             }
+            let (time_limit, problem) = (startup_time_limit(&problems), most_informative(problems));
+            if started.elapsed() >= time_limit {
+                return Err(problem);
+            }
+            if problem.kind == ProblemKind::Starting && started.elapsed() >= QUIET_WAIT && !has_reported {
+                eprintln!("waiting: {problem}");
+                has_reported = true;
+            }
+            sleep(RETRY_PAUSE).await;
         }
-        Err(last)
     }
 
     /// For each address, how to name the ledger there, or why it cannot be used.
@@ -219,6 +228,31 @@ impl Endpoints {
         let found = self.surveyor.get_or_init(|| client).survey().await?;
         Ok(found.into_iter().map(|ledger| ledger.map(Some).map(Addressing)).collect())
     }
+}
+
+/// How long to repeat a request that has failed at every node. A request that may have taken effect is never repeated.
+fn startup_time_limit(problems: &[Problem]) -> Duration {
+    let is_starting = |problem: &Problem| problem.kind == ProblemKind::Starting;
+    let is_down = |problem: &Problem| problem.kind == ProblemKind::Unreachable && LedgerMismatch::of(problem).is_none();
+    if problems.iter().any(|problem| problem.effect() == Effect::Unknown) {
+        Duration::ZERO
+    } else if problems.iter().any(is_starting) {
+        STARTUP_TIMEOUT
+    } else if problems.iter().all(is_down) {
+        CONTACT_TIMEOUT
+    } else {
+        Duration::ZERO
+    }
+}
+
+/// The last problem of a node that was reached, or else the reason why each node was not.
+fn most_informative(problems: Vec<Problem>) -> Problem {
+    let (unreachable, mut reached): (Vec<_>, Vec<_>) =
+        problems.into_iter().partition(|problem| problem.kind == ProblemKind::Unreachable);
+    let reasons = unreachable.into_iter().map(|problem| problem.message).reduce(|all, next| format!("{all}; {next}"));
+    reached
+        .pop()
+        .unwrap_or_else(|| Problem::new(ProblemKind::Unreachable, reasons.as_deref().unwrap_or("no endpoint is given")))
 }
 
 /// Sends a request to one node.
@@ -272,4 +306,24 @@ pub(crate) fn failed(problem: &Problem, as_json: bool) -> anyhow::Error {
     }
     let advice = problem.kind.entry().advice;
     anyhow!("{problem}\n  What to do: {advice}")
+}
+
+#[cfg(test)]
+mod tests {
+    use proto::ProblemKind::{CertificateRefused, NoLeader, Starting, Timeout, Unreachable};
+
+    use super::*;
+
+    #[test]
+    fn a_command_waits_only_for_nodes_that_may_be_starting() {
+        for (kinds, expected) in [
+            ([Unreachable, Unreachable], CONTACT_TIMEOUT),
+            ([Starting, Unreachable], STARTUP_TIMEOUT),
+            ([Timeout, Starting], Duration::ZERO),
+            ([NoLeader, Unreachable], Duration::ZERO),
+            ([CertificateRefused, Unreachable], Duration::ZERO),
+        ] {
+            assert_eq!(startup_time_limit(&kinds.map(|kind| Problem::new(kind, ""))), expected, "{kinds:?}");
+        }
+    }
 }

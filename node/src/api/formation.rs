@@ -1,0 +1,136 @@
+//! Tracks the formation of a new cluster, so that clients wait for it instead of seeing it half finished.
+//!
+//! After the first election, the founding node activates the newest protocol version, and every member registers its key and
+//! its start. Until then a node is not ready, and delays the requests that depend on these steps.
+
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use ledger::protocol::Protocol;
+use proto::{Problem, ProblemKind};
+use tokio::time::{Instant, sleep};
+
+use super::Api;
+use super::admin::CHANGE_TIMEOUT;
+use crate::replica::Replica;
+
+/// How long the formation may make no progress, because a member is down or runs an older release. The cluster then serves with
+/// the protocol version that it has reached.
+const STALL_TIMEOUT: Duration = Duration::from_secs(10);
+/// Pause between two attempts at a step, and between two requests of a waiting client.
+const RETRY_PAUSE: Duration = Duration::from_millis(100);
+
+impl Api {
+    /// Reports this node as forming until its first cluster is complete. Call it before [`Self::started`]. It has no effect on a
+    /// node that is already a member.
+    pub(crate) fn track_formation(&self, replica: &Replica) {
+        if has_members(replica) {
+            return;
+        }
+        self.0.forming.store(true, Ordering::Release);
+        let (api, replica) = (self.clone(), replica.clone());
+        self.spawn(async move {
+            wait_for_first_leader(&replica).await;
+            // a node that joins an existing cluster begins as a learner
+            if replica.sequencer().status().members.voters.contains_key(&replica.id()) {
+                let mut progress = Progress::of(&replica);
+                while !is_complete(&replica) && !progress.has_stalled(&replica) {
+                    sleep(RETRY_PAUSE).await;
+                }
+            }
+            api.0.forming.store(false, Ordering::Release);
+        });
+    }
+
+    /// Starts a new ledger with the newest version that all its members support. Nothing is lost by that, because there is no
+    /// older state to return to.
+    pub(crate) async fn activate_newest_protocol(self) {
+        let Ok(replica) = self.replica() else { return };
+        wait_for_first_leader(replica).await;
+        let mut progress = Progress::of(replica);
+        let why = loop {
+            match self.raise_to_newest().await {
+                Ok(text) => return tracing::info!("{text}"),
+                Err(problem) if progress.has_stalled(replica) => break problem,
+                Err(_) => sleep(RETRY_PAUSE).await,
+            }
+        };
+        tracing::info!(
+            %why,
+            "the new ledger uses an older version of the protocol: raise it with `seriatim admin raise-protocol`"
+        );
+    }
+
+    /// Whether this node's first cluster is still incomplete.
+    pub(super) fn is_forming(&self) -> bool {
+        // the flag is cleared up to one pause late
+        self.0.forming.load(Ordering::Acquire) && !self.replica().is_ok_and(is_complete)
+    }
+
+    /// # Errors
+    /// If the node is not a member of a cluster yet.
+    pub(super) fn initialized(&self) -> Result<(), Problem> {
+        if has_members(self.replica()?) {
+            return Ok(());
+        }
+        if self.info().is_founding_member {
+            let message = "this node is waiting for its cluster to form. If the cluster already runs without this node, add the \
+                           node with `seriatim admin join`";
+            return Err(Problem::new(ProblemKind::Starting, message).after(RETRY_PAUSE));
+        }
+        let message = "this node is not a member of a cluster yet";
+        Err(Problem::new(ProblemKind::NotInitialized, message).after(Duration::from_secs(1)))
+    }
+
+    /// Delays a request that depends on the protocol version or on the members' keys.
+    ///
+    /// # Errors
+    /// As [`Self::initialized`], or if the cluster does not finish forming in time.
+    pub(super) async fn await_formation(&self) -> Result<(), Problem> {
+        self.initialized()?;
+        let deadline = Instant::now() + CHANGE_TIMEOUT;
+        while self.is_forming() {
+            if Instant::now() >= deadline {
+                return Err(Problem::new(ProblemKind::Starting, "the cluster is still forming").after(RETRY_PAUSE));
+            }
+            sleep(RETRY_PAUSE).await;
+        }
+        Ok(())
+    }
+}
+
+/// The active protocol version, and when it was first seen.
+struct Progress {
+    protocol: Protocol,
+    since: Instant,
+}
+
+impl Progress {
+    fn of(replica: &Replica) -> Self {
+        Self { protocol: replica.state().protocol(), since: Instant::now() }
+    }
+
+    fn has_stalled(&mut self, replica: &Replica) -> bool {
+        if replica.state().protocol() != self.protocol {
+            *self = Self::of(replica);
+        }
+        self.since.elapsed() >= STALL_TIMEOUT
+    }
+}
+
+fn has_members(replica: &Replica) -> bool {
+    !replica.sequencer().watch().borrow().members.voters.is_empty()
+}
+
+async fn wait_for_first_leader(replica: &Replica) {
+    let mut status = replica.sequencer().watch();
+    // fails only when the node stops
+    drop(status.wait_for(|status| status.leader.is_some() && !status.members.voters.is_empty()).await);
+}
+
+fn is_complete(replica: &Replica) -> bool {
+    let (configuration, peers) = (replica.state().configuration(), replica.peers());
+    configuration.protocol >= replica.state().protocol_newest()
+        && (configuration.protocol < Protocol::REGISTRY || (peers.incarnation().is_some() && peers.is_registered()))
+        && replica.sequencer().status().members.voters.keys().all(|voter| configuration.nodes.contains_key(voter))
+}
