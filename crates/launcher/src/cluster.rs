@@ -18,6 +18,7 @@ use tls::Files;
 use crate::certificates::{Certificates, tls_flags};
 use crate::fault::{LocalFault, io};
 use crate::options::{ExtraArguments, LocalOptions};
+use crate::ports::ReservedPorts;
 use crate::process::{LocalProcess, spawn, stop_all};
 use crate::programs;
 use crate::status::{NodeView, status_of};
@@ -39,10 +40,11 @@ pub struct LocalCluster {
     desk: Option<LocalProcess>,
     prover_keys: Vec<Party>,
     certificates: Option<Certificates>,
+    ports: ReservedPorts,
 }
 
 impl LocalCluster {
-    /// Starts the processes, forms the cluster, and waits until every member and validator is known.
+    /// Starts the processes, forms the cluster, and waits until every node is ready and uses all validators.
     ///
     /// # Errors
     /// If a process cannot start or ends, or the cluster is not ready in time.
@@ -80,6 +82,9 @@ impl LocalCluster {
         for prover in &mut cluster.provers {
             spawn(&cluster.program, prover)?;
         }
+        for address in cluster.prover_endpoints() {
+            cluster.wait_until_listening("a prover's start", &address).await?;
+        }
         Ok(cluster)
     }
 
@@ -94,6 +99,7 @@ impl LocalCluster {
             desk: None,
             prover_keys: Vec::new(),
             certificates: None,
+            ports: ReservedPorts::new(),
         }
     }
 

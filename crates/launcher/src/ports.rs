@@ -1,7 +1,11 @@
-//! Chooses the ports of the processes.
+//! Chooses the ports of the processes, and reserves them against other local clusters.
+//!
+//! A TCP port is unused between the moment it is chosen and the moment a child process listens on it, and again while that process
+//! restarts. The launcher therefore binds the UDP port of the same number as a lock. The lock does not affect the child, applies to
+//! all users of the network namespace, and is released by the kernel even if the launcher is killed.
 
 use std::io::ErrorKind;
-use std::net::TcpListener;
+use std::net::{Ipv4Addr, TcpListener, UdpSocket};
 use std::ops::Range;
 
 use seams::{OsEntropy, next_u64};
@@ -15,37 +19,70 @@ const PORTS: Range<u16> = 18_000..32_000;
 /// How many ports are tried before the start fails.
 const PORT_TRIES_MAX: usize = 10_000;
 
+/// The ports of one cluster. No other cluster chooses them until this value is dropped.
+#[derive(Debug)]
+pub(crate) struct ReservedPorts(Vec<UdpSocket>);
+
+impl ReservedPorts {
+    pub(crate) const fn new() -> Self {
+        Self(Vec::new())
+    }
+
+    /// Reserves all of these ports, or none of them. Returns whether it succeeded.
+    pub(crate) fn try_reserve(&mut self, ports: &[u16]) -> bool {
+        let locks: Result<Vec<_>, _> = ports.iter().copied().map(lock).collect();
+        locks.map(|locks| self.0.extend(locks)).is_ok()
+    }
+
+    /// Reserves a random free port.
+    pub(crate) fn reserve_any(&mut self) -> Result<u16, LocalFault> {
+        for _ in 0..PORT_TRIES_MAX {
+            let offset = next_u64(&OsEntropy) % u64::from(PORTS.end - PORTS.start);
+            let port = PORTS.start + u16::try_from(offset).expect("within the range");
+            match lock(port) {
+                Ok(lock) => {
+                    self.0.push(lock);
+                    return Ok(port);
+                }
+                Err(fault) if fault.kind() == ErrorKind::AddrInUse => {}
+                Err(fault) => return Err(io("looking for free ports")(fault)),
+            }
+        }
+        Err(io("looking for free ports")(ErrorKind::AddrInUse.into()))
+    }
+}
+
 /// The ports of the Compose files: 7401 and 7481 for the first node, 7501 and 7581 for the first validator, 7681 for the first
-/// prover. `None` if one of the ports is taken.
+/// prover.
 pub(crate) fn usual_ports(options: &LocalOptions) -> Option<Vec<u16>> {
     let of_kind = |count: usize, first: &'static [u16]| {
         (0..count).flat_map(move |index| first.iter().map(move |port| (index, *port)))
     };
     let nodes = of_kind(options.nodes, &[7_401, 7_481]);
     let processes = nodes.chain(of_kind(options.validators, &[7_501, 7_581])).chain(of_kind(options.provers, &[7_681]));
-    let ports =
-        processes.map(|(index, first)| u16::try_from(index).ok()?.checked_add(first)).collect::<Option<Vec<_>>>()?;
-    let held: Result<Vec<TcpListener>, _> = ports.iter().map(|port| TcpListener::bind(("127.0.0.1", *port))).collect();
-    held.is_ok().then_some(ports)
+    processes.map(|(index, first)| u16::try_from(index).ok()?.checked_add(first)).collect()
 }
 
-/// Free ports, reserved together so that they differ.
-pub(crate) fn free_ports(count: usize) -> Result<Vec<u16>, LocalFault> {
-    let mut listeners = Vec::new();
-    for _ in 0..PORT_TRIES_MAX {
-        if listeners.len() == count {
-            break;
-        }
-        let offset = next_u64(&OsEntropy) % u64::from(PORTS.end - PORTS.start);
-        let port = PORTS.start + u16::try_from(offset).expect("within the range");
-        match TcpListener::bind(("127.0.0.1", port)) {
-            Ok(listener) => listeners.push((port, listener)),
-            Err(fault) if fault.kind() == ErrorKind::AddrInUse => {}
-            Err(fault) => return Err(io("looking for free ports")(fault)),
-        }
+/// The lock comes first, because probing the TCP port could make its owner's own `bind` fail.
+fn lock(port: u16) -> std::io::Result<UdpSocket> {
+    let lock = UdpSocket::bind((Ipv4Addr::LOCALHOST, port))?;
+    TcpListener::bind((Ipv4Addr::LOCALHOST, port))?;
+    Ok(lock)
+}
+
+#[cfg(test)]
+mod tests {
+    #![expect(clippy::unwrap_used, reason = "tests")]
+
+    use super::*;
+
+    #[test]
+    fn a_reserved_port_is_available_to_its_process_but_not_to_another_cluster() {
+        let (mut first, mut second) = (ReservedPorts::new(), ReservedPorts::new());
+        let port = first.reserve_any().unwrap();
+        assert!(!second.try_reserve(&[port]), "the port is reserved although nothing listens yet");
+        let _process = TcpListener::bind((Ipv4Addr::LOCALHOST, port)).unwrap();
+        drop(first);
+        assert!(!second.try_reserve(&[port]), "a process still listens");
     }
-    if listeners.len() < count {
-        return Err(io("looking for free ports")(ErrorKind::AddrInUse.into()));
-    }
-    Ok(listeners.into_iter().map(|(port, _)| port).collect())
 }

@@ -11,7 +11,7 @@ use tls::Role;
 use super::LocalCluster;
 use crate::fault::{LocalFault, io};
 use crate::options::{ExtraArguments, LocalOptions};
-use crate::ports::{free_ports, usual_ports};
+use crate::ports::usual_ports;
 use crate::process::LocalProcess;
 
 impl LocalCluster {
@@ -23,8 +23,12 @@ impl LocalCluster {
     ) -> Result<Vec<Party>, LocalFault> {
         let LocalOptions { nodes, validators, provers, .. } = options;
         let usual = if options.usual_ports { usual_ports(options) } else { None };
-        // all ports are reserved together, because two calls could find the same one free
-        let ports = usual.map_or_else(|| free_ports(2 * nodes + 2 * validators + provers), Ok)?;
+        let ports = match usual.filter(|usual| self.ports.try_reserve(usual)) {
+            Some(usual) => usual,
+            None => {
+                (0..2 * nodes + 2 * validators + provers).map(|_| self.ports.reserve_any()).collect::<Result<_, _>>()?
+            }
+        };
         let (node_ports, others) = ports.split_at(2 * nodes);
         let (validator_ports, prover_ports) = others.split_at(2 * validators);
         self.describe_nodes(options, node_ports, &extra.nodes)?;

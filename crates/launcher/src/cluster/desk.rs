@@ -1,18 +1,13 @@
 //! The desk of a local cluster, which serves the page of `seriatim dev`.
 
-use std::net::TcpListener;
 use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
-use std::time::Duration;
 
 use seams::{Entropy, OsEntropy};
 use tls::Role;
-use tokio::net::TcpStream;
-use tokio::time::{Instant, sleep};
 
-use super::{LocalCluster, START_TIMEOUT};
+use super::LocalCluster;
 use crate::fault::{LocalFault, io};
-use crate::ports::free_ports;
 use crate::process::spawn;
 
 /// One above the port of `seriatim desk`, so that both can run. It stays the same, because a browser keeps keys by address.
@@ -43,9 +38,9 @@ impl LocalCluster {
     /// # Errors
     /// If its files cannot be written, or it does not start.
     pub async fn start_desk_with(&mut self, keys: Option<&Path>) -> Result<LocalDesk, LocalFault> {
-        let is_free = TcpListener::bind(("127.0.0.1", USUAL_PORT)).is_ok();
-        let http = format!("127.0.0.1:{}", if is_free { USUAL_PORT } else { free_ports(1)?[0] });
-        let data = self.directory.join("desk");
+        let port = if self.ports.try_reserve(&[USUAL_PORT]) { USUAL_PORT } else { self.ports.reserve_any()? };
+        let http = format!("127.0.0.1:{port}");
+        let data = self.desk_directory();
         let token_file = data.join("admin.token");
         let token = token(&data, &token_file).map_err(io("writing the desk's token"))?;
         let mut arguments = vec!["desk".to_owned(), "--attached".to_owned()];
@@ -62,20 +57,15 @@ impl LocalCluster {
         let mut process = self.process("desk".to_owned(), arguments, http.clone(), http.clone());
         spawn(&self.program, &mut process)?;
         self.desk = Some(process);
-        let started = Instant::now();
-        while TcpStream::connect(&http).await.is_err() {
-            self.check_alive()?;
-            if started.elapsed() > START_TIMEOUT {
-                return Err(LocalFault::Timeout(
-                    "the desk's start",
-                    START_TIMEOUT,
-                    self.directory.display().to_string(),
-                ));
-            }
-            sleep(Duration::from_millis(20)).await;
-        }
+        self.wait_until_listening("the desk's start", &http).await?;
         let scheme = if self.certificates.is_some() { "https" } else { "http" };
         Ok(LocalDesk { page: format!("{scheme}://{http}/#token={token}"), http, token_file })
+    }
+
+    /// The desk's data directory, which exists from its first start on.
+    #[must_use]
+    pub fn desk_directory(&self) -> PathBuf {
+        self.directory.join("desk")
     }
 
     /// Kills the desk with SIGKILL, and starts it again with its data.

@@ -6,6 +6,7 @@ use bytes::Bytes;
 use ledger::Party;
 use proto::wire;
 use seams::process::{ChildProcess, last_lines};
+use tokio::net::TcpStream;
 use tokio::time::{Instant, sleep};
 
 use super::{LocalCluster, START_TIMEOUT};
@@ -13,15 +14,16 @@ use crate::fault::LocalFault;
 use crate::status::{HEALTHY, connect_admin};
 
 impl LocalCluster {
-    /// Waits until every node knows a leader, all nodes' keys and every validator.
+    /// Waits until every node is ready, and knows all nodes' keys and every validator.
     pub(super) async fn wait_until_ready(&mut self, validators: &[Party]) -> Result<(), LocalFault> {
         let started = Instant::now();
         let mut admitted = false;
         loop {
             self.check_alive()?;
             let views = self.status().await;
-            let have_leader = views.iter().all(|view| view.status.as_ref().is_some_and(|status| status.leader != 0));
-            if have_leader && !admitted && !validators.is_empty() {
+            let are_ready =
+                views.iter().all(|view| view.status.as_ref().is_some_and(|status| status.health == "ready"));
+            if are_ready && !admitted && !validators.is_empty() {
                 admitted = self.admit_validators(validators).await;
                 if !admitted {
                     self.refuse_unadmitted(validators).await?;
@@ -33,7 +35,7 @@ impl LocalCluster {
                 let healthy = status.validators.iter().flat_map(|set| &set.known);
                 have_keys && healthy.filter(|validator| validator.state == HEALTHY).count() >= validators.len()
             };
-            if have_leader && views.iter().all(|view| view.status.as_ref().is_some_and(known)) {
+            if are_ready && views.iter().all(|view| view.status.as_ref().is_some_and(known)) {
                 return Ok(());
             }
             if started.elapsed() > START_TIMEOUT {
@@ -43,6 +45,19 @@ impl LocalCluster {
             }
             sleep(Duration::from_millis(50)).await;
         }
+    }
+
+    /// Waits until a process accepts connections. `step` names its start in the error.
+    pub(super) async fn wait_until_listening(&mut self, step: &'static str, address: &str) -> Result<(), LocalFault> {
+        let started = Instant::now();
+        while TcpStream::connect(address).await.is_err() {
+            self.check_alive()?;
+            if started.elapsed() > START_TIMEOUT {
+                return Err(LocalFault::Timeout(step, START_TIMEOUT, self.directory.display().to_string()));
+            }
+            sleep(Duration::from_millis(20)).await;
+        }
+        Ok(())
     }
 
     async fn admit_validators(&self, validators: &[Party]) -> bool {
@@ -77,7 +92,7 @@ impl LocalCluster {
         }
     }
 
-    pub(super) fn check_alive(&mut self) -> Result<(), LocalFault> {
+    fn check_alive(&mut self) -> Result<(), LocalFault> {
         for process in self.nodes.iter_mut().chain(&mut self.validators).chain(&mut self.provers).chain(&mut self.desk)
         {
             let ended = process.child.as_mut().and_then(ChildProcess::exit_status);

@@ -43,7 +43,7 @@ impl LocalCluster {
             load_or_create_key(&file)?;
             keys.push(Key::load(&file)?);
         }
-        // a new ledger is still raising its protocol
+        // an election may be in progress
         while let Err(problem) = self.appoint(&client, &keys).await {
             if started.elapsed() > START_TIMEOUT {
                 return Err(LocalFault::Refused(format!("the governors are not appointed: {problem}")));

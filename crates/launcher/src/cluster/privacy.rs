@@ -27,7 +27,7 @@ impl LocalCluster {
                     Err(status) => refusal = Problem::from(&status).message,
                 }
             }
-            // a new ledger is still raising its protocol
+            // an election may be in progress
             if started.elapsed() > START_TIMEOUT {
                 return Err(LocalFault::Refused(format!("the ledger is not made private: {refusal}")));
             }

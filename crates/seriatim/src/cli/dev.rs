@@ -7,6 +7,7 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
 
 use ::bench::meter::Meter;
 use ::bench::proofs::{AttestationTimes, audit_proofs};
@@ -20,12 +21,17 @@ use launcher::{LocalCluster, LocalDesk, LocalOptions};
 use ledger::Party;
 use proto::ProblemKind;
 use serde_json::json;
+use tokio::time::{Instant, sleep, timeout};
 
-use super::endpoints::LOCAL_NODES;
+use super::endpoints::{LOCAL_NODES, QUIET_WAIT};
 use super::http::{ServerTrust, get};
 use super::signals::INTERRUPTED;
 use super::trust::TRUST_FILE;
 use super::{fresh_run, progress, view};
+
+/// How long the desk or a prover may take to catch up with an existing ledger.
+const READY_TIMEOUT: Duration = Duration::from_secs(60);
+const READY_PAUSE: Duration = Duration::from_millis(50);
 
 /// Run a whole cluster on this machine, for development
 ///
@@ -108,10 +114,14 @@ pub(crate) async fn run(arguments: DevArguments) -> anyhow::Result<ExitCode> {
     }
     let node_keys = node_keys(&cluster).await?;
     let trust = write_trust(&cluster).await?;
+    let keys = arguments.example.then(|| example::prepare_keys(&cluster)).transpose()?;
     // the cluster is of use without it
-    let keys = arguments.example.then(|| std::path::absolute(example::KEYS)).transpose()?;
     let desk = cluster.start_desk_with(keys.as_deref()).await;
     let desk = desk.inspect_err(|fault| eprintln!("There is no page: {fault}")).ok();
+    tokio::select! {
+        () = wait_for_desk_and_provers(&cluster, desk.as_ref()) => {}
+        _asked = &mut stopping => return Ok(ExitCode::from(INTERRUPTED)),
+    }
     if arguments.example {
         tokio::select! {
             added = example::add(&cluster, desk.as_ref()) => added.context("the example was not added")?,
@@ -178,6 +188,33 @@ pub(crate) async fn run(arguments: DevArguments) -> anyhow::Result<ExitCode> {
     cluster.stop().await?;
     proved?;
     Ok(ExitCode::SUCCESS)
+}
+
+/// Scripts use the addresses as soon as they are printed. A process that does not become ready is only reported, because the nodes
+/// are useful without it.
+async fn wait_for_desk_and_provers(cluster: &LocalCluster, desk: Option<&LocalDesk>) {
+    let access = cluster.access();
+    let trust = access.tls.as_ref().map_or(ServerTrust::Anybody, ServerTrust::OfCluster);
+    let provers = cluster.prover_endpoints().into_iter().map(|address| ("prover", address));
+    for (role, address) in provers.chain(desk.map(|desk| ("desk", desk.http.clone()))) {
+        let (started, mut has_reported) = (Instant::now(), false);
+        let ready = async {
+            loop {
+                let (status, reason) = get(trust, &address, "/health/ready").await?;
+                if status.is_success() {
+                    return anyhow::Ok(());
+                }
+                if started.elapsed() >= QUIET_WAIT && !has_reported {
+                    eprintln!("waiting for the {role} at {address}: {}", String::from_utf8_lossy(&reason));
+                    has_reported = true;
+                }
+                sleep(READY_PAUSE).await;
+            }
+        };
+        if let Err(fault) = timeout(READY_TIMEOUT, ready).await.context("timed out").flatten() {
+            eprintln!("WARNING: the {role} is not ready ({fault}). See its log in {}", cluster.directory().display());
+        }
+    }
 }
 
 /// Verifies every attestation from the evidence.
