@@ -16,6 +16,9 @@ trap 'rm -rf "$root"' EXIT
 debootstrap --variant=minbase --include=ca-certificates,gcc,libc6-dev bookworm "$root" >"$root.log" 2>&1 ||
     { tail -5 "$root.log" >&2; exit 1; }
 rm -rf "$root.log" "$root"/var/cache/apt/archives/*.deb "$root"/var/lib/apt/lists/*
+# Without rustup, llvm-profdata comes from Debian, which publishes new versions of LLVM in its security suite.
+read -r _ mirror _ <"$root/etc/apt/sources.list"
+echo "deb ${mirror%/}-security bookworm-security main" >>"$root/etc/apt/sources.list"
 tar -C "$sysroot" --exclude=./share --exclude=./lib/rustlib/src -c . | tar -C "$root/usr/local" -x --no-same-owner
 cp -L /etc/ssl/certs/ca-certificates.crt "$root/etc/ssl/certs/ca-certificates.crt"
 
