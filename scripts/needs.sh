@@ -21,7 +21,7 @@ may_isolate() { installed ip nsenter && unshare --net --pid --fork --mount mount
 
 find_what_is_missing() {
     export PATH="$PATH:$cache_dir-rclone/bin"
-    needs "root with iproute2" 'namespaces::tests::|hardship::.*a_full_disk|is_process_1|a_killed_runner' may_isolate
+    needs "root with iproute2" 'namespaces::tests::|hardship::.*a_full_disk|is_process_1|a_killed_runner|two_development_clusters' may_isolate
     needs "curl, jq, openssl or xxd" 'the_page_of_the_desk_works|the_page_of_the_encoding' installed curl jq openssl xxd
     needs "python3-venv or curl" 'python_client|the_python_verifier|the_page_of_the_encoding|answer_as_their_documents_say' has_venv
     needs "Node.js or curl" 'typescript_client' installed node npm npx curl

@@ -22,11 +22,6 @@ pub(crate) async fn signed(client: &Client, edit: impl Fn(&mut GovernedChange), 
 async fn before_appointment() -> (TestCluster, SignedChange) {
     let cluster = TestCluster::start(3).await;
     let client = cluster.client();
-    eventually(|| async {
-        let status = client.governance(Consistency::Linearizable).await.ok()?;
-        (status.settings.protocol == ledger::protocol::Protocol::NEWEST && status.incarnation != [0; 16]).then_some(())
-    })
-    .await;
     let appoint =
         |change: &mut GovernedChange| change.after.governors = Quorum::new(2, [71, 72].map(|it| key(it).party()));
     let appointment = signed(&client, appoint, &[71, 72]).await;

@@ -134,6 +134,8 @@ async fn a_reference_is_refused_with_advice_until_its_version_is_active() {
     cluster.start_node(1).await;
     wait_for_leader(cluster.node(1)).await;
     let client = cluster.client();
+    // an empty ledger counts as new, and would tell the client to retry until its deadline
+    commit_something(&client).await;
     let bank = Account::open(&client, key(1)).await.unwrap().with_reference("T-1".parse().unwrap());
     let issue = async || bank.issue("USD".parse().unwrap(), bank.party(), ledger::Quantity::new(1)).await.unwrap();
     let Outcome::Refused { problem } = issue().await else { panic!("it is refused") };

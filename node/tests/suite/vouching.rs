@@ -162,20 +162,28 @@ async fn a_lagging_member_gets_a_state_from_voters_that_were_signed_while_it_was
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_lagging_member_refuses_a_forged_state_and_goes_on_running() {
+    assert_refused(OTHER_OWNER, "vouch for different states").await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_lagging_member_refuses_a_forged_state_and_goes_on_running_in_full() {
     for (forgery, words) in [
-        (OTHER_OWNER, "vouch for different states"),
         (FORGOTTEN_TRANSACTIONS, "vouch for different states"),
         (ONE_GOVERNOR, "vouch for different states"),
         (NO_GOVERNORS, "does not answer with a ledger that has governors"),
     ] {
-        let mut cluster = governed().await;
-        let before = commit_something(&cluster.client()).await;
-        leave_behind(&mut cluster, 3, &[1, 2]).await;
-        forge(&mut cluster, 1, forgery).await;
-        cluster.start_node(3).await;
-        waits(&cluster, 3, words).await;
-        assert!(cluster.node(3).replica().state().head().batch <= before);
+        assert_refused(forgery, words).await;
     }
+}
+
+async fn assert_refused(forgery: Forgery, words: &str) {
+    let mut cluster = governed().await;
+    let before = commit_something(&cluster.client()).await;
+    leave_behind(&mut cluster, 3, &[1, 2]).await;
+    forge(&mut cluster, 1, forgery).await;
+    cluster.start_node(3).await;
+    waits(&cluster, 3, words).await;
+    assert!(cluster.node(3).replica().state().head().batch <= before);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -14,6 +14,7 @@ mod references;
 mod privacy;
 mod proofs;
 mod secured;
+mod startup;
 mod support_bundle;
 mod swaps;
 mod verdicts;

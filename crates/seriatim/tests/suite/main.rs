@@ -2,6 +2,7 @@
 #![expect(clippy::unwrap_used, reason = "tests")]
 
 mod shared_machine;
+mod probes;
 
 mod processes;
 mod commands;

@@ -4,6 +4,7 @@ use test_cluster::clients;
 
 mod stage;
 mod load;
+mod pace;
 mod settling;
 mod rolling;
 mod roles;

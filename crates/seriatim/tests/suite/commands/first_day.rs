@@ -15,7 +15,6 @@ use serde_json::Value;
 use super::basics::{errors, run, seriatim, text};
 use super::secured::AnnouncedProcess;
 use super::support::{TestCluster, commit_something, eventually, in_time};
-use crate::shared_machine::lock_usual_ports;
 
 /// Runs wallet commands with keys in a directory.
 pub(super) struct Wallets {
@@ -182,17 +181,17 @@ fn windows_line_ends_in_settings_are_ignored() {
 async fn a_development_cluster_restarts_on_its_data_when_its_ports_are_taken() {
     let directory = tempfile::tempdir().unwrap();
     let data = directory.path().to_str().unwrap();
-    // no other cluster may take the ports between two starts
-    let _ports = lock_usual_ports();
     let endpoints = |dev: &AnnouncedProcess| -> Vec<String> {
         let listed = dev.printed["endpoints"].as_array().unwrap();
         listed.iter().map(|endpoint| endpoint.as_str().unwrap().to_owned()).collect()
     };
     let mut wallets = Wallets::at("127.0.0.1:1");
     wallets.run_ok("alice", &["keygen"]).await;
+    // Taking the usual ports later could break another test's cluster. With its fourth port occupied, this one avoids them.
+    let _usual = TcpListener::bind("127.0.0.1:7404");
     let mut taken = Vec::new();
     for (number, held) in [(0, "1"), (1, "2"), (2, "3")] {
-        let dev = AnnouncedProcess::dev(&["--validators", "1", "--data-dir", data]).await;
+        let dev = AnnouncedProcess::dev(&["--nodes", "4", "--validators", "1", "--data-dir", data]).await;
         wallets.endpoint = endpoints(&dev).join(",");
         wallets.run_ok("alice", &["issue", "GOLD", "1"]).await;
         let balance = wallets.json("alice", &["balance"]).await;
@@ -208,7 +207,6 @@ async fn a_development_cluster_restarts_on_its_data_when_its_ports_are_taken() {
 }
 
 async fn single_node_dev() -> AnnouncedProcess {
-    let _ports = lock_usual_ports();
     AnnouncedProcess::dev(&["--nodes", "1", "--validators", "0"]).await
 }
 
@@ -253,7 +251,6 @@ async fn the_last_verification_accepts_a_copy_that_no_batch_follows() {
 /// Whenever it is stopped: here as soon as the cluster has a directory, that is while it starts.
 #[test]
 fn a_temporary_cluster_leaves_nothing_behind_however_it_is_stopped() {
-    let _ports = lock_usual_ports();
     let is_empty = |place: &Path| std::fs::read_dir(place).unwrap().next().is_none();
     for (command, signal) in
         [(&["dev"][..], Signal::TERM), (&["demo"], Signal::INT), (&["bench", "load"], Signal::TERM)]

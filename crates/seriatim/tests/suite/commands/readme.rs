@@ -11,8 +11,6 @@ use std::time::Duration;
 
 use rustix::process::{Pid, Signal, kill_process_group};
 
-use crate::shared_machine::lock_usual_ports;
-
 /// Longer than any step on the page takes.
 const LINE_TIMEOUT: Duration = Duration::from_secs(90);
 /// The marker that a terminal prints after each line.
@@ -110,23 +108,14 @@ fn the_first_steps_of_the_readme_work_as_they_are_typed() {
     let program = PathBuf::from(env!("CARGO_BIN_EXE_seriatim"));
     std::os::unix::fs::symlink(&program, checkout.path().join("target/debug/seriatim")).unwrap();
 
-    // if the default ports are in use, the commands must not use the cluster that runs there
-    let lock = lock_usual_ports();
-    let ports = [7_400, 7_401, 7_402, 7_403, 7_481, 7_482, 7_483, 7_501, 7_502, 7_581, 7_582, 7_681];
-    let held: Result<Vec<TcpListener>, _> = ports.iter().map(|port| TcpListener::bind(("127.0.0.1", *port))).collect();
-    let is_free = held.is_ok();
-    drop(held);
-
     let mut first = Terminal::open(checkout.path(), &[]);
     of("seriatim dev").iter().for_each(|line| first.enter(line));
     let output_text = first.until("try: seriatim verify ledger");
-    // the desk starts before that line is printed
-    drop(lock);
     let address =
         output_text.iter().find_map(|line| line.strip_prefix("node 1       gRPC ")?.split(' ').next()).unwrap();
-    let environment = if is_free { vec![] } else { vec![("SERIATIM_ENDPOINTS", address.to_owned())] };
-    // ports that were in use may have been released since
-    assert!(!is_free || address == "127.0.0.1:7401", "{output_text:?}");
+    // if the default ports are in use, the commands must not use the cluster that runs there
+    let is_default = address == "127.0.0.1:7401" && TcpListener::bind("127.0.0.1:7400").is_ok();
+    let environment = if is_default { vec![] } else { vec![("SERIATIM_ENDPOINTS", address.to_owned())] };
 
     assert!(output_text.iter().any(|line| line.starts_with("the data is temporary")), "{output_text:?}");
 

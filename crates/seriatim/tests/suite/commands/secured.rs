@@ -8,9 +8,9 @@ use seams::process::{ChildProcess, Signal};
 use serde_json::Value;
 
 use super::basics::{run, seriatim};
-use super::support::{eventually, in_time};
+use super::support::in_time;
 use super::support_bundle::unpacked;
-use crate::shared_machine::{LONG_ELECTION_TIMEOUT, lock_usual_ports};
+use crate::shared_machine::LONG_ELECTION_TIMEOUT;
 
 /// A process that prints its addresses as a line of JSON. Dropping it kills it.
 pub(crate) struct AnnouncedProcess {
@@ -24,7 +24,7 @@ impl AnnouncedProcess {
         Self { child, printed: serde_json::from_str(&line).unwrap() }
     }
 
-    /// Starts `seriatim dev` with long election timeouts. The caller holds [`lock_usual_ports`].
+    /// Starts `seriatim dev` with long election timeouts.
     pub(crate) async fn dev(arguments: &[&str]) -> Self {
         let mut command = seriatim(&["dev", "--json"]);
         command.args(arguments).envs([LONG_ELECTION_TIMEOUT]);
@@ -123,10 +123,8 @@ async fn check_support_bundle(cluster: &Value, certificates: &Path) {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn dev_with_governors_takes_a_signed_change_from_a_client_without_a_certificate() {
     let directory = tempfile::tempdir().unwrap();
-    let ports = lock_usual_ports();
     let options = ["--governors", "--tls", "--nodes", "1", "--provers", "0", "--data-dir", path(directory.path())];
     let dev = AnnouncedProcess::dev(&[&options[..], &["--validators", "1"]].concat()).await;
-    drop(ports);
     let (endpoint, certificates) = (&strings(&dev.printed["endpoints"])[0], directory.path().join("tls"));
     let (authority, file) = (certificates.join("ca.crt"), directory.path().join("change.txt"));
     let anybody = async |command: &[&str]| {
@@ -151,7 +149,6 @@ async fn dev_with_governors_takes_a_signed_change_from_a_client_without_a_certif
     in_time(settle(&Client::builder().endpoints([endpoint.clone()]).tls(trust).connect().unwrap())).await;
     assert!(dev.interrupt());
 
-    let _ports = lock_usual_ports();
     for (validators, why) in [("2", "have not admitted the validator"), ("0", "give --validators 1 or more")] {
         let refused = run(&[&["dev", "--validators", validators][..], &options].concat()).await;
         assert!(String::from_utf8_lossy(&refused.stderr).contains(why), "{refused:?}");
@@ -161,11 +158,9 @@ async fn dev_with_governors_takes_a_signed_change_from_a_client_without_a_certif
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn dev_with_tls_settles_through_the_sdk_and_lets_only_operators_administer() {
     let directory = tempfile::tempdir().unwrap();
-    let ports = lock_usual_ports();
     let dev =
         AnnouncedProcess::dev(&["--tls", "--nodes", "3", "--validators", "1", "--data-dir", path(directory.path())])
             .await;
-    drop(ports);
     let endpoints = strings(&dev.printed["endpoints"]);
     let certificates = directory.path().join("tls");
 
@@ -193,9 +188,8 @@ async fn dev_with_tls_settles_through_the_sdk_and_lets_only_operators_administer
     let unknown = run(&["admin", "status", "--endpoint", &endpoints[0], "--tls-ca", path(&ca)]).await;
     assert!(String::from_utf8_lossy(&unknown.stderr).contains("319 Unauthenticated"), "{unknown:?}");
     for http in strings(&dev.printed["http_endpoints"]).iter().chain(&strings(&dev.printed["provers"])) {
-        // `dev` does not wait for its provers
-        let live = ["health", "live", "--http", http, "--tls-ca", path(&ca)];
-        eventually(|| async { run(&live).await.status.success().then_some(()) }).await;
+        let ready = ["health", "ready", "--http", http, "--tls-ca", path(&ca)];
+        assert!(run(&ready).await.status.success(), "`dev` waits until {http} is ready");
         assert!(!run(&["health", "live", "--http", http]).await.status.success(), "plain text is not answered");
     }
     check_support_bundle(&dev.printed, &certificates).await;

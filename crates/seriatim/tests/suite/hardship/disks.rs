@@ -209,6 +209,16 @@ async fn reaction_to_damage(data: &Path, head: &Head, committed: &[SignedTransac
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_flipped_byte_anywhere_on_disk_is_never_served() {
+    assert_flips_are_never_served(|length| vec![length / 2]).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_flipped_byte_anywhere_on_disk_is_never_served_in_full() {
+    assert_flips_are_never_served(|length| vec![1, length / 2, length.saturating_sub(20)]).await;
+}
+
+/// `places` returns the offsets to corrupt in a file of a given length.
+async fn assert_flips_are_never_served(places: fn(u64) -> Vec<u64>) {
     let directory = tempfile::tempdir().unwrap();
     let original = directory.path().join("original");
     let node = NodeProcess::start(&original, 1).unwrap();
@@ -220,7 +230,7 @@ async fn a_flipped_byte_anywhere_on_disk_is_never_served() {
     for file in files(&original) {
         let name = file.strip_prefix(&original).unwrap();
         let length = fs::metadata(&file).unwrap().len();
-        for place in [1, length / 2, length.saturating_sub(20)] {
+        for place in places(length) {
             if place >= length {
                 continue;
             }

@@ -16,11 +16,6 @@ use serde_json::{Value, json};
 use super::clients::in_time;
 use super::process::NodeProcess;
 
-/// Several times as many as a desk has under way, so that each kill finds some in every stage.
-const PAYMENTS: usize = 30_000;
-/// The numbers of answers after which the desk is killed.
-const KILLED_AT: [usize; 3] = [3_000, 11_000, 19_000];
-
 /// A running desk. Dropping it kills it with SIGKILL.
 pub(super) struct DeskProcess {
     _child: ChildProcess,
@@ -48,12 +43,12 @@ impl DeskProcess {
     }
 
     /// Sends all payments, and returns the references and transactions of the first `count` answers or more.
-    async fn pay(&self, count: usize) -> Vec<(String, String)> {
+    async fn pay(&self, payments: usize, count: usize) -> Vec<(String, String)> {
         let line = |number| {
             let reference = format!("P-{number}");
             json!({ "action": "pay", "reference": reference, "party": "alice", "counterparty": "bob", "deliver": "1 USD@alice" })
         };
-        let lines = (0..PAYMENTS).map(|number| format!("{}\n", line(number))).collect();
+        let lines = (0..payments).map(|number| format!("{}\n", line(number))).collect();
         let mut body = self.post("settlements", "application/x-ndjson", lines).await;
         let (mut unread, mut answers) = (Vec::new(), Vec::new());
         while answers.len() < count {
@@ -72,6 +67,17 @@ impl DeskProcess {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn each_reference_is_settled_exactly_once_however_often_the_desk_is_killed() {
+    assert_settled_once(3_000, &[300, 1_500]).await;
+}
+
+/// Several times as many payments as a desk has in flight, so that each kill finds some in every stage.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn each_reference_is_settled_exactly_once_however_often_the_desk_is_killed_in_full() {
+    assert_settled_once(30_000, &[3_000, 11_000, 19_000]).await;
+}
+
+/// `killed_at` has the numbers of responses after which the desk is killed.
+async fn assert_settled_once(payments: usize, killed_at: &[usize]) {
     let directory = tempfile::tempdir().unwrap();
     let (node, data) = (NodeProcess::start(&directory.path().join("node"), 1).unwrap(), directory.path().join("desk"));
     let mut desk = DeskProcess::start(&node, &data);
@@ -82,12 +88,12 @@ async fn each_reference_is_settled_exactly_once_however_often_the_desk_is_killed
         drop(desk.post(path, "application/json", body.to_string()).await);
     }
     let mut acknowledged = Vec::new();
-    for count in KILLED_AT {
-        acknowledged.extend(desk.pay(count).await);
+    for count in killed_at.iter().copied() {
+        acknowledged.extend(desk.pay(payments, count).await);
         drop(desk);
         desk = DeskProcess::start(&node, &data);
     }
-    acknowledged.extend(desk.pay(PAYMENTS).await);
+    acknowledged.extend(desk.pay(payments, payments).await);
 
     // what the ledger itself has, without the desk
     let client = node.client();
@@ -100,11 +106,11 @@ async fn each_reference_is_settled_exactly_once_however_often_the_desk_is_killed
             assert_eq!(paid.insert(event.references[0].1.to_string(), event.transaction.to_string()), None);
         }
     }
-    assert_eq!(paid.len(), PAYMENTS);
+    assert_eq!(paid.len(), payments);
     assert!(acknowledged.iter().all(|(reference, transaction)| paid[reference] == *transaction));
     let bob = client::Key::load(&data.join("keys/bob.key")).unwrap().party();
     let held = client.all_holdings(&bob).await.unwrap();
     let received: i128 =
         held.iter().filter_map(|output| output.contract.value()).map(|(_, units)| units.minor_units()).sum();
-    assert_eq!(received, i128::try_from(PAYMENTS).unwrap());
+    assert_eq!(received, i128::try_from(payments).unwrap());
 }

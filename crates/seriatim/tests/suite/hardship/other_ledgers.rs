@@ -19,13 +19,11 @@ use super::process::NodeProcess;
 
 const ANYWHERE: &str = "127.0.0.1:0";
 
-/// Starts a ledger, and waits until it has an incarnation.
+/// Starts a ledger, and returns its identity.
 async fn ledger(directory: &Path, name: &str, listen: &str) -> (NodeProcess, Addressee) {
     let node = NodeProcess::start_of(directory, 1, name, listen).unwrap();
-    let served = eventually(|| async {
-        node.client().survey().await.ok()?.pop()?.ok().filter(|served| served.incarnation().is_some())
-    });
-    let served = served.await;
+    let served = node.client().survey().await.unwrap().pop().unwrap().unwrap();
+    assert!(served.incarnation().is_some());
     (node, served)
 }
 

@@ -9,6 +9,8 @@ use seams::process::ChildProcess;
 use serde_json::Value;
 use tempfile::NamedTempFile;
 
+use crate::probes::wait_until_ready;
+
 /// A running node. Dropping it kills it.
 pub(crate) struct NodeProcess {
     child: ChildProcess,
@@ -26,7 +28,7 @@ pub(crate) struct NodeExit {
 }
 
 impl NodeProcess {
-    /// Starts node `id` of a single-node cluster with the data in `directory`.
+    /// Starts node `id` of a single-node cluster with the data in `directory`, and waits until it is ready or exits.
     pub(crate) fn start(directory: &Path, id: u64) -> Result<Self, NodeExit> {
         Self::start_of(directory, id, "test", "127.0.0.1:0")
     }
@@ -41,11 +43,14 @@ impl NodeProcess {
             .args(["--listen", listen, "--http-listen", "127.0.0.1:0"])
             .args(["--id", &id.to_string(), "--data-dir", directory.to_str().unwrap()])
             .stderr(log.reopen().unwrap());
-        let (child, line) = ChildProcess::announced(&mut command).unwrap();
+        let (mut child, line) = ChildProcess::announced(&mut command).unwrap();
         let Ok(ready) = serde_json::from_str::<Value>(&line) else {
             return Err(NodeExit { status: child.wait().unwrap(), errors: fs::read_to_string(log.path()).unwrap() });
         };
         let address = |name: &str| ready[name].as_str().unwrap().to_owned();
+        if let Err(status) = wait_until_ready(&mut child, &address("http")) {
+            return Err(NodeExit { status, errors: fs::read_to_string(log.path()).unwrap() });
+        }
         Ok(Self { grpc: address("grpc"), http: address("http"), child, log })
     }
 

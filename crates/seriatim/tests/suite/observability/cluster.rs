@@ -10,7 +10,8 @@ use serde_json::{Value, json};
 use tempfile::TempDir;
 use test_cluster::addresses::free_addresses;
 
-use crate::shared_machine::{LONG_ELECTION_TIMEOUT, lock_usual_ports};
+use crate::probes::wait_until_ready;
+use crate::shared_machine::LONG_ELECTION_TIMEOUT;
 
 /// Ends a test that hangs.
 const TIMEOUT: Duration = Duration::from_secs(180);
@@ -27,7 +28,6 @@ impl DevCluster {
     pub(crate) fn start(arguments: &[&str], environment: &[(&str, &str)]) -> Self {
         let mut command = Command::new(env!("CARGO_BIN_EXE_seriatim"));
         command.args(["dev", "--json"]).args(arguments).envs([LONG_ELECTION_TIMEOUT]).envs(environment.iter().copied());
-        let _ports = lock_usual_ports();
         let (child, line) = ChildProcess::announced(&mut command).unwrap();
         Self { child, addresses: serde_json::from_str(&line).unwrap(), backups: None }
     }
@@ -37,9 +37,11 @@ impl DevCluster {
         let (directory, address) = (TempDir::new().unwrap(), free_addresses(1)[0].to_string());
         let mut command = Command::new(env!("CARGO_BIN_EXE_seriatim"));
         command.args(["backups", "run", "--http-listen", &address, "--endpoint", &self.list("endpoints").join(",")]);
-        let child =
-            ChildProcess::logged(command.arg(directory.path().join("repository")), &directory.path().join("log"));
-        self.backups = Some((child.unwrap(), directory));
+        let mut child =
+            ChildProcess::logged(command.arg(directory.path().join("repository")), &directory.path().join("log"))
+                .unwrap();
+        wait_until_ready(&mut child, &address).unwrap();
+        self.backups = Some((child, directory));
         self.addresses["backups"] = json!([address]);
         self
     }

@@ -111,7 +111,7 @@ async fn restore(stage: &mut Stage, head: &Head) -> Vec<Running> {
 
     let of_d = "seriatim node --cluster venue --id 4 --data-dir /var/lib/seriatim --listen 0.0.0.0:7400 --http-listen \
                 0.0.0.0:7480 --advertise d:7400";
-    let mut running = vec![stage.start('d', of_d)];
+    let mut running = vec![stage.start('d', of_d).await];
     let status = stage.ready('d').await;
     assert_eq!((status["node"].as_u64(), status["role"].as_str()), (Some(4), Some("leader")), "{status}");
     let shown = stage.run_ok("seriatim admin status --endpoint d:7400").await;
@@ -121,21 +121,21 @@ async fn restore(stage: &mut Stage, head: &Head) -> Vec<Running> {
             "seriatim node --cluster venue --id {node} --members 4=d:7400 --data-dir /var/lib/seriatim --listen \
              0.0.0.0:7400 --http-listen 0.0.0.0:7480 --advertise {letter}:7400"
         );
-        running.push(stage.start(letter, &line));
+        running.push(stage.spawn_line(letter, &line));
         let joined = stage.run_ok(&format!("seriatim admin join {node} {letter}:7400 --endpoint d:7400")).await;
         assert_eq!(joined, format!("node {node} votes\n"));
         stage.ready(letter).await;
     }
     let line = "seriatim validator --cluster venue --key-file validator.key --nodes d:7400,e:7400,f:7400 --listen \
                 0.0.0.0:7500 --http-listen 0.0.0.0:7580 --advertise d:7500";
-    running.push(stage.start('v', line));
+    running.push(stage.start('v', line).await);
     running
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_commands_of_the_page_bring_a_ledger_back() {
     let mut stage = Stage::new(PAGE);
-    let mut old: Vec<Running> = (1..=3).map(|number| stage.start_first(number, &[])).collect();
+    let mut old: Vec<Running> = stage.start_cluster(&[]).await.into();
     // the page never takes a backup from node a, so a must be the leader here
     let leader = "abc".find(stage.wait_for_leader("abc").await).unwrap();
     let mut letters = ['a', 'b', 'c'];
@@ -147,13 +147,13 @@ async fn the_commands_of_the_page_bring_a_ledger_back() {
     let validator_key = stage.path("validator.key").display().to_string();
     assert!(run(&["key", &validator_key]).await.status.success());
     let admit = ["admin", "add-validator", "--key-file", &validator_key, "--endpoint", stage.grpc('a')];
-    eventually(|| async { run(&admit).await.status.success().then_some(()) }).await;
+    super::roles::run_ok(&admit).await;
     let nodes = "abc".chars().map(|letter| stage.grpc(letter).to_owned()).collect::<Vec<_>>().join(",");
     let place = stage.hosts[&'v'].clone();
     let arguments =
         ["validator", "--cluster", LEDGER, "--key-file", &validator_key, "--nodes", &nodes, "--listen", &place.grpc];
     let arguments = [&arguments[..], &["--http-listen", &place.http]].concat();
-    let validator = stage.spawn("old-validator", arguments.into_iter().map(str::to_owned).collect());
+    let validator = stage.start_process("old-validator", arguments.into_iter().map(str::to_owned).collect()).await;
 
     let client = stage.client("abc");
     settle(&client, 1).await;
@@ -254,8 +254,7 @@ fn start_backup(stage: &Stage, letter: char, bytes_per_second: &str) -> (Child, 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn killing_the_leader_interrupts_only_the_backup_that_it_sends() {
     let stage = Stage::new(PAGE);
-    let mut nodes: BTreeMap<char, Running> =
-        "abc".chars().zip(1..).map(|(letter, number)| (letter, stage.start_first(number, &[]))).collect();
+    let mut nodes: BTreeMap<char, Running> = "abc".chars().zip(stage.start_cluster(&[]).await).collect();
     let leader = stage.wait_for_leader("abc").await;
     let follower = nodes.keys().copied().find(|letter| *letter != leader).unwrap();
     let client = stage.client("abc");

@@ -19,7 +19,7 @@ const SECTIONS: &[&str] = &["Back up continuously", "Restore from a repository"]
 const RUN: &str = "seriatim backups run /backups/venue --key-file backup.key --every 6h --log-every 10s --keep 30days --endpoint b:7400,c:7400";
 
 async fn three_nodes(stage: &Stage) -> Vec<Running> {
-    let nodes = (1..=3).map(|number| stage.start_first(number, &[])).collect();
+    let nodes = stage.start_cluster(&[]).await.into();
     stage.wait_for_leader("abc").await;
     nodes
 }
@@ -81,7 +81,7 @@ async fn follow_the_page(mut stage: Stage, location: &str) {
     let (client, mut kept, mut lost) = (stage.client("abc"), Acknowledged::new(), Acknowledged::new());
     stage.run_ok("seriatim key backup.key").await;
     let first = commit_some(&client, &mut kept).await;
-    let running = stage.start('v', RUN);
+    let running = stage.start('v', RUN).await;
     wait_until_backed_up(&stage, &first).await;
     let second = format!("backups run {location} --once --key-file {key_file} --endpoint {}", stage.grpc('a'));
     assert_eq!(json(&stage, &second).await["fault"], "SecondWriter");
@@ -89,7 +89,7 @@ async fn follow_the_page(mut stage: Stage, location: &str) {
     // the process is killed, and so is the node that it asks first
     drop((running, nodes.remove(1)));
     let moment = commit_some(&client, &mut kept).await;
-    let running = stage.start('v', RUN);
+    let running = stage.start('v', RUN).await;
     let last = commit_some(&client, &mut lost).await;
     wait_until_backed_up(&stage, &last).await;
     running.stop().await;
@@ -248,7 +248,7 @@ async fn backups_continue_after_a_gap_that_pruning_made_and_say_what_is_missing(
         (stage.status('a').await["earliest_batch"].as_u64() > Some(before + 2)).then_some(head)
     })
     .await;
-    let _running = stage.spawn("backups", run.split(' ').map(str::to_owned).collect());
+    let _running = stage.start_process("backups", run.split(' ').map(str::to_owned).collect()).await;
     wait_until_backed_up(&stage, &head).await;
     assert_eq!(json(&stage, &format!("backups list {folder}")).await["restorable"].as_array().unwrap().len(), 2);
     assert_eq!(json(&stage, &format!("verify backup {folder} --until {}", before + 1)).await["fault"], "NotCovered");

@@ -3,7 +3,7 @@
 use serde_json::Value;
 
 use super::clients::{commit_something, eventually};
-use super::governors::{done, public_key, sign, wait_until_formed};
+use super::governors::{done, public_key, sign};
 use super::load::assert_same_ledger;
 use super::stage::{LEDGER, Stage, errors, http_get, seriatim};
 
@@ -18,8 +18,7 @@ async fn printed(line: String) -> String {
 
 /// Backs a governed cluster up into a directory, and from another node into a repository. Returns both.
 async fn back_up_and_lose(stage: &Stage) -> [String; 2] {
-    let _old = [1, 2, 3].map(|number| stage.start_first(number, &[]));
-    wait_until_formed(stage).await;
+    let _old = stage.start_cluster(&[]).await;
     let governors = [public_key(stage, "ann.key").await, public_key(stage, "bob.key").await].join(",");
     done(stage, &format!("appoint-governors {governors} --required 2 --prepare appoint.txt")).await;
     sign(stage, "appoint.txt", &["ann", "bob"]).await;
@@ -58,7 +57,7 @@ async fn the_commands_of_the_page_bring_a_ledger_with_governors_back() {
                 "seriatim node --cluster venue --id {settings} --data-dir /var/lib/seriatim --listen 0.0.0.0:7400 --http-listen \
                  0.0.0.0:7480 --advertise {host}:7400"
             );
-            stage.start(host, &line)
+            stage.spawn_line(host, &line)
         },
     );
     for host in ['e', 'f'] {

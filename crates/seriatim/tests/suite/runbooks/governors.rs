@@ -63,13 +63,6 @@ async fn post(stage: &Stage, file: &str) -> String {
     answer
 }
 
-pub(super) async fn wait_until_formed(stage: &Stage) {
-    stage.wait_for_leader("abc").await;
-    eventually(|| async { admin(stage, "raise-protocol").await.status.success().then_some(()) }).await;
-    let has_keys = || get(stage, "/v1/governance")["settings"]["voters"].as_array().unwrap().len() == 3;
-    eventually(|| async { has_keys().then_some(()) }).await;
-}
-
 /// Starts a validator, and waits until every node uses it.
 async fn start_validator(stage: &Stage) -> (Running, String) {
     let key = public_key(stage, "validator.key").await;
@@ -80,7 +73,7 @@ async fn start_validator(stage: &Stage) -> (Running, String) {
         "validator --cluster {LEDGER} --key-file {file} --nodes {nodes} --listen {} --http-listen {}",
         host.grpc, host.http
     );
-    let validator = stage.spawn("validator", line.split(' ').map(str::to_owned).collect());
+    let validator = stage.start_process("validator", line.split(' ').map(str::to_owned).collect()).await;
     for node in 'a'..='c' {
         let is_used = async || stage.own_status(node).await["validators"]["known"][0]["state"] == "healthy";
         eventually(|| async { is_used().await.then_some(()) }).await;
@@ -94,8 +87,7 @@ async fn the_commands_of_the_page_appoint_governors_who_then_sign_every_change()
     for file in FILES {
         stage.replacements.push((file, stage.path(file).display().to_string()));
     }
-    let [_a, b, _c] = [1, 2, 3].map(|number| stage.start_first(number, &[]));
-    wait_until_formed(&stage).await;
+    let [_a, b, _c] = stage.start_cluster(&[]).await;
     assert!(done(&stage, "status").await.contains("to move others' funds: 1. For more, appoint governors"));
     refused(&stage, "require-certificates 2", "the ledger would stop: node 1 gets only 1 of 2").await;
     let (validator, validator_key) = start_validator(&stage).await;
@@ -213,7 +205,7 @@ async fn change_a_setting(stage: &mut Stage, validator_key: &str) {
 async fn replace_a_node(stage: &mut Stage) -> Running {
     let lost_key = public_key(stage, "b/node.key").await;
     fs::remove_dir_all(&stage.hosts[&'b'].data).unwrap();
-    let node = stage.start(
+    let node = stage.spawn_line(
         'b',
         "seriatim node --governed --cluster venue --id 4 --members 1=a:7400,2=b:7400,3=c:7400 --advertise b:7400 --data-dir \
          /var/lib/seriatim --listen 0.0.0.0:7400 --http-listen 0.0.0.0:7480",
@@ -260,8 +252,7 @@ async fn replace_a_governor(stage: &mut Stage) {
 async fn nodes_that_name_each_other_as_validators_give_two_certificates() {
     let stage = Stage::new(PAGE);
     let all = ['a', 'b', 'c'].map(|node| stage.grpc(node)).join(",");
-    let _nodes = [1, 2, 3].map(|number| stage.start_first(number, &["--validators", &all]));
-    wait_until_formed(&stage).await;
+    let _nodes = stage.start_cluster(&["--validators", &all]).await;
     done(&stage, "require-certificates 2").await;
     for node in ["a", "b", "c"] {
         commit_something(&stage.client(node)).await;

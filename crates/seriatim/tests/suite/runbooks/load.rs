@@ -7,6 +7,7 @@ use ledger::{AssetType, Contract, Party};
 use tokio::task::JoinHandle;
 
 use super::clients::{eventually, in_time, issue, key};
+use super::pace::Pace;
 use super::stage::Stage;
 
 /// Transactions with the outcomes that clients received. These must never change.
@@ -26,6 +27,7 @@ pub(crate) async fn commit_with_retries(
 /// Submits one transaction after another until it is stopped.
 pub(crate) struct BackgroundLoad {
     outcomes: Arc<Mutex<Acknowledged>>,
+    pace: Pace,
     task: JoinHandle<()>,
 }
 
@@ -33,8 +35,11 @@ impl BackgroundLoad {
     pub(crate) fn start(client: Client) -> Self {
         let outcomes = Arc::new(Mutex::new(Vec::new()));
         let shared = Arc::clone(&outcomes);
+        let pace = Pace::default();
+        let paced = pace.clone();
         let task = tokio::spawn(async move {
             loop {
+                paced.tick().await;
                 let transaction = issue(&client, &key(1), key(2).party(), 1).await;
                 // a transaction that is refused or unknown is sent again, so that every committed one is recorded
                 let outcome = loop {
@@ -46,14 +51,13 @@ impl BackgroundLoad {
                 shared.lock().unwrap().push((transaction, outcome));
             }
         });
-        Self { outcomes, task }
+        Self { outcomes, pace, task }
     }
 
     /// Waits until more transactions are committed.
     pub(crate) async fn wait_for_progress(&self) {
         let count = || self.outcomes.lock().unwrap().len();
-        let before = count();
-        eventually(|| async { (count() > before + 5).then_some(()) }).await;
+        self.pace.wait_for_progress(5, count).await;
     }
 
     /// Stops the load. Returns all recorded outcomes.

@@ -44,29 +44,25 @@ fn later_node_command(number: usize, host: char) -> String {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_commands_of_the_page_form_grow_mend_and_shrink_a_cluster() {
     let mut stage = Stage::new(PAGE);
-    let mut nodes: BTreeMap<char, Running> =
-        ('a'..='c').zip(1..).map(|(host, number)| (host, stage.start(host, &first_node_command(number)))).collect();
+    let mut nodes: BTreeMap<char, Running> = ('a'..='c')
+        .zip(1..)
+        .map(|(host, number)| (host, stage.spawn_line(host, &first_node_command(number))))
+        .collect();
     for host in 'a'..='c' {
         stage.run_ok_on(host, "seriatim health ready --http 127.0.0.1:7480 --within 2min").await;
     }
-    stage.wait_for_leader("abc").await;
-    eventually(|| async {
-        let members = run(&["admin", "members", "--json", "--endpoint", stage.grpc('a')]).await;
-        let members: serde_json::Value = serde_json::from_slice(&members.stdout).ok()?;
-        let listed = members["members"].as_array()?.clone();
-        (listed.len() == 3 && listed.iter().all(|member| member["key"].is_string())).then_some(())
-    })
-    .await;
+    let status = stage.status('a').await;
+    assert!(status["members"].as_array().unwrap().iter().all(|member| member["key"].is_string()), "{status}");
     let members = stage.run_ok("seriatim admin members --endpoint a:7400").await;
     assert_eq!(members.lines().count(), 1 + 3, "{members}");
     let load = BackgroundLoad::start(stage.client("abc"));
     load.wait_for_progress().await;
 
     // the cluster grows from three nodes to five
-    nodes.insert('d', stage.start('d', &later_node_command(4, 'd')));
+    nodes.insert('d', stage.spawn_line('d', &later_node_command(4, 'd')));
     let printed = stage.run_ok("seriatim admin join 4 d:7400 --endpoint a:7400,b:7400,c:7400").await;
     assert_eq!(printed, "node 4 votes\n");
-    nodes.insert('e', stage.start('e', &later_node_command(5, 'e')));
+    nodes.insert('e', stage.spawn_line('e', &later_node_command(5, 'e')));
     stage.run_ok("seriatim admin add-learner 5 e:7400 --endpoint a:7400,b:7400,c:7400").await;
     eventually(|| async { (health(&stage, 'e').await == "learner\n").then_some(()) }).await;
     stage.retry_until("seriatim admin status --endpoint a:7400", |shown| shown.contains("learner")).await;
@@ -107,7 +103,7 @@ async fn lose_a_disk(stage: &mut Stage, nodes: &mut BTreeMap<char, Running>, loa
     assert!(errors(&refused).contains("its disk was lost"), "{}", errors(&refused));
     load.wait_for_progress().await;
     stage.run_ok("seriatim admin remove 2 --endpoint a:7400,c:7400").await;
-    nodes.insert('b', stage.start('b', &later_node_command(6, 'b')));
+    nodes.insert('b', stage.spawn_line('b', &later_node_command(6, 'b')));
     let printed = stage.run_ok("seriatim admin join 6 b:7400 --endpoint a:7400,c:7400").await;
     assert_eq!(printed, "node 6 votes\n");
     stage.ready('b').await;
@@ -136,7 +132,7 @@ async fn start_on_old_disk(stage: &Stage, lost: &str, load: &BackgroundLoad) {
 async fn a_first_start_that_is_interrupted_is_repeated_and_forms_one_cluster() {
     let stage = Stage::new(PAGE);
     // all nodes are killed twice: once when the first has begun to write, and once when it takes part
-    let start = || (1..=3).map(|number| stage.start_first(number, &[])).collect::<Vec<Running>>();
+    let start = || (1..=3).map(|number| stage.spawn_first(number, &[])).collect::<Vec<Running>>();
     let nodes = start();
     let log = stage.hosts[&'a'].data.join("log");
     eventually(|| async { log.exists().then_some(()) }).await;
@@ -146,8 +142,11 @@ async fn a_first_start_that_is_interrupted_is_repeated_and_forms_one_cluster() {
     let started = || async { run(&["health", "startup", "--http", place]).await.status.success().then_some(()) };
     eventually(started).await;
     drop(nodes);
-    let nodes = start();
+    let nodes = stage.start_cluster(&[]).await;
+    // as the page says for an interrupted first start
+    super::roles::run_ok(&["admin", "raise-protocol", "--endpoint", stage.grpc('a')]).await;
     for letter in "abc".chars() {
+        eventually(|| async { stage.own_status(letter).await["incarnation"].as_str().map(drop) }).await;
         stage.ready(letter).await;
         stage.wait_for_voters(letter, &[1, 2, 3]).await;
     }
@@ -159,10 +158,7 @@ async fn a_first_start_that_is_interrupted_is_repeated_and_forms_one_cluster() {
     assert_same_ledger(&stage, "abc").await;
     drop(nodes);
     // all nodes start again with the same commands
-    let _nodes = start();
-    for letter in "abc".chars() {
-        stage.ready(letter).await;
-    }
+    let _nodes = stage.start_cluster(&[]).await;
     assert_outcomes_unchanged(&stage.client("abc"), &outcomes).await;
     assert_same_ledger(&stage, "abc").await;
 }
@@ -238,7 +234,7 @@ fn kill_during_snapshot(data: PathBuf, node: Running) -> JoinHandle<()> {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_join_completes_after_its_learner_is_killed_during_a_snapshot() {
     let stage = Stage::new(PAGE);
-    let _first: Vec<Running> = (1..=3).map(|number| stage.start_first(number, &SHORT_LOG)).collect();
+    let _first = stage.start_cluster(&SHORT_LOG).await;
     stage.wait_for_leader("abc").await;
     let client = stage.client("abc");
     fill(&client).await;
@@ -249,13 +245,13 @@ async fn a_join_completes_after_its_learner_is_killed_during_a_snapshot() {
     load.wait_for_progress().await;
 
     let data = stage.hosts[&'d'].data.clone();
-    let killed = kill_during_snapshot(data.clone(), stage.start_node('d', 4, &["node"]));
+    let killed = kill_during_snapshot(data.clone(), stage.spawn_node('d', 4, &["node"]));
     let joining = Joining::start(&stage, "4", 'd', "abc").added().await;
     in_time(killed).await.unwrap();
     assert!(receives_a_snapshot(&data), "it was killed in the middle");
     assert!(!stage.voters('a').await.contains(&4), "it had not caught up");
     load.wait_for_progress().await;
-    let _learner = stage.start_node('d', 4, &["node"]);
+    let _learner = stage.spawn_node('d', 4, &["node"]);
     let joined = joining.ended().await;
     assert!(joined.status.success(), "{}", errors(&joined));
     stage.ready('d').await;
@@ -284,13 +280,13 @@ async fn wait_until_listed_as_voter(stage: &Stage, letter: char, node: u64) {
 async fn a_leader_that_is_killed_during_a_promotion_leaves_it_to_the_next_one() {
     let stage = Stage::with_quick_elections(PAGE);
     let mut nodes: Vec<(char, usize, Running)> =
-        "abc".chars().zip(1..).map(|(letter, number)| (letter, number, stage.start_first(number, &[]))).collect();
+        "abc".chars().zip(1..).map(|(letter, number)| (letter, number, stage.spawn_first(number, &[]))).collect();
     stage.wait_for_leader("abc").await;
     let load = BackgroundLoad::start(stage.client("abc"));
     load.wait_for_progress().await;
     for (number, host, letters) in [(4, 'd', "abc"), (5, 'e', "abcd")] {
         let leader = stage.wait_for_leader(letters).await;
-        nodes.push((host, number, stage.start_node(host, number, &["node"])));
+        nodes.push((host, number, stage.spawn_node(host, number, &["node"])));
         let joining = Joining::start(&stage, &number.to_string(), host, letters).added().await;
         if number == 5 {
             // the first leader is killed immediately, the second one during the change or right after it
@@ -303,7 +299,7 @@ async fn a_leader_that_is_killed_during_a_promotion_leaves_it_to_the_next_one() 
         assert!(joined.status.success(), "{}", errors(&joined));
         load.wait_for_progress().await;
         let arguments: &[&str] = if killed <= 3 { &["node", "--initialize"] } else { &["node"] };
-        nodes.push((leader, killed, stage.start_node(leader, killed, arguments)));
+        nodes.push((leader, killed, stage.spawn_node(leader, killed, arguments)));
         for letter in letters.chars().chain([host]) {
             stage.ready(letter).await;
         }
@@ -328,9 +324,9 @@ async fn last_log_index(stage: &Stage, letter: char) -> u64 {
 async fn a_leader_that_is_killed_during_a_removal_leaves_it_to_the_next_one() {
     let stage = Stage::new(PAGE);
     let mut nodes: BTreeMap<char, (usize, Running)> =
-        "abc".chars().zip(1..).map(|(letter, number)| (letter, (number, stage.start_first(number, &[])))).collect();
+        "abc".chars().zip(1..).map(|(letter, number)| (letter, (number, stage.spawn_first(number, &[])))).collect();
     stage.wait_for_leader("abc").await;
-    nodes.insert('d', (4, stage.start_node('d', 4, &["node"])));
+    nodes.insert('d', (4, stage.spawn_node('d', 4, &["node"])));
     let joined = Joining::start(&stage, "4", 'd', "abc").ended().await;
     assert!(joined.status.success(), "{}", errors(&joined));
     let leader = stage.wait_for_leader("abcd").await;
@@ -362,7 +358,7 @@ async fn a_leader_that_is_killed_during_a_removal_leaves_it_to_the_next_one() {
     drop(nodes.remove(leaves));
 
     let arguments: &[&str] = if killed <= 3 { &["node", "--initialize"] } else { &["node"] };
-    nodes.insert(leader, (killed, stage.start_node(leader, killed, arguments)));
+    nodes.insert(leader, (killed, stage.spawn_node(leader, killed, arguments)));
     let expected: Vec<u64> = nodes.values().map(|(number, _)| u64::try_from(*number).unwrap()).collect();
     let left: String = nodes.keys().collect();
     for letter in left.chars() {
@@ -383,6 +379,6 @@ async fn the_admission_of_a_validator_waits_for_a_cluster_that_starts_late() {
     let _admission = stage.spawn("admission", super::roles::owned(&arguments));
     let prints = |text| std::future::ready(fs::read_to_string(stage.path("admission.log")).unwrap().find::<&str>(text));
     eventually(|| prints("waiting: ")).await;
-    let _nodes: Vec<Running> = (1..=3).map(|number| stage.start_first(number, &[])).collect();
+    let _nodes = stage.start_cluster(&[]).await;
     eventually(|| prints("1 added")).await;
 }

@@ -12,10 +12,7 @@ use super::stage::{Running, Stage, errors, http_get, run};
 
 /// Three nodes on the machines a, b and c, led by a, with a transaction.
 async fn three_nodes(stage: Stage) -> (Stage, [Running; 3]) {
-    let nodes = [1, 2, 3].map(|number| stage.start_first(number, &[]));
-    for letter in "abc".chars() {
-        stage.ready(letter).await;
-    }
+    let nodes = stage.start_cluster(&[]).await;
     make_leader(&stage, "1").await;
     commit_something(&stage.client("a")).await;
     (stage, nodes)
@@ -30,8 +27,8 @@ async fn admin(stage: &Stage, letter: char, arguments: &[&str]) -> Result<String
     if output.status.success() { Ok(String::from_utf8(output.stdout).unwrap()) } else { Err(errors(&output)) }
 }
 
-/// Starts a node on a machine, without `--members` unless the arguments have it.
-fn start(stage: &Stage, name: &str, (letter, data): (char, &Path), arguments: &str) -> Running {
+/// Spawns a node on a machine, without `--members` unless the arguments have it.
+fn spawn(stage: &Stage, name: &str, (letter, data): (char, &Path), arguments: &str) -> Running {
     let place = &stage.hosts[&letter];
     let line = format!(
         "node --data-dir {} --listen {} --http-listen {} {arguments}",
@@ -84,12 +81,12 @@ async fn a_node_at_another_members_former_address_counts_once_and_a_new_node_can
     let (stage, [_one, two, three]) = three_nodes(Stage::with_quick_elections("")).await;
     drop((two, three));
     // node 2 at the address of node 3, which is down; a new node at the address of node 2
-    let two = start(&stage, "two", ('c', data(&stage, 'b')), "--cluster venue --id 2");
+    let two = spawn(&stage, "two", ('c', data(&stage, 'b')), "--cluster venue --id 2");
     stage.ready('c').await;
     wait_for_refusal(&stage, 'c', "other_node").await;
     let members =
         format!("--cluster venue --id 4 --members 1={},2={} --advertise {1}", stage.grpc('a'), stage.grpc('b'));
-    let _four = start(&stage, "four", ('b', data(&stage, 'd')), &members);
+    let _four = spawn(&stage, "four", ('b', data(&stage, 'd')), &members);
     admin(&stage, 'a', &["join", "4", stage.grpc('b')]).await.unwrap();
     commit_something(&stage.client("a")).await;
     assert!(admin(&stage, 'a', &["status"]).await.unwrap().contains("unreachable"));
@@ -105,13 +102,13 @@ async fn a_removed_node_gets_no_vote_from_an_empty_node_and_ends_when_it_meets_a
     commit_something(&stage.client("a")).await;
     drop((one, three));
     // an empty node has the address and even the number of node 3
-    let _empty = start(&stage, "empty", ('c', data(&stage, 'd')), "--cluster venue --id 3");
-    let two = start(&stage, "two", ('b', data(&stage, 'b')), "--cluster venue --id 2");
+    let _empty = spawn(&stage, "empty", ('c', data(&stage, 'd')), "--cluster venue --id 3");
+    let two = spawn(&stage, "two", ('b', data(&stage, 'b')), "--cluster venue --id 2");
     wait_for_refusal(&stage, 'c', "other_key").await;
     assert!(!commits(&stage, 'b').await);
-    let _one = stage.start_first(1, &[]);
+    let _one = stage.spawn_first(1, &[]);
     assert_eq!(exit_code(&stage, "two", two, "node 2 was removed from the cluster").await, Some(0));
-    let again = start(&stage, "again", ('b', data(&stage, 'b')), "--cluster venue --id 2");
+    let again = spawn(&stage, "again", ('b', data(&stage, 'b')), "--cluster venue --id 2");
     assert_eq!(exit_code(&stage, "again", again, "Delete its data directory").await, Some(1));
 }
 
@@ -136,11 +133,11 @@ async fn a_restored_cluster_and_another_ledger_take_no_notice_of_old_nodes() {
         &restored,
     ];
     assert!(run(&restore).await.status.success());
-    let _four = start(&stage, "four", ('a', data(&stage, 'd')), "--cluster venue --id 4");
-    let _other = start(&stage, "other", ('b', data(&stage, 'e')), "--cluster other --id 2 --initialize");
+    let _four = spawn(&stage, "four", ('a', data(&stage, 'd')), "--cluster venue --id 4");
+    let _other = spawn(&stage, "other", ('b', data(&stage, 'e')), "--cluster other --id 2 --initialize");
     let before = [stage.ready('a').await, stage.ready('b').await];
     assert!(before[0]["incarnation"].is_string() && before[0]["incarnation"] != old);
-    let _three = start(&stage, "three", ('c', data(&stage, 'c')), "--cluster venue --id 3");
+    let _three = spawn(&stage, "three", ('c', data(&stage, 'c')), "--cluster venue --id 3");
     wait_for_refusal(&stage, 'a', "other_incarnation").await;
     wait_for_refusal(&stage, 'b', "other_ledger").await;
     assert!(!commits(&stage, 'c').await);
@@ -153,7 +150,7 @@ async fn a_restored_cluster_and_another_ledger_take_no_notice_of_old_nodes() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_node_whose_log_is_an_empty_folder_does_not_start() {
     let stage = Stage::with_quick_elections("");
-    let lone = || start(&stage, "lone", ('a', data(&stage, 'a')), "--cluster venue --initialize");
+    let lone = || spawn(&stage, "lone", ('a', data(&stage, 'a')), "--cluster venue --initialize");
     let node = lone();
     stage.ready('a').await;
     drop(node);
@@ -174,14 +171,14 @@ async fn an_old_copy_of_a_disk_ends_and_stays_out_when_the_leader_is_gone() {
     drop(three);
     commit_something(&stage.client("a")).await;
     drop(two);
-    let old = |name| start(&stage, name, ('b', &copied), "--cluster venue --id 2");
+    let old = |name| spawn(&stage, name, ('b', &copied), "--cluster venue --id 2");
     assert_eq!(exit_code(&stage, "old", old("old"), "the member has acknowledged").await, Some(70));
     let status = admin(&stage, 'a', &["status"]).await.unwrap();
     assert!(status.contains("WARNING: a process was refused: node 2 runs on an older"), "{status}");
     drop(one);
-    let _three = stage.start_first(3, &[]);
+    let _three = stage.spawn_first(3, &[]);
     assert_eq!(exit_code(&stage, "again", old("again"), "seriatim admin remove 2").await, Some(1));
-    let _real = [1, 2].map(|number| stage.start_first(number, &[]));
+    let _real = [1, 2].map(|number| stage.spawn_first(number, &[]));
     stage.wait_for_leader("abc").await;
     assert_same_ledger(&stage, "abc").await;
     eventually(|| async { admin(&stage, 'a', &["status"]).await.ok().filter(|shown| !shown.contains("WARNING")) })
@@ -203,13 +200,13 @@ async fn when_all_start_together_an_old_copy_does_not_outvote_the_member_with_th
     drop((one, two));
     // The first election waits for twice the longest timeout, here 9.8 s. So a busy machine has time to start node 1.
     stage.environment.push(("SERIATIM_ELECTION_TIMEOUT_MS", "4000".to_owned()));
-    let _old = start(&stage, "old", ('b', &copied), "--cluster venue --id 2");
-    let _three = stage.start_first(3, &[]);
+    let _old = spawn(&stage, "old", ('b', &copied), "--cluster venue --id 2");
+    let _three = stage.spawn_first(3, &[]);
     stage.own_status('b').await;
     stage.own_status('c').await;
     // long enough for the two to elect each other, if they did not wait
     tokio::time::sleep(Duration::from_millis(5_200)).await;
-    let _one = stage.start_first(1, &[]);
+    let _one = stage.spawn_first(1, &[]);
     stage.ready('c').await;
     assert_outcomes_unchanged(&stage.client("c"), &vec![last]).await;
 }
@@ -221,17 +218,17 @@ async fn a_restarted_member_detects_an_old_copy_before_any_election() {
     let copied = stage.path("copy");
     drop(two);
     copy(data(&stage, 'b'), &copied);
-    let two = stage.start_first(2, &[]);
+    let two = stage.spawn_first(2, &[]);
     let registered = stage.ready('b').await["applied_index"].as_u64();
     eventually(|| async { (stage.own_status('c').await["applied_index"].as_u64() >= registered).then_some(()) }).await;
     three.stop().await;
     commit_something(&stage.client("a")).await;
     drop((one, two));
-    let _three = stage.start_first(3, &[]);
+    let _three = stage.spawn_first(3, &[]);
     // it shows 0 until it has read its vote
     let term =
         eventually(|| async { Some(stage.own_status('c').await["term"].clone()).filter(|term| *term != 0) }).await;
-    let old = start(&stage, "old", ('b', &copied), "--cluster venue --id 2");
+    let old = spawn(&stage, "old", ('b', &copied), "--cluster venue --id 2");
     assert_eq!(exit_code(&stage, "old", old, "start 2 did not happen on it").await, Some(70));
     assert_eq!(stage.own_status('c').await["term"], term, "nobody was elected");
 }
@@ -243,15 +240,13 @@ async fn a_clone_cannot_replace_a_running_or_rebooting_member() {
     three.pause();
     [&equal, &older].into_iter().for_each(|to| copy(data(&stage, 'c'), to));
     three.resume();
-    let clone = |name, data: &Path| start(&stage, name, ('f', data), "--cluster venue --id 3");
+    let clone = |name, data: &Path| spawn(&stage, name, ('f', data), "--cluster venue --id 3");
     assert_eq!(exit_code(&stage, "equal", clone("equal", &equal), "copy of its disk").await, Some(70));
     drop(three);
-    let three = stage.start_first(3, &[]);
-    stage.ready('c').await;
+    let three = stage.start_first(3).await;
     drop(three);
     assert_eq!(exit_code(&stage, "older", clone("older", &older), "start 2 did not happen on it").await, Some(70));
-    let _three = stage.start_first(3, &[]);
-    stage.ready('c').await;
+    let _three = stage.start_first(3).await;
     commit_something(&stage.client("c")).await;
     assert_same_ledger(&stage, "abc").await;
 }
@@ -260,7 +255,7 @@ async fn a_clone_cannot_replace_a_running_or_rebooting_member() {
 async fn a_lone_voter_accepts_a_clock_jump_only_if_told_and_prunes_nothing() {
     const CLOCK_JUMP: &str = "--cluster venue --clock-offset-ms 34560000000";
     let stage = Stage::with_quick_elections("");
-    let lone = |arguments: &str| start(&stage, "lone", ('a', data(&stage, 'a')), arguments);
+    let lone = |arguments: &str| spawn(&stage, "lone", ('a', data(&stage, 'a')), arguments);
     let node = lone("--cluster venue --initialize");
     stage.ready('a').await;
     admin(&stage, 'a', &["keep-history", "30days"]).await.unwrap();
@@ -288,11 +283,11 @@ async fn a_lone_voter_accepts_a_clock_jump_only_if_told_and_prunes_nothing() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_status_warns_of_a_grown_cluster_whose_first_node_would_form_another() {
     let stage = Stage::with_quick_elections("");
-    let _one = start(&stage, "one", ('a', data(&stage, 'a')), "--cluster venue --initialize");
+    let _one = spawn(&stage, "one", ('a', data(&stage, 'a')), "--cluster venue --initialize");
     stage.ready('a').await;
     let alone = admin(&stage, 'a', &["status"]).await.unwrap();
     assert!(alone.contains("old disks: in force from batch") && !alone.contains("WARNING"), "{alone}");
-    let _two = start(&stage, "two", ('b', data(&stage, 'b')), "--cluster venue --id 2");
+    let _two = spawn(&stage, "two", ('b', data(&stage, 'b')), "--cluster venue --id 2");
     admin(&stage, 'a', &["join", "2", stage.grpc('b')]).await.unwrap();
     let grown = admin(&stage, 'b', &["status"]).await.unwrap();
     assert!(grown.contains("WARNING: node 1 runs with --initialize and without --members"), "{grown}");

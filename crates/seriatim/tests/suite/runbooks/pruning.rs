@@ -14,6 +14,7 @@ use tokio::task::JoinHandle;
 
 use super::clients::{asset, eventually, in_time, issue, key};
 use super::load::{Acknowledged, assert_outcomes_unchanged, assert_same_ledger, total_held};
+use super::pace::Pace;
 use super::roles::{FIRST, attested, key_file, prover, run_ok, wait_for_node_keys};
 use super::stage::{LEDGER, Running, Stage, errors, run};
 
@@ -26,6 +27,7 @@ const VALIDITY: Duration = Duration::from_secs(15);
 /// Submits one transaction after another. One that expires while a node is down has no effect, and is not sent again.
 struct IssueLoad {
     reported: Arc<Mutex<IssueResults>>,
+    pace: Pace,
     task: JoinHandle<()>,
 }
 
@@ -39,8 +41,11 @@ impl IssueLoad {
     fn start(client: Client) -> Self {
         let reported = Arc::<Mutex<IssueResults>>::default();
         let kept = Arc::clone(&reported);
+        let pace = Pace::default();
+        let paced = pace.clone();
         let task = tokio::spawn(async move {
             loop {
+                paced.tick().await;
                 let transaction = issue(&client, &key(1), key(2).party(), 1).await;
                 let outcome = client.submit(&transaction).await;
                 let mut reported = kept.lock().unwrap();
@@ -51,13 +56,12 @@ impl IssueLoad {
                 }
             }
         });
-        Self { reported, task }
+        Self { reported, pace, task }
     }
 
     async fn wait_for_progress(&self) {
         let count = || self.reported.lock().unwrap().committed.len();
-        let before = count();
-        eventually(|| async { (count() > before + 5).then_some(()) }).await;
+        self.pace.wait_for_progress(5, count).await;
     }
 
     /// Stops the submissions. The transaction that is pending then may or may not be committed.
@@ -112,8 +116,7 @@ async fn kill_each_during_pruning(stage: &Stage, issuing: &IssueLoad, nodes: &mu
             pruned = wait_until_pruned(stage, *other, moved).await;
         }
         issuing.wait_for_progress().await;
-        nodes.insert(letter, stage.start_first(FIRST.find(letter).unwrap() + 1, &[]));
-        stage.ready(letter).await;
+        nodes.insert(letter, stage.start_first(FIRST.find(letter).unwrap() + 1).await);
         wait_until_pruned(stage, letter, pruned).await;
     }
 }
@@ -165,14 +168,13 @@ async fn verify_from_replay_copy(stage: &mut Stage, node_keys: &str, prover_key:
 async fn history_is_pruned_under_load_while_nodes_are_killed() {
     let mut stage = Stage::new(PAGE);
     fs::create_dir(stage.path("keys")).unwrap();
-    let mut nodes: BTreeMap<char, Running> =
-        FIRST.chars().zip(1..).map(|(letter, number)| (letter, stage.start_first(number, &[]))).collect();
+    let mut nodes: BTreeMap<char, Running> = FIRST.chars().zip(stage.start_cluster(&[]).await).collect();
     let node_keys = wait_for_node_keys(&stage).await.join(",");
     let (prover_file, prover_key) = key_file(&stage, "prover.key").await;
     let proving_at = stage.hosts[&'f'].http.clone();
     stage.replacements.extend([("30days", KEPT.to_owned()), ("prover:7680", proving_at.clone())]);
     run_ok(&["admin", "add-prover", &prover_key, "--endpoint", stage.grpc('a')]).await;
-    let _prover = prover(&stage, "prover", &prover_file, stage.path("proving").to_str().unwrap(), &proving_at);
+    let _prover = prover(&stage, "prover", &prover_file, stage.path("proving").to_str().unwrap(), &proving_at).await;
     let issuing = IssueLoad::start(stage.client_of(FIRST, VALIDITY));
     issuing.wait_for_progress().await;
 

@@ -141,7 +141,7 @@ async fn the_cluster_survives_a_transfer_of_leadership_to_a_dead_node() {
     let mut nodes: BTreeMap<char, (u64, Running)> = "abc"
         .chars()
         .zip([1, 2, 3])
-        .map(|(letter, number)| (letter, (u64::try_from(number).unwrap(), stage.start_first(number, &[]))))
+        .map(|(letter, number)| (letter, (u64::try_from(number).unwrap(), stage.spawn_first(number, &[]))))
         .collect();
     let leader = stage.wait_for_leader("abc").await;
     let client = stage.client("abc");
@@ -154,8 +154,7 @@ async fn the_cluster_survives_a_transfer_of_leadership_to_a_dead_node() {
     assert!(!refused.status.success());
     assert!(errors(&refused).contains("did not take over"), "{}", errors(&refused));
     commit_something(&client).await;
-    let _back = stage.start_first(usize::try_from(number).unwrap(), &[]);
-    stage.ready(successor).await;
+    let _back = stage.start_first(usize::try_from(number).unwrap()).await;
     // repeating the command completes the transfer
     eventually(|| async { run(&transfer).await.status.success().then_some(()) }).await;
     eventually(|| async { (stage.status(successor).await["role"] == "leader").then_some(()) }).await;

@@ -31,16 +31,24 @@ pub(crate) fn nodes(stage: &Stage) -> String {
     FIRST.chars().map(|letter| stage.grpc(letter).to_owned()).collect::<Vec<_>>().join(",")
 }
 
-/// Starts a validator on machine v.
-pub(crate) fn validator(stage: &Stage, key_file: &str) -> Running {
+/// Starts a validator on machine v, and waits until it is ready.
+pub(crate) async fn validator(stage: &Stage, key_file: &str) -> Running {
+    spawn_validator(stage, key_file).ready().await
+}
+
+pub(crate) fn spawn_validator(stage: &Stage, key_file: &str) -> Running {
     let (place, nodes) = (&stage.hosts[&'v'], nodes(stage));
     let arguments =
         ["validator", "--cluster", LEDGER, "--key-file", key_file, "--nodes", &nodes, "--listen", &place.grpc];
     stage.spawn("validator", owned(&[&arguments[..], &["--http-listen", &place.http]].concat()))
 }
 
-/// Starts a prover that follows the first three nodes.
-pub(crate) fn prover(stage: &Stage, name: &str, key_file: &str, data_dir: &str, http: &str) -> Running {
+/// Starts a prover that follows the first three nodes, and waits until it is ready.
+pub(crate) async fn prover(stage: &Stage, name: &str, key_file: &str, data_dir: &str, http: &str) -> Running {
+    spawn_prover(stage, name, key_file, data_dir, http).ready().await
+}
+
+pub(crate) fn spawn_prover(stage: &Stage, name: &str, key_file: &str, data_dir: &str, http: &str) -> Running {
     let nodes = nodes(stage);
     let arguments = ["prover", "--cluster", LEDGER, "--key-file", key_file, "--nodes", &nodes, "--data-dir", data_dir];
     stage.spawn(name, owned(&[&arguments[..], &["--http-listen", http]].concat()))

@@ -25,7 +25,8 @@ impl Rolling {
     }
 
     fn run(&mut self, stage: &mut Stage, letter: char) {
-        let started = if letter == 'a' { stage.start('a', START_A) } else { stage.start_first(number_of(letter), &[]) };
+        let started =
+            if letter == 'a' { stage.spawn_line('a', START_A) } else { stage.spawn_first(number_of(letter), &[]) };
         self.0.insert(letter, started);
     }
 

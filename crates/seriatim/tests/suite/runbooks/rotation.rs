@@ -14,7 +14,11 @@ use tokio::task::JoinHandle;
 
 use super::clients::{asset, eventually, in_time, issue, key};
 use super::load::{Acknowledged, assert_outcomes_unchanged, total_held};
-use super::roles::{FIRST, attested, key_file, owned, prover, require_validator, run_ok, validator, validator_state};
+use super::pace::Pace;
+use super::roles::{
+    FIRST, attested, key_file, owned, prover, require_validator, run_ok, spawn_prover, spawn_validator, validator,
+    validator_state,
+};
 use super::stage::{LEDGER, Running, Stage, errors, http_get};
 
 const PAGE: &str = include_str!("../../../../../docs/runbooks/key-rotation.md");
@@ -26,16 +30,20 @@ const PROVER: char = 'f';
 struct Submitting {
     outcomes: Arc<Mutex<Acknowledged>>,
     stopping: Arc<AtomicBool>,
+    pace: Pace,
     task: Vec<JoinHandle<()>>,
 }
 
 impl Submitting {
     fn start(stage: &Stage) -> Self {
         let (outcomes, stopping) = (Arc::<Mutex<Acknowledged>>::default(), Arc::<AtomicBool>::default());
+        let pace = Pace::default();
         let submit = |client: Client| {
+            let pace = pace.clone();
             let (outcomes, stopping) = (Arc::clone(&outcomes), Arc::clone(&stopping));
             async move {
                 while !stopping.load(Ordering::SeqCst) {
+                    pace.tick().await;
                     let transaction = issue(&client, &key(1), key(2).party(), 1).await;
                     let outcome = client.submit(&transaction).await;
                     outcomes.lock().unwrap().push((transaction, outcome));
@@ -43,14 +51,13 @@ impl Submitting {
             }
         };
         let task = (0..3).map(|_| tokio::spawn(submit(stage.client(FIRST)))).collect();
-        Self { outcomes, stopping, task }
+        Self { outcomes, stopping, pace, task }
     }
 
     /// Waits until more transactions are committed.
     async fn wait_for_progress(&self) {
         let count = || self.outcomes.lock().unwrap().iter().filter(|(_, outcome)| outcome.is_committed()).count();
-        let before = count();
-        eventually(|| async { (count() > before + 10).then_some(()) }).await;
+        self.pace.wait_for_progress(10, count).await;
     }
 
     /// Waits until everything is answered. Returns the committed transactions and the other outcomes.
@@ -101,9 +108,8 @@ async fn rotate_validator_key(stage: &mut Stage, submitting: &Submitting, old: R
     submitting.wait_for_progress().await;
     let line = "seriatim validator --cluster venue --key-file /etc/seriatim/validator-2.key --nodes \
                 a:7400,b:7400,c:7400 --listen 0.0.0.0:7501 --http-listen 0.0.0.0:7581 --advertise v:7501";
-    let new = stage.start(SECOND, line);
-    let node = stage.start_first(3, &[]);
-    stage.ready('c').await;
+    let new = stage.start(SECOND, line).await;
+    let node = stage.start_first(3).await;
     for letter in FIRST.chars() {
         let used = || async {
             submit_at(stage, letter).await;
@@ -131,7 +137,7 @@ async fn rotate_validator_key(stage: &mut Stage, submitting: &Submitting, old: R
 /// A validator with the retired key returns, and must get no bundles.
 async fn check_old_validator_gets_no_bundles(stage: &Stage, submitting: &Submitting) -> Running {
     let (file, old_key) = key_file(stage, "validator-1.key").await;
-    let returned = validator(stage, &file);
+    let returned = spawn_validator(stage, &file);
     let place = stage.hosts[&'v'].clone();
     for letter in FIRST.chars() {
         let is_unknown = || async {
@@ -163,7 +169,7 @@ async fn rotate_prover_key(stage: &mut Stage, submitting: &Submitting, old: Runn
     submitting.wait_for_progress().await;
     let line = "seriatim prover --cluster venue --key-file /etc/seriatim/prover-2.key --succeeds OLD-PROVER-KEY \
                 --nodes a:7400,b:7400,c:7400 --data-dir /var/lib/seriatim-prover --http-listen 0.0.0.0:7680";
-    let new = stage.start(PROVER, line);
+    let new = stage.start(PROVER, line).await;
     let caught_up = || async {
         let status = stage.status('a').await;
         let (old, new) = (attested(&status, &old_key)?, attested(&status, &new_key)?);
@@ -240,12 +246,12 @@ async fn the_commands_of_the_page_exchange_keys_under_load() {
     fs::create_dir(stage.path("keys")).unwrap();
     let (validator_file, validator_key) = key_file(&stage, "validator-1.key").await;
     let (prover_file, prover_key) = key_file(&stage, "prover-1.key").await;
-    let mut first: Vec<Running> = (1..=3).map(|number| stage.start_first(number, &[])).collect();
+    let mut first: Vec<Running> = stage.start_cluster(&[]).await.into();
     let node_keys = require_validator(&stage, &validator_key).await;
     run_ok(&["admin", "add-prover", &prover_key, "--endpoint", stage.grpc('a')]).await;
-    let validating = validator(&stage, &validator_file);
+    let validating = validator(&stage, &validator_file).await;
     let data_dir = format!("{}-prover", place.data.display());
-    let proving = prover(&stage, "old-prover", &prover_file, &data_dir, &place.http);
+    let proving = prover(&stage, "old-prover", &prover_file, &data_dir, &place.http).await;
 
     // transactions are not answered before a validator is available
     let client = stage.client(FIRST);
@@ -265,7 +271,7 @@ async fn the_commands_of_the_page_exchange_keys_under_load() {
 
     // the old prover returns and waits, because its key is no longer configured
     let elsewhere = stage.path("elsewhere").display().to_string();
-    let _refused = prover(&stage, "refused-prover", &prover_file, &elsewhere, &stage.hosts[&'d'].http);
+    let _refused = spawn_prover(&stage, "refused-prover", &prover_file, &elsewhere, &stage.hosts[&'d'].http);
     let log = stage.path("refused-prover.log");
     let refused = || async { fs::read_to_string(&log).ok()?.contains("key is not configured").then_some(()) };
     eventually(refused).await;

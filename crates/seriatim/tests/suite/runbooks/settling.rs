@@ -1,6 +1,6 @@
 //! Clients that settle while a test changes the cluster.
 
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
@@ -10,6 +10,7 @@ use ledger::{AssetType, Leg, Quantity, Terms};
 
 use super::clients::{eventually, in_time, key};
 use super::load::total_held;
+use super::pace::Pace;
 
 /// Number of pairs that settle concurrently. Each pair makes one settlement after another.
 pub(crate) const PAIRS: u8 = 4;
@@ -26,9 +27,10 @@ pub(crate) struct TimedSettlement {
 /// Pairs that settle until they are stopped.
 pub(crate) struct Settling {
     stop: Arc<AtomicBool>,
-    count: Arc<AtomicU64>,
+    count: Arc<AtomicUsize>,
     /// Descriptions of the settlements that failed.
     failed: Arc<Mutex<Vec<String>>>,
+    pace: Pace,
     pairs: Vec<tokio::task::JoinHandle<Vec<TimedSettlement>>>,
 }
 
@@ -73,15 +75,17 @@ impl IssuerPair {
 
 impl Settling {
     pub(crate) async fn start(client: &Client) -> Self {
-        let (stop, count) = (Arc::<AtomicBool>::default(), Arc::<AtomicU64>::default());
+        let (stop, count) = (Arc::<AtomicBool>::default(), Arc::<AtomicUsize>::default());
         let failed = Arc::<Mutex<Vec<String>>>::default();
-        let mut pairs = Vec::new();
+        let (pace, mut pairs) = (Pace::default(), Vec::new());
         for number in 0..PAIRS {
             let (pair, client) = (IssuerPair::open(client, number).await, client.clone());
             let (stop, count, failed) = (Arc::clone(&stop), Arc::clone(&count), Arc::clone(&failed));
+            let pace = pace.clone();
             pairs.push(tokio::spawn(async move {
                 let mut settled = Vec::new();
                 while !stop.load(Ordering::Relaxed) {
+                    pace.tick().await;
                     let began = Instant::now();
                     match pair.settle(&client).await {
                         Ok(()) => settled.push(TimedSettlement { began, ended: Instant::now() }),
@@ -92,13 +96,12 @@ impl Settling {
                 settled
             }));
         }
-        Self { stop, count, failed, pairs }
+        Self { stop, count, failed, pace, pairs }
     }
 
     /// Waits until more settlements have ended, successfully or not.
     pub(crate) async fn wait_for_progress(&self) {
-        let before = self.count.load(Ordering::Relaxed);
-        eventually(|| async { (self.count.load(Ordering::Relaxed) > before + 50).then_some(()) }).await;
+        self.pace.wait_for_progress(20, || self.count.load(Ordering::Relaxed)).await;
     }
 
     /// Waits until no settlement has ended for a moment in which many normally would.

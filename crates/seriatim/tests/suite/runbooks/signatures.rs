@@ -42,14 +42,16 @@ async fn fails(arguments: &[&str], saying: &[&str]) {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_forged_signature_that_a_validator_certifies_is_refuted_with_its_transaction() {
     let stage = Stage::new("");
-    let _nodes = [1, 2, 3].map(|number| stage.start_first(number, &[]));
+    let _nodes = stage.start_cluster(&[]).await;
     let (client, all) = (stage.client(FIRST), nodes(&stage));
     start_approving_validator(LEDGER, &key(66), &all.split(',').map(str::to_owned).collect::<Vec<_>>()).await;
     let node_keys = require_validator(&stage, &key(66).party().to_string()).await.join(",");
     let (_prover, prover) = start_prover(&stage, &all).await;
     let (repository, honest) = (path(&stage, "repository"), commit_something(&client).await);
     let backups = ["backups", "run", &repository, "--log-every", "1s", "--endpoint", &all];
-    let backups = stage.spawn("backups", owned(&[&backups[..], &["--http-listen", &stage.hosts[&'f'].http]].concat()));
+    let backups = stage
+        .start_process("backups", owned(&[&backups[..], &["--http-listen", &stage.hosts[&'f'].http]].concat()))
+        .await;
     let until = honest.to_string();
     let before_the_theft = ["verify", "backup", &repository, "--until", &until, "--json"];
     let verified: Value = eventually(|| async {
@@ -89,7 +91,7 @@ async fn a_forged_signature_that_a_validator_certifies_is_refuted_with_its_trans
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_node_that_spoils_a_signature_is_named_by_the_prover_and_the_commands() {
     let stage = Stage::new("");
-    let _nodes = [1, 2, 3].map(|number| stage.start_first(number, &[]));
+    let _nodes = stage.start_cluster(&[]).await;
     let (client, node_keys) = (stage.client(FIRST), wait_for_node_keys(&stage).await.join(","));
     let transaction = issue(&client, &key(1), key(2).party(), 5).await;
     let (batch, id) = (commit(&client, &transaction).await, transaction.id().to_string());

@@ -1,13 +1,14 @@
 //! Runs the commands of a page as printed, with all of the page's machines on this one.
+//!
+//! The `start` methods return when the process is ready. The `spawn` methods return at once. They are for processes that cannot be
+//! ready yet, such as a node that still has to join or has no quorum, and for processes that are expected to fail.
 
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
-use std::io::{Read, Write};
-use std::net::TcpStream;
 use std::path::PathBuf;
 use std::process::{Command, Output};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use client::Client;
 use seams::process::{ChildProcess, Signal};
@@ -16,14 +17,14 @@ use tempfile::TempDir;
 use test_cluster::addresses::free_addresses;
 
 use super::clients::{eventually, in_time};
+pub(crate) use crate::probes::http_get;
+use crate::probes::wait_until_ready;
 use crate::shared_machine::LONG_ELECTION_TIMEOUT;
 
 pub(crate) const LEDGER: &str = "venue";
 pub(crate) const PROGRAM: &str = env!("CARGO_BIN_EXE_seriatim");
 /// The machines of the nodes, and `v` for a validator.
 const LETTERS: &str = "abcdefv";
-/// Longer than the founder of a cluster tries to activate the newest protocol.
-const FOUNDER_GIVES_UP: Duration = Duration::from_secs(20);
 
 /// The addresses and the data directory that replace those of a page's machine.
 #[derive(Debug, Clone)]
@@ -44,27 +45,40 @@ impl Drop for Stage {
 }
 
 /// A process that is killed when dropped.
-pub(crate) struct Running(ChildProcess);
+pub(crate) struct Running {
+    child: ChildProcess,
+    /// The address of its probes, if it has any.
+    http: Option<String>,
+}
 
 impl Running {
+    /// Waits until the process is ready. Fails if it exits first.
+    pub(crate) async fn ready(mut self) -> Self {
+        let waiting = tokio::task::spawn_blocking(move || {
+            wait_until_ready(&mut self.child, self.http.as_ref().unwrap()).expect("the process keeps running");
+            self
+        });
+        waiting.await.unwrap()
+    }
+
     /// Pauses the process with its connections open, until it is resumed or killed.
     pub(crate) fn pause(&self) {
-        self.0.signal(Signal::STOP);
+        self.child.signal(Signal::STOP);
     }
 
     pub(crate) fn resume(&self) {
-        self.0.signal(Signal::CONT);
+        self.child.signal(Signal::CONT);
     }
 
     /// Waits until the process ends by itself, and returns its exit code.
     pub(crate) async fn ended(mut self) -> Option<i32> {
-        in_time(self.0.exited()).await.code()
+        in_time(self.child.exited()).await.code()
     }
 
     /// Stops the process with SIGTERM, as a service manager would. It must end successfully.
     pub(crate) async fn stop(mut self) {
-        self.0.signal(Signal::TERM);
-        let status = in_time(self.0.exited()).await;
+        self.child.signal(Signal::TERM);
+        let status = in_time(self.child.exited()).await;
         assert!(status.success(), "{status}");
     }
 }
@@ -79,8 +93,6 @@ pub(crate) struct Stage {
     /// Further texts on the page, with their replacements.
     pub(crate) replacements: Vec<(&'static str, String)>,
     pub(crate) ran: BTreeSet<String>,
-    /// Whether the cluster is formed with the newest protocol, and so gets an incarnation at once.
-    has_incarnation: bool,
 }
 
 impl Stage {
@@ -101,21 +113,12 @@ impl Stage {
             (letter, Host { grpc: pair[0].clone(), http: pair[1].clone(), data })
         };
         let hosts = LETTERS.chars().zip(addresses.chunks(2)).map(host).collect();
-        Self {
-            page,
-            directory,
-            hosts,
-            environment: Vec::new(),
-            replacements: Vec::new(),
-            ran: BTreeSet::new(),
-            has_incarnation: true,
-        }
+        Self { page, directory, hosts, environment: Vec::new(), replacements: Vec::new(), ran: BTreeSet::new() }
     }
 
     /// Limits the protocol version of all programs that are started from now on; `None` removes the limit.
     pub(crate) fn limit_protocol(&mut self, version: Option<&'static str>) {
         const VARIABLE: &str = "SERIATIM_PROTOCOL_NEWEST";
-        self.has_incarnation &= version.is_none();
         self.environment.retain(|(name, _)| *name != VARIABLE);
         self.environment.extend(version.map(|version| (VARIABLE, version.to_owned())));
     }
@@ -231,14 +234,27 @@ impl Stage {
         .await
     }
 
-    /// Starts a command that runs until it is stopped.
-    pub(crate) fn start(&mut self, host: char, line: &str) -> Running {
+    /// Starts a command of the page that runs until it is stopped.
+    pub(crate) async fn start(&mut self, host: char, line: &str) -> Running {
+        self.spawn_line(host, line).ready().await
+    }
+
+    pub(crate) fn spawn_line(&mut self, host: char, line: &str) -> Running {
         let arguments = self.arguments(host, line);
         self.spawn(&host.to_string(), arguments)
     }
 
+    /// Starts a process that is not on the page. `name` names its log.
+    pub(crate) async fn start_process(&self, name: &str, arguments: Vec<String>) -> Running {
+        self.spawn(name, arguments).ready().await
+    }
+
     pub(crate) fn spawn(&self, name: &str, arguments: Vec<String>) -> Running {
-        Running(ChildProcess::logged(&mut self.command(arguments), &self.path(&format!("{name}.log"))).unwrap())
+        let flag = arguments.iter().skip_while(|argument| *argument != "--http-listen").nth(1);
+        let variable = self.environment.iter().find(|(name, _)| *name == "SERIATIM_HTTP_LISTEN");
+        let http = flag.or(variable.map(|(_, value)| value)).cloned();
+        let child = ChildProcess::logged(&mut self.command(arguments), &self.path(&format!("{name}.log"))).unwrap();
+        Running { child, http }
     }
 
     pub(crate) fn command(&self, arguments: Vec<String>) -> Command {
@@ -247,15 +263,25 @@ impl Stage {
         command
     }
 
-    /// Starts one of the first three nodes, on machine a, b or c.
-    pub(crate) fn start_first(&self, number: usize, more: &[&str]) -> Running {
-        let letter = LETTERS.chars().nth(number - 1).unwrap();
-        let arguments = [&["node", "--initialize"], more].concat();
-        self.start_node(letter, number, &arguments)
+    /// Starts the first three nodes, on the machines a, b and c.
+    pub(crate) async fn start_cluster(&self, more: &[&str]) -> [Running; 3] {
+        let [a, b, c] = [1, 2, 3].map(|number| self.spawn_first(number, more));
+        [a.ready().await, b.ready().await, c.ready().await]
     }
 
-    /// Starts a node with the first three nodes as its `--members`.
-    pub(crate) fn start_node(&self, letter: char, number: usize, arguments: &[&str]) -> Running {
+    /// Starts one of the first three nodes again.
+    pub(crate) async fn start_first(&self, number: usize) -> Running {
+        self.spawn_first(number, &[]).ready().await
+    }
+
+    pub(crate) fn spawn_first(&self, number: usize, more: &[&str]) -> Running {
+        let letter = LETTERS.chars().nth(number - 1).unwrap();
+        let arguments = [&["node", "--initialize"], more].concat();
+        self.spawn_node(letter, number, &arguments)
+    }
+
+    /// Spawns a node with the first three nodes as its `--members`.
+    pub(crate) fn spawn_node(&self, letter: char, number: usize, arguments: &[&str]) -> Running {
         let first: Vec<&Host> = "abc".chars().map(|letter| &self.hosts[&letter]).collect();
         let members: Vec<String> = (1..).zip(&first).map(|(node, host)| format!("{node}={}", host.grpc)).collect();
         let host = &self.hosts[&letter];
@@ -268,27 +294,10 @@ impl Stage {
         self.spawn(&format!("node-{number}"), arguments.into_iter().map(str::to_owned).collect())
     }
 
-    /// Waits until a machine's node is ready, and stays so. Returns its status.
+    /// Waits until a machine's node is ready. Returns its status.
     pub(crate) async fn ready(&self, letter: char) -> Value {
-        // A node of a new cluster is ready before there is an incarnation, and then again after it has registered its start.
-        if self.has_incarnation {
-            self.wait_for_incarnation(letter).await;
-        }
         eventually(|| async { http_get(&self.hosts[&letter].http, "/health/ready") }).await;
         self.status(letter).await
-    }
-
-    /// A founder that was interrupted, or found no leader in time, leaves it to the operator to raise the protocol.
-    async fn wait_for_incarnation(&self, letter: char) {
-        let began = Instant::now();
-        eventually(|| async {
-            if began.elapsed() > FOUNDER_GIVES_UP {
-                let arguments = ["admin", "raise-protocol", "--endpoint", self.grpc(letter)].map(str::to_owned);
-                tokio::process::Command::from(self.command(arguments.into())).output().await.unwrap();
-            }
-            self.own_status(letter).await["incarnation"].as_str().map(drop)
-        })
-        .await;
     }
 
     /// The status of a node that may still be starting, or may be no member.
@@ -366,17 +375,6 @@ pub(crate) fn commands_of(page: &str) -> Vec<&str> {
         }
     }
     commands
-}
-
-/// The content at an HTTP path of a process; `None` if it does not answer with status 200.
-pub(crate) fn http_get(address: &str, path: &str) -> Option<Vec<u8>> {
-    let mut stream = TcpStream::connect(address).ok()?;
-    stream.write_all(format!("GET {path} HTTP/1.0\r\nHost: here\r\n\r\n").as_bytes()).ok()?;
-    let mut answer = Vec::new();
-    stream.read_to_end(&mut answer).ok()?;
-    let body = answer.windows(4).position(|four| four == b"\r\n\r\n")? + 4;
-    let is_ok = answer.split(|byte| *byte == b' ').nth(1) == Some(b"200");
-    is_ok.then(|| answer.split_off(body))
 }
 
 pub(crate) async fn seriatim(arguments: Vec<String>) -> Output {

@@ -72,12 +72,12 @@ async fn failing_endpoint(stage: &Stage) -> String {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_trust_file_follows_the_governors_and_every_verification_takes_it() {
     let mut stage = new_stage();
-    let _nodes = [1, 2, 3].map(|number| stage.start_first(number, &[]));
+    let _nodes = stage.start_cluster(&[]).await;
     wait_for_node_keys(&stage).await;
     let (old_file, old_key) = key_file(&stage, "prover-1.key").await;
     done(&stage, &format!("admin add-prover {old_key}")).await;
     let proving = stage.path("proving").display().to_string();
-    let old_prover = prover(&stage, "prover-1", &old_file, &proving, &stage.hosts[&'f'].http);
+    let old_prover = prover(&stage, "prover-1", &old_file, &proving, &stage.hosts[&'f'].http).await;
     let bank = Account::open(&stage.client("abc"), Key::from_seed([1; 32])).await.unwrap();
     bank.describe("USD".parse().unwrap(), "Dollar".parse().unwrap(), 2).await.unwrap();
     for (symbol, units) in [("USD", 100_000), ("USD", 50), ("BOND", 7)] {
@@ -124,7 +124,7 @@ async fn a_trust_file_follows_the_governors_and_every_verification_takes_it() {
     let nodes = super::roles::nodes(&stage);
     let successor = ["prover", "--cluster", LEDGER, "--key-file", &new_file, "--succeeds", &old_key, "--nodes", &nodes];
     let place = ["--data-dir", &proving, "--http-listen", &stage.hosts[&'f'].http];
-    let _prover = stage.spawn("prover-2", owned(&[&successor[..], &place].concat()));
+    let _prover = stage.start_process("prover-2", owned(&[&successor[..], &place].concat())).await;
     bank.issue("BOND".parse().unwrap(), bank.party(), Quantity::new(1)).await.unwrap();
     wait_until_attested(&stage, &new_key).await;
     done(&stage, &format!("admin remove-prover {old_key} --prepare remove.txt")).await;

@@ -56,9 +56,9 @@ async fn a_cluster_is_upgraded_node_by_node_and_no_settlement_fails() {
     let (prover_file, prover_key) = key_file(&stage, "prover.key").await;
     require_validator(&stage, &validator_key).await;
     run_ok(&["admin", "add-prover", &prover_key, "--endpoint", stage.grpc('a')]).await;
-    let _validator = validator(&stage, &validator_file);
+    let _validator = validator(&stage, &validator_file).await;
     let _prover =
-        prover(&stage, "prover", &prover_file, stage.path("proving").to_str().unwrap(), &stage.hosts[&'f'].http);
+        prover(&stage, "prover", &prover_file, stage.path("proving").to_str().unwrap(), &stage.hosts[&'f'].http).await;
     let client = stage.client("abc");
     let settling = Settling::start(&client).await;
     settling.wait_for_progress().await;
@@ -110,7 +110,7 @@ async fn a_cluster_is_upgraded_node_by_node_and_no_settlement_fails() {
     stage.limit_protocol(Some("1"));
     let log = stage.path("node-3.log");
     let logged_before = std::fs::read_to_string(&log).unwrap().len();
-    let old = stage.start_first(3, &[]);
+    let old = stage.spawn_first(3, &[]);
     eventually(|| async {
         let printed = std::fs::read_to_string(&log).unwrap();
         printed[logged_before..].contains("this program knows version").then_some(())

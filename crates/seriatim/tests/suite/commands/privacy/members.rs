@@ -11,7 +11,7 @@ use tls::Role;
 
 use super::super::basics::{errors, run, text};
 use super::super::support::{eventually, in_time};
-use super::venue::{Venue, contains, curl};
+use super::venue::{Venue, contains, https};
 
 fn client(venue: &Venue) -> Client {
     venue.access(&venue.files(None)).client().connect().unwrap()
@@ -106,7 +106,7 @@ async fn a_stream_ends_with_its_pass_unless_the_client_has_the_next_one() {
     }
     renewing.read_for(Arc::new(carol.clone()));
     let header = [format!("Seriatim-Pass: {pass}")];
-    let ended = curl(&venue.files(None), venue.address("http_endpoints"), "GET /v1/updates", &header, "", "expired");
+    let ended = https(&venue.files(None), venue.address("http_endpoints"), "GET /v1/updates", &header, "", "expired");
     assert!(contains(&ended.body, b"has expired"), "{}", String::from_utf8_lossy(&ended.body));
     assert_eq!(in_time(streams[0].next()).await.unwrap().unwrap_err().kind, ProblemKind::Unauthenticated);
 

@@ -5,14 +5,16 @@ use std::path::Path;
 use std::time::Duration;
 
 use bytes::Bytes;
+use ledger::Quantity;
 use ledger::identifier::canonical_bytes;
 use serde_json::json;
 use tls::Role;
 
 use super::super::basics::run;
+use super::super::support::{asset, commit, issue, key};
 use super::super::support_bundle::unpacked;
 use super::grpc;
-use super::venue::{Answer, Venue, contains, curl};
+use super::venue::{Answer, Venue, contains, https};
 
 const HOUR: Duration = Duration::from_secs(3_600);
 
@@ -147,7 +149,7 @@ async fn faults_of_nodes_and_provers(venue: &Venue) -> Vec<String> {
             } else {
                 let [call, body] = row.request(venue, "");
                 let address = venue.address(if row.server == "node" { "http_endpoints" } else { "provers" });
-                (format!("{call} {body}").into_bytes(), curl(&files, address, &call, &headers, &body, "data:"))
+                (format!("{call} {body}").into_bytes(), https(&files, address, &call, &headers, &body, "data:"))
             };
             let expected = expected[NODE_ACCESS.iter().position(|access| *access == row.access).unwrap()];
             faults.extend(
@@ -208,7 +210,7 @@ async fn on_a_private_ledger_every_route_shows_each_caller_only_what_is_its_own(
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn on_an_open_ledger_a_confined_token_sees_no_more() {
     let venue = Venue::start(&["--tls", "--provers", "0"]).await;
-    let screen = screen_of_shared_payment(&venue, "before");
+    let screen = screen_of_shared_payment(&venue, "mixed", "bank").await;
     assert!(screen.contains("with other parties."));
     // the picture has this payment going in and coming out, and not the sums of its transaction
     let picture = screen.split_once("id=\"life\"").unwrap().1.split_once("id=\"proof\"").unwrap().0;
@@ -219,18 +221,42 @@ async fn on_an_open_ledger_a_confined_token_sees_no_more() {
     );
     let faults = faults_of_desk(&venue);
     assert!(faults.is_empty(), "{}", faults.join("\n"));
-    assert!(screen_of_shared_payment(&venue, "after").contains("of the same parties."));
+    assert!(screen_of_shared_payment(&venue, "alike", "marked-bob").await.contains("of the same parties."));
+    assert_counterparties_are_separated(&venue);
 }
 
-/// Alice pays Bob and the bank in turn, all at once. Returns the screen of her last payment to Bob.
-fn screen_of_shared_payment(venue: &Venue, prefix: &str) -> String {
+/// Pays Bob and `other` in one transaction. Returns the screen of the payment to Bob.
+///
+/// The test builds the transaction itself, because a desk's batches depend on timing.
+async fn screen_of_shared_payment(venue: &Venue, prefix: &str, other: &str) -> String {
+    let client = venue.access(&venue.files(None)).client().connect().unwrap();
+    // the desk does not have the payer's key, so it cannot spend these funds first
+    let (payer, bank) = (key(9), venue.key("bank"));
+    commit(&client, &issue(&client, &bank, payer.party(), 500).await).await;
+    let mut transaction = client.begin().await.unwrap();
+    transaction.spend_all(&client.all_holdings(&payer.party()).await.unwrap());
+    for (number, to) in ["marked-bob", other].into_iter().enumerate() {
+        transaction.transfer(payer.party(), venue.key(to).party(), asset(&bank), Quantity::new(100));
+        transaction.reference(payer.party(), format!("{prefix}-{number}").parse().unwrap());
+    }
+    commit(&client, &transaction.prepare().unwrap().sign(&payer).unwrap().finish().unwrap()).await;
+    let payment = venue.administer(&format!("GET /v1/settlements/{prefix}-0?party={}", payer.party()), &json!(null));
+    let call = format!("GET /settlements/{}", payment["position"].as_str().unwrap());
+    String::from_utf8(venue.desk(&venue.administrators_token(), &call, "").body).unwrap()
+}
+
+/// Alice pays Bob and the bank alternately, in one request. However the desk batches the payments, no transaction may pay both.
+fn assert_counterparties_are_separated(venue: &Venue) {
     let payments = ["marked-bob", "bank"].into_iter().cycle().take(40).enumerate().map(|(number, to)| {
-        json!({ "action": "pay", "reference": format!("{prefix}-{number}"), "party": "marked-alice", "counterparty": to, "deliver": "1.00 USD" })
+        json!({ "action": "pay", "reference": format!("apart-{number}"), "party": "marked-alice", "counterparty": to, "deliver": "1.00 USD" })
     });
     venue.administer("POST /v1/settlements", &payments.collect());
-    let last = venue.administer(&format!("GET /v1/settlements/{prefix}-38"), &json!(null));
-    let call = format!("GET /settlements/{}", last["position"].as_str().unwrap());
-    String::from_utf8(venue.desk(&venue.administrators_token(), &call, "").body).unwrap()
+    let mut transactions = [BTreeSet::new(), BTreeSet::new()];
+    for number in 0..40 {
+        let payment = venue.administer(&format!("GET /v1/settlements/apart-{number}"), &json!(null));
+        transactions[number % 2].insert(payment["transaction"].as_str().unwrap().to_owned());
+    }
+    assert!(transactions[0].is_disjoint(&transactions[1]), "{transactions:?}");
 }
 
 /// The methods and paths of all calls of `route` in a source file, whose paths begin with `prefix` unless they are probes.

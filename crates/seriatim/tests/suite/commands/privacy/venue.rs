@@ -1,18 +1,18 @@
 //! `seriatim dev` with a desk for Alice, Bob, Carol and a bank, on which Alice and Bob have traded.
 
-use std::io::{BufRead, BufReader};
 use std::path::PathBuf;
-use std::process::{Command, Stdio};
 use std::time::Duration;
 
-use client::{Access, Key, TlsFiles, TlsIdentity, TlsOwnFiles};
+use bytes::Bytes;
+use client::{Access, Key, TlsFiles, TlsIdentity};
+use http_body_util::{BodyExt, Full};
+use hyper_util::rt::TokioIo;
 use ledger::Pass;
 use serde_json::{Value, json};
 use tls::{Authority, Role};
 
 use super::super::secured::AnnouncedProcess;
-use super::super::support::eventually;
-use crate::shared_machine::lock_usual_ports;
+use super::super::support::in_time;
 
 /// Minor units of what Alice and Bob trade, and of what Alice has left.
 const AMOUNTS: [i128; 6] = [71_234_501, 72_345_602, 73_456_703, 74_567_804, 75_678_905, 682_963_194];
@@ -36,12 +36,9 @@ pub(super) struct Answer {
 impl Venue {
     pub(super) async fn start(flags: &[&str]) -> Self {
         let directory = tempfile::tempdir().unwrap();
-        let ports = lock_usual_ports();
         let usual = ["--nodes", "1", "--validators", "0", "--data-dir", directory.path().to_str().unwrap()];
         let dev = AnnouncedProcess::dev(&[flags, &usual].concat()).await;
-        drop(ports);
         let mut venue = Self { dev, directory, open: Value::Null, settled: Value::Null };
-        eventually(|| async { (venue.desk("", "GET /health/ready", "").status == 200).then_some(()) }).await;
         for name in ["bank", "marked-alice", "marked-bob", "carol"] {
             venue.administer("POST /v1/parties", &json!({ "name": name }));
         }
@@ -135,7 +132,7 @@ impl Venue {
         headers.extend((!token.is_empty()).then(|| format!("Authorization: Bearer {token}")));
         headers.extend(call.starts_with("POST /v1/files").then(|| "Content-Type: text/csv".to_owned()));
         headers.extend(body.starts_with('{').then(|| "Content-Type: application/json".to_owned()));
-        curl(&self.files(None), self.address("desk"), call, &headers, body, LAST_REFERENCE)
+        https(&self.files(None), self.address("desk"), call, &headers, body, LAST_REFERENCE)
     }
 
     /// Everything that Carol must not learn, each in every encoding that an answer could have.
@@ -162,33 +159,41 @@ impl Venue {
 }
 
 pub(super) fn contains(bytes: &[u8], part: &[u8]) -> bool {
-    bytes.windows(part.len()).any(|window| window == part)
+    memchr::memmem::find(bytes, part).is_some()
 }
 
 /// `call` is a method and a path. A stream of events is read up to its first line of data that has `last`.
-pub(super) fn curl(files: &TlsFiles, address: &str, call: &str, headers: &[String], body: &str, last: &str) -> Answer {
+pub(super) fn https(files: &TlsFiles, address: &str, call: &str, headers: &[String], body: &str, last: &str) -> Answer {
     let (method, path) = call.split_once(' ').unwrap();
-    let mut curl = Command::new("curl");
-    curl.args(["-siN", "--noproxy", "*", "--max-time", "120", "-X", method, "--cacert"]).arg(&files.authority);
-    if let Some(TlsOwnFiles { certificate, key }) = &files.own {
-        curl.arg("--cert").arg(certificate).arg("--key").arg(key);
+    let mut request =
+        hyper::Request::builder().method(method).uri(path).header("host", address).header("accept", "*/*");
+    for (name, value) in headers.iter().map(|header| header.split_once(": ").unwrap()) {
+        request = request.header(name, value);
     }
-    curl.args(headers.iter().flat_map(|header| ["-H", header]));
-    if !body.is_empty() {
-        curl.args(["--data-binary", body]);
+    if !body.is_empty() && !request.headers_ref().unwrap().contains_key("content-type") {
+        request = request.header("content-type", "application/x-www-form-urlencoded");
     }
-    let mut child = curl.arg(format!("https://{address}{path}")).stdout(Stdio::piped()).spawn().unwrap();
-    let mut lines = BufReader::new(child.stdout.take().unwrap()).split(b'\n').map(Result::unwrap);
-    let head: Vec<Vec<u8>> = lines.by_ref().take_while(|line| line != b"\r").collect();
-    let status = head.first().and_then(|line| String::from_utf8_lossy(line).split(' ').nth(1)?.parse().ok());
-    let mut body = Vec::new();
-    for line in lines {
-        body.extend(line.iter().chain(b"\n"));
-        if line.starts_with(b"data:") && contains(&line, last.as_bytes()) {
-            break;
+    let exchange = async {
+        let ((host, port), identity) = (address.split_once(':').unwrap(), TlsIdentity::calling(files.clone()).unwrap());
+        let stream = identity.connect_http(host, port.parse().unwrap(), true).await.unwrap();
+        let (mut sender, connection) = hyper::client::conn::http1::handshake(TokioIo::new(stream)).await.unwrap();
+        drop(tokio::spawn(connection));
+        let mut response =
+            sender.send_request(request.body(Full::new(Bytes::from(body.to_owned()))).unwrap()).await.unwrap();
+        let is_stream = response
+            .headers()
+            .get("content-type")
+            .is_some_and(|media| media.as_bytes().starts_with(b"text/event-stream"));
+        let is_last =
+            |line: &[u8]| line.starts_with(b"data:") && line.ends_with(b"\n") && contains(line, last.as_bytes());
+        let mut body = Vec::new();
+        while let Some(frame) = response.frame().await {
+            body.extend_from_slice(&frame.unwrap().into_data().unwrap());
+            if is_stream && body.split_inclusive(|byte| *byte == b'\n').any(is_last) {
+                break;
+            }
         }
-    }
-    drop(child.kill());
-    child.wait().unwrap();
-    Answer { status: status.unwrap_or_default(), body }
+        Answer { status: response.status().as_u16(), body }
+    };
+    tokio::task::block_in_place(|| tokio::runtime::Handle::current().block_on(in_time(exchange)))
 }

@@ -1,0 +1,62 @@
+//! Scripts that start processes and use them without waiting.
+
+use std::fs;
+use std::process::Command;
+
+use seams::process::ChildProcess;
+use serde_json::Value;
+use test_cluster::addresses::free_addresses;
+
+use super::basics::seriatim;
+use super::support::{eventually, in_time};
+
+#[tokio::test]
+async fn a_command_waits_for_a_cluster_that_is_still_forming() {
+    let (directory, addresses) = (tempfile::tempdir().unwrap(), free_addresses(2));
+    let spawn = |name: &str, line: String| {
+        let mut command = seriatim(&line.split(' ').collect::<Vec<_>>());
+        ChildProcess::logged(command.current_dir(&directory), &directory.path().join(name)).unwrap()
+    };
+    let node = |id: usize| {
+        let (members, listen) = (format!("1={},2={}", addresses[0], addresses[1]), addresses[id - 1]);
+        let options = format!("--id {id} --data-dir {id} --members {members} --listen {listen}");
+        spawn("nodes.log", format!("node --attached --initialize --http-listen 127.0.0.1:0 {options}"))
+    };
+    let _first = node(1);
+    eventually(|| async { std::net::TcpStream::connect(addresses[0]).ok() }).await;
+    // this command also needs a protocol version that is activated after the first election
+    let mut command = spawn("command.log", format!("admin keep-references everything --endpoint {}", addresses[0]));
+    let output = || fs::read_to_string(directory.path().join("command.log")).unwrap();
+    eventually(|| async { output().find('\n') }).await;
+    assert!(output().starts_with("waiting: 324 Starting"), "{}", output());
+    let _second = node(2);
+    assert!(in_time(command.exited()).await.success(), "{}", output());
+}
+
+/// The clusters share a new network namespace, in which the usual ports are free.
+#[test]
+fn two_development_clusters_start_at_the_same_moment() {
+    let script = r#"ip link set lo up
+        exec 3< <("$0" dev --json --example --nodes 1) 4< <("$0" dev --json --example --nodes 1)
+        head -n 1 <&3; head -n 1 <&4"#;
+    let directory = tempfile::tempdir().unwrap();
+    // the end of the script kills all processes of its PID namespace
+    let mut command = Command::new("unshare");
+    command.args([
+        "--net",
+        "--pid",
+        "--kill-child",
+        "--mount-proc",
+        "bash",
+        "-ec",
+        script,
+        env!("CARGO_BIN_EXE_seriatim"),
+    ]);
+    let output = command.current_dir(&directory).env("TMPDIR", directory.path()).output().unwrap();
+    let clusters: Vec<Value> = serde_json::Deserializer::from_slice(&output.stdout).into_iter().flatten().collect();
+    assert_eq!(clusters.len(), 2, "{output:?}");
+    for (field, usual) in [("/endpoints/0", "127.0.0.1:7401"), ("/desk", "127.0.0.1:7801")] {
+        let addresses = clusters.iter().map(|cluster| cluster.pointer(field).unwrap().as_str().unwrap());
+        assert_eq!(addresses.filter(|address| *address == usual).count(), 1, "{clusters:?}");
+    }
+}

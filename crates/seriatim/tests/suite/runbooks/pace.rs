@@ -1,0 +1,31 @@
+//! Slows a background load down while its test only waits, so that it leaves the CPU to other tests.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU32, Ordering};
+use std::time::Duration;
+
+/// The requests that are sent at full speed after the test has seen progress. Its next fault or command meets these.
+const BURST_REQUESTS: u32 = 20;
+/// Pause before each later request. It is well below an election timeout, so every outage still meets a request.
+const PAUSE: Duration = Duration::from_millis(150);
+
+/// The number of requests that may still be sent without a pause. Clones share it.
+#[derive(Clone, Default)]
+pub(crate) struct Pace(Arc<AtomicU32>);
+
+impl Pace {
+    /// Waits until the next request is due.
+    pub(crate) async fn tick(&self) {
+        if self.0.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |left| left.checked_sub(1)).is_err() {
+            tokio::time::sleep(PAUSE).await;
+        }
+    }
+
+    /// Runs the load at full speed until `count` has grown by more than `more`, and for one burst after that.
+    pub(crate) async fn wait_for_progress(&self, more: usize, count: impl Fn() -> usize) {
+        let before = count();
+        self.0.store(u32::MAX, Ordering::Relaxed);
+        super::clients::eventually(|| async { (count() > before + more).then_some(()) }).await;
+        self.0.store(BURST_REQUESTS, Ordering::Relaxed);
+    }
+}
