@@ -73,6 +73,8 @@ new_cases() {
     ./test --all
 }
 
+contention() { scripts/find-flaky-tests; }
+
 planted_bugs() {
     prepare --quick
     cargo test --locked "${ALL_FEATURES[@]}" -p chaos-tests -p sequencer -p ledger -p state -p client --features client/planted,chaos-tests/planted,sequencer/planted,ledger/planted,state/planted \

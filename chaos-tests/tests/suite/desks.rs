@@ -5,7 +5,7 @@ use chaos_tests::{SimulationOptions, simulate};
 
 use crate::simulation::{seeds, simulate_many};
 
-fn with_desks(seed: u64) -> SimulationOptions {
+pub(crate) fn with_desks(seed: u64) -> SimulationOptions {
     SimulationOptions { desks: true, ..SimulationOptions::new(seed) }
 }
 

@@ -15,6 +15,7 @@ mod liveness;
 mod first_election;
 mod bug_search;
 mod planted_bugs;
+mod samples;
 #[cfg(feature = "planted")]
 mod flaws;
 

@@ -7,7 +7,7 @@ fn options(bug: PlantedBug, seed: u64) -> SimulationOptions {
     SimulationOptions { bug: Some(bug), kinds: bug.kinds().to_vec(), ..SimulationOptions::new(seed) }
 }
 
-fn search_for(bug: PlantedBug) -> BugSearch {
+pub(crate) fn search_for(bug: PlantedBug) -> BugSearch {
     BugSearch {
         name: format!("{bug:?}"),
         sentence: bug.sentence(),

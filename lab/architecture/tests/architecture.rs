@@ -95,9 +95,9 @@ fn a_crate_has_one_program_of_integration_tests_and_hides_no_unit_test() {
 #[test]
 fn nothing_of_the_laboratory_is_in_the_product() {
     let tree = |package| {
-        let of = ["tree", "--locked", "--edges", "normal", "--prefix", "none", "--no-dedupe", "--package", package];
+        let of = ["tree", "--locked", "--edges", "normal", "--prefix", "none", "--package", package];
         let packages = cargo(&[&of[..], &["--format", "{p}|{f}"]].concat());
-        let packages = packages.lines().map(|line| line.split_once('|').unwrap());
+        let packages = packages.lines().map(|line| line.trim_end_matches(" (*)").split_once('|').unwrap());
         let package = |(name, features): (&str, &str)| {
             (
                 name.split(' ').next().unwrap().to_owned(),

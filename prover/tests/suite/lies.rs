@@ -76,12 +76,21 @@ fn settles_again(testimony: &Testimony, known: &[Transaction]) -> bool {
 const LIES: usize = 10_000;
 
 #[test]
+fn the_solver_alone_refutes_a_sample_of_lies_and_no_harmless_change() {
+    assert_refuted(LIES / 20);
+}
+
+#[test]
 fn the_solver_alone_refutes_ten_thousand_lies_and_no_harmless_change() {
+    assert_refuted(LIES);
+}
+
+fn assert_refuted(count: usize) {
     let (mut lies, mut truths) = (0, 0);
     let mut runner = TestRunner::deterministic();
     let changes = prop::collection::vec(prop::collection::vec(any::<Falsification>(), 1..3), 40);
     let claims = (histories(), changes, any::<usize>(), 1_usize..30, 0_usize..3);
-    while lies < LIES {
+    while lies < count {
         let (history, changes, victim, transactions_max, window) = claims.new_tree(&mut runner).unwrap().current();
         let honest = FalsifiedHistory::honest(&history, victim);
         for changes in changes {
@@ -92,7 +101,7 @@ fn the_solver_alone_refutes_ten_thousand_lies_and_no_harmless_change() {
             }
         }
     }
-    assert!(lies >= LIES && truths > LIES / 100, "{lies} lies, {truths} truths");
+    assert!(lies >= count && truths > count / 100, "{lies} lies, {truths} truths");
     println!("{lies} lies refuted, {truths} truths proved");
 }
 

@@ -110,7 +110,7 @@ fn govern(replica: &mut TestReplica) {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig { cases: 4, ..ProptestConfig::default() })]
+    #![proptest_config(crate::support::cases(4))]
 
     /// One replica hardly flushes. The other flushes at random, too little to keep up with pruning, crashes, and drops all that has
     /// expired. A third is rebuilt from the records, and a fourth from a copy. Each goes on between a seal and its flush.

@@ -260,7 +260,7 @@ fn step() -> impl Strategy<Value = GovernanceStep> {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig { cases: 12, ..ProptestConfig::default() })]
+    #![proptest_config(crate::support::cases(12))]
 
     /// The model counts keys. The replay goes on from a copy of itself after every step.
     #[test]

@@ -151,7 +151,7 @@ fn open_proposals(state: &LedgerState, party: u8, page: usize) -> BTreeMap<Terms
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig { cases: 24, ..ProptestConfig::default() })]
+    #![proptest_config(crate::support::cases(24))]
 
     /// The open proposals are always those with locked allocations, whichever program wrote the state and wherever
     /// the rows are.

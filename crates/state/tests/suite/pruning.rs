@@ -166,7 +166,7 @@ fn check_pruned(replica: &TestReplica, kept: &[(u64, OutcomeRecord)]) {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig { cases: 48, ..ProptestConfig::default() })]
+    #![proptest_config(crate::support::cases(48))]
 
     /// One replica never flushes, so it keeps everything; the other prunes its disk at random. Both must give the
     /// same answers, no transaction may be sequenced twice, and the checker has to confirm every outcome, from the same

@@ -58,7 +58,7 @@ fn transactions_of(step: &LedgerStep, state: &LedgerState, nonce: u64) -> Vec<Tr
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig { cases: 24, ..ProptestConfig::default() })]
+    #![proptest_config(crate::support::cases(24))]
 
     /// One replica never flushes; the other flushes, crashes and recovers at random. Both must give the same answers.
     #[test]

@@ -355,7 +355,7 @@ pub(crate) fn take(replica: &mut TestReplica, step: &MemoryStep) -> Option<Recor
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig { cases: 12, ..ProptestConfig::default() })]
+    #![proptest_config(crate::support::cases(12))]
 
     /// One replica never flushes. The other flushes at random, too little to keep up with pruning, and drops all that has expired.
     /// A third is rebuilt from the records. All answer as when the reference was new, until they say that it is forgotten, and

@@ -1,0 +1,53 @@
+//! A few seeds of every kind of simulation, for `./test`. The long tests run many seeds, and check what these cover.
+
+use chaos_tests::check::Property;
+use chaos_tests::sim::fault::SimFault;
+use chaos_tests::sim::thief::StolenKey;
+use chaos_tests::{PlantedBug, SimulationOptions, simulate};
+
+use crate::bug_search::find_bugs;
+use crate::day::day;
+use crate::desks::with_desks;
+use crate::governors::calm;
+use crate::planted_bugs::search_for;
+use crate::privacy::private;
+use crate::simulation::simulate_many;
+use crate::swaps::with_swaps;
+
+/// Asserts that the seeds pass, and that they have exercised the check of `property`.
+fn assert_passes(seeds: u64, options: &SimulationOptions, property: Property) {
+    let reports = simulate_many(seeds, options);
+    assert!(reports.iter().any(|report| report.findings.checked(property) > 0), "{}", property.label());
+}
+
+#[test]
+fn clusters_survive_faults() {
+    let all = SimulationOptions::new(1);
+    assert_passes(8, &all, Property::Acknowledgements);
+    assert_passes(2, &SimulationOptions { kinds: vec![SimFault::SplitVote], ..all }, Property::Acknowledgements);
+}
+
+#[test]
+fn desks_and_swaps_move_money_once() {
+    for options in [with_desks(1), day(1), with_swaps(1)] {
+        assert_passes(2, &options, Property::Once);
+    }
+}
+
+#[test]
+fn private_and_governed_ledgers_keep_their_guarantees() {
+    assert_passes(2, &private(1), Property::Privacy);
+    assert_passes(2, &SimulationOptions { governors: true, ..SimulationOptions::new(1) }, Property::Governors);
+    assert_passes(1, &calm(1, true, &[StolenKey::Node]), Property::Governors);
+}
+
+#[test]
+fn a_seed_is_reproducible() {
+    let options = SimulationOptions::new(2);
+    assert_eq!(simulate(&options).trace_hash, simulate(&options).trace_hash);
+}
+
+#[test]
+fn the_checks_find_injected_bugs() {
+    find_bugs(&[PlantedBug::AcknowledgeBeforeSync, PlantedBug::LoseLiveOutput].map(search_for));
+}
