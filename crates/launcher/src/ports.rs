@@ -4,6 +4,7 @@
 //! restarts. The launcher therefore binds the UDP port of the same number as a lock. The lock does not affect the child, applies to
 //! all users of the network namespace, and is released by the kernel even if the launcher is killed.
 
+use std::collections::BTreeMap;
 use std::io::ErrorKind;
 use std::net::{Ipv4Addr, TcpListener, UdpSocket};
 use std::ops::Range;
@@ -21,16 +22,17 @@ const PORT_TRIES_MAX: usize = 10_000;
 
 /// The ports of one cluster. No other cluster chooses them until this value is dropped.
 #[derive(Debug)]
-pub(crate) struct ReservedPorts(Vec<UdpSocket>);
+pub(crate) struct ReservedPorts(BTreeMap<u16, UdpSocket>);
 
 impl ReservedPorts {
     pub(crate) const fn new() -> Self {
-        Self(Vec::new())
+        Self(BTreeMap::new())
     }
 
     /// Reserves all of these ports, or none of them. Returns whether it succeeded.
     pub(crate) fn try_reserve(&mut self, ports: &[u16]) -> bool {
-        let locks: Result<Vec<_>, _> = ports.iter().copied().map(lock).collect();
+        let missing = ports.iter().copied().filter(|port| !self.0.contains_key(port));
+        let locks: std::io::Result<Vec<_>> = missing.map(|port| Ok((port, lock(port)?))).collect();
         locks.map(|locks| self.0.extend(locks)).is_ok()
     }
 
@@ -41,7 +43,7 @@ impl ReservedPorts {
             let port = PORTS.start + u16::try_from(offset).expect("within the range");
             match lock(port) {
                 Ok(lock) => {
-                    self.0.push(lock);
+                    self.0.insert(port, lock);
                     return Ok(port);
                 }
                 Err(fault) if fault.kind() == ErrorKind::AddrInUse => {}

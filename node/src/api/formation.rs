@@ -86,7 +86,7 @@ impl Api {
     ///
     /// # Errors
     /// As [`Self::initialized`], or if the cluster does not finish forming in time.
-    pub(super) async fn await_formation(&self) -> Result<(), Problem> {
+    pub(crate) async fn await_formation(&self) -> Result<(), Problem> {
         self.initialized()?;
         let deadline = Instant::now() + CHANGE_TIMEOUT;
         while self.is_forming() {

@@ -185,6 +185,7 @@ impl Admin for AdminService {
     }
 
     async fn backup(&self, request: Request<wire::BackupRequest>) -> Result<Response<Self::BackupStream>, Status> {
+        self.api.await_formation().await?;
         let parts = self.api.backup(request.into_inner().known.into_iter().collect())?;
         Ok(Response::new(ReceiverStream::new(parts).map_err(Status::from).boxed()))
     }

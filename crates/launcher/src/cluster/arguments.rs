@@ -24,7 +24,11 @@ impl LocalCluster {
         let LocalOptions { nodes, validators, provers, .. } = options;
         let usual = if options.usual_ports { usual_ports(options) } else { None };
         let ports = match usual.filter(|usual| self.ports.try_reserve(usual)) {
-            Some(usual) => usual,
+            Some(usual) => {
+                // reserved early, so that the default endpoints and the default web UI lead to the same ledger
+                self.ports.try_reserve(&[super::desk::USUAL_PORT]);
+                usual
+            }
             None => {
                 (0..2 * nodes + 2 * validators + provers).map(|_| self.ports.reserve_any()).collect::<Result<_, _>>()?
             }

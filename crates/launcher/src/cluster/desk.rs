@@ -11,7 +11,7 @@ use crate::fault::{LocalFault, io};
 use crate::process::spawn;
 
 /// One above the port of `seriatim desk`, so that both can run. It stays the same, because a browser keeps keys by address.
-const USUAL_PORT: u16 = 7_801;
+pub(super) const USUAL_PORT: u16 = 7_801;
 
 /// A desk that runs with a local cluster.
 #[derive(Debug, Clone)]

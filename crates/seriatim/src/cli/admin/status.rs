@@ -3,24 +3,39 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use ::node::api::status::Health;
 use futures::future::join_all;
 use ledger::Head;
 use ledger::protocol::Protocol;
+use proto::convert::Consistency;
 use proto::convert::ProofStatus;
 use proto::{Problem, ProblemKind, wire};
 use serde_json::{Value, json};
 
 use super::governors::{certificate_warning, governance_report};
-use crate::cli::endpoints::{AdminConnection, Endpoints, ask_one};
+use crate::cli::endpoints::{AdminConnection, Endpoints, LedgerConnection, ask_one};
 use crate::cli::text::{CommandOutput, columns, size};
 
 pub(super) async fn own_status(mut admin: AdminConnection) -> Result<tonic::Response<wire::NodeStatus>, tonic::Status> {
     admin.get_status(wire::GetStatusRequest {}).await
 }
 
+/// A node's status. Waits briefly for a cluster that is forming, whose members and protocol version are about to change.
+async fn status_once_formed(endpoints: &Endpoints) -> Result<wire::NodeStatus, Problem> {
+    let status = endpoints.ask(own_status).await?;
+    if status.applied_index > 0 && status.health != Health::Forming.to_string() {
+        return Ok(status);
+    }
+    // A node delays this read until its cluster has formed. If the read fails, the status shows why.
+    let request =
+        wire::GetGovernanceRequest { first_change: None, consistency: Some(Consistency::Linearizable.into()) };
+    drop(endpoints.ask(|mut ledger: LedgerConnection| async move { ledger.get_governance(request).await }).await);
+    endpoints.ask(own_status).await
+}
+
 /// The status of the asked node and of every member that it knows.
 pub(super) async fn status(endpoints: &Endpoints) -> Result<CommandOutput, Problem> {
-    let first = endpoints.ask(own_status).await?;
+    let first = status_once_formed(endpoints).await?;
     let asked = &first;
     let access =
         endpoints.access().map_err(|fault| Problem::new(ProblemKind::CertificateRefused, fault.to_string()))?;
@@ -251,7 +266,7 @@ fn protocol(status: &wire::NodeStatus) -> String {
 }
 
 pub(super) async fn members(endpoints: &Endpoints) -> Result<CommandOutput, Problem> {
-    let status = endpoints.ask(own_status).await?;
+    let status = status_once_formed(endpoints).await?;
     let mut table = vec![["NODE", "VOTES", "LEADS", "ADDRESS", "HTTP", "KEY"].map(str::to_owned).to_vec()];
     for member in &status.members {
         let yes = |holds: bool| if holds { "yes" } else { "no" }.to_owned();

@@ -24,13 +24,19 @@ async fn a_command_waits_for_a_cluster_that_is_still_forming() {
     };
     let _first = node(1);
     eventually(|| async { std::net::TcpStream::connect(addresses[0]).ok() }).await;
-    // this command also needs a protocol version that is activated after the first election
-    let mut command = spawn("command.log", format!("admin keep-references everything --endpoint {}", addresses[0]));
-    let output = || fs::read_to_string(directory.path().join("command.log")).unwrap();
-    eventually(|| async { output().find('\n') }).await;
-    assert!(output().starts_with("waiting: 324 Starting"), "{}", output());
+    let commands = [("references", "keep-references everything"), ("members", "members"), ("backup", "backup copy")];
+    let commands =
+        commands.map(|(log, line)| (log, spawn(log, format!("admin {line} --json --endpoint {}", addresses[0]))));
+    let output = |log: &str| fs::read_to_string(directory.path().join(log)).unwrap();
+    for (log, _) in &commands {
+        eventually(|| async { output(log).find('\n') }).await;
+        assert!(output(log).starts_with("waiting: 324 Starting"), "{}", output(log));
+    }
     let _second = node(2);
-    assert!(in_time(command.exited()).await.success(), "{}", output());
+    for (log, mut command) in commands {
+        assert!(in_time(command.exited()).await.success(), "{}", output(log));
+    }
+    assert_eq!(output("members").matches(r#""key": ""#).count(), 2, "{}", output("members"));
 }
 
 /// The clusters share a new network namespace, in which the usual ports are free.
@@ -55,8 +61,10 @@ fn two_development_clusters_start_at_the_same_moment() {
     let output = command.current_dir(&directory).env("TMPDIR", directory.path()).output().unwrap();
     let clusters: Vec<Value> = serde_json::Deserializer::from_slice(&output.stdout).into_iter().flatten().collect();
     assert_eq!(clusters.len(), 2, "{output:?}");
-    for (field, usual) in [("/endpoints/0", "127.0.0.1:7401"), ("/desk", "127.0.0.1:7801")] {
-        let addresses = clusters.iter().map(|cluster| cluster.pointer(field).unwrap().as_str().unwrap());
-        assert_eq!(addresses.filter(|address| *address == usual).count(), 1, "{clusters:?}");
-    }
+    let has_usual_ports = |cluster: &Value| {
+        [cluster["endpoints"][0] == "127.0.0.1:7401", cluster["desk"].as_str().unwrap() == "127.0.0.1:7801"]
+    };
+    let mut found: Vec<_> = clusters.iter().map(has_usual_ports).collect();
+    found.sort_unstable();
+    assert_eq!(found, [[false; 2], [true; 2]], "{clusters:?}");
 }
