@@ -65,7 +65,7 @@ impl TestCluster {
         let mut cluster =
             Self { directory, nodes: BTreeMap::new(), sockets: BTreeMap::new(), listed: false, authority, newest };
         for node in 1..=count {
-            cluster.start_node(node).await;
+            cluster.spawn_node(node).await;
         }
         let members = (1..=count).map(|node| (node, cluster.address(node))).collect();
         cluster.node(1).api().initialize(members).await.unwrap();
@@ -87,13 +87,19 @@ impl TestCluster {
         }
     }
 
-    /// Starts a node for the first time, or again. It is not ready before it is a member and has a quorum: see [`wait_until_ready`].
+    /// Starts a stopped member again, and waits until it is ready.
     pub async fn start_node(&mut self, node: NodeId) {
-        self.start_node_with(node, |_| {}).await;
+        self.spawn_node(node).await;
+        wait_until_ready(self.node(node)).await;
+    }
+
+    /// Starts a node without waiting for readiness: it still has to join, has no quorum, or is expected to fail.
+    pub async fn spawn_node(&mut self, node: NodeId) {
+        self.spawn_node_with(node, |_| {}).await;
     }
 
     /// The same, with other settings for this start.
-    pub async fn start_node_with(&mut self, node: NodeId, edit: impl Fn(&mut NodeConfig)) {
+    pub async fn spawn_node_with(&mut self, node: NodeId, edit: impl Fn(&mut NodeConfig)) {
         self.sockets.entry(node).or_insert_with(reserve_sockets);
         // a thread of this process may still be closing the stopped node's sockets and disks
         let is_closing =

@@ -11,7 +11,7 @@ use crate::support::{TestCluster, commit_something, eventually, in_time, key};
 async fn a_follower_forwards_membership_changes_to_the_leader() {
     let mut cluster = TestCluster::start(3).await;
     commit_something(&cluster.client()).await;
-    cluster.start_node(4).await;
+    cluster.spawn_node(4).await;
     let mut admin = cluster.admin_stub(cluster.follower().await).await;
     let member = wire::Member { node: 4, address: cluster.address(4).as_str().to_owned(), ..Default::default() };
     in_time(admin.add_learner(wire::MemberRequest { member: Some(member) })).await.unwrap();
@@ -25,7 +25,7 @@ async fn a_follower_forwards_membership_changes_to_the_leader() {
     cluster.stop_node(4).await;
     let silent = in_time(admin.promote(wire::NodeRequest { node: 4 })).await.unwrap_err();
     assert!(silent.message().contains("node 4 does not answer"), "{silent}");
-    cluster.start_node(4).await;
+    cluster.spawn_node(4).await;
     eventually(|| async { admin.clone().promote(wire::NodeRequest { node: 4 }).await.ok() }).await;
     in_time(admin.transfer_leader(wire::NodeRequest { node: 4 })).await.unwrap();
     let mut status = cluster.node(4).replica().sequencer().watch();

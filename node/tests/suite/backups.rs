@@ -72,7 +72,7 @@ async fn a_node_of_any_role_sends_a_backup_that_verifies() {
     let client = cluster.client();
     commit_something(&client).await;
     let early: Head = client.head(Consistency::Linearizable).await.unwrap().head;
-    cluster.start_node(4).await;
+    cluster.spawn_node(4).await;
     let leader = cluster.leader().await;
     let address = cluster.address(4);
     cluster.node(leader).replica().sequencer().add_learner(4, address).await.unwrap();
@@ -377,7 +377,7 @@ async fn a_node_sends_one_backup_at_a_time_and_none_before_it_is_a_member() {
     assert_eq!(kind(refused), ProblemKind::Overloaded);
     drop(held);
     eventually(|| async { cluster.admin_stub(1).await.backup(wire::BackupRequest::default()).await.ok() }).await;
-    cluster.start_node(2).await;
+    cluster.spawn_node(2).await;
     let stranger = cluster.admin_stub(2).await.backup(wire::BackupRequest::default()).await.unwrap_err();
     assert_eq!(kind(stranger), ProblemKind::NotInitialized);
 }
@@ -424,6 +424,7 @@ async fn a_restored_node_continues_the_ledger_alone_across_restarts() {
     let client = Client::builder().endpoint(address.to_string()).connect().unwrap();
     for restart in 0..3 {
         let node = in_time(RunningNode::start(config(4, &data_dir, address))).await.unwrap();
+        crate::support::wait_until_ready(&node).await;
         assert_eq!(in_time(wait_for_leader(&node)).await, 4);
         let status = node.replica().sequencer().status();
         assert!(status.term > manifest.position().last.term + 1);

@@ -6,7 +6,7 @@ use node::api::status::Health;
 use proto::{ProblemKind, wire};
 use seams::traces::Arrival;
 
-use crate::support::{TestCluster, commit, commit_something, eventually, in_time, issue, key, wait_for_leader};
+use crate::support::{TestCluster, commit, commit_something, eventually, in_time, issue, key};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_restarted_node_catches_up() {
@@ -19,21 +19,13 @@ async fn a_restarted_node_catches_up() {
     let during = issue(&client, &key(1), key(2).party(), 2).await;
     commit(&client, &during).await;
     cluster.start_node(absent).await;
-    wait_for_leader(cluster.node(absent)).await;
     let own = cluster.client_of(absent);
     for transaction in [&before, &during] {
         let status = own.transaction(&transaction.id(), Consistency::Linearizable, false).await.unwrap();
         assert!(status.sequenced.is_some());
     }
-    let heads = |node| async move { cluster_head(node).await };
-    let first = heads(cluster.node(1)).await;
-    for (_, node) in cluster.running() {
-        eventually(|| async { (cluster_head(node).await == first).then_some(()) }).await;
-    }
-}
-
-async fn cluster_head(node: &node::roles::RunningNode) -> ledger::Head {
-    node.replica().state().head()
+    let head = |node| cluster.node(node).replica().state().head();
+    eventually(|| async { (head(1) == head(2) && head(2) == head(3)).then_some(()) }).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -46,7 +38,7 @@ async fn a_stopping_leader_transfers_leadership_without_failing_clients() {
     commit_something(&client).await;
     let new = cluster.leader().await;
     assert_ne!(new, old);
-    cluster.start_node(old).await;
+    cluster.spawn_node(old).await;
     commit_something(&cluster.client_of(old)).await;
 }
 
@@ -60,7 +52,7 @@ async fn a_whole_cluster_that_stops_starts_again_where_it_was() {
         cluster.stop_node(node).await;
     }
     for node in 1..=3 {
-        cluster.start_node(node).await;
+        cluster.spawn_node(node).await;
     }
     let status = in_time(client.transaction(&transaction.id(), Consistency::Linearizable, false)).await.unwrap();
     assert_eq!(status.sequenced.unwrap().1, batch);

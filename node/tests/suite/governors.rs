@@ -50,7 +50,7 @@ async fn an_operator_appoints_governors_and_then_changes_nothing_alone() {
         let answer = admin.appoint_governors(request).await.unwrap().into_inner();
         assert_eq!(answer.message, "change 1 of the governors is in effect");
     }
-    cluster.start_node(4).await;
+    cluster.spawn_node(4).await;
     // a node that waits for the governors keeps no client waiting
     let endpoints = [4, 1].map(|node| cluster.address(node).as_str().to_owned());
     for _ in 0..8 {
@@ -79,7 +79,7 @@ async fn an_operator_appoints_governors_and_then_changes_nothing_alone() {
 async fn any_client_submits_the_replacement_of_a_node_once_both_governors_have_signed() {
     let mut cluster = governed().await;
     cluster.stop_node(3).await;
-    cluster.start_node(4).await;
+    cluster.spawn_node(4).await;
     let (client, newcomer) = (cluster.client_of(1), cluster.node(4).replica().party());
     let replace = |change: &mut GovernedChange| {
         change.after.voters.remove(&3);

@@ -363,7 +363,7 @@ async fn a_full_queue_refuses_with_a_retry_time() {
         ..Default::default()
     };
     let node = RunningNode::start(NodeConfig::try_from(settings).unwrap()).await.unwrap();
-    in_time(crate::support::wait_for_leader(&node)).await;
+    crate::support::wait_until_ready(&node).await;
     let body = json!({ "transactions": ["00", "00"] }).to_string();
     let request = Request::post(format!("http://{}/v1/submissions", node.ready().http));
     let response = send(request.body(Full::new(body.into())).unwrap()).await;

@@ -227,6 +227,6 @@ async fn a_new_cluster_with_an_older_member_becomes_ready_with_the_older_protoco
 async fn a_restarted_member_never_reports_that_it_has_no_cluster() {
     let mut cluster = TestCluster::start(1).await;
     cluster.stop_node(1).await;
-    cluster.start_node(1).await;
+    cluster.spawn_node(1).await;
     assert_eq!(cluster.node(1).api().cluster().unwrap().members.len(), 1);
 }

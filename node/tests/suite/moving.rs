@@ -47,7 +47,7 @@ async fn a_cluster_reconnects_after_all_its_nodes_have_moved() {
         }
         cluster.relocate(&[1, 2, 3], true);
         for node in 1..=3 {
-            cluster.start_node(node).await;
+            cluster.spawn_node(node).await;
         }
         wait_for_addresses(&cluster, 3).await;
         commit_something(&cluster.client()).await;
@@ -63,7 +63,7 @@ async fn two_nodes_that_exchange_their_addresses_are_found_by_their_certificates
     }
     cluster.swap_addresses(moving);
     for node in moving {
-        cluster.start_node(node).await;
+        cluster.spawn_node(node).await;
     }
     wait_for_addresses(&cluster, 3).await;
     commit_something(&cluster.client()).await;

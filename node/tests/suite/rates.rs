@@ -14,7 +14,7 @@ use serde_json::json;
 use tls::{Authority, Issued, Role};
 
 use crate::http::{get, get_text, post};
-use crate::support::{VALID, commit_something, in_time, issue, key, wait_for_leader};
+use crate::support::{VALID, commit_something, in_time, issue, key, wait_until_ready};
 
 const TIMEOUT: Duration = Duration::from_secs(30);
 /// The pieces of one turn, which are charged at once.
@@ -36,7 +36,7 @@ async fn start(directory: &Path, per_second: u32, own: Option<Issued>) -> Runnin
         ..NodeSettings::default()
     };
     let node = in_time(RunningNode::start(NodeConfig::try_from(settings).unwrap())).await.unwrap();
-    in_time(wait_for_leader(&node)).await;
+    wait_until_ready(&node).await;
     node
 }
 

@@ -53,7 +53,7 @@ async fn two_replicas_that_differ_serve_nobody_until_a_third_decides() {
         let refused = cluster.node(node).api().await_freshness(client::Consistency::Linearizable).await.unwrap_err();
         assert!(refused.message.contains("Keep every node's data directory"), "{refused}");
     }
-    cluster.start_node(absent).await;
+    cluster.spawn_node(absent).await;
     assert!(cluster.node(diverged).failed().await.contains("The majority prevails"));
     eventually(|| async { (cluster.node(leader).api().health() == Health::Ready).then_some(()) }).await;
 }

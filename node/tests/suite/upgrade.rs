@@ -10,7 +10,7 @@ use node::api::status::Health;
 use node::roles::RunningNode;
 use proto::{Problem, ProblemKind, wire};
 
-use crate::support::{TestCluster, commit_something, eventually, in_time, key, wait_for_leader};
+use crate::support::{TestCluster, commit_something, eventually, in_time, key};
 
 async fn raise(cluster: &TestCluster, node: u64) -> Result<String, Problem> {
     let answer = in_time(cluster.admin_stub(node).await.raise_protocol(wire::RaiseProtocolRequest {})).await;
@@ -91,7 +91,6 @@ async fn a_cluster_under_load_is_upgraded_node_by_node() {
         }
         cluster.replace_program(node, new);
         cluster.start_node(node).await;
-        wait_for_leader(cluster.node(node)).await;
         if !behind.is_empty() {
             let refused = raise(&cluster, node).await.unwrap_err();
             assert_eq!(refused.kind, ProblemKind::MembershipUnsafe);
@@ -120,7 +119,6 @@ async fn a_cluster_under_load_is_upgraded_node_by_node() {
     assert!(why.contains("version 2"), "{why}");
     cluster.replace_program(2, new);
     cluster.start_node(2).await;
-    wait_for_leader(cluster.node(2)).await;
     commit_something(&cluster.client_of(2)).await;
     let heads = || cluster.running().map(|(_, node)| node.replica().state().head()).collect::<Vec<_>>();
     eventually(|| async { heads().windows(2).all(|pair| pair[0] == pair[1]).then_some(()) }).await;
@@ -132,7 +130,6 @@ async fn a_reference_is_refused_with_advice_until_its_version_is_active() {
     cluster.stop_node(1).await;
     cluster.replace_program(1, Protocol::NEWEST);
     cluster.start_node(1).await;
-    wait_for_leader(cluster.node(1)).await;
     let client = cluster.client();
     // an empty ledger counts as new, and would tell the client to retry until its deadline
     commit_something(&client).await;

@@ -27,7 +27,7 @@ async fn join(cluster: &mut TestCluster, node: NodeId, listed: &[NodeId], edit: 
         config.members = members.iter().cloned().collect();
         edit(config);
     };
-    cluster.start_node_with(node, edit).await;
+    cluster.spawn_node_with(node, edit).await;
     admit(cluster, node, listed[0]).await;
 }
 
@@ -53,7 +53,7 @@ async fn leave_behind(cluster: &mut TestCluster, lagging: NodeId, others: &[Node
     cluster.stop_node(lagging).await;
     for node in others {
         cluster.stop_node(*node).await;
-        cluster.start_node_with(*node, short_log).await;
+        cluster.spawn_node_with(*node, short_log).await;
     }
     purge_beyond(cluster, last + 10, others).await;
 }
@@ -119,7 +119,7 @@ async fn forge(cluster: &mut TestCluster, node: NodeId, forgery: Forgery) {
     };
     kv.write(WriteOptions::default(), &emit).and_then(|()| kv.sync()).unwrap();
     drop(kv);
-    cluster.start_node_with(node, short_log).await;
+    cluster.spawn_node_with(node, short_log).await;
     lead(cluster, node).await;
 }
 
@@ -155,7 +155,7 @@ async fn a_lagging_member_gets_a_state_from_voters_that_were_signed_while_it_was
         eventually(|| async { admin.clone().remove(wire::NodeRequest { node: old }).await.ok() }).await;
         cluster.stop_node(old).await;
     }
-    cluster.start_node(3).await;
+    cluster.spawn_node(3).await;
     catches_up(&cluster, 3, 1).await;
     commit_something(&cluster.client_of(3)).await;
 }
@@ -181,7 +181,7 @@ async fn assert_refused(forgery: Forgery, words: &str) {
     let before = commit_something(&cluster.client()).await;
     leave_behind(&mut cluster, 3, &[1, 2]).await;
     forge(&mut cluster, 1, forgery).await;
-    cluster.start_node(3).await;
+    cluster.spawn_node(3).await;
     waits(&cluster, 3, words).await;
     assert!(cluster.node(3).replica().state().head().batch <= before);
 }
@@ -204,13 +204,13 @@ async fn an_empty_node_gets_a_state_although_all_members_have_moved_since_its_st
     let edit = |config: &mut NodeConfig| {
         (config.members, config.expects_governors) = (members.iter().cloned().collect(), true);
     };
-    cluster.start_node_with(4, edit).await;
+    cluster.spawn_node_with(4, edit).await;
     for node in 1..=3 {
         cluster.stop_node(node).await;
     }
     cluster.relocate(&[1, 2, 3], true);
     for node in 1..=3 {
-        cluster.start_node(node).await;
+        cluster.spawn_node(node).await;
     }
     admit(&cluster, 4, 1).await;
     catches_up(&cluster, 4, 1).await;
@@ -232,7 +232,7 @@ async fn an_empty_node_takes_no_log_from_a_leader_that_denies_the_governors() {
         let edit = |config: &mut NodeConfig| {
             (config.members, config.expects_governors) = (members.iter().cloned().collect(), expects_governors);
         };
-        cluster.start_node_with(4, edit).await;
+        cluster.spawn_node_with(4, edit).await;
         waits(&cluster, 4, "does not answer with a ledger that has governors").await;
         assert_eq!(cluster.node(4).replica().sequencer().status().last_log, None);
     }
@@ -244,11 +244,11 @@ async fn a_member_that_the_majority_needs_gets_the_leaders_state_by_its_hash() {
     leave_behind(&mut cluster, 3, &[1, 2]).await;
     lead(&cluster, 1).await;
     cluster.stop_node(2).await;
-    cluster.start_node(3).await;
+    cluster.spawn_node(3).await;
     let warning = waits(&cluster, 3, "--accept-state").await;
     let hash: Hash = warning.split([' ', '.']).find_map(|word| word.parse().ok()).unwrap();
     cluster.stop_node(3).await;
-    cluster.start_node_with(3, |config| config.accepted_state = Some(hash)).await;
+    cluster.spawn_node_with(3, |config| config.accepted_state = Some(hash)).await;
     catches_up(&cluster, 3, 1).await;
     commit_something(&cluster.client_of(3)).await;
 }
@@ -263,12 +263,12 @@ async fn a_member_does_not_wait_for_the_voucher_of_one_that_needs_a_state_too() 
     lead(&cluster, 1).await;
     cluster.stop_node(2).await;
     for node in [3, 4] {
-        cluster.start_node(node).await;
+        cluster.spawn_node(node).await;
     }
     let warning = waits(&cluster, 3, "Nodes [4] are at another log entry").await;
     let hash: Hash = warning.split([' ', '.']).find_map(|word| word.parse().ok()).unwrap();
     cluster.stop_node(3).await;
-    cluster.start_node_with(3, |config| config.accepted_state = Some(hash)).await;
+    cluster.spawn_node_with(3, |config| config.accepted_state = Some(hash)).await;
     for node in [3, 4] {
         catches_up(&cluster, node, 1).await;
     }
@@ -284,7 +284,7 @@ async fn a_restored_ledger_grows_from_the_state_that_its_governors_have_signed()
         write(&directory.path().join(node.to_string()), parts(&cluster, node).await).unwrap();
         backups.push(Backup::open(&directory.path().join(node.to_string())).unwrap());
     }
-    cluster.start_node(4).await;
+    cluster.spawn_node(4).await;
     let party = cluster.node(4).replica().party();
     for node in 1..=4 {
         cluster.stop_node(node).await;
@@ -295,7 +295,7 @@ async fn a_restored_ledger_grows_from_the_state_that_its_governors_have_signed()
     let governors_own = backups[1].verify(None, None, &|_, _| {}).unwrap().state.unwrap();
     assert_eq!(state, Some(governors_own));
 
-    cluster.start_node_with(4, |config| config.data_dir.clone_from(&data_dir)).await;
+    cluster.spawn_node_with(4, |config| config.data_dir.clone_from(&data_dir)).await;
     waits(&cluster, 4, &governors_own.to_string()).await;
     eventually(|| async { (cluster.node(4).api().health() == Health::Unapproved).then_some(()) }).await;
     govern(&cluster, 4, |change| {
@@ -312,7 +312,7 @@ async fn a_restored_ledger_grows_from_the_state_that_its_governors_have_signed()
     let first = [(4, cluster.address(4))];
     let edit =
         |config: &mut NodeConfig| (config.members, config.accepted_state) = (first.iter().cloned().collect(), state);
-    cluster.start_node_with(5, edit).await;
+    cluster.spawn_node_with(5, edit).await;
     promote(&cluster, 5, 4).await;
     join(&mut cluster, 6, &[4, 5], |_| {}).await;
     promote(&cluster, 6, 4).await;

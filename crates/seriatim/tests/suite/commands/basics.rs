@@ -125,7 +125,7 @@ async fn operators_see_the_cluster_and_change_it() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_new_node_reports_its_health_and_joins_in_one_step() {
     let mut cluster = TestCluster::start(3).await;
-    cluster.start_node(4).await;
+    cluster.spawn_node(4).await;
     let http = cluster.http(4).trim_start_matches("http://").to_owned();
     let reported = |probe: &'static str, http: String| async move {
         let asked = run(&["health", probe, "--http", &http]).await;
