@@ -194,3 +194,29 @@ tests:
         eval_time: 3m
         exp_samples:
           - {labels: '{alertname="SeriatimRestoreAwaitsGovernors"}', value: 1}
+
+  - name: active health conditions and failing desks raise alerts, and healthy ones do not
+    interval: 15s
+    input_series:
+      - {series: 'seriatim_ready{instance="a", cluster="c"}', values: 1x60}
+      - {series: 'seriatim_health_condition{condition="disk_full", effect="not_ready", component="node", instance="a"}', values: 0x60}
+      - {series: 'seriatim_health_condition{condition="disk_full", effect="not_ready", component="node", instance="b"}', values: 1x60}
+      - {series: 'seriatim_health_condition{condition="log_lines_dropped", effect="warning", component="node", instance="b"}', values: 1x60}
+      - {series: 'seriatim_health_condition{condition="ledger_unreachable", effect="not_ready", component="prover", instance="p"}', values: 1x60}
+      - {series: 'up{component="desk", instance="down"}', values: 0x60}
+      - {series: 'up{component="desk", instance="well"}', values: 1x60}
+      - {series: 'seriatim_health_ready{component="desk", instance="well"}', values: 1x60}
+      - {series: 'seriatim_health_ready{component="desk", instance="failing"}', values: 0x60}
+      - {series: 'seriatim_desk_requests_total{status="2xx", instance="well"}', values: 0+100x60}
+      - {series: 'seriatim_desk_requests_total{status="5xx", instance="well"}', values: 0+1x60}
+      - {series: 'seriatim_desk_requests_total{status="5xx", instance="failing"}', values: 0+1x60}
+    promql_expr_test:
+      - expr: count by (alertname, instance) (ALERTS{alertstate="firing"})
+        eval_time: 12m
+        exp_samples:
+          - {labels: '{alertname="SeriatimCannotServe", instance="b"}', value: 1}
+          - {labels: '{alertname="SeriatimHealthWarning", instance="b"}', value: 1}
+          - {labels: '{alertname="SeriatimProcessNotReady", instance="p"}', value: 1}
+          - {labels: '{alertname="SeriatimDeskDown", instance="down"}', value: 1}
+          - {labels: '{alertname="SeriatimDeskNotReady", instance="failing"}', value: 1}
+          - {labels: '{alertname="SeriatimDeskErrors", instance="failing"}', value: 1}

@@ -17,17 +17,18 @@ pub mod submit;
 pub mod updates;
 pub mod upgrade;
 
+mod conditions;
 mod faults;
 mod formation;
 mod greeting;
 mod privacy;
+mod progress;
 mod rates;
 mod streams;
 mod turns;
 mod visible;
 
 use std::fmt;
-use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
@@ -39,7 +40,8 @@ use proto::{Problem, ProblemKind, wire};
 use rest::IdempotencyKeys;
 use seams::{Address, TaskGroup};
 use sequencer::NodeId;
-use tokio::sync::Semaphore;
+use service::health::ProcessHealth;
+use tokio::sync::{Semaphore, watch};
 use tonic::metadata::{Binary, MetadataValue};
 use tonic::service::Interceptor;
 use tonic::service::interceptor::InterceptedService;
@@ -50,6 +52,7 @@ use crate::gateway::GatewayOptions;
 use crate::intake::Intake;
 use crate::network::Channels;
 use crate::replica::Replica;
+use progress::Outage;
 use rates::Rates;
 use reader::VerifiedPasses;
 use turns::Turns;
@@ -102,8 +105,6 @@ pub struct NodeInfo {
     pub forms_alone: bool,
     /// Whether it was started with `--initialize` as one of the first members, so that its cluster forms without an operator.
     pub is_founding_member: bool,
-    /// The data directory; `None` in a simulation.
-    pub data_dir: Option<PathBuf>,
 }
 
 /// A node as its servers see it. Clones share it.
@@ -118,6 +119,8 @@ struct ApiInner {
     replica: OnceLock<Replica>,
     forming: AtomicBool,
     stopping: AtomicBool,
+    process_health: ProcessHealth,
+    outage: watch::Sender<Option<Outage>>,
     recent: RecentUpdates,
     passes: VerifiedPasses,
     intake: Intake,
@@ -141,6 +144,8 @@ impl Api {
     pub fn new(info: NodeInfo, channels: Channels, gateway: &GatewayOptions) -> Self {
         Self(Arc::new(ApiInner {
             info,
+            process_health: ProcessHealth::new(channels.identity().cloned()),
+            outage: watch::Sender::new(None),
             channels,
             member_status: OnceLock::new(),
             tasks: TaskGroup::current().unwrap_or_default(),

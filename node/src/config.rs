@@ -61,6 +61,9 @@ service::settings! {
         /// File with this node's private key, created at the first start [default: <DATA_DIR>/node.key]
         #[arg(long, env = "SERIATIM_KEY_FILE", value_name = "FILE")]
         key_file: PathBuf,
+        /// Set to `key` for one start to create a new key although the previous key file was lost [default: refuse to start]
+        #[arg(long, env = "SERIATIM_ACCEPT_LOST", value_name = "STATE")]
+        accept_lost: String,
         /// PEM file with the certificate of the cluster's CA, which this process trusts. Together with --tls-certificate and
         /// --tls-key it secures every connection; without all three, connections are not secured
         #[arg(long, env = "SERIATIM_TLS_CA", value_name = "FILE")]
@@ -142,6 +145,9 @@ service::settings! {
         /// File with this validator's private key, created at the first start [default: data/validator.key]
         #[arg(long, env = "SERIATIM_KEY_FILE", value_name = "FILE")]
         key_file: PathBuf,
+        /// Set to `key` for one start to create a new key although the previous key file was lost [default: refuse to start]
+        #[arg(long, env = "SERIATIM_ACCEPT_LOST", value_name = "STATE")]
+        accept_lost: String,
         /// PEM file with the certificate of the cluster's CA, which this process trusts. Together with --tls-certificate and
         /// --tls-key it secures every connection; without all three, connections are not secured
         #[arg(long, env = "SERIATIM_TLS_CA", value_name = "FILE")]
@@ -195,6 +201,8 @@ pub struct NodeConfig {
     pub local_validation_bytes: usize,
     /// The file with the node's private key.
     pub key_file: PathBuf,
+    /// The lost state that the operator permits a start without.
+    pub accept_lost: Option<String>,
     /// Certificate files; `None` leaves connections unsecured.
     pub tls: Option<Files>,
     /// The shortest time without a leader after which the node starts an election; the longest is 1.23 times that.
@@ -238,6 +246,8 @@ pub struct ValidatorConfig {
     pub nodes: AddressList,
     /// The file with the validator's private key.
     pub key_file: PathBuf,
+    /// The lost state that the operator permits a start without.
+    pub accept_lost: Option<String>,
     /// Certificate files; `None` leaves connections unsecured.
     pub tls: Option<Files>,
     /// Limit of bundles that are validated at once.
@@ -275,6 +285,7 @@ impl TryFrom<NodeSettings> for NodeConfig {
             id,
             cluster: cluster_name(settings.cluster)?,
             key_file: settings.key_file.unwrap_or_else(|| data_dir.join("node.key")),
+            accept_lost: settings.accept_lost,
             tls: tls_files(settings.tls_ca, settings.tls_certificate, settings.tls_key)?,
             data_dir,
             listen,
@@ -329,6 +340,7 @@ impl TryFrom<ValidatorSettings> for ValidatorConfig {
             advertise,
             nodes: settings.nodes.unwrap_or_default(),
             key_file: settings.key_file.unwrap_or_else(|| PathBuf::from("data/validator.key")),
+            accept_lost: settings.accept_lost,
             tls: tls_files(settings.tls_ca, settings.tls_certificate, settings.tls_key)?,
             concurrent_bundles_max: settings.concurrent_bundles_max,
             compute_threads: settings.compute_threads.unwrap_or(0),

@@ -15,7 +15,7 @@ use proto::wire::ledger_server::{Ledger, LedgerServer};
 use proto::wire::proofs_server::{Proofs, ProofsServer};
 use seams::Service;
 use service::access::{peer_of, permit_admin};
-use service::connections::Connections;
+use service::connections::{Connections, SUBSCRIPTIONS_PER_CONNECTION_MAX, TrackCalls};
 use service::metrics::CountCalls;
 use tonic::codegen::http;
 use tonic::service::interceptor::InterceptedService;
@@ -41,6 +41,7 @@ const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(10);
 const KEEP_ALIVE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Concurrent calls and streams of one connection. A client that needs more opens a stream and sends batches.
 pub(crate) const STREAMS_MAX: u32 = 1_024;
+const _: () = assert!(SUBSCRIPTIONS_PER_CONNECTION_MAX < STREAMS_MAX, "subscriptions leave streams for calls");
 /// Calls of one connection that the client cancelled before the server accepted them. A client with more of them is attacking
 /// (CVE-2023-44487), and its connection is closed. A node that stalled for some seconds finds many cancelled heartbeats of its
 /// leader, and must not lose the snapshot on the same connection.
@@ -133,6 +134,7 @@ pub async fn serve(
         .max_concurrent_streams(STREAMS_MAX)
         .http2_max_pending_accept_reset_streams(Some(ABANDONED_CALLS_MAX))
         .layer(tower::layer::layer_fn(CountCalls))
+        .layer(tower::layer::layer_fn(TrackCalls))
         .add_routes(routes)
         .serve_with_incoming_shutdown(incoming, stop)
         .await

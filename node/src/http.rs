@@ -18,10 +18,10 @@ use axum::extract::State;
 use axum::response::Response;
 use axum::routing::{get, post};
 use rest::{DeclaredRoutes, HttpFailure, declared_only};
+use service::health::HealthMonitor;
 use service::http::{log_level_router, metrics_response, with_probes_and_metrics};
-use tls::Identity;
 use utoipa::OpenApi;
-use validator::{AnnounceStatus, ValidatorService};
+use validator::ValidatorService;
 
 use crate::api::Api;
 use crate::metrics;
@@ -59,7 +59,7 @@ pub fn node_router(api: &Api) -> Router {
         .route("/attestations/{batch}", get(proofs::attestations_of));
     declared_only(Router::new().nest("/v1", v1), || DeclaredRoutes::of(&NodeDocument::openapi()))
         .merge(rest::described(NodeDocument::openapi))
-        .merge(health::node_router())
+        .merge(health::node_router(api))
         .merge(log_level_router())
         .route("/metrics", get(node_metrics))
         .fallback(rest::no_such_path)
@@ -67,13 +67,10 @@ pub fn node_router(api: &Api) -> Router {
         .with_state(api.clone())
 }
 
-/// The HTTP routes of a validator. `identity` secures its connections. The validator is ready if a node can use it.
-pub fn validator_router(service: &ValidatorService, status: &AnnounceStatus, identity: Option<&Identity>) -> Router {
+/// The HTTP routes of a validator.
+pub fn validator_router(service: &ValidatorService, health: HealthMonitor) -> Router {
     let service = service.clone();
-    let status = status.clone();
-    let identity = identity.cloned();
-    let exposition = move || metrics::of_validator(&service, identity.as_ref());
-    with_probes_and_metrics(log_level_router(), move || status.check_in_use(), exposition)
+    with_probes_and_metrics(log_level_router(), "validator", health, move || metrics::of_validator(&service))
 }
 
 async fn node_metrics(State(api): State<Api>) -> Response {

@@ -8,8 +8,7 @@ mod validator;
 use std::fmt;
 
 use ::validator::ValidatorService;
-use service::metrics::exposition;
-use tls::Identity;
+use service::metrics::{Metrics, exposition};
 
 use self::node::NodeMetrics;
 use self::validator::ValidatorMetrics;
@@ -20,14 +19,10 @@ use crate::api::Api;
 /// # Errors
 /// Never, because the text is written to memory.
 pub async fn of_node(api: &Api) -> Result<String, fmt::Error> {
-    exposition("node", api.channels().identity(), NodeMetrics::read(api).await)
+    exposition("node", &api.health_monitor(), NodeMetrics::read(api).await)
 }
 
-/// The metrics of a validator, and of the certificate that secures its connections.
-///
-/// # Errors
-/// Never, because the text is written to memory.
-pub fn of_validator(service: &ValidatorService, identity: Option<&Identity>) -> Result<String, fmt::Error> {
-    let validator = ValidatorMetrics { counters: service.metrics(), check_times: service.check_times() };
-    exposition("validator", identity, validator)
+/// The metrics of a validator.
+pub(crate) fn of_validator(service: &ValidatorService) -> impl Metrics + use<> {
+    ValidatorMetrics { counters: service.metrics(), check_times: service.check_times() }
 }

@@ -4,6 +4,7 @@ pub mod node;
 pub mod validator;
 
 mod joining;
+mod key;
 mod listeners;
 
 use anyhow::Context;

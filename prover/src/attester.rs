@@ -37,8 +37,8 @@ use seams::{Clock, Entropy, OsEntropy, SystemClock, compiled_once};
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 
-pub use files::Archiving;
 use files::ProverDirectory;
+pub use files::{Archiving, is_used_directory};
 pub use metrics::AttesterMetrics;
 use metrics::ProverState;
 

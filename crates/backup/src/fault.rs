@@ -5,6 +5,7 @@ use std::io::ErrorKind;
 
 use node::backup::BackupFault;
 use proto::Problem;
+use service::lost_state::LostStateFault;
 
 /// Why a repository of backups cannot be used.
 #[derive(Debug, thiserror::Error)]
@@ -28,6 +29,12 @@ pub enum RepositoryFault {
         "{0} is not a repository of backups: it has no repository.json. `seriatim backups run` makes one in an empty place"
     )]
     NoRepository(String),
+    /// The repository is known to have existed, and is gone.
+    #[error(transparent)]
+    Lost(#[from] LostStateFault),
+    /// The record of the repository's existence cannot be read or written.
+    #[error("the inventory cannot be used: {0}. Set --state-dir to a writable directory")]
+    Inventory(std::io::Error),
     /// The key is missing, unreadable or not the repository's.
     #[error("{0}")]
     WrongKey(String),
@@ -58,6 +65,10 @@ pub enum RepositoryFault {
 }
 
 impl RepositoryFault {
+    pub(crate) const fn is_of_storage(&self) -> bool {
+        matches!(self, Self::StoreFailed(_) | Self::StoreUnavailable(_))
+    }
+
     /// Turns a damaged object into a warning.
     pub(crate) fn unless_damaged<T>(read: Result<T, Self>) -> Result<Option<T>, Self> {
         if let Err(Self::ObjectDamaged(object)) = &read {
@@ -86,6 +97,8 @@ impl From<RepositoryFault> for BackupFault {
             RepositoryFault::StoreFailed(_) | RepositoryFault::StoreUnavailable(_) => "StoreFailed",
             RepositoryFault::SecondWriter(_) => "SecondWriter",
             RepositoryFault::NoRepository(_) => "NoRepository",
+            RepositoryFault::Lost(_) => "RepositoryLost",
+            RepositoryFault::Inventory(_) => "Inventory",
             RepositoryFault::WrongKey(_) => "WrongKey",
             RepositoryFault::ObjectDamaged(_) => "ObjectDamaged",
             RepositoryFault::Forked(_) => "Forked",

@@ -10,6 +10,8 @@
 
 mod fault;
 mod guards;
+mod health;
+mod known;
 mod lineage;
 mod log;
 mod metrics;
@@ -28,7 +30,8 @@ mod store;
 mod writer;
 
 pub use fault::RepositoryFault;
-pub use metrics::{BackupMetrics, backups_router};
+pub use known::RepositoryRecord;
+pub use metrics::BackupMetrics;
 pub use readers::SnapshotPin;
 pub use recovery::{RecoveryTarget, recover, restorable};
 pub use repository::Repository;

@@ -1,12 +1,9 @@
-//! The metrics and the probes of `seriatim backups run`.
+//! The metrics of `seriatim backups run`.
 
 use std::fmt;
 use std::time::Duration;
 
-use service::http::{Router, with_probes_and_metrics};
-use service::metrics::{Metrics, MetricsWriter, exposition};
-use tls::Identity;
-use tokio::sync::watch;
+use service::metrics::{Metrics, MetricsWriter};
 
 /// How current a repository of backups is. Times count from the Unix epoch, and are zero until there is one.
 #[derive(Debug, Clone, Copy, Default)]
@@ -23,6 +20,10 @@ pub struct BackupMetrics {
     pub batch: u64,
     /// Attempts that failed, of snapshots and of the log together.
     pub failures: u64,
+    /// Whether the storage has failed a snapshot since the last complete one.
+    pub snapshot_storage_failed: bool,
+    /// Whether the storage has failed a copy of the log since the last complete one.
+    pub log_storage_failed: bool,
 }
 
 impl Metrics for BackupMetrics {
@@ -40,14 +41,4 @@ impl Metrics for BackupMetrics {
         writer.gauge("backup_batch", "Last batch that can be restored", self.batch)?;
         writer.counter("backup_failures", "Failed attempts; the log says why", self.failures)
     }
-}
-
-/// The HTTP routes of the process that takes backups. It is ready once it has brought its repository up to date.
-pub fn backups_router(metrics: watch::Receiver<BackupMetrics>, identity: Option<Identity>) -> Router {
-    let current = move || *metrics.borrow();
-    let readiness = {
-        let current = current.clone();
-        move || if current().log_time.is_zero() { Err("no backup is complete yet".to_owned()) } else { Ok(()) }
-    };
-    with_probes_and_metrics(Router::new(), readiness, move || exposition("backups", identity.as_ref(), current()))
 }

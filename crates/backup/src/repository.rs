@@ -55,6 +55,12 @@ impl Repository {
         Self { objects, seal, folder: None, retry_timeout: READER_RETRY_TIMEOUT, claim: None }
     }
 
+    /// The directory of a local repository; `None` for object storage.
+    #[must_use]
+    pub fn directory(&self) -> Option<&Path> {
+        self.folder.as_deref()
+    }
+
     /// Whether a location can be a repository, as opposed to a plain backup or nothing.
     #[must_use]
     pub fn may_be_at(location: &str) -> bool {

@@ -17,10 +17,13 @@ use crate::log::{LogEnd, continuation};
 use crate::retention::ClockReadings;
 use crate::snapshots::announcement;
 use crate::source::{BackupNode, NodeReport};
+use crate::store::WRITER_RETRY_TIMEOUT;
 use crate::{BackupMetrics, Repository, RepositoryFault};
 
 /// How long the nodes are tried again if none can be used: enough for one to restart.
 const CONTACT_TIMEOUT: Duration = Duration::from_secs(3);
+/// How long a node that runs may take to catch up or to regain its quorum: as long as the storage may be unavailable.
+const CATCH_UP_TIMEOUT: Duration = WRITER_RETRY_TIMEOUT;
 const CONTACT_PAUSE: Duration = Duration::from_millis(500);
 /// The first and the longest pause after a snapshot has failed.
 const RETRY: (Duration, Duration) = (Duration::from_secs(2), Duration::from_secs(300));
@@ -103,7 +106,8 @@ impl<N: BackupNode> BackupJob<N> {
     /// If the storage fails, or no node of the ledger can be used.
     pub async fn once(&self, progress: BackupProgress<'_>) -> Result<SnapshotSummary, RepositoryFault> {
         let summary = self.snapshot(progress).await?;
-        self.copy_log(&mut LogCursor::default()).await?;
+        let mut cursor = LogCursor::default();
+        while_catching_up(async || self.copy_log(&mut cursor).await).await?;
         Ok(summary)
     }
 
@@ -150,6 +154,7 @@ impl<N: BackupNode> BackupJob<N> {
                 timeout(self.plan.snapshot_interval.saturating_sub(age), self.gap_found.notified()).await;
             let mut pause = RETRY.0;
             while let Err(fault) = self.snapshot(&|_, _| {}).await {
+                self.metrics.send_modify(|metrics| metrics.snapshot_storage_failed |= fault.is_of_storage());
                 self.count_failure("snapshot", fault)?;
                 sleep(pause).await;
                 pause = RETRY.1.min(2 * pause);
@@ -165,6 +170,7 @@ impl<N: BackupNode> BackupJob<N> {
                 if matches!(fault, RepositoryFault::LogGap(_)) {
                     self.gap_found.notify_waiters();
                 }
+                self.metrics.send_modify(|metrics| metrics.log_storage_failed |= fault.is_of_storage());
                 self.count_failure("log", fault)?;
             }
             let _due_or_possible = timeout(self.plan.log_interval, self.snapshot_stored.notified()).await;
@@ -208,7 +214,9 @@ impl<N: BackupNode> BackupJob<N> {
         if is_forked {
             return RepositoryFault::Forked(reasons.join("; "));
         }
-        let kind = problems.iter().map(|problem| problem.kind).find(|kind| *kind != ProblemKind::Unreachable);
+        let kinds = || problems.iter().map(|problem| problem.kind);
+        let kind =
+            kinds().find(|kind| is_temporary(*kind)).or_else(|| kinds().find(|kind| *kind != ProblemKind::Unreachable));
         Problem::new(kind.unwrap_or(ProblemKind::Unreachable), reasons.join("; ")).into()
     }
 
@@ -237,10 +245,13 @@ impl<N: BackupNode> BackupJob<N> {
             report.require_incarnation(&begin.incarnation)?;
             Ok((report, clocks.earlier_ms(), begin, parts))
         };
-        let (index, (report, taken_ms, begin, parts)) = self.with_node(0, open).await?;
+        let (index, (report, taken_ms, begin, parts)) =
+            while_catching_up(async || self.with_node(0, &open).await).await?;
         let (manifest, new_bytes) = self.repository.add_files(begin, parts, taken_ms, progress).await?;
-        let clocks = self.complete(&self.nodes[index], &report, &manifest, taken_ms).await?;
-        self.metrics.send_modify(|metrics| metrics.snapshot_time = started);
+        // sending a snapshot under load can make its node lag
+        let clocks =
+            while_catching_up(async || self.complete(&self.nodes[index], &report, &manifest, taken_ms).await).await?;
+        self.metrics.send_modify(|metrics| (metrics.snapshot_time, metrics.snapshot_storage_failed) = (started, false));
         // storage that forbids deleting must not cause one snapshot after another
         let expired = self.repository.expire(&self.plan, clocks).await;
         let expired_snapshots = expired.or_else(|fault| self.count_failure("expiry", fault).map(|()| 0))?;
@@ -294,7 +305,10 @@ impl<N: BackupNode> BackupJob<N> {
             self.repository.record(&mut lineage, &report).await?;
             self.append_over_gaps(node, &report, end).await?;
             *guard = Some(lineage.extended(end.head));
-            self.metrics.send_modify(|metrics| (metrics.log_time, metrics.batch) = (started, end.head.batch));
+            self.metrics.send_modify(|metrics| {
+                (metrics.log_time, metrics.batch) = (started, end.head.batch);
+                metrics.log_storage_failed = false;
+            });
             Ok(())
         };
         (cursor.node, ()) = self.with_node(cursor.node, copy).await?;
@@ -337,5 +351,54 @@ impl<N: BackupNode> BackupJob<N> {
             return Ok(Some(LogEnd { head, last_attestation: near.saturating_sub(ATTESTATIONS_BEFORE) }));
         }
         Ok(None)
+    }
+}
+
+/// Whether a node that reports this problem is running, and is expected to serve soon.
+const fn is_temporary(kind: ProblemKind) -> bool {
+    use ProblemKind::{NoLeader, Overloaded, ShuttingDown, StaleRead, Starting, Timeout};
+    matches!(kind, NoLeader | Overloaded | ShuttingDown | StaleRead | Starting | Timeout)
+}
+
+/// Repeats a step while a node lags, has no quorum, or is busy. Endpoints at which nothing listens fail at once, unless the
+/// node restarts during the wait.
+async fn while_catching_up<T>(mut step: impl AsyncFnMut() -> Result<T, RepositoryFault>) -> Result<T, RepositoryFault> {
+    let mut deadline = None;
+    loop {
+        let problem = match step().await {
+            Err(RepositoryFault::Node(problem)) => problem,
+            finished => return finished,
+        };
+        let may_recover =
+            is_temporary(problem.kind) || (deadline.is_some() && problem.kind == ProblemKind::Unreachable);
+        if !may_recover || Instant::now() >= *deadline.get_or_insert_with(|| Instant::now() + CATCH_UP_TIMEOUT) {
+            return Err(problem.into());
+        }
+        tracing::warn!(%problem, "no node can serve a current backup yet: retrying");
+        sleep(RETRY.0).await;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_lagging_node_is_retried_for_a_limited_time_and_a_wrong_endpoint_is_not() {
+        use ProblemKind::{Forbidden, NoLeader, Timeout, Unreachable};
+        for (failures, expected) in [
+            (vec![Timeout; 20], (true, 21)),
+            (vec![NoLeader, Unreachable], (true, 3)),
+            (vec![Timeout; 1_000], (false, 61)),
+            (vec![Unreachable], (false, 1)),
+            (vec![Timeout, Forbidden], (false, 2)),
+        ] {
+            let mut attempts = 0;
+            let result = while_catching_up(async || {
+                attempts += 1;
+                failures.get(attempts - 1).map_or(Ok(()), |kind| Err(Problem::new(*kind, "").into()))
+            });
+            assert_eq!((result.await.is_ok(), attempts), expected);
+        }
     }
 }

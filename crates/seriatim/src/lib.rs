@@ -40,12 +40,14 @@ pub fn run(runtime: &mut tokio::runtime::Builder, command: LocalBoxFuture<'_, an
         ended
     });
     match ended {
-        Ok(code) => code,
+        Ok(code) => {
+            service::telemetry::flush();
+            code
+        }
         Err(error) => {
-            eprintln!("seriatim: {}", cli::explain::with_causes(&error));
-            if let Some(entry) = cli::explain::of_fault(&error) {
-                eprintln!("  What to do: {}", entry.advice);
-            }
+            let advice = cli::explain::of_fault(&error).map(|entry| format!("\n  What to do: {}", entry.advice));
+            let causes = cli::explain::with_causes(&error);
+            service::telemetry::print_exit_message(&format!("seriatim: {causes}{}", advice.unwrap_or_default()));
             ExitCode::FAILURE
         }
     }

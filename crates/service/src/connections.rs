@@ -1,14 +1,17 @@
 //! Incoming connections: limited in total and per address, and closed if they stay silent.
 //!
 //! Each connection costs a file descriptor and a task before it has sent a byte. So a server accepts only as many as leave enough
-//! descriptors for the disks, and limits the share of each address. Connections beyond these limits are closed at once. If the
-//! operating system cannot accept a connection, the server pauses and continues.
+//! descriptors for the disks, and limits the share of each address. Subscribers may use only part of each limit, and idle
+//! connections make room for new ones, so calls and probes get through. If the operating system cannot accept a connection, the
+//! server pauses and continues.
 
-use std::collections::BTreeMap;
+mod table;
+mod requests;
+
 use std::io::{self, IoSlice};
 use std::net::IpAddr;
 use std::pin::Pin;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
@@ -20,16 +23,23 @@ use tokio::net::TcpListener;
 use tokio::time::{Sleep, sleep};
 use tonic::transport::server::Connected;
 
+use table::{ConnectionHandle, ConnectionPermit};
+
+pub use requests::TrackCalls;
+pub(crate) use requests::track_http;
+pub use table::SUBSCRIPTIONS_PER_CONNECTION_MAX;
+pub(crate) use table::{ConnectionTable, EVICTED_CONNECTIONS, REFUSED_CONNECTIONS, REFUSED_SUBSCRIPTIONS};
+
 /// The most connections of one server. Thousands of clients are a busy day; tens of thousands are an attack.
 pub const CONNECTIONS_MAX: usize = 8_192;
 /// The process's limit of open files, divided by this, is the limit of connections of each of its two servers.
 const FILES_SHARE: usize = 4;
-/// A server's limit of connections, divided by this, is the limit of one address, so that none can lock out the others.
-const ADDRESS_SHARE: usize = 2;
 /// The assumed limit of open files if the system names none: a usual default.
 const FILES_UNKNOWN: usize = 1_024;
 /// How long a connection may take to send its first bytes. Longer than three lost packets on the slowest link.
 pub const OPENING_TIMEOUT: Duration = Duration::from_secs(10);
+/// A connection is closed if its peer accepts no data for this long, which frees whatever its response holds.
+const WRITE_TIMEOUT: Duration = Duration::from_secs(120);
 /// Pause after a failed accept. File descriptors become free as connections end.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(20);
 
@@ -52,7 +62,7 @@ pub fn connections_max(open_files: usize) -> usize {
 pub struct Connections {
     listener: TcpListener,
     opening_bytes: usize,
-    counts: Arc<ConnectionCounts>,
+    table: Arc<ConnectionTable>,
     secured: Option<(Identity, ApplicationProtocol)>,
 }
 
@@ -60,12 +70,11 @@ impl Connections {
     /// Accepts at most `connections_max` at once. Each must send its first `opening_bytes` in time.
     #[must_use]
     pub fn new(listener: TcpListener, connections_max: usize, opening_bytes: usize) -> Self {
-        let counts = ConnectionCounts {
-            connections_max,
-            address_max: connections_max.div_ceil(ADDRESS_SHARE),
-            open: Mutex::new(BTreeMap::new()),
-        };
-        Self { listener, opening_bytes, counts: Arc::new(counts), secured: None }
+        Self { listener, opening_bytes, table: ConnectionTable::new(connections_max), secured: None }
+    }
+
+    pub(crate) fn table(&self) -> Arc<ConnectionTable> {
+        Arc::clone(&self.table)
     }
 
     /// Requires a TLS handshake on every connection if there is an identity.
@@ -85,7 +94,7 @@ impl Connections {
                     continue;
                 }
             };
-            let Some(permit) = ConnectionCounts::try_acquire(&self.counts, address.ip()) else {
+            let Some(permit) = self.table.admit(address.ip()) else {
                 tracing::debug!(%address, "connection closed: there are too many");
                 continue;
             };
@@ -102,7 +111,7 @@ impl Connections {
                     None => continue,
                 },
             };
-            return Connection { stream, opening, permit };
+            return Connection { stream, opening, write_deadline: None, permit };
         }
     }
 
@@ -115,49 +124,6 @@ impl Connections {
     }
 }
 
-/// Counts the connections of each address.
-#[derive(Debug)]
-struct ConnectionCounts {
-    connections_max: usize,
-    address_max: usize,
-    open: Mutex<BTreeMap<IpAddr, usize>>,
-}
-
-impl ConnectionCounts {
-    fn try_acquire(counts: &Arc<Self>, address: IpAddr) -> Option<ConnectionPermit> {
-        let mut open = counts.open();
-        let total: usize = open.values().sum();
-        let own = open.get(&address).copied().unwrap_or_default();
-        if total >= counts.connections_max || own >= counts.address_max {
-            return None;
-        }
-        open.insert(address, own + 1);
-        Some(ConnectionPermit { counts: Arc::clone(counts), address })
-    }
-
-    fn open(&self) -> MutexGuard<'_, BTreeMap<IpAddr, usize>> {
-        self.open.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-}
-
-/// Counts one connection until dropped.
-#[derive(Debug)]
-struct ConnectionPermit {
-    counts: Arc<ConnectionCounts>,
-    address: IpAddr,
-}
-
-impl Drop for ConnectionPermit {
-    fn drop(&mut self) {
-        let mut open = self.counts.open();
-        let own = open.get_mut(&self.address).expect("a connection is counted until its permit is dropped");
-        *own -= 1;
-        if *own == 0 {
-            open.remove(&self.address);
-        }
-    }
-}
-
 /// The other end of a connection, as handlers of its requests see it.
 #[derive(Debug, Clone)]
 pub struct Caller {
@@ -165,6 +131,7 @@ pub struct Caller {
     pub address: IpAddr,
     /// The role and the subject of its certificate, if it presented one.
     pub peer: PeerSlot,
+    connection: ConnectionHandle,
 }
 
 /// An accepted connection.
@@ -172,7 +139,24 @@ pub struct Caller {
 pub struct Connection {
     stream: AcceptedStream,
     opening: Option<Opening>,
+    /// Set while the peer accepts no data.
+    write_deadline: Option<Pin<Box<Sleep>>>,
     permit: ConnectionPermit,
+}
+
+impl Connection {
+    /// Fails an output operation that is blocked if the server has closed the connection, or the peer has stopped reading.
+    fn limit_blocking<T>(&mut self, context: &mut Context<'_>, polled: Poll<io::Result<T>>) -> Poll<io::Result<T>> {
+        if polled.is_ready() {
+            self.write_deadline = None;
+            return polled;
+        }
+        if self.permit.poll_closed(context) {
+            return Poll::Ready(Err(io::ErrorKind::ConnectionAborted.into()));
+        }
+        let deadline = self.write_deadline.get_or_insert_with(|| Box::pin(sleep(WRITE_TIMEOUT)));
+        deadline.as_mut().poll(context).map(|()| Err(io::Error::new(io::ErrorKind::TimedOut, "the peer does not read")))
+    }
 }
 
 /// The bytes that a connection still has to send before its deadline.
@@ -188,6 +172,9 @@ impl AsyncRead for Connection {
         context: &mut Context<'_>,
         buffer: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
+        if self.permit.poll_closed(context) {
+            return Poll::Ready(Err(io::ErrorKind::ConnectionAborted.into()));
+        }
         let before = buffer.filled().len();
         let read = Pin::new(&mut self.stream).poll_read(context, buffer);
         let Some(opening) = &mut self.opening else { return read };
@@ -203,15 +190,18 @@ impl AsyncRead for Connection {
 
 impl AsyncWrite for Connection {
     fn poll_write(mut self: Pin<&mut Self>, context: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
-        Pin::new(&mut self.stream).poll_write(context, bytes)
+        let polled = Pin::new(&mut self.stream).poll_write(context, bytes);
+        self.limit_blocking(context, polled)
     }
 
     fn poll_flush(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.stream).poll_flush(context)
+        let polled = Pin::new(&mut self.stream).poll_flush(context);
+        self.limit_blocking(context, polled)
     }
 
     fn poll_shutdown(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.stream).poll_shutdown(context)
+        let polled = Pin::new(&mut self.stream).poll_shutdown(context);
+        self.limit_blocking(context, polled)
     }
 
     fn poll_write_vectored(
@@ -219,7 +209,8 @@ impl AsyncWrite for Connection {
         context: &mut Context<'_>,
         slices: &[IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
-        Pin::new(&mut self.stream).poll_write_vectored(context, slices)
+        let polled = Pin::new(&mut self.stream).poll_write_vectored(context, slices);
+        self.limit_blocking(context, polled)
     }
 
     fn is_write_vectored(&self) -> bool {
@@ -231,7 +222,7 @@ impl Connected for Connection {
     type ConnectInfo = Caller;
 
     fn connect_info(&self) -> Caller {
-        Caller { address: self.permit.address, peer: self.stream.peer() }
+        Caller { address: self.permit.address, peer: self.stream.peer(), connection: self.permit.handle.clone() }
     }
 }
 
@@ -257,6 +248,7 @@ mod tests {
             clients.push(TcpStream::connect(address).await.unwrap());
         }
         let open = [connections.accept().await, connections.accept().await];
+        let _busy = open.each_ref().map(|connection| connection.permit.handle.begin_request());
         // the third connection is closed while the server waits for the next one
         let mut excess = clients.pop().unwrap();
         let ended = tokio::select! {
@@ -282,6 +274,22 @@ mod tests {
             // time is paused, so it jumps to the earliest timer
             let next = tokio::time::timeout(OPENING_TIMEOUT * 3, connection.read_u8()).await;
             assert_eq!(next.is_err(), stays_open, "{message:?}: {next:?}");
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_write_to_a_peer_that_does_not_read_fails_after_a_timeout_or_at_shutdown() {
+        for (shuts_down, expected) in [(false, io::ErrorKind::TimedOut), (true, io::ErrorKind::ConnectionAborted)] {
+            let (connections, address) = listening(2, 0).await;
+            let _client = TcpStream::connect(address).await.unwrap();
+            let mut connection = connections.accept().await;
+            let writing =
+                tokio::spawn(async move { tokio::io::copy(&mut tokio::io::repeat(0), &mut connection).await });
+            if shuts_down {
+                tokio::task::yield_now().await;
+                connections.table().close_all();
+            }
+            assert_eq!(writing.await.unwrap().unwrap_err().kind(), expected);
         }
     }
 

@@ -5,37 +5,54 @@ mod server;
 
 use std::fmt;
 
+use axum::Json;
+use axum::extract::State;
 use axum::http::{StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use axum::routing::get;
+use serde_json::{Value, json};
 
-use crate::metrics::CONTENT_TYPE;
+use crate::health::HealthMonitor;
+use crate::metrics::{CONTENT_TYPE, Metrics, exposition};
 
 pub use axum::Router;
 pub use log_level::log_level_router;
 pub use server::{HttpServer, IDLE_TIMEOUT, Servers, bind};
 
-/// Completes the routes of a role that is live as soon as it answers, and ready unless `readiness` returns a reason. Other paths
-/// and methods are answered with a problem.
-pub fn with_probes_and_metrics(
+/// Completes the routes of a role that is live as soon as it answers. Other paths and methods are answered with a problem.
+pub fn with_probes_and_metrics<M: Metrics>(
     routes: Router,
-    readiness: impl Fn() -> Result<(), String> + Clone + Send + Sync + 'static,
-    exposition: impl Fn() -> Result<String, fmt::Error> + Clone + Send + Sync + 'static,
+    role: &'static str,
+    health: HealthMonitor,
+    metrics: impl Fn() -> M + Clone + Send + Sync + 'static,
 ) -> Router {
     let live = || async { "live" };
-    let ready = move || async move {
-        match readiness() {
-            Ok(()) => (StatusCode::OK, "ready".to_owned()),
-            Err(reason) => (StatusCode::SERVICE_UNAVAILABLE, reason),
-        }
-    };
     routes
         .route("/health/live", get(live))
         .route("/health/startup", get(live))
-        .route("/health/ready", get(ready))
-        .route("/metrics", get(move || async move { metrics_response(exposition()) }))
+        .merge(readiness_router(health.clone()))
+        .route("/metrics", get(move || async move { metrics_response(exposition(role, &health, metrics())) }))
         .fallback(rest::no_such_path)
         .method_not_allowed_fallback(rest::no_such_method)
+}
+
+/// The routes `/health/ready` and `/health/conditions`.
+pub fn readiness_router<S: Clone + Send + Sync + 'static>(health: HealthMonitor) -> Router<S> {
+    Router::new().route("/health/ready", get(ready)).route("/health/conditions", get(conditions)).with_state(health)
+}
+
+async fn ready(State(health): State<HealthMonitor>) -> (StatusCode, String) {
+    let report = health.report();
+    if report.is_ready() {
+        return (StatusCode::OK, "ready".to_owned());
+    }
+    let reasons: Vec<&str> = report.blocking().map(|condition| condition.message).collect();
+    (StatusCode::SERVICE_UNAVAILABLE, reasons.join("; "))
+}
+
+async fn conditions(State(health): State<HealthMonitor>) -> Json<Value> {
+    let report = health.report();
+    Json(json!({ "ready": report.is_ready(), "conditions": report.active().collect::<Vec<_>>() }))
 }
 
 /// The response to `GET /metrics`.

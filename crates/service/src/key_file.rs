@@ -9,19 +9,60 @@ use ledger::signature::SigningKey;
 use seams::{Entropy, OsEntropy};
 use tls::{KeyFault, read_seed, write_seed};
 
-/// Reads the process's key, or creates the file if it does not exist.
-///
-/// # Errors
-/// If the file cannot be read or created.
-pub fn own_key(path: &Path) -> anyhow::Result<SigningKey> {
-    let seed = match read_seed(path) {
-        Err(KeyFault::File { source, .. }) if source.kind() == ErrorKind::NotFound => create(path)?,
-        loaded => loaded.context(
-            "the private key cannot be read: put back the file that this process had; under another key it is not \
-             believed",
-        )?,
-    };
-    Ok(SigningKey::from_seed(seed))
+use crate::lost_state::{Inventory, LostState, refuse_unless_accepted};
+
+/// The file with a process's private key.
+#[derive(Debug, Clone, Copy)]
+pub struct KeyFile<'a> {
+    /// Where the file is.
+    pub path: &'a Path,
+    /// The value of `--accept-lost`.
+    pub accept_lost: Option<&'a str>,
+    /// What it means to replace a lost key, as in [`LostState::consequence`].
+    pub consequence: &'static str,
+}
+
+impl KeyFile<'_> {
+    /// Reads the key. If the file does not exist, `had_key` decides whether this is the first start, which creates it.
+    ///
+    /// # Errors
+    /// If the file cannot be read or created, or was lost and the operator has not accepted that.
+    pub fn open(self, had_key: impl FnOnce() -> anyhow::Result<bool>) -> anyhow::Result<SigningKey> {
+        let seed = match read_seed(self.path) {
+            Err(KeyFault::File { source, .. }) if source.kind() == ErrorKind::NotFound => None,
+            loaded => Some(loaded.context(
+                "the private key cannot be read: put back the file that this process had; under another key it is not \
+                 believed",
+            )?),
+        };
+        let lost = (seed.is_none() && had_key()?).then(|| LostState {
+            name: "key",
+            description: format!("the key file {}", self.path.display()),
+            consequence: self.consequence,
+        });
+        refuse_unless_accepted(lost.as_slice(), self.accept_lost)?;
+        Ok(SigningKey::from_seed(seed.map_or_else(|| create(self.path), Ok)?))
+    }
+
+    /// Whether the inventory beside the file says that a process has used it.
+    ///
+    /// # Errors
+    /// If the inventory cannot be read.
+    pub fn is_recorded(self) -> anyhow::Result<bool> {
+        let (inventory, entry) = Inventory::beside(self.path);
+        Ok(inventory.entries()?.contains(&entry))
+    }
+
+    /// Records in the inventory beside the file that a process uses it.
+    pub fn record(self) {
+        let (inventory, entry) = Inventory::beside(self.path);
+        // where this is not permitted, as in a mounted secret, no replacement key can be created either
+        if let Err(error) = inventory.record(&entry)
+            && !matches!(error.kind(), ErrorKind::PermissionDenied | ErrorKind::ReadOnlyFilesystem)
+        {
+            tracing::warn!(%error, "the key file cannot be recorded, so its loss may go unnoticed");
+        }
+    }
 }
 
 fn create(path: &Path) -> anyhow::Result<[u8; 32]> {
@@ -46,7 +87,14 @@ mod tests {
     fn a_key_file_is_created_once() {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("sub/node.key");
-        let created = own_key(&path).unwrap();
-        assert_eq!(own_key(&path).unwrap().party(), created.party());
+        let file = KeyFile { path: &path, accept_lost: None, consequence: "" };
+        let open = |file: KeyFile<'_>| file.open(|| file.is_recorded()).map(|key| key.party());
+        let created = open(file).unwrap();
+        file.record();
+        assert_eq!(open(file).unwrap(), created);
+
+        fs::remove_file(&path).unwrap();
+        assert!(open(file).unwrap_err().to_string().contains("sub/node.key") && !path.exists());
+        assert_ne!(open(KeyFile { accept_lost: Some("key"), ..file }).unwrap(), created);
     }
 }

@@ -2,6 +2,7 @@
 //! alerts rely on their names: docs/metrics.md lists all of them, and a test compares it with what processes serve.
 
 mod calls;
+mod health;
 mod process;
 mod standard;
 mod writer;
@@ -11,8 +12,9 @@ use std::fmt;
 use prometheus_client::collector::Collector;
 use prometheus_client::encoding::{DescriptorEncoder, text};
 use prometheus_client::registry::Registry;
-use tls::Identity;
 
+use crate::health::HealthMonitor;
+use health::HealthMetrics;
 use process::ProcessMetrics;
 use standard::StandardMetrics;
 
@@ -34,19 +36,16 @@ pub trait Metrics: fmt::Debug + Send + Sync + 'static {
     fn write(&self, writer: &mut MetricsWriter<'_>) -> fmt::Result;
 }
 
-/// The exposition of a process with this role. `identity` secures its connections.
+/// The exposition of a process with this role.
 ///
 /// # Errors
 /// Never, because the text is written to memory.
-pub fn exposition(
-    role: &'static str,
-    identity: Option<&Identity>,
-    metrics: impl Metrics,
-) -> Result<String, fmt::Error> {
+pub fn exposition(role: &'static str, health: &HealthMonitor, metrics: impl Metrics) -> Result<String, fmt::Error> {
     let mut registry = Registry::default();
     registry.register_collector(Box::new(Collected(StandardMetrics::read())));
     let own = registry.sub_registry_with_prefix(PREFIX);
-    own.register_collector(Box::new(Collected(ProcessMetrics::read(role, identity))));
+    own.register_collector(Box::new(Collected(ProcessMetrics::read(role, health.process().identity()))));
+    own.register_collector(Box::new(Collected(HealthMetrics::read(health))));
     own.register_collector(Box::new(Collected(metrics)));
     let mut exposition = String::new();
     text::encode(&mut exposition, &registry)?;

@@ -1,17 +1,22 @@
 //! Log lines and traces of a process, and how it handles panics.
 
+mod queue;
 mod spans;
 
 use std::io::{IsTerminal, Write as _};
-use std::sync::{Mutex, PoisonError};
+use std::sync::{Mutex, OnceLock, PoisonError};
+use std::time::Duration;
 
 use proto::{Problem, ProblemKind};
 use tracing_subscriber::filter::{LevelFilter, ParseError};
+use tracing_subscriber::fmt::writer::BoxMakeWriter;
 use tracing_subscriber::layer::SubscriberExt;
 use tracing_subscriber::util::SubscriberInitExt;
 use tracing_subscriber::{EnvFilter, Registry, reload};
 
+use crate::health::IncidentCounter;
 use crate::settings::LogFormat;
+use queue::LogQueue;
 
 pub use spans::{SpanMetrics, init_traces, shut_down_traces, span_metrics};
 
@@ -29,7 +34,15 @@ pub const FILTER_VARIABLE: &str = "SERIATIM_LOG";
 /// The directives in use, and the handle that replaces them. `None` until [`init`] has installed the log.
 static LOG_LEVEL: Mutex<Option<(String, reload::Handle<EnvFilter, Registry>)>> = Mutex::new(None);
 
-/// Writes log lines to standard error. Only the first call in a process has an effect.
+/// Holds a MiB, several thousand lines, while standard error is blocked.
+static QUEUE: LogQueue = LogQueue::new(1 << 20);
+/// Whether a thread writes the queue to standard error. Unset before [`init`].
+static HAS_WRITER: OnceLock<bool> = OnceLock::new();
+/// How long [`flush`] waits for a log collector that does not read.
+const FLUSH_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// Writes log lines to standard error from a background thread; call [`flush`] before the process exits.
+/// Only the first call in a process has an effect.
 pub fn init(format: LogFormat) {
     let text = std::env::var(FILTER_VARIABLE).unwrap_or_default();
     let filter = filter(&text);
@@ -38,7 +51,7 @@ pub fn init(format: LogFormat) {
     let (filter, handle) = reload::Layer::new(filter);
     let (registry, lines) = (
         tracing_subscriber::registry().with(filter),
-        tracing_subscriber::fmt::layer().with_writer(std::io::stderr),
+        tracing_subscriber::fmt::layer().with_writer(log_writer()),
     );
     // fails if the process (a test) has installed its own subscriber already
     let installed = match format {
@@ -56,6 +69,35 @@ pub fn init(format: LogFormat) {
             "{FILTER_VARIABLE}: \"{word}\" is taken as a module's name. Levels are error, warn, info, debug and trace"
         );
     }
+}
+
+fn log_writer() -> BoxMakeWriter {
+    let write_forever = || loop {
+        QUEUE.write_next(&mut std::io::stderr());
+    };
+    let spawn = || std::thread::Builder::new().name("log-writer".to_owned()).spawn(write_forever).is_ok();
+    if *HAS_WRITER.get_or_init(spawn) { BoxMakeWriter::new(|| &QUEUE) } else { BoxMakeWriter::new(std::io::stderr) }
+}
+
+/// Waits until all log lines are written, but only briefly if standard error is blocked.
+pub fn flush() {
+    QUEUE.wait_until_written(FLUSH_TIMEOUT);
+}
+
+/// Prints the last message of a process to standard error, after its log. Unlike `eprintln!`, it returns even if the log
+/// collector has stalled.
+pub fn print_exit_message(message: &str) {
+    if HAS_WRITER.get() == Some(&true) {
+        QUEUE.push(format!("{message}\n").into_bytes());
+        flush();
+    } else {
+        // there is nowhere else to report a failure
+        drop(writeln!(std::io::stderr(), "{message}"));
+    }
+}
+
+pub(crate) fn dropped_lines() -> &'static IncidentCounter {
+    &QUEUE.dropped
 }
 
 /// Returns the log's directives, after replacing them if new ones are given. They last until the process ends.
@@ -112,7 +154,7 @@ pub fn abort_on_panic() {
             Some(text) if text.contains("Broken pipe") => std::process::exit(0),
             Some(text) => {
                 // For example a full disk. Standard error may still work.
-                drop(writeln!(std::io::stderr(), "seriatim: {text}"));
+                print_exit_message(&format!("seriatim: {text}"));
                 std::process::exit(1);
             }
             None => {}
@@ -120,6 +162,7 @@ pub fn abort_on_panic() {
         let backtrace = std::backtrace::Backtrace::force_capture();
         if tracing::dispatcher::has_been_set() {
             tracing::error!(%panic, "this is a bug; please report it with these lines\n{backtrace}");
+            flush();
         } else {
             drop(writeln!(
                 std::io::stderr(),

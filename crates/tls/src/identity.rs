@@ -9,6 +9,7 @@ use rustls::pki_types::UnixTime;
 use rustls::{ClientConfig, ServerConfig};
 use tokio::time::sleep;
 
+use crate::expiry::ChainExpiry;
 use crate::fault::{TlsFault, format_time};
 use crate::files::Files;
 use crate::material::{FileContents, TlsConfigs};
@@ -101,11 +102,17 @@ impl Identity {
         self.material().role
     }
 
-    /// When this side's certificate expires.
+    /// When this side's certificate expires, or a CA in its chain if that is earlier.
     #[must_use]
     pub fn expires(&self) -> Option<SystemTime> {
-        let expires = self.material().expires?;
+        let expires = self.material().expires.as_ref()?.at;
         Some(SystemTime::UNIX_EPOCH + Duration::from_secs(expires.as_secs()))
+    }
+
+    /// The subject of the CA that determines [`Self::expires`]; `None` if this side's own certificate expires first.
+    #[must_use]
+    pub fn expiring_authority(&self) -> Option<String> {
+        self.material().expires.as_ref()?.authority.clone()
     }
 
     /// How many times changed files were activated, and how many times they were rejected.
@@ -131,7 +138,7 @@ impl Identity {
         }
         match TlsConfigs::of(&contents, &self.0.files, self.0.serving) {
             Ok(material) => {
-                let until = material.expires.map(format_time);
+                let until = material.expires.as_ref().map(|expiry| format_time(expiry.at));
                 *self.0.material.write().unwrap_or_else(PoisonError::into_inner) = Arc::new(material);
                 *last_check = FileCheck { used: contents, refused: None };
                 self.0.replaced.fetch_add(1, Ordering::Relaxed);
@@ -164,14 +171,19 @@ impl Identity {
     }
 
     fn warn_of_expiry(&self) {
-        let Some(until) = self.material().expires else { return };
+        let Some(ChainExpiry { at: until, authority }) = self.material().expires.clone() else { return };
         let left = Duration::from_secs(until.as_secs().saturating_sub(UnixTime::now().as_secs()));
         if left < EXPIRY_WARNING {
             let until = format_time(until);
-            tracing::warn!(
-                until,
-                "the certificate expires soon: issue a new one under the same name (`seriatim cert issue`)"
-            );
+            match authority {
+                Some(authority) => {
+                    tracing::warn!(until, authority, "a CA certificate expires soon: renew or replace the CA")
+                }
+                None => tracing::warn!(
+                    until,
+                    "the certificate expires soon: issue a new one under the same name (`seriatim cert issue`)"
+                ),
+            }
         }
     }
 

@@ -18,6 +18,7 @@ mod fault;
 mod files;
 mod identity;
 mod material;
+mod expiry;
 mod peer;
 mod accepted;
 mod connector;

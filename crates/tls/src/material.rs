@@ -19,6 +19,7 @@ use rustls::{
 };
 use webpki::{EndEntityCert, KeyUsage};
 
+use crate::expiry::ChainExpiry;
 use crate::fault::{TlsFault, format_time};
 use crate::files::{Files, OwnFiles};
 use crate::key_file::exposed;
@@ -41,8 +42,8 @@ pub(crate) struct FileContents {
 pub(crate) struct TlsConfigs {
     /// The role in this side's certificate.
     pub(crate) role: Option<Role>,
-    /// When this side's certificate expires.
-    pub(crate) expires: Option<UnixTime>,
+    /// When this side's certificate chain expires.
+    pub(crate) expires: Option<ChainExpiry>,
     /// For connections where the server's host name has to match, too.
     pub(crate) by_name: Arc<ClientConfig>,
     /// For connections where only the server's role counts.
@@ -99,7 +100,11 @@ impl TlsConfigs {
             roots: &roots,
             algorithms: &provider.signature_verification_algorithms,
         };
-        let expires = verifier.check(own, &files.authority, serving.is_some())?;
+        let leaf_expiry = verifier.check(own, &files.authority, serving.is_some())?;
+        let authorities = certificates(&contents.authority, &files.authority)?;
+        let expires = ChainExpiry::find(leaf_expiry, chain.get(1..).unwrap_or_default(), &authorities, |roots, at| {
+            CertificateVerifier { roots, ..verifier }.verify(at, KeyUsage::client_auth()).is_ok()
+        });
         let role = chain.first().and_then(Role::of_certificate);
         if let Some(expected) = serving.filter(|expected| role != Some(*expected)) {
             return Err(TlsFault::WrongRole { path: own.certificate.clone(), found: role, expected });

@@ -39,8 +39,8 @@ spec:
           for: 30s
           labels: {severity: critical}
           annotations:
-            summary: No leader has a majority
-            description: Nothing settles. Find the missing nodes with `seriatim admin status`. Start them, or repair the network between them.
+            summary: No node is ready, usually because no leader has a majority
+            description: Nothing settles. Find the missing nodes with `seriatim admin status`. Start them, or repair the network between them. If all are running, the status shows why they are not ready.
         - alert: SeriatimNodeDown
           # see: [members](runbooks/members.md#replace-a-lost-disk)
           expr: up{component="node"} == 0
@@ -58,13 +58,61 @@ spec:
             summary: Fewer nodes are running than have a vote
             description: Another loss may cost the majority. A node has no process, such as a pod that no machine has room for, or Prometheus does not scrape it.
         - alert: SeriatimNodeNotReady
-          # see: [restarts](runbooks/upgrades.md#what-can-go-wrong)
+          # see: [health conditions](health.md#conditions)
           expr: seriatim_ready == 0
           for: 2m
           labels: {severity: warning}
           annotations:
             summary: "Node {{ $labels.instance }} is not ready"
-            description: It is starting, learning or lagging, or it knows no leader. Its address /health/ready says which.
+            description: Its /health/ready endpoint gives the reason, such as no leader, stalled replication, a full disk or an expired certificate.
+        - alert: SeriatimCannotServe
+          # see: [health conditions](health.md#conditions)
+          expr: seriatim_health_condition{condition=~"certificate_expired|disk_full|disk_unwritable|replication_stalled"} == 1
+          for: 1m
+          labels: {severity: critical}
+          annotations:
+            summary: "{{ $labels.instance }} cannot serve because of {{ $labels.condition }}"
+            description: Its /health/conditions endpoint and its log give the cause and the remedy.
+        - alert: SeriatimProcessNotReady
+          # see: [health conditions](health.md#conditions)
+          expr: seriatim_health_condition{effect="not_ready", component!~"node|desk"} == 1
+          for: 5m
+          labels: {severity: warning}
+          annotations:
+            summary: "{{ $labels.instance }} is not ready because of {{ $labels.condition }}"
+            description: A validator, prover or backup process is running but cannot work. Its /health/conditions endpoint gives the cause and the remedy.
+        - alert: SeriatimHealthWarning
+          # see: [health conditions](health.md#conditions)
+          expr: seriatim_health_condition{effect="warning", condition!~"certificate_expiring|disk_low|snapshot_overdue"} == 1
+          for: 2m
+          labels: {severity: warning}
+          annotations:
+            summary: "{{ $labels.instance }} reports {{ $labels.condition }}"
+            description: The process still serves. Its /health/conditions endpoint and its log give the cause and the remedy.
+        - alert: SeriatimDeskDown
+          # see: [desk](desk.md#run-it)
+          expr: up{component="desk"} == 0
+          for: 1m
+          labels: {severity: critical}
+          annotations:
+            summary: "Desk {{ $labels.instance }} does not answer"
+            description: Its users cannot settle, and its queued instructions wait. Read its log and start it again.
+        - alert: SeriatimDeskNotReady
+          # see: [health conditions](health.md#conditions)
+          expr: seriatim_health_ready{component="desk"} == 0
+          for: 2m
+          labels: {severity: critical}
+          annotations:
+            summary: "Desk {{ $labels.instance }} is not ready"
+            description: Its /health/ready endpoint gives the reason, such as an unreachable ledger or a full disk.
+        - alert: SeriatimDeskErrors
+          # see: [errors](errors.md)
+          expr: sum by (cluster, instance) (rate(seriatim_desk_requests_total{status="5xx"}[5m])) > 0.05 * sum by (cluster, instance) (rate(seriatim_desk_requests_total[5m]))
+          for: 5m
+          labels: {severity: warning}
+          annotations:
+            summary: "Desk {{ $labels.instance }} fails more than 5 % of its requests"
+            description: Its access log has the failed requests and their error codes. Instructions are safe to send again.
         - alert: SeriatimTwoLeadersInOneTerm
           expr: count_values by (cluster) ("term", seriatim_raft_term and on (instance) seriatim_raft_role{role="leader"} == 1) > 1
           labels: {severity: critical}
@@ -180,7 +228,7 @@ spec:
           labels: {severity: warning}
           annotations:
             summary: "The disk of {{ $labels.instance }} is nearly full"
-            description: All nodes store the same data, so all disks fill at the same time, and a full disk stops its node. Enlarge the disks, or limit the history with `seriatim admin keep-history` while a majority is still running.
+            description: Free some space or enlarge the disk. All nodes store the same data, so their disks fill at the same time, and a full disk stops its node. For nodes, you can also limit the history with `seriatim admin keep-history` while a majority is still running.
         - alert: SeriatimClockWrong
           expr: seriatim_clock_deviation_seconds > 1
           for: 2m
@@ -202,8 +250,8 @@ spec:
           for: 5m
           labels: {severity: warning}
           annotations:
-            summary: "The certificate of {{ $labels.instance }} expires within a week, or has expired"
-            description: Issue a new one. With an expired certificate, the process can neither accept nor make connections.
+            summary: "The certificate of {{ $labels.instance }}, or a CA in its chain, expires within a week, or has expired"
+            description: Renew the certificate that /health/conditions names. With an expired certificate, the process can neither accept nor make connections.
         - alert: SeriatimCertificateRefused
           # see: [security](security.md#renew-certificates)
           expr: increase(seriatim_certificate_reloads_total{result="refused"}[1h]) > 0

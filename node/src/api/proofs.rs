@@ -65,7 +65,7 @@ impl Api {
                 send(evidence, (next, self.evidence(reader, next).await?)).await?;
                 next += 1;
             }
-            heads.changed().await.map_err(|_stopped| stopping())?;
+            self.wait_for_more(&mut heads).await?;
         }
     }
 
@@ -151,7 +151,8 @@ impl Api {
         &self,
         from: u64,
     ) -> Result<mpsc::Receiver<Result<EncodedAttestation, Problem>>, Problem> {
-        self.replica()?;
+        let newest = *self.replica()?.watch_attestations().borrow();
+        self.refuse_silent_stream(from, newest)?;
         let (sender, attestations) = mpsc::channel(ATTESTATIONS_WAITING_MAX);
         let api = self.clone();
         self.spawn(until_disconnected(sender, move |sender| async move { api.send_attestations(from, &sender).await }));
@@ -179,7 +180,7 @@ impl Api {
                     send(attestations, numbered).await?;
                 }
             }
-            count.changed().await.map_err(|_stopped| stopping())?;
+            self.wait_for_more(&mut count).await?;
         }
     }
 
@@ -222,8 +223,4 @@ pub(crate) fn bytes_of(attestation: &Attestation) -> Bytes {
 
 fn refused(refusal: &AttestationRefusal) -> Problem {
     Problem::new(ProblemKind::AttestationRefused, refusal.to_string())
-}
-
-fn stopping() -> Problem {
-    Problem::new(ProblemKind::ShuttingDown, "this node is stopping")
 }

@@ -45,12 +45,36 @@ pub enum Health {
     Unapproved,
     /// The node does not vote yet.
     Learner,
+    /// The health condition of this name keeps the node from serving.
+    Impaired(&'static str),
     /// The node serves clients and is up to date.
     Ready,
     /// The node is shutting down.
     Stopping,
     /// The node has failed, for this reason.
     Stopped(String),
+}
+
+impl Health {
+    /// The name of this state as a health condition; `None` if the node is ready.
+    pub(super) const fn condition_name(&self) -> Option<&'static str> {
+        Some(match self {
+            Self::Starting => "starting",
+            Self::NotInitialized => "not_initialized",
+            Self::NoLeader => "no_leader",
+            Self::Lagging(_) => "lagging",
+            Self::Forming => "forming",
+            Self::Registering => "registering",
+            Self::ClockLeap(_) => "clock_leap",
+            Self::Disputed => "disputed",
+            Self::Unapproved => "awaiting_governors",
+            Self::Learner => "learner",
+            Self::Impaired(condition) => condition,
+            Self::Ready => return None,
+            Self::Stopping => "stopping",
+            Self::Stopped(_) => "stopped",
+        })
+    }
 }
 
 impl fmt::Display for Health {
@@ -66,6 +90,7 @@ impl fmt::Display for Health {
             Self::Disputed => formatter.write_str("its ledger is disputed"),
             Self::Unapproved => formatter.write_str("awaiting the governors"),
             Self::Learner => formatter.write_str("learner"),
+            Self::Impaired(condition) => formatter.write_str(&condition.replace('_', " ")),
             Self::Ready => formatter.write_str("ready"),
             Self::Stopping => formatter.write_str("stopping"),
             Self::Stopped(why) => write!(formatter, "stopped: {why}"),
@@ -97,9 +122,8 @@ pub fn validator_state(state: &ValidatorState) -> String {
 }
 
 impl Api {
-    /// The node's current health.
-    #[must_use]
-    pub fn health(&self) -> Health {
+    /// The node's state in its cluster. [`Self::health`] adds the other conditions.
+    pub(super) fn cluster_state(&self) -> Health {
         if self.is_stopping() {
             return Health::Stopping;
         }
@@ -125,8 +149,8 @@ impl Api {
         replica.clock_leap().map_or(health, Health::ClockLeap)
     }
 
-    /// What an operator should mend, as this node sees it.
-    fn warnings(&self, replica: &Replica) -> Vec<String> {
+    /// Problems of the cluster's membership and configuration that need an operator.
+    pub(super) fn notices(&self, replica: &Replica) -> Vec<String> {
         let (node, mut warnings) = (self.info().node, replica.peers().warnings());
         if self.info().forms_alone && replica.sequencer().status().members.all().any(|(other, _)| other != node) {
             warnings.push(format!(

@@ -184,13 +184,15 @@ impl Api {
     /// Checks that a stream can start with this batch (0 means the next one): it is stored, or the next to come.
     ///
     /// # Errors
-    /// If the batch was pruned, or is beyond the next one. In the latter case, the reader has followed another ledger.
+    /// If the batch was pruned, or is beyond the next one. In the latter case, the reader has followed another ledger. Also if
+    /// the batch is still to come and this node has lost its quorum.
     pub(super) async fn expect_batch(&self, batch: u64) -> Result<(), Problem> {
         let replica = self.replica()?;
         let earliest = replica.state().earliest_batch();
         if (1..earliest).contains(&batch) {
             return Err(Problem::position_unavailable(earliest));
         }
+        self.refuse_silent_stream(batch, replica.state().head().batch)?;
         let is_beyond = || batch.saturating_sub(1) > replica.state().head().batch;
         if is_beyond() {
             // this node may lag behind the others
@@ -244,8 +246,7 @@ impl Api {
                 send(updates, progress).await?;
             }
             *next = (*next).max(newest.batch + 1);
-            let stopped = |_| Problem::new(ProblemKind::ShuttingDown, "this node is stopping");
-            heads.changed().await.map_err(stopped)?;
+            self.wait_for_more(&mut heads).await?;
             newest = *heads.borrow_and_update();
         }
     }

@@ -4,16 +4,17 @@ use axum::Router;
 use axum::extract::State;
 use axum::http::StatusCode;
 use axum::routing::get;
+use service::http::readiness_router;
 
 use crate::api::Api;
 use crate::api::status::Health;
 
-/// The routes `/health/live`, `/health/startup` and `/health/ready` of a node.
-pub(super) fn node_router() -> Router<Api> {
+/// The routes under `/health` of a node.
+pub(super) fn node_router(api: &Api) -> Router<Api> {
     Router::new()
         .route("/health/live", get(live))
         .route("/health/startup", get(startup))
-        .route("/health/ready", get(ready))
+        .merge(readiness_router(api.health_monitor()))
 }
 
 async fn live(State(api): State<Api>) -> (StatusCode, String) {
@@ -24,11 +25,6 @@ async fn live(State(api): State<Api>) -> (StatusCode, String) {
 async fn startup(State(api): State<Api>) -> (StatusCode, String) {
     let health = api.health();
     probe_response(!matches!(health, Health::Starting | Health::Stopped(_)), &health)
-}
-
-async fn ready(State(api): State<Api>) -> (StatusCode, String) {
-    let health = api.health();
-    probe_response(health == Health::Ready, &health)
 }
 
 fn probe_response(passes: bool, health: &Health) -> (StatusCode, String) {

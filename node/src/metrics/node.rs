@@ -1,7 +1,6 @@
 //! The metrics of a node.
 
 use std::fmt;
-use std::path::Path;
 use std::time::Duration;
 
 use ledger::Head;
@@ -23,27 +22,11 @@ use crate::replica::{DiskUsage, Replica};
 pub(super) struct NodeMetrics {
     node: u64,
     health: Health,
-    space: Option<DiskSpace>,
     intake_bytes: u64,
     /// Pieces that wait for their turn, and submissions refused for lack of permits.
     turns: (u64, u64),
     rates: RateMetrics,
     running: Option<RunningMetrics>,
-}
-
-/// The file system with the node's data, in bytes.
-#[derive(Debug)]
-struct DiskSpace {
-    available: u64,
-    capacity: u64,
-}
-
-impl DiskSpace {
-    fn read(data_dir: &Path) -> Option<Self> {
-        let found = rustix::fs::statvfs(data_dir).ok()?;
-        let bytes = |blocks: u64| blocks.saturating_mul(found.f_frsize);
-        Some(Self { available: bytes(found.f_bavail), capacity: bytes(found.f_blocks) })
-    }
 }
 
 /// The values that need a running replica.
@@ -77,7 +60,6 @@ impl NodeMetrics {
         Self {
             node: api.info().node,
             health: api.health(),
-            space: api.info().data_dir.as_deref().and_then(DiskSpace::read),
             intake_bytes: count(api.intake().held_bytes()),
             turns: api.turn_metrics(),
             rates: api.rate_metrics(),
@@ -115,14 +97,6 @@ impl Metrics for NodeMetrics {
     fn write(&self, writer: &mut MetricsWriter<'_>) -> fmt::Result {
         writer.gauge("node", "This node's number", self.node)?;
         writer.gauge("ready", "1 if the node is ready for clients", u64::from(self.health == Health::Ready))?;
-        if let Some(DiskSpace { available, capacity }) = self.space {
-            writer.bytes_gauge(
-                "disk_available",
-                "Free space in the file system that holds the node's data",
-                available,
-            )?;
-            writer.bytes_gauge("disk_capacity", "Size of the file system that holds the node's data", capacity)?;
-        }
         writer.bytes_gauge("intake", "Bytes of client requests that are still being received", self.intake_bytes)?;
         let (waiting, refused) = self.turns;
         let help = "Requests waiting for admission at the gateway, in pieces of one transaction or 4 KiB";

@@ -35,7 +35,7 @@ impl Listeners {
             .secured(identity.cloned(), ApplicationProtocol::Grpc);
         let mut servers = Servers::default();
         let stopped = servers.stopped();
-        servers.spawn(async move {
+        servers.spawn(grpc, |grpc| async move {
             if let Err(error) = crate::grpc::serve(grpc, routes, stopped).await {
                 tracing::error!(%error, "the gRPC server stopped");
             }

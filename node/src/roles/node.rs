@@ -14,7 +14,7 @@ use seams::{
     compiled_once, offload,
 };
 use service::http::Servers;
-use service::{identity, own_key};
+use service::identity;
 use state::FlushSize;
 use storage::{KvOptions, KvStore, LogEngine, LogOptions, RocksKv, SegmentLog};
 use tls::Role;
@@ -22,6 +22,7 @@ use tokio::time::{sleep, timeout};
 use validator::{PoolOptions, ServiceOptions};
 
 use super::joining::ConfiguredCluster;
+use super::key::node_key;
 use super::listeners::Listeners;
 use super::{Ready, advertised};
 use crate::api::{Api, NodeInfo};
@@ -95,7 +96,7 @@ impl RunningNode {
     async fn start_in(config: NodeConfig, gateway: GatewayOptions, tasks: TaskGroup) -> anyhow::Result<Self> {
         refuse_unfinished(&config.data_dir)?;
         let fresh = is_fresh(&config.data_dir)?;
-        let key = own_key(&config.key_file)?;
+        let key = node_key(&config)?;
         let identity = identity(config.tls.as_ref(), Role::Node(config.id), config.listen)?;
         let listeners = Listeners::bind(config.listen, config.http_listen).await?;
         let (grpc_address, http_address) = listeners.addresses()?;
@@ -111,7 +112,6 @@ impl RunningNode {
             forms_alone: config.initialize && config.members.is_empty(),
             is_founding_member: config.initialize
                 && (config.members.is_empty() || config.members.get(config.id).is_some()),
-            data_dir: Some(config.data_dir.clone()),
         };
         let channels = Channels::secured(identity.clone());
         let transport = GrpcTransport::new(channels.clone());
@@ -129,6 +129,7 @@ impl RunningNode {
         }
         let compute: Arc<dyn Compute> = Arc::new(ThreadPool::new(config.compute_threads)?);
         let disks = open_disks(&*compute, &config).await?;
+        api.process_health().watch_directory(&config.data_dir, &[LOG, LEDGER])?;
         let (log, kv) = (Arc::downgrade(&disks.log), Arc::downgrade(&disks.kv));
         let replica = start_replica(&config, gateway, &info, key.clone(), &transport, compute, disks).await?;
         if replica.state().is_private() && config.tls.is_none() {
@@ -140,6 +141,8 @@ impl RunningNode {
         api.track_formation(&replica);
         api.started(replica.clone());
         drop(seams::tasks::spawn(api.clone().evict_idle_clients()));
+        drop(seams::tasks::spawn(api.clone().monitor_progress(replica.clone())));
+        drop(seams::tasks::spawn(api.health_monitor().log_changes()));
         if config.initialize {
             form_in_background(configured, transport, api.clone(), replica.clone(), &address);
         }

@@ -5,8 +5,9 @@ use std::sync::Arc;
 use ledger::check::LedgerIdentity;
 use ledger::{ClusterId, Limits};
 use seams::{SystemClock, TaskGroup, ThreadPool, compiled_once};
+use service::health::{HealthMonitor, ProcessHealth};
 use service::http::Servers;
-use service::{identity, own_key};
+use service::{KeyFile, identity};
 use tls::Role;
 use validator::{AnnounceStatus, Announcer, ServiceOptions, ValidatorService};
 
@@ -32,7 +33,13 @@ impl RunningValidator {
     /// If the configuration does not allow the start; the message says what to do.
     #[compiled_once]
     pub async fn start(config: ValidatorConfig) -> anyhow::Result<Self> {
-        let key = own_key(&config.key_file)?;
+        let key_file = KeyFile {
+            path: &config.key_file,
+            accept_lost: config.accept_lost.as_deref(),
+            consequence: "The validator then gets a new key, which `seriatim admin add-validator` has to admit",
+        };
+        let key = key_file.open(|| key_file.is_recorded())?;
+        key_file.record();
         let tasks = TaskGroup::new();
         let tls = tasks.scope(async { identity(config.tls.as_ref(), Role::Validator, config.listen) }).await?;
         let listeners = Listeners::bind(config.listen, config.http_listen).await?;
@@ -49,7 +56,12 @@ impl RunningValidator {
         let routes = grpc::validator_routes(Arc::new(service.clone()));
         let nodes = config.nodes.as_slice().to_vec();
         let announce_status = AnnounceStatus::among(&nodes);
-        let router = http::validator_router(&service, &announce_status, tls.as_ref());
+        let health = HealthMonitor::new(ProcessHealth::new(tls.clone()), {
+            let status = announce_status.clone();
+            move |report| report.not_ready("validator_unused", status.check_in_use().err())
+        });
+        drop(tasks.spawn(health.clone().log_changes()));
+        let router = http::validator_router(&service, health);
         let servers = listeners.serve(routes, router, tls.as_ref());
         let announcer = Announcer {
             identity,

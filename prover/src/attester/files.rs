@@ -41,6 +41,12 @@ pub struct Archiving {
     pub recent_rows: usize,
 }
 
+/// Whether a prover has run in this directory. A checkpoint does not show that, because an operator may have copied it there.
+#[must_use]
+pub fn is_used_directory(directory: &Path) -> bool {
+    [PATTERNS, SCRATCH].iter().any(|name| directory.join(name).exists())
+}
+
 /// A prover's directory.
 #[derive(Debug, Clone)]
 pub(crate) struct ProverDirectory {

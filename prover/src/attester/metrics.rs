@@ -16,6 +16,8 @@ const HEADS_KEPT: usize = 4_096;
 pub struct AttesterMetrics {
     /// Whether the ledger's configuration contains its key.
     pub configured: bool,
+    /// Whether its last attempt to reach a node with a quorum failed.
+    pub is_cut_off: bool,
     /// The newest batch seen on any node.
     pub newest_batch: u64,
     /// The last batch that was judged.

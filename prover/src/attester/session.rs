@@ -220,7 +220,9 @@ impl LedgerFollower {
     }
 
     async fn chain(&self) -> Result<Chain, SessionEnd> {
-        let status = self.all.proof_status(Consistency::Linearizable).await.map_err(end_after_all_failed)?;
+        let status = self.all.proof_status(Consistency::Linearizable).await;
+        self.shared.update(|metrics| metrics.is_cut_off = status.is_err());
+        let status = status.map_err(end_after_all_failed)?;
         let key = self.options.key.party();
         let Some(own) = status.prover(&key) else {
             self.shared.update(|metrics| metrics.configured = false);

@@ -236,7 +236,6 @@ impl SimCluster {
             fresh: false,
             forms_alone: false,
             is_founding_member: false,
-            data_dir: None,
         }
     }
 

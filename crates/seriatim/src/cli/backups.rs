@@ -9,8 +9,8 @@ use std::sync::{Arc, OnceLock};
 use std::time::{Duration, UNIX_EPOCH};
 
 use ::backup::{
-    BackupJob, BackupPlan, RecoveryTarget, Repository, RepositoryFault, SnapshotPin, WriterClaim, backups_router,
-    recover, restorable,
+    BackupJob, BackupMetrics, BackupPlan, RecoveryTarget, Repository, RepositoryFault, RepositoryRecord, SnapshotPin,
+    WriterClaim, recover, restorable,
 };
 use ::node::backup::{Backup, BackupFault, FILES, MANIFEST};
 use anyhow::anyhow;
@@ -18,8 +18,11 @@ use clap::{Args, Subcommand};
 use ledger::Head;
 use seams::SystemClock;
 use serde_json::json;
-use service::http::HttpServer;
+use service::health::{HealthMonitor, ProcessHealth};
+use service::http::{HttpServer, Router, with_probes_and_metrics};
 use service::settings::LogFormat;
+use tls::Identity;
+use tokio::sync::watch;
 
 use super::endpoints::Endpoints;
 use super::text::{columns, size};
@@ -75,6 +78,13 @@ pub(super) struct BackupsRunArguments {
     /// Take one snapshot, copy the batches since the last run, and exit
     #[arg(long)]
     once: bool,
+    /// Directory that records that the repository exists, so that its loss is detected. Choose another volume than the
+    /// repository's [default: the repository's parent directory; for object storage, the working directory]
+    #[arg(long, env = "SERIATIM_BACKUP_STATE_DIR", value_name = "DIRECTORY")]
+    state_dir: Option<PathBuf>,
+    /// Set to `repository` for one run to create a new repository where one was lost or moved away [default: refuse to start]
+    #[arg(long, env = "SERIATIM_ACCEPT_LOST", value_name = "STATE")]
+    accept_lost: Option<String>,
     /// Address to serve health and metrics on, without TLS
     #[arg(long, env = "SERIATIM_HTTP_LISTEN", value_name = "ADDRESS", default_value = "127.0.0.1:7780")]
     http_listen: SocketAddr,
@@ -161,19 +171,30 @@ pub(super) async fn run(command: BackupsCommand) -> anyhow::Result<ExitCode> {
 
 /// Leaves its claim in `claim`, so that it is released however this ends.
 async fn back_up(arguments: BackupsRunArguments, claim: &OnceLock<WriterClaim>) -> anyhow::Result<ExitCode> {
-    let BackupsRunArguments { place, every, log_every, keep, once, http_listen, log_format, endpoints } = arguments;
+    let BackupsRunArguments {
+        place,
+        every,
+        log_every,
+        keep,
+        once,
+        state_dir,
+        accept_lost,
+        http_listen,
+        log_format,
+        endpoints,
+    } = arguments;
     let explained = |fault: RepositoryFault| failed(fault.into(), place.json);
     service::telemetry::init(if place.json { LogFormat::Json } else { log_format });
     let access = endpoints.access()?;
     let nodes = access.addresses.iter().map(|address| RemoteNode::at(&access, address)).collect::<Result<_, _>>()?;
-    let repository =
-        Repository::open_or_create(&place.repository, place.key_file.as_deref()).await.map_err(explained)?;
+    let record = RepositoryRecord { state_dir: state_dir.as_deref(), accept_lost: accept_lost.as_deref() };
+    let repository = record.open_or_create(&place.repository, place.key_file.as_deref()).await.map_err(explained)?;
     let taken = WriterClaim::take(repository).await.map_err(explained)?;
     let repository = claim.get_or_init(|| taken).repository();
     let plan = BackupPlan { snapshot_interval: every, log_interval: log_every, keep };
-    let job = BackupJob::new(repository, nodes, Arc::new(SystemClock), plan);
+    let job = BackupJob::new(repository.clone(), nodes, Arc::new(SystemClock), plan);
     if !once {
-        let server = HttpServer::serve(http_listen, backups_router(job.metrics(), access.tls), None).await?;
+        let server = HttpServer::serve(http_listen, monitor(&repository, job.metrics(), access.tls)?, None).await?;
         tracing::info!(repository = place.repository, encrypted = place.key_file.is_some(), http = %server.address(), "backing up");
         let Err(fault) = job.run().await;
         return Err(explained(fault));
@@ -191,6 +212,28 @@ async fn back_up(arguments: BackupsRunArguments, claim: &OnceLock<WriterClaim>) 
         );
     }
     Ok(ExitCode::SUCCESS)
+}
+
+/// Starts the health checks, and returns the routes for probes and metrics.
+fn monitor(
+    repository: &Repository,
+    metrics: watch::Receiver<BackupMetrics>,
+    tls: Option<Identity>,
+) -> std::io::Result<Router> {
+    let process = ProcessHealth::new(tls.clone());
+    if let Some(directory) = repository.directory() {
+        process.watch_directory(directory, &[])?;
+    }
+    if let Some(identity) = tls {
+        drop(tokio::spawn(identity.keep_fresh()));
+    }
+    let current = move || *metrics.borrow();
+    let health = HealthMonitor::new(process, {
+        let current = current.clone();
+        move |report| current().check_health(report, UNIX_EPOCH.elapsed().unwrap_or_default())
+    });
+    drop(tokio::spawn(health.clone().log_changes()));
+    Ok(with_probes_and_metrics(Router::new(), "backups", health, current))
 }
 
 /// The log time of a head, as `--until` takes it.

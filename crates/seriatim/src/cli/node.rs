@@ -8,6 +8,7 @@ use ::node::config::{NodeConfig, NodeSettings};
 use ::node::gateway::Delays;
 use ::node::roles::RunningNode;
 use clap::Args;
+use service::telemetry::print_exit_message;
 
 use super::role::{self, RoleArgs};
 use crate::laboratory;
@@ -78,7 +79,7 @@ impl NodeArgs {
             return Ok(stop(node).await);
         }
         tracing::error!(%why, "the node cannot go on");
-        eprintln!("seriatim node: {why}");
+        print_exit_message(&format!("seriatim node: {why}"));
         // The node must not write or answer anything more. `process::exit` would run RocksDB's exit handlers, which wait for a
         // running compaction.
         signal_hook::low_level::exit(EXIT_FATAL)
@@ -89,9 +90,9 @@ async fn stop(node: RunningNode) -> ExitCode {
     // a thread of its own, because the runtime's may be blocked, and the runtime waits for them when it ends
     std::thread::spawn(|| {
         std::thread::sleep(STOP_TIMEOUT);
-        eprintln!(
+        print_exit_message(&format!(
             "seriatim node: not stopped after {STOP_TIMEOUT:?}; ending now. Nothing that was acknowledged is lost"
-        );
+        ));
         signal_hook::low_level::exit(EXIT_FATAL)
     });
     node.stop().await;

@@ -1,6 +1,7 @@
 //! `seriatim prover`.
 
 mod settings;
+mod key;
 mod metrics;
 mod http;
 
@@ -14,8 +15,9 @@ use client::Access;
 use ledger::ClusterId;
 use prover::attester::{Archiving, Attester, AttesterDependencies, AttesterOptions};
 use serde_json::json;
+use service::health::{HealthMonitor, ProcessHealth};
 use service::http::HttpServer;
-use service::{identity, own_key};
+use service::identity;
 use tls::Role;
 
 use super::role::{self, RoleArgs};
@@ -48,11 +50,12 @@ impl ProverArgs {
         let Some(config) = self.role.config::<ProverConfig>()? else { return Ok(ExitCode::SUCCESS) };
         role::observe("prover", config.log_format);
         let stopping = super::signals::asked_to_stop(self.role.attached);
-        let key = own_key(&config.key_file)?;
+        let key = key::prover_key(&config)?;
         let tls = identity(config.tls.as_ref(), Role::Prover, config.http_listen)?;
         let addresses = config.nodes.as_slice().iter().map(|node| node.as_str().to_owned()).collect();
         let nodes = Access { addresses, tls: tls.clone() };
-        let mut options = AttesterOptions::new(ClusterId::of_name(&config.cluster), key.clone(), config.data_dir);
+        let mut options =
+            AttesterOptions::new(ClusterId::of_name(&config.cluster), key.clone(), config.data_dir.clone());
         options.interval = config.attest_interval;
         options.copy = config.replay_copy;
         options.archiving = Some(Archiving { open: state::open_archive, recent_rows: RECENT_ROWS });
@@ -67,7 +70,13 @@ impl ProverArgs {
             Arc::new(move || prover.newest_copy())
         };
         let ledger = nodes.client().ledger(ClusterId::of_name(&config.cluster)).connect()?;
-        let router = http::router(metrics, copies, ledger, tls.clone());
+        let process = ProcessHealth::new(tls.clone());
+        process.watch_directory(&config.data_dir, &[])?;
+        let health = HealthMonitor::new(process, {
+            let metrics = metrics.clone();
+            move |report| metrics().check_health(report)
+        });
+        let router = http::router(metrics, copies, ledger, health.clone());
         let front = HttpServer::serve(config.http_listen, router, tls.as_ref()).await?;
         let (http, key) = (front.address(), key.party().to_string());
         tracing::info!(%http, %key, solver = prover::solver_version(), "proving");
@@ -77,7 +86,10 @@ impl ProverArgs {
             writeln!(out, "{ready}")?;
             out.flush()?;
         }
-        stopping.await;
+        tokio::select! {
+            () = stopping => {}
+            () = health.log_changes() => {}
+        }
         front.stop().await;
         // the HTTP server held the other references
         match Arc::try_unwrap(prover) {

@@ -57,6 +57,8 @@ pub(super) fn print_ready(ready: &Ready, as_json: bool) -> anyhow::Result<()> {
     let Ready { role, grpc, http, advertise, key, .. } = ready;
     tracing::info!(%role, %grpc, %http, %advertise, %key, "serving");
     if as_json {
+        // a program that waits for this line may read the log next
+        telemetry::flush();
         let mut out = std::io::stdout().lock();
         serde_json::to_writer(&mut out, ready)?;
         writeln!(out)?;

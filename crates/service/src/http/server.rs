@@ -17,11 +17,11 @@ use tls::{ApplicationProtocol, Identity};
 use tokio::net::TcpListener;
 use tokio::sync::{Notify, watch};
 use tokio::task::JoinHandle;
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout, timeout_at};
 use tonic::transport::server::Connected;
 use tower::util::MapRequest;
 
-use crate::connections::{Connections, connections_max, raise_open_files};
+use crate::connections::{ConnectionTable, Connections, connections_max, raise_open_files, track_http};
 
 /// How long running calls may take after shutdown begins.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
@@ -79,14 +79,19 @@ pub async fn bind(address: SocketAddr, flag: &str) -> anyhow::Result<TcpListener
 #[derive(Debug, Default)]
 pub struct Servers {
     stop: watch::Sender<bool>,
-    tasks: Vec<JoinHandle<()>>,
+    tasks: Vec<(JoinHandle<()>, Arc<ConnectionTable>)>,
 }
 
 impl Servers {
     /// Runs a server that ends after [`Self::stopped`].
-    pub fn spawn(&mut self, server: impl Future<Output = ()> + Send + 'static) {
+    pub fn spawn<F: Future<Output = ()> + Send + 'static>(
+        &mut self,
+        connections: Connections,
+        server: impl FnOnce(Connections) -> F,
+    ) {
+        let table = connections.table();
         // outside the task group, so that a shutdown lets running calls finish instead of aborting them
-        self.tasks.push(tokio::spawn(server));
+        self.tasks.push((tokio::spawn(server(connections)), table));
     }
 
     /// Runs an HTTP server, over TLS if there is an identity.
@@ -94,7 +99,8 @@ impl Servers {
         // the HTTP server enforces its own deadline for the first bytes of HTTP/1
         let connections = Connections::new(listener, connections_max(raise_open_files()), 0)
             .secured(identity.cloned(), ApplicationProtocol::Http);
-        self.spawn(serve(connections, router, self.stopped()));
+        let (router, stopped) = (router.layer(axum::middleware::from_fn(track_http)), self.stopped());
+        self.spawn(connections, |connections| serve(connections, router, stopped));
     }
 
     /// Resolves when the servers are to stop.
@@ -108,12 +114,15 @@ impl Servers {
         self.stop.send_replace(true);
     }
 
-    /// Waits for running calls, and aborts them after `DRAIN_TIMEOUT`.
+    /// Waits for running calls, and closes the remaining connections after `DRAIN_TIMEOUT`.
     pub async fn drain(self) {
-        for mut task in self.tasks {
-            if timeout(DRAIN_TIMEOUT, &mut task).await.is_err() {
+        let deadline = Instant::now() + DRAIN_TIMEOUT;
+        for (mut task, connections) in self.tasks {
+            if timeout_at(deadline, &mut task).await.is_err() {
                 tracing::warn!("unfinished calls were aborted");
                 task.abort();
+                // each connection has its own task, which would keep the databases open
+                connections.close_all();
             }
         }
     }

@@ -44,7 +44,7 @@ impl Metrics for ProcessMetrics {
         let help = "Trace spans that were sent, that failed, or that were dropped because the queue was full";
         writer.counters("trace_spans", help, &fates)?;
 
-        let help = "Expiry of this process's certificate, in Unix time; 0 if connections are not secured";
+        let help = "Earliest expiry in this process's certificate chain, including the CA, in Unix time; 0 if connections are not secured";
         writer.seconds_gauge("certificate_expiry_timestamp", help, self.certificate_expiry)?;
         let (used, refused) = self.certificate_reloads;
         let results = [("used", used), ("refused", refused)];

@@ -12,9 +12,9 @@ use client::Client as LedgerClient;
 use proto::{Problem, ProblemKind};
 use rest::HttpFailure;
 use service::access::{peer_of, permit_reading_everything, reads_everything};
+use service::health::HealthMonitor;
 use service::http::{log_level_router, with_probes_and_metrics};
-use service::metrics::exposition;
-use tls::{Identity, Peer};
+use tls::Peer;
 use tokio_util::io::ReaderStream;
 
 use super::metrics::ProverMetrics;
@@ -22,19 +22,15 @@ use super::metrics::ProverMetrics;
 /// Opens the newest copy of a prover's replay, if there is one.
 type ReplayCopies = Arc<dyn Fn() -> std::io::Result<Option<std::fs::File>> + Send + Sync>;
 
-/// `identity` secures the prover's connections. `ledger` is asked whether a copy is for everybody.
+/// `ledger` is asked whether a copy is for everybody.
 pub(super) fn router(
     metrics: impl Fn() -> ProverMetrics + Clone + Send + Sync + 'static,
     copies: ReplayCopies,
     ledger: LedgerClient,
-    identity: Option<Identity>,
+    health: HealthMonitor,
 ) -> Router {
     let routes = log_level_router().route("/v1/replay-copy", get(replay_copy)).with_state((copies, ledger));
-    let readiness = {
-        let metrics = metrics.clone();
-        move || metrics().readiness()
-    };
-    with_probes_and_metrics(routes, readiness, move || exposition("prover", identity.as_ref(), metrics()))
+    with_probes_and_metrics(routes, "prover", health, metrics)
 }
 
 /// The newest copy and its length in bytes, which is not known of a pipe.
@@ -86,6 +82,10 @@ mod tests {
 
     use super::*;
 
+    fn healthy() -> HealthMonitor {
+        HealthMonitor::new(service::health::ProcessHealth::default(), |_| {})
+    }
+
     async fn send(request: Request<Body>) -> Response<hyper::body::Incoming> {
         let client = Client::builder(TokioExecutor::new()).build_http();
         timeout(Duration::from_secs(120), client.request(request)).await.expect("this test hangs").unwrap()
@@ -104,7 +104,7 @@ mod tests {
         ];
         std::fs::write(path, &whole).unwrap();
         for (copies, expected) in copies {
-            let router = router(ProverMetrics::default, copies, LocalLedger::new("copies").client(), None);
+            let router = router(ProverMetrics::default, copies, LocalLedger::new("copies").client(), healthy());
             let server = HttpServer::serve("127.0.0.1:0".parse().unwrap(), router, None).await.unwrap();
             let url = format!("http://{}/v1/replay-copy", server.address());
             let response = send(Request::get(url).body(Body::empty()).unwrap()).await;
@@ -124,7 +124,8 @@ mod tests {
 
     #[tokio::test]
     async fn a_wrong_method_is_refused_with_the_allowed_ones() {
-        let router = router(ProverMetrics::default, Arc::new(|| Ok(None)), LocalLedger::new("copies").client(), None);
+        let router =
+            router(ProverMetrics::default, Arc::new(|| Ok(None)), LocalLedger::new("copies").client(), healthy());
         let server = HttpServer::serve("127.0.0.1:0".parse().unwrap(), router, None).await.unwrap();
         let request =
             Request::delete(format!("http://{}/v1/replay-copy", server.address())).body(Body::empty()).unwrap();

@@ -4,6 +4,7 @@ use std::fmt;
 use std::time::Duration;
 
 use prover::attester::AttesterMetrics;
+use service::health::HealthReport;
 use service::metrics::{Metrics, MetricsWriter, count};
 
 /// The values of one request for a prover's metrics.
@@ -11,17 +12,15 @@ use service::metrics::{Metrics, MetricsWriter, count};
 pub(super) struct ProverMetrics(pub(super) AttesterMetrics);
 
 impl ProverMetrics {
-    /// Whether the prover's attestations count and nothing stops it from working.
-    ///
-    /// # Errors
-    /// The reason why not, as a message to the operator.
-    pub(super) fn readiness(&self) -> Result<(), String> {
-        if self.0.stuck.is_some() {
-            return Err("the prover is stuck: its log says why".to_owned());
-        }
+    /// Adds the prover's health conditions. The details may quote transactions, so only the log has them.
+    pub(super) fn check_health(&self, report: &mut HealthReport) {
+        let stuck = "the prover is stuck: its log says why";
+        report.not_ready("prover_stuck", self.0.stuck.is_some().then(|| stuck.to_owned()));
         let unknown =
             "its key is not configured, or no node answers. Its log names the key for `seriatim admin add-prover`";
-        self.0.configured.then_some(()).ok_or_else(|| unknown.to_owned())
+        report.not_ready("prover_not_configured", (!self.0.configured).then(|| unknown.to_owned()));
+        let cut_off = "no node with a quorum answers. Check --nodes and `seriatim admin status`";
+        report.not_ready("ledger_unreachable", self.0.is_cut_off.then(|| cut_off.to_owned()));
     }
 }
 

@@ -29,6 +29,9 @@ service::settings! {
         /// File with this prover's private key, created at the first start [default: <DATA_DIR>/prover.key]
         #[arg(long, env = "SERIATIM_KEY_FILE", value_name = "FILE")]
         key_file: PathBuf,
+        /// Set to `key` for one start to create a new key although the previous key file was lost [default: refuse to start]
+        #[arg(long, env = "SERIATIM_ACCEPT_LOST", value_name = "STATE")]
+        accept_lost: String,
         /// PEM file with the certificate of the cluster's CA, which this process trusts. Together with --tls-certificate and
         /// --tls-key it secures every connection; without all three, connections are not secured
         #[arg(long, env = "SERIATIM_TLS_CA", value_name = "FILE")]
@@ -69,6 +72,8 @@ pub(super) struct ProverConfig {
     pub(super) data_dir: PathBuf,
     /// The file with the prover's private key.
     pub(super) key_file: PathBuf,
+    /// The lost state that the operator permits a start without.
+    pub(super) accept_lost: Option<String>,
     /// Certificate files; `None` leaves connections unsecured.
     pub(super) tls: Option<Files>,
     /// A copy of another prover's replay to start from if there is none yet.
@@ -94,6 +99,7 @@ impl TryFrom<ProverConfigSettings> for ProverConfig {
             http_listen: settings.http_listen.unwrap_or_else(|| loopback(7680)),
             nodes: nodes.map_or_else(local_node, Ok)?,
             key_file: settings.key_file.unwrap_or_else(|| data_dir.join("prover.key")),
+            accept_lost: settings.accept_lost,
             tls: tls_files(settings.tls_ca, settings.tls_certificate, settings.tls_key)?,
             data_dir,
             replay_copy: settings.replay_copy,

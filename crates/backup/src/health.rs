@@ -1,0 +1,55 @@
+//! The health conditions of `seriatim backups run`.
+
+use std::time::Duration;
+
+use service::health::HealthReport;
+
+use crate::BackupMetrics;
+
+/// Added to twice the planned interval before a backup counts as overdue: enough for an election or a restart.
+const OVERDUE_MARGIN: Duration = Duration::from_secs(60);
+
+impl BackupMetrics {
+    /// Adds the conditions at `now`, in Unix time.
+    pub fn check_health(&self, report: &mut HealthReport, now: Duration) {
+        let overdue = |part: &str, time: Duration, interval: Duration| {
+            let age = now.saturating_sub(time);
+            (!time.is_zero() && age > interval.saturating_mul(2).saturating_add(OVERDUE_MARGIN))
+                .then(|| format!("the last {part} began {} s ago. The process's log says why", age.as_secs()))
+        };
+        report.not_ready("no_backup", self.log_time.is_zero().then(|| "no backup is complete yet".to_owned()));
+        let rejected = "the repository's storage failed. Check its free space and the credentials; the process's log has the error";
+        let has_failed = self.log_storage_failed || self.snapshot_storage_failed;
+        report.not_ready("repository_failed", has_failed.then(|| rejected.to_owned()));
+        report.not_ready("backup_overdue", overdue("successful copy of new batches", self.log_time, self.log_interval));
+        report.warning("snapshot_overdue", overdue("complete snapshot", self.snapshot_time, self.snapshot_interval));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn backups_are_ready_only_while_the_repository_is_current() {
+        let seconds = Duration::from_secs;
+        let current = BackupMetrics {
+            snapshot_time: seconds(1_000),
+            snapshot_interval: seconds(3_600),
+            log_time: seconds(1_000),
+            log_interval: seconds(10),
+            ..BackupMetrics::default()
+        };
+        for (metrics, now, expected) in [
+            (BackupMetrics::default(), 1_000, &["no_backup"][..]),
+            (current, 1_050, &[]),
+            (BackupMetrics { snapshot_storage_failed: true, ..current }, 1_050, &["repository_failed"]),
+            (current, 1_100, &["backup_overdue"]),
+            (BackupMetrics { log_time: seconds(9_000), ..current }, 9_000, &["snapshot_overdue"]),
+        ] {
+            let mut report = HealthReport::default();
+            metrics.check_health(&mut report, seconds(now));
+            assert_eq!(report.active().map(|condition| condition.name).collect::<Vec<_>>(), expected);
+        }
+    }
+}

@@ -1,0 +1,88 @@
+//! Remembers that a repository has existed, so that an unmounted volume or an emptied bucket does not become a new, empty one.
+
+use std::path::Path;
+
+use service::lost_state::{Inventory, LostState, refuse_unless_accepted};
+
+use crate::{Repository, RepositoryFault, store};
+
+/// Where the existence of a repository is recorded, and what to do if the repository is gone.
+#[derive(Debug, Clone, Copy)]
+pub struct RepositoryRecord<'a> {
+    /// The directory of the inventory. By default, it is the parent of a local repository, and the working directory for
+    /// object storage.
+    pub state_dir: Option<&'a Path>,
+    /// The value of `--accept-lost`.
+    pub accept_lost: Option<&'a str>,
+}
+
+impl RepositoryRecord<'_> {
+    /// Opens a repository, or creates it unless it is known to have existed.
+    ///
+    /// # Errors
+    /// As [`Repository::open_or_create`], and if the repository was lost.
+    pub async fn open_or_create(self, location: &str, key_file: Option<&Path>) -> Result<Repository, RepositoryFault> {
+        let (inventory, entry) = self.inventory(location).map_err(RepositoryFault::Inventory)?;
+        let repository = match Repository::open(location, key_file).await {
+            Err(RepositoryFault::NoRepository(_)) => None,
+            opened => Some(opened?),
+        };
+        let is_lost = repository.is_none() && inventory.entries().map_err(RepositoryFault::Inventory)?.contains(&entry);
+        let lost = is_lost.then(|| LostState {
+            name: "repository",
+            description: format!("the backup repository {location}"),
+            consequence: "A new repository is then created, from which no earlier point in time can be restored",
+        });
+        refuse_unless_accepted(lost.as_slice(), self.accept_lost)?;
+        let repository = match repository {
+            Some(repository) => repository,
+            None => Repository::open_or_create(location, key_file).await?,
+        };
+        match inventory.record(&entry) {
+            Ok(()) => {}
+            Err(error) if self.state_dir.is_some() => return Err(RepositoryFault::Inventory(error)),
+            Err(error) => {
+                tracing::warn!(%error, "the loss of this repository would go unnoticed: set --state-dir to a writable directory");
+            }
+        }
+        Ok(repository)
+    }
+
+    fn inventory(self, location: &str) -> std::io::Result<(Inventory, String)> {
+        if store::is_remote(location) {
+            let directory = self.state_dir.unwrap_or(Path::new("."));
+            return Ok((Inventory::in_directory(directory), location.trim_end_matches('/').to_owned()));
+        }
+        let path = std::path::absolute(location)?;
+        Ok(match self.state_dir {
+            Some(directory) => (Inventory::in_directory(directory), path.components().as_path().display().to_string()),
+            None => Inventory::beside(&path),
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #![expect(clippy::unwrap_used, reason = "tests")]
+
+    use super::*;
+
+    #[tokio::test]
+    async fn a_lost_repository_is_created_again_only_if_the_operator_accepts_the_loss() {
+        for (state_dir, removed) in [(None, "volume/repository"), (Some("state"), "volume")] {
+            let root = tempfile::tempdir().unwrap();
+            let (path, state_dir) = (root.path().join("volume/repository"), state_dir.map(|it| root.path().join(it)));
+            let record = RepositoryRecord { state_dir: state_dir.as_deref(), accept_lost: None };
+            let location = path.to_str().unwrap();
+            record.open_or_create(&format!("{location}/"), None).await.unwrap();
+            std::fs::remove_dir_all(root.path().join(removed)).unwrap();
+            assert!(matches!(record.open_or_create(location, None).await, Err(RepositoryFault::Lost(_))));
+            assert!(!path.exists());
+            RepositoryRecord { accept_lost: Some("repository"), ..record }
+                .open_or_create(location, None)
+                .await
+                .unwrap();
+            record.open_or_create(location, None).await.unwrap();
+        }
+    }
+}

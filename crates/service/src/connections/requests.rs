@@ -1,0 +1,99 @@
+//! Middleware that records the requests of each connection, and refuses subscriptions that would use reserved capacity.
+
+use std::pin::Pin;
+use std::task::{Context, Poll};
+use std::time::Duration;
+
+use axum::http::{HeaderValue, Request, Response, header};
+use axum::middleware::Next;
+use axum::response::IntoResponse;
+use http_body::{Body, Frame, SizeHint};
+use proto::{Problem, ProblemKind};
+use rest::HttpFailure;
+use seams::BoxFuture;
+use tonic::Status;
+use tonic::body::Body as GrpcBody;
+use tower::Service;
+
+use super::Caller;
+use super::table::RequestPermit;
+
+/// For HTTP, where a subscription is a response with server-sent events.
+pub(crate) async fn track_http(request: axum::extract::Request, next: Next) -> axum::response::Response {
+    let Some(permit) = begin(&request) else { return next.run(request).await };
+    let response = next.run(request).await;
+    let is_subscription = response.headers().get(header::CONTENT_TYPE).is_some_and(|it| it == "text/event-stream");
+    match admit(permit, is_subscription) {
+        Ok(permit) => response.map(|body| axum::body::Body::new(TrackedBody { body, _permit: permit })),
+        Err(problem) => {
+            ([(header::CONNECTION, HeaderValue::from_static("close"))], HttpFailure::from(problem)).into_response()
+        }
+    }
+}
+
+/// For gRPC, where a subscription is a method whose name begins with `Watch`.
+#[derive(Debug, Clone)]
+pub struct TrackCalls<S>(pub S);
+
+impl<S> Service<Request<GrpcBody>> for TrackCalls<S>
+where
+    S: Service<Request<GrpcBody>, Response = Response<GrpcBody>, Future: Send + 'static>,
+{
+    type Response = Response<GrpcBody>;
+    type Error = S::Error;
+    type Future = BoxFuture<'static, Result<Response<GrpcBody>, S::Error>>;
+
+    fn poll_ready(&mut self, context: &mut Context<'_>) -> Poll<Result<(), S::Error>> {
+        self.0.poll_ready(context)
+    }
+
+    fn call(&mut self, request: Request<GrpcBody>) -> Self::Future {
+        let Some(permit) = begin(&request) else { return Box::pin(self.0.call(request)) };
+        let permit = match admit(permit, request.uri().path().contains("/Watch")) {
+            Ok(permit) => permit,
+            Err(problem) => return Box::pin(async move { Ok(Status::from(problem).into_http()) }),
+        };
+        let response = self.0.call(request);
+        Box::pin(async move { Ok(response.await?.map(|body| GrpcBody::new(TrackedBody { body, _permit: permit }))) })
+    }
+}
+
+fn begin<B>(request: &Request<B>) -> Option<RequestPermit> {
+    request.extensions().get::<Caller>().map(|caller| caller.connection.begin_request())
+}
+
+fn admit(permit: RequestPermit, is_subscription: bool) -> Result<RequestPermit, Problem> {
+    if !is_subscription {
+        return Ok(permit);
+    }
+    permit.into_subscription().ok_or_else(|| {
+        let message = "too many subscriptions are open: close unused streams, or subscribe at another endpoint";
+        Problem::new(ProblemKind::Overloaded, message).after(Duration::from_secs(1))
+    })
+}
+
+/// A request is in flight until its response body is dropped.
+struct TrackedBody<B> {
+    body: B,
+    _permit: RequestPermit,
+}
+
+impl<B: Body + Unpin> Body for TrackedBody<B> {
+    type Data = B::Data;
+    type Error = B::Error;
+
+    fn poll_frame(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+    ) -> Poll<Option<Result<Frame<B::Data>, B::Error>>> {
+        Pin::new(&mut self.body).poll_frame(context)
+    }
+
+    fn is_end_stream(&self) -> bool {
+        self.body.is_end_stream()
+    }
+
+    fn size_hint(&self) -> SizeHint {
+        self.body.size_hint()
+    }
+}

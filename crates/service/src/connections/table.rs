@@ -1,0 +1,230 @@
+//! The open connections of one server, and the rules by which they share its capacity.
+
+use std::collections::BTreeMap;
+use std::net::IpAddr;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::task::Context;
+use std::time::Duration;
+
+use futures::task::AtomicWaker;
+use tokio::time::Instant;
+
+use crate::health::IncidentCounter;
+
+/// A server's limit of connections, divided by this, is the limit of one address, so that none can lock out the others.
+const ADDRESS_SHARE: usize = 2;
+/// Each limit, divided by this, is reserved for connections without subscriptions.
+const RESERVED_SHARE: usize = 4;
+/// Subscriptions on one HTTP/2 connection, such as a proxy's. Its other streams remain available for calls.
+pub const SUBSCRIPTIONS_PER_CONNECTION_MAX: u32 = 1_000;
+/// How long a new connection is safe from eviction: enough for a TLS handshake between continents.
+const HANDSHAKE_GRACE: Duration = Duration::from_secs(1);
+/// How long a connection is safe from eviction after a response, whose last bytes may still be buffered.
+const RESPONSE_GRACE: Duration = Duration::from_millis(100);
+
+pub(crate) static REFUSED_CONNECTIONS: IncidentCounter = IncidentCounter::new();
+pub(crate) static EVICTED_CONNECTIONS: IncidentCounter = IncidentCounter::new();
+pub(crate) static REFUSED_SUBSCRIPTIONS: IncidentCounter = IncidentCounter::new();
+
+#[derive(Debug)]
+pub(crate) struct ConnectionTable {
+    connections_max: usize,
+    address_max: usize,
+    open: Mutex<OpenConnections>,
+}
+
+#[derive(Debug, Default)]
+struct OpenConnections {
+    next_id: u64,
+    by_id: BTreeMap<u64, ConnectionUsage>,
+}
+
+#[derive(Debug)]
+struct ConnectionUsage {
+    address: IpAddr,
+    /// Requests in flight, including subscriptions.
+    requests: u32,
+    subscriptions: u32,
+    evictable_from: Instant,
+    close_signal: Arc<CloseSignal>,
+}
+
+/// A connection that leaves the table is closed.
+impl Drop for ConnectionUsage {
+    fn drop(&mut self) {
+        self.close_signal.is_closed.store(true, Ordering::Release);
+        self.close_signal.waker.wake();
+    }
+}
+
+#[derive(Debug, Default)]
+struct CloseSignal {
+    is_closed: AtomicBool,
+    waker: AtomicWaker,
+}
+
+impl ConnectionTable {
+    pub(super) fn new(connections_max: usize) -> Arc<Self> {
+        Arc::new(Self { connections_max, address_max: connections_max.div_ceil(ADDRESS_SHARE), open: Mutex::default() })
+    }
+
+    /// Adds a connection. At a limit, it replaces the connection that has been idle longest, or is refused if all are busy.
+    pub(super) fn admit(self: &Arc<Self>, address: IpAddr) -> Option<ConnectionPermit> {
+        let (mut open, now) = (self.open(), Instant::now());
+        let is_address_full = open.by_id.values().filter(|usage| usage.address == address).count() >= self.address_max;
+        if is_address_full || open.by_id.len() >= self.connections_max {
+            let idle = open.by_id.iter().filter(|(_, usage)| {
+                usage.requests == 0 && usage.evictable_from <= now && (usage.address == address || !is_address_full)
+            });
+            let Some((&id, _)) = idle.min_by_key(|(_, usage)| usage.evictable_from) else {
+                REFUSED_CONNECTIONS.record();
+                return None;
+            };
+            open.by_id.remove(&id);
+            EVICTED_CONNECTIONS.record();
+        }
+        let (id, close_signal) = (open.next_id, Arc::default());
+        open.next_id += 1;
+        let usage = ConnectionUsage {
+            address,
+            requests: 0,
+            subscriptions: 0,
+            evictable_from: now + HANDSHAKE_GRACE,
+            close_signal: Arc::clone(&close_signal),
+        };
+        open.by_id.insert(id, usage);
+        Some(ConnectionPermit { address, handle: ConnectionHandle { table: Arc::clone(self), id }, close_signal })
+    }
+
+    /// Closes every connection, whether or not its peer is reading.
+    pub(crate) fn close_all(&self) {
+        self.open().by_id.clear();
+    }
+
+    fn has_room_for_subscriber(&self, open: &OpenConnections, address: IpAddr) -> bool {
+        let unreserved = |limit: usize| limit - limit.div_ceil(RESERVED_SHARE);
+        let subscribers = || open.by_id.values().filter(|usage| usage.subscriptions > 0);
+        subscribers().count() < unreserved(self.connections_max)
+            && subscribers().filter(|usage| usage.address == address).count() < unreserved(self.address_max)
+    }
+
+    fn open(&self) -> MutexGuard<'_, OpenConnections> {
+        self.open.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+/// Counts one connection until dropped.
+#[derive(Debug)]
+pub(super) struct ConnectionPermit {
+    pub(super) address: IpAddr,
+    pub(super) handle: ConnectionHandle,
+    close_signal: Arc<CloseSignal>,
+}
+
+impl ConnectionPermit {
+    /// Whether the server has closed the connection. If not, the task is woken when it does.
+    pub(super) fn poll_closed(&self, context: &Context<'_>) -> bool {
+        self.close_signal.waker.register(context.waker());
+        self.close_signal.is_closed.load(Ordering::Acquire)
+    }
+}
+
+impl Drop for ConnectionPermit {
+    fn drop(&mut self) {
+        self.handle.table.open().by_id.remove(&self.handle.id);
+    }
+}
+
+/// Refers to a connection, which may have been closed.
+#[derive(Debug, Clone)]
+pub(super) struct ConnectionHandle {
+    table: Arc<ConnectionTable>,
+    id: u64,
+}
+
+impl ConnectionHandle {
+    pub(super) fn begin_request(&self) -> RequestPermit {
+        self.table.open().by_id.entry(self.id).and_modify(|usage| usage.requests += 1);
+        RequestPermit { connection: self.clone(), is_subscription: false }
+    }
+}
+
+/// Protects a connection from eviction until dropped.
+#[derive(Debug)]
+pub(super) struct RequestPermit {
+    connection: ConnectionHandle,
+    is_subscription: bool,
+}
+
+impl RequestPermit {
+    /// Counts the request as a subscription; `None` if that would use reserved capacity.
+    pub(super) fn into_subscription(mut self) -> Option<Self> {
+        let ConnectionHandle { table, id } = &self.connection;
+        let mut open = table.open();
+        self.is_subscription = open.by_id.get(id).is_some_and(|usage| match usage.subscriptions {
+            0 => table.has_room_for_subscriber(&open, usage.address),
+            count => count < SUBSCRIPTIONS_PER_CONNECTION_MAX,
+        });
+        if self.is_subscription {
+            open.by_id.entry(*id).and_modify(|usage| usage.subscriptions += 1);
+        } else {
+            REFUSED_SUBSCRIPTIONS.record();
+        }
+        drop(open);
+        self.is_subscription.then_some(self)
+    }
+}
+
+impl Drop for RequestPermit {
+    fn drop(&mut self) {
+        if let Some(usage) = self.connection.table.open().by_id.get_mut(&self.connection.id) {
+            usage.requests -= 1;
+            usage.subscriptions -= u32::from(self.is_subscription);
+            usage.evictable_from = Instant::now() + RESPONSE_GRACE;
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #![expect(clippy::unwrap_used, reason = "tests")]
+
+    use super::*;
+
+    fn address(last: u8) -> IpAddr {
+        [127, 0, 0, last].into()
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn subscribers_leave_connections_for_calls_from_every_address() {
+        let table = ConnectionTable::new(16);
+        let subscribe = |host| {
+            let connection = table.admit(address(host)).unwrap();
+            Some((connection.handle.begin_request().into_subscription()?, connection))
+        };
+        let mut subscribers = [1, 2, 3].map(|host| (0..20).filter_map(|_| subscribe(host)).collect::<Vec<_>>());
+        assert_eq!(subscribers.each_ref().map(Vec::len), [6, 6, 0]);
+        subscribers[0].pop();
+        assert!(subscribe(3).is_some());
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn subscriptions_on_one_connection_are_limited() {
+        let connection = ConnectionTable::new(16).admit(address(1)).unwrap();
+        let held: Vec<_> = (0..2_000).filter_map(|_| connection.handle.begin_request().into_subscription()).collect();
+        assert_eq!(u32::try_from(held.len()).unwrap(), SUBSCRIPTIONS_PER_CONNECTION_MAX);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_new_connection_replaces_an_idle_one_but_never_a_busy_one() {
+        let table = ConnectionTable::new(4);
+        let connections = [2, 1, 1].map(|host| table.admit(address(host)).unwrap());
+        let _busy = connections[1].handle.begin_request();
+        assert!(table.admit(address(1)).is_none());
+        tokio::time::advance(HANDSHAKE_GRACE).await;
+        assert!(table.admit(address(1)).is_some());
+        let context = Context::from_waker(std::task::Waker::noop());
+        assert_eq!(connections.each_ref().map(|it| it.poll_closed(&context)), [false, false, true]);
+    }
+}

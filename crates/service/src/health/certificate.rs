@@ -1,0 +1,40 @@
+//! The conditions of a process's certificate chain.
+
+use std::time::{Duration, SystemTime};
+
+use super::HealthReport;
+
+/// How long before the expiry the warning is raised.
+const WARNING_PERIOD: Duration = Duration::from_secs(14 * 86_400);
+
+/// `expiry` is `None` without TLS. `authority` is the subject of a CA that expires before the process's own certificate.
+pub(super) fn check(report: &mut HealthReport, expiry: Option<SystemTime>, authority: Option<&str>, now: SystemTime) {
+    let describe = |verb: &str, expiry: SystemTime| {
+        let time = humantime::format_rfc3339_seconds(expiry);
+        let problem = match authority {
+            Some(subject) => format!("the CA certificate \"{subject}\" {verb} at {time}. Renew or replace the CA"),
+            None => format!("the TLS certificate {verb} at {time}. Issue a new one (`seriatim cert issue`)"),
+        };
+        format!("{problem}; the files are reloaded without a restart")
+    };
+    report.not_ready("certificate_expired", expiry.filter(|at| *at < now).map(|at| describe("expired", at)));
+    let upcoming = expiry.filter(|at| (now..now + WARNING_PERIOD).contains(at));
+    report.warning("certificate_expiring", upcoming.map(|at| describe("expires", at)));
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_certificate_warns_before_it_fails_readiness() {
+        let day = |number: u64| SystemTime::UNIX_EPOCH + Duration::from_secs(number * 86_400);
+        for (today, expected) in [(85, &[][..]), (87, &["certificate_expiring"]), (101, &["certificate_expired"])] {
+            let mut report = HealthReport::default();
+            check(&mut report, Some(day(100)), Some("CN=root"), day(today));
+            assert_eq!(report.active().map(|condition| condition.name).collect::<Vec<_>>(), expected);
+            assert!(report.active().all(|condition| condition.message.contains("CN=root")));
+            assert_eq!(report.is_ready(), today < 100);
+        }
+    }
+}

@@ -1,0 +1,185 @@
+//! Checks that a process can write to its directories.
+//!
+//! Free space alone does not reveal a quota, exhausted inodes, a read-only remount or a hung device. So a background thread
+//! also writes and syncs a small unnamed file. Health checks only read the thread's latest result, and never touch the disk.
+
+use std::collections::BTreeSet;
+use std::io::{self, ErrorKind, Write};
+use std::os::unix::fs::MetadataExt;
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::{Duration, Instant};
+
+use super::HealthReport;
+
+const PROBE_INTERVAL: Duration = Duration::from_secs(2);
+/// A disk counts as hung if one probe takes longer than this.
+const PROBE_TIMEOUT: Duration = Duration::from_secs(15);
+/// One block, so that no file system stores the content in the inode.
+const PROBE_BYTES: usize = 4_096;
+/// With less free space, a single bundle or database commit may not fit.
+const FULL_BYTES: u64 = 1 << 20;
+/// Space is low if less than this many bytes, and less than one `LOW_SHARE`th of the file system, are free.
+const LOW_BYTES: u64 = 1 << 30;
+const LOW_SHARE: u64 = 20;
+
+/// The space of a file system, in bytes.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct DiskSpace {
+    pub(crate) available: u64,
+    pub(crate) capacity: u64,
+}
+
+impl DiskSpace {
+    /// `None` if the file system reports no size, as some network file systems do.
+    fn read(directory: &Path) -> Option<Self> {
+        let found = rustix::fs::statvfs(directory).ok().filter(|found| found.f_blocks > 0)?;
+        let bytes = |blocks: u64| blocks.saturating_mul(found.f_frsize);
+        Some(Self { available: bytes(found.f_bavail), capacity: bytes(found.f_blocks) })
+    }
+}
+
+/// The latest findings about a directory. Empty until a directory is watched.
+#[derive(Debug, Default)]
+pub(super) struct DiskProbe(Mutex<DiskFindings>);
+
+#[derive(Debug, Default)]
+struct DiskFindings {
+    /// Of the file system with the least free space.
+    space: Option<DiskSpace>,
+    full: Option<String>,
+    low: Option<String>,
+    unwritable: Option<String>,
+    /// The probe in flight.
+    running: Option<(PathBuf, Instant)>,
+}
+
+impl DiskProbe {
+    /// Probes until the last reference is dropped.
+    pub(super) fn watch(self: &Arc<Self>, directory: &Path, subdirectories: &'static [&str]) -> io::Result<()> {
+        // a process that starts on a full disk must not be ready until the first probe finishes
+        let space = DiskSpace::read(directory);
+        self.findings().record(directory, space, Ok(()));
+        let (probe, directory) = (Arc::downgrade(self), directory.to_owned());
+        let run = move || {
+            while probe.upgrade().map(|probe| probe.run_once(&directory, subdirectories)).is_some() {
+                std::thread::sleep(PROBE_INTERVAL);
+            }
+        };
+        std::thread::Builder::new().name("disk-probe".to_owned()).spawn(run).map(drop)
+    }
+
+    pub(super) fn space(&self) -> Option<DiskSpace> {
+        self.findings().space
+    }
+
+    pub(super) fn check(&self, report: &mut HealthReport, now: Instant) {
+        let findings = self.findings();
+        let hung = findings.running.as_ref().filter(|(_, since)| now.duration_since(*since) > PROBE_TIMEOUT);
+        let hung = hung.map(|(directory, _)| {
+            format!("a write to {} has not finished within {PROBE_TIMEOUT:?}. Check the disk", directory.display())
+        });
+        report.not_ready("disk_full", findings.full.clone());
+        report.not_ready("disk_unwritable", hung.or_else(|| findings.unwritable.clone()));
+        report.warning("disk_low", findings.low.clone());
+    }
+
+    fn run_once(&self, root: &Path, subdirectories: &[&str]) {
+        let (mut findings, mut devices) = (DiskFindings::default(), BTreeSet::new());
+        for directory in std::iter::once(root.to_owned()).chain(subdirectories.iter().map(|name| root.join(name))) {
+            self.findings().running = Some((directory.clone(), Instant::now()));
+            let written = write_test_file(&directory, &mut devices);
+            if directory == root || directory.exists() {
+                findings.record(&directory, DiskSpace::read(&directory), written);
+            }
+        }
+        *self.findings() = findings;
+    }
+
+    fn findings(&self) -> MutexGuard<'_, DiskFindings> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl DiskFindings {
+    fn record(&mut self, directory: &Path, space: Option<DiskSpace>, written: io::Result<()>) {
+        self.space = self.space.into_iter().chain(space).min_by_key(|space| space.available);
+        let directory = directory.display();
+        let shortage =
+            |state: &str| format!("the disk of {directory} is {state}. Free some space or enlarge the volume");
+        let (finding, message) = match (written, space) {
+            (Err(error), _) if matches!(error.kind(), ErrorKind::StorageFull | ErrorKind::QuotaExceeded) => {
+                (&mut self.full, shortage("full"))
+            }
+            (Err(error), _) => (
+                &mut self.unwritable,
+                format!("{directory} cannot be written: {error}. Check the disk, the mount and the permissions"),
+            ),
+            (Ok(()), Some(space)) if space.available < FULL_BYTES => (&mut self.full, shortage("full")),
+            (Ok(()), Some(space)) if space.available < LOW_BYTES.min(space.capacity / LOW_SHARE) => {
+                (&mut self.low, shortage(&format!("nearly full ({} MiB free)", space.available >> 20)))
+            }
+            (Ok(()), _) => return,
+        };
+        finding.get_or_insert(message);
+    }
+}
+
+/// Syncs only once per device. The file has no name, so a crash leaves nothing behind.
+fn write_test_file(directory: &Path, synced_devices: &mut BTreeSet<u64>) -> io::Result<()> {
+    let mut file = tempfile::tempfile_in(directory)?;
+    if synced_devices.insert(file.metadata()?.dev()) {
+        file.write_all(&[1; PROBE_BYTES])?;
+        file.sync_data()?;
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    #![expect(clippy::unwrap_used, reason = "tests")]
+
+    use super::*;
+
+    fn active(probe: &DiskProbe, now: Instant) -> Vec<&'static str> {
+        let mut report = HealthReport::default();
+        probe.check(&mut report, now);
+        report.active().map(|condition| condition.name).collect()
+    }
+
+    #[test]
+    fn free_space_and_write_errors_raise_conditions() {
+        for (available, error, expected) in [
+            (1 << 31, None, &[][..]),
+            (1 << 29, None, &["disk_low"]),
+            (1 << 19, None, &["disk_full"]),
+            (1 << 31, Some(ErrorKind::QuotaExceeded), &["disk_full"]),
+            (1 << 31, Some(ErrorKind::StorageFull), &["disk_full"]),
+            (1 << 31, Some(ErrorKind::ReadOnlyFilesystem), &["disk_unwritable"]),
+        ] {
+            let (probe, space) = (DiskProbe::default(), DiskSpace { available, capacity: 1 << 40 });
+            probe.findings().record(Path::new("data"), Some(space), error.map_or(Ok(()), |kind| Err(kind.into())));
+            assert_eq!(active(&probe, Instant::now()), expected, "{available} {error:?}");
+        }
+    }
+
+    #[test]
+    fn a_hung_write_fails_readiness() {
+        let (probe, since) = (DiskProbe::default(), Instant::now());
+        probe.findings().running = Some(("data".into(), since));
+        assert!(active(&probe, since + PROBE_TIMEOUT).is_empty());
+        assert_eq!(active(&probe, since + PROBE_TIMEOUT * 2), ["disk_unwritable"]);
+    }
+
+    #[test]
+    fn a_missing_directory_is_unwritable_until_it_returns() {
+        let (probe, parent) = (DiskProbe::default(), tempfile::tempdir().unwrap());
+        let directory = parent.path().join("data");
+        probe.run_once(&directory, &["optional"]);
+        assert_eq!(active(&probe, Instant::now()), ["disk_unwritable"]);
+        std::fs::create_dir(&directory).unwrap();
+        probe.run_once(&directory, &["optional"]);
+        assert!(!active(&probe, Instant::now()).contains(&"disk_unwritable"));
+        assert_eq!(directory.read_dir().unwrap().count(), 0);
+    }
+}

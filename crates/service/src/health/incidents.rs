@@ -1,0 +1,34 @@
+//! Counts events that raise a warning for a while, such as a dropped log line.
+
+use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::time::{Duration, Instant};
+
+/// How long the warning stays active: longer than a usual scrape interval.
+const RECENT: Duration = Duration::from_secs(60);
+
+/// The number of events, and the time of the latest.
+#[derive(Debug)]
+pub(crate) struct IncidentCounter(Mutex<(u64, Option<Instant>)>);
+
+impl IncidentCounter {
+    pub(crate) const fn new() -> Self {
+        Self(Mutex::new((0, None)))
+    }
+
+    pub(crate) fn record(&self) {
+        let mut state = self.state();
+        *state = (state.0 + 1, Some(Instant::now()));
+    }
+
+    pub(crate) fn total(&self) -> u64 {
+        self.state().0
+    }
+
+    pub(crate) fn is_recent(&self) -> bool {
+        self.state().1.is_some_and(|latest| latest.elapsed() < RECENT)
+    }
+
+    fn state(&self) -> MutexGuard<'_, (u64, Option<Instant>)> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}

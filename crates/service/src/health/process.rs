@@ -1,0 +1,67 @@
+//! The conditions that every role has.
+
+use std::io;
+use std::path::Path;
+use std::sync::Arc;
+use std::time::{Instant, SystemTime};
+
+use tls::Identity;
+
+use super::disk::DiskProbe;
+use super::{DiskSpace, HealthReport, certificate};
+use crate::connections::{REFUSED_CONNECTIONS, REFUSED_SUBSCRIPTIONS};
+use crate::telemetry::dropped_lines;
+
+/// Checks a process's certificate chain, disk, log output and connection limits. Clones share their state.
+#[derive(Debug, Clone, Default)]
+pub struct ProcessHealth {
+    identity: Option<Identity>,
+    disk: Arc<DiskProbe>,
+}
+
+impl ProcessHealth {
+    /// `identity` secures the process's connections.
+    #[must_use]
+    pub fn new(identity: Option<Identity>) -> Self {
+        Self { identity, disk: Arc::default() }
+    }
+
+    /// Starts checking that a directory can be written, and those of the named subdirectories that exist, which may be on
+    /// other volumes. Call it at most once.
+    ///
+    /// # Errors
+    /// If no thread can be started.
+    pub fn watch_directory(&self, directory: &Path, subdirectories: &'static [&str]) -> io::Result<()> {
+        self.disk.watch(directory, subdirectories)
+    }
+
+    /// The current conditions, to which a role adds its own.
+    #[must_use]
+    pub fn report(&self) -> HealthReport {
+        let mut report = HealthReport::default();
+        let authority = self.identity().and_then(Identity::expiring_authority);
+        let expiry = self.identity().and_then(Identity::expires);
+        certificate::check(&mut report, expiry, authority.as_deref(), SystemTime::now());
+        self.disk.check(&mut report, Instant::now());
+        let dropped = dropped_lines().is_recent().then(|| {
+            let total = dropped_lines().total();
+            format!("log lines were dropped ({total} so far) because standard error does not accept them. Check the log collector")
+        });
+        report.warning("log_lines_dropped", dropped);
+        let refused = (REFUSED_CONNECTIONS.is_recent() || REFUSED_SUBSCRIPTIONS.is_recent()).then(|| {
+            "connections or subscriptions were refused because too many are open. Close unused ones, or raise the limit of open \
+             files"
+                .to_owned()
+        });
+        report.warning("connection_limit", refused);
+        report
+    }
+
+    pub(crate) const fn identity(&self) -> Option<&Identity> {
+        self.identity.as_ref()
+    }
+
+    pub(crate) fn disk_space(&self) -> Option<DiskSpace> {
+        self.disk.space()
+    }
+}

@@ -1,0 +1,88 @@
+//! The result of all health checks of a process at one point in time.
+
+use serde::Serialize;
+
+/// The effect of a condition.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Severity {
+    /// The process can serve, but needs an operator's attention.
+    Warning,
+    /// The process cannot serve. Its readiness probe fails; its liveness and startup probes are not affected.
+    NotReady,
+}
+
+impl Severity {
+    pub(crate) const fn name(self) -> &'static str {
+        match self {
+            Self::Warning => "warning",
+            Self::NotReady => "not_ready",
+        }
+    }
+}
+
+/// An active condition.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
+pub struct Condition<'a> {
+    /// A stable identifier in snake case, used as a metric label.
+    pub name: &'static str,
+    /// Its effect on readiness.
+    pub severity: Severity,
+    /// The cause and the remedy. It is served without authentication, so it must not contain ledger data.
+    pub message: &'a str,
+}
+
+/// All conditions that were checked, active or not.
+#[derive(Debug, Clone, Default)]
+pub struct HealthReport(Vec<(&'static str, Severity, Option<String>)>);
+
+impl HealthReport {
+    /// Adds a condition that fails readiness. It is active if there is a message.
+    pub fn not_ready(&mut self, name: &'static str, message: Option<String>) {
+        self.0.push((name, Severity::NotReady, message));
+    }
+
+    /// Adds a condition that only warns. It is active if there is a message.
+    pub fn warning(&mut self, name: &'static str, message: Option<String>) {
+        self.0.push((name, Severity::Warning, message));
+    }
+
+    /// The active conditions, in the order in which they were added.
+    pub fn active(&self) -> impl Iterator<Item = Condition<'_>> {
+        self.0.iter().filter_map(|(name, severity, message)| {
+            Some(Condition { name, severity: *severity, message: message.as_deref()? })
+        })
+    }
+
+    /// The active conditions that fail readiness.
+    pub fn blocking(&self) -> impl Iterator<Item = Condition<'_>> {
+        self.active().filter(|condition| condition.severity == Severity::NotReady)
+    }
+
+    /// Whether the process can serve.
+    #[must_use]
+    pub fn is_ready(&self) -> bool {
+        self.blocking().next().is_none()
+    }
+
+    /// Every checked condition, and whether it is active.
+    pub(crate) fn checked(&self) -> impl Iterator<Item = (&'static str, Severity, bool)> {
+        self.0.iter().map(|(name, severity, message)| (*name, *severity, message.is_some()))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_an_active_not_ready_condition_fails_readiness() {
+        let mut report = HealthReport::default();
+        report.not_ready("inactive", None);
+        report.warning("warned", Some("look".to_owned()));
+        assert!(report.is_ready());
+        report.not_ready("broken", Some("fix".to_owned()));
+        assert!(!report.is_ready());
+        assert_eq!(report.active().map(|condition| condition.name).collect::<Vec<_>>(), ["warned", "broken"]);
+    }
+}

@@ -1,0 +1,157 @@
+//! Stops a process from silently replacing state that cannot be rebuilt, such as a key or a database
+//! (docs/runbooks/lost-state.md).
+//!
+//! Before it creates anything, a role lists what it is known to have had and no longer finds, and calls [`refuse_unless_accepted`].
+//! It knows from its other files, or from an [`Inventory`].
+
+use std::collections::BTreeSet;
+use std::io::{self, ErrorKind};
+use std::path::{Path, PathBuf};
+
+use crate::settings::unquoted;
+
+/// The name of an inventory's file.
+pub const INVENTORY_FILE: &str = "seriatim-inventory.txt";
+const INVENTORY_HEADER: &str = "# Seriatim has used the state listed here, and refuses to start without it.\n";
+
+/// State that a process has used before, and that is missing now.
+#[derive(Debug, Clone)]
+pub struct LostState {
+    /// The value of `--accept-lost` that permits a start without it.
+    pub name: &'static str,
+    /// What is missing and where, such as `the key file data/node.key`.
+    pub description: String,
+    /// What a start without it means, as a sentence without the full stop.
+    pub consequence: &'static str,
+}
+
+/// The reason why a process does not start, with the remedies.
+#[derive(Debug, thiserror::Error)]
+#[error("{0}")]
+pub struct LostStateFault(String);
+
+/// `accepted` is the value of `--accept-lost`: names separated by commas.
+///
+/// # Errors
+/// If any loss is not accepted. The message names all such losses.
+pub fn refuse_unless_accepted(lost: &[LostState], accepted: Option<&str>) -> Result<(), LostStateFault> {
+    let accepted = unquoted(accepted.unwrap_or_default()).split(',').map(str::trim);
+    let accepted: BTreeSet<&str> = accepted.filter(|name| !name.is_empty()).collect();
+    let needed: BTreeSet<&str> = lost.iter().map(|state| state.name).collect();
+    if !needed.is_subset(&accepted) {
+        let refused = || lost.iter().filter(|state| !accepted.contains(state.name));
+        let missing = Vec::from_iter(refused().map(|state| state.description.as_str())).join("; ");
+        let consequences = Vec::from_iter(BTreeSet::from_iter(refused().map(|state| state.consequence))).join(". ");
+        let names = Vec::from_iter(needed).join(",");
+        return Err(LostStateFault(format!(
+            "state that was in use before is missing: {missing}. Check the path and that the volume is mounted, or restore it \
+             from a backup. To continue without it, run once with `--accept-lost {names}`. {consequences}"
+        )));
+    }
+    for LostState { description, consequence, .. } in lost {
+        tracing::warn!("starting without {description}, as --accept-lost permits. {consequence}");
+    }
+    for name in accepted.difference(&needed) {
+        tracing::warn!("--accept-lost {name} matches nothing that is missing. Remove it, or it may hide a later loss");
+    }
+    Ok(())
+}
+
+/// A text file that lists state which has been in use, one entry per line. Several processes may share it.
+#[derive(Debug, Clone)]
+pub struct Inventory(PathBuf);
+
+impl Inventory {
+    /// The inventory in a directory. Neither has to exist yet.
+    #[must_use]
+    pub fn in_directory(directory: &Path) -> Self {
+        Self(directory.join(INVENTORY_FILE))
+    }
+
+    /// The inventory in the directory that contains `path`, and the entry that stands for `path` in it.
+    #[must_use]
+    pub fn beside(path: &Path) -> (Self, String) {
+        let name = path.file_name().unwrap_or_default().to_string_lossy().into_owned();
+        (Self(path.with_file_name(INVENTORY_FILE)), name)
+    }
+
+    /// The recorded entries; none if there is no inventory yet.
+    ///
+    /// # Errors
+    /// If the file exists and cannot be read.
+    pub fn entries(&self) -> io::Result<BTreeSet<String>> {
+        match seams::files::read_text(&self.0) {
+            Ok(text) => Ok(parse(&text)),
+            Err(error) if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory) => Ok(BTreeSet::new()),
+            Err(error) => Err(self.with_path(&error)),
+        }
+    }
+
+    /// Adds an entry. Call it after the state is durable, so that a crash in between does not look like a loss.
+    ///
+    /// # Errors
+    /// As [`Self::update`].
+    pub fn record(&self, entry: &str) -> io::Result<()> {
+        self.update(|entries| entries.extend([entry.to_owned()]))
+    }
+
+    /// Changes the entries atomically and durably. Writes nothing if they stay the same.
+    ///
+    /// # Errors
+    /// If the file cannot be read or written.
+    pub fn update(&self, change: impl Fn(&mut BTreeSet<String>)) -> io::Result<()> {
+        let changed = |mut entries| {
+            change(&mut entries);
+            entries
+        };
+        let current = self.entries()?;
+        if changed(current.clone()) == current {
+            return Ok(());
+        }
+        let rewrite = |old: &[u8]| {
+            let entries = changed(parse(&String::from_utf8_lossy(old)));
+            Ok(entries.iter().fold(INVENTORY_HEADER.to_owned(), |text, entry| text + entry + "\n").into_bytes())
+        };
+        let created = self.0.parent().map_or(Ok(()), std::fs::create_dir_all);
+        created.and_then(|()| seams::files::edit(&self.0, 0o644, rewrite)).map_err(|error| self.with_path(&error))
+    }
+
+    fn with_path(&self, error: &io::Error) -> io::Error {
+        io::Error::new(error.kind(), format!("{}: {error}", self.0.display()))
+    }
+}
+
+fn parse(text: &str) -> BTreeSet<String> {
+    text.lines().filter(|line| !line.is_empty() && !line.starts_with("# ")).map(str::to_owned).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    #![expect(clippy::unwrap_used, reason = "tests")]
+
+    use super::*;
+
+    #[test]
+    fn every_loss_must_be_accepted_by_name() {
+        let lost =
+            ["keys", "tokens"].map(|name| LostState { name, description: format!("the {name}"), consequence: "" });
+        for accepted in [None, Some(""), Some("keys"), Some("true")] {
+            let refusal = refuse_unless_accepted(&lost, accepted).unwrap_err().to_string();
+            assert!(refusal.contains("the tokens") && refusal.contains("--accept-lost keys,tokens"), "{refusal}");
+        }
+        refuse_unless_accepted(&lost, Some("tokens, keys")).unwrap();
+        refuse_unless_accepted(&[], None).unwrap();
+    }
+
+    #[test]
+    fn concurrent_writers_keep_each_others_entries() {
+        let directory = tempfile::tempdir().unwrap();
+        let inventory = &Inventory::in_directory(&directory.path().join("new"));
+        std::thread::scope(|scope| {
+            for number in 0..8 {
+                scope.spawn(move || inventory.record(&format!("{number}.key")).unwrap());
+            }
+        });
+        assert_eq!(inventory.entries().unwrap().len(), 8);
+    }
+}

@@ -1,0 +1,96 @@
+//! A bounded queue between the threads that log and the log's output, so that a stalled log collector blocks nothing.
+
+use std::collections::VecDeque;
+use std::io::{self, Write};
+use std::sync::{Condvar, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use crate::health::IncidentCounter;
+
+/// Each write to a reference of the queue is one log line, which is queued or dropped as a whole.
+#[derive(Debug)]
+pub(super) struct LogQueue {
+    bytes_max: usize,
+    pending: Mutex<PendingLines>,
+    changed: Condvar,
+    pub(super) dropped: IncidentCounter,
+}
+
+#[derive(Debug)]
+struct PendingLines {
+    lines: VecDeque<Vec<u8>>,
+    /// Includes the line that is being written.
+    bytes: usize,
+}
+
+impl LogQueue {
+    pub(super) const fn new(bytes_max: usize) -> Self {
+        let pending = Mutex::new(PendingLines { lines: VecDeque::new(), bytes: 0 });
+        Self { bytes_max, pending, changed: Condvar::new(), dropped: IncidentCounter::new() }
+    }
+
+    /// Drops the oldest lines if the queue is full, because the newest ones explain why a process exits.
+    pub(super) fn push(&self, line: Vec<u8>) {
+        let mut pending = self.pending();
+        pending.bytes += line.len();
+        while pending.bytes > self.bytes_max
+            && let Some(oldest) = pending.lines.pop_front()
+        {
+            pending.bytes -= oldest.len();
+            self.dropped.record();
+        }
+        pending.lines.push_back(line);
+        self.changed.notify_all();
+    }
+
+    /// Waits for a line and writes it.
+    pub(super) fn write_next(&self, output: &mut impl Write) {
+        let pending = self.changed.wait_while(self.pending(), |pending| pending.lines.is_empty());
+        let line = pending.unwrap_or_else(PoisonError::into_inner).lines.pop_front().unwrap_or_default();
+        if output.write_all(&line).is_err() {
+            self.dropped.record();
+        }
+        self.pending().bytes -= line.len();
+        self.changed.notify_all();
+    }
+
+    pub(super) fn wait_until_written(&self, timeout: Duration) {
+        drop(self.changed.wait_timeout_while(self.pending(), timeout, |pending| pending.bytes > 0));
+    }
+
+    fn pending(&self) -> MutexGuard<'_, PendingLines> {
+        self.pending.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl Write for &LogQueue {
+    fn write(&mut self, line: &[u8]) -> io::Result<usize> {
+        self.push(line.to_vec());
+        Ok(line.len())
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_full_queue_drops_and_counts_its_oldest_lines() {
+        let (queue, mut output) = (LogQueue::new(6), Vec::new());
+        (0..10).for_each(|number| queue.push(format!("{number}\n").into_bytes()));
+        (0..3).for_each(|_| queue.write_next(&mut output));
+        assert_eq!((&output[..], queue.dropped.total(), queue.pending().bytes), (&b"7\n8\n9\n"[..], 7, 0));
+    }
+
+    #[test]
+    fn a_line_that_the_output_rejects_counts_as_dropped() {
+        let queue = LogQueue::new(6);
+        queue.push(b"1\n".to_vec());
+        queue.write_next(&mut [0_u8; 0].as_mut_slice());
+        assert_eq!(queue.dropped.total(), 1);
+    }
+}

@@ -1,0 +1,69 @@
+//! The node's list of health conditions (docs/health.md). To add one, add a line to [`Api::check_faults`].
+
+use service::health::{HealthMonitor, HealthReport, ProcessHealth};
+
+use super::Api;
+use super::status::Health;
+use crate::replica::Replica;
+
+impl Api {
+    /// The source of the node's readiness probe, health metrics and health log.
+    #[must_use]
+    pub fn health_monitor(&self) -> HealthMonitor {
+        let api = self.clone();
+        HealthMonitor::new(self.process_health().clone(), move |report| {
+            api.check_faults(report);
+            let state = api.cluster_state();
+            if let Some(name) = state.condition_name() {
+                report.not_ready(name, Some(state.to_string()));
+            }
+            let notices = api.replica().map(|replica| api.notices(replica)).unwrap_or_default();
+            // the notices may quote heads and keys, which only the status shows
+            let summary = "the node has warnings about its cluster: `seriatim admin status` shows them";
+            report.warning("cluster_warning", (!notices.is_empty()).then(|| summary.to_owned()));
+        })
+    }
+
+    /// The most important reason why the node is not ready, or [`Health::Ready`].
+    #[must_use]
+    pub fn health(&self) -> Health {
+        match (self.cluster_state(), self.faults().blocking().next()) {
+            (state @ (Health::Stopping | Health::Stopped(_)), _) | (state, None) => state,
+            (_, Some(condition)) => Health::Impaired(condition.name),
+        }
+    }
+
+    /// The warnings of the node's status.
+    pub(super) fn warnings(&self, replica: &Replica) -> Vec<String> {
+        let (node, mut warnings) = (self.info().node, self.notices(replica));
+        warnings.extend(self.faults().active().map(|condition| format!("node {node}: {}", condition.message)));
+        warnings
+    }
+
+    pub(crate) fn process_health(&self) -> &ProcessHealth {
+        &self.0.process_health
+    }
+
+    fn faults(&self) -> HealthReport {
+        let mut report = self.process_health().report();
+        self.check_faults(&mut report);
+        report
+    }
+
+    /// The conditions of this node besides its state in the cluster. The status shows the first that fails readiness as the
+    /// node's health, and every active one as a warning. None fails the liveness or the startup probe.
+    fn check_faults(&self, report: &mut HealthReport) {
+        let replica = self.replica().ok();
+        report.not_ready("replication_stalled", self.stall().map(|stall| stall.to_string()));
+        report.warning("wrong_key", replica.and_then(wrong_key));
+    }
+}
+
+fn wrong_key(replica: &Replica) -> Option<String> {
+    let registered = replica.state().configuration().nodes.get(&replica.id()).copied()?;
+    (registered != replica.party()).then(|| {
+        "the key file does not hold the key that the cluster has registered for this node, so its signatures are ignored. \
+         Restore the original key file, or replace the node"
+            .to_owned()
+    })
+}

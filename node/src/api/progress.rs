@@ -1,0 +1,190 @@
+//! Detects that this node no longer receives what the cluster commits, so that it fails readiness and ends its streams.
+//!
+//! Heartbeats do not prove that a quorum can store entries: a follower with a hung disk still answers them. So the node also
+//! checks that entries which it knows of get applied. Time is counted in samples, so that a pause of this process is not
+//! mistaken for a stall.
+
+use std::fmt;
+use std::time::Duration;
+
+use proto::{Problem, ProblemKind};
+use sequencer::Status;
+use tokio::sync::watch;
+use tokio::time::{sleep, timeout};
+
+use super::Api;
+use crate::replica::Replica;
+
+const SAMPLE_INTERVAL: Duration = Duration::from_millis(500);
+/// Consecutive samples without a leader after which streams end: longer than an election.
+const LEADERLESS_SAMPLES: u32 = 10;
+/// Consecutive samples with pending entries and no progress after which replication counts as stalled.
+const STALLED_SAMPLES: u32 = 16;
+/// How often a follower that receives no entries asks whether the leader has any.
+const LEADER_POLL_INTERVAL: Duration = Duration::from_secs(3);
+
+/// Why this node does not advance.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Outage {
+    NoQuorum,
+    NotCommitting,
+    NotApplying,
+}
+
+impl fmt::Display for Outage {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        formatter.write_str(match self {
+            Self::NoQuorum => "this node has no contact with a quorum",
+            Self::NotCommitting => {
+                "log entries are not being committed, although there is a leader: no quorum stores them. Check the voters' \
+                 disks and the network between them"
+            }
+            Self::NotApplying => {
+                "committed log entries are not being applied here. Unless this node is receiving a snapshot, check its disk \
+                 and its connection to the leader"
+            }
+        })
+    }
+}
+
+/// The end of the leader's log, as the leader has reported it.
+#[derive(Debug, Clone, Copy, Default)]
+struct LeaderLog {
+    term: u64,
+    last_index: u64,
+}
+
+#[derive(Debug, Default)]
+struct OutageDetector {
+    applied: u64,
+    leaderless_samples: u32,
+    stalled_samples: u32,
+}
+
+impl OutageDetector {
+    fn sample(&mut self, status: &Status, is_led: bool, leader: LeaderLog) -> Option<Outage> {
+        let applied = status.applied.map_or(0, |id| id.index);
+        let committed = status.committed.map(|id| id.index).max(status.cluster_committed).unwrap_or_default();
+        // a new leader may have discarded the entries of the previous one
+        let leader_end = (leader.term == status.term).then_some(leader.last_index);
+        let known = status.last_log.max(leader_end).unwrap_or_default().max(committed);
+        let is_waiting = std::mem::replace(&mut self.applied, applied) == applied && known > applied;
+        // elections do not reset this count, because a cluster that cannot store entries may keep holding them
+        self.stalled_samples = if is_waiting { self.stalled_samples.saturating_add(u32::from(is_led)) } else { 0 };
+        self.leaderless_samples = if is_led { 0 } else { self.leaderless_samples.saturating_add(1) };
+        if self.leaderless_samples >= LEADERLESS_SAMPLES {
+            return Some(Outage::NoQuorum);
+        }
+        let stall = if committed > applied { Outage::NotApplying } else { Outage::NotCommitting };
+        (self.stalled_samples >= STALLED_SAMPLES).then_some(stall)
+    }
+}
+
+impl Api {
+    /// Watches the replica's progress; never returns.
+    pub async fn monitor_progress(self, replica: Replica) {
+        let (leader, sequencer) = (watch::Sender::new(LeaderLog::default()), replica.sequencer());
+        let sampling = async {
+            let mut detector = OutageDetector::default();
+            loop {
+                let outage = detector.sample(&sequencer.status(), sequencer.is_led(), *leader.borrow());
+                self.0.outage.send_if_modified(|known| std::mem::replace(known, outage) != outage);
+                sleep(SAMPLE_INTERVAL).await;
+            }
+        };
+        tokio::join!(sampling, self.poll_leader(&replica, &leader));
+    }
+
+    /// A follower that gets heartbeats but no entries cannot tell an idle cluster from a stalled one without asking.
+    async fn poll_leader(&self, replica: &Replica, log: &watch::Sender<LeaderLog>) {
+        loop {
+            let before = replica.sequencer().status().last_log;
+            sleep(LEADER_POLL_INTERVAL).await;
+            let status = replica.sequencer().status();
+            if let Some(leader) = status.leader.filter(|leader| leader.id != status.id && status.last_log == before)
+                && let Ok(Ok(reported)) = timeout(LEADER_POLL_INTERVAL, self.status_of(leader.id)).await
+                && reported.leader == reported.node
+            {
+                log.send_replace(LeaderLog { term: reported.term, last_index: reported.last_log_index });
+            }
+        }
+    }
+
+    /// The outage of a voter that has a leader. A learner is expected to wait, for example for a snapshot.
+    pub(super) fn stall(&self) -> Option<Outage> {
+        let outage = self.0.outage.borrow().filter(|outage| *outage != Outage::NoQuorum)?;
+        self.replica().ok()?.sequencer().status().members.voters.contains_key(&self.info().node).then_some(outage)
+    }
+
+    /// Refuses a stream that could deliver nothing, so that its client tries another node. `from` is the number of the first
+    /// item, or 0 for the next one. Stored items stay readable without a quorum.
+    pub(super) fn refuse_silent_stream(&self, from: u64, newest: u64) -> Result<(), Problem> {
+        let outage = self.0.outage.borrow().filter(|_| !(1..=newest).contains(&from));
+        outage.map_or(Ok(()), |outage| Err(stream_problem(outage)))
+    }
+
+    /// Waits until a stream that has sent everything has more to send.
+    ///
+    /// # Errors
+    /// If this node no longer advances, or is stopping.
+    pub(super) async fn wait_for_more<T>(&self, source: &mut watch::Receiver<T>) -> Result<(), Problem> {
+        let mut outages = self.0.outage.subscribe();
+        let outage = async { outages.wait_for(Option::is_some).await.ok().and_then(|outage| *outage) };
+        // cancelling either branch loses nothing
+        tokio::select! {
+            biased;
+            changed = source.changed() => {
+                changed.map_err(|_closed| Problem::new(ProblemKind::ShuttingDown, "this node is stopping"))
+            }
+            Some(outage) = outage => Err(stream_problem(outage)),
+        }
+    }
+}
+
+fn stream_problem(outage: Outage) -> Problem {
+    Problem::new(ProblemKind::NoLeader, format!("{outage}. Resume the stream on another node"))
+}
+
+#[cfg(test)]
+mod tests {
+    use sequencer::EntryId;
+
+    use super::*;
+
+    fn status(last_log: u64, committed: u64, applied: u64) -> Status {
+        let id = |index| Some(EntryId { term: 2, node: 1, index });
+        Status {
+            term: 2,
+            last_log: Some(last_log),
+            committed: id(committed),
+            applied: id(applied),
+            ..Status::default()
+        }
+    }
+
+    #[test]
+    fn an_outage_is_reported_once_it_lasts_and_clears_with_progress() {
+        let (unknown, ahead) = (LeaderLog::default(), LeaderLog { term: 2, last_index: 6 });
+        for (stuck, is_led, leader, expected) in [
+            (status(5, 5, 5), true, unknown, None),
+            (status(5, 5, 5), false, unknown, Some(Outage::NoQuorum)),
+            (status(6, 5, 5), true, unknown, Some(Outage::NotCommitting)),
+            (status(5, 5, 5), true, ahead, Some(Outage::NotCommitting)),
+            (status(5, 5, 5), true, LeaderLog { term: 1, ..ahead }, None),
+            (status(6, 6, 5), true, unknown, Some(Outage::NotApplying)),
+        ] {
+            let mut detector = OutageDetector::default();
+            let found: Vec<_> = (0..=STALLED_SAMPLES).map(|_| detector.sample(&stuck, is_led, leader)).collect();
+            assert_eq!((found[4], found.last()), (None, Some(&expected)), "{stuck:?}");
+            assert_eq!(detector.sample(&status(9, 6, 6), true, leader), None);
+        }
+    }
+
+    #[test]
+    fn a_busy_node_that_always_has_pending_entries_is_not_stalled() {
+        let mut detector = OutageDetector::default();
+        for index in 0..100 {
+            assert_eq!(detector.sample(&status(index + 9, index + 3, index), true, LeaderLog::default()), None);
+        }
+    }
+}

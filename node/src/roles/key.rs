@@ -1,0 +1,29 @@
+//! The node's signing key, which is created only for a node that has never been a member.
+
+use anyhow::Context;
+use ledger::signature::SigningKey;
+use service::KeyFile;
+use storage::{LogEngine, LogOptions, MetaKey, SegmentLog, StorageFault};
+
+use crate::config::NodeConfig;
+use crate::data_dir::{LOG, data_identity};
+
+pub(super) fn node_key(config: &NodeConfig) -> anyhow::Result<SigningKey> {
+    let file = KeyFile {
+        path: &config.key_file,
+        accept_lost: config.accept_lost.as_deref(),
+        consequence: "The node then gets a new key, which the cluster does not accept under this node id. If there are other \
+                      nodes, replace this one instead (docs/runbooks/members.md)",
+    };
+    file.open(|| has_been_member(config).context("the node's data cannot be opened"))
+}
+
+/// A directory that `seriatim restore` has just created has a log, but no entries and no key yet.
+fn has_been_member(config: &NodeConfig) -> Result<bool, StorageFault> {
+    let directory = config.data_dir.join(LOG);
+    if !storage::is_created(&directory) {
+        return Ok(false);
+    }
+    let log = SegmentLog::open(&directory, &data_identity(&config.cluster, config.id), LogOptions::default())?;
+    Ok(log.bounds()?.is_some() || log.meta(MetaKey::Committed)?.is_some())
+}
