@@ -61,6 +61,13 @@ impl ServiceConnection for LedgerConnection {
     }
 }
 
+/// Two services over one connection, and so of one node even behind a load balancer for TCP.
+impl<A: ServiceConnection, B: ServiceConnection> ServiceConnection for (A, B) {
+    fn over(channel: Channel, addressing: Addressing) -> Self {
+        (A::over(channel.clone(), addressing), B::over(channel, addressing))
+    }
+}
+
 /// Names the ledger in every request, if it is known.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Addressing(Option<Addressee>);

@@ -1,25 +1,32 @@
 //! `seriatim admin backup`: copies the ledger from a running node.
 
+use std::cell::Cell;
 use std::path::PathBuf;
 use std::time::{Duration, SystemTime};
 
 use ::node::backup::{BackupFault, BackupManifest, BackupWriter, ReceivedSize};
 use clap::Args;
+use client::Consistency;
+use proto::problem::Retry;
 use proto::{Problem, ProblemKind, wire};
 use tokio::time::{Instant, sleep_until};
 use tonic::Streaming;
 
-use crate::cli::endpoints::{AdminConnection, Endpoints};
+use crate::cli::endpoints::{AdminConnection, Endpoints, LedgerConnection};
 use crate::cli::progress;
 use crate::cli::text::{CommandOutput, size};
 
 /// At a lower rate, one piece would take longer than a node waits for its reader.
 const BYTES_PER_SECOND_MIN: u64 = 64 * 1024;
+const STALE_WARNING: &str = "no endpoint could confirm with a majority that it is current, so this backup may lack \
+    acknowledged transactions. Compare the nodes with `seriatim admin status`, and back up the one that is furthest ahead";
 
 /// Back up the ledger from a running node, which may be a leader, follower or learner
 ///
 /// The node makes a snapshot and sends it, without interrupting its work. The directory then contains `files/` and
 /// `manifest.json`. The manifest is written last, so a directory without one is not a complete backup.
+///
+/// The first endpoint that confirms it is current is used. If none can, the backup is taken with a warning.
 #[derive(Debug, Args)]
 pub(crate) struct BackupArguments {
     /// Directory for the backup, empty or not existing yet
@@ -38,25 +45,53 @@ pub(super) async fn take(endpoints: &Endpoints, arguments: &BackupArguments) -> 
         // the written files stay, as the message says
         () = crate::cli::signals::asked_to_stop(false) => Err(interrupted()),
     };
-    received?;
+    let warning = received?;
     let taken_at = humantime::format_rfc3339_seconds(SystemTime::now()).to_string();
     let manifest = writer.finish(taken_at)?;
-    Ok(CommandOutput { text: summary(&manifest, arguments), json: manifest.to_json() })
+    let mut json = manifest.to_json();
+    if let Some(warning) = warning {
+        eprintln!("WARNING: {warning}");
+        json["warning"] = warning.into();
+    }
+    Ok(CommandOutput { text: summary(&manifest, arguments), json })
 }
 
+/// Prefers a node that has applied everything acknowledged so far. After the loss of a majority there is none, and a backup of
+/// a survivor is needed most, so it is taken with a warning.
+async fn open(endpoints: &Endpoints) -> Result<(Streaming<wire::BackupPart>, Option<&'static str>), Problem> {
+    let request = |mut admin: AdminConnection| async move { admin.backup(wire::BackupRequest::default()).await };
+    let has_unconfirmed_node = &Cell::new(false);
+    let request_if_current = |(mut ledger, admin): (LedgerConnection, AdminConnection)| async move {
+        let read = ledger.get_head(wire::GetHeadRequest { consistency: Some(Consistency::Linearizable.into()) });
+        let Err(status) = read.await else { return request(admin).await };
+        let Problem { kind, message, .. } = Problem::from(&status);
+        let is_connection_failure = std::error::Error::source(&status).is_some();
+        if is_connection_failure || kind == ProblemKind::Starting {
+            return Err(status);
+        }
+        has_unconfirmed_node.set(true);
+        Err(Problem::new(ProblemKind::NoLeader, message).into())
+    };
+    match endpoints.ask(request_if_current).await {
+        Err(problem) if has_unconfirmed_node.get() && problem.retry() == Retry::Elsewhere => {
+            Ok((endpoints.ask(request).await?, Some(STALE_WARNING)))
+        }
+        opened => Ok((opened?, None)),
+    }
+}
+
+/// Returns a warning if the backup may be stale.
 async fn receive(
     endpoints: &Endpoints,
     arguments: &BackupArguments,
     writer: &mut BackupWriter,
-) -> Result<(), BackupFault> {
-    let ask = |mut admin: AdminConnection| async move { admin.backup(wire::BackupRequest::default()).await };
-    let mut parts: Streaming<wire::BackupPart> =
-        endpoints.ask(ask).await.map_err(|problem| writer.broken_off(problem))?;
+) -> Result<Option<&'static str>, BackupFault> {
+    let (mut parts, warning) = open(endpoints).await.map_err(|problem| writer.broken_off(problem))?;
     let progress = progress::backup("Taking a backup");
     let started = Instant::now();
     loop {
         let part = parts.message().await.map_err(|status| writer.broken_off(as_connection_lost(&status.into())))?;
-        let Some(part) = part else { return Ok(()) };
+        let Some(part) = part else { return Ok(warning) };
         let first = writer.source().is_none();
         let ReceivedSize { bytes, total } = writer.take(part)?;
         if first && let Some((node, role, head)) = writer.source() {
