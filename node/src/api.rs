@@ -21,6 +21,7 @@ mod conditions;
 mod faults;
 mod formation;
 mod greeting;
+mod integrity;
 mod privacy;
 mod progress;
 mod rates;
@@ -50,6 +51,7 @@ use tonic::transport::Channel;
 use crate::access::ExpectedRole;
 use crate::gateway::GatewayOptions;
 use crate::intake::Intake;
+use crate::integrity::Integrity;
 use crate::network::Channels;
 use crate::replica::Replica;
 use progress::Outage;
@@ -117,6 +119,7 @@ struct ApiInner {
     member_status: OnceLock<MemberStatusSource>,
     tasks: TaskGroup,
     replica: OnceLock<Replica>,
+    integrity: OnceLock<Integrity>,
     forming: AtomicBool,
     stopping: AtomicBool,
     process_health: ProcessHealth,
@@ -150,6 +153,7 @@ impl Api {
             member_status: OnceLock::new(),
             tasks: TaskGroup::current().unwrap_or_default(),
             replica: OnceLock::new(),
+            integrity: OnceLock::new(),
             forming: AtomicBool::new(false),
             stopping: AtomicBool::new(false),
             recent: RecentUpdates::default(),
@@ -167,7 +171,9 @@ impl Api {
     /// # Panics
     /// If called twice: a node starts one replica.
     pub fn started(&self, replica: Replica) {
+        let integrity = replica.integrity().clone();
         assert!(self.0.replica.set(replica).is_ok(), "a node starts one replica");
+        integrity.replica_started();
     }
 
     /// Learns other members' status from this source from now on.
@@ -205,8 +211,10 @@ impl Api {
     /// # Errors
     /// While the replica is starting.
     pub fn replica(&self) -> Result<&Replica, Problem> {
-        let starting =
-            || Problem::new(ProblemKind::Starting, "this node is starting").after(Duration::from_millis(500));
+        let starting = || {
+            let why = if self.is_repairing() { "this node is repairing its tables" } else { "this node is starting" };
+            Problem::new(ProblemKind::Starting, why).after(Duration::from_millis(500))
+        };
         self.0.replica.get().ok_or_else(starting)
     }
 

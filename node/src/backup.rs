@@ -3,7 +3,8 @@
 //! A backup is a directory. `files/` holds a snapshot of the ledger's tables, and `manifest.json` describes it. The manifest is
 //! written last, after everything else is durable, so a directory without one is not a complete backup.
 //!
-//! Invariants: nothing is written into a directory that is not empty. Every byte is checked against the manifest. A state is
+//! Invariants: nothing is written into a directory that is not empty. Every byte is checked against the manifest, and every
+//! table against its own checksums. A state is
 //! valid only if its unspent outputs add up to its head, and this head is the manifest's. A data directory is usable only once
 //! all of it is durable.
 //!

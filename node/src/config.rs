@@ -4,7 +4,7 @@
 //! complete [`NodeConfig`] or [`ValidatorConfig`].
 
 use std::net::SocketAddr;
-use std::num::NonZeroU32;
+use std::num::{NonZeroU32, NonZeroU64};
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -15,6 +15,7 @@ use service::settings::{AddressList, ConfigFault, LogFormat, MemberList, cluster
 use tls::Files;
 
 use crate::gateway::ClientRate;
+use crate::integrity::ScrubOptions;
 
 service::settings! {
     /// Settings of a node, as far as they are given.
@@ -81,6 +82,13 @@ service::settings! {
         /// The log is compacted when it exceeds this size [default: 1073741824, a GiB]
         #[arg(long, env = "SERIATIM_LOG_BYTES_MAX", value_name = "BYTES")]
         log_bytes_max: u64,
+        /// Limit of the rate at which the scrubber reads the tables and the log [default: 16777216, 16 MiB]
+        #[arg(long, env = "SERIATIM_SCRUB_BYTES_PER_SECOND", value_name = "BYTES")]
+        scrub_bytes_per_second: NonZeroU64,
+        /// Longest time between the starts of two scrub passes, such as 6h; small ledgers are scrubbed more often. With `off`, only
+        /// `seriatim admin scrub` starts a pass [default: 24h]
+        #[arg(long, env = "SERIATIM_SCRUB_INTERVAL", value_name = "TIME")]
+        scrub_interval: String,
         /// Limit of transactions that are admitted and not yet answered. Above it, clients are asked to retry later [default:
         /// 16384]
         #[arg(long, env = "SERIATIM_QUEUED_TRANSACTIONS_MAX", value_name = "COUNT")]
@@ -209,6 +217,8 @@ pub struct NodeConfig {
     pub election_timeout: Option<Duration>,
     /// The log is compacted when it is larger than this, in bytes.
     pub log_bytes_max: Option<u64>,
+    /// The pace of scrubbing.
+    pub scrub: ScrubOptions,
     /// Limit of transactions that are admitted and not yet answered.
     pub queued_transactions_max: Option<usize>,
     /// Limit of what one client may submit.
@@ -298,6 +308,7 @@ impl TryFrom<NodeSettings> for NodeConfig {
             local_validation_bytes: settings.local_validation_bytes.unwrap_or(32 * 1024),
             election_timeout: settings.election_timeout_ms.map(Duration::from_millis),
             log_bytes_max: settings.log_bytes_max,
+            scrub: scrub_options(settings.scrub_bytes_per_second, settings.scrub_interval.as_deref())?,
             queued_transactions_max: settings.queued_transactions_max,
             client_rate: client_rate(settings.client_rate_max, settings.client_burst_max)?,
             compute_threads: settings.compute_threads.unwrap_or(0),
@@ -310,6 +321,20 @@ impl TryFrom<NodeSettings> for NodeConfig {
             log_format: settings.log_format.unwrap_or_default(),
         })
     }
+}
+
+fn scrub_options(rate: Option<NonZeroU64>, interval: Option<&str>) -> Result<ScrubOptions, ConfigFault> {
+    let default = ScrubOptions::default();
+    let interval = match interval.map(str::trim) {
+        None => default.interval,
+        Some(text) if text.eq_ignore_ascii_case("off") => None,
+        Some(text) => Some(humantime::parse_duration(text).ok().filter(|it| it.as_secs() > 0).ok_or_else(|| {
+            ConfigFault::Settings(format!(
+                "--scrub-interval {text:?} is invalid: give a time of at least 1s, such as 6h, or off"
+            ))
+        })?),
+    };
+    Ok(ScrubOptions { bytes_per_second: rate.unwrap_or(default.bytes_per_second), interval })
 }
 
 fn state_hash(text: &str) -> Result<ledger::Hash, ConfigFault> {

@@ -1,11 +1,37 @@
 //! The layout of a node's data directory, which a node opens and a restore creates.
 
+use std::path::Path;
+
+use anyhow::Context;
+use storage::{KvOptions, RocksVolume};
+
 /// The directory of the Raft log.
 pub(crate) const LOG: &str = "log";
 /// The directory of the ledger's tables.
 pub(crate) const LEDGER: &str = "ledger";
+/// The file with the findings of corruption and the progress of scrubbing.
+pub(crate) const INTEGRITY: &str = "log/INTEGRITY";
 
 /// The owner of a data directory: it opens for no other node number and no other ledger.
 pub(crate) fn data_identity(cluster: &str, node: u64) -> Vec<u8> {
     format!("{cluster} node {node}").into_bytes()
+}
+
+/// The cluster name and the node id that a data directory belongs to.
+pub(crate) fn data_owner(data_dir: &Path) -> anyhow::Result<(String, u64)> {
+    let owner = storage::stored_identity(&data_dir.join(LOG))?.and_then(|identity| {
+        let (cluster, node) = str::from_utf8(&identity).ok()?.rsplit_once(" node ")?;
+        Some((cluster.to_owned(), node.parse().ok()?))
+    });
+    owner.with_context(|| format!("{} holds no node's data: give the --data-dir of the node", data_dir.display()))
+}
+
+/// The place of a node's tables.
+pub(crate) fn volume(data_dir: &Path, cluster: &str, node: u64) -> RocksVolume {
+    RocksVolume {
+        path: data_dir.join(LEDGER),
+        record: data_dir.join(INTEGRITY),
+        identity: data_identity(cluster, node),
+        options: KvOptions::default(),
+    }
 }

@@ -34,6 +34,7 @@ use tokio::time::{Instant, sleep_until};
 use validator::ValidatorPool;
 
 use crate::clocks::Clocks;
+use crate::restore_guard::RestoreGuard;
 use crate::transaction_metrics::TransactionMetrics;
 use bundler::InFlight;
 use pace::Pace;
@@ -193,6 +194,8 @@ pub struct GatewayDependencies {
     /// Held by the leader while it proposes a signed change, or changes the members. Replicas stop at members that the governors
     /// have not signed, so neither may overtake the other.
     pub settings_lock: Arc<tokio::sync::Mutex<()>>,
+    /// Holds back bundles on a restored node that may not be the only restore.
+    pub restore_guard: RestoreGuard,
 }
 
 /// One node's gateway. Clones share it.

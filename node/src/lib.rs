@@ -7,12 +7,15 @@
 
 pub mod transaction_metrics;
 pub mod machine;
+mod marked;
 pub mod greeting;
 pub mod peers;
 pub mod clocks;
 pub mod gateway;
 pub mod heads;
 mod vouching;
+pub mod integrity;
+pub mod restore_guard;
 pub mod replica;
 mod access;
 pub mod network;

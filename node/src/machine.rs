@@ -298,15 +298,7 @@ fn machine_fault(fault: StateFault) -> MachineFault {
 }
 
 fn applied_cluster(state: &LedgerState) -> Result<AppliedCluster, MachineFault> {
-    let members = read_position(state.position())?.map_or(Some(Members::default()), |applied| applied.members());
-    let members = members.ok_or_else(|| MachineFault::new("the members in the ledger's position cannot be read"))?;
-    let configuration = state.configuration();
-    Ok(AppliedCluster {
-        protocol: configuration.protocol,
-        members,
-        keys: configuration.nodes,
-        registry: state.registry(),
-    })
+    AppliedCluster::of(state).ok_or_else(|| MachineFault::new("the members in the ledger's position cannot be read"))
 }
 
 fn read_position(position: Option<Bytes>) -> Result<Option<Applied>, MachineFault> {

@@ -5,7 +5,8 @@
 //! a number, and the leader writes what it has seen into the order ([`registrar`]). A node's own [`record`] lies beside its log.
 //!
 //! Invariants: nothing reaches Raft from another ledger, another incarnation, a removed node, or a disk that this node can prove
-//! stale. A number stands for one process at a time. A node that is proved not to be the member never takes part again.
+//! stale. A number stands for one process at a time. A node that is proved not to be the member never takes part again. No single peer
+//! can prove a [`removal`].
 //!
 //! Before protocol 6, a peer may be a program that knows no envelopes. Messages to and from it go unchecked.
 
@@ -18,8 +19,11 @@ mod first_election;
 mod transport;
 mod search;
 mod registrar;
+mod removal;
+mod candidate;
+mod undo;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::Duration;
 
@@ -27,17 +31,25 @@ use ledger::Party;
 use ledger::check::LedgerIdentity;
 use seams::{Address, Entropy, TaskGroup, Transport};
 use sequencer::{LogExtent, NodeId, Sequencer, StartFault, Status};
-use state::{DiskLineage, Incarnation};
+use state::{DiskLineage, Incarnation, Start};
 use storage::LogEngine;
 use tokio::sync::{Notify, watch};
+use tokio::time::Instant;
 
 use self::first_election::FirstElection;
 use self::record::NodeRecord;
 use self::refusal::RefusalLog;
 
 pub use self::applied::AppliedCluster;
+pub(crate) use self::applied::{StoredCluster, follow_signed_changes};
+pub(crate) use self::candidate::CandidateHistory;
 pub use self::envelope::{senders, unsealed};
 pub use self::refusal::Exclusion;
+pub(crate) use self::removal::is_removal_inquiry;
+pub use self::undo::undo_removal;
+
+/// How long an unconfirmed claim against this node is shown. Longer than the time between two probes of a peer.
+const CLAIM_SHOWN_FOR: Duration = Duration::from_secs(40);
 
 /// Where a node is, and where it was told that the others are.
 #[derive(Debug, Clone)]
@@ -91,6 +103,16 @@ struct PeersState {
     record: NodeRecord,
     peers: BTreeMap<NodeId, PeerState>,
     first_election: FirstElection,
+    /// Whether the other voters are being asked about this node's removal.
+    is_inquiring: bool,
+    /// Set when another [`Peers`] is about to take over the record.
+    is_closed: bool,
+}
+
+impl PeersState {
+    const fn has_ended(&self) -> bool {
+        self.record.excluded.is_some() || self.is_closed
+    }
 }
 
 /// What this process knows of one node number.
@@ -98,7 +120,11 @@ struct PeersState {
 struct PeerState {
     /// The disk of the process that counts as this node, and the index before which it has acknowledged all entries.
     seen: Option<(DiskLineage, u64)>,
-    /// Where that process has answered.
+    /// The last start that has exchanged votes or entries with this process.
+    took_part: Option<Start>,
+    /// What it last held against this node without proof, and when.
+    claim: Option<(Exclusion, Instant)>,
+    /// Where the process that counts has answered.
     answered_at: Option<Address>,
     /// The address in the membership, and the one at which the node was found instead.
     moved: Option<(Address, Address)>,
@@ -147,7 +173,13 @@ impl Peers {
             disk,
             vote: extent.vote,
             status: OnceLock::new(),
-            state: Mutex::new(PeersState { record, peers: BTreeMap::new(), first_election }),
+            state: Mutex::new(PeersState {
+                record,
+                peers: BTreeMap::new(),
+                first_election,
+                is_inquiring: false,
+                is_closed: false,
+            }),
             ended: watch::Sender::new(None),
             started: Notify::new(),
             moved: Notify::new(),
@@ -208,13 +240,18 @@ impl Peers {
         self.state().peers.get(&node)?.hints.get(&node).cloned()
     }
 
-    /// A sentence for each member in whose name a process was refused.
+    /// A sentence for each member in whose name a process was refused, and for each unconfirmed claim against this node.
     #[must_use]
     pub fn warnings(&self) -> Vec<String> {
         let state = self.state();
         let members = state.peers.iter().filter(|(node, _)| self.membership_address(**node).is_some());
         let refused = members.filter_map(|(node, peer)| Some((*node, peer.excluded?.1)));
-        refused.map(|(node, exclusion)| format!("a process was refused: {}", exclusion.advice(node))).collect()
+        let refused = refused.map(|(node, exclusion)| format!("a process was refused: {}", exclusion.advice(node)));
+        let claims = state.peers.iter().filter_map(|(node, peer)| {
+            let (claim, _) = peer.claim.filter(|(_, at)| at.elapsed() < CLAIM_SHOWN_FOR)?;
+            Some(claim.unconfirmed(*node, self.id()))
+        });
+        refused.chain(claims).collect()
     }
 
     /// The number of refused messages, by reason.
@@ -223,7 +260,32 @@ impl Peers {
         self.0.refusals.counts()
     }
 
-    fn id(&self) -> NodeId {
+    /// The other members in this node's state, and those in `--members`.
+    pub(crate) fn known_addresses(&self) -> BTreeSet<(NodeId, Address)> {
+        let applied = self.applied();
+        let members =
+            applied.members.all().map(|(node, at)| (node, self.address_of(node).unwrap_or_else(|| at.clone())));
+        members.chain(self.0.options.listed.clone()).filter(|(node, _)| *node != self.id()).collect()
+    }
+
+    /// Refuses all further messages, so that the record no longer changes.
+    pub(crate) fn stop_admitting(&self) {
+        self.state().is_closed = true;
+    }
+
+    /// Stops admitting, and waits until the record is durable. The error is the reason why this node must not take part.
+    pub(crate) async fn close(&self) -> Result<(), String> {
+        self.stop_admitting();
+        let written = self.state().record.write(&*self.0.dependencies.log);
+        written.await.map_err(|fault| format!("log: {fault}"))?;
+        self.exclusion().map_or(Ok(()), |exclusion| Err(exclusion.advice(self.id())))
+    }
+
+    pub(crate) fn key(&self) -> Party {
+        self.0.dependencies.key
+    }
+
+    pub(crate) fn id(&self) -> NodeId {
         self.0.dependencies.node
     }
 
@@ -283,7 +345,7 @@ impl Peers {
 
     /// Ends this node's part in the cluster, now and at every later start.
     fn exclude_self(&self, state: &mut PeersState, exclusion: Exclusion) {
-        if state.record.excluded.is_none() {
+        if !state.has_ended() {
             state.record.excluded = Some(exclusion);
             self.save(&state.record);
         }

@@ -18,7 +18,7 @@ use seams::{
 };
 use sequencer::{EntryId, Machine, MemberFault, NodeId, ReadFault, Sequencer, SequencerDependencies, StartFault};
 use state::{FlushSize, LedgerState, StateFault};
-use storage::{KvStore, LogEngine, LogMetrics, SnapshotSource, Table};
+use storage::{LogEngine, LogMetrics, SnapshotSource, Table};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
 use validator::{PoolOptions, ServiceOptions, ValidatorPool, ValidatorService};
@@ -26,10 +26,12 @@ use validator::{PoolOptions, ServiceOptions, ValidatorPool, ValidatorService};
 use crate::clocks::{self, ClockLeap, ClockedTransport, Clocks};
 use crate::gateway::{self, Gateway, GatewayDependencies, GatewayOptions, Waiting};
 use crate::heads::{HeadDifference, Heads};
+use crate::integrity::{self, Integrity, ScrubOptions, Scrubber};
 use crate::machine::LedgerMachine;
-use crate::peers::{AppliedCluster, Exclusion, PeerOptions, Peers, PeersDependencies};
+use crate::peers::{AppliedCluster, Exclusion, PeerOptions, Peers, PeersDependencies, is_removal_inquiry};
+use crate::restore_guard::{self, LINEAGE, RestoreGuard, RestoreObstacle};
 use crate::transaction_metrics::TransactionMetrics;
-use crate::vouching::{self, Vouching, VouchingDependencies};
+use crate::vouching::{self, Fetcher, Vouching, VouchingDependencies};
 
 /// How long a stopping leader waits for its successor.
 pub(crate) const LEADER_TRANSFER_TIMEOUT: Duration = Duration::from_secs(2);
@@ -61,6 +63,8 @@ pub struct ReplicaOptions {
     pub accepted_state: Option<Hash>,
     /// Whether the operator says that the ledger has governors, whatever the members report.
     pub expects_governors: bool,
+    /// The pace of scrubbing.
+    pub scrub: ScrubOptions,
 }
 
 /// A replica's dependencies.
@@ -76,8 +80,24 @@ pub struct ReplicaDependencies {
     pub entropy: Arc<dyn Entropy>,
     /// The storage of the Raft log.
     pub log: Arc<dyn LogEngine>,
-    /// The storage of the ledger.
-    pub kv: Arc<dyn KvStore>,
+    /// The volume of the ledger's tables, with what is known about corruption on it.
+    pub integrity: Integrity,
+}
+
+impl ReplicaDependencies {
+    /// Records a start on this disk. `applied_end` is the index after the state's last entry.
+    pub(crate) async fn start_peers(
+        &self,
+        options: &ReplicaOptions,
+        applied: watch::Receiver<Arc<AppliedCluster>>,
+        applied_end: u64,
+    ) -> Result<Peers, ReplicaFault> {
+        let (Self { transport, entropy, log, .. }, node) = (self.clone(), options.sequencer.id);
+        let (identity, key) = (options.identity, options.key.party());
+        let dependencies = PeersDependencies { node, identity, key, transport, entropy, log, applied };
+        let peers = Peers::start(options.peers.clone(), dependencies, applied_end).await?;
+        peers.map_err(|exclusion| ReplicaFault::Excluded(exclusion.advice(node)))
+    }
 }
 
 /// Why a replica cannot start.
@@ -95,6 +115,9 @@ pub enum ReplicaFault {
     /// The disk is not that of a member; says why, and what to do.
     #[error("{0}")]
     Excluded(String),
+    /// The tables are corrupt and cannot be repaired; says why, and what to do.
+    #[error("{0}")]
+    Unrepaired(String),
 }
 
 /// How fresh a read must be.
@@ -142,6 +165,7 @@ pub struct Replica(Arc<ReplicaInner>);
 struct ReplicaInner {
     dependencies: GatewayDependencies,
     log: Arc<dyn LogEngine>,
+    integrity: Integrity,
     peers: Peers,
     gateway: Gateway,
     heads: Arc<Heads>,
@@ -160,29 +184,16 @@ impl fmt::Debug for Replica {
 }
 
 impl Replica {
-    /// Starts a replica from its disks. Its tasks join the caller's task group.
+    /// Starts a replica from its disks, after repairing its tables if that is due. Its tasks join the caller's task group.
     ///
     /// # Errors
     /// If the stored data does not allow the start; the message says what to do.
     #[compiled_once]
     pub async fn start(options: ReplicaOptions, supplied: ReplicaDependencies) -> Result<Self, ReplicaFault> {
-        let ReplicaDependencies { transport, compute, clock, entropy, log, kv } = supplied;
-        let ReplicaOptions {
-            identity,
-            key,
-            sequencer,
-            peers,
-            gateway,
-            pool,
-            validation,
-            flush_size,
-            protocol_newest,
-            accepted_day_ms,
-            accepted_state,
-            expects_governors,
-        } = options;
-        let state = offload(&*compute, move || LedgerState::open(kv, identity, Limits::V1)).await;
-        let state = Arc::new(state?.with_flush_size(flush_size).with_protocol_newest(protocol_newest)?);
+        let (kv, state) = integrity::open_state(&options, &supplied).await?;
+        let state = Arc::new(state.with_flush_size(options.flush_size).with_protocol_newest(options.protocol_newest)?);
+        let ReplicaDependencies { transport: bare_transport, compute, clock, entropy, log, integrity } =
+            supplied.clone();
         let waiting = Arc::new(Waiting::default());
         let observer = Arc::clone(&waiting);
         let metrics = Arc::new(TransactionMetrics::default());
@@ -196,18 +207,10 @@ impl Replica {
         let machine = Arc::new(machine?);
         let (heads, attestations, cluster) = (machine.heads(), machine.attestations(), machine.cluster());
         let applied_end = machine.applied()?.map_or(0, |applied| applied.last.index + 1);
-        let (listed, bare_transport) = (peers.listed.clone(), Arc::clone(&transport));
-        let peers_dependencies = PeersDependencies {
-            node: sequencer.id,
-            identity,
-            key: key.party(),
-            transport,
-            entropy: Arc::clone(&entropy),
-            log: Arc::clone(&log),
-            applied: cluster.clone(),
-        };
-        let peers = Peers::start(peers, peers_dependencies, applied_end).await?;
-        let peers = peers.map_err(|exclusion| ReplicaFault::Excluded(exclusion.advice(sequencer.id)))?;
+        let peers = supplied.start_peers(&options, cluster.clone(), applied_end).await?;
+        let (fetcher, listed) = (Fetcher::new(&options, peers.clone(), Arc::clone(&compute)), options.peers.listed);
+        let ReplicaOptions { identity, key, sequencer, gateway, pool, validation, accepted_day_ms, scrub, .. } =
+            options;
         let transport: Arc<dyn Transport> = Arc::new(peers.clone());
         let clocks = Arc::new(Clocks::new(clock).accepting(accepted_day_ms));
         let clocked = ClockedTransport { transport: Arc::clone(&transport), clocks: Arc::clone(&clocks) };
@@ -238,12 +241,12 @@ impl Replica {
             attestations: attestations.clone(),
             metrics,
             settings_lock: Arc::default(),
+            restore_guard: RestoreGuard::start(&peers, &listed, Arc::clone(&bare_transport)),
         };
         let gateway = Gateway::start(gateway, dependencies.clone(), waiting);
         let vouching = Vouching::start(VouchingDependencies {
-            listed,
-            accepted_state,
-            expects_governors,
+            fetcher,
+            integrity: integrity.clone(),
             key: key.clone(),
             sequencer: sequencer.clone(),
             state: Arc::clone(&state),
@@ -254,9 +257,14 @@ impl Replica {
         let heads = Heads::start(key.clone(), sequencer, state, peers.clone(), heads);
         let service = ValidatorService::new(validation, identity, Limits::V1, key.clone(), Arc::clone(&compute));
         let tasks = TaskGroup::current().unwrap_or_default();
+        drop(tasks.spawn(integrity.clone().record_cluster(cluster.clone(), Arc::clone(&compute))));
+        let scrubber =
+            Scrubber { options: scrub, integrity: integrity.clone(), log: supplied.log, kv, compute: supplied.compute };
+        drop(tasks.spawn(scrubber.run()));
         let replica = Self(Arc::new(ReplicaInner {
             dependencies,
             log,
+            integrity,
             peers,
             gateway,
             heads,
@@ -270,6 +278,7 @@ impl Replica {
         replica.warnings().iter().for_each(|warning| tracing::warn!("{warning}"));
         drop(seams::tasks::spawn(replica.clone().register()));
         drop(seams::tasks::spawn(replica.clone().publish_validator_set(cluster)));
+        drop(seams::tasks::spawn(integrity::schedule_repairs(replica.clone(), entropy)));
         Ok(replica)
     }
 
@@ -335,6 +344,22 @@ impl Replica {
     #[must_use]
     pub fn peers(&self) -> &Peers {
         &self.0.peers
+    }
+
+    /// What is known about corruption on this node's disk.
+    #[must_use]
+    pub fn integrity(&self) -> &Integrity {
+        &self.0.integrity
+    }
+
+    pub(crate) fn fetcher(&self) -> &Fetcher {
+        self.0.vouching.fetcher()
+    }
+
+    /// Why this node accepts no writes, if it was restored and may not be the only restore.
+    #[must_use]
+    pub fn restore_obstacle(&self) -> Option<RestoreObstacle> {
+        self.0.dependencies.restore_guard.obstacle()
     }
 
     /// How far this node's clock has leapt ahead of log time, if it is the only voter and orders nothing for that reason.
@@ -410,7 +435,15 @@ impl Replica {
         if state.position().is_none() {
             return Err("this node has not applied an entry yet".to_owned());
         }
-        self.sequencer().undisturbed(move || state.snapshot_with_head()).await
+        let integrity = self.0.integrity.clone();
+        let verified_snapshot = move || {
+            integrity.require_intact_tables()?;
+            let made = state.snapshot_with_head()?;
+            // making it has verified the new files
+            integrity.require_intact_tables()?;
+            Ok(made)
+        };
+        self.sequencer().undisturbed(verified_snapshot).await
     }
 
     /// Watches the newest head.
@@ -550,7 +583,7 @@ impl Replica {
     }
 
     /// Waits until the replica cannot continue, and returns the reason: its disk or state machine failed, it diverged, or it is
-    /// no member ([`Self::is_removed`], or on a copy of a member's disk).
+    /// no member ([`Self::is_removed`], or on a copy of a member's disk). Pass the reason to [`Integrity::restarts_for_repair`].
     pub async fn failed(&self) -> String {
         let mut fatal = self.0.dependencies.sequencer.fatal();
         let mut diverged = self.0.heads.diverged();
@@ -561,6 +594,7 @@ impl Replica {
             reason = fatal.wait_for(Option::is_some) => reason.ok().and_then(|reason| reason.clone()),
             reason = unreadable.wait_for(Option::is_some) => reason.ok().and_then(|reason| reason.clone()),
             reason = diverged.wait_for(Option::is_some) => reason.ok().and_then(|reason| reason.clone()),
+            reason = self.0.integrity.repair_planned() => Some(reason),
         };
         reason.unwrap_or_else(|| "the replica ended".to_owned())
     }
@@ -598,6 +632,9 @@ impl Replica {
         if method == Method::Status && body == vouching::GOVERNED_QUESTION {
             return Ok(self.0.vouching.answer_governed());
         }
+        if method == Method::Status && LINEAGE.begins(&body) {
+            return Ok(restore_guard::answer(&self.0.peers));
+        }
         self.0.peers.serve(method, body, |body| self.answer(method, body)).await
     }
 
@@ -621,6 +658,11 @@ impl Replica {
                 Err(fault) => Err(CallError::Refused { code: 400, message: fault.to_string(), retry_after: None }),
             },
             Method::Status if vouching::is_vouching(&body) => Ok(self.0.vouching.answer(&body).await),
+            Method::Status if integrity::is_survey(&body) => Ok(integrity::answer_survey(self, &body).await),
+            Method::Status if is_removal_inquiry(&body) => {
+                let (peers, state) = (self.0.peers.clone(), Arc::clone(self.state()));
+                Ok(offload(self.compute(), move || peers.removal_evidence(&state, &body)).await)
+            }
             Method::Status => Ok(self.0.peers.answer_probe()),
         }
     }

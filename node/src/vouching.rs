@@ -2,7 +2,7 @@
 //!
 //! The [`gate`] defers the leader's snapshot, and its log if this node has none. The node then finds the members that it trusts
 //! ([`witnesses`]) and has the leader order a copy of the state. Each member hashes its copy and signs the hashes ([`serve`]), and the
-//! node [`fetch`]es the rows for which two of them vouch.
+//! node [`fetch`]es the rows for which two of them vouch. A repair of corrupt tables uses the same transfer.
 //!
 //! Invariant: whom a node trusts follows from its own state, from the governors' signatures and from its settings, never from
 //! what it is offered.
@@ -11,32 +11,34 @@ mod messages;
 mod gate;
 mod witnesses;
 mod fetch;
+mod download;
+mod install;
 mod serve;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use ledger::Hash;
 use ledger::signature::SigningKey;
-use seams::{Address, Compute, Transport, offload};
-use sequencer::{NodeId, Sequencer, StateOffer};
+use seams::{Compute, Transport, offload};
+use sequencer::{Sequencer, StateOffer};
 use state::LedgerState;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
+pub(crate) use self::download::FetchFault;
+pub(crate) use self::fetch::{FetchGoal, FetchProgress, Fetcher, LocatedState};
 pub use self::messages::GOVERNED_QUESTION;
 pub(crate) use self::messages::is_vouching;
+use crate::integrity::Integrity;
 use crate::peers::Peers;
 
 /// Members that have to vouch for a state, so that one stolen key is not enough.
-const VOUCHERS_MIN: usize = 2;
+pub(crate) const VOUCHERS_MIN: usize = 2;
 
 /// What [`Vouching`] is made of.
 pub(crate) struct VouchingDependencies {
-    /// The members that the node was started with.
-    pub(crate) listed: BTreeMap<NodeId, Address>,
-    pub(crate) accepted_state: Option<Hash>,
-    pub(crate) expects_governors: bool,
+    pub(crate) fetcher: Fetcher,
+    pub(crate) integrity: Integrity,
     pub(crate) key: SigningKey,
     pub(crate) sequencer: Sequencer,
     pub(crate) state: Arc<LedgerState>,
@@ -51,8 +53,6 @@ pub(crate) struct Vouching {
     dependencies: VouchingDependencies,
     /// The newest offer that was deferred.
     deferred: watch::Sender<Option<StateOffer>>,
-    /// Why this node has no state in its place yet.
-    obstacle: Mutex<Option<String>>,
     /// When the members were last asked whether there are governors, and what they said. Locked while they are asked.
     heard: tokio::sync::Mutex<Option<(Instant, bool)>>,
     /// When this node last had a copy made. Locked while it does.
@@ -71,7 +71,6 @@ impl Vouching {
         let vouching = Arc::new(Self {
             dependencies,
             deferred: watch::Sender::new(None),
-            obstacle: Mutex::default(),
             heard: tokio::sync::Mutex::default(),
             prepared: tokio::sync::Mutex::default(),
             hashing: Mutex::default(),
@@ -86,13 +85,17 @@ impl Vouching {
     /// Why this node waits for a state, and what to do.
     pub(crate) fn warning(&self) -> Option<String> {
         self.needed_offer()?;
-        let obstacle = lock(&self.obstacle).clone()?;
+        let obstacle = lock(&self.dependencies.fetcher.activity).clone()?;
         Some(format!("node {} waits for a state that it can trust: {obstacle}", self.dependencies.sequencer.id()))
     }
 
     /// Watches the reason why this node cannot go on.
     pub(crate) fn fatal(&self) -> watch::Receiver<Option<String>> {
         self.fatal.subscribe()
+    }
+
+    pub(crate) const fn fetcher(&self) -> &Fetcher {
+        &self.dependencies.fetcher
     }
 
     fn needed_offer(&self) -> Option<StateOffer> {

@@ -61,6 +61,10 @@ impl LogEngine for StalledLog {
         Ok(0)
     }
 
+    fn scrub_items(&self) -> Vec<storage::ScrubItem> {
+        Vec::new()
+    }
+
     fn metrics(&self) -> LogMetrics {
         LogMetrics::default()
     }

@@ -187,6 +187,12 @@ impl Applied {
         Some(Members { committed: true, ..status::members(&self.stored_membership()?) })
     }
 
+    /// The index of the log entry that set those members.
+    #[must_use]
+    pub fn membership_index(&self) -> Option<u64> {
+        self.stored_membership()?.log_id().map(|id| id.index)
+    }
+
     pub(crate) fn stored_membership(&self) -> Option<StoredMembership> {
         if self.membership.is_empty() {
             return Some(StoredMembership::default());

@@ -25,6 +25,7 @@ pub mod sequencer;
 pub mod status;
 pub mod succession;
 
+mod alignment;
 mod compaction;
 mod config;
 #[cfg(test)]
@@ -40,6 +41,7 @@ mod transfers;
 #[cfg(test)]
 mod durability;
 
+pub use alignment::align_log;
 pub use encoding::{any_bytes, sender};
 pub use fault::{InitializeFault, MemberFault, ProposeFault, ReadFault, StartFault};
 pub use log_store::LogExtent;

@@ -159,6 +159,8 @@ pub(crate) fn open(
 /// What a log holds.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct LogExtent {
+    /// The index of the first entry that is not purged.
+    pub begin: u64,
     /// The index after the last entry, which may be purged.
     pub end: u64,
     /// The term and the node of the last vote. A later vote is greater.
@@ -173,7 +175,7 @@ impl LogExtent {
     pub fn read(engine: &dyn LogEngine) -> Result<Self, StartFault> {
         let state = load(engine)?;
         let vote = state.vote.map(|vote| (vote.leader_id.term, vote.leader_id.node_id));
-        Ok(Self { end: state.end(), vote: vote.unwrap_or_default() })
+        Ok(Self { begin: state.begin(), end: state.end(), vote: vote.unwrap_or_default() })
     }
 }
 
@@ -216,7 +218,7 @@ fn meta<T: EncodedForm>(engine: &dyn LogEngine, key: MetaKey) -> Result<Option<T
 }
 
 /// A record and its length.
-fn record(engine: &dyn LogEngine, index: u64) -> Result<(encoding::Record, u64), StartFault> {
+pub(crate) fn record(engine: &dyn LogEngine, index: u64) -> Result<(encoding::Record, u64), StartFault> {
     let found = engine.read(index..index.saturating_add(1), 1)?.pop();
     let (_, bytes) = found.ok_or(StartFault::Hole { first: index, purged: None })?;
     let length = u64::try_from(bytes.len()).expect("a record is shorter than 2^64 bytes");

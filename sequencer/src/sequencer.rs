@@ -84,6 +84,7 @@ struct SequencerInner {
     leadership: watch::Receiver<Leadership>,
     leader_contact: Arc<LeaderContact>,
     waiters: Arc<Waiters>,
+    transfers: Transfers,
     fatal: FatalSwitch,
     /// Bytes of proposals that can still be accepted.
     proposal_permits: Semaphore,
@@ -139,7 +140,7 @@ impl Sequencer {
             machine,
             compute,
             status: status.clone(),
-            transfers,
+            transfers: transfers.clone(),
             options: Arc::clone(&options),
         };
         drop(seams::tasks::spawn(compaction.run()));
@@ -153,6 +154,7 @@ impl Sequencer {
             leadership,
             leader_contact: Arc::default(),
             waiters,
+            transfers,
             fatal,
             proposal_permits: Semaphore::new(options.proposal_bytes_max),
             member_changes: Mutex::new(()),
@@ -286,6 +288,12 @@ impl Sequencer {
     #[compiled_once]
     pub async fn trigger_snapshot(&self) -> Result<(), String> {
         self.0.raft.trigger().snapshot().await.map_err(|_stopped| self.stop_reason())
+    }
+
+    /// On the leader: keeps the log after `index` for a member that is fetching a state of this many bytes by itself. The effect lasts
+    /// for 30 seconds.
+    pub fn retain_log_for(&self, member: NodeId, index: u64, bytes: u64) {
+        drop(self.0.transfers.begin(member, index, bytes));
     }
 
     /// Makes sure that this node applies again, as soon as it restarts and without a leader, what it has applied so far. A fault

@@ -3,17 +3,19 @@
 //! The sender offers the manifest, sends the files piece by piece in order, and then requests the installation. Each
 //! answer contains the receiver's position. A transfer is identified by the digest of its manifest, so an interrupted
 //! one resumes where it stopped, even from another sender with the same snapshot. The receiver accepts one transfer
-//! at a time, and its present state stays in use. The machine verifies every byte and replaces the state.
+//! at a time, and its present state stays in use. It verifies the snapshot before Raft sees it, so a corrupt
+//! snapshot is rejected without stopping the receiver. The sender then discards it and makes a new one.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use flaws::{Flaw, is_planted};
 use futures::future::{OptionFuture, join};
 use openraft::errors::{NetworkError, StreamingError, Unreachable};
 use openraft::raft::SnapshotResponse;
 use seams::{CallError, Method};
-use storage::{Manifest, SnapshotSink, SnapshotSource};
+use storage::{Manifest, SnapshotSink, SnapshotSource, StorageFault};
 use tokio::sync::Mutex;
 
 use crate::config::{TypeConfig, Vote};
@@ -29,6 +31,8 @@ const UNKNOWN_TRANSFER: u16 = 16;
 const NOT_STORED: u16 = 17;
 /// [`CallError::Refused`]: the receiver gets its state elsewhere ([`crate::offer`]). Offer the same snapshot again.
 pub(crate) const DEFERRED: u16 = 18;
+/// [`CallError::Refused`]: the snapshot failed verification.
+const CORRUPT: u16 = 19;
 /// Pause before a deferred snapshot is offered again.
 const DEFERRED_PAUSE: Duration = Duration::from_millis(250);
 
@@ -49,6 +53,11 @@ pub(crate) async fn send(
         match send_pieces(peer, vote, &source).await {
             Ok(vote) => return Ok(SnapshotResponse::new(vote)),
             Err(CallError::Refused { code: DEFERRED, .. }) => tokio::time::sleep(DEFERRED_PAUSE).await,
+            Err(error @ CallError::Refused { code: CORRUPT, .. }) => {
+                tracing::warn!(node = peer.id, %error, "a peer rejected this node's snapshot; making a new one");
+                source.discard();
+                return Err(failed(&error));
+            }
             Err(error) => return Err(failed(&error)),
         }
     }
@@ -97,7 +106,8 @@ async fn piece(
 ) -> Result<Bytes, CallError> {
     let (source, name, length) = (Arc::clone(source), name.to_owned(), peer.options.snapshot_piece_bytes);
     let read = seams::offload(peer.state_machine.compute(), move || source.read(&name, offset, length)).await;
-    read.map_err(|fault| CallError::Lost(format!("our snapshot cannot be read: {fault}")))
+    // not `Lost`, which openraft retries without a pause
+    read.map_err(|fault| CallError::Unreachable(format!("our snapshot cannot be read: {fault}")))
 }
 
 async fn ask(peer: &PeerConnection, request: &TransferRequest) -> Result<TransferAnswer, CallError> {
@@ -222,13 +232,7 @@ impl Receiver {
             (incoming, written)
         });
         let (mut incoming, written) = written.await;
-        if let Err(fault) = written {
-            // reported here, because nothing else writes to this disk until the snapshot is installed
-            if !fault.retry_is_safe() {
-                drop(self.state_machine.fatal(&fault.to_string()));
-            }
-            return Err(refused(NOT_STORED, fault));
-        }
+        written.map_err(|fault| self.not_stored(&fault))?;
         (incoming.file, incoming.offset) = if end == entry.length() { (file + 1, 0) } else { (file, end) };
         Ok(slot.insert(incoming).at())
     }
@@ -241,10 +245,27 @@ impl Receiver {
             return Ok(slot.insert(incoming).at());
         }
         let meta = state_machine::meta(&incoming.applied).ok_or_else(|| refused(UNREADABLE, "the membership"))?;
-        let snapshot = RaftSnapshot { meta, snapshot: SnapshotData::Received(incoming.sink) };
+        let mut sink = incoming.sink;
+        if !is_planted(Flaw::SnapshotReceivedUnverified) {
+            let verified = seams::offload(self.state_machine.compute(), move || sink.prepare().map(|()| sink)).await;
+            sink = verified.map_err(|fault| self.not_stored(&fault))?;
+        }
+        let snapshot = RaftSnapshot { meta, snapshot: SnapshotData::Received(sink) };
         let installed = self.raft.install_full_snapshot(vote, snapshot).await;
         let answer = installed.map_err(|fatal| refused(STOPPED, fatal))?;
         Ok(TransferAnswer::Done { vote: answer.vote })
+    }
+
+    /// Stops the node if its own disk has failed: nothing else writes to it until the snapshot is installed.
+    fn not_stored(&self, fault: &StorageFault) -> CallError {
+        if matches!(fault, StorageFault::SnapshotMismatch { .. }) {
+            tracing::warn!(%fault, "rejected a corrupt snapshot; waiting for another one");
+            return refused(CORRUPT, fault);
+        }
+        if !fault.retry_is_safe() {
+            drop(self.state_machine.fatal(&fault.to_string()));
+        }
+        refused(NOT_STORED, fault)
     }
 }
 

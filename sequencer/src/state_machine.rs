@@ -186,7 +186,7 @@ impl StateMachine {
         assert!(self.0.machine.durable_index() >= Some(position), "the machine can restart from its snapshot");
         let newest = self.newest();
         let newer = match &newest {
-            Some(newest) => self.position(&**newest)?.last.index < position,
+            Some(newest) => newest.is_discarded() || self.position(&**newest)?.last.index < position,
             None => true,
         };
         if newer {
@@ -200,7 +200,7 @@ impl StateMachine {
         let installed = *self.0.installed.lock().unwrap_or_else(PoisonError::into_inner);
         let needed = self.0.log.purged().map(|id| id.index).max(installed);
         let usable = match self.newest() {
-            Some(newest) => Some(self.position(&*newest)?.last.index) >= needed,
+            Some(newest) => !newest.is_discarded() && Some(self.position(&*newest)?.last.index) >= needed,
             None => needed.is_none(),
         };
         if !usable {
@@ -234,17 +234,7 @@ impl StateMachine {
         let piece_bytes = self.0.piece_bytes;
         self.call_or_stop(move |machine| {
             let mut sink = machine.begin_restore(source.manifest().clone())?;
-            for file in source.manifest().files() {
-                let mut offset = 0;
-                loop {
-                    let bytes = source.read(file.name(), offset, piece_bytes)?;
-                    sink.write(file.name(), offset, &bytes)?;
-                    offset += u64::try_from(bytes.len()).expect("a piece is shorter than 2^64 bytes");
-                    if offset >= file.length() || bytes.is_empty() {
-                        break;
-                    }
-                }
-            }
+            source.copy_to(&mut *sink, piece_bytes)?;
             Ok(sink)
         })
         .await

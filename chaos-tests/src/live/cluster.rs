@@ -252,6 +252,7 @@ impl LiveCluster {
             ("--listen", node.grpc.to_string()),
             ("--http-listen", node.http.to_string()),
             ("--advertise", node.proxy.to_string()),
+            ("--scrub-interval", "5s".to_owned()),
         ];
         if !self.usual_log {
             options.push(("--log-bytes-max", LOG_BYTES_MAX.to_string()));

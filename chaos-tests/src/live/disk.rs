@@ -3,6 +3,7 @@
 use std::ffi::OsStr;
 use std::fs::{self, File};
 use std::io;
+use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
@@ -185,7 +186,7 @@ impl LiveDisk {
         let root = self.data();
         let filled = files(&root)?.into_iter().filter(|file| fs::metadata(file).is_ok_and(|found| found.len() > 0));
         let (in_log, elsewhere): (Vec<PathBuf>, Vec<PathBuf>) =
-            filled.partition(|file| file.starts_with(root.join(LOG)));
+            filled.partition(|file| file.starts_with(root.join(LOG)) && !file.ends_with("INTEGRITY"));
         let of_log = dice.chance(500);
         let Some(file) = dice.pick(if of_log { &in_log } else { &elsewhere }) else { return Ok(None) };
         let mut content = fs::read(file)?;
@@ -197,6 +198,30 @@ impl LiveDisk {
         fs::write(file, content)?;
         let name = file.strip_prefix(&root).unwrap_or(file).display();
         Ok(Some(Flipped { what: format!("{name} at byte {place}"), of_log }))
+    }
+
+    /// Flips a bit of a live SST file in place, while the node runs. Returns where, or `None` if there is no such file now.
+    pub(super) fn flip_table_bit(&self, dice: &Dice) -> io::Result<Option<String>> {
+        let flip = || {
+            let ledger = self.data().join("ledger");
+            let mut tables = files(&ledger.join(fs::read_to_string(ledger.join("CURRENT_LEDGER"))?.trim()))?;
+            tables.retain(|file| file.extension().is_some_and(|extension| extension == "sst"));
+            let Some(path) = dice.pick(&tables) else { return Ok(None) };
+            let file = File::options().read(true).write(true).open(path)?;
+            let (place, mut byte) = (dice.number() % file.metadata()?.len().max(1), [0]);
+            file.read_exact_at(&mut byte, place)?;
+            file.write_all_at(&[byte[0] ^ 1 << dice.between(0..=7)], place)?;
+            file.sync_data()?;
+            Ok(path.file_name().map(|name| format!("byte {place} of {}", name.display())))
+        };
+        // RocksDB creates and deletes files meanwhile
+        flip().or_else(|error: io::Error| {
+            if [io::ErrorKind::NotFound, io::ErrorKind::UnexpectedEof].contains(&error.kind()) {
+                Ok(None)
+            } else {
+                Err(error)
+            }
+        })
     }
 }
 

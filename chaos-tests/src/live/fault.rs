@@ -61,6 +61,8 @@ pub enum Fault {
     FailSyncs,
     /// A bit flips in the log or the tables of a stopped node, which then starts again.
     FlipBit,
+    /// A bit flips in the tables of each running node in turn. Each has to repair itself.
+    CorruptTables,
     /// A node loses its disk, and a new member replaces it.
     WipeAndRejoin,
     /// A member is added or removed.

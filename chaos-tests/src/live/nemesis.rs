@@ -4,6 +4,7 @@
 mod processes;
 mod network;
 mod disks;
+mod corruption;
 mod members;
 mod operator;
 
@@ -230,6 +231,7 @@ impl LiveNemesis<'_> {
             Fault::FailDisk => self.fail_disk().await,
             Fault::FailSyncs => self.fail_syncs().await,
             Fault::FlipBit => self.flip_bit().await,
+            Fault::CorruptTables => self.corrupt_tables().await,
             Fault::WipeAndRejoin => {
                 let target = self.some_member()?;
                 self.cluster.nodes[target].process.kill().await;

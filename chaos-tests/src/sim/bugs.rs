@@ -89,6 +89,8 @@ flaws! {
     SnapshotForgetsTransactions, affects AffectedNodes::Everybody, found by EqualReplicas | OneOutcome, within 60;
     /// A snapshot says that it is newer than its content.
     SnapshotAheadOfContent, affects AffectedNodes::Everybody, found by EqualReplicas or stopped by "but was promised", within 60;
+    /// A snapshot hashes files without verifying them, so its manifest matches their corruption.
+    SnapshotHashesCorruptFiles, affects AffectedNodes::Everybody, found by EqualReplicas, within 200;
     /// Taking in a snapshot leaves the rows in place that it does not have.
     RestoreKeepsOldRows, affects AffectedNodes::Everybody, found by EqualReplicas or stopped by "do not add up to the head", within 60;
     /// Node 2 loses its disk at every crash, and takes part again under its number.

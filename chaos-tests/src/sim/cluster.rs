@@ -18,6 +18,7 @@ use ledger::protocol::Protocol;
 use ledger::signature::SigningKey;
 use ledger::{ClusterId, LogTime, Party};
 use node::api::Api;
+use node::integrity::Integrity;
 use node::replica::Replica;
 use seams::{Address, TaskGroup};
 use sequencer::{NodeId, RaftRole};
@@ -149,6 +150,7 @@ struct SimNodeProcess {
     group: Option<TaskGroup>,
     replica: Option<Replica>,
     api: Option<Api>,
+    integrity: Option<Integrity>,
     /// Whether its state was changed on purpose.
     is_diverged: bool,
     /// The `--accept-state` of its starts.
@@ -282,7 +284,8 @@ impl SimCluster {
     }
 
     /// How often a node has started.
-    pub(super) fn life(&self, id: NodeId) -> u64 {
+    #[must_use]
+    pub fn life(&self, id: NodeId) -> u64 {
         self.machine(id).process().life
     }
 
@@ -322,6 +325,18 @@ impl SimCluster {
     pub fn api(&self, id: NodeId) -> Option<(TaskGroup, Api)> {
         let process = self.machine(id).process();
         process.group.clone().zip(process.api.clone())
+    }
+
+    /// What a node knows about its disk, while it runs or repairs its tables.
+    #[must_use]
+    pub fn integrity(&self, id: NodeId) -> Option<Integrity> {
+        self.machine(id).process().integrity.clone()
+    }
+
+    /// Whether a node runs on intact tables, and knows of no corruption in them.
+    #[must_use]
+    pub fn is_intact(&self, id: NodeId) -> bool {
+        !self.disk(id).is_corrupt() && self.replica(id).is_some_and(|(_, it)| !it.integrity().has_corrupt_tables())
     }
 
     /// The provers in the configuration.

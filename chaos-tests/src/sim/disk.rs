@@ -5,6 +5,7 @@
 
 mod log;
 mod kv;
+mod corruption;
 
 use std::io;
 use std::ops::RangeInclusive;
@@ -12,14 +13,18 @@ use std::path::PathBuf;
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
-use storage::{KvStore, LogEngine, LogOp, MetaKey, StorageFault, Table};
+use storage::{KvStore, KvVolume, LogEngine, LogOp, MetaKey, StorageFault};
 
+pub use corruption::{CorruptFile, Corruption};
 pub use kv::KvMedium;
 pub use log::LogMedium;
 
 use crate::dice::lock;
 use crate::sim::bugs::PlantedBug;
 use crate::sim::world::{Simulation, TraceEvent};
+
+/// The size that every item of a scrub pass claims, so that a pass takes some virtual time.
+const SCRUBBED_BYTES: u64 = 1 << 20;
 
 /// One node's storage. Clones are the same disk.
 #[derive(Debug, Clone)]
@@ -69,7 +74,7 @@ struct DiskConditionsState {
     /// Whether a write or sync has failed since the node started: every later write fails too.
     poisoned: bool,
     /// Survives restarts: damaged data stays damaged.
-    damage: Option<DiskCorruption>,
+    damage: Option<LogCorruption>,
 }
 
 /// The disk is full.
@@ -79,10 +84,9 @@ struct DiskFull {
     was_hit: bool,
 }
 
-/// Some reads of this part fail with a wrong checksum.
+/// Some reads of the log fail with a wrong checksum.
 #[derive(Debug, Clone, Copy)]
-struct DiskCorruption {
-    part: DiskPart,
+struct LogCorruption {
     /// Whether a read has already failed because of it.
     was_hit: bool,
 }
@@ -149,22 +153,10 @@ impl DiskConditions {
         self.state().sync.clone()
     }
 
-    /// Called before a row is read; fails if the row is damaged.
-    fn read_row(&self, disk: &str, table: Table, key: &[u8]) -> Result<(), StorageFault> {
-        self.read(disk, DiskPart::Tables, u64::from(key.last().copied().unwrap_or_default()), || {
-            format!("a row of {}", table.name())
-        })
-    }
-
-    /// Called before a log entry is read; fails if the entry is damaged.
+    /// Called before a log entry is read. In a corrupt log, every eighth entry is unreadable.
     fn read_entry(&self, disk: &str, index: u64) -> Result<(), StorageFault> {
-        self.read(disk, DiskPart::Log, index, || format!("log entry {index}"))
-    }
-
-    /// In a damaged part, every eighth row or entry is unreadable.
-    fn read(&self, disk: &str, part: DiskPart, number: u64, what: impl Fn() -> String) -> Result<(), StorageFault> {
         let mut conditions = self.state();
-        let Some(damage) = conditions.damage.as_mut().filter(|damage| damage.part == part && number % 8 == 3) else {
+        let Some(damage) = conditions.damage.as_mut().filter(|_| index % 8 == 3) else {
             return Ok(());
         };
         let was_hit = std::mem::replace(&mut damage.was_hit, true);
@@ -172,7 +164,7 @@ impl DiskConditions {
         if !was_hit {
             self.world.count_fault(&format!("damage to {disk}"));
         }
-        Err(StorageFault::corruption(&PathBuf::from(disk), what(), "a wrong checksum"))
+        Err(StorageFault::corruption(&PathBuf::from(disk), format!("log entry {index}"), "a wrong checksum"))
     }
 
     /// Counts a write, and fails if the disk has failed or is full.
@@ -234,24 +226,48 @@ impl SimDisk {
     #[must_use]
     pub fn open(&self) -> (Arc<dyn LogEngine>, Arc<dyn KvStore>) {
         self.conditions().repair();
-        (self.log.open(), self.kv.open())
+        (self.log.open(), self.kv.open_store())
     }
 
-    /// Damages this part: from now on, some of its reads fail.
-    pub fn damage(&self, part: DiskPart) {
-        self.conditions().state().damage = Some(DiskCorruption { part, was_hit: false });
-    }
-
-    /// Whether a part of the disk is damaged.
+    /// Like [`Self::open`], but leaves it to the node to open or repair its tables.
     #[must_use]
-    pub fn is_damaged(&self) -> bool {
+    pub fn mount(&self) -> (Arc<dyn LogEngine>, Arc<dyn KvVolume>) {
+        self.conditions().repair();
+        (self.log.open(), Arc::new(self.kv.clone()))
+    }
+
+    /// Corrupts the log for good: some of its reads fail.
+    pub fn corrupt_log(&self) {
+        self.conditions().state().damage = Some(LogCorruption { was_hit: false });
+    }
+
+    /// Corrupts a file of the tables or of their snapshots.
+    pub fn corrupt_tables(&self, file: CorruptFile, corruption: Corruption) {
+        self.kv.corrupt(file, corruption);
+    }
+
+    /// How often [`Self::corrupt_tables`] was called.
+    #[must_use]
+    pub fn table_corruptions(&self) -> u32 {
+        self.kv.corruptions()
+    }
+
+    /// Whether the log or the live tables are corrupt.
+    #[must_use]
+    pub fn is_corrupt(&self) -> bool {
+        self.has_corrupt_log() || self.kv.is_corrupt()
+    }
+
+    /// Whether the log is corrupt.
+    #[must_use]
+    pub fn has_corrupt_log(&self) -> bool {
         self.conditions().state().damage.is_some()
     }
 
-    /// Whether a read has already met the damage.
+    /// Whether a read has already hit corruption in the log.
     #[must_use]
-    pub fn is_known_to_be_damaged(&self) -> bool {
-        self.conditions().state().damage.as_ref().is_some_and(|damage| damage.was_hit)
+    pub fn has_hit_corrupt_log(&self) -> bool {
+        self.conditions().state().damage.is_some_and(|damage| damage.was_hit)
     }
 
     /// Erases the disk. Its node must not be running.
@@ -266,7 +282,7 @@ impl SimDisk {
         self.kv.roll_back();
     }
 
-    /// A healthy disk with what is durable on this one, like a snapshot of its machine.
+    /// A working disk with what is durable on this one, like a snapshot of its machine.
     #[must_use]
     pub fn copy(&self, name: &str) -> Self {
         let copy = Self::new(&self.world, name, None);

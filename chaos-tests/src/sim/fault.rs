@@ -53,7 +53,7 @@ pub enum SimFault {
     TransferLeader,
     /// A new node replaces another one: it joins as a learner and becomes a voter, then the other is removed.
     ReplaceNode,
-    /// Rows on a node's disk are damaged: the node must stop, and a new node replaces it.
+    /// A node's tables or snapshots are corrupted: the node must repair them, and may crash while it does.
     CorruptDisk,
     /// Entries of a node's log are damaged: the node must stop, and a new node replaces it.
     CorruptLog,

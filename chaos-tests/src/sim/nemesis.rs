@@ -1,5 +1,7 @@
 //! Faults: their kinds and their times. Each seed uses only some of the kinds, so that every kind also occurs without others.
 
+mod corruption;
+
 use std::collections::BTreeSet;
 use std::ops::RangeInclusive;
 use std::sync::{Arc, Mutex};
@@ -152,15 +154,6 @@ impl SimNemesis {
         applies_to(kind, &self.cluster, &self.provers) && Self { dice, until, ..self }.cause(kind)
     }
 
-    /// Damages at most one disk at a time, so that a majority still has everything that was acknowledged.
-    fn damage_disk(&self, cut_between: DiskPart) {
-        let nodes = self.cluster.nodes();
-        let busy = self.cluster.is_replacing() || nodes.iter().any(|id| self.cluster.disk(*id).is_damaged());
-        for id in self.some_node().into_iter().filter(|_| !busy && self.cluster.spares() > 0) {
-            self.cluster.disk(id).damage(cut_between);
-        }
-    }
-
     pub(super) async fn repair(&self) {
         self.world.record(&TraceEvent::Note("everything is repaired"));
         self.operators.abort_all();
@@ -178,12 +171,13 @@ impl SimNemesis {
         }
         self.cluster.start_all().await;
         self.provers.start_all().await;
-        // replace nodes whose damage no read has met, as an operator would who knows of it
-        for id in self.cluster.nodes().into_iter().filter(|id| self.cluster.disk(*id).is_damaged()) {
+        // replace nodes with a corrupt log, as an operator does who sees the warning
+        for id in self.cluster.nodes().into_iter().filter(|id| self.cluster.disk(*id).has_corrupt_log()) {
             self.await_replacement().await;
             self.cluster.replace(id);
         }
         self.await_replacement().await;
+        self.await_repairs().await;
         self.world.count_checks(Property::Recovery, self.cluster.nodes().len());
     }
 
@@ -226,8 +220,8 @@ impl SimNemesis {
                 self.later(|nemesis| nemesis.each_disk_conditions(|conditions| conditions.fail_sync(DiskPart::Tables)))
             }
             SimFault::FillDisk => self.later(Self::fill_disk),
-            SimFault::CorruptDisk => self.later(|nemesis| nemesis.damage_disk(DiskPart::Tables)),
-            SimFault::CorruptLog => self.later(|nemesis| nemesis.damage_disk(DiskPart::Log)),
+            SimFault::CorruptDisk => self.corrupt_tables(),
+            SimFault::CorruptLog => self.later(Self::corrupt_log),
             SimFault::Snapshot => self.later(Self::snapshot),
             SimFault::ChangeConfiguration if self.cluster.has_governors() => self.operate(Operator::change_validators),
             SimFault::ChangeConfiguration => self.later(Self::change_configuration),
@@ -433,7 +427,10 @@ impl SimNemesis {
     /// Suspends a node after a random number of polls, so that nothing changes there until its power is cut.
     fn crash_in_turn(&self) {
         let turns = self.dice.between(TURNS);
-        let Some(id) = self.some_node().pop() else { return };
+        self.some_node().into_iter().for_each(|id| self.crash_after(id, turns));
+    }
+
+    fn crash_after(&self, id: NodeId, turns: u64) {
         if !self.cluster.suspend_after(id, turns) {
             return;
         }

@@ -98,7 +98,7 @@ impl Operator {
         if is_taken {
             replica.peers.address = self.free_address()?;
         }
-        (!self.cluster.disk(id).is_damaged()).then_some(StrayOptions {
+        (!self.cluster.disk(id).is_corrupt()).then_some(StrayOptions {
             identity: NodeIdentity { witnesses: Some(witnesses), ..NodeIdentity::member(id) },
             replica,
             disk: self.cluster.disk(id).copy(&format!("removed-{id}")),

@@ -4,6 +4,7 @@
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 
+use node::integrity::Integrity;
 use node::replica::{Replica, ReplicaDependencies, ReplicaFault, ReplicaOptions};
 use seams::{Address, Inline, TaskGroup};
 
@@ -67,14 +68,15 @@ impl Strays {
         if let Some(witnesses) = identity.witnesses.clone().filter(|_| is_confined) {
             self.network.confine(address.clone(), witnesses);
         }
-        let (log, kv) = disk.open();
+        let ((log, volume), clock) = (disk.mount(), Arc::new(NodeClock::exact(&self.world)));
+        let integrity = Integrity::load(identity.node, volume, clock.clone()).ok()?;
         let dependencies = ReplicaDependencies {
             transport: self.network.endpoint_of(identity.clone(), address.clone()),
             compute: Arc::new(Inline),
-            clock: Arc::new(NodeClock::exact(&self.world)),
+            clock,
             entropy: Arc::new(self.world.branch()),
             log,
-            kv,
+            integrity,
         };
         let started = group.spawn(Replica::start(replica, dependencies)).await.ok()?;
         self.runs_at(&address, number).then_some(())?;

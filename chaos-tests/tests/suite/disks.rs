@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 
 use bytes::Bytes;
-use chaos_tests::sim::disk::{DiskPart, Moment, SimDisk};
+use chaos_tests::sim::disk::{CorruptFile, Corruption, DiskPart, Moment, SimDisk};
 use chaos_tests::sim::world::Simulation;
 use storage::{KvChanges, KvStore, LogBatch, LogEngine, MetaKey, StorageFault, Table, WriteOptions, conformance};
 
@@ -105,7 +105,12 @@ async fn only_reads_of_damaged_data_report_corruption() {
             [[1], [3]].iter().for_each(|key| changes.put(Table::Live, key, b"value"));
         })
         .unwrap();
-        disk.damage(part);
+        match part {
+            DiskPart::Log => disk.corrupt_log(),
+            DiskPart::Tables => {
+                disk.corrupt_tables(CorruptFile::New, Corruption::Rows { table: "live".to_owned(), groups: 1 << 3 })
+            }
+        }
         let in_log = part == DiskPart::Log;
         assert!(log.read(1..3, 99).is_ok() && log.read(4..9, 99).is_ok());
         assert_eq!(damaged(log.read(1..9, 99).map(drop)), in_log);

@@ -112,6 +112,25 @@ const fn expected_detection(flaw: Flaw) -> Option<ExpectedDetection> {
         | Flaw::ArrivalUnnoticed
         | Flaw::LargeOnesStarve
         | Flaw::StatementLacksMovements => None,
+        // scripted simulations find these: see `scenarios`
+        Flaw::CorruptReadUnreported
+        | Flaw::ScrubFindingIgnored
+        | Flaw::SnapshotSentUnverified
+        | Flaw::SnapshotReceivedUnverified
+        | Flaw::CorruptLeaderStays
+        | Flaw::RepairIgnoresQuorum
+        | Flaw::RepairsOverlap
+        | Flaw::RepairWithoutSource
+        | Flaw::RepairFromStaleSource
+        | Flaw::RepairKeepsConflictingLog
+        | Flaw::RepairDropsLogTail
+        | Flaw::RepairLowersVote
+        | Flaw::RepairHidesRollback
+        | Flaw::RepairFromOneMember
+        | Flaw::RemovalOnOneClaim
+        | Flaw::JoinUnchecked
+        | Flaw::ParallelRestoreUnchecked
+        | Flaw::OriginalDiskRejected => None,
         // those who swap find these: see `SWAPPED`
         Flaw::SwapNetUnchecked | Flaw::AcceptanceGivenUp => None,
         // a thief finds these: see `STOLEN`

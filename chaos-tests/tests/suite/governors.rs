@@ -158,7 +158,7 @@ async fn the_leader_appoints_no_governors_over_members_that_they_do_not_name() {
     cluster.end();
 }
 
-/// A disk that fails or is damaged while a state is handed over has to stop its node, or the replacement never ends.
+/// A node whose disk fails or is corrupt while a state is handed over has to restart or repair itself, or the replacement never ends.
 #[test]
 fn nodes_are_replaced_under_governors_while_disks_fail() {
     let kinds = vec![SimFault::CorruptDisk, SimFault::FailDisk, SimFault::FailTableSync, SimFault::ReplaceNode];

@@ -13,6 +13,7 @@ mod governors;
 mod three_nodes;
 mod liveness;
 mod first_election;
+mod scenarios;
 mod bug_search;
 mod planted_bugs;
 mod samples;

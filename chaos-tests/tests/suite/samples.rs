@@ -28,6 +28,13 @@ fn clusters_survive_faults() {
 }
 
 #[test]
+fn corrupt_tables_are_repaired_under_load() {
+    let kinds = vec![SimFault::CorruptDisk, SimFault::CrashNode, SimFault::Snapshot];
+    let reports = simulate_many(3, &SimulationOptions { kinds, steps: 16, ..SimulationOptions::new(1) });
+    assert!(reports.iter().any(|report| report.tallies.contains_key("tables are repaired")));
+}
+
+#[test]
 fn desks_and_swaps_move_money_once() {
     for options in [with_desks(1), day(1), with_swaps(1)] {
         assert_passes(2, &options, Property::Once);

@@ -19,18 +19,22 @@ pub(crate) struct ThreeNodes {
 
 impl ThreeNodes {
     pub(crate) async fn bootstrap(seed: u64, first_election_grace: Duration) -> Self {
+        Self::bootstrap_with(seed, |options| options.first_election_grace = first_election_grace).await
+    }
+
+    pub(crate) async fn bootstrap_with(seed: u64, adjust: impl FnOnce(&mut ClusterOptions)) -> Self {
         let world = Simulation::new(seed, false);
         let network = SimNetwork::new(&world);
         let history = Recorder::new(&world, &Arc::default());
         let observations = Observations::new(&world, &history);
-        let options = ClusterOptions {
+        let mut options = ClusterOptions {
             nodes: 3,
             validators: 0,
             clock_skew: Duration::ZERO,
             log_bytes_max: 1024 * 1024,
             flush_size: state::FlushSize::default(),
             heartbeat: Duration::from_millis(50),
-            first_election_grace,
+            first_election_grace: Duration::ZERO,
             bundles_in_flight_max: 4,
             provers: Vec::new(),
             keep_history_ms: None,
@@ -41,6 +45,7 @@ impl ThreeNodes {
             stolen: Vec::new(),
             bug: None,
         };
+        adjust(&mut options);
         let cluster = SimCluster::new(&world, &network, &observations, options);
         cluster.bootstrap().await;
         Self { world, network, history, cluster }

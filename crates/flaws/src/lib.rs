@@ -186,6 +186,42 @@ flaws! {
     NettingUnchecked;
     /// A statement lacks the movements that have no reference.
     StatementLacksMovements;
+    /// A read that hits corruption fails without reporting it.
+    CorruptReadUnreported;
+    /// The scrubber ignores the corruption that it finds.
+    ScrubFindingIgnored;
+    /// A snapshot is sent without verifying its files.
+    SnapshotSentUnverified;
+    /// A received snapshot is passed to Raft before it is verified.
+    SnapshotReceivedUnverified;
+    /// A node with corrupt data stays the leader.
+    CorruptLeaderStays;
+    /// A node stops for a repair although the other voters have no quorum without it.
+    RepairIgnoresQuorum;
+    /// A node grants the repair lease to several nodes at once.
+    RepairsOverlap;
+    /// A node stops for a repair before it has found a source.
+    RepairWithoutSource;
+    /// A repair accepts a state that is older than the start of the log.
+    RepairFromStaleSource;
+    /// A repair leaves log entries in place that conflict with the new state.
+    RepairKeepsConflictingLog;
+    /// A repair drops the log entries after the new state, even if they agree with it.
+    RepairDropsLogTail;
+    /// A repair replaces the vote by that of the new state's leader, even if that is lower.
+    RepairLowersVote;
+    /// A repair fetches a state without the check for a rolled-back log.
+    RepairHidesRollback;
+    /// Under governors, a repair accepts the state of a single member.
+    RepairFromOneMember;
+    /// A node believes any single peer that says it was removed.
+    RemovalOnOneClaim;
+    /// A node with a different history can be added to the membership.
+    JoinUnchecked;
+    /// A restored node accepts writes although one of its listed members belongs to another restore.
+    ParallelRestoreUnchecked;
+    /// A peer that has only been probed by an old copy of a disk rejects the original.
+    OriginalDiskRejected;
 }
 
 impl fmt::Display for Flaw {

@@ -200,6 +200,44 @@ pub struct NodeStatusView {
     members: Vec<MemberView>,
     validators: Option<ValidatorSetView>,
     proofs: Option<ProofStatusView>,
+    integrity: Option<IntegrityView>,
+}
+
+/// What a node knows about corruption on its disk.
+#[derive(Debug, Serialize, ToSchema)]
+#[schema(as = Integrity)]
+struct IntegrityView {
+    /// Corruption that has not been repaired.
+    findings: Vec<String>,
+    /// The number of findings since the warning was last cleared, including those that are resolved.
+    incidents: u64,
+    /// The number of repairs since then.
+    repairs: u64,
+    last_finding: Option<String>,
+    repairing: bool,
+    /// The time since the last complete scrub pass ended. Absent before the first.
+    last_scrub_age_ms: Option<u64>,
+    /// The progress of the running pass, or the size of the last one.
+    scrubbed_bytes: u64,
+    scrub_total_bytes: u64,
+    /// Why the last pass could not be completed.
+    scrub_error: Option<String>,
+}
+
+impl From<&wire::IntegrityStatus> for IntegrityView {
+    fn from(status: &wire::IntegrityStatus) -> Self {
+        Self {
+            findings: status.findings.clone(),
+            incidents: status.incidents,
+            repairs: status.repairs,
+            last_finding: unless_empty(status.last_finding.clone()),
+            repairing: status.is_repairing,
+            last_scrub_age_ms: status.last_pass_age_ms,
+            scrubbed_bytes: status.scrubbed_bytes,
+            scrub_total_bytes: status.total_bytes,
+            scrub_error: unless_empty(status.scrub_error.clone()),
+        }
+    }
 }
 
 impl From<&wire::NodeStatus> for NodeStatusView {
@@ -233,6 +271,7 @@ impl From<&wire::NodeStatus> for NodeStatusView {
             incarnation: unless_empty(hex::encode(&status.incarnation)),
             incarnation_first_batch: unless_zero(status.incarnation_first_batch),
             warnings: status.warnings.clone(),
+            integrity: status.integrity.as_ref().map(Into::into),
             leader: unless_zero(status.leader),
             head: canonical::<Head>("head", &status.head).ok().as_ref().map(Into::into),
             members: views(&status.members),

@@ -103,6 +103,9 @@ impl LedgerState {
 
     /// Writes the sealed changes and copies the store, or else the current ones. Returns whether they were sealed.
     fn flush_oldest(&self, paced: bool, made_room: &dyn Fn()) -> Result<bool, StateFault> {
+        if let Some(fault) = self.read().flushed.as_ref().and_then(|flushed| flushed.read_fault.clone()) {
+            return Err(fault.into());
+        }
         if self.read().flushed.as_ref().is_some_and(|flushed| !flushed.stored) {
             // the last flush failed, and its changes exist only in memory, so they stay there; the store returns the
             // cause
@@ -119,7 +122,7 @@ impl LedgerState {
             let is_sealed = memory.sealed.is_some();
             let Sealed { changes, core } = memory.sealed.take().unwrap_or_else(|| memory.cut());
             let overlay = Arc::new(changes);
-            let flushed = Flushed { changes: Arc::clone(&overlay), stored: false };
+            let flushed = Flushed { changes: Arc::clone(&overlay), stored: false, read_fault: None };
             let before = memory.flushed.replace(flushed);
             (overlay, core, before, is_sealed, Arc::clone(&memory.stored_ids))
         };
@@ -139,8 +142,13 @@ impl LedgerState {
         let remnants = if is_sealed { remnants.postponed() } else { remnants };
         // dropped outside the lock, because it is large
         drop(before);
-        let proposals = proposals::ProposalChanges::of(&*self.kv, &overlay, &self.limits)?;
-        let first_uses = overlay.first_uses.new_rows(&*self.kv)?;
+        let indexes = proposals::ProposalChanges::of(&*self.kv, &overlay, &self.limits)
+            .and_then(|proposals| Ok((proposals, overlay.first_uses.new_rows(&*self.kv)?)));
+        let (proposals, first_uses) = indexes.inspect_err(|fault| {
+            if let (StateFault::Storage(fault), Some(flushed)) = (fault, &mut self.write().flushed) {
+                flushed.read_fault = Some(fault.clone());
+            }
+        })?;
         if is_planted(Flaw::FlushInTwoSteps) {
             self.kv.write(WriteOptions::default(), &|changes| tables::emit(&Overlay::default(), &core, changes))?;
         }

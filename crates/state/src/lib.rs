@@ -295,6 +295,8 @@ struct Flushed {
     changes: Arc<Overlay>,
     /// Whether all changes are in the store.
     stored: bool,
+    /// The failed read that kept them from being written. The store remembers only failed writes.
+    read_fault: Option<StorageFault>,
 }
 
 /// The values that every flush writes besides rows.

@@ -80,15 +80,26 @@ impl LedgerState {
         self.copy(DetachedContent::Checkpoint(snapshot)).map(|copy| self.keep_copy(copy))
     }
 
+    /// Adds the current state to the copies, with or without governors.
+    ///
+    /// # Errors
+    /// The store fails.
+    pub fn copy_current(&self) -> Result<(), StateFault> {
+        self.flushed_copy().map(|copy| self.keep_copy(copy))
+    }
+
+    fn flushed_copy(&self) -> Result<StateCopy, StateFault> {
+        self.flush()?;
+        let _no_flush = self.lock_flushing_urgently();
+        self.copy(DetachedContent::Present)
+    }
+
     /// The head, and the hash of all that decides outcomes at it. Reads the whole state, and reports the bytes so far.
     ///
     /// # Errors
     /// The store fails.
     pub fn restore_point(&self, progress: &dyn Fn(u64)) -> Result<RestorePoint, StateFault> {
-        self.flush()?;
-        let no_flush = self.lock_flushing_urgently();
-        let copy = self.copy(DetachedContent::Present)?;
-        drop(no_flush);
+        let copy = self.flushed_copy()?;
         let mut bytes = 0;
         loop {
             if let Some(hashes) = copy.hashes() {

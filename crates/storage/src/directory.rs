@@ -80,6 +80,14 @@ pub fn is_created(path: &Path) -> bool {
     path.join(FORMAT).try_exists().unwrap_or(true)
 }
 
+/// The identity with which a log or a store was created in this directory, if there is one.
+///
+/// # Errors
+/// If the directory cannot be read.
+pub fn stored_identity(path: &Path) -> Result<Option<Vec<u8>>, StorageFault> {
+    read_optional(&path.join(IDENTITY))
+}
+
 /// Whether files beside this one can be written with direct I/O, bypassing the page cache. Old systems and in-memory
 /// file systems cannot, so this is tried out. Under full load, writing sorted files takes a fifth of the processor
 /// time through the cache, and a twentieth with direct I/O.

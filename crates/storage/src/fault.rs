@@ -9,17 +9,17 @@ use std::{
     sync::{Arc, OnceLock},
 };
 
-use rocksdb::ErrorKind;
+use rustix::io::Errno;
+
+/// The end of every message about corruption.
+const CORRUPTION_ADVICE: &str = "This copy cannot be trusted. A node repairs corrupt tables from its peers. If its log is corrupt, \
+    set its data directory aside, and let it join the cluster again as a new node under a new node id";
 
 /// Why stored data could not be read or written. The message says what to do.
 #[derive(Debug, Clone, thiserror::Error)]
 pub enum StorageFault {
     /// Stored bytes are not the bytes that were written.
-    #[error(
-        "{subject} is corrupt ({location}): {detail}. This copy cannot be trusted: keep the node stopped, \
-         set its data directory aside, and let it join the cluster again as a new node under a new node id; \
-         the other replicas hold the data", location = .location.display()
-    )]
+    #[error("{subject} is corrupt ({location}): {detail}. {CORRUPTION_ADVICE}", location = .location.display())]
     Corruption {
         /// The file, or its directory if the file is not known.
         location: PathBuf,
@@ -152,17 +152,58 @@ impl StorageFault {
         Self::from_source(full, Arc::new(error), action, location)
     }
 
-    /// Classifies an error of RocksDB, which reports the operating system's errors as text.
+    /// Whether stored data is corrupt.
+    #[must_use]
+    pub const fn is_corruption(&self) -> bool {
+        matches!(self, Self::Corruption { .. } | Self::Hole { .. })
+    }
+
+    /// Whether a message quotes a [`StorageFault::Corruption`]. Faults that pass through Raft survive only as text.
+    #[must_use]
+    pub fn is_corruption_message(message: &str) -> bool {
+        message.contains(CORRUPTION_ADVICE)
+    }
+
+    /// The cause without the general advice, for callers that know the remedy.
+    #[must_use]
+    pub fn cause(&self) -> String {
+        if let Self::Corruption { location, subject, detail } = self {
+            return format!("{subject} is corrupt ({}): {detail}", location.display());
+        }
+        self.to_string()
+    }
+
+    /// Classifies a failed read of a file that must exist. A missing file and a bad sector are corruption.
+    pub(crate) fn unreadable(error: io::Error, file: &Path) -> Self {
+        if matches!(Errno::from_io_error(&error), Some(Errno::NOENT | Errno::IO | Errno::BADMSG)) {
+            return Self::corruption(file, "a file", error.to_string());
+        }
+        Self::from_io(error, "reading a file", file)
+    }
+
+    /// Classifies an error of RocksDB.
     pub(crate) fn from_rocks(error: rocksdb::Error, action: &'static str, location: &Path) -> Self {
-        let message: &str = error.as_ref();
-        if error.kind() == ErrorKind::Corruption {
+        Self::from_status(error.as_ref(), action, location)
+    }
+
+    /// Classifies a failure to open a database that must exist. A missing file is corruption.
+    pub(crate) fn from_rocks_open(error: rocksdb::Error, location: &Path) -> Self {
+        if ["No such file or directory", "does not exist"].iter().any(|words| error.as_ref().contains(words)) {
+            return Self::corruption(location, "the database", error.as_ref());
+        }
+        Self::from_rocks(error, "opening the ledger", location)
+    }
+
+    /// Classifies a status of RocksDB, which reports the operating system's errors as text.
+    pub(crate) fn from_status(message: &str, action: &'static str, location: &Path) -> Self {
+        if message.starts_with("Corruption") {
             return Self::corruption(location, format!("what RocksDB read while {action}"), message);
         }
         if message.contains("lock file") || message.contains("lock hold") {
             return Self::Locked { location: location.to_path_buf(), holder: format!("another process ({message})") };
         }
         let full = message.contains("No space left") || message.contains("Disk quota exceeded");
-        Self::from_source(full, Arc::new(error), action, location)
+        Self::from_source(full, Arc::new(io::Error::other(message)), action, location)
     }
 
     fn from_source(

@@ -9,9 +9,9 @@ use std::{fmt::Debug, sync::Arc, time::Duration};
 
 use bytes::Bytes;
 
-pub use self::rocks::{KvOptions, RocksKv};
+pub use self::rocks::{KvOptions, RocksKv, RocksVolume};
 use crate::{
-    StorageFault,
+    ScrubItem, StorageFault,
     snapshot::{Manifest, SnapshotSink, SnapshotSource},
 };
 pub(crate) use rocks::filtered_blocks;
@@ -68,6 +68,8 @@ pub trait KvStore: Send + Sync + Debug + 'static {
     /// since the last copy, so call it off the hot path. `taken` is called as soon as later writes can no longer
     /// enter the copy. Most of the time is spent after that, on making the copy durable.
     ///
+    /// New files are verified. A corrupt one does not fail the call, but has the hash [`crate::FileEntry::CORRUPT`].
+    ///
     /// # Errors
     /// Faults of the disk.
     fn checkpoint(&self, label: Bytes, taken: Box<dyn FnOnce() + '_>) -> Result<Arc<dyn SnapshotSource>, StorageFault>;
@@ -91,6 +93,12 @@ pub trait KvStore: Send + Sync + Debug + 'static {
     /// Faults of the disk.
     fn detach(&self, content: DetachedContent<'_>) -> Result<Box<dyn DetachedTables>, StorageFault>;
 
+    /// Lists the tables' files and the newest snapshot for a scrub pass. A snapshot that fails verification is discarded.
+    ///
+    /// # Errors
+    /// Faults of the disk.
+    fn scrub_items(&self) -> Result<Vec<ScrubItem>, StorageFault>;
+
     /// Bytes that the store and its snapshots occupy on disk.
     ///
     /// # Errors
@@ -104,6 +112,29 @@ pub trait KvStore: Send + Sync + Debug + 'static {
     fn table_bytes(&self) -> Result<Vec<(Table, u64)>, StorageFault> {
         Ok(Vec::new())
     }
+}
+
+/// The place where a [`KvStore`] lives. It can replace a store that is too corrupt to open. All calls block.
+#[expect(clippy::missing_errors_doc, reason = "all methods fail by faults of the disk")]
+pub trait KvVolume: Send + Sync + Debug + 'static {
+    /// Opens the store, and deletes a staged store that was never promoted.
+    fn open(&self) -> Result<Arc<dyn KvStore>, StorageFault>;
+
+    /// The readable checkpoints of the closed store, newest first.
+    fn checkpoints(&self) -> Vec<Arc<dyn SnapshotSource>>;
+
+    /// Creates an empty store beside the closed store, replacing any earlier staged one.
+    fn stage(&self) -> Result<Arc<dyn KvStore>, StorageFault>;
+
+    /// Replaces the store by the staged one, atomically and durably. Both must be closed. The old tables and their checkpoints are kept
+    /// in quarantine until the next call.
+    fn promote_staged(&self) -> Result<(), StorageFault>;
+
+    /// Reads a small record that is stored outside the tables, and so outlives them.
+    fn read_record(&self) -> Result<Option<Vec<u8>>, StorageFault>;
+
+    /// Replaces that record, atomically and durably.
+    fn write_record(&self, content: &[u8]) -> Result<(), StorageFault>;
 }
 
 /// What [`DetachedTables`] begin with.

@@ -17,15 +17,17 @@ pub mod kv;
 pub mod log;
 pub mod record;
 mod scratch_table;
+mod scrub;
 pub mod snapshot;
 mod uncached;
 
-pub use directory::is_created;
+pub use directory::{is_created, stored_identity};
 pub use fault::StorageFault;
 pub use kv::{
-    DetachedContent, DetachedTables, KvChanges, KvOptions, KvStore, RocksKv, RowExpiry, Table, WriteOptions,
-    WrittenPart,
+    DetachedContent, DetachedTables, KvChanges, KvOptions, KvStore, KvVolume, RocksKv, RocksVolume, RowExpiry, Table,
+    WriteOptions, WrittenPart,
 };
 pub use log::{LogBatch, LogEngine, LogMetrics, LogOp, LogOptions, MetaKey, SegmentLog};
 pub use scratch_table::ScratchTable;
+pub use scrub::{DataKind, ScrubItem, ScrubStep};
 pub use snapshot::{FileEntry, Manifest, SnapshotSink, SnapshotSource};

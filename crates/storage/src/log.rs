@@ -15,7 +15,7 @@ use seams::meters::Distribution;
 
 pub use self::extent::Extent;
 pub use self::segments::{LogOptions, SegmentLog, read_back_torn};
-use crate::StorageFault;
+use crate::{ScrubItem, StorageFault};
 
 /// A durable log. Every implementation must pass [`crate::conformance::log_engine`].
 pub trait LogEngine: Send + Sync + Debug + 'static {
@@ -53,6 +53,9 @@ pub trait LogEngine: Send + Sync + Debug + 'static {
     /// # Errors
     /// The directory cannot be read.
     fn bytes_on_disk(&self) -> Result<u64, StorageFault>;
+
+    /// Lists the durable content for a scrub pass.
+    fn scrub_items(&self) -> Vec<ScrubItem>;
 
     /// Counters since the engine was opened.
     fn metrics(&self) -> LogMetrics;

@@ -31,6 +31,27 @@ pub trait SnapshotSource: Send + Sync + Debug + 'static {
     fn directory(&self) -> Option<&Path> {
         None
     }
+
+    /// Marks the snapshot as corrupt. Its store no longer offers it, and verifies all files of the next one.
+    fn discard(&self) {}
+
+    /// Whether [`Self::discard`] was called.
+    fn is_discarded(&self) -> bool {
+        false
+    }
+
+    /// Writes all files to a sink, in pieces of this size.
+    ///
+    /// # Errors
+    /// The first failed read or write.
+    fn copy_to(&self, sink: &mut dyn SnapshotSink, piece_bytes: usize) -> Result<(), StorageFault> {
+        for file in self.manifest().files() {
+            for offset in (0..file.length().max(1)).step_by(piece_bytes) {
+                sink.write(file.name(), offset, &self.read(file.name(), offset, piece_bytes)?)?;
+            }
+        }
+        Ok(())
+    }
 }
 
 /// Receives a snapshot. Dropping it before [`SnapshotSink::finish`] leaves the old content untouched.
@@ -52,7 +73,7 @@ pub trait SnapshotSink: Send + Debug {
     /// Verifies every file against the manifest, then replaces the whole content atomically. Durable when it returns.
     ///
     /// # Errors
-    /// [`StorageFault::SnapshotMismatch`] if a file differs from the manifest. After any fault the old content
+    /// [`StorageFault::SnapshotMismatch`] if a file differs from the manifest or is corrupt. After any fault the old content
     /// remains.
     fn finish(self: Box<Self>) -> Result<(), StorageFault>;
 }
@@ -73,6 +94,10 @@ pub struct FileEntry {
 }
 
 impl FileEntry {
+    /// Stands in for the hash of a file that was already corrupt when the snapshot was made. No content matches it, so every
+    /// reader rejects the snapshot.
+    pub const CORRUPT: Hash = Hash::from_bytes([0; 32]);
+
     /// Creates an entry, or `None` if the name could lead out of a directory.
     #[must_use]
     pub fn new(name: impl Into<String>, length: u64, hash: Hash) -> Option<Self> {

@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use flaws::{Flaw, is_planted};
 use ledger::Party;
 use ledger::certificate::ValidatorSet;
 use ledger::entry::{ConfigurationChange, KEEP_HISTORY_MS_MIN};
@@ -15,6 +16,7 @@ use tokio::time::{Instant, sleep, timeout, timeout_at};
 use super::status::LAG_MAX;
 use super::{Api, faults};
 use crate::gateway::ConfigureFault;
+use crate::peers::CandidateHistory;
 use crate::replica::Replica;
 
 /// How long a change may take.
@@ -269,6 +271,7 @@ async fn step_down(sequencer: &Sequencer) -> Result<ChangeResult, Problem> {
 
 async fn apply_change(api: &Api, replica: &Replica, change: &MemberChange) -> Result<String, MemberFault> {
     let sequencer = replica.sequencer();
+    let unchecked_note = check_history(api, replica, change).await?;
     let settings_stay = match change {
         MemberChange::TransferLeader(_) => None,
         MemberChange::AddLearner { .. } | MemberChange::Promote(_) | MemberChange::Remove(_) => {
@@ -281,7 +284,7 @@ async fn apply_change(api: &Api, replica: &Replica, change: &MemberChange) -> Re
         MemberChange::AddLearner { node, address } => {
             refuse_used(replica, *node)?;
             sequencer.add_learner_since(*node, address.clone(), since).await?;
-            Ok(format!("node {node} is a member at {address}; it votes once it is promoted"))
+            Ok(format!("node {node} is a member at {address}; it votes once it is promoted{unchecked_note}"))
         }
         MemberChange::Promote(node) => {
             refuse_unknown(replica, *node)?;
@@ -305,6 +308,39 @@ async fn apply_change(api: &Api, replica: &Replica, change: &MemberChange) -> Re
             }
         },
     }
+}
+
+/// Rejects a new member that holds the data of another cluster. A node may be added before it is started. It cannot be checked then,
+/// and this returns a note for the operator.
+async fn check_history(api: &Api, replica: &Replica, change: &MemberChange) -> Result<&'static str, MemberFault> {
+    let MemberChange::AddLearner { node, address } = change else { return Ok("") };
+    if replica.sequencer().status().members.address(*node).is_some() || is_planted(Flaw::JoinUnchecked) {
+        return Ok("");
+    }
+    refuse_used(replica, *node)?;
+    let why = match replica.peers().history_of(*node, address).await {
+        CandidateHistory::Compatible => return Ok(""),
+        CandidateHistory::Unknown => {
+            return Ok(
+                ". It does not answer yet, so its data could not be checked: start it with an empty data directory",
+            );
+        }
+        CandidateHistory::Different => {
+            "has a different history, such as a restored backup or a cluster of its own. Start it with a \
+            new, empty data directory and without --initialize"
+                .to_owned()
+        }
+        CandidateHistory::OtherLedger => format!(
+            "belongs to another ledger. Start it with --cluster {} and a new, empty data directory",
+            api.info().cluster_name
+        ),
+        CandidateHistory::Opening => {
+            "is still opening its data, so its history cannot be checked. Wait until it has started".to_owned()
+        }
+    };
+    Err(MemberFault::Refused(format!(
+        "node {node} at {address} {why}, then repeat the command. The membership is unchanged"
+    )))
 }
 
 /// Removes a former node's key from the validators, unless that would leave fewer than required. Returns the end of the message

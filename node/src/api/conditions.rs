@@ -4,7 +4,9 @@ use service::health::{HealthMonitor, HealthReport, ProcessHealth};
 
 use super::Api;
 use super::status::Health;
+use crate::integrity::Integrity;
 use crate::replica::Replica;
+use crate::restore_guard::RestoreObstacle;
 
 impl Api {
     /// The source of the node's readiness probe, health metrics and health log.
@@ -28,15 +30,16 @@ impl Api {
     #[must_use]
     pub fn health(&self) -> Health {
         match (self.cluster_state(), self.faults().blocking().next()) {
-            (state @ (Health::Stopping | Health::Stopped(_)), _) | (state, None) => state,
+            (state @ (Health::Repairing | Health::Stopping | Health::Stopped(_)), _) | (state, None) => state,
             (_, Some(condition)) => Health::Impaired(condition.name),
         }
     }
 
     /// The warnings of the node's status.
-    pub(super) fn warnings(&self, replica: &Replica) -> Vec<String> {
-        let (node, mut warnings) = (self.info().node, self.notices(replica));
+    pub(super) fn warnings(&self) -> Vec<String> {
+        let (node, mut warnings) = (self.info().node, self.replica().map(|it| self.notices(it)).unwrap_or_default());
         warnings.extend(self.faults().active().map(|condition| format!("node {node}: {}", condition.message)));
+        warnings.extend(self.integrity().and_then(Integrity::repair_activity));
         warnings
     }
 
@@ -56,6 +59,11 @@ impl Api {
         let replica = self.replica().ok();
         report.not_ready("replication_stalled", self.stall().map(|stall| stall.to_string()));
         report.warning("wrong_key", replica.and_then(wrong_key));
+        let restore = replica.and_then(Replica::restore_obstacle);
+        let message = |is_checking| restore.as_ref().filter(|it| (**it == RestoreObstacle::Checking) == is_checking);
+        report.not_ready("checking_restore", message(true).map(ToString::to_string));
+        report.not_ready("conflicting_restore", message(false).map(ToString::to_string));
+        self.check_integrity(report);
     }
 }
 

@@ -18,7 +18,7 @@ use crate::clocks::ClockLeap;
 use crate::replica::Replica;
 
 /// The version of this program.
-const SOFTWARE_VERSION: &str = env!("CARGO_PKG_VERSION");
+pub(super) const SOFTWARE_VERSION: &str = env!("CARGO_PKG_VERSION");
 /// A follower that lags by more committed entries than this is not ready.
 pub(super) const LAG_MAX: u64 = 1_000;
 
@@ -27,6 +27,8 @@ pub(super) const LAG_MAX: u64 = 1_000;
 pub enum Health {
     /// The replica is starting.
     Starting,
+    /// The node is replacing its corrupt tables. It passes the startup and liveness probes.
+    Repairing,
     /// The node does not belong to a cluster yet.
     NotInitialized,
     /// The node knows no leader, or has not heard from it for a while.
@@ -60,6 +62,7 @@ impl Health {
     pub(super) const fn condition_name(&self) -> Option<&'static str> {
         Some(match self {
             Self::Starting => "starting",
+            Self::Repairing => "repairing",
             Self::NotInitialized => "not_initialized",
             Self::NoLeader => "no_leader",
             Self::Lagging(_) => "lagging",
@@ -81,6 +84,7 @@ impl fmt::Display for Health {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Starting => formatter.write_str("starting"),
+            Self::Repairing => formatter.write_str("repairing"),
             Self::NotInitialized => formatter.write_str("not initialized"),
             Self::NoLeader => formatter.write_str("no leader"),
             Self::Lagging(entries) => write!(formatter, "lagging by {entries} entries"),
@@ -124,6 +128,9 @@ pub fn validator_state(state: &ValidatorState) -> String {
 impl Api {
     /// The node's state in its cluster. [`Self::health`] adds the other conditions.
     pub(super) fn cluster_state(&self) -> Health {
+        if self.is_repairing() {
+            return Health::Repairing;
+        }
         if self.is_stopping() {
             return Health::Stopping;
         }
@@ -202,6 +209,9 @@ impl Api {
     /// # Errors
     /// While the node is starting, or if its disk fails.
     pub async fn node_status(&self) -> Result<wire::NodeStatus, Problem> {
+        if let Some(status) = self.repair_status() {
+            return Ok(status);
+        }
         let replica = self.replica()?;
         let status = replica.sequencer().status();
         let state = replica.state();
@@ -234,7 +244,8 @@ impl Api {
             software_version: SOFTWARE_VERSION.to_owned(),
             incarnation: self.incarnation_bytes(),
             incarnation_first_batch: state.registry().map_or(0, |registry| registry.first_batch),
-            warnings: self.warnings(replica),
+            warnings: self.warnings(),
+            integrity: Some(replica.integrity().status()),
             is_private: state.is_private(),
         })
     }

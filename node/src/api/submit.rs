@@ -222,6 +222,9 @@ impl Api {
             return Err(Problem::new(ProblemKind::ShuttingDown, "this node is stopping"));
         }
         self.refuse_clock_leap()?;
+        if let Some(obstacle) = self.replica()?.restore_obstacle() {
+            return Err(faults::no_leader(obstacle.to_string()));
+        }
         self.refuse_unapproved_restore()?;
         self.refuse_disputed()?;
         self.initialized()

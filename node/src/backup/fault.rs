@@ -18,6 +18,15 @@ pub enum BackupFault {
         /// The cause, and what to do.
         message: String,
     },
+    /// The files match the manifest, but were already corrupt when the node hashed them.
+    #[error(
+        "the backup cannot be used, because its tables were already corrupt on the node that it was taken from: {detail}. Use an \
+         earlier backup, or take a new one from another node"
+    )]
+    TablesCorrupt {
+        /// The file, and what is wrong with it.
+        detail: String,
+    },
     /// The target directory is not empty.
     #[error("{directory} is not empty (it holds {found}): choose a directory that is empty or does not exist", directory = .directory.display())]
     NotEmpty {
@@ -249,6 +258,7 @@ impl BackupFault {
             Self::FileMissing { .. } => "FileMissing",
             Self::FileLength { .. } => "FileLength",
             Self::FileDamaged { .. } => "FileDamaged",
+            Self::TablesCorrupt { .. } => "TablesCorrupt",
             Self::FileUnknown { .. } => "FileUnknown",
             Self::OtherLedger { .. } => "OtherLedger",
             Self::StateUnusable(_) => "StateUnusable",

@@ -10,7 +10,7 @@ use blake3::Hasher;
 use ledger::check::LedgerIdentity;
 use ledger::{ClusterId, Head, Limits};
 use state::{LedgerState, StateFault};
-use storage::{FileEntry, KvOptions, KvStore, RocksKv, SnapshotSink};
+use storage::{FileEntry, KvOptions, KvStore, RocksKv, SnapshotSink, StorageFault};
 
 use super::files::{create, io, names, remove};
 use super::manifest::BackupManifest;
@@ -246,7 +246,10 @@ impl Backup {
                 progress(done, total);
             })?;
         }
-        sink.finish()?;
+        match sink.finish() {
+            Err(StorageFault::SnapshotMismatch { detail }) => return Err(BackupFault::TablesCorrupt { detail }),
+            finished => finished?,
+        }
         let ledger = LedgerIdentity { cluster: ClusterId::of_name(self.manifest.cluster()), group: 0 };
         let state = LedgerState::open(Arc::new(kv), ledger, Limits::V1).map_err(BackupFault::StateUnusable)?;
         self.check_state(&state)?;

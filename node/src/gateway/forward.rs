@@ -108,6 +108,9 @@ async fn propose(dependencies: &GatewayDependencies, request: ForwardRequest, de
     {
         return ForwardAnswer::Refused("the members have changed since the governors were named".to_owned());
     }
+    if let (ForwardRequest::Bundle(_), Some(obstacle)) = (&request, dependencies.restore_guard.obstacle()) {
+        return ForwardAnswer::Refused(obstacle.to_string());
+    }
     let stamp = clocks.stamp(&heads.borrow());
     let log_time = match stamp {
         Ok(Some(log_time)) => log_time,

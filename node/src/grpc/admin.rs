@@ -143,6 +143,10 @@ impl Admin for AdminService {
         reply(self.api.snapshot().await?)
     }
 
+    async fn scrub(&self, request: Request<wire::ScrubRequest>) -> Result<Response<wire::ScrubResponse>, Status> {
+        Ok(Response::new(self.api.scrub(request.into_inner()).await?))
+    }
+
     async fn configure_validators(&self, request: Request<wire::ConfigureValidatorsRequest>) -> AdminReply {
         let request = request.into_inner();
         let add = convert::parties("add", &request.add).map_err(invalid_field)?;

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use ledger::Head;
 use ledger::governance::GovernanceStatus;
+use proto::wire;
 use seams::meters::{Counter, Distribution};
 use sequencer::{RaftRole, SequencerMetrics, Status};
 use service::metrics::{Labels, Metrics, MetricsWriter, count};
@@ -15,6 +16,7 @@ use validator::{PoolMetrics, ValidatorState, ValidatorStatus};
 use crate::api::status::{Health, role_name};
 use crate::api::{Api, RateMetrics};
 use crate::gateway::GatewayMetrics;
+use crate::integrity::Integrity;
 use crate::replica::{DiskUsage, Replica};
 
 /// The values of one request for a node's metrics.
@@ -26,6 +28,7 @@ pub(super) struct NodeMetrics {
     /// Pieces that wait for their turn, and submissions refused for lack of permits.
     turns: (u64, u64),
     rates: RateMetrics,
+    integrity: wire::IntegrityStatus,
     running: Option<RunningMetrics>,
 }
 
@@ -63,6 +66,7 @@ impl NodeMetrics {
             intake_bytes: count(api.intake().held_bytes()),
             turns: api.turn_metrics(),
             rates: api.rate_metrics(),
+            integrity: api.integrity().map(Integrity::status).unwrap_or_default(),
             running,
         }
     }
@@ -103,6 +107,7 @@ impl Metrics for NodeMetrics {
         writer.gauge("admission_waiting_pieces", help, waiting)?;
         writer.counter("admission_refused", "Submissions refused because they were not admitted in time", refused)?;
         self.write_rates(writer)?;
+        self.write_integrity(writer)?;
         let help = "Calls of clients refused because they were for another ledger, or another incarnation of it";
         writer.counter("misaddressed_calls", help, crate::grpc::misaddressed_calls())?;
         match &self.running {
@@ -113,6 +118,23 @@ impl Metrics for NodeMetrics {
 }
 
 impl NodeMetrics {
+    fn write_integrity(&self, writer: &mut MetricsWriter<'_>) -> fmt::Result {
+        let status = &self.integrity;
+        let help = "Unresolved findings of corruption: at most one for the tables and one for the log";
+        writer.gauge("corruption_unresolved", help, count(status.findings.len()))?;
+        writer.gauge(
+            "corruption_findings",
+            "Findings of corruption since the warning was last cleared",
+            status.incidents,
+        )?;
+        writer.gauge("table_repairs", "Repairs of the tables since the warning was last cleared", status.repairs)?;
+        writer.counter("scrub_passes", "Complete scrub passes over this data directory", status.last_pass)?;
+        let help = "Time since the last complete scrub pass ended; 0 before the first";
+        writer.seconds_gauge("scrub_age", help, Duration::from_millis(status.last_pass_age_ms.unwrap_or_default()))?;
+        let help = "Bytes that the running scrub pass has left to verify";
+        writer.bytes_gauge("scrub_remaining", help, status.total_bytes - status.scrubbed_bytes)
+    }
+
     fn write_rates(&self, writer: &mut MetricsWriter<'_>) -> fmt::Result {
         let RateMetrics { clients, refused, delayed } = self.rates;
         let help = "Clients whose rate allowance has not fully refilled (only with --client-rate-max)";

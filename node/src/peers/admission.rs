@@ -1,12 +1,14 @@
 //! Whether to take a message. Requests and answers pass the same checks, in this order: the ledger, its incarnation, the
 //! two numbers, the sender's membership, its disk, and whether it is the only process with its number.
 //!
-//! What a sender holds against this node counts only after it has passed them all, so that a copy cannot exclude a member.
+//! What a sender holds against this node counts only after it has passed them all, so that a copy cannot exclude a member. It also
+//! has to be a witness. One witness is enough against a stale disk, because only one peer may know. A removal needs a majority.
 
 use flaws::{Flaw, is_planted};
 use seams::{Address, Method};
 use sequencer::{NodeId, RaftRole, Status};
 use state::{DiskRecord, StaleDisk};
+use tokio::time::Instant;
 
 use super::envelope::{Envelope, Fingerprint};
 use super::refusal::{Exclusion, PeerRefusal};
@@ -29,6 +31,7 @@ impl Peers {
         });
         if admitted.is_ok() {
             self.assert_admissible(&state, request);
+            state.record_exchange(method, request);
         }
         let refusal = admitted.err();
         let mut answer = Envelope { refusal, ..self.envelope(&state, request.from) };
@@ -64,7 +67,7 @@ impl Peers {
     /// Checks a request without an envelope, which an older program may send until the cluster has an incarnation.
     pub(super) fn admit_bare(&self, method: Method, message: &[u8]) -> Result<(), PeerRefusal> {
         let (mut state, sender) = (self.state(), sequencer::sender(method, message));
-        let admitted = if state.record.excluded.is_some() {
+        let admitted = if state.has_ended() {
             Err(PeerRefusal::Ended)
         } else if self.incarnation_in(&state).is_some() {
             Err(PeerRefusal::NoEnvelope)
@@ -107,7 +110,7 @@ impl Peers {
         envelope: &Envelope,
         asked: Option<(NodeId, &Address)>,
     ) -> Result<(), PeerRefusal> {
-        if state.record.excluded.is_some() {
+        if state.has_ended() {
             return Err(PeerRefusal::Ended);
         }
         let applied = self.applied();
@@ -133,19 +136,48 @@ impl Peers {
         let knows_this_node =
             has_same_incarnation || envelope.to_key == Some(Fingerprint::from(&self.0.dependencies.key));
         // an empty node belongs to the cluster that calls it, not to one that merely answers it
-        let belongs =
-            || knows_this_node || (asked.is_none() && self.status().last_log.is_none() && self.0.disk.log_end == 0);
+        let belongs = || match self.log_end() {
+            0 => knows_this_node || asked.is_none(),
+            _ => self.is_witness(state, envelope),
+        };
         if state.record.incarnation.is_none() && envelope.incarnation.is_some() && belongs() {
             state.record.incarnation = applied.incarnation().or(envelope.incarnation);
             self.save(&state.record);
         }
         match envelope.excludes {
-            Some((nonce, exclusion)) if is_confirmed && knows_this_node && nonce == self.0.disk.start.nonce => {
-                self.exclude_self(state, exclusion);
-                Err(PeerRefusal::Ended)
+            Some((nonce, claim)) if is_confirmed && knows_this_node && nonce == self.0.disk.start.nonce => {
+                self.weigh_claim(state, envelope, claim)
             }
             Some(_) | None => Ok(()),
         }
+    }
+
+    /// Whether the sender shares this node's history: it has the same incarnation or, if either side has none, it is a voter in this
+    /// node's membership and has its registered key.
+    pub(super) fn is_witness(&self, state: &PeersState, envelope: &Envelope) -> bool {
+        match self.incarnation_in(state).zip(envelope.incarnation) {
+            Some((own, other)) => own == other,
+            None => {
+                self.other_voters().contains(&envelope.from)
+                    && self.applied().keys.get(&envelope.from).map(Fingerprint::from) == Some(envelope.from_key)
+            }
+        }
+    }
+
+    /// Handles the sender's claim that this process must not take part.
+    fn weigh_claim(&self, state: &mut PeersState, envelope: &Envelope, claim: Exclusion) -> Result<(), PeerRefusal> {
+        let is_witness = self.is_witness(state, envelope);
+        if (is_witness && claim != Exclusion::Removed) || is_planted(Flaw::RemovalOnOneClaim) {
+            self.exclude_self(state, claim);
+            return Err(PeerRefusal::Ended);
+        }
+        if state.peers.entry(envelope.from).or_default().claim.replace((claim, Instant::now())).is_none() {
+            tracing::warn!("{}", claim.unconfirmed(envelope.from, self.id()));
+        }
+        if is_witness {
+            self.inquire_about_removal(state);
+        }
+        Ok(())
     }
 
     fn check_names(
@@ -195,9 +227,16 @@ impl Peers {
         let is_overruled = |seen: &DiskRecord| {
             registered.is_some_and(|it| it.start != seen.start && it.start.number >= seen.start.number)
         };
-        let seen = peer.seen.as_ref().map(|(seen, log_end)| {
+        let seen = peer.seen.as_ref().and_then(|(seen, log_end)| {
             let unnoted = if seen.start == disk.start { 0 } else { acknowledged(&self.status(), envelope) };
-            DiskRecord { start: seen.start, log_end: unnoted.max(*log_end) }
+            let record = DiskRecord { start: seen.start, log_end: unnoted.max(*log_end) };
+            // If the process seen here started from a shorter log on another copy, it was the stale one. It counts against the
+            // original only if it has exchanged votes or entries with this process.
+            let was_stale = matches!(record.check(disk), Err(StaleDisk::MissedStart(_)))
+                && seen.log_end < disk.log_end
+                && !seen.earlier.contains(&disk.start)
+                && !is_planted(Flaw::OriginalDiskRejected);
+            if was_stale { Some(DiskRecord { start: peer.took_part?, ..record }) } else { Some(record) }
         });
         let mut records = registered.into_iter().chain(seen.filter(|seen| !is_overruled(seen)));
         let Some(stale) = records.find_map(|record| record.check(disk).err()) else { return Ok(()) };
@@ -240,6 +279,15 @@ impl Peers {
             true => Ok(true),
             false if peer.unreachable == Some(start.nonce) => Ok(false),
             false => Err(PeerRefusal::Unconfirmed),
+        }
+    }
+}
+
+impl PeersState {
+    /// Records that a message of this method was exchanged with the sender of the envelope.
+    pub(super) fn record_exchange(&mut self, method: Method, envelope: &Envelope) {
+        if matches!(method, Method::RaftAppend | Method::RaftVote | Method::RaftSnapshotChunk) {
+            self.peers.entry(envelope.from).or_default().took_part = Some(envelope.disk.start);
         }
     }
 }

@@ -2,11 +2,16 @@
 
 use std::collections::BTreeMap;
 
+use borsh::{BorshDeserialize, BorshSerialize};
 use flaws::{Flaw, is_planted};
 use ledger::Party;
+use ledger::check::LedgerIdentity;
+use ledger::commitments::Commitments;
+use ledger::entry::Configuration;
+use ledger::governance::{GovernanceStatus, GovernedSettings, SignedChange};
 use ledger::protocol::Protocol;
-use sequencer::{Members, NodeId};
-use state::{DiskLineage, DiskRecord, Incarnation, Registry, Start};
+use sequencer::{Applied, Members, NodeId};
+use state::{DiskLineage, DiskRecord, Incarnation, LedgerState, Registry, Start};
 
 use super::refusal::Exclusion;
 
@@ -21,9 +26,75 @@ pub struct AppliedCluster {
     pub keys: BTreeMap<NodeId, Party>,
     /// The registry, from protocol 6 on.
     pub registry: Option<Registry>,
+    /// The index of the log entry that set the members.
+    pub membership_index: Option<u64>,
+    /// The settings, which are signed if the ledger has governors.
+    pub governance: GovernanceStatus,
+    position: Option<Vec<u8>>,
+}
+
+/// An [`AppliedCluster`] on disk.
+#[derive(Debug, Clone, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
+pub(crate) struct StoredCluster {
+    protocol: u8,
+    position: Option<Vec<u8>>,
+    keys: BTreeMap<NodeId, Party>,
+    registry: Option<Registry>,
+    governance: GovernanceStatus,
 }
 
 impl AppliedCluster {
+    /// `None` if the state's position cannot be decoded.
+    pub(crate) fn of(state: &LedgerState) -> Option<Self> {
+        Self::from_stored(StoredCluster {
+            protocol: state.protocol().number(),
+            position: state.position().map(Vec::from),
+            keys: state.configuration().nodes,
+            registry: state.registry(),
+            governance: state.governance([]),
+        })
+    }
+
+    /// What a node knows before it has applied anything.
+    pub(crate) fn unknown(identity: &LedgerIdentity) -> Self {
+        let head = *Commitments::genesis(identity.cluster, identity.group).head();
+        let settings = GovernedSettings::ungoverned(&Configuration::genesis(), [0; 16], [], None);
+        let governance = GovernanceStatus::new(head, settings, [0; 16], 0);
+        Self::from_stored(StoredCluster {
+            protocol: Protocol::FIRST.number(),
+            position: None,
+            keys: BTreeMap::new(),
+            registry: None,
+            governance,
+        })
+        .expect("there is no position to decode")
+    }
+
+    pub(crate) fn from_stored(stored: StoredCluster) -> Option<Self> {
+        let StoredCluster { protocol, position, keys, registry, governance } = stored;
+        let (members, membership_index) = match &position {
+            Some(position) => {
+                let applied = Applied::decode(&position.clone().into())?;
+                (applied.members()?, applied.membership_index())
+            }
+            None => (Members::default(), None),
+        };
+        Some(Self {
+            protocol: Protocol::new(protocol)?,
+            members,
+            keys,
+            registry,
+            membership_index,
+            governance,
+            position,
+        })
+    }
+
+    pub(crate) fn to_stored(&self) -> StoredCluster {
+        let Self { position, keys, registry, governance, .. } = self.clone();
+        StoredCluster { protocol: self.protocol.number(), position, keys, registry, governance }
+    }
+
     pub(crate) fn incarnation(&self) -> Option<Incarnation> {
         self.registry.as_ref().map(|registry| registry.incarnation)
     }
@@ -48,4 +119,22 @@ impl AppliedCluster {
         }
         self.disk_of(node)?.check(disk).err().map(Exclusion::StaleDisk)
     }
+}
+
+/// The settings after as many of these changes as continue them. Anybody can sign the appointment of the first governors, so
+/// without governors there is nothing to continue.
+pub(crate) fn follow_signed_changes(mut status: GovernanceStatus, changes: &[SignedChange]) -> GovernanceStatus {
+    for signed in changes {
+        let change = &signed.change;
+        let continues = status.settings.has_governors()
+            && (change.cluster, change.group) == (status.head.cluster, status.head.group)
+            && change.epoch >= status.head.epoch
+            && change.before == status.settings;
+        if !continues || signed.verify().is_err() {
+            break;
+        }
+        (status.settings, status.head.epoch) = (change.after.clone(), change.epoch.saturating_add(1));
+        status.changes += 1;
+    }
+    status
 }

@@ -73,8 +73,8 @@ impl Envelope {
 /// A message without its envelope, if it has one. Of an answer that refuses, nothing is left.
 #[must_use]
 pub fn unsealed(mut message: Bytes) -> Bytes {
-    Envelope::open(&mut message);
-    message
+    let refuses = Envelope::open(&mut message).is_some_and(|envelope| envelope.refusal.is_some());
+    if refuses { Bytes::new() } else { message }
 }
 
 /// The node numbers that a message gives as its sender's, on its envelope and inside.

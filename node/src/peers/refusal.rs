@@ -34,15 +34,25 @@ impl Exclusion {
     pub fn advice(self, node: NodeId) -> String {
         match self {
             Self::Removed => format!(
-                "node {node} {self}. Delete its data directory. To use the machine again, let it join under a number that was \
-                 never used (`seriatim admin join`)"
+                "node {node} {self}. Confirm that with `seriatim admin members` on a running member. If the node is still listed, \
+                 or no member runs, keep its data and run `seriatim admin undo-removal --data-dir DIRECTORY`. Otherwise the machine \
+                 can join again with a new data directory and a node id that was never used (`seriatim admin join`)"
             ),
             Self::StaleDisk(_) | Self::SecondCopy => format!(
                 "node {node} {self}. It must not vote, or acknowledged transactions could vanish. Start the node on the disk \
-                 that it last used. If that is lost, remove the node (`seriatim admin remove {node}`) and let it join with an \
-                 empty directory under a number that was never used. To rehearse with a copy, restore a backup"
+                 that it last used. If that disk is lost, or is refused because a copy has taken part in the meantime, remove the \
+                 node (`seriatim admin remove {node}`) and add one with a new data directory and a node id that was never used. To \
+                 rehearse with a copy, restore a backup"
             ),
         }
+    }
+
+    /// The warning about a peer's claim that is not enough to stop a node.
+    pub(super) fn unconfirmed(self, peer: NodeId, node: NodeId) -> String {
+        format!(
+            "node {peer} claims that node {node} {self}. Node {node} keeps running until its other voters confirm that. Compare \
+             `seriatim admin members` on both nodes: node {peer} may belong to a restored copy of the ledger"
+        )
     }
 }
 

@@ -106,6 +106,13 @@ impl Peers {
         }
     }
 
+    /// Looks for every other member once. For a node whose sequencer does not run.
+    pub(crate) async fn find_members(&self) {
+        let mut others: Vec<NodeId> = self.applied().members.all().map(|(node, _)| node).collect();
+        others.retain(|node| *node != self.id());
+        join_all(others.into_iter().map(|node| self.find(node, None))).await;
+    }
+
     /// Probes a member where it is believed to be, and then wherever else it may be. Returns whether it answered.
     async fn find(&self, node: NodeId, claimed: Option<Address>) -> bool {
         let Some((known, believed)) = self.membership_address(node).zip(self.address_of(node)) else { return false };
@@ -160,7 +167,7 @@ impl Peers {
         true
     }
 
-    async fn ask(&self, node: NodeId, at: &Address, message: Bytes) -> Option<Bytes> {
+    pub(super) async fn ask(&self, node: NodeId, at: &Address, message: Bytes) -> Option<Bytes> {
         let answer = self.0.dependencies.transport.call_node(node, at, Method::Status, message, PROBE_TIMEOUT).await;
         if matches!(answer, Err(CallError::Refused { code, .. }) if code == ProblemKind::Starting.code()) {
             self.state().first_election.record_opening();

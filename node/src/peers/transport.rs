@@ -9,9 +9,9 @@ use sequencer::NodeId;
 use tokio::sync::mpsc;
 use validator::message::ValidateRequest;
 
-use super::Peers;
 use super::envelope::Envelope;
 use super::refusal::PeerRefusal;
+use super::{Exclusion, Peers, is_removal_inquiry};
 
 /// The codes with which a program without envelopes refuses one: its sequencer's, and its other services'.
 const UNREADABLE: [u16; 2] = [2, 400];
@@ -38,7 +38,10 @@ impl Peers {
             return serve(message).await;
         };
         let answer = self.admit_request(method, &request);
-        let message = if answer.refusal.is_none() { serve(message).await? } else { Bytes::new() };
+        let wants_evidence = answer.refusal == Some(PeerRefusal::Excluded(Exclusion::Removed))
+            && method == Method::Status
+            && is_removal_inquiry(&message);
+        let message = if answer.refusal.is_none() || wants_evidence { serve(message).await? } else { Bytes::new() };
         Ok(answer.seal(&message))
     }
 
@@ -86,7 +89,7 @@ impl Peers {
 
     fn sending(&self, node: NodeId, method: Method) -> Result<Sending, CallError> {
         let mut state = self.state();
-        if state.record.excluded.is_some() {
+        if state.has_ended() {
             return Err(CallError::Unreachable("this node takes no part in the cluster any more".to_owned()));
         }
         if method == Method::RaftAppend {
@@ -114,12 +117,15 @@ impl Peers {
     }
 
     /// Checks the envelope of an answer, and returns the message in it.
-    pub(super) fn open_answer(&self, node: NodeId, at: &Address, mut message: Bytes) -> Result<Bytes, CallError> {
+    fn open_answer(&self, node: NodeId, at: &Address, method: Method, mut message: Bytes) -> Result<Bytes, CallError> {
         let Some(answer) = Envelope::open(&mut message) else {
             return Err(CallError::Lost(format!("{at}: {}", PeerRefusal::NoEnvelope)));
         };
         match (self.admit_answer(node, at, &answer), answer.refusal) {
-            (Ok(()), None) => Ok(message),
+            (Ok(()), None) => {
+                self.state().record_exchange(method, &answer);
+                Ok(message)
+            }
             (Ok(()), Some(refusal)) | (Err(refusal), Some(_)) => Err(refusal.into()),
             (Err(refusal), None) => Err(CallError::Lost(format!("the answer from {at} was refused: {refusal}"))),
         }
@@ -145,7 +151,7 @@ impl Peers {
                     "{at} cannot read the message: its program is older than protocol 6"
                 )))
             }
-            answer => self.open_answer(node, &at, answer?),
+            answer => self.open_answer(node, &at, method, answer?),
         }
     }
 
@@ -156,7 +162,9 @@ impl Peers {
         let unopened = |why: &str| CallError::Unreachable(format!("{at} does not take the stream: {why}"));
         stream.outgoing.send(envelope.seal(&[])).await.map_err(|_closed| unopened("it has ended"))?;
         let answer = stream.incoming.recv().await.ok_or_else(|| unopened("it has ended"))?;
-        answer.and_then(|answer| self.open_answer(node, &at, answer)).map_err(|why| unopened(&why.to_string()))?;
+        answer
+            .and_then(|answer| self.open_answer(node, &at, method, answer))
+            .map_err(|why| unopened(&why.to_string()))?;
         Ok(stream)
     }
 }

@@ -1,6 +1,7 @@
 //! The gRPC and HTTP ports of a node or a validator.
 
 use std::net::SocketAddr;
+use std::os::fd::AsFd;
 
 use service::connections::{Connections, connections_max, raise_open_files};
 use service::http::{Servers, bind};
@@ -23,6 +24,12 @@ impl Listeners {
 
     pub(super) fn addresses(&self) -> std::io::Result<(SocketAddr, SocketAddr)> {
         Ok((self.grpc.local_addr()?, self.http.local_addr()?))
+    }
+
+    /// New handles for the same sockets. The ports stay open until all handles are dropped.
+    pub(super) fn duplicate(&self) -> std::io::Result<Self> {
+        let duplicate = |listener: &TcpListener| TcpListener::from_std(listener.as_fd().try_clone_to_owned()?.into());
+        Ok(Self { grpc: duplicate(&self.grpc)?, http: duplicate(&self.http)? })
     }
 
     pub(super) fn serve(

@@ -10,14 +10,13 @@ use ledger::ClusterId;
 use ledger::check::LedgerIdentity;
 use ledger::signature::SigningKey;
 use seams::{
-    Address, Clock, Compute, Entropy, OsEntropy, ShiftedClock, SystemClock, TaskGroup, ThreadPool, Transport,
-    compiled_once, offload,
+    Address, Clock, Compute, OsEntropy, ShiftedClock, SystemClock, TaskGroup, ThreadPool, compiled_once, offload,
 };
 use service::http::Servers;
 use service::identity;
 use state::FlushSize;
-use storage::{KvOptions, KvStore, LogEngine, LogOptions, RocksKv, SegmentLog};
-use tls::Role;
+use storage::{LogOptions, SegmentLog};
+use tls::{Identity, Role};
 use tokio::time::{sleep, timeout};
 use validator::{PoolOptions, ServiceOptions};
 
@@ -28,8 +27,9 @@ use super::{Ready, advertised};
 use crate::api::{Api, NodeInfo};
 use crate::backup::refuse_unfinished;
 use crate::config::NodeConfig;
-use crate::data_dir::{LEDGER, LOG, data_identity};
+use crate::data_dir::{LEDGER, LOG, data_identity, volume};
 use crate::gateway::{Delays, GatewayOptions};
+use crate::integrity::Integrity;
 use crate::network::{Channels, GrpcTransport, MESSAGE_BYTES_MAX};
 use crate::peers::PeerOptions;
 use crate::replica::{LEADER_TRANSFER_TIMEOUT, Replica, ReplicaDependencies, ReplicaOptions};
@@ -47,23 +47,38 @@ const _: () = assert!(
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(30);
 /// Heartbeats per election timeout, so that a few lost ones do not start an election.
 const HEARTBEATS: u32 = 10;
+const UNOPENED: &str = "the node's data cannot be opened";
 
 /// A running node. Stop it with [`RunningNode::stop`]; dropping it leaves its tasks running.
 #[derive(Debug)]
 pub struct RunningNode {
-    api: Api,
+    host: NodeHost,
+    run: ReplicaRun,
     replica: Replica,
-    ready: Ready,
-    servers: Servers,
-    tasks: TaskGroup,
-    log: Weak<dyn LogEngine>,
-    kv: Weak<dyn KvStore>,
 }
 
-/// A node's log and database, opened.
-struct Disks {
-    log: Arc<dyn LogEngine>,
-    kv: Arc<dyn KvStore>,
+/// The parts of a node that outlive a restart of its replica for a repair. The ports stay open, so that no probe fails.
+#[derive(Debug)]
+struct NodeHost {
+    config: NodeConfig,
+    gateway: GatewayOptions,
+    info: NodeInfo,
+    key: SigningKey,
+    identity: Option<Identity>,
+    listeners: Listeners,
+    ready: Ready,
+    compute: Arc<dyn Compute>,
+    clock: Arc<dyn Clock>,
+    integrity: Integrity,
+}
+
+/// The servers and tasks of one start of the replica.
+#[derive(Debug)]
+struct ReplicaRun {
+    api: Api,
+    servers: Servers,
+    tasks: TaskGroup,
+    log: Weak<SegmentLog>,
 }
 
 impl RunningNode {
@@ -83,17 +98,76 @@ impl RunningNode {
     /// As [`Self::start`].
     #[compiled_once]
     pub async fn start_with_delays(config: NodeConfig, delays: Option<Arc<dyn Delays>>) -> anyhow::Result<Self> {
-        let tasks = TaskGroup::new();
         let gateway = GatewayOptions { delays, ..gateway_options(&config) };
         // boxed, because this future is large and would make every caller's as large
-        let started = Box::pin(tasks.scope(Self::start_in(config, gateway, tasks.clone()))).await;
-        if started.is_err() {
-            tasks.abort_all();
-        }
-        started
+        Box::pin(async { NodeHost::new(config, gateway).await?.start(None).await }).await
     }
 
-    async fn start_in(config: NodeConfig, gateway: GatewayOptions, tasks: TaskGroup) -> anyhow::Result<Self> {
+    /// Restarts the replica, which repairs its tables. Call it if [`Integrity::restarts_for_repair`] says so. It waits for as long as
+    /// there is no source.
+    ///
+    /// # Errors
+    /// As [`Self::start`], or if the tables cannot be repaired.
+    #[compiled_once]
+    pub async fn restart_for_repair(self) -> anyhow::Result<Self> {
+        self.leave_cluster().await;
+        let Self { host, run, replica } = self;
+        drop(replica);
+        Box::pin(host.start(Some(run))).await
+    }
+
+    /// The node's addresses and public key.
+    #[must_use]
+    pub const fn ready(&self) -> &Ready {
+        &self.host.ready
+    }
+
+    /// The replica that this node runs.
+    #[must_use]
+    pub const fn replica(&self) -> &Replica {
+        &self.replica
+    }
+
+    /// The interface behind the node's servers.
+    #[must_use]
+    pub const fn api(&self) -> &Api {
+        &self.run.api
+    }
+
+    /// Waits until the node cannot continue, and returns the reason.
+    pub async fn failed(&self) -> String {
+        self.replica.failed().await
+    }
+
+    /// Stops the node: refuses new submissions, answers the admitted ones, transfers leadership, ends running calls and closes
+    /// the disks.
+    #[compiled_once]
+    pub async fn stop(self) {
+        self.leave_cluster().await;
+        let Self { host, run, replica } = self;
+        drop((host.listeners, replica));
+        run.close(&host.integrity).await;
+    }
+
+    async fn leave_cluster(&self) {
+        let replica = &self.replica;
+        self.run.api.stopping();
+        let answered = async {
+            while replica.gateway().queued_transactions() > 0 {
+                sleep(Duration::from_millis(5)).await;
+            }
+        };
+        if timeout(ANSWER_TIMEOUT, answered).await.is_err() {
+            tracing::warn!("stopping with unanswered submissions: clients can ask other nodes for the outcomes");
+        }
+        if timeout(SHUTDOWN_TIMEOUT, replica.shutdown()).await.is_err() {
+            tracing::warn!("stopping although the order has not ended; nothing that was acknowledged is lost");
+        }
+    }
+}
+
+impl NodeHost {
+    async fn new(config: NodeConfig, gateway: GatewayOptions) -> anyhow::Result<Self> {
         refuse_unfinished(&config.data_dir)?;
         let fresh = is_fresh(&config.data_dir)?;
         let key = node_key(&config)?;
@@ -113,13 +187,47 @@ impl RunningNode {
             is_founding_member: config.initialize
                 && (config.members.is_empty() || config.members.get(config.id).is_some()),
         };
-        let channels = Channels::secured(identity.clone());
-        let transport = GrpcTransport::new(channels.clone());
-        let api = Api::new(info.clone(), channels, &gateway);
-        let servers = listeners.serve(grpc::node_routes(&api)?, http::node_router(&api), identity.as_ref());
+        let ready = ready(&config, grpc_address, http_address, &address, &key);
+        let (compute, clock) = (Arc::new(ThreadPool::new(config.compute_threads)?), clock(&config));
+        let volume = Arc::new(volume(&config.data_dir, &config.cluster, config.id));
+        let integrity = Integrity::load(config.id, volume, Arc::clone(&clock)).context(UNOPENED)?;
+        Ok(Self { config, gateway, info, key, identity, listeners, ready, compute, clock, integrity })
+    }
 
+    /// Starts the replica, and starts it again for a repair if its tables turn out to be corrupt.
+    async fn start(mut self, mut previous: Option<ReplicaRun>) -> anyhow::Result<RunningNode> {
+        loop {
+            let tasks = TaskGroup::new();
+            let mut run = tasks.scope(async { self.serve(tasks.clone()) }).await?;
+            if let Some(previous) = previous.take() {
+                previous.close(&self.integrity).await;
+            }
+            let started = Box::pin(tasks.scope(self.join_cluster(&mut run))).await;
+            self.info.fresh = false;
+            match started {
+                Ok(replica) => return Ok(RunningNode { host: self, run, replica }),
+                Err(fault) if self.integrity.restarts_for_repair(&format!("{fault:#}")) => previous = Some(run),
+                Err(fault) => {
+                    tasks.abort_all();
+                    return Err(fault);
+                }
+            }
+        }
+    }
+
+    fn serve(&self, tasks: TaskGroup) -> anyhow::Result<ReplicaRun> {
+        let api = Api::new(self.info.clone(), Channels::secured(self.identity.clone()), &self.gateway);
+        api.report_integrity(self.integrity.clone());
+        let (routes, router) = (grpc::node_routes(&api)?, http::node_router(&api));
+        let servers = self.listeners.duplicate()?.serve(routes, router, self.identity.as_ref());
+        Ok(ReplicaRun { api, servers, tasks, log: Weak::new() })
+    }
+
+    async fn join_cluster(&self, run: &mut ReplicaRun) -> anyhow::Result<Replica> {
+        let (config, api) = (&self.config, &run.api);
+        let (transport, cluster) = (GrpcTransport::new(api.channels().clone()), self.info.identity.cluster);
         let configured = ConfiguredCluster { node: config.id, cluster, members: config.members.clone() };
-        if fresh {
+        if self.info.fresh {
             if config.members.is_empty() && !config.initialize {
                 tracing::warn!(
                     "without --members, this node cannot ask the others whether it had data before and lost its disk"
@@ -127,11 +235,21 @@ impl RunningNode {
             }
             configured.admit_fresh(&transport).await?;
         }
-        let compute: Arc<dyn Compute> = Arc::new(ThreadPool::new(config.compute_threads)?);
-        let disks = open_disks(&*compute, &config).await?;
+        let (path, owner) = (config.data_dir.join(LOG), data_identity(&config.cluster, config.id));
+        let log = offload(&*self.compute, move || SegmentLog::open(&path, &owner, LogOptions::default())).await;
+        let log = Arc::new(log.context(UNOPENED)?);
+        run.log = Arc::downgrade(&log);
+        let dependencies = ReplicaDependencies {
+            transport: Arc::new(transport.clone()),
+            compute: Arc::clone(&self.compute),
+            clock: Arc::clone(&self.clock),
+            entropy: Arc::new(OsEntropy),
+            log,
+            integrity: self.integrity.clone(),
+        };
+        let options = replica_options(config, self.gateway.clone(), &self.info, self.key.clone());
+        let replica = Replica::start(options, dependencies).await.context("the replica does not start")?;
         api.process_health().watch_directory(&config.data_dir, &[LOG, LEDGER])?;
-        let (log, kv) = (Arc::downgrade(&disks.log), Arc::downgrade(&disks.kv));
-        let replica = start_replica(&config, gateway, &info, key.clone(), &transport, compute, disks).await?;
         if replica.state().is_private() && config.tls.is_none() {
             replica.shutdown().await;
             anyhow::bail!("the ledger is private, and needs TLS: give --tls-ca, --tls-certificate and --tls-key");
@@ -144,58 +262,22 @@ impl RunningNode {
         drop(seams::tasks::spawn(api.clone().monitor_progress(replica.clone())));
         drop(seams::tasks::spawn(api.health_monitor().log_changes()));
         if config.initialize {
-            form_in_background(configured, transport, api.clone(), replica.clone(), &address);
+            form_in_background(configured, transport, api.clone(), replica.clone(), &self.info.address);
         }
-        let ready = ready(&config, grpc_address, http_address, &address, &key);
-        Ok(Self { api, replica, ready, servers, tasks, log, kv })
+        Ok(replica)
     }
+}
 
-    /// The node's addresses and public key.
-    #[must_use]
-    pub const fn ready(&self) -> &Ready {
-        &self.ready
-    }
-
-    /// The replica that this node runs.
-    #[must_use]
-    pub const fn replica(&self) -> &Replica {
-        &self.replica
-    }
-
-    /// The interface behind the node's servers.
-    #[must_use]
-    pub const fn api(&self) -> &Api {
-        &self.api
-    }
-
-    /// Waits until the node cannot continue, and returns the reason.
-    pub async fn failed(&self) -> String {
-        self.replica.failed().await
-    }
-
-    /// Stops the node: refuses new submissions, answers the admitted ones, transfers leadership, ends running calls and closes
-    /// the disks.
-    #[compiled_once]
-    pub async fn stop(self) {
-        let Self { api, replica, servers, tasks, log, kv, .. } = self;
-        api.stopping();
-        let answered = async {
-            while replica.gateway().queued_transactions() > 0 {
-                sleep(Duration::from_millis(5)).await;
-            }
-        };
-        if timeout(ANSWER_TIMEOUT, answered).await.is_err() {
-            tracing::warn!("stopping with unanswered submissions: clients can ask other nodes for the outcomes");
-        }
-        if timeout(SHUTDOWN_TIMEOUT, replica.shutdown()).await.is_err() {
-            tracing::warn!("stopping although the order has not ended; nothing that was acknowledged is lost");
-        }
+impl ReplicaRun {
+    /// Ends the servers and the tasks, and waits until the log and the tables are closed.
+    async fn close(self, integrity: &Integrity) {
+        let Self { api, servers, tasks, log } = self;
         servers.stop();
         tasks.abort_all();
-        drop((api, replica));
+        drop(api);
         servers.drain().await;
         let closed = async {
-            while log.strong_count() + kv.strong_count() > 0 {
+            while log.strong_count() > 0 || integrity.has_open_tables() {
                 sleep(Duration::from_millis(5)).await;
             }
         };
@@ -234,27 +316,7 @@ fn is_fresh(data_dir: &Path) -> anyhow::Result<bool> {
     Ok(!has_log)
 }
 
-async fn open_disks(compute: &dyn Compute, config: &NodeConfig) -> anyhow::Result<Disks> {
-    let identity = data_identity(&config.cluster, config.id);
-    let data_dir = config.data_dir.clone();
-    offload(compute, move || open(&data_dir, &identity)).await.context("the node's data cannot be opened")
-}
-
-fn open(data_dir: &Path, identity: &[u8]) -> Result<Disks, storage::StorageFault> {
-    let log = SegmentLog::open(&data_dir.join(LOG), identity, LogOptions::default())?;
-    let kv = RocksKv::open(&data_dir.join(LEDGER), identity, KvOptions::default())?;
-    Ok(Disks { log: Arc::new(log), kv: Arc::new(kv) })
-}
-
-async fn start_replica(
-    config: &NodeConfig,
-    gateway: GatewayOptions,
-    info: &NodeInfo,
-    key: SigningKey,
-    transport: &GrpcTransport,
-    compute: Arc<dyn Compute>,
-    disks: Disks,
-) -> anyhow::Result<Replica> {
+fn replica_options(config: &NodeConfig, gateway: GatewayOptions, info: &NodeInfo, key: SigningKey) -> ReplicaOptions {
     let mut sequencer = sequencer_options(config);
     // all logs grow alike, and replicas that make their snapshots at the same time would all be slow together
     sequencer.log_bytes_max -= seams::next_u64(&OsEntropy) % (sequencer.log_bytes_max / 4).max(1);
@@ -281,14 +343,11 @@ async fn start_replica(
         accepted_day_ms: config.accepted_day_ms,
         accepted_state: config.accepted_state,
         expects_governors: config.expects_governors,
+        scrub: config.scrub,
     };
     let message_bytes_max = sequencer::Sequencer::message_bytes_max(&options.sequencer);
     assert!(message_bytes_max < MESSAGE_BYTES_MAX, "what the order sends passes the network");
-    let transport: Arc<dyn Transport> = Arc::new(transport.clone());
-    let entropy: Arc<dyn Entropy> = Arc::new(OsEntropy);
-    let dependencies =
-        ReplicaDependencies { transport, compute, clock: clock(config), entropy, log: disks.log, kv: disks.kv };
-    Replica::start(options, dependencies).await.context("the replica does not start")
+    options
 }
 
 fn clock(config: &NodeConfig) -> Arc<dyn Clock> {

@@ -1,37 +1,79 @@
-//! Fetches and installs a state in place of a deferred offer.
+//! Has the peers copy and hash a state, and decides whether this node can trust it.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use futures::future::join_all;
-use ledger::Hash;
-use seams::Address;
-use sequencer::{Applied, NodeId, StateOffer};
-use state::{ChunkEntry, ChunkList, StateFault, StateImport, StatePart, part_hash};
+use ledger::{ClusterId, Hash};
+use seams::{Address, Compute};
+use sequencer::{Members, NodeId};
+use state::StatePart;
 use tokio::time::{Instant, sleep};
 
 use super::messages::{VouchAnswer, VouchRequest, Voucher};
 use super::witnesses::Witnesses;
-use super::{VOUCHERS_MIN, Vouching, lock};
+use super::{VOUCHERS_MIN, lock};
+use crate::peers::Peers;
+use crate::replica::ReplicaOptions;
 
 /// The pause between two attempts doubles from this,
 pub(super) const PAUSE_MIN: Duration = Duration::from_millis(50);
 /// up to this.
-const PAUSE_MAX: Duration = Duration::from_secs(1);
+pub(super) const PAUSE_MAX: Duration = Duration::from_secs(1);
 /// How long an attempt waits for members that are hashing, before it looks for members again.
 const HASHING_WAIT: Duration = Duration::from_secs(5);
 /// A member whose [`Gap`] lasts this long is not waited for. It may need a state itself, or the gap a commit that needs this node.
 const GAP_WAIT: Duration = Duration::from_secs(3);
 /// Time between two log lines about a wait or a transfer.
-const REPORT_INTERVAL: Duration = Duration::from_secs(10);
-/// How often each source is asked for a chunk before all that was fetched is given up.
-const CHUNK_ROUNDS: usize = 10;
-/// Longer than any chunk: 2 MiB, and one more batch.
-const CHUNK_BYTES_MAX: u64 = 1 << 30;
+pub(super) const REPORT_INTERVAL: Duration = Duration::from_secs(10);
 
 /// The hash of each part that is taken, and the nodes that have it.
 type FetchPlan = BTreeMap<StatePart, (Hash, Vec<NodeId>)>;
+
+/// Fetches a state from the peers. It needs neither Raft nor readable tables, so a repair uses it too.
+pub(crate) struct Fetcher {
+    cluster: ClusterId,
+    accepted_state: Option<Hash>,
+    expects_governors: bool,
+    pub(super) peers: Peers,
+    pub(super) compute: Arc<dyn Compute>,
+    /// Why this node does not have the state yet.
+    pub(super) activity: Mutex<Option<String>>,
+}
+
+/// The state that a node needs.
+pub(crate) struct FetchGoal {
+    /// The node that is asked to make the copy. The rest of this module calls it the leader, which it is except in some repairs.
+    pub(crate) supplier: NodeId,
+    pub(crate) is_leader: bool,
+    /// The state has to include this log entry.
+    pub(crate) index_min: u64,
+    /// Where members may be found. This adds no trust.
+    pub(crate) members: Members,
+    pub(crate) is_repair: bool,
+}
+
+impl FetchGoal {
+    /// In a running replica, Raft itself rejects a state that is too old.
+    const fn usable_copy(&self, answer: &VouchAnswer) -> Option<u64> {
+        let VouchAnswer::Copy { index } = *answer else { return None };
+        if self.is_repair && index < self.index_min { None } else { Some(index) }
+    }
+}
+
+/// A state that this node trusts, and that is ready to be downloaded.
+pub(crate) struct LocatedState {
+    pub(super) index: u64,
+    pub(super) plan: FetchPlan,
+    pub(super) addresses: BTreeMap<NodeId, Address>,
+}
+
+impl LocatedState {
+    pub(crate) fn sources(&self) -> &[NodeId] {
+        self.plan.get(&StatePart::Ledger).map_or(&[], |(_, nodes)| nodes)
+    }
+}
 
 /// The answers about one copy.
 #[derive(Debug, Default)]
@@ -47,7 +89,10 @@ struct VoucherPoll {
 
 /// What the attempts at one state have learned.
 #[derive(Debug, Default)]
-struct FetchProgress {
+pub(crate) struct FetchProgress {
+    /// Attempts at a single supplier, not counting those that only waited for its hashes.
+    attempts: usize,
+    is_hashing: bool,
     /// Rises above copies that too few members have.
     index_min: u64,
     /// The members that had passed the last copy without making it.
@@ -66,8 +111,18 @@ struct Gap {
 }
 
 impl FetchProgress {
+    pub(crate) const fn failed_attempts(&self) -> usize {
+        self.attempts
+    }
+
+    /// Whether an attempt since the last call ended only because members were still hashing.
+    pub(crate) fn take_is_hashing(&mut self) -> bool {
+        std::mem::take(&mut self.is_hashing)
+    }
+
     /// The members have not vouched for the copy with this index.
     fn note_poll(&mut self, poll: &VoucherPoll, leader: NodeId, index: u64, is_common: bool) {
+        self.is_hashing = !poll.hashing.is_empty();
         if is_common && poll.hashing.is_empty() {
             self.passed = poll.absent.iter().copied().filter(|node| *node != leader).collect();
             if !self.passed.is_empty() {
@@ -88,71 +143,108 @@ impl FetchProgress {
     }
 }
 
-impl Vouching {
-    /// Never returns.
-    pub(super) async fn fetch_when_offered(self: Arc<Self>) {
-        let mut offers = self.deferred.subscribe();
-        while offers.changed().await.is_ok() {
-            let (mut pause, mut report_due) = (PAUSE_MIN, Instant::now() + PAUSE_MAX);
-            let mut progress = FetchProgress::default();
-            while let Some(offer) = self.needed_offer() {
-                let Err(obstacle) = self.attempt(&offer, &mut progress).await else { break };
-                if Instant::now() >= report_due {
-                    report_due = Instant::now() + REPORT_INTERVAL;
-                    tracing::warn!("this node waits for a state that it can trust: {obstacle}");
-                }
-                *lock(&self.obstacle) = Some(obstacle);
-                sleep(pause).await;
-                pause = PAUSE_MAX.min(pause * 2);
-            }
-            *lock(&self.obstacle) = None;
+impl Fetcher {
+    pub(crate) fn new(options: &ReplicaOptions, peers: Peers, compute: Arc<dyn Compute>) -> Self {
+        let ReplicaOptions { identity, accepted_state, expects_governors, .. } = *options;
+        Self {
+            cluster: identity.cluster,
+            accepted_state,
+            expects_governors,
+            peers,
+            compute,
+            activity: Mutex::default(),
         }
     }
 
-    /// The error says what is in the way, and what to do.
-    async fn attempt(&self, offer: &StateOffer, progress: &mut FetchProgress) -> Result<(), String> {
-        let (mut witnesses, leader) = (self.find_witnesses(offer).await, offer.leader());
+    /// Whether this node's state or its settings say that the ledger has governors.
+    pub(crate) fn knows_of_governors(&self) -> bool {
+        self.expects_governors
+            || self.accepted_state.is_some()
+            || self.peers.applied().governance.settings.has_governors()
+    }
+
+    /// The progress of the download, if it has changed since the last call.
+    pub(crate) fn take_activity(&self) -> Option<String> {
+        lock(&self.activity).take()
+    }
+
+    /// Locates a state that two members vouch for, or that the operator has accepted. The error says what is in the way.
+    pub(crate) async fn locate_vouched(
+        &self,
+        goal: &FetchGoal,
+        progress: &mut FetchProgress,
+    ) -> Result<LocatedState, String> {
+        let (mut witnesses, leader) = (self.find_witnesses(goal).await, goal.supplier);
         witnesses.stuck = self.stuck_members(&witnesses, leader, progress).await;
         let is_common = witnesses.able_to_vouch() >= VOUCHERS_MIN;
+        let index_min = if is_common { goal.index_min.max(progress.index_min) } else { goal.index_min };
         let request = match is_common {
-            true => VouchRequest::CommonCopy { index_min: offer.index.max(progress.index_min) },
-            false => VouchRequest::OwnCopy,
+            true if goal.is_leader => VouchRequest::CommonCopy { index_min },
+            false if !goal.is_repair => VouchRequest::OwnCopy,
+            true | false => VouchRequest::CurrentCopy { index_min },
         };
+        let supplier = if goal.is_leader { format!("the leader, node {leader},") } else { format!("node {leader}") };
         let Some(at) = witnesses.reached.get(&leader) else {
             return Err(format!(
-                "the leader, node {leader}, does not answer with a ledger that has governors. Check --members, and --governed or \
-                 --accept-state if this node has one"
+                "{supplier} does not answer with a ledger that has governors. Check --members, and --governed or --accept-state if \
+                 this node has one"
             ));
         };
         let answer = self.ask(leader, at, request).await;
-        let Some(VouchAnswer::Copy { index }) = answer else {
+        let Some(index) = answer.as_ref().and_then(|answer| goal.usable_copy(answer)) else {
             if answer.is_some() {
                 progress.note_standstill();
             }
-            return Err(format!(
-                "the leader, node {leader}, has not copied its state. If that lasts, transfer leadership"
-            ));
+            return Err(format!("{supplier} has not copied its state. If that lasts, transfer leadership"));
         };
-        let deadline = Instant::now() + HASHING_WAIT;
-        let mut pause = PAUSE_MIN;
-        let (poll, plan) = loop {
-            let poll = self.poll(&witnesses, leader, index).await;
-            let plan = poll.vouched().or_else(|| poll.accepted(leader, self.dependencies.accepted_state?));
-            if plan.is_some() || poll.hashing.is_empty() || Instant::now() >= deadline {
-                break (poll, plan);
+        let decide = |poll: &VoucherPoll| poll.vouched().or_else(|| poll.accepted(leader, self.accepted_state?));
+        let poll = self.poll_while_hashing(&witnesses, leader, index, &decide).await;
+        let Some(plan) = decide(&poll) else {
+            progress.note_poll(&poll, leader, index, is_common);
+            return Err(poll.obstacle(&witnesses, goal, index));
+        };
+        Ok(LocatedState { index, plan, addresses: witnesses.reached })
+    }
+
+    /// Locates the supplier's own state. Without governors, one member is trusted, as it is when it sends a snapshot.
+    pub(crate) async fn locate_at_supplier(
+        &self,
+        goal: &FetchGoal,
+        progress: &mut FetchProgress,
+    ) -> Result<LocatedState, String> {
+        let (node, index_min) = (goal.supplier, goal.index_min);
+        let no_copy = || format!("node {node} has not copied its state; its log says why");
+        progress.attempts += 1;
+        let at = goal.members.address(node).ok_or_else(no_copy)?;
+        let answer = self.ask(node, at, VouchRequest::CurrentCopy { index_min }).await;
+        let index = answer.and_then(|answer| goal.usable_copy(&answer)).ok_or_else(no_copy)?;
+        let reached = BTreeMap::from([(node, at.clone())]);
+        let witnesses = Witnesses { trusted: BTreeMap::new(), reached, stuck: BTreeSet::new() };
+        let poll = self.poll_while_hashing(&witnesses, node, index, &|poll| poll.offered(node)).await;
+        if !poll.hashing.is_empty() {
+            (progress.attempts, progress.is_hashing) = (progress.attempts - 1, true);
+            return Err(format!("node {node} is verifying a copy of its own"));
+        }
+        Ok(LocatedState { index, plan: poll.offered(node).ok_or_else(no_copy)?, addresses: witnesses.reached })
+    }
+
+    /// Polls until there is a plan, no member is hashing, or [`HASHING_WAIT`] has passed.
+    async fn poll_while_hashing(
+        &self,
+        witnesses: &Witnesses,
+        leader: NodeId,
+        index: u64,
+        decide: &(dyn Fn(&VoucherPoll) -> Option<FetchPlan> + Sync),
+    ) -> VoucherPoll {
+        let (deadline, mut pause) = (Instant::now() + HASHING_WAIT, PAUSE_MIN);
+        loop {
+            let poll = self.poll(witnesses, leader, index).await;
+            if decide(&poll).is_some() || poll.hashing.is_empty() || Instant::now() >= deadline {
+                return poll;
             }
             sleep(pause).await;
             pause = PAUSE_MAX.min(pause * 2);
-        };
-        let Some(plan) = plan else {
-            progress.note_poll(&poll, leader, index, is_common);
-            return Err(poll.obstacle(&witnesses, leader, index));
-        };
-        let import = self.download(&witnesses, index, &plan).await?;
-        self.install(offer, index, import).await?;
-        let vouchers = plan.get(&StatePart::Ledger).map(|(_, nodes)| nodes);
-        tracing::info!(index, ?vouchers, "installed a state that was vouched for");
-        Ok(())
+        }
     }
 
     /// The members whose gap has lasted for [`GAP_WAIT`]. Forgets the gaps that have closed.
@@ -184,10 +276,9 @@ impl Vouching {
         for member in asked {
             calls.push(ask(member));
         }
-        let cluster = self.dependencies.state.identity().cluster;
         for (node, answer) in join_all(calls).await {
             match answer {
-                Some(VouchAnswer::Voucher(voucher)) if voucher.holds((cluster, node, index)) => {
+                Some(VouchAnswer::Voucher(voucher)) if voucher.holds((self.cluster, node, index)) => {
                     poll.add(node, voucher, witnesses, leader);
                 }
                 Some(VouchAnswer::Hashing) => drop(poll.hashing.insert(node)),
@@ -197,110 +288,6 @@ impl Vouching {
             }
         }
         poll
-    }
-
-    async fn download(&self, witnesses: &Witnesses, index: u64, plan: &FetchPlan) -> Result<StateImport, String> {
-        let mut import =
-            self.with_state(state::LedgerState::begin_import).await.map_err(|fault| self.not_stored(&fault))?;
-        let mut report_due = Instant::now() + Duration::from_secs(2);
-        for part in StatePart::ALL {
-            let Some((hash, nodes)) = plan.get(&part) else {
-                tracing::warn!(
-                    ?part,
-                    "the members differ in an index, as after older programs: it is rebuilt from the history"
-                );
-                continue;
-            };
-            let mut sources: Vec<_> =
-                nodes.iter().filter_map(|node| Some((*node, witnesses.reached.get(node)?.clone()))).collect();
-            let withheld =
-                || format!("nodes {nodes:?} do not send the state of log entry {index} that they have vouched for");
-            let chunks = self.chunk_list(&sources, index, part, *hash).await.ok_or_else(withheld)?;
-            for (number, entry) in (0..).zip(&chunks) {
-                let chunk = self.chunk(&mut sources, (index, part, number), entry).await.ok_or_else(withheld)?;
-                import = self
-                    .with_state(move |_| import.add(part, &chunk).map(|()| import))
-                    .await
-                    .map_err(|fault| self.not_stored(&fault))?;
-                if Instant::now() >= report_due {
-                    report_due = Instant::now() + REPORT_INTERVAL;
-                    tracing::info!(?part, "fetching the state: {number} of {} chunks", chunks.len());
-                    *lock(&self.obstacle) =
-                        Some(format!("it is fetching one, and has {number} of {} chunks", chunks.len()));
-                }
-            }
-        }
-        Ok(import)
-    }
-
-    async fn chunk_list(
-        &self,
-        sources: &[(NodeId, Address)],
-        index: u64,
-        part: StatePart,
-        hash: Hash,
-    ) -> Option<ChunkList> {
-        for _ in 0..CHUNK_ROUNDS {
-            for (node, at) in sources {
-                if let Some(VouchAnswer::Chunks(chunks)) =
-                    self.ask(*node, at, VouchRequest::Chunks { index, part }).await
-                    && part_hash(part, &chunks) == hash
-                {
-                    return Some(chunks);
-                }
-            }
-            sleep(PAUSE_MAX).await;
-        }
-        None
-    }
-
-    /// A source that fails becomes the last one.
-    async fn chunk(
-        &self,
-        sources: &mut [(NodeId, Address)],
-        name: (u64, StatePart, u64),
-        entry: &ChunkEntry,
-    ) -> Option<Vec<u8>> {
-        let (index, part, number) = name;
-        let length = |bytes: &[u8]| u64::try_from(bytes.len()).unwrap_or(u64::MAX);
-        for _ in 0..CHUNK_ROUNDS {
-            for _ in 0..sources.len() {
-                let ((node, at), mut chunk) = (sources.first()?, Vec::new());
-                while length(&chunk) < entry.length.min(CHUNK_BYTES_MAX) {
-                    match self.ask(*node, at, VouchRequest::Chunk { index, part, number, offset: length(&chunk) }).await
-                    {
-                        Some(VouchAnswer::Piece(piece)) if !piece.is_empty() => chunk.extend(piece),
-                        Some(_) | None => break,
-                    }
-                }
-                let (found, chunk) = self.with_state(move |_| (ChunkEntry::of(&chunk), chunk)).await;
-                if found == *entry {
-                    return Some(chunk);
-                }
-                sources.rotate_left(1);
-            }
-            sleep(PAUSE_MAX).await;
-        }
-        None
-    }
-
-    async fn install(&self, offer: &StateOffer, index: u64, import: StateImport) -> Result<(), String> {
-        let completed =
-            self.with_state(move |state| state.complete_import(&import).map(|position| (position, import))).await;
-        let (position, import) = completed.map_err(|fault| self.not_stored(&fault))?;
-        let position = Applied::decode(&position).filter(|position| position.last.index == index);
-        let position = position.ok_or_else(|| format!("the state that was sent is not that of log entry {index}"))?;
-        let offer = self.needed_offer().unwrap_or_else(|| offer.clone());
-        let installed = self.dependencies.sequencer.install(&offer, &position, Box::new(import)).await;
-        installed.map_err(|why| format!("the state of log entry {index} is not installed: {why}"))
-    }
-
-    /// Stops the node if its own disk is at fault, and not what it was sent.
-    fn not_stored(&self, fault: &StateFault) -> String {
-        if matches!(fault, StateFault::Storage(_)) {
-            self.fatal.send_replace(Some(fault.to_string()));
-        }
-        fault.to_string()
     }
 }
 
@@ -332,12 +319,21 @@ impl VoucherPoll {
 
     /// All parts of the leader's state, if its ledger is the one that the operator has named.
     fn accepted(&self, leader: NodeId, accepted: Hash) -> Option<FetchPlan> {
-        let hashes = &self.leader.as_ref()?.hashes;
-        let plan = StatePart::ALL.into_iter().map(|part| Some((part, (*hashes.get(&part)?, vec![leader]))));
-        plan.collect::<Option<_>>().filter(|_| hashes.get(&StatePart::Ledger) == Some(&accepted))
+        self.offered(leader).filter(|plan| plan.get(&StatePart::Ledger).is_some_and(|(hash, _)| *hash == accepted))
     }
 
-    fn obstacle(&self, witnesses: &Witnesses, leader: NodeId, index: u64) -> String {
+    fn offered(&self, leader: NodeId) -> Option<FetchPlan> {
+        let hashes = &self.leader.as_ref()?.hashes;
+        StatePart::ALL.into_iter().map(|part| Some((part, (*hashes.get(&part)?, vec![leader])))).collect()
+    }
+
+    fn obstacle(&self, witnesses: &Witnesses, goal: &FetchGoal, index: u64) -> String {
+        let (leader, origin) = match goal.is_repair {
+            true => (goal.supplier, format!("after log entry {index}")),
+            false => {
+                (goal.supplier, "of that node's last snapshot: `seriatim admin snapshot` there renews it".to_owned())
+            }
+        };
         let (vouchers, trusted) = (Vec::from_iter(self.trusted.keys()), Vec::from_iter(witnesses.trusted.keys()));
         if vouchers.len() >= VOUCHERS_MIN && self.is_contradictory() {
             return format!(
@@ -358,8 +354,7 @@ impl VoucherPoll {
             Some(hash) if witnesses.able_to_vouch() < VOUCHERS_MIN => format!(
                 "two members have to vouch for it, and of those that it trusts, {trusted:?}, only {vouchers:?} answer. {remedy}. \
                  If there is none: node {leader} offers the state {hash}. Check that against the \
-                 governors' approval or a backup, and start this node with --accept-state. It is the state of that node's last \
-                 snapshot: `seriatim admin snapshot` there renews it"
+                 governors' approval or a backup, and start this node with --accept-state. It is the state {origin}"
             ),
             Some(_) | None => {
                 format!("of nodes {trusted:?}, only {vouchers:?} have vouched for log entry {index} so far")

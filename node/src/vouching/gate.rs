@@ -16,7 +16,7 @@ use sequencer::StateOffer;
 use tokio::time::Instant;
 
 use super::Vouching;
-use super::messages::{self, GOVERNED_QUESTION, VouchAnswer};
+use super::messages::{GOVERNED_QUESTION, MARK, VouchAnswer};
 use crate::greeting::GREETING_TIMEOUT;
 
 /// How long it counts that no member has reported governors.
@@ -67,7 +67,7 @@ impl Vouching {
     /// The answer to [`GOVERNED_QUESTION`].
     pub(crate) fn answer_governed(&self) -> Bytes {
         let cluster = self.dependencies.state.identity().cluster;
-        messages::encode(&if self.has_governors() { VouchAnswer::Governed(cluster) } else { VouchAnswer::Absent })
+        MARK.encode(&if self.has_governors() { VouchAnswer::Governed(cluster) } else { VouchAnswer::Absent })
     }
 
     pub(super) fn has_governors(&self) -> bool {
@@ -84,7 +84,7 @@ impl Vouching {
         if dependencies.state.protocol_newest() < Protocol::GOVERNORS || is_planted(Flaw::SnapshotUnvouched) {
             return false;
         }
-        if self.has_governors() || dependencies.expects_governors || dependencies.accepted_state.is_some() {
+        if self.has_governors() || self.dependencies.fetcher.knows_of_governors() {
             return true;
         }
         // in a task, because the caller may give up sooner than a silent member
@@ -108,10 +108,11 @@ impl Vouching {
             let question = Bytes::from_static(GOVERNED_QUESTION);
             self.dependencies.transport.call_node(node, &at, Method::Status, question, GREETING_TIMEOUT)
         };
-        let mut answers: FuturesUnordered<_> = self.known_addresses().into_iter().map(question).collect();
+        let mut answers: FuturesUnordered<_> =
+            self.dependencies.peers.known_addresses().into_iter().map(question).collect();
         let own = self.dependencies.state.identity().cluster;
         while let Some(answer) = answers.next().await {
-            let answer = answer.ok().and_then(|answer| messages::decode(&answer));
+            let answer = answer.ok().and_then(|answer| MARK.decode(&answer));
             if matches!(answer, Some(VouchAnswer::Governed(cluster)) if cluster == own) {
                 return true;
             }

@@ -3,19 +3,18 @@
 use std::time::Duration;
 
 use borsh::{BorshDeserialize, BorshSerialize};
-use bytes::Bytes;
 use ledger::governance::SignedChange;
-use ledger::identifier::{append_canonical_bytes, canonical_bytes, tagged_hash};
+use ledger::identifier::{canonical_bytes, tagged_hash};
 use ledger::signature::{Signature, SignatureClaim, SigningKey, message};
 use ledger::{ClusterId, Party};
 use seams::{Address, Method, Transport};
 use sequencer::NodeId;
 use state::{ChunkList, StateHashes, StatePart};
 
-use super::Vouching;
+use super::Fetcher;
+use crate::marked::Mark;
 
-/// Begins every request and answer. The last byte is the version.
-const MARK: &[u8; 8] = b"\xffvouch\xff\x01";
+pub(super) const MARK: Mark = Mark(b"\xffvouch\xff\x01");
 /// Asks whether a node's state has governors. It has no envelope: a false leader could spoil that of an empty node.
 pub const GOVERNED_QUESTION: &[u8] = b"\xffgoverned?\x01";
 
@@ -43,6 +42,10 @@ pub(super) enum VouchRequest {
         part: StatePart,
         number: u64,
         offset: u64,
+    },
+    /// To any member, also without governors: a copy of its own state, from this entry on.
+    CurrentCopy {
+        index_min: u64,
     },
 }
 
@@ -93,17 +96,7 @@ fn statement(subject: (ClusterId, NodeId, u64), hashes: &StateHashes) -> [u8; 48
 
 /// Whether a probe is one of these requests.
 pub(crate) fn is_vouching(body: &[u8]) -> bool {
-    body.starts_with(MARK)
-}
-
-pub(super) fn encode(message: &impl BorshSerialize) -> Bytes {
-    let mut bytes = MARK.to_vec();
-    append_canonical_bytes(&mut bytes, message);
-    bytes.into()
-}
-
-pub(super) fn decode<T: BorshDeserialize>(bytes: &[u8]) -> Option<T> {
-    T::try_from_slice(bytes.strip_prefix(MARK)?).ok()
+    MARK.begins(body)
 }
 
 impl VouchRequest {
@@ -111,17 +104,19 @@ impl VouchRequest {
         match self {
             Self::Members { .. } | Self::Voucher { .. } => crate::greeting::GREETING_TIMEOUT,
             // a lost call holds the node up for this long; a copy that takes longer goes on, and the next call finds it
-            Self::CommonCopy { .. } | Self::OwnCopy | Self::Chunks { .. } | Self::Chunk { .. } => {
-                Duration::from_secs(10)
-            }
+            Self::CommonCopy { .. }
+            | Self::OwnCopy
+            | Self::CurrentCopy { .. }
+            | Self::Chunks { .. }
+            | Self::Chunk { .. } => Duration::from_secs(10),
         }
     }
 }
 
-impl Vouching {
+impl Fetcher {
     /// `None` without an answer that can be read.
     pub(super) async fn ask(&self, node: NodeId, at: &Address, request: VouchRequest) -> Option<VouchAnswer> {
-        let call = self.dependencies.peers.call_node(node, at, Method::Status, encode(&request), request.timeout());
-        decode(&call.await.ok()?)
+        let call = self.peers.call_node(node, at, Method::Status, MARK.encode(&request), request.timeout());
+        MARK.decode(&call.await.ok()?)
     }
 }

@@ -10,7 +10,7 @@ use state::{LedgerState, SEAL_ENTRY, SIGNED_CHANGES_MAX, StateCopy, StateFault, 
 use storage::StorageFault;
 use tokio::time::{Instant, sleep, sleep_until};
 
-use super::messages::{self, VouchAnswer, VouchRequest, Voucher};
+use super::messages::{MARK, VouchAnswer, VouchRequest, Voucher};
 use super::{Vouching, lock};
 
 /// How long the leader waits for the entry that makes the members copy their states.
@@ -25,14 +25,22 @@ const PIECE_BYTES: usize = 4 << 20;
 impl Vouching {
     /// Answers a request of another node of this cluster.
     pub(crate) async fn answer(self: &Arc<Self>, body: &[u8]) -> Bytes {
-        let Some(request) = messages::decode(body).filter(|_| self.has_governors()) else {
-            return messages::encode(&VouchAnswer::Absent);
+        let is_served = |request: &VouchRequest| {
+            let needs_governors = matches!(
+                request,
+                VouchRequest::Members { .. } | VouchRequest::CommonCopy { .. } | VouchRequest::OwnCopy
+            );
+            (self.has_governors() || !needs_governors) && !self.dependencies.integrity.has_corrupt_tables()
+        };
+        let Some(request) = MARK.decode(body).filter(is_served) else {
+            return MARK.encode(&VouchAnswer::Absent);
         };
         *lock(&self.asked) = Instant::now();
         let answer = match request {
             VouchRequest::Members { first_change } => self.members(first_change).await,
             VouchRequest::CommonCopy { index_min } => self.common_copy(index_min).await,
             VouchRequest::OwnCopy => self.own_copy().await,
+            VouchRequest::CurrentCopy { index_min } => self.current_copy(index_min).await,
             VouchRequest::Voucher { index } => self.voucher(index).await,
             VouchRequest::Chunks { index, part } => {
                 Ok(self.copy_at(index).and_then(|copy| copy.chunks(part)).map(VouchAnswer::Chunks))
@@ -40,7 +48,7 @@ impl Vouching {
             VouchRequest::Chunk { index, part, number, offset } => self.piece(index, part, number, offset).await,
         };
         let answer = answer.inspect_err(|fault| self.cannot_give(fault));
-        messages::encode(&answer.ok().flatten().unwrap_or(VouchAnswer::Absent))
+        MARK.encode(&answer.ok().flatten().unwrap_or(VouchAnswer::Absent))
     }
 
     /// Never returns.
@@ -93,6 +101,16 @@ impl Vouching {
             self.with_state(move |state| state.copy_snapshot(&*snapshot)).await?;
         }
         Ok(Some(VouchAnswer::Copy { index }))
+    }
+
+    /// An existing copy is preferred, because it may be hashed already.
+    async fn current_copy(&self, index_min: u64) -> Result<Option<VouchAnswer>, StateFault> {
+        let (_preparing, state) = (self.prepared.lock().await, &self.dependencies.state);
+        let newest = || state.copies().iter().filter_map(|copy| index_of(copy.position())).max();
+        if newest() < Some(index_min) && index_of(state.position()) >= Some(index_min) {
+            self.with_state(LedgerState::copy_current).await?;
+        }
+        Ok(newest().filter(|index| *index >= index_min).map(|index| VouchAnswer::Copy { index }))
     }
 
     async fn voucher(self: &Arc<Self>, index: u64) -> Result<Option<VouchAnswer>, StateFault> {
@@ -148,10 +166,10 @@ impl Vouching {
         Ok(piece.map(|piece| VouchAnswer::Piece(piece.to_vec())))
     }
 
-    /// Stops the node if its tables are damaged or closed. It outlives other faults, such as a lack of space for a copy.
+    /// Stops the node if its tables are closed. It outlives other faults: corruption is repaired, and space for a copy may be freed.
     fn cannot_give(&self, fault: &StateFault) {
         tracing::warn!(%fault, "this node cannot give its state to another");
-        if matches!(fault, StateFault::Storage(StorageFault::Corruption { .. } | StorageFault::Stopped)) {
+        if matches!(fault, StateFault::Storage(StorageFault::Stopped)) {
             self.fatal.send_replace(Some(fault.to_string()));
         }
     }

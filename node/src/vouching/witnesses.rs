@@ -7,12 +7,13 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use futures::future::join_all;
 use ledger::Party;
-use ledger::governance::{GovernanceStatus, SignedChange};
+use ledger::governance::GovernanceStatus;
 use seams::Address;
-use sequencer::{NodeId, StateOffer};
+use sequencer::NodeId;
 
 use super::messages::{VouchAnswer, VouchRequest};
-use super::{VOUCHERS_MIN, Vouching};
+use super::{FetchGoal, Fetcher, VOUCHERS_MIN};
+use crate::peers::follow_signed_changes;
 
 /// Rounds in which addresses that others have named are tried.
 const HINT_ROUNDS_MAX: usize = 3;
@@ -32,22 +33,14 @@ impl Witnesses {
     }
 }
 
-impl Vouching {
-    /// The other members of this node's state, and those that it was started with.
-    pub(super) fn known_addresses(&self) -> BTreeSet<(NodeId, Address)> {
-        let (peers, own) = (&self.dependencies.peers, self.dependencies.sequencer.id());
-        let members = peers.applied().members.clone();
-        let applied = members.all().map(|(node, at)| (node, peers.address_of(node).unwrap_or_else(|| at.clone())));
-        applied.chain(self.dependencies.listed.clone()).filter(|(node, _)| *node != own).collect()
-    }
-
-    pub(super) async fn find_witnesses(&self, offer: &StateOffer) -> Witnesses {
-        let own = self.dependencies.sequencer.id();
-        let mut status = self.dependencies.state.governance([]);
-        let mut untried = self.known_addresses();
-        untried.extend(offer.members.all().filter(|(node, _)| *node != own).map(|(node, at)| (node, at.clone())));
+impl Fetcher {
+    pub(super) async fn find_witnesses(&self, goal: &FetchGoal) -> Witnesses {
+        let own = self.peers.id();
+        let mut status = self.peers.applied().governance.clone();
+        let mut untried = self.peers.known_addresses();
+        untried.extend(goal.members.all().filter(|(node, _)| *node != own).map(|(node, at)| (node, at.clone())));
         // every address in --members may be out of date. The leader's own word helps to find it, and adds no trust
-        untried.extend(self.dependencies.peers.claimed_address_of(offer.leader()).map(|at| (offer.leader(), at)));
+        untried.extend(self.peers.claimed_address_of(goal.supplier).map(|at| (goal.supplier, at)));
         let (mut tried, mut reached, mut hint_rounds) = (BTreeSet::<(NodeId, Address)>::new(), BTreeMap::new(), 0);
         loop {
             tried.extend(untried.iter().cloned());
@@ -59,19 +52,20 @@ impl Vouching {
                 let Some(VouchAnswer::Members { addresses, changes }) = answer else { continue };
                 reached.insert(node, at);
                 hints.extend(BTreeMap::from_iter(addresses).into_iter().map(|(node, at)| (node, Address::new(at))));
-                status = std::cmp::max_by_key(status, followed(before.clone(), &changes), |it| it.head.epoch);
+                status =
+                    std::cmp::max_by_key(status, follow_signed_changes(before.clone(), &changes), |it| it.head.epoch);
             }
             let trusted = self.trusted(&status);
             let is_sought =
-                |node: &NodeId| (trusted.contains_key(node) || *node == offer.leader()) && !reached.contains_key(node);
+                |node: &NodeId| (trusted.contains_key(node) || *node == goal.supplier) && !reached.contains_key(node);
             untried = hints.into_iter().filter(|hint| is_sought(&hint.0) && !tried.contains(hint)).collect();
             if status.changes == before.changes {
                 hint_rounds += 1;
                 if untried.is_empty() {
                     // members may have exchanged their addresses since --members was written
-                    let sought = trusted.keys().copied().chain([offer.leader()]).filter(is_sought);
+                    let sought = trusted.keys().copied().chain([goal.supplier]).filter(is_sought);
                     let anywhere = sought.flat_map(|node| tried.iter().map(move |(_, at)| (node, at.clone())));
-                    let is_short = !reached.contains_key(&offer.leader()) || reached.len() < VOUCHERS_MIN;
+                    let is_short = !reached.contains_key(&goal.supplier) || reached.len() < VOUCHERS_MIN;
                     untried = anywhere.filter(|guess| is_short && !tried.contains(guess)).collect();
                 }
                 if untried.is_empty() || hint_rounds > HINT_ROUNDS_MAX {
@@ -85,28 +79,10 @@ impl Vouching {
         let mut trusted: BTreeMap<_, _> = if status.settings.has_governors() {
             status.settings.voters.iter().map(|(node, key)| (*node, Some(*key))).collect()
         } else {
-            let keys = self.dependencies.state.configuration().nodes;
-            self.known_addresses().into_iter().map(|(node, _)| (node, keys.get(&node).copied())).collect()
+            let keys = &self.peers.applied().keys;
+            self.peers.known_addresses().into_iter().map(|(node, _)| (node, keys.get(&node).copied())).collect()
         };
-        trusted.remove(&self.dependencies.sequencer.id());
+        trusted.remove(&self.peers.id());
         trusted
     }
-}
-
-/// The settings after as many of these changes as continue them. Anybody can sign the appointment of the first governors, so
-/// without governors there is nothing to continue.
-fn followed(mut status: GovernanceStatus, changes: &[SignedChange]) -> GovernanceStatus {
-    for signed in changes {
-        let change = &signed.change;
-        let continues = status.settings.has_governors()
-            && (change.cluster, change.group) == (status.head.cluster, status.head.group)
-            && change.epoch >= status.head.epoch
-            && change.before == status.settings;
-        if !continues || signed.verify().is_err() {
-            break;
-        }
-        (status.settings, status.head.epoch) = (change.after.clone(), change.epoch.saturating_add(1));
-        status.changes += 1;
-    }
-    status
 }

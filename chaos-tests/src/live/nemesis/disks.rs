@@ -1,4 +1,4 @@
-//! Faults of disks. A node whose disk fails, is full or is damaged has to stop, and must never give a wrong answer.
+//! Faults of disks. A node whose disk fails, is full or is damaged has to stop or repair itself, and must never give a wrong answer.
 
 use std::ops::RangeInclusive;
 use std::process::Command;
@@ -184,13 +184,14 @@ impl LiveNemesis<'_> {
             Some(Err(problem)) if problem.kind == ProblemKind::StorageFailed => {
                 (false, format!("it refused to tell them: {problem}"))
             }
+            Some(Err(_)) if self.has_found_corruption(position).await => (false, "it began a repair".to_owned()),
             Some(Err(problem)) => anyhow::bail!("it does not tell what it has, for no good reason: {problem}"),
             None => anyhow::bail!("it neither ended nor took part: {words}"),
         })
     }
 
     /// Compares a node's whole order with the leader's. Returns the number of batches, or the node's error.
-    async fn audit(&mut self, position: usize) -> anyhow::Result<Result<usize, Problem>> {
+    pub(super) async fn audit(&mut self, position: usize) -> anyhow::Result<Result<usize, Problem>> {
         let leader = self.leader().await?;
         let (audited, sound) = (self.cluster.direct(position)?, self.cluster.direct(leader)?);
         let head = match audited.position(Consistency::Local).await {

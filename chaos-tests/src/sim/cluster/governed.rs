@@ -99,7 +99,7 @@ impl SimCluster {
     }
 
     /// Appoints the governors, if the cluster has them from its start.
-    pub(in crate::sim) async fn appoint_at_start(&self) {
+    pub async fn appoint_at_start(&self) {
         if self.0.options.appointment != Some(Appointment::AtStart) {
             return;
         }
@@ -173,9 +173,10 @@ impl SimCluster {
 
     /// Restarts each node that asks for `--accept-state` with the state that it names. That happens where one of three voters is
     /// lost while another needs a snapshot, so that no two members can vouch.
-    pub(in crate::sim) async fn accept_offered_states(&self) {
-        for (id, replica) in self.replicas() {
-            let advice = replica.warnings().concat();
+    pub async fn accept_offered_states(&self) {
+        for id in self.nodes() {
+            let warnings = self.replica(id).into_iter().flat_map(|(_, replica)| replica.warnings());
+            let advice: String = warnings.chain(self.integrity(id).and_then(|it| it.repair_activity())).collect();
             let offered = advice.split_once("offers the state ").and_then(|(_, rest)| rest.get(..64)?.parse().ok());
             if offered.is_some() && self.crash(id) {
                 self.machine(id).process().accepted_state = offered;

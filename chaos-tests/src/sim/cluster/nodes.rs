@@ -9,13 +9,14 @@ use futures::FutureExt as _;
 use ledger::protocol::Protocol;
 use node::api::{Api, MemberStatusSource, NodeInfo};
 use node::gateway::GatewayOptions;
+use node::integrity::{Integrity, ScrubOptions};
 use node::network::Channels;
 use node::peers::PeerOptions;
 use node::replica::{Replica, ReplicaDependencies, ReplicaOptions};
 use proto::wire::NodeStatus;
 use proto::{Problem, ProblemKind};
 use seams::{Address, Inline, TaskGroup};
-use sequencer::NodeId;
+use sequencer::{LogExtent, NodeId};
 use tokio::time::sleep;
 use validator::{PoolOptions, ServiceOptions};
 
@@ -28,10 +29,17 @@ use crate::sim::world::TraceEvent;
 
 /// How long a node stays down after a failure of its disk.
 const REPAIR_TIME: Duration = Duration::from_millis(500);
+/// Long enough that reads and snapshots often meet corruption before the scrubber does.
+const SCRUB_INTERVAL: Duration = Duration::from_secs(4);
 
 impl SimCluster {
-    /// Starts a node on its disk unless it already runs. Returns when it listens, or if it has crashed in the meantime.
+    /// Starts a node on its disk unless it already runs. Returns when it listens, or if it has crashed or begun a repair.
     pub async fn start(&self, id: NodeId) {
+        self.start_replica(id, None).await;
+    }
+
+    /// `repair` is what the same process knew before it restarted its replica for a repair.
+    async fn start_replica(&self, id: NodeId, repair: Option<Integrity>) {
         let machine = self.machine(id);
         let group = TaskGroup::new();
         let life = {
@@ -52,25 +60,37 @@ impl SimCluster {
             Some(PlantedBug::RolledBackNodeRejoins) => machine.disk.roll_back(),
             _ => {}
         }
-        let (log, kv) = machine.disk.open();
+        let (log, volume) = machine.disk.mount();
+        let load = || Integrity::load(id, volume, machine.clock.clone()).expect("a simulated record can be read");
+        let integrity = repair.unwrap_or_else(load);
+        machine.process().integrity = Some(integrity.clone());
+        let vote = || LogExtent::read(&*log).ok().map(|extent| extent.vote);
+        let vote_before_repair = integrity.has_corrupt_tables().then(vote).flatten();
         let dependencies = ReplicaDependencies {
-            transport: self.0.network.endpoint_of(self.identity_of(id), address),
+            transport: self.0.network.endpoint_of(self.identity_of(id), address.clone()),
             compute: Arc::new(Inline),
             clock: machine.clock.clone(),
             entropy: Arc::new(self.0.world.branch()),
-            log,
-            kv,
+            log: Arc::clone(&log),
+            integrity: integrity.clone(),
         };
         let (options, node_info) = (self.replica_options(id), self.node_info(id));
-        let member_status = self.member_status(id);
+        let api = group.scope(async { Api::new(node_info, Channels::default(), &options.gateway) }).await;
+        api.ask_members_through(self.member_status(id));
+        if integrity.is_repairing() {
+            self.0.network.join_as(self.identity_of(id), address, group.clone(), Arc::new(api.clone()));
+        }
+        api.report_integrity(integrity);
         let starting = async move {
-            let api = Api::new(node_info, Channels::default(), &options.gateway);
-            api.ask_members_through(member_status);
             let replica = Replica::start(options, dependencies).await?;
             api.started(replica.clone());
             Ok::<_, node::replica::ReplicaFault>((replica, api))
         };
-        match group.spawn(starting).await {
+        let started = group.spawn(starting).await;
+        if vote_before_repair.is_some_and(|before| vote().is_some_and(|after| after < before)) {
+            self.0.world.violation(Property::Acknowledgements, format!("a repair has lowered the vote of node {id}"));
+        }
+        match started {
             Ok(Ok((replica, api))) => self.listen(id, life, &group, replica, api),
             Ok(Err(fault)) => self.ended(id, life, &format!("it does not start: {fault}")),
             Err(ended) if ended.is_panic() => self.ended(id, life, "it panicked"),
@@ -85,6 +105,7 @@ impl SimCluster {
             let mut process = machine.process();
             process.replica = None;
             process.api = None;
+            process.integrity = None;
             process.group.take()
         };
         let Some(group) = group else { return false };
@@ -124,7 +145,8 @@ impl SimCluster {
     }
 
     /// The options with which a node would start now.
-    pub(in crate::sim) fn replica_options(&self, id: NodeId) -> ReplicaOptions {
+    #[must_use]
+    pub fn replica_options(&self, id: NodeId) -> ReplicaOptions {
         let options = &self.0.options;
         let sequencer = sequencer::SequencerOptions {
             heartbeat: options.heartbeat,
@@ -179,6 +201,7 @@ impl SimCluster {
             accepted_day_ms: None,
             accepted_state,
             expects_governors: id > options.nodes && self.has_governors(),
+            scrub: ScrubOptions { interval: Some(SCRUB_INTERVAL), ..ScrubOptions::default() },
         }
     }
 
@@ -260,15 +283,18 @@ impl SimCluster {
         }));
     }
 
-    /// Handles a node that stopped on its own. After a disk failure it restarts; with a damaged disk it is replaced; anything
-    /// else is a violation.
+    /// Handles a node that stopped on its own. After a disk failure it restarts; with corrupt tables it repairs them; with a
+    /// corrupt log it is replaced; anything else is a violation.
     fn ended(&self, id: NodeId, life: u64, reason: &str) {
         let machine = self.machine(id);
         if machine.process().life != life {
             return;
         }
         let disk_failed = machine.disk.conditions().has_failed();
-        let is_damaged = machine.disk.is_known_to_be_damaged();
+        let is_damaged = machine.disk.has_hit_corrupt_log();
+        // a repair of a disk that was never corrupted would hide a bug
+        let repair =
+            self.integrity(id).filter(|it| machine.disk.table_corruptions() > 0 && it.restarts_for_repair(reason));
         self.crash(id);
         if reason.contains("was removed from the cluster") && *lock(&self.0.leaving) == Some(id) {
             self.0.world.record(&TraceEvent::Note(&format!("node {id} ends: {reason}")));
@@ -286,6 +312,10 @@ impl SimCluster {
                 sleep(REPAIR_TIME).await;
                 cluster.start(id).await;
             }));
+        } else if repair.is_some() {
+            self.0.world.record(&TraceEvent::Note(&format!("node {id} repairs its tables: {reason}")));
+            let cluster = self.clone();
+            drop(tokio::spawn(async move { cluster.start_replica(id, repair).await }));
         } else {
             self.0.world.violation(Property::Soundness, format!("node {id} stopped: {reason}"));
             lock(&self.0.stopped).insert(id, reason.to_owned());

@@ -14,17 +14,14 @@ use crate::sim::disk::SimDisk;
 
 impl SimCluster {
     /// A new disk with a snapshot of a running node's state, and an empty log.
-    pub(in crate::sim) async fn copy_state(&self, id: NodeId) -> Option<(SimDisk, Arc<dyn LogEngine>, LedgerState)> {
+    pub async fn copy_state(&self, id: NodeId) -> Option<(SimDisk, Arc<dyn LogEngine>, LedgerState)> {
         let (group, source) = self.replica(id)?;
         let (snapshot, _) = group.spawn(async move { source.snapshot().await }).await.ok()?.ok()?.ok()?;
         let disk = SimDisk::new(&self.0.world, "restored", None);
         let (log, kv) = disk.open();
         let state = LedgerState::open(kv, self.identity(), Limits::V1).ok()?;
         let mut sink = state.begin_restore(snapshot.manifest().clone()).ok()?;
-        for file in snapshot.manifest().files() {
-            sink.write(file.name(), 0, &snapshot.read(file.name(), 0, usize::try_from(file.length()).ok()?).ok()?)
-                .ok()?;
-        }
+        snapshot.copy_to(&mut *sink, usize::MAX).ok()?;
         state.finish_restore(sink).ok()?;
         Some((disk, log, state))
     }

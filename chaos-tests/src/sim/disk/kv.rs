@@ -1,23 +1,23 @@
 //! Simulated tables: writes are visible at once and durable after a sync; a snapshot is a single file.
 
+mod snapshot;
+mod volume;
+
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Arc, Mutex, MutexGuard};
 
-use borsh::BorshDeserialize;
 use bytes::Bytes;
 use storage::kv::SNAPSHOTS_KEPT;
 use storage::{
-    DetachedContent, DetachedTables, FileEntry, KvChanges, KvStore, Manifest, RowExpiry, SnapshotSink, SnapshotSource,
-    StorageFault, Table, WriteOptions,
+    DataKind, DetachedContent, DetachedTables, FileEntry, KvChanges, KvStore, Manifest, RowExpiry, ScrubItem,
+    ScrubStep, SnapshotSink, SnapshotSource, StorageFault, Table, WriteOptions,
 };
 
-use super::{DiskConditions, DiskPart, survivors};
+use self::snapshot::{CONTENT, SimSnapshot, SimSnapshotSink};
+use super::{CorruptFile, Corruption, DiskConditions, DiskPart, SCRUBBED_BYTES, survivors};
 use crate::dice::lock;
 use crate::sim::bugs::PlantedBug;
 use crate::sim::world::Simulation;
-
-/// The only file of a snapshot: the rows in borsh, ordered by table and key.
-const CONTENT: &str = "content";
 
 type KvRows = BTreeMap<(Table, Bytes), Bytes>;
 
@@ -42,6 +42,22 @@ struct KvMediumState {
     snapshots: VecDeque<Arc<SimSnapshot>>,
     /// `durable` and `snapshots` at the time of the last roll-back.
     earlier: Option<(KvRows, VecDeque<Arc<SimSnapshot>>)>,
+    /// The corruption of the rows, and whether the newest snapshot hashed their file before it happened.
+    corruption: Option<Corruption>,
+    was_hashed: bool,
+    corrupts_incoming: bool,
+    /// How often corruption was injected.
+    corruptions: u32,
+    staged: Option<KvMedium>,
+    record: Option<Vec<u8>>,
+}
+
+impl KvMediumState {
+    /// Replaces the whole content, durably.
+    fn replace(&mut self, rows: KvRows, corruption: Option<Corruption>) {
+        self.unsynced.clear();
+        (self.durable, self.written, self.corruption) = (rows.clone(), rows, corruption);
+    }
 }
 
 /// Changes that are written together: a value, or `None` to delete the row.
@@ -93,15 +109,56 @@ impl KvMedium {
 
     pub(super) fn fill_from(&self, other: &Self) {
         let (mut state, other) = (self.state(), other.state());
-        (state.written, state.durable, state.snapshots) =
-            (other.durable.clone(), other.durable.clone(), other.snapshots.clone());
+        state.replace(other.durable.clone(), other.corruption.clone());
+        state.snapshots = other.snapshots.iter().map(|stored| Arc::new(stored.reopened())).collect();
+        state.record.clone_from(&other.record);
+    }
+
+    pub(super) fn corrupt(&self, file: CorruptFile, corruption: Corruption) {
+        let mut state = self.state();
+        state.corruptions += 1;
+        if matches!(file, CorruptFile::Shared | CorruptFile::SnapshotOnly) {
+            state.snapshots.iter().for_each(|stored| stored.corrupt(&corruption));
+        }
+        match file {
+            CorruptFile::New | CorruptFile::Shared => {
+                (state.corruption, state.was_hashed) = (Some(corruption), file == CorruptFile::Shared);
+            }
+            CorruptFile::Incoming => state.corrupts_incoming = true,
+            CorruptFile::SnapshotOnly => {}
+        }
+    }
+
+    pub(super) fn is_corrupt(&self) -> bool {
+        self.state().corruption.is_some()
+    }
+
+    pub(super) fn corruptions(&self) -> u32 {
+        self.state().corruptions
+    }
+
+    fn scan(
+        &self,
+        rows: &KvRows,
+        corruption: Option<&Corruption>,
+        (table, prefix, from): (Table, &[u8], &[u8]),
+        limit: usize,
+    ) -> Result<Vec<(Bytes, Bytes)>, StorageFault> {
+        let rows = rows.range((table, Bytes::copy_from_slice(from.max(prefix)))..);
+        let rows = rows.take_while(|((found, key), _)| *found == table && key.starts_with(prefix));
+        let read = |((_, key), value): (&(Table, Bytes), &Bytes)| {
+            corruption.map_or(Ok(()), |corruption| corruption.check_row(&self.name, table, key))?;
+            Ok((key.clone(), value.clone()))
+        };
+        rows.take(limit).map(read).collect()
     }
 
     /// Starts a new life and returns its engine.
     #[must_use]
-    pub fn open(&self) -> Arc<dyn KvStore> {
+    pub fn open_store(&self) -> Arc<dyn KvStore> {
         let mut state = self.state();
         state.life += 1;
+        state.snapshots.iter_mut().for_each(|stored| *stored = Arc::new(stored.reopened()));
         Arc::new(SimKvStore { medium: self.clone(), life: state.life })
     }
 
@@ -161,8 +218,9 @@ fn lock_if_alive(medium: &KvMedium, life: u64) -> Result<MutexGuard<'_, KvMedium
 
 impl KvStore for SimKvStore {
     fn get(&self, table: Table, key: &[u8]) -> Result<Option<Bytes>, StorageFault> {
-        self.medium.conditions.read_row(&self.medium.name, table, key)?;
-        Ok(self.lock_if_alive()?.written.get(&(table, Bytes::copy_from_slice(key))).cloned())
+        let state = self.lock_if_alive()?;
+        state.corruption.iter().try_for_each(|corruption| corruption.check_row(&self.medium.name, table, key))?;
+        Ok(state.written.get(&(table, Bytes::copy_from_slice(key))).cloned())
     }
 
     fn get_many(&self, table: Table, keys: &[&[u8]]) -> Result<Vec<Option<Bytes>>, StorageFault> {
@@ -177,14 +235,7 @@ impl KvStore for SimKvStore {
         limit: usize,
     ) -> Result<Vec<(Bytes, Bytes)>, StorageFault> {
         let state = self.lock_if_alive()?;
-        let start = (table, Bytes::copy_from_slice(from.max(prefix)));
-        let rows = state.written.range(start..);
-        let rows = rows.take_while(|((found, key), _)| *found == table && key.starts_with(prefix));
-        let read = |((_, key), value): (&(Table, Bytes), &Bytes)| {
-            self.medium.conditions.read_row(&self.medium.name, table, key)?;
-            Ok((key.clone(), value.clone()))
-        };
-        rows.take(limit).map(read).collect()
+        self.medium.scan(&state.written, state.corruption.as_ref(), (table, prefix, from), limit)
     }
 
     fn write(&self, _options: WriteOptions<'_>, emit: &dyn Fn(&mut dyn KvChanges)) -> Result<(), StorageFault> {
@@ -201,6 +252,9 @@ impl KvStore for SimKvStore {
 
     fn sync(&self) -> Result<(), StorageFault> {
         let mut state = self.lock_for_write()?;
+        if state.corruption == Some(Corruption::Compaction) {
+            return Err(Corruption::Compaction.fault(&self.medium.name));
+        }
         let failed = self.medium.conditions.check_sync(&self.medium.name, DiskPart::Tables);
         let unsynced = std::mem::take(&mut state.unsynced);
         let kept = if failed.is_ok() { unsynced.len() } else { survivors(&self.medium.world, unsynced.len()) };
@@ -227,10 +281,17 @@ impl KvStore for SimKvStore {
         let forgets = self.medium.has(PlantedBug::SnapshotForgetsTransactions);
         let kept = state.written.iter().filter(|((table, _), _)| !(forgets && *table == Table::Transactions));
         let stale = state.snapshots.back().filter(|_| self.medium.has(PlantedBug::SnapshotAheadOfContent));
-        let snapshot = match stale {
-            Some(before) => Arc::new(before.labelled(label)),
-            None => Arc::new(SimSnapshot::of(label, kept)),
+        let intact = stale.map_or_else(|| snapshot::encode(kept), |before| before.content());
+        let content = state.corruption.as_ref().map_or(intact.clone(), |it| snapshot::with_corruption(&intact, it));
+        // as in the real store, a file that the previous snapshot has hashed is not read again
+        let is_known = state.was_hashed && state.snapshots.back().is_some_and(|previous| !previous.is_discarded());
+        let hash = match state.corruption {
+            Some(_) if self.medium.has(PlantedBug::SnapshotHashesCorruptFiles) => blake3::hash(&content),
+            Some(_) if !is_known => FileEntry::CORRUPT,
+            Some(_) | None => blake3::hash(&intact),
         };
+        state.was_hashed = is_known;
+        let snapshot = Arc::new(SimSnapshot::new(label, content, hash));
         state.snapshots.push_back(Arc::clone(&snapshot));
         if state.snapshots.len() > SNAPSHOTS_KEPT {
             state.snapshots.pop_front();
@@ -241,27 +302,50 @@ impl KvStore for SimKvStore {
     }
 
     fn newest_checkpoint(&self) -> Result<Option<Arc<dyn SnapshotSource>>, StorageFault> {
-        let newest = self.lock_if_alive()?.snapshots.back().cloned();
+        let newest = self.lock_if_alive()?.snapshots.back().filter(|newest| !newest.is_discarded()).cloned();
         Ok(newest.map(|newest| -> Arc<dyn SnapshotSource> { newest }))
     }
 
     fn begin_restore(&self, manifest: Manifest) -> Result<Box<dyn SnapshotSink>, StorageFault> {
         drop(self.lock_for_write()?);
-        let length = |file: &FileEntry| usize::try_from(file.length()).unwrap_or(usize::MAX);
-        let files = manifest.files().iter().map(|file| (file.name().to_owned(), vec![0; length(file)])).collect();
-        Ok(Box::new(SimSnapshotSink { medium: self.medium.clone(), life: self.life, manifest, files }))
+        Ok(Box::new(SimSnapshotSink::new(self.medium.clone(), self.life, manifest)))
     }
 
     fn detach(&self, content: DetachedContent<'_>) -> Result<Box<dyn DetachedTables>, StorageFault> {
         let state = self.lock_for_write()?;
-        let rows = match content {
-            DetachedContent::Empty => KvRows::new(),
-            DetachedContent::Present => state.written.clone(),
+        let (rows, corruption) = match content {
+            DetachedContent::Empty => (KvRows::new(), None),
+            DetachedContent::Present => (state.written.clone(), state.corruption.clone()),
             DetachedContent::Checkpoint(source) => {
-                rows(&source.read(CONTENT, 0, usize::MAX)?).ok_or_else(|| self.medium.mismatch("unreadable content"))?
+                // a failed read writes the node's record
+                drop(state);
+                let content = source.read(CONTENT, 0, usize::MAX)?;
+                snapshot::decode(&content).ok_or_else(|| self.medium.mismatch("unreadable content"))?
             }
         };
-        Ok(Box::new(SimDetached { medium: self.medium.clone(), life: self.life, rows: Mutex::new(rows) }))
+        Ok(Box::new(SimDetached {
+            medium: self.medium.clone(),
+            life: self.life,
+            rows: Mutex::new(rows),
+            corruption,
+        }))
+    }
+
+    fn scrub_items(&self) -> Result<Vec<ScrubItem>, StorageFault> {
+        let item = |kind| {
+            let (medium, life) = (self.medium.clone(), self.life);
+            let step = move || {
+                let state = lock_if_alive(&medium, life)?;
+                let newest = state.snapshots.back().filter(|newest| !newest.is_discarded());
+                let found = match kind {
+                    DataKind::Snapshot => newest.and_then(|it| it.corruption().inspect(|_| it.discard())),
+                    DataKind::Tables | DataKind::Log => state.corruption.clone(),
+                };
+                found.map_or(Ok(ScrubStep::last(SCRUBBED_BYTES)), |corruption| Err(corruption.fault(&medium.name)))
+            };
+            ScrubItem { kind, name: format!("{kind:?}"), bytes: SCRUBBED_BYTES, step: Box::new(step) }
+        };
+        Ok([DataKind::Tables, DataKind::Snapshot].map(item).into())
     }
 
     fn bytes_on_disk(&self) -> Result<u64, StorageFault> {
@@ -276,6 +360,7 @@ struct SimDetached {
     medium: KvMedium,
     life: u64,
     rows: Mutex<KvRows>,
+    corruption: Option<Corruption>,
 }
 
 impl DetachedTables for SimDetached {
@@ -287,10 +372,7 @@ impl DetachedTables for SimDetached {
         limit: usize,
     ) -> Result<Vec<(Bytes, Bytes)>, StorageFault> {
         drop(lock_if_alive(&self.medium, self.life)?);
-        let rows = lock(&self.rows);
-        let rows = rows.range((table, Bytes::copy_from_slice(from.max(prefix)))..);
-        let rows = rows.take_while(|((found, key), _)| *found == table && key.starts_with(prefix));
-        Ok(rows.take(limit).map(|((_, key), value)| (key.clone(), value.clone())).collect())
+        self.medium.scan(&lock(&self.rows), self.corruption.as_ref(), (table, prefix, from), limit)
     }
 
     fn write(&self, emit: &dyn Fn(&mut dyn KvChanges)) -> Result<(), StorageFault> {
@@ -309,8 +391,7 @@ impl DetachedTables for SimDetached {
     fn install(self: Box<Self>) -> Result<(), StorageFault> {
         self.prepare()?;
         let (mut state, rows) = (self.medium.state(), std::mem::take(&mut *lock(&self.rows)));
-        state.unsynced.clear();
-        (state.durable, state.written) = (rows.clone(), rows);
+        state.replace(rows, self.corruption.clone());
         Ok(())
     }
 }
@@ -325,94 +406,4 @@ fn without_a_live_output(KvBatch(mut changes): KvBatch) -> KvBatch {
         changes.retain(|((table, key), value)| value.is_none() || !of_it(*table, key));
     }
     KvBatch(changes)
-}
-
-/// A copy of all rows at one time.
-#[derive(Debug)]
-struct SimSnapshot {
-    manifest: Manifest,
-    content: Bytes,
-}
-
-impl SimSnapshot {
-    fn of<'a>(label: Bytes, rows: impl Iterator<Item = (&'a (Table, Bytes), &'a Bytes)>) -> Self {
-        let rows: Vec<(&str, &[u8], &[u8])> =
-            rows.map(|((table, key), value)| (table.name(), &**key, &**value)).collect();
-        Self::with_content(label, borsh::to_vec(&rows).expect("encoding into memory cannot fail").into())
-    }
-
-    /// The same content under another label.
-    fn labelled(&self, label: Bytes) -> Self {
-        Self::with_content(label, self.content.clone())
-    }
-
-    fn with_content(label: Bytes, content: Bytes) -> Self {
-        let length = u64::try_from(content.len()).expect("lengths fit in 64 bits");
-        let file = FileEntry::new(CONTENT, length, blake3::hash(&content)).expect("the name is plain");
-        let manifest = Manifest::new(label, vec![file]).expect("there is one file");
-        Self { manifest, content }
-    }
-}
-
-fn rows(content: &[u8]) -> Option<KvRows> {
-    let rows: Vec<(String, Vec<u8>, Vec<u8>)> = BorshDeserialize::try_from_slice(content).ok()?;
-    let table = |name: &str| Table::ALL.into_iter().find(|table| table.name() == name);
-    rows.into_iter().map(|(name, key, value)| Some(((table(&name)?, key.into()), value.into()))).collect()
-}
-
-impl SnapshotSource for SimSnapshot {
-    fn manifest(&self) -> &Manifest {
-        &self.manifest
-    }
-
-    fn read(&self, file: &str, offset: u64, length: usize) -> Result<Bytes, StorageFault> {
-        if file != CONTENT {
-            return Err(StorageFault::SnapshotMismatch { detail: format!("there is no file {file}") });
-        }
-        let begin = usize::try_from(offset).unwrap_or(usize::MAX).min(self.content.len());
-        let end = begin.saturating_add(length).min(self.content.len());
-        Ok(self.content.slice(begin..end))
-    }
-}
-
-/// A snapshot that is being received.
-#[derive(Debug)]
-struct SimSnapshotSink {
-    medium: KvMedium,
-    life: u64,
-    manifest: Manifest,
-    files: BTreeMap<String, Vec<u8>>,
-}
-
-impl SnapshotSink for SimSnapshotSink {
-    fn write(&mut self, file: &str, offset: u64, bytes: &[u8]) -> Result<(), StorageFault> {
-        drop(lock_if_alive(&self.medium, self.life)?);
-        let content = self.files.get_mut(file).ok_or_else(|| self.medium.mismatch("an unknown file"))?;
-        let begin = usize::try_from(offset).unwrap_or(usize::MAX);
-        let place = content.get_mut(begin..begin.saturating_add(bytes.len()));
-        place.ok_or_else(|| self.medium.mismatch("a piece behind the end"))?.copy_from_slice(bytes);
-        Ok(())
-    }
-
-    fn finish(self: Box<Self>) -> Result<(), StorageFault> {
-        for file in self.manifest.files() {
-            let content = self.files.get(file.name()).map(Vec::as_slice).unwrap_or_default();
-            if blake3::hash(content) != file.hash() {
-                return Err(self.medium.mismatch("another hash"));
-            }
-        }
-        let content = self.files.get(CONTENT).ok_or_else(|| self.medium.mismatch("no content"))?;
-        let restored = rows(content).ok_or_else(|| self.medium.mismatch("unreadable content"))?;
-        self.medium.conditions.check_write(&self.medium.name)?;
-        let mut state = lock_if_alive(&self.medium, self.life)?;
-        state.unsynced.clear();
-        if self.medium.has(PlantedBug::RestoreKeepsOldRows) {
-            state.written.extend(restored);
-            state.durable = state.written.clone();
-            return Ok(());
-        }
-        state.durable = restored.clone();
-        state.written = restored;
-        Ok(())
-    }
 }

@@ -7,11 +7,11 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use seams::BoxFuture;
-use storage::{LogBatch, LogEngine, LogMetrics, LogOp, MetaKey, StorageFault};
+use storage::{DataKind, LogBatch, LogEngine, LogMetrics, LogOp, MetaKey, ScrubItem, ScrubStep, StorageFault};
 use tokio::sync::oneshot;
 use tokio::time::sleep;
 
-use super::{DiskConditions, DiskPart, survivors};
+use super::{DiskConditions, DiskPart, SCRUBBED_BYTES, survivors};
 use crate::dice::lock;
 use crate::sim::bugs::PlantedBug;
 use crate::sim::world::{Simulation, TraceEvent};
@@ -365,6 +365,12 @@ impl LogEngine for SimLogEngine {
     fn bytes_on_disk(&self) -> Result<u64, StorageFault> {
         let bytes: usize = self.lock_if_alive()?.durable.entries.values().map(Bytes::len).sum();
         Ok(u64::try_from(bytes).expect("lengths fit in 64 bits"))
+    }
+
+    fn scrub_items(&self) -> Vec<ScrubItem> {
+        let log = Self { medium: self.medium.clone(), life: self.life };
+        let step = move || log.read(0..u64::MAX, usize::MAX).map(|_| ScrubStep::last(SCRUBBED_BYTES));
+        vec![ScrubItem { kind: DataKind::Log, name: "Log".to_owned(), bytes: SCRUBBED_BYTES, step: Box::new(step) }]
     }
 
     fn metrics(&self) -> LogMetrics {

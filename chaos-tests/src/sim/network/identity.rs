@@ -52,8 +52,8 @@ impl fmt::Debug for Witnesses {
 /// What it would mean if the receiver executed this call; `None` if it may.
 pub(super) fn forbidden(call: &SimCall, receiver: Option<&NodeIdentity>) -> Option<String> {
     let ((sender, wanted), receiver) = (call.nodes.as_ref()?, receiver?);
-    // whether there are governors is no secret: the question has no envelope, and the answer names its ledger
-    if call.method == Method::Status && call.body == node::GOVERNED_QUESTION {
+    // a greeting and whether there are governors are no secrets: the questions have no envelope, and the answers name their ledger
+    if call.method == Method::Status && (call.body.is_empty() || call.body == node::GOVERNED_QUESTION) {
         return None;
     }
     let why = if sender.cluster != receiver.cluster {

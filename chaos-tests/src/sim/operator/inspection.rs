@@ -51,8 +51,15 @@ impl Operator {
             self.cluster.nodes().into_iter().map(|id| (id, self.cluster.address(id))).collect();
         let stray = self.cluster.strays().start(options).await?.ok()?;
         // a node that had not stored its first entry knows no cluster that could tell it
-        let knows_of_removal =
-            eventually(|| stray.replica.is_removed() || stray.replica.sequencer().status().members.voters.is_empty());
+        let knows_of_removal = eventually(|| {
+            let members = stray.replica.sequencer().status().members;
+            let others = members.voters.keys().filter(|voter| **voter != id);
+            let has_majority =
+                others.clone().filter(|voter| self.cluster.nodes().contains(voter)).count() * 2 > others.count();
+            // without a majority of the voters that it knows, it can only warn
+            let warns = !has_majority && stray.replica.peers().warnings().concat().contains("was removed");
+            stray.replica.is_removed() || warns || members.voters.is_empty()
+        });
         self.world.count_checks(Property::Identity, 1);
         sleep(Duration::from_millis(10)).await;
         if !knows_of_removal.await {

@@ -3,9 +3,10 @@
 mod backup;
 mod governors;
 mod log_level;
+mod scrub;
 mod status;
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::time::Duration;
 
@@ -108,6 +109,16 @@ enum AdminCommand {
     TransferLeader(NodeNumber),
     /// Make a snapshot on the node that receives this command
     Snapshot,
+    Scrub(scrub::ScrubArguments),
+    /// Let a stopped node start again that wrongly believes it was removed. Needs no network
+    ///
+    /// The command refuses if the node's own ledger confirms the removal, or if its disk was rejected as an old or a second copy.
+    /// The other members still reject a node that they have really removed.
+    UndoRemoval {
+        /// The node's data directory
+        #[arg(long, env = "SERIATIM_DATA_DIR", value_name = "DIRECTORY")]
+        data_dir: PathBuf,
+    },
     Backup(backup::BackupArguments),
     LogLevel(log_level::LogLevelArguments),
     /// Add validators to the configuration, so that their certificates count
@@ -378,6 +389,8 @@ impl AdminCommand {
             | Self::Init { .. }
             | Self::TransferLeader(_)
             | Self::Snapshot
+            | Self::Scrub(_)
+            | Self::UndoRemoval { .. }
             | Self::Backup(_)
             | Self::LogLevel(_)
             | Self::ShowChange { .. }
@@ -396,8 +409,13 @@ impl AdminArguments {
 
 pub(crate) async fn run(arguments: AdminArguments) -> anyhow::Result<ExitCode> {
     let AdminArguments { endpoints, json: as_json, command } = arguments;
-    let output = match execute(&endpoints.into(), command).await {
-        Ok(output) => output,
+    let executed = if let AdminCommand::Scrub(arguments) = &command {
+        Box::pin(scrub::run(&endpoints.into(), arguments)).await.map_err(explained)
+    } else {
+        execute(&endpoints.into(), command).await.map(|output| (output, ExitCode::SUCCESS))
+    };
+    let (output, exit_code) = match executed {
+        Ok(executed) => executed,
         Err(AdminFailure::Problem(problem)) => return Err(failed(&problem, as_json)),
         Err(AdminFailure::Explained(problem)) => {
             if as_json {
@@ -412,7 +430,7 @@ pub(crate) async fn run(arguments: AdminArguments) -> anyhow::Result<ExitCode> {
     } else {
         println!("{}", output.text);
     }
-    Ok(ExitCode::SUCCESS)
+    Ok(exit_code)
 }
 
 /// Why a command has no result.
@@ -448,6 +466,8 @@ async fn execute(endpoints: &Endpoints, command: AdminCommand) -> Result<Command
         | AdminCommand::ReplaceNode { .. }
         | AdminCommand::ApproveRestore { .. }
         | AdminCommand::VoidChanges { .. } => unreachable!("these require --prepare"),
+        AdminCommand::Scrub(_) => unreachable!("`run` handles it, because it has its own exit code"),
+        AdminCommand::UndoRemoval { data_dir } => return undo_removal(&data_dir).map_err(explained),
         AdminCommand::ShowChange { file } => return governors::show(&file).map_err(explained),
         AdminCommand::Sign(arguments) => return governors::sign(&arguments).map_err(explained),
         AdminCommand::Submit(arguments) => {
@@ -543,6 +563,16 @@ async fn execute(endpoints: &Endpoints, command: AdminCommand) -> Result<Command
     };
     let message = done?.message;
     Ok(CommandOutput { json: json!({ "done": message }), text: message })
+}
+
+fn undo_removal(data_dir: &Path) -> Result<CommandOutput, Problem> {
+    let (node, was_removed) = ::node::peers::undo_removal(data_dir)
+        .map_err(|fault| Problem::new(ProblemKind::MembershipUnsafe, format!("{fault:#}")))?;
+    let text = match was_removed {
+        true => format!("node {node} no longer considers itself removed. Start it again"),
+        false => format!("node {node} has not recorded a removal, so there is nothing to undo"),
+    };
+    Ok(CommandOutput { json: json!({ "done": text, "node": node, "changed": was_removed }), text })
 }
 
 async fn add_learner(endpoints: &Endpoints, node: u64, address: &str) -> Result<wire::AdminResponse, Problem> {

@@ -63,27 +63,41 @@ impl NodeArgs {
         role::observe("node", config.log_format);
         let mut stopping = std::pin::pin!(super::signals::asked_to_stop(self.role.attached));
         let starting = RunningNode::start_with_delays(config, delays);
-        let node = tokio::select! {
+        let mut node = tokio::select! {
             // a wrong key or certificate is reported even if the request to stop is there already
             biased;
             started = starting => started?,
             () = &mut stopping => return Ok(ExitCode::SUCCESS),
         };
         role::print_ready(node.ready(), self.role.ready_json)?;
-        let why = tokio::select! {
-            () = stopping => return Ok(stop(node).await),
-            why = node.failed() => why,
+        let why = loop {
+            let why = tokio::select! {
+                () = &mut stopping => return Ok(stop(node).await),
+                why = node.failed() => why,
+            };
+            if !node.replica().integrity().restarts_for_repair(&why) {
+                break why;
+            }
+            // a repair can be interrupted at any point
+            node = tokio::select! {
+                repaired = node.restart_for_repair() => repaired.unwrap_or_else(|fault| exit_fatally(&format!("{fault:#}"))),
+                () = &mut stopping => return Ok(ExitCode::SUCCESS),
+            };
         };
         if node.replica().is_removed() {
             tracing::warn!("{why}");
             return Ok(stop(node).await);
         }
-        tracing::error!(%why, "the node cannot go on");
-        print_exit_message(&format!("seriatim node: {why}"));
-        // The node must not write or answer anything more. `process::exit` would run RocksDB's exit handlers, which wait for a
-        // running compaction.
-        signal_hook::low_level::exit(EXIT_FATAL)
+        exit_fatally(&why)
     }
+}
+
+fn exit_fatally(why: &str) -> ! {
+    tracing::error!(%why, "the node cannot go on");
+    print_exit_message(&format!("seriatim node: {why}"));
+    // The node must not write or answer anything more. `process::exit` would run RocksDB's exit handlers, which wait for a
+    // running compaction.
+    signal_hook::low_level::exit(EXIT_FATAL)
 }
 
 async fn stop(node: RunningNode) -> ExitCode {

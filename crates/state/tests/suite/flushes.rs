@@ -118,6 +118,10 @@ impl KvStore for FaultyKv {
         self.kv.begin_restore(manifest)
     }
 
+    fn scrub_items(&self) -> Result<Vec<storage::ScrubItem>, StorageFault> {
+        Ok(Vec::new())
+    }
+
     fn bytes_on_disk(&self) -> Result<u64, StorageFault> {
         self.kv.bytes_on_disk()
     }

@@ -4,11 +4,14 @@
 //! replaces that one small file. `snapshots/<n>/` are checkpoints. Any other `ledger-*` and every `*.partial` is
 //! unfinished work, which is removed at open.
 
+mod checksums;
 mod detached;
 mod expiry;
 mod merges;
 mod restore;
+mod scrub;
 mod snapshots;
+mod volume;
 
 use std::{
     fmt,
@@ -27,10 +30,11 @@ use rocksdb::{
     Direction, FlushOptions, IteratorMode, Options, PrefixRange, ReadOptions, WriteBatch,
 };
 
+pub use self::volume::RocksVolume;
 use self::{detached::RocksDetached, expiry::Expiries, restore::Restore, snapshots::Snapshots};
 use super::{DetachedContent, DetachedTables, KvChanges, KvStore, RowExpiry, Table, WriteOptions, WrittenPart};
 use crate::{
-    StorageFault,
+    ScrubItem, StorageFault,
     directory::{self, Directory},
     fault::{Poison, readable},
     snapshot::{Manifest, SnapshotSink, SnapshotSource},
@@ -39,6 +43,7 @@ use crate::{
 const FORMAT: &str = "seriatim-kv 2\n";
 const POINTER: &str = "CURRENT_LEDGER";
 const GENERATION: &str = "ledger-";
+const SNAPSHOTS: &str = "snapshots";
 /// Rate limit for flushes and compaction together, in bytes per second. Flushes go first, because ordering waits for
 /// them. Compaction gets the rest at an even pace, instead of occupying a whole processor now and then. At 64 MiB/s,
 /// flushes fall behind under full load; RocksDB's own auto-tuning delays them for 7 to 20 s when load begins.
@@ -95,7 +100,6 @@ pub struct RocksKv {
 
 /// The store, shared with running restores.
 struct RocksInner {
-    directory: Directory,
     options: KvOptions,
     /// Every operation holds a read lock; a restore replaces the whole value.
     content: RwLock<Generation>,
@@ -103,6 +107,8 @@ struct RocksInner {
     snapshots: Snapshots,
     /// The next unused generation number.
     generation: AtomicU64,
+    /// The last field, so that the lock is released only after the database is closed.
+    directory: Directory,
 }
 
 /// Changes on their way to RocksDB's memtables.
@@ -148,7 +154,7 @@ impl RocksKv {
         let generation = current_generation(&directory)?;
         discard_other_generations(path, generation)?;
         let content = Generation::open(generation_path(path, generation), directory.is_fresh(), options)?;
-        let snapshots = Snapshots::open(path.join("snapshots"))?;
+        let snapshots = Snapshots::open(path.join(SNAPSHOTS))?;
         if directory.is_fresh() {
             point_to(path, generation)?;
         }
@@ -202,7 +208,8 @@ impl KvStore for RocksKv {
         let mut changes = RocksChanges::new(&content, part_bytes, &write_options);
         emit(&mut changes);
         let outcome = changes.finish();
-        content.torn.store(outcome.is_err(), Ordering::Relaxed);
+        // RocksDB flushes nothing after it has found corruption, so that database can be closed for a repair
+        content.torn.store(outcome.as_ref().is_err_and(|fault| !fault.is_corruption()), Ordering::Relaxed);
         self.shared.poison.guard(outcome)
     }
 
@@ -234,6 +241,10 @@ impl KvStore for RocksKv {
 
     fn detach(&self, content: DetachedContent<'_>) -> Result<Box<dyn DetachedTables>, StorageFault> {
         Ok(Box::new(RocksDetached::open(Arc::clone(&self.shared), content)?))
+    }
+
+    fn scrub_items(&self) -> Result<Vec<ScrubItem>, StorageFault> {
+        scrub::items(&self.shared)
     }
 
     fn bytes_on_disk(&self) -> Result<u64, StorageFault> {
@@ -379,6 +390,7 @@ impl Generation {
         database.create_if_missing(fresh);
         database.create_missing_column_families(true);
         database.set_paranoid_checks(true);
+        rocksdb_checksums::enable(&mut database);
         // No write-ahead log: rows go straight to sorted files. All tables are flushed atomically, so the disk always
         // reflects complete writes. The Raft log restores the rest.
         database.set_atomic_flush(true);
@@ -400,7 +412,7 @@ impl Generation {
             ColumnFamilyDescriptor::new(table.name(), family)
         });
         let database = DB::open_cf_descriptors(&database, &path, families)
-            .map_err(|error| StorageFault::from_rocks(error, "opening the ledger", &path))?;
+            .map_err(|error| StorageFault::from_rocks_open(error, &path))?;
         let opened = Self { database: Some(database), path, torn: AtomicBool::new(false), expiries };
         if opened.get_cf(opened.family(Table::Meta), INCOMPLETE).map_err(opened.failed("opening the ledger"))?.is_some()
         {
@@ -545,10 +557,16 @@ fn current_generation(directory: &Directory) -> Result<u64, StorageFault> {
     };
     let number = std::str::from_utf8(&content).ok().and_then(|text| {
         let number: u64 = text.strip_prefix(GENERATION)?.strip_suffix('\n')?.parse().ok()?;
-        (number.checked_add(1).is_some()).then_some(number)
+        // all other generations are deleted, so a flipped digit must not pass
+        let exists = directory.is_fresh() || generation_path(directory.path(), number).is_dir();
+        (exists && number.checked_add(1).is_some()).then_some(number)
     });
     number.ok_or_else(|| {
-        StorageFault::corruption(&file, "the pointer to the current ledger", format!("found {}", readable(&content)))
+        StorageFault::corruption(
+            &file,
+            "the pointer to the current ledger",
+            format!("{} is not a directory here", readable(content.trim_ascii_end())),
+        )
     })
 }
 

@@ -9,13 +9,14 @@
 //! Every frame follows one that was synced. A damaged frame with a sound one after it is therefore corruption, and a
 //! fault. A damaged last frame in the last segment is what a crash leaves of a write that was never acknowledged, so
 //! it is ignored. A clean stop ends the segment with an empty frame, so that later damage cannot be mistaken for such
-//! a write.
+//! a write. So does every vote before it is acknowledged, because a forgotten vote could be cast twice.
 
 mod file;
 mod frame;
 mod positions;
 mod reclaimer;
 mod recovery;
+mod scrub;
 
 use std::{
     collections::BTreeMap,
@@ -42,7 +43,7 @@ use self::positions::{RecordPosition, RecordPositions};
 use self::reclaimer::Reclaimer;
 use super::{Extent, LogBatch, LogEngine, LogMetrics, LogOp, MetaKey};
 use crate::{
-    StorageFault,
+    ScrubItem, StorageFault,
     directory::{self, Directory},
     fault::Poison,
     record,
@@ -105,6 +106,9 @@ struct Segment {
     file: Arc<File>,
     /// The highest index of an entry in this segment.
     newest: Option<u64>,
+    salt: u64,
+    /// The offset after its last durable frame.
+    end: usize,
 }
 
 struct WriteRequest {
@@ -166,6 +170,10 @@ impl LogEngine for SegmentLog {
 
     fn bytes_on_disk(&self) -> Result<u64, StorageFault> {
         directory::bytes_below(self.shared.directory.path())
+    }
+
+    fn scrub_items(&self) -> Vec<ScrubItem> {
+        scrub::items(&self.shared)
     }
 
     fn metrics(&self) -> LogMetrics {
@@ -264,10 +272,16 @@ impl DurableLog {
         assert!(records.next().is_none(), "every written record belongs to an entry");
     }
 
-    fn add_segment(&mut self, number: u64, path: &Path) -> Result<(), StorageFault> {
+    fn add_segment(&mut self, header: &Header, path: &Path, end: usize) -> Result<(), StorageFault> {
         let file = File::open(path).map_err(|error| StorageFault::from_io(error, "opening a log segment", path))?;
-        self.segments.insert(number, Segment { path: path.to_path_buf(), file: Arc::new(file), newest: None });
+        let segment = Segment { path: path.to_path_buf(), file: Arc::new(file), newest: None, salt: header.salt, end };
+        self.segments.insert(header.number, segment);
         Ok(())
+    }
+
+    /// Records that the frames of a segment are durable up to this offset.
+    fn extend_segment(&mut self, number: u64, end: usize) {
+        self.segments.get_mut(&number).expect("the segment is open").end = end;
     }
 
     /// The header of the next segment.
@@ -290,8 +304,9 @@ impl SegmentWriter {
         directory::discard_partial(&segments)?;
         let (mut durable, last) = recovery::recover(&segments, directory.is_fresh())?;
         let (number, previous_end) = last.map_or((1, 0), |(number, end)| (number.saturating_add(1), end));
-        let active = Active::create(&segments, &durable.header(number, previous_end), options.segment_bytes, 0)?;
-        durable.add_segment(number, active.path())?;
+        let header = durable.header(number, previous_end);
+        let active = Active::create(&segments, &header, options.segment_bytes, 0)?;
+        durable.add_segment(&header, active.path(), active.end())?;
         if let Some((last, end)) = last {
             file::seal(&file::path_of(&segments, last), end)?;
         }
@@ -360,11 +375,16 @@ impl SegmentWriter {
         }
         let mut durable = self.shared.durable();
         durable.apply(self.active.number(), ops(), records);
+        durable.extend_segment(self.active.number(), self.active.end());
         durable.extent = extent;
         let known = durable.positions.range();
         let known = (!known.is_empty()).then(|| (known.start, known.end - 1));
         assert_eq!(known, extent.bounds(), "exactly the entries of the log have positions");
         durable.metrics = metrics;
+        drop(durable);
+        if ops().any(|op| matches!(op, LogOp::PutMeta { key: MetaKey::Vote, .. })) {
+            self.append_empty_frame()?;
+        }
         Ok(())
     }
 
@@ -372,7 +392,7 @@ impl SegmentWriter {
     fn roll(&mut self, frame_bytes: usize) -> Result<(), StorageFault> {
         let header = self.shared.durable().header(self.active.number().saturating_add(1), self.active.end());
         let next = Active::create(&self.segments, &header, self.options.segment_bytes, frame_bytes)?;
-        self.shared.durable().add_segment(next.number(), next.path())?;
+        self.shared.durable().add_segment(&header, next.path(), next.end())?;
         let ended = std::mem::replace(&mut self.active, next);
         file::seal(ended.path(), ended.end())
     }
@@ -396,13 +416,17 @@ impl SegmentWriter {
     /// Writes an empty frame after the last one, to mark a clean stop. A fault here is harmless: every acknowledged
     /// batch is durable.
     fn close(&mut self) {
-        if self.shared.poison.check().is_err() {
-            return;
+        if self.shared.poison.check().is_ok() {
+            drop(self.append_empty_frame());
         }
+    }
+
+    /// After this, corruption of the frames so far cannot be mistaken for an interrupted write.
+    fn append_empty_frame(&mut self) -> Result<(), StorageFault> {
         if self.active.fits(frame::HEAD_BYTES) {
-            drop(self.active.append(frame::HEAD_BYTES, std::iter::empty()));
+            self.active.append(frame::HEAD_BYTES, std::iter::empty()).map(drop)
         } else {
-            drop(self.roll(0));
+            self.roll(0)
         }
     }
 }

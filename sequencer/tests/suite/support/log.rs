@@ -119,6 +119,10 @@ impl LogEngine for MemoryLog {
         Ok(u64::try_from(self.disk.bytes()).unwrap())
     }
 
+    fn scrub_items(&self) -> Vec<storage::ScrubItem> {
+        Vec::new()
+    }
+
     fn metrics(&self) -> LogMetrics {
         LogMetrics::default()
     }

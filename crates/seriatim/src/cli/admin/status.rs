@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use ::node::api::status::Health;
+use client::Access;
 use futures::future::join_all;
 use ledger::Head;
 use ledger::protocol::Protocol;
@@ -23,7 +24,7 @@ pub(super) async fn own_status(mut admin: AdminConnection) -> Result<tonic::Resp
 /// A node's status. Waits briefly for a cluster that is forming, whose members and protocol version are about to change.
 async fn status_once_formed(endpoints: &Endpoints) -> Result<wire::NodeStatus, Problem> {
     let status = endpoints.ask(own_status).await?;
-    if status.applied_index > 0 && status.health != Health::Forming.to_string() {
+    if is_repairing(&status) || (status.applied_index > 0 && status.health != Health::Forming.to_string()) {
         return Ok(status);
     }
     // A node delays this read until its cluster has formed. If the read fails, the status shows why.
@@ -31,6 +32,10 @@ async fn status_once_formed(endpoints: &Endpoints) -> Result<wire::NodeStatus, P
         wire::GetGovernanceRequest { first_change: None, consistency: Some(Consistency::Linearizable.into()) };
     drop(endpoints.ask(|mut ledger: LedgerConnection| async move { ledger.get_governance(request).await }).await);
     endpoints.ask(own_status).await
+}
+
+pub(super) fn is_repairing(status: &wire::NodeStatus) -> bool {
+    status.health == Health::Repairing.to_string()
 }
 
 /// The status of the asked node and of every member that it knows.
@@ -44,10 +49,7 @@ pub(super) async fn status(endpoints: &Endpoints) -> Result<CommandOutput, Probl
         if member.node == asked.node {
             return (member.clone(), Ok(asked.clone()));
         }
-        (
-            member.clone(),
-            ask_one(access, &member.address, own_status).await.and_then(|it| require_member(member, asked, it)),
-        )
+        (member.clone(), member_status(access, &member.address, member, asked).await)
     });
     let (found, governance) = tokio::join!(join_all(others), governance_report(endpoints, asked));
     // a node outside any cluster knows no members
@@ -59,12 +61,14 @@ pub(super) async fn status(endpoints: &Endpoints) -> Result<CommandOutput, Probl
     Ok(CommandOutput { text: status_text(&found, &first, &governance.text), json })
 }
 
-/// Refuses the status of another node that answers at a member's address.
-fn require_member(
+/// The status of a member of the cluster of `asked`. Refuses that of another node that answers at the address.
+pub(super) async fn member_status(
+    access: &Access,
+    address: &str,
     member: &wire::Member,
     asked: &wire::NodeStatus,
-    found: wire::NodeStatus,
 ) -> Result<wire::NodeStatus, Problem> {
+    let found = ask_one(access, address, own_status).await?;
     let ledger =
         |status: &wire::NodeStatus| proto::convert::canonical::<Head>("head", &status.head).ok().map(|it| it.cluster);
     let have_incarnations = !asked.incarnation.is_empty() && !found.incarnation.is_empty();
@@ -81,7 +85,7 @@ fn require_member(
     } else {
         return Ok(found);
     };
-    Err(Problem::new(ProblemKind::Unreachable, format!("{stranger} answers at {}", member.address)))
+    Err(Problem::new(ProblemKind::Unreachable, format!("{stranger} answers at {address}")))
 }
 
 /// The status of all members as JSON.
@@ -145,6 +149,10 @@ fn status_text(
     let shortages: Vec<String> = found.iter().flat_map(|(_, status)| status).filter_map(certificate_warning).collect();
     for warning in warnings.into_iter().chain(&shortages) {
         text.push_str(&format!("\n\nWARNING: {warning}"));
+    }
+    text.push_str(&format!("\n\n{}", super::scrub::summary(found.iter().flat_map(|(_, status)| status))));
+    if is_repairing(first) {
+        return text;
     }
     let kept = first.keep_history_ms.map(|keep| humantime::format_duration(Duration::from_millis(keep)).to_string());
     let kept = kept.unwrap_or("ever".to_owned());

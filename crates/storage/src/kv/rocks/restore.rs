@@ -1,13 +1,14 @@
 //! Receives a snapshot: files grow in `ledger-<n>.partial/`, are verified, and replace the content atomically.
 
 use std::{
-    collections::BTreeSet,
+    collections::BTreeMap,
     fs::{self, File},
     path::PathBuf,
     sync::Arc,
 };
 
-use super::{RocksInner, generation_path, snapshots::hash_file};
+use super::checksums::{FileDigest, InspectedDatabase, changed, is_as_written};
+use super::{RocksInner, generation_path};
 use crate::{
     StorageFault,
     directory::{self, PARTIAL},
@@ -23,9 +24,9 @@ pub(super) struct Restore {
     generation: u64,
     staging: PathBuf,
     /// The file that is arriving in order, with its hash so far.
-    arriving: Option<(String, blake3::Hasher)>,
-    /// Files that arrived in order with the right hash, and so need not be read again.
-    verified: BTreeSet<String>,
+    arriving: Option<(String, FileDigest)>,
+    /// The CRC32C of each file that arrived in order with the right hash, and so need not be hashed again.
+    verified: BTreeMap<String, u32>,
     /// Whether all files are verified and durable.
     prepared: bool,
 }
@@ -41,7 +42,7 @@ impl Restore {
             generation,
             staging: staging.into(),
             arriving: None,
-            verified: BTreeSet::new(),
+            verified: BTreeMap::new(),
             prepared: false,
         };
         fs::create_dir(&restore.staging).map_err(|error| restore.failed(error))?;
@@ -55,20 +56,36 @@ impl Restore {
         StorageFault::from_io(error, "taking in a snapshot", &self.staging)
     }
 
-    fn verify(&self, file: &FileEntry) -> Result<(), StorageFault> {
+    /// Matching the manifest is not enough: an older release hashes a file that is already corrupt.
+    fn verify(&self) -> Result<(), StorageFault> {
+        let files = self.manifest.files();
+        let checksums = files.iter().map(|file| self.verify_hash(file)).collect::<Result<Vec<_>, _>>()?;
+        let database = InspectedDatabase::open(&self.staging)?;
+        for (file, crc32c) in files.iter().zip(checksums) {
+            if database.files.get(file.name()).is_some_and(|written| !is_as_written(written, file.length(), crc32c)) {
+                return Err(changed(file.name().as_ref()));
+            }
+        }
+        database.verify_blocks()
+    }
+
+    /// Compares a file with the manifest, and returns its CRC32C.
+    fn verify_hash(&self, file: &FileEntry) -> Result<u32, StorageFault> {
         let path = self.staging.join(file.name());
         let length = fs::metadata(&path).map_err(|error| self.failed(error))?.len();
         if length != file.length() {
             return Err(mismatch(format!("{} has {length} bytes instead of {}", file.name(), file.length())));
         }
-        if self.verified.contains(file.name()) {
-            return Ok(());
+        if let Some(crc32c) = self.verified.get(file.name()) {
+            return Ok(*crc32c);
         }
-        let hash = hash_file(&path)?;
+        let mut digest = FileDigest::default();
+        while digest.read_next(&path)? > 0 {}
+        let hash = digest.hash();
         if hash != file.hash() {
             return Err(mismatch(format!("{} has the hash {hash} instead of {}", file.name(), file.hash())));
         }
-        Ok(())
+        Ok(digest.crc32c())
     }
 }
 
@@ -81,20 +98,21 @@ impl SnapshotSink for Restore {
         }
         self.prepared = false;
         self.verified.remove(file);
-        let arriving = self.arriving.take().filter(|(name, hasher)| name == file && hasher.count() == offset);
+        let arriving = self.arriving.take().filter(|(name, digest)| name == file && digest.length() == offset);
         uncached::write(&self.staging.join(entry.name()), offset, bytes).map_err(|error| self.failed(error))?;
-        self.arriving = if offset == 0 { Some((file.to_owned(), blake3::Hasher::new())) } else { arriving };
-        if let Some((_, hasher)) = &mut self.arriving
-            && hasher.update(bytes).finalize() == entry.hash()
-        {
-            self.verified.insert(file.to_owned());
+        self.arriving = if offset == 0 { Some((file.to_owned(), FileDigest::default())) } else { arriving };
+        if let Some((_, digest)) = &mut self.arriving {
+            digest.update(bytes);
+            if digest.hash() == entry.hash() {
+                self.verified.insert(file.to_owned(), digest.crc32c());
+            }
         }
         Ok(())
     }
 
     fn prepare(&mut self) -> Result<(), StorageFault> {
         if !self.prepared {
-            self.manifest.files().iter().try_for_each(|file| self.verify(file))?;
+            self.verify().map_err(|fault| if fault.is_corruption() { mismatch(fault.cause()) } else { fault })?;
             directory::sync_all(&self.staging)?;
             self.prepared = true;
         }

@@ -1,9 +1,10 @@
 //! Checkpoints on disk: `snapshots/<n>/` with the database's files and `MANIFEST.seriatim`.
 //!
-//! A snapshot appears by a rename, once it is synced and has its manifest. It is never changed afterwards.
+//! A snapshot appears by a rename, once it is synced and has its manifest. It is never changed afterwards. `VERIFIED.seriatim`
+//! holds the manifest's hash, and shows that the files were verified before they were hashed. Older releases do not write it.
 
 use std::{
-    fs::{self, File},
+    fs,
     os::unix::fs::MetadataExt,
     path::{Path, PathBuf},
     sync::{
@@ -17,6 +18,7 @@ use std::{
 use blake3::Hash;
 use bytes::Bytes;
 
+use super::checksums::{FileDigest, InspectedDatabase, is_as_written};
 use crate::{
     StorageFault, directory,
     directory::PARTIAL,
@@ -26,12 +28,19 @@ use crate::{
 };
 
 const MANIFEST: &str = "MANIFEST.seriatim";
+const VERIFIED: &str = "VERIFIED.seriatim";
+/// The longest pause between two pieces of a file that is being hashed.
+const PAUSE_MAX: Duration = Duration::from_millis(10);
 
 /// The snapshots of a store, oldest first.
 #[derive(Debug)]
 pub(super) struct Snapshots {
     path: PathBuf,
     stored: Mutex<Vec<Arc<StoredSnapshot>>>,
+    /// Locked while a snapshot is made.
+    creating: Mutex<()>,
+    /// Why a snapshot was deleted at startup, until a scrub pass reports it.
+    unreadable: Mutex<Option<StorageFault>>,
 }
 
 /// One snapshot. It is removed from disk once it is retired and its last reader has dropped it.
@@ -40,27 +49,47 @@ pub(super) struct StoredSnapshot {
     number: u64,
     path: PathBuf,
     manifest: Manifest,
+    is_verified: bool,
     retired: AtomicBool,
+    discarded: AtomicBool,
 }
 
 impl Snapshots {
-    /// Opens the stored snapshots, and removes unfinished and surplus ones.
+    /// Opens the stored snapshots, and removes unfinished, surplus and unreadable ones.
     pub(super) fn open(path: PathBuf) -> Result<Self, StorageFault> {
         directory::create(&path)?;
         directory::discard_partial(&path)?;
-        let mut numbers: Vec<u64> = directory::names(&path)?.iter().filter_map(|name| name.parse().ok()).collect();
-        numbers.sort_unstable();
+        let mut numbers = numbers(&path)?;
         let surplus = numbers.len().saturating_sub(SNAPSHOTS_KEPT);
         for number in numbers.drain(..surplus) {
             directory::remove(&path.join(number.to_string()))?;
         }
-        let stored = numbers.into_iter().map(|number| StoredSnapshot::open(&path, number).map(Arc::new));
-        let stored = Mutex::new(stored.collect::<Result<_, _>>()?);
-        Ok(Self { path, stored })
+        let (mut stored, mut unreadable) = (Vec::new(), None);
+        for number in numbers {
+            match StoredSnapshot::open(&path, number) {
+                Ok(snapshot) => stored.push(Arc::new(snapshot)),
+                Err(fault) if fault.is_corruption() => {
+                    directory::remove(&path.join(number.to_string()))?;
+                    unreadable = Some(fault);
+                }
+                Err(fault) => return Err(fault),
+            }
+        }
+        Ok(Self { path, stored: Mutex::new(stored), creating: Mutex::default(), unreadable: Mutex::new(unreadable) })
+    }
+
+    /// The snapshots in a directory that can be opened, newest first. Changes nothing.
+    pub(super) fn readable(path: &Path) -> Vec<Arc<dyn SnapshotSource>> {
+        let opened = numbers(path).into_iter().flatten().rev().flat_map(|number| StoredSnapshot::open(path, number));
+        opened.map(|snapshot| -> Arc<dyn SnapshotSource> { Arc::new(snapshot) }).collect()
     }
 
     pub(super) fn newest(&self) -> Option<Arc<StoredSnapshot>> {
-        self.stored().last().cloned()
+        self.stored().last().filter(|newest| !newest.is_discarded()).cloned()
+    }
+
+    pub(super) fn take_unreadable(&self) -> Option<StorageFault> {
+        self.unreadable.lock().unwrap_or_else(PoisonError::into_inner).take()
     }
 
     /// Makes a snapshot of the files that `fill` writes to the given directory, which `fill` has to create.
@@ -69,22 +98,25 @@ impl Snapshots {
         label: Bytes,
         fill: impl FnOnce(&Path) -> Result<(), StorageFault>,
     ) -> Result<Arc<StoredSnapshot>, StorageFault> {
-        let mut stored = self.stored();
-        let number = stored.last().map_or(1, |newest| newest.number.saturating_add(1));
+        let _creating = self.creating.lock().unwrap_or_else(PoisonError::into_inner);
+        let previous = self.stored().last().cloned();
+        let number = previous.as_ref().map_or(1, |newest| newest.number.saturating_add(1));
         let path = self.path.join(number.to_string());
         let partial = self.path.join(format!("{number}{PARTIAL}"));
         directory::discard_partial(&self.path)?;
         fill(&partial)?;
-        let manifest = describe(&partial, label, stored.last())?;
+        let manifest = describe(&partial, label, previous.as_deref())?;
         debug_assert_eq!(
             Manifest::decode(&manifest.encode()).as_ref(),
             Some(&manifest),
             "a manifest can be read again"
         );
         directory::replace_file(&partial.join(MANIFEST), &manifest.encode())?;
+        directory::replace_file(&partial.join(VERIFIED), manifest.digest().to_hex().as_bytes())?;
         directory::sync_all(&partial)?;
         directory::rename(&partial, &path)?;
-        let created = Arc::new(StoredSnapshot { number, path, manifest, retired: AtomicBool::new(false) });
+        let created = Arc::new(StoredSnapshot::new(number, path, manifest, true));
+        let mut stored = self.stored();
         stored.push(Arc::clone(&created));
         let surplus = stored.len().saturating_sub(SNAPSHOTS_KEPT);
         for old in stored.drain(..surplus) {
@@ -99,6 +131,10 @@ impl Snapshots {
 }
 
 impl StoredSnapshot {
+    fn new(number: u64, path: PathBuf, manifest: Manifest, is_verified: bool) -> Self {
+        Self { number, path, manifest, is_verified, retired: AtomicBool::new(false), discarded: AtomicBool::new(false) }
+    }
+
     fn open(parent: &Path, number: u64) -> Result<Self, StorageFault> {
         let path = parent.join(number.to_string());
         let corrupt = |detail: &str| StorageFault::corruption(&path, format!("snapshot {number}"), detail);
@@ -111,7 +147,23 @@ impl StoredSnapshot {
                 return Err(corrupt(&format!("{} is missing or has another length", file.name())));
             }
         }
-        Ok(Self { number, path, manifest, retired: AtomicBool::new(false) })
+        let digest = directory::read_optional(&path.join(VERIFIED))?;
+        if digest.as_ref().is_some_and(|digest| digest != manifest.digest().to_hex().as_bytes()) {
+            return Err(corrupt("its manifest has changed since it was written"));
+        }
+        Ok(Self::new(number, path, manifest, digest.is_some()))
+    }
+
+    pub(super) fn path(&self) -> &Path {
+        &self.path
+    }
+
+    /// The hash that a file had when it was verified, if this snapshot has a hard link to it.
+    pub(super) fn verified_hash(&self, name: &str, file: &Path) -> Option<Hash> {
+        let entry = self.manifest.file(name).filter(|_| self.is_verified && !self.is_discarded())?;
+        let (own, other) = (fs::metadata(self.path.join(name)).ok()?, fs::metadata(file).ok()?);
+        let is_same = (own.ino(), own.dev(), entry.length()) == (other.ino(), other.dev(), other.len());
+        Some(entry.hash()).filter(|hash| is_same && *hash != FileEntry::CORRUPT)
     }
 }
 
@@ -126,11 +178,19 @@ impl SnapshotSource for StoredSnapshot {
             .file(file)
             .ok_or_else(|| StorageFault::SnapshotMismatch { detail: format!("there is no file \"{file}\" in it") })?;
         let path = self.path.join(entry.name());
-        uncached::read(&path, offset, length).map_err(|error| StorageFault::from_io(error, "reading a snapshot", &path))
+        uncached::read(&path, offset, length).map_err(|error| StorageFault::unreadable(error, &path))
     }
 
     fn directory(&self) -> Option<&Path> {
         Some(&self.path)
+    }
+
+    fn discard(&self) {
+        self.discarded.store(true, Ordering::Release);
+    }
+
+    fn is_discarded(&self) -> bool {
+        self.discarded.load(Ordering::Acquire)
     }
 }
 
@@ -143,14 +203,36 @@ impl Drop for StoredSnapshot {
     }
 }
 
-/// Builds the manifest of a directory's files.
-fn describe(path: &Path, label: Bytes, previous: Option<&Arc<StoredSnapshot>>) -> Result<Manifest, StorageFault> {
-    let mut files = Vec::new();
+/// The numbers of the snapshots in a directory, in ascending order.
+fn numbers(path: &Path) -> Result<Vec<u64>, StorageFault> {
+    let mut numbers: Vec<u64> = directory::names(path)?.iter().filter_map(|name| name.parse().ok()).collect();
+    numbers.sort_unstable();
+    Ok(numbers)
+}
+
+/// Verifies and hashes the files of a checkpoint. Files that it shares with the previous snapshot keep their hashes, which still
+/// expose later corruption to every reader.
+fn describe(path: &Path, label: Bytes, previous: Option<&StoredSnapshot>) -> Result<Manifest, StorageFault> {
+    let database = unless_corrupt(InspectedDatabase::open(path))?;
+    let (mut files, mut are_blocks_intact) = (Vec::new(), None);
+    let mut new_hash = |name: &str, file: &Path| {
+        let Some(database) = &database else { return Ok(None) };
+        let Some(digest) = unless_corrupt(digest_throttled(file))? else { return Ok(None) };
+        let Some(written) = database.files.get(name) else { return Ok(Some(digest.hash())) };
+        if written.crc32c.is_none() && are_blocks_intact.is_none() {
+            // RocksDB verifies blocks only for a whole database
+            are_blocks_intact = Some(unless_corrupt(database.verify_blocks())?.is_some());
+        }
+        let is_intact = is_as_written(written, digest.length(), digest.crc32c()) && are_blocks_intact != Some(false);
+        Ok::<_, StorageFault>(is_intact.then(|| digest.hash()))
+    };
     for name in directory::names(path)? {
         let file = path.join(&name);
         let found = fs::metadata(&file).map_err(|error| StorageFault::from_io(error, "measuring a file", &file))?;
-        let known = previous.and_then(|previous| known_hash(previous, &name, &found));
-        let hash = known.map_or_else(|| hash_throttled(&file), Ok)?;
+        let hash = match previous.and_then(|previous| previous.verified_hash(&name, &file)) {
+            Some(known) => known,
+            None => new_hash(&name, &file)?.unwrap_or(FileEntry::CORRUPT),
+        };
         let unusable = || StorageFault::corruption(&file, "a snapshot's file", "its name is not one of ours");
         files.push(FileEntry::new(name, found.len(), hash).ok_or_else(unusable)?);
     }
@@ -158,39 +240,18 @@ fn describe(path: &Path, label: Bytes, previous: Option<&Arc<StoredSnapshot>>) -
         .ok_or_else(|| StorageFault::corruption(path, "a snapshot", "it has more files than a manifest may name"))
 }
 
-/// Table files never change, and snapshots share them by hard links, so a file that is also in the previous snapshot
-/// need not be hashed again. The receiver hashes every file, and so detects damage since then.
-fn known_hash(previous: &StoredSnapshot, name: &str, found: &fs::Metadata) -> Option<Hash> {
-    let entry = previous.manifest.file(name)?;
-    let shared = fs::metadata(previous.path.join(name)).ok()?;
-    (shared.ino() == found.ino() && shared.dev() == found.dev() && entry.length() == found.len()).then(|| entry.hash())
+fn unless_corrupt<T>(outcome: Result<T, StorageFault>) -> Result<Option<T>, StorageFault> {
+    outcome.map(Some).or_else(|fault| if fault.is_corruption() { Ok(None) } else { Err(fault) })
 }
 
-/// Bytes read and hashed at a time.
-const PIECE_BYTES: usize = 1 << 20;
-/// The longest pause between two pieces.
-const PAUSE_MAX: Duration = Duration::from_millis(10);
-
-/// BLAKE3 of a file, at half the speed of [`hash_file`]: snapshots are rarely urgent, and others need the processor.
-fn hash_throttled(file: &Path) -> Result<Hash, StorageFault> {
-    let failed = |error| StorageFault::from_io(error, "hashing a file", file);
-    let (mut hasher, mut done) = (blake3::Hasher::new(), 0);
+/// Reads a file at half speed: snapshots are rarely urgent, and other work needs the CPU.
+fn digest_throttled(file: &Path) -> Result<FileDigest, StorageFault> {
+    let mut digest = FileDigest::default();
     loop {
         let begun = Instant::now();
-        hasher.update(&uncached::read(file, done, PIECE_BYTES).map_err(failed)?);
-        if hasher.count() == done {
-            return Ok(hasher.finalize());
+        if digest.read_next(file)? == 0 {
+            return Ok(digest);
         }
-        done = hasher.count();
         sleep(begun.elapsed().min(PAUSE_MAX));
     }
-}
-
-/// BLAKE3 of a file.
-pub(super) fn hash_file(file: &Path) -> Result<Hash, StorageFault> {
-    let mut hasher = blake3::Hasher::new();
-    File::open(file)
-        .and_then(|content| hasher.update_reader(content).map(drop))
-        .map_err(|error| StorageFault::from_io(error, "hashing a file", file))?;
-    Ok(hasher.finalize())
 }

@@ -26,7 +26,7 @@ use crate::{
 };
 
 /// The marker of a header frame. All other frames are marked by the segment's random salt plus their offset.
-const HEADER_MARKER: u64 = u64::from_be_bytes(*b"segment1");
+pub(super) const HEADER_MARKER: u64 = u64::from_be_bytes(*b"segment1");
 const EXTENSION: &str = "segment";
 /// A buffer larger than this is freed after the write.
 const BUFFER_BYTES_KEPT: usize = 4 << 20;

@@ -59,7 +59,7 @@ fn restore(durable: &mut DurableLog, found: &ScannedSegment) -> Result<(), Stora
 /// Applies the frames of a segment, up to its end if that is known, otherwise up to the last sound frame. Returns the
 /// offset where it stopped.
 fn replay(durable: &mut DurableLog, found: &ScannedSegment, end: Option<usize>) -> Result<usize, StorageFault> {
-    durable.add_segment(found.header.number, &found.path)?;
+    durable.add_segment(&found.header, &found.path, found.begin)?;
     let mut at = found.begin;
     while end.is_none_or(|end| at < end) {
         let Some(operations) = frame::find(&found.content, at, file::marker(found.header.salt, at)) else {
@@ -78,6 +78,7 @@ fn replay(durable: &mut DurableLog, found: &ScannedSegment, end: Option<usize>) 
             durable.extent = after;
         }
         at = next;
+        durable.extend_segment(found.header.number, at);
     }
     if end.is_some_and(|end| at != end) {
         return Err(damaged(found, at, "it ends elsewhere than the next segment says"));

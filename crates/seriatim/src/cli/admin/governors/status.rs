@@ -10,6 +10,7 @@ use proto::convert::{self, Consistency};
 use proto::{Problem, wire};
 use serde_json::json;
 
+use crate::cli::admin::status::is_repairing;
 use crate::cli::endpoints::{Endpoints, LedgerConnection};
 use crate::cli::text::CommandOutput;
 
@@ -21,6 +22,9 @@ pub(in crate::cli::admin) async fn governance_report(endpoints: &Endpoints, node
         text: format!("{STOLEN_KEYS}: {text}"),
         json: json!({ "stolen_keys_needed": needed, "governance": null, "fingerprint": null, "member_steps": [] }),
     };
+    if is_repairing(node) {
+        return without_settings(format!("NOT KNOWN (node {} is repairing its tables)", node.node), None);
+    }
     if node.protocol < u32::from(Protocol::GOVERNORS.number()) {
         let advice = "raise the protocol, and appoint governors (docs/runbooks/governors.md)";
         return without_settings(format!("1. For more, {advice}"), Some(1));

@@ -1,0 +1,70 @@
+//! Flips bits in the tables of running nodes. Each has to find the corruption and repair itself, without any command.
+
+use std::time::Duration;
+
+use anyhow::{Context as _, ensure};
+use proto::wire;
+use proto::wire::admin_client::AdminClient;
+use tokio::time::{Instant, sleep};
+
+use super::{LiveNemesis, READY_TIMEOUT, names};
+
+/// A compaction can delete a file without reading the flipped bit. If nothing is found in this time, another bit is flipped.
+const FLIP_INTERVAL: Duration = Duration::from_secs(10);
+
+impl LiveNemesis<'_> {
+    pub(super) async fn corrupt_tables(&mut self) -> anyhow::Result<String> {
+        let (members, mut done) = (self.cluster.members(), Vec::new());
+        if members.len() < 3 {
+            return Ok("skipped: the cluster cannot spare a voter".to_owned());
+        }
+        for position in members {
+            let (name, began) = (names(&[position]), Instant::now());
+            let flipped = self.corrupt_until_repaired(position).await.with_context(|| name.clone())?;
+            let audit = self.audit(position).await?;
+            audit.map_err(anyhow::Error::from).with_context(|| format!("{name} cannot read its repaired history"))?;
+            // a node gives up after ten repairs in a day, unless its operator acknowledges them
+            let mut admin = AdminClient::connect(format!("http://{}", self.cluster.nodes[position].grpc)).await?;
+            admin.scrub(wire::ScrubRequest { clear_warning: true }).await?;
+            done.push(format!("{name} repaired {flipped} after {:.1} s", began.elapsed().as_secs_f64()));
+        }
+        Ok(done.join("; "))
+    }
+
+    /// Returns where the last bit was flipped.
+    async fn corrupt_until_repaired(&mut self, position: usize) -> anyhow::Result<String> {
+        // a young node has not written a table file yet
+        self.ask_snapshot(position).await;
+        let deadline = Instant::now() + READY_TIMEOUT * 2 + self.cluster.copy_timeout().await;
+        let (mut flipped, mut flip_due) = (None, Instant::now());
+        loop {
+            let status = self.cluster.statuses().await.swap_remove(position);
+            if let Some((status, integrity)) = status.as_ref().and_then(|it| Some((it, it.integrity.as_ref()?))) {
+                let is_healthy = status.health == "ready" && integrity.findings.is_empty();
+                if let Some(place) = flipped.take_if(|_| is_healthy && integrity.repairs > 0) {
+                    ensure!(
+                        status.warnings.concat().contains("disk is suspect"),
+                        "no warning remains after the repair"
+                    );
+                    return Ok(place);
+                }
+                if is_healthy
+                    && Instant::now() >= flip_due
+                    && let Some(place) = self.cluster.nodes[position].disk.flip_table_bit(&self.dice)?
+                {
+                    (flipped, flip_due) = (Some(place), Instant::now() + FLIP_INTERVAL);
+                }
+            }
+            let process = &mut self.cluster.nodes[position].process;
+            ensure!(process.ended().is_none(), "it exited: {}", process.log_tail());
+            ensure!(Instant::now() < deadline, "it has not repaired {flipped:?}: {}", process.log_tail());
+            sleep(Duration::from_millis(100)).await;
+        }
+    }
+
+    /// Whether a node reports that it has found corruption.
+    pub(super) async fn has_found_corruption(&self, position: usize) -> bool {
+        let status = self.cluster.statuses().await.swap_remove(position);
+        status.and_then(|status| status.integrity).is_some_and(|integrity| integrity.incidents > 0)
+    }
+}

@@ -1,0 +1,166 @@
+//! Simulated snapshots. Each is one file: the rows in borsh, and a trailer of fixed length that describes their corruption.
+
+use std::collections::BTreeMap;
+use std::sync::Mutex;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use borsh::BorshDeserialize;
+use bytes::Bytes;
+use storage::{FileEntry, Manifest, SnapshotSink, SnapshotSource, StorageFault, Table};
+
+use super::{KvMedium, KvRows, lock_if_alive};
+use crate::check::Property;
+use crate::dice::lock;
+use crate::sim::bugs::PlantedBug;
+use crate::sim::disk::Corruption;
+
+pub(super) const CONTENT: &str = "content";
+const TRAILER_BYTES: usize = 32;
+
+/// A copy of all rows at one time.
+#[derive(Debug)]
+pub(super) struct SimSnapshot {
+    manifest: Manifest,
+    content: Mutex<Bytes>,
+    is_discarded: AtomicBool,
+}
+
+/// The file of a snapshot with these rows, without corruption.
+pub(super) fn encode<'a>(rows: impl Iterator<Item = (&'a (Table, Bytes), &'a Bytes)>) -> Bytes {
+    let rows: Vec<(&str, &[u8], &[u8])> = rows.map(|((table, key), value)| (table.name(), &**key, &**value)).collect();
+    borsh::to_vec(&(rows, [0_u8; TRAILER_BYTES])).expect("encoding into memory cannot fail").into()
+}
+
+pub(super) fn decode(content: &[u8]) -> Option<(KvRows, Option<Corruption>)> {
+    let rows: Vec<(String, Vec<u8>, Vec<u8>)> = BorshDeserialize::deserialize(&mut &*content).ok()?;
+    let table = |name: &str| Table::ALL.into_iter().find(|table| table.name() == name);
+    let rows = rows.into_iter().map(|(name, key, value)| Some(((table(&name)?, key.into()), value.into())));
+    Some((rows.collect::<Option<_>>()?, corruption_in(content)))
+}
+
+pub(super) fn with_corruption(content: &[u8], corruption: &Corruption) -> Bytes {
+    let mut changed = content[..content.len() - TRAILER_BYTES].to_vec();
+    changed.extend(borsh::to_vec(&Some(corruption)).expect("encoding into memory cannot fail"));
+    changed.resize(content.len(), 0);
+    changed.into()
+}
+
+fn corruption_in(content: &[u8]) -> Option<Corruption> {
+    Option::deserialize(&mut content.last_chunk::<TRAILER_BYTES>()?.as_slice()).ok()?
+}
+
+impl SimSnapshot {
+    pub(super) fn new(label: Bytes, content: Bytes, hash: blake3::Hash) -> Self {
+        let length = u64::try_from(content.len()).expect("lengths fit in 64 bits");
+        let file = FileEntry::new(CONTENT, length, hash).expect("the name is plain");
+        let manifest = Manifest::new(label, vec![file]).expect("there is one file");
+        Self { manifest, content: Mutex::new(content), is_discarded: AtomicBool::new(false) }
+    }
+
+    pub(super) fn content(&self) -> Bytes {
+        lock(&self.content).clone()
+    }
+
+    pub(super) fn corrupt(&self, corruption: &Corruption) {
+        let changed = with_corruption(&self.content(), corruption);
+        *lock(&self.content) = changed;
+    }
+
+    pub(super) fn corruption(&self) -> Option<Corruption> {
+        corruption_in(&self.content())
+    }
+
+    /// The same files, as a new process or a copy of the disk finds them.
+    pub(super) fn reopened(&self) -> Self {
+        Self {
+            manifest: self.manifest.clone(),
+            content: Mutex::new(self.content()),
+            is_discarded: AtomicBool::new(false),
+        }
+    }
+}
+
+impl SnapshotSource for SimSnapshot {
+    fn manifest(&self) -> &Manifest {
+        &self.manifest
+    }
+
+    fn read(&self, file: &str, offset: u64, length: usize) -> Result<Bytes, StorageFault> {
+        if file != CONTENT {
+            return Err(StorageFault::SnapshotMismatch { detail: format!("there is no file {file}") });
+        }
+        let content = self.content();
+        let begin = usize::try_from(offset).unwrap_or(usize::MAX).min(content.len());
+        Ok(content.slice(begin..begin.saturating_add(length).min(content.len())))
+    }
+
+    fn discard(&self) {
+        self.is_discarded.store(true, Ordering::Relaxed);
+    }
+
+    fn is_discarded(&self) -> bool {
+        self.is_discarded.load(Ordering::Relaxed)
+    }
+}
+
+/// A snapshot that is being received.
+#[derive(Debug)]
+pub(super) struct SimSnapshotSink {
+    medium: KvMedium,
+    life: u64,
+    manifest: Manifest,
+    files: BTreeMap<String, Vec<u8>>,
+    is_verified: bool,
+}
+
+impl SimSnapshotSink {
+    pub(super) fn new(medium: KvMedium, life: u64, manifest: Manifest) -> Self {
+        let length = |file: &FileEntry| usize::try_from(file.length()).unwrap_or(usize::MAX);
+        let files = manifest.files().iter().map(|file| (file.name().to_owned(), vec![0; length(file)])).collect();
+        Self { medium, life, manifest, files, is_verified: false }
+    }
+}
+
+impl SnapshotSink for SimSnapshotSink {
+    fn write(&mut self, file: &str, offset: u64, bytes: &[u8]) -> Result<(), StorageFault> {
+        drop(lock_if_alive(&self.medium, self.life)?);
+        self.is_verified = false;
+        let content = self.files.get_mut(file).ok_or_else(|| self.medium.mismatch("an unknown file"))?;
+        let begin = usize::try_from(offset).unwrap_or(usize::MAX);
+        let place = content.get_mut(begin..begin.saturating_add(bytes.len()));
+        place.ok_or_else(|| self.medium.mismatch("a piece behind the end"))?.copy_from_slice(bytes);
+        Ok(())
+    }
+
+    fn prepare(&mut self) -> Result<(), StorageFault> {
+        if self.is_verified {
+            return Ok(());
+        }
+        let is_hit = std::mem::take(&mut self.medium.state().corrupts_incoming);
+        let matches = |file: &FileEntry| self.files.get(file.name()).is_some_and(|it| blake3::hash(it) == file.hash());
+        if is_hit || !self.manifest.files().iter().all(matches) {
+            self.medium.world.tally("a corrupt snapshot is rejected");
+            return Err(self.medium.mismatch("another hash"));
+        }
+        self.is_verified = true;
+        Ok(())
+    }
+
+    fn finish(mut self: Box<Self>) -> Result<(), StorageFault> {
+        self.prepare()?;
+        let content = self.files.get(CONTENT).ok_or_else(|| self.medium.mismatch("no content"))?;
+        let (mut restored, corruption) = decode(content).ok_or_else(|| self.medium.mismatch("unreadable content"))?;
+        if corruption.is_some() {
+            self.medium
+                .world
+                .violation(Property::EqualReplicas, format!("corruption has spread to {}", self.medium.name));
+        }
+        self.medium.conditions.check_write(&self.medium.name)?;
+        let mut state = lock_if_alive(&self.medium, self.life)?;
+        if self.medium.has(PlantedBug::RestoreKeepsOldRows) {
+            restored = state.written.clone().into_iter().chain(restored).collect();
+        }
+        state.replace(restored, corruption);
+        Ok(())
+    }
+}

@@ -1,0 +1,50 @@
+//! The simulated volume of a store. Each step of a replacement counts as a write, so the disk can fail between any two.
+
+use std::sync::Arc;
+
+use storage::{KvStore, KvVolume, SnapshotSource, StorageFault};
+
+use super::KvMedium;
+use crate::sim::disk::Corruption;
+
+impl KvVolume for KvMedium {
+    fn open(&self) -> Result<Arc<dyn KvStore>, StorageFault> {
+        if self.state().corruption == Some(Corruption::Metadata) {
+            return Err(Corruption::Metadata.fault(&self.name));
+        }
+        self.state().staged = None;
+        Ok(self.open_store())
+    }
+
+    fn checkpoints(&self) -> Vec<Arc<dyn SnapshotSource>> {
+        self.state().snapshots.iter().rev().cloned().map(|stored| -> Arc<dyn SnapshotSource> { stored }).collect()
+    }
+
+    fn stage(&self) -> Result<Arc<dyn KvStore>, StorageFault> {
+        self.conditions.check_write(&self.name)?;
+        let staged = Self::new(&self.world, &format!("{}/repair", self.name), &self.conditions, None);
+        Ok(self.state().staged.insert(staged).open_store())
+    }
+
+    fn promote_staged(&self) -> Result<(), StorageFault> {
+        self.conditions.check_write(&self.name)?;
+        let staged = self.state().staged.take().expect("only a staged store is promoted");
+        // closing a store makes its writes durable
+        let rows = staged.state().written.clone();
+        self.state().replace(rows, None);
+        self.world.tally("tables are repaired");
+        self.conditions.check_write(&self.name)?;
+        self.state().snapshots.clear();
+        Ok(())
+    }
+
+    fn read_record(&self) -> Result<Option<Vec<u8>>, StorageFault> {
+        Ok(self.state().record.clone())
+    }
+
+    fn write_record(&self, content: &[u8]) -> Result<(), StorageFault> {
+        self.conditions.check_write(&self.name)?;
+        self.state().record = Some(content.to_vec());
+        Ok(())
+    }
+}

@@ -1,0 +1,79 @@
+//! Corrupts disks, crashes nodes during their repairs, and checks that every repair finishes once faults end.
+
+use std::ops::RangeInclusive;
+use std::time::Duration;
+
+use sequencer::NodeId;
+use tokio::time::sleep;
+
+use super::{LOOK_INTERVAL, SimNemesis};
+use crate::check::Property;
+use crate::sim::disk::{CorruptFile, Corruption};
+
+/// A crash can repeat a repair, and a node stops repairing itself after ten in a day.
+const CORRUPTIONS_PER_DISK_MAX: u32 = 4;
+/// Polls of a node's tasks, and writes to its disk, before an interrupted repair ends. Both ranges cover a whole repair.
+const REPAIR_TURNS: RangeInclusive<u64> = 0..=120;
+const REPAIR_WRITES: RangeInclusive<u64> = 1..=40;
+/// How long all repairs may take when no fault is active.
+const REPAIR_TIMEOUT: Duration = Duration::from_secs(60);
+
+impl SimNemesis {
+    /// One log at a time, because its node has to be replaced.
+    pub(super) fn corrupt_log(&self) {
+        if let Some(id) = self.corruptible_node(1).filter(|_| self.cluster.spares() > 0) {
+            self.cluster.disk(id).corrupt_log();
+        }
+    }
+
+    /// A minority of the disks at a time, so that a source exists.
+    pub(super) fn corrupt_tables(&self) -> bool {
+        let node = self.corruptible_node((self.cluster.nodes().len() - 1) / 2);
+        let Some(id) = node.filter(|id| self.cluster.disk(*id).table_corruptions() < CORRUPTIONS_PER_DISK_MAX) else {
+            return false;
+        };
+        self.cluster.disk(id).corrupt_tables(CorruptFile::draw(&self.dice), Corruption::draw(&self.dice));
+        if self.dice.chance(500) {
+            drop(self.operators.spawn(self.clone().interrupt_repair(id)));
+        }
+        true
+    }
+
+    fn corruptible_node(&self, corrupt_max: usize) -> Option<NodeId> {
+        let is_corrupt = |id: &NodeId| self.cluster.disk(*id).is_corrupt();
+        let corrupt = self.cluster.nodes().into_iter().filter(is_corrupt).count();
+        self.some_node().pop().filter(|id| corrupt < corrupt_max && !is_corrupt(id) && !self.cluster.is_replacing())
+    }
+
+    async fn interrupt_repair(self, id: NodeId) {
+        while !self.cluster.integrity(id).is_some_and(|integrity| integrity.is_repairing()) {
+            sleep(Duration::from_millis(2)).await;
+        }
+        self.world.tally("a repair is interrupted");
+        if self.dice.chance(500) {
+            self.crash_after(id, self.dice.between(REPAIR_TURNS));
+        } else {
+            self.cluster.disk(id).conditions().fail_after(self.dice.between(REPAIR_WRITES));
+        }
+    }
+
+    pub(super) async fn await_repairs(&self) {
+        let (deadline, mut look_due) = (self.world.now() + REPAIR_TIMEOUT, self.world.now() + LOOK_INTERVAL);
+        let is_pending = |id: &NodeId| {
+            self.cluster.disk(*id).table_corruptions() > 0
+                && !self.cluster.is_intact(*id)
+                && !self.cluster.stopped().contains_key(id)
+        };
+        while let Some(id) = self.cluster.nodes().into_iter().find(is_pending) {
+            if self.world.now() > deadline {
+                let activity = self.cluster.integrity(id).map(|it| (it.status(), it.repair_activity()));
+                return self.world.violation(Property::Recovery, format!("node {id} is not repaired: {activity:?}"));
+            }
+            if self.world.now() > look_due {
+                look_due += LOOK_INTERVAL;
+                self.cluster.accept_offered_states().await;
+            }
+            sleep(Duration::from_millis(50)).await;
+        }
+    }
+}

@@ -1,0 +1,204 @@
+//! Scripted simulations of corruption, repair and exclusion, for orders of events that random faults rarely produce.
+//!
+//! Each scenario returns what went wrong. In a build with injected bugs, every guard is removed in turn, and its scenario has to fail.
+
+mod exclusion;
+mod repair;
+
+use std::time::Duration;
+
+use chaos_tests::sim::cluster::{ClusterOptions, SimCluster};
+use chaos_tests::sim::disk::{CorruptFile, Corruption};
+use ledger::entry::{ConfigurationChange, LogEntry, LogPayload};
+use node::replica::Replica;
+use sequencer::NodeId;
+use tokio::runtime::{Builder, RngSeed};
+use tokio::time::{Instant, sleep, timeout};
+
+use crate::three_nodes::ThreeNodes;
+
+const SECOND: Duration = Duration::from_secs(1);
+const TICK: Duration = Duration::from_millis(5);
+/// Every scenario runs with these seeds.
+const SEEDS: std::ops::RangeInclusive<u64> = 1..=3;
+/// A setting that no node starts with. It stands for any commit.
+const MARKER: Option<u64> = Some(77 * 86_400_000);
+
+type Verdict = Result<(), String>;
+
+/// Defines a test for each scenario, with the injected bugs that it has to find and the words with which it has to fail.
+macro_rules! scenarios {
+    ($($name:ident $(, $flaw:ident => $words:literal)*;)+) => {
+        mod passes {
+            $(#[test]
+            fn $name() {
+                assert_eq!(crate::scenarios::run(super::$name), Ok(()));
+            })+
+        }
+
+        #[cfg(feature = "planted")]
+        #[test]
+        fn planted_bugs_are_found_here() {
+            let mut missed = Vec::new();
+            $($(
+                flaws::plant(Some(flaws::Flaw::$flaw));
+                let verdict = crate::scenarios::run($name);
+                flaws::plant(None);
+                if !verdict.as_ref().is_err_and(|what| what.contains($words)) {
+                    missed.push(format!("{}: {verdict:?}", flaws::Flaw::$flaw));
+                }
+            )*)+
+            assert!(missed.is_empty(), "not found:\n{}", missed.join("\n"));
+        }
+    };
+}
+use scenarios;
+
+fn run(scenario: impl AsyncFn(u64) -> Verdict) -> Verdict {
+    SEEDS.into_iter().try_for_each(|seed| run_seed(seed, &scenario).map_err(|what| format!("seed {seed}: {what}")))
+}
+
+fn run_seed<T>(seed: u64, scenario: impl AsyncFn(u64) -> T) -> T {
+    let mut builder = Builder::new_current_thread();
+    builder.enable_time().start_paused(true).rng_seed(RngSeed::from_bytes(&seed.to_le_bytes()));
+    builder.build().unwrap().block_on(scenario(seed))
+}
+
+fn require(holds: bool, otherwise: &str) -> Verdict {
+    if holds { Ok(()) } else { Err(otherwise.to_owned()) }
+}
+
+struct Scenario {
+    parts: ThreeNodes,
+    cluster: SimCluster,
+    /// The first leader, and two of its followers.
+    roles: [NodeId; 3],
+}
+
+impl Scenario {
+    async fn begin(seed: u64, adjust: impl FnOnce(&mut ClusterOptions)) -> Self {
+        let parts = ThreeNodes::bootstrap_with(seed, adjust).await;
+        let cluster = parts.cluster.clone();
+        cluster.appoint_at_start().await;
+        sleep(SECOND).await;
+        let leader = cluster.leaders().pop().unwrap();
+        Self { parts, cluster, roles: [leader, leader % 3 + 1, (leader + 1) % 3 + 1] }
+    }
+
+    /// A cluster whose nodes have purged their logs, so that none can rebuild its tables alone.
+    async fn purged(seed: u64, adjust: impl FnOnce(&mut ClusterOptions)) -> Self {
+        let small_log = |options: &mut ClusterOptions| {
+            options.log_bytes_max = 4_096;
+            adjust(options);
+        };
+        let scenario = Self::begin(seed, small_log).await;
+        scenario.purge_logs().await;
+        scenario
+    }
+
+    fn replica(&self, id: NodeId) -> Replica {
+        self.cluster.replica(id).unwrap().1
+    }
+
+    /// Runs a call as a task of a node.
+    async fn on<F: Future<Output: Send> + Send + 'static>(
+        &self,
+        id: NodeId,
+        call: impl FnOnce(Replica) -> F,
+    ) -> F::Output {
+        let (group, replica) = self.cluster.replica(id).unwrap();
+        group.spawn(call(replica)).await.unwrap()
+    }
+
+    /// Proposes an entry that changes nothing, and returns whether it was committed in time.
+    async fn propose(&self, leader: NodeId, time_limit: Duration) -> bool {
+        let payload = LogPayload::Configure(ConfigurationChange::AddValidators(Vec::new()));
+        let entry = LogEntry { log_time: ledger::LogTime::ZERO, payload }.encode().into();
+        self.on(leader, async move |it| it.sequencer().propose(entry, Instant::now() + time_limit).await.is_ok()).await
+    }
+
+    /// Makes the running nodes purge every entry so far.
+    async fn purge_logs(&self) {
+        let leader = self.cluster.leaders().pop().unwrap();
+        let last = self.replica(leader).sequencer().status().last_log;
+        while self.cluster.replicas().iter().any(|(_, it)| it.sequencer().status().purged <= last) {
+            assert!(self.propose(leader, SECOND).await);
+        }
+        sleep(SECOND * 2).await;
+    }
+
+    async fn commit_marker(&self, through: NodeId) -> Verdict {
+        let (change, deadline) = (ConfigurationChange::KeepHistory(MARKER), Instant::now() + SECOND * 10);
+        let committed = self.on(through, async move |it| it.configure(change, deadline).await).await;
+        committed.map_err(|fault| format!("nothing commits: {fault}"))
+    }
+
+    /// Waits until these nodes run on intact tables with the marker.
+    async fn converges(&self, nodes: &[NodeId]) -> Verdict {
+        self.eventually("a node is not repaired", || nodes.iter().all(|id| self.cluster.is_intact(*id))).await?;
+        let has_marker = |it: Replica| it.state().configuration().keep_history_ms == MARKER;
+        let all_have_it = || nodes.iter().all(|id| self.cluster.replica(*id).is_some_and(|(_, it)| has_marker(it)));
+        self.eventually("a commit is lost", all_have_it).await
+    }
+
+    fn corrupt(&self, id: NodeId, corruption: Corruption) {
+        self.cluster.disk(id).corrupt_tables(CorruptFile::Shared, corruption);
+    }
+
+    /// Restarts a node on tables that do not open.
+    async fn restart_corrupt(&self, id: NodeId) {
+        self.cluster.crash(id);
+        self.corrupt(id, Corruption::Metadata);
+        self.cluster.start(id).await;
+    }
+
+    fn is_repairing(&self, id: NodeId) -> bool {
+        self.cluster.integrity(id).is_some_and(|integrity| integrity.is_repairing())
+    }
+
+    fn repair_activity(&self, id: NodeId) -> String {
+        self.cluster.integrity(id).and_then(|integrity| integrity.repair_activity()).unwrap_or_default()
+    }
+
+    fn cut(&self, from: NodeId, to: NodeId) {
+        self.parts.network.cut(&self.cluster.address(from), &self.cluster.address(to));
+    }
+
+    fn isolate(&self, id: NodeId) {
+        for other in self.cluster.nodes() {
+            self.cut(id, other);
+            self.cut(other, id);
+        }
+    }
+
+    /// Fails with the first violation that the simulator's own checks have found.
+    fn no_violation(&self) -> Verdict {
+        self.parts.world.findings().violations().first().map_or(Ok(()), |violation| Err(violation.to_string()))
+    }
+
+    async fn eventually(&self, otherwise: &str, holds: impl Fn() -> bool) -> Verdict {
+        let is_met = within(SECOND * 60, holds).await;
+        self.no_violation().and(require(is_met, otherwise))
+    }
+
+    /// Fails if something happens within 15 seconds.
+    async fn never(&self, what: &str, happens: impl Fn() -> bool) -> Verdict {
+        let has_happened = within(SECOND * 15, happens).await;
+        self.no_violation().and(require(!has_happened, what))
+    }
+}
+
+impl Drop for Scenario {
+    fn drop(&mut self) {
+        self.cluster.end();
+    }
+}
+
+async fn within(time_limit: Duration, holds: impl Fn() -> bool) -> bool {
+    let waiting = async {
+        while !holds() {
+            sleep(TICK).await;
+        }
+    };
+    timeout(time_limit, waiting).await.is_ok()
+}

@@ -1,0 +1,213 @@
+//! `seriatim admin scrub`, and the line about scrubbing in `admin status`.
+
+use std::process::ExitCode;
+use std::time::Duration;
+
+use client::Access;
+use futures::future::join_all;
+use proto::problem::Retry;
+use proto::{Problem, ProblemKind, wire};
+use serde_json::{Value, json};
+use tokio::time::{Instant, sleep};
+
+use super::status::{member_status, own_status};
+use crate::cli::endpoints::{AdminConnection, Endpoints, ask_one};
+use crate::cli::progress;
+use crate::cli::text::{CommandOutput, columns, size};
+
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
+/// How long a node may be unreachable during its pass, for example while it restarts its replica.
+const SILENCE_MAX: Duration = Duration::from_secs(10);
+/// Time between two progress lines if standard error is not a terminal.
+const LINE_INTERVAL: Duration = Duration::from_secs(10);
+
+/// Verify the checksums of everything that the nodes store, and wait for the result
+///
+/// Nodes also scrub in the background, and repair corrupt tables from their peers. Interrupting the command does not stop the pass.
+#[derive(Debug, clap::Args)]
+#[command(after_help = "Exit codes: 0 no corruption, 1 corruption was found or a node could not be checked.")]
+pub(super) struct ScrubArguments {
+    /// The id of a node to scrub; repeat for several [default: all members]
+    #[arg(long, value_name = "ID", value_delimiter = ',')]
+    node: Vec<u64>,
+    /// Instead of scrubbing, clear the warning that remains after a repair. Check or replace the disk first
+    #[arg(long)]
+    clear_warning: bool,
+}
+
+enum ScrubResult {
+    Clean,
+    Cleared,
+    Corrupt(Vec<String>),
+    NotChecked(Problem),
+}
+
+/// The requested pass on one node.
+struct NodeScrub<'a> {
+    member: &'a wire::Member,
+    pass: u64,
+    /// The node's incidents before the pass.
+    incidents: u64,
+    status: wire::IntegrityStatus,
+    answered: Instant,
+    result: Option<ScrubResult>,
+}
+
+pub(super) async fn run(
+    endpoints: &Endpoints,
+    arguments: &ScrubArguments,
+) -> Result<(CommandOutput, ExitCode), Problem> {
+    let first = endpoints.ask(own_status).await?;
+    let ids: Vec<u64> = first.members.iter().map(|member| member.node).collect();
+    if let Some(unknown) = arguments.node.iter().find(|node| !ids.contains(node)) {
+        return Err(Problem::bad_request("--node", format!("{unknown} is not a member; the members are {ids:?}")));
+    }
+    if ids.is_empty() {
+        return Err(Problem::new(
+            ProblemKind::NotInitialized,
+            "this node belongs to no cluster, so it has nothing to scrub",
+        ));
+    }
+    let access =
+        endpoints.access().map_err(|fault| Problem::new(ProblemKind::CertificateRefused, fault.to_string()))?;
+    let cluster = ScrubbedCluster { endpoints, access: &access, first: &first };
+    let chosen =
+        first.members.iter().filter(|member| arguments.node.is_empty() || arguments.node.contains(&member.node));
+    let mut scrubs = join_all(chosen.map(|member| cluster.begin(member, arguments.clear_warning))).await;
+    if !arguments.clear_warning {
+        cluster.wait_for(&mut scrubs).await;
+    }
+    Ok(report(&scrubs))
+}
+
+struct ScrubbedCluster<'a> {
+    endpoints: &'a Endpoints,
+    access: &'a Access,
+    /// The status of the node that the endpoints lead to.
+    first: &'a wire::NodeStatus,
+}
+
+impl ScrubbedCluster<'_> {
+    /// A single endpoint is used as given, because the advertised address may not be reachable from here.
+    fn address_of<'a>(&'a self, member: &'a wire::Member) -> &'a str {
+        match self.endpoints.addresses.as_slice() {
+            [only] if member.node == self.first.node => only,
+            _ => &member.address,
+        }
+    }
+
+    async fn status_of(&self, member: &wire::Member) -> Result<wire::IntegrityStatus, Problem> {
+        let status = member_status(self.access, self.address_of(member), member, self.first).await?;
+        status.integrity.ok_or_else(|| Problem::bad_request("--node", "its release has no scrubber: upgrade the node"))
+    }
+
+    async fn begin<'a>(&self, member: &'a wire::Member, clear_warning: bool) -> NodeScrub<'a> {
+        let status = wire::IntegrityStatus::default();
+        let mut scrub = NodeScrub { member, pass: 0, incidents: 0, status, answered: Instant::now(), result: None };
+        let begun = async {
+            let before = self.status_of(member).await?;
+            if before.is_repairing || (clear_warning && !before.findings.is_empty()) {
+                return Ok(Some(ScrubResult::Corrupt(before.findings)));
+            }
+            let ask =
+                |mut admin: AdminConnection| async move { admin.scrub(wire::ScrubRequest { clear_warning }).await };
+            (scrub.pass, scrub.incidents) =
+                (ask_one(self.access, self.address_of(member), ask).await?.pass, before.incidents);
+            Ok(clear_warning.then_some(ScrubResult::Cleared))
+        };
+        scrub.result = begun.await.unwrap_or_else(|problem| Some(ScrubResult::NotChecked(problem)));
+        scrub
+    }
+
+    async fn wait_for(&self, scrubs: &mut [NodeScrub<'_>]) {
+        let (bar, mut printed) = (progress::bar("Scrubbing the tables and the log", "bytes"), Instant::now());
+        while scrubs.iter().any(|scrub| scrub.result.is_none()) {
+            sleep(POLL_INTERVAL).await;
+            join_all(scrubs.iter_mut().filter(|scrub| scrub.result.is_none()).map(|scrub| self.poll(scrub))).await;
+            let total = scrubs.iter().map(|scrub| scrub.status.total_bytes).sum();
+            bar.set_length(total);
+            bar.set_position(scrubs.iter().map(|scrub| scrub.status.scrubbed_bytes).sum());
+            if bar.is_hidden() && printed.elapsed() >= LINE_INTERVAL {
+                printed = Instant::now();
+                eprintln!("{} of {}", size(bar.position()), size(total));
+            }
+        }
+        bar.finish_and_clear();
+    }
+
+    async fn poll(&self, scrub: &mut NodeScrub<'_>) {
+        match self.status_of(scrub.member).await {
+            Ok(status) => {
+                (scrub.status, scrub.answered) = (status, Instant::now());
+                scrub.result = scrub.conclusion();
+            }
+            Err(problem) if problem.retry() != Retry::Never && scrub.answered.elapsed() < SILENCE_MAX => {}
+            Err(problem) => scrub.result = Some(ScrubResult::NotChecked(problem)),
+        }
+    }
+}
+
+impl NodeScrub<'_> {
+    fn conclusion(&self) -> Option<ScrubResult> {
+        let status = &self.status;
+        // a repair interrupts the pass, and may be over before the next poll
+        let has_new_finding = status.incidents > self.incidents || status.is_repairing;
+        let is_complete = status.last_pass >= self.pass;
+        if (has_new_finding || is_complete) && !status.findings.is_empty() {
+            Some(ScrubResult::Corrupt(status.findings.clone()))
+        } else if has_new_finding {
+            Some(ScrubResult::Corrupt(vec![status.last_finding.clone()]))
+        } else if !status.scrub_error.is_empty() {
+            Some(ScrubResult::NotChecked(Problem::new(ProblemKind::StorageFailed, status.scrub_error.clone())))
+        } else {
+            is_complete.then_some(ScrubResult::Clean)
+        }
+    }
+}
+
+fn report(scrubs: &[NodeScrub<'_>]) -> (CommandOutput, ExitCode) {
+    let mut table = vec![["NODE", "RESULT", "VERIFIED"].map(str::to_owned).to_vec()];
+    let (mut nodes, mut notes) = (Vec::<Value>::new(), String::new());
+    for (scrub, result) in scrubs.iter().filter_map(|scrub| Some((scrub, scrub.result.as_ref()?))) {
+        let (node, bytes) = (scrub.member.node, scrub.status.scrubbed_bytes);
+        let mut entry = json!({ "node": node, "verified_bytes": bytes, "findings": [] });
+        let word = match result {
+            ScrubResult::Clean => "clean",
+            ScrubResult::Cleared => "warning cleared",
+            ScrubResult::Corrupt(findings) => {
+                entry["findings"] = json!(findings);
+                notes += &format!(
+                    "\n\nWARNING: node {node}: {}. `seriatim admin status` shows what happens next",
+                    findings.join("; ")
+                );
+                "corrupt"
+            }
+            ScrubResult::NotChecked(problem) => {
+                entry["problem"] = json::problem(problem);
+                notes += &format!("\n\nWARNING: node {node} was not checked: {problem}");
+                "not checked"
+            }
+        };
+        entry["result"] = word.into();
+        nodes.push(entry);
+        table.push(vec![node.to_string(), word.to_owned(), size(bytes)]);
+    }
+    let code = if notes.is_empty() { ExitCode::SUCCESS } else { ExitCode::FAILURE };
+    (CommandOutput { text: columns(&table) + &notes, json: json!({ "nodes": nodes }) }, code)
+}
+
+/// When each node last completed a pass.
+pub(super) fn summary<'a>(statuses: impl Iterator<Item = &'a wire::NodeStatus>) -> String {
+    let describe = |status: &wire::NodeStatus| {
+        let last = match status.integrity.as_ref().map(|integrity| integrity.last_pass_age_ms) {
+            None => "not supported".to_owned(),
+            Some(None) => "not yet".to_owned(),
+            Some(Some(age_ms)) => format!("{} ago", humantime::format_duration(Duration::from_secs(age_ms / 1_000))),
+        };
+        let running = status.integrity.as_ref().filter(|it| it.scrubbed_bytes < it.total_bytes && !it.is_repairing);
+        let running =
+            running.map(|it| format!(" (now at {} %)", it.scrubbed_bytes.saturating_mul(100) / it.total_bytes));
+        format!("{last} on node {}{}", status.node, running.unwrap_or_default())
+    };
+    format!("last complete scrub: {}", statuses.map(describe).collect::<Vec<_>>().join(", "))
+}

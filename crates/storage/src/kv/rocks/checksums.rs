@@ -1,0 +1,100 @@
+//! Verifies files against the checksums that were recorded when they were written.
+//!
+//! RocksDB records a CRC32C for each SST file, and a snapshot's manifest has a BLAKE3 hash for each of its files. SST files that
+//! older releases wrote have no CRC32C, so only the checksums of their blocks date from writing.
+
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
+
+use blake3::{Hash, Hasher};
+use rocksdb::{DB, Options};
+use rocksdb_checksums::TableFile;
+
+use crate::{StorageFault, directory, uncached};
+
+/// Bytes that are read at a time.
+const PIECE_BYTES: usize = 1 << 20;
+/// Keeps RocksDB from opening every SST file of a database that is only inspected.
+const OPEN_FILES_MAX: i32 = 32;
+
+/// Both checksums of the bytes so far.
+#[derive(Debug, Default)]
+pub(super) struct FileDigest {
+    blake3: Hasher,
+    crc32c: u32,
+}
+
+impl FileDigest {
+    pub(super) fn update(&mut self, bytes: &[u8]) {
+        self.blake3.update(bytes);
+        self.crc32c = crc32c::crc32c_append(self.crc32c, bytes);
+    }
+
+    /// Adds the next piece of a file, read from the disk and not from the page cache. Returns its length, which is 0 at the end.
+    pub(super) fn read_next(&mut self, file: &Path) -> Result<u64, StorageFault> {
+        let before = self.length();
+        self.update(&uncached::read(file, before, PIECE_BYTES).map_err(|error| StorageFault::unreadable(error, file))?);
+        Ok(self.length() - before)
+    }
+
+    pub(super) fn length(&self) -> u64 {
+        self.blake3.count()
+    }
+
+    pub(super) fn hash(&self) -> Hash {
+        self.blake3.finalize()
+    }
+
+    pub(super) const fn crc32c(&self) -> u32 {
+        self.crc32c
+    }
+}
+
+/// Whether a file has the length, and the CRC32C if there is one, that RocksDB recorded.
+pub(super) fn is_as_written(written: &TableFile, length: u64, crc32c: u32) -> bool {
+    written.length == length && written.crc32c.is_none_or(|expected| expected == crc32c)
+}
+
+pub(super) fn changed(file: &Path) -> StorageFault {
+    StorageFault::corruption(file, "a file", "its checksum differs from the one recorded when it was written")
+}
+
+/// A checkpoint or a received snapshot, opened read-only. Nothing in its directory is changed.
+pub(super) struct InspectedDatabase {
+    database: DB,
+    path: PathBuf,
+    /// The SST files by name.
+    pub(super) files: BTreeMap<String, TableFile>,
+}
+
+impl InspectedDatabase {
+    /// Verifies the MANIFEST, and that it lists exactly the SST files in the directory.
+    pub(super) fn open(path: &Path) -> Result<Self, StorageFault> {
+        let failed = |error| StorageFault::from_rocks_open(error, path);
+        let mut options = Options::default();
+        options.set_max_open_files(OPEN_FILES_MAX);
+        options.set_max_file_opening_threads(1);
+        options.set_skip_stats_update_on_db_open(true);
+        let families = DB::list_cf(&options, path).map_err(failed)?;
+        let database = DB::open_cf_for_read_only(&options, path, families, false).map_err(failed)?;
+        let files = table_files(&database, path)?;
+        // RocksDB mistakes some corruption in the last record of a MANIFEST for an interrupted write
+        if !directory::names(path)?.iter().filter(|name| name.ends_with(".sst")).eq(files.keys()) {
+            return Err(StorageFault::corruption(path, "the MANIFEST", "it does not list the table files that exist"));
+        }
+        Ok(Self { database, path: path.to_owned(), files })
+    }
+
+    /// Reads every block of every table.
+    pub(super) fn verify_blocks(&self) -> Result<(), StorageFault> {
+        rocksdb_checksums::verify_blocks(&self.database)
+            .map_err(|status| StorageFault::from_status(&status, "verifying the tables", &self.path))
+    }
+}
+
+/// The live SST files by name.
+pub(super) fn table_files(database: &DB, path: &Path) -> Result<BTreeMap<String, TableFile>, StorageFault> {
+    let files = rocksdb_checksums::table_files(database)
+        .map_err(|status| StorageFault::from_status(&status, "listing the table files", path))?;
+    Ok(files.into_iter().map(|file| (file.name.clone(), file)).collect())
+}

@@ -1,0 +1,131 @@
+//! Lists what a scrub pass verifies in a store: the MANIFEST, every live SST file, and the newest snapshot.
+
+use std::collections::BTreeSet;
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, Weak};
+
+use blake3::Hash;
+use rocksdb::{DB, Options, ReadOptions};
+use rocksdb_checksums::TableFile;
+
+use super::RocksInner;
+use super::checksums::{FileDigest, changed, is_as_written, table_files};
+use super::snapshots::StoredSnapshot;
+use crate::{DataKind, FileEntry, ScrubItem, ScrubStep, SnapshotSource, StorageFault, Table};
+
+/// Bytes of keys and values that one step of a row scan reads.
+const SCAN_BYTES: usize = 256 << 10;
+
+pub(super) fn items(store: &Arc<RocksInner>) -> Result<Vec<ScrubItem>, StorageFault> {
+    let newest = store.snapshots.newest();
+    let content = store.content();
+    let mut items = vec![manifest_item(Arc::downgrade(store))];
+    let (mut shared, mut without_checksum) = (BTreeSet::new(), BTreeSet::new());
+    for (name, file) in table_files(&content, &content.path)? {
+        let path = content.path.join(&name);
+        let hash = newest.as_ref().and_then(|snapshot| snapshot.verified_hash(&name, &path));
+        if file.crc32c.is_none() && hash.is_none() {
+            without_checksum.insert(name);
+            continue;
+        }
+        shared.extend(hash.map(|_| name));
+        items.push(file_item(Arc::downgrade(store), path, file, hash));
+    }
+    if !without_checksum.is_empty() {
+        let live = content.live_files().map_err(content.failed("listing the table files"))?;
+        for table in Table::ALL {
+            let files = || live.iter().filter(|file| file.column_family_name == table.name());
+            if files().any(|file| without_checksum.contains(file.name.trim_start_matches('/'))) {
+                items.push(rows_item(Arc::downgrade(store), table, files().map(|file| file.size).sum()));
+            }
+        }
+    }
+    if let Some(snapshot) = &newest {
+        let unshared = snapshot.manifest().files().iter().filter(|file| !shared.contains(file.name()));
+        items.extend(unshared.map(|file| snapshot_item(Arc::downgrade(snapshot), file.clone())));
+    }
+    items.extend(store.snapshots.take_unreadable().map(|fault| ScrubItem {
+        kind: DataKind::Snapshot,
+        name: "snapshot/unreadable".to_owned(),
+        bytes: 0,
+        step: Box::new(move || Err(fault.clone())),
+    }));
+    Ok(items)
+}
+
+/// RocksDB reads its MANIFEST only at startup. Listing the column families reads every record of it.
+fn manifest_item(store: Weak<RocksInner>) -> ScrubItem {
+    let step = move || {
+        let store = store.upgrade().ok_or(StorageFault::Stopped)?;
+        let path = &store.content().path;
+        let read = || DB::list_cf(&Options::default(), path);
+        // the first attempt may have raced with a switch to a new MANIFEST
+        read().or_else(|_| read()).map_err(|error| StorageFault::from_rocks_open(error, path))?;
+        Ok(ScrubStep::last(0))
+    };
+    ScrubItem { kind: DataKind::Tables, name: "tables/MANIFEST".to_owned(), bytes: 0, step: Box::new(step) }
+}
+
+fn file_item(store: Weak<RocksInner>, path: PathBuf, file: TableFile, hash: Option<Hash>) -> ScrubItem {
+    let (name, bytes, mut digest) = (format!("tables/{}", file.name), file.length, FileDigest::default());
+    let step = move || {
+        let is_intact = |digest: &FileDigest| {
+            is_as_written(&file, digest.length(), digest.crc32c()) && hash.is_none_or(|hash| hash == digest.hash())
+        };
+        verify_next(&mut digest, &path, is_intact).or_else(|fault| {
+            // a compaction or a restore may have deleted the file
+            let store = store.upgrade().ok_or(StorageFault::Stopped)?;
+            let content = store.content();
+            let is_live = path.starts_with(&content.path) && table_files(&content, &path)?.contains_key(&file.name);
+            if is_live { Err(fault) } else { Ok(ScrubStep::last(0)) }
+        })
+    };
+    ScrubItem { kind: DataKind::Tables, name, bytes, step: Box::new(step) }
+}
+
+fn snapshot_item(snapshot: Weak<StoredSnapshot>, file: FileEntry) -> ScrubItem {
+    let (name, bytes, mut digest) = (format!("snapshot/{}", file.name()), file.length(), FileDigest::default());
+    let step = move || {
+        let Some(snapshot) = snapshot.upgrade() else { return Ok(ScrubStep::last(0)) };
+        let step = verify_next(&mut digest, &snapshot.path().join(file.name()), |digest| digest.hash() == file.hash());
+        if step.as_ref().is_err_and(StorageFault::is_corruption) {
+            snapshot.discard();
+        }
+        step
+    };
+    ScrubItem { kind: DataKind::Snapshot, name, bytes, step: Box::new(step) }
+}
+
+fn verify_next(
+    digest: &mut FileDigest,
+    path: &Path,
+    is_intact: impl Fn(&FileDigest) -> bool,
+) -> Result<ScrubStep, StorageFault> {
+    match digest.read_next(path)? {
+        0 if !is_intact(digest) => Err(changed(path)),
+        bytes => Ok(ScrubStep { bytes, is_last: bytes == 0 }),
+    }
+}
+
+/// For a table with files from an older release that no snapshot has verified yet. Reading its rows verifies the checksums of the
+/// data and index blocks, but not of the filters.
+fn rows_item(store: Weak<RocksInner>, table: Table, bytes: usize) -> ScrubItem {
+    let count = |bytes: usize| u64::try_from(bytes).unwrap_or(u64::MAX);
+    let mut from = Vec::new();
+    let step = move || {
+        let store = store.upgrade().ok_or(StorageFault::Stopped)?;
+        let (content, mut options, mut scanned) = (store.content(), ReadOptions::default(), 0);
+        options.fill_cache(false);
+        let mut rows = content.raw_iterator_cf_opt(content.family(table), options);
+        rows.seek(&from);
+        while let Some((key, value)) = rows.item().filter(|_| scanned < SCAN_BYTES) {
+            scanned += key.len() + value.len();
+            rows.next();
+        }
+        rows.status().map_err(content.failed("scrubbing a table"))?;
+        from = rows.key().unwrap_or_default().to_vec();
+        Ok(ScrubStep { bytes: count(scanned), is_last: !rows.valid() })
+    };
+    let name = format!("tables/{}", table.name());
+    ScrubItem { kind: DataKind::Tables, name, bytes: count(bytes), step: Box::new(step) }
+}

@@ -1,0 +1,106 @@
+//! Replaces a store that may be too corrupt to open.
+//!
+//! The replacement is built as a complete store in `repair/`. Promoting it hard-links the old files into `quarantine/`, moves the new
+//! generation beside the old one, and replaces the pointer. Everything happens inside the store's directory, which may be a mount point.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use super::snapshots::Snapshots;
+use super::{
+    FORMAT, GENERATION, KvOptions, POINTER, RocksKv, SNAPSHOTS, current_generation, generation_path, point_to,
+};
+use crate::directory::{self, Directory, PARTIAL};
+use crate::{KvStore, KvVolume, SnapshotSource, StorageFault};
+
+const STAGED: &str = "repair";
+const QUARANTINE: &str = "quarantine";
+
+/// [`KvVolume`] for a [`RocksKv`].
+#[derive(Debug, Clone)]
+pub struct RocksVolume {
+    /// The directory of the store.
+    pub path: PathBuf,
+    /// The file of [`KvVolume::read_record`], outside that directory.
+    pub record: PathBuf,
+    /// As for [`RocksKv::open`].
+    pub identity: Vec<u8>,
+    /// The options of the store.
+    pub options: KvOptions,
+}
+
+impl RocksVolume {
+    fn quarantine(&self) -> Result<(), StorageFault> {
+        let (partial, target) = (self.path.join(format!("{QUARANTINE}{PARTIAL}")), self.path.join(QUARANTINE));
+        directory::create(&partial)?;
+        for name in directory::names(&self.path)? {
+            if name.starts_with(GENERATION) || [POINTER, SNAPSHOTS].contains(&name.as_str()) {
+                link_tree(&self.path.join(&name), &partial.join(&name))?;
+            }
+        }
+        directory::sync(&partial)?;
+        remove_atomically(&target)?;
+        directory::rename(&partial, &target)
+    }
+}
+
+impl KvVolume for RocksVolume {
+    fn open(&self) -> Result<Arc<dyn KvStore>, StorageFault> {
+        let store = RocksKv::open(&self.path, &self.identity, self.options)?;
+        remove_atomically(&self.path.join(STAGED))?;
+        Ok(Arc::new(store))
+    }
+
+    fn checkpoints(&self) -> Vec<Arc<dyn SnapshotSource>> {
+        Snapshots::readable(&self.path.join(SNAPSHOTS))
+    }
+
+    fn stage(&self) -> Result<Arc<dyn KvStore>, StorageFault> {
+        let _lock = Directory::claim(&self.path, FORMAT, &self.identity)?;
+        remove_atomically(&self.path.join(STAGED))?;
+        Ok(Arc::new(RocksKv::open(&self.path.join(STAGED), &self.identity, self.options)?))
+    }
+
+    fn promote_staged(&self) -> Result<(), StorageFault> {
+        let _lock = Directory::claim(&self.path, FORMAT, &self.identity)?;
+        let staged = Directory::claim(&self.path.join(STAGED), FORMAT, &self.identity)?;
+        assert!(!staged.is_fresh(), "only a staged store is promoted");
+        self.quarantine()?;
+        let names = directory::names(&self.path)?;
+        let used = names.iter().filter_map(|name| name.strip_prefix(GENERATION)?.parse::<u64>().ok());
+        let next = used.max().unwrap_or_default().saturating_add(1);
+        let prepared = generation_path(staged.path(), current_generation(&staged)?);
+        directory::rename(&prepared, &generation_path(&self.path, next))?;
+        point_to(&self.path, next)?;
+        // The snapshots share the corrupt files. The next `open` removes the old generation and what is left of the staged store.
+        remove_atomically(&self.path.join(SNAPSHOTS))
+    }
+
+    fn read_record(&self) -> Result<Option<Vec<u8>>, StorageFault> {
+        directory::read_optional(&self.record)
+    }
+
+    fn write_record(&self, content: &[u8]) -> Result<(), StorageFault> {
+        directory::replace_file(&self.record, content)
+    }
+}
+
+fn link_tree(from: &Path, to: &Path) -> Result<(), StorageFault> {
+    if !from.is_dir() {
+        return fs::hard_link(from, to).map_err(|error| StorageFault::from_io(error, "quarantining a file", from));
+    }
+    directory::create(to)?;
+    directory::names(from)?.iter().try_for_each(|name| link_tree(&from.join(name), &to.join(name)))?;
+    directory::sync(to)
+}
+
+/// Removes a directory if it exists. A crash leaves all of it, or a `.partial` name that the next start removes.
+fn remove_atomically(path: &Path) -> Result<(), StorageFault> {
+    if !path.exists() {
+        return Ok(());
+    }
+    let doomed = path.with_file_name(format!("removed{PARTIAL}"));
+    directory::rename(path, &doomed)?;
+    directory::remove(&doomed)
+}

@@ -1,0 +1,67 @@
+//! Verifies the frames of log segments, so that corruption is reported before it prevents a restart.
+
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use super::{SegmentLogInner, file, frame};
+use crate::uncached::{self, BLOCK_BYTES};
+use crate::{DataKind, ScrubItem, ScrubStep, StorageFault};
+
+/// Bytes that one step reads, unless a frame is longer.
+const STEP_BYTES: usize = 1 << 20;
+
+/// One item for each segment. In the active segment, it covers the frames that are durable now.
+pub(super) fn items(log: &Arc<SegmentLogInner>) -> Vec<ScrubItem> {
+    let durable = log.durable();
+    let items = durable.segments.iter().map(|(&number, segment)| {
+        let mut cursor = FrameCursor { path: segment.path.clone(), salt: segment.salt, at: 0, end: segment.end };
+        let log = Arc::downgrade(log);
+        let step = move || {
+            cursor.verify_next().or_else(|fault| {
+                let is_purged = !log.upgrade().ok_or(StorageFault::Stopped)?.durable().segments.contains_key(&number);
+                if is_purged { Ok(ScrubStep::last(0)) } else { Err(fault) }
+            })
+        };
+        let name = format!("log/{number:020}");
+        ScrubItem { kind: DataKind::Log, name, bytes: count(segment.end), step: Box::new(step) }
+    });
+    items.collect()
+}
+
+struct FrameCursor {
+    path: PathBuf,
+    salt: u64,
+    /// The offset of the next frame.
+    at: usize,
+    end: usize,
+}
+
+impl FrameCursor {
+    fn verify_next(&mut self) -> Result<ScrubStep, StorageFault> {
+        let (begin, base) = (self.at, self.at - self.at % BLOCK_BYTES);
+        let mut length = STEP_BYTES;
+        loop {
+            let content = uncached::read(&self.path, count(base), length.min(self.end - base))
+                .map_err(|error| StorageFault::unreadable(error, &self.path))?;
+            while let Some(found) = frame::find(&content, self.at - base, self.marker()) {
+                self.at = base + found.end.next_multiple_of(frame::ALIGNMENT);
+            }
+            if self.at > begin {
+                return Ok(ScrubStep { bytes: count(self.at - begin), is_last: self.at >= self.end });
+            }
+            if base + length >= self.end {
+                let subject = format!("the log frame at byte {begin}");
+                return Err(StorageFault::corruption(&self.path, subject, "its checksum does not match"));
+            }
+            length *= 4;
+        }
+    }
+
+    fn marker(&self) -> u64 {
+        if self.at == 0 { file::HEADER_MARKER } else { file::marker(self.salt, self.at) }
+    }
+}
+
+fn count(bytes: usize) -> u64 {
+    u64::try_from(bytes).expect("a segment is shorter than 2^64 bytes")
+}

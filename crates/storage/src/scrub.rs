@@ -1,0 +1,62 @@
+//! The work of a scrub pass. An engine lists what it stores, and the caller verifies it in small steps at its own pace.
+
+use std::fmt;
+
+use crate::StorageFault;
+
+/// The kind of stored data. Each kind has its own remedy for corruption.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum DataKind {
+    /// The Raft log, including the vote.
+    Log,
+    /// The live tables.
+    Tables,
+    /// A stored snapshot of the tables.
+    Snapshot,
+}
+
+/// The result of one verification step.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct ScrubStep {
+    /// The number of bytes that were read.
+    pub bytes: u64,
+    /// Whether the item is finished. An item that the engine has deleted since it was listed finishes without an error.
+    pub is_last: bool,
+}
+
+impl ScrubStep {
+    /// The last step of an item, after reading this many bytes.
+    #[must_use]
+    pub const fn last(bytes: u64) -> Self {
+        Self { bytes, is_last: true }
+    }
+}
+
+/// A file, or a similar unit, that a scrub pass verifies.
+pub struct ScrubItem {
+    /// What the item belongs to.
+    pub kind: DataKind,
+    /// A unique name that is stable across restarts, so that an interrupted pass can resume.
+    pub name: String,
+    /// The approximate size in bytes.
+    pub bytes: u64,
+    /// Verifies the next part, about a megabyte. It blocks, and must not be called after an error or the last step.
+    pub step: Box<dyn FnMut() -> Result<ScrubStep, StorageFault> + Send>,
+}
+
+impl ScrubItem {
+    /// Verifies the whole item without pauses.
+    ///
+    /// # Errors
+    /// [`StorageFault::Corruption`], or the reason why the item could not be checked.
+    pub fn verify(mut self) -> Result<(), StorageFault> {
+        while !(self.step)()?.is_last {}
+        Ok(())
+    }
+}
+
+impl fmt::Debug for ScrubItem {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(formatter, "ScrubItem({})", self.name)
+    }
+}

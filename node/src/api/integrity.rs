@@ -1,0 +1,84 @@
+//! Scrubbing on request, and what a node reports about corruption, including while it has no replica because of a repair.
+
+use ledger::identifier::canonical_bytes;
+use proto::{Problem, ProblemKind, wire};
+use service::health::HealthReport;
+
+use super::Api;
+use super::status::{Health, SOFTWARE_VERSION};
+use crate::integrity::Integrity;
+use crate::peers::AppliedCluster;
+
+impl Api {
+    /// Reports on this disk from now on, and answers the probes of peers during a repair.
+    ///
+    /// # Panics
+    /// If called twice.
+    pub fn report_integrity(&self, integrity: Integrity) {
+        assert!(self.0.integrity.set(integrity).is_ok(), "a node has one disk");
+    }
+
+    /// Starts a scrub pass, or clears the warning about a suspect disk.
+    ///
+    /// # Errors
+    /// While the node is starting or repairing, or if its disk fails.
+    pub async fn scrub(&self, request: wire::ScrubRequest) -> Result<wire::ScrubResponse, Problem> {
+        let replica = self.replica()?;
+        if !request.clear_warning {
+            return Ok(wire::ScrubResponse { pass: replica.integrity().request_scrub() });
+        }
+        let cleared = replica.integrity().clear_warning(replica.compute()).await;
+        cleared.map_err(|fault| Problem::new(ProblemKind::StorageFailed, fault.to_string()))?;
+        Ok(wire::ScrubResponse::default())
+    }
+
+    pub(crate) fn integrity(&self) -> Option<&Integrity> {
+        self.0.integrity.get()
+    }
+
+    /// Whether a repair is running, or is about to start because the replica has failed.
+    pub(super) fn is_repairing(&self) -> bool {
+        let failure = || self.0.replica.get()?.sequencer().fatal().borrow().clone();
+        self.integrity().is_some_and(|it| it.is_repairing() || failure().is_some_and(|why| it.can_repair(&why)))
+    }
+
+    /// Findings only warn, because the node can still serve most requests.
+    pub(super) fn check_integrity(&self, report: &mut HealthReport) {
+        report.warning("corrupt_tables", self.integrity().and_then(Integrity::tables_warning));
+        report.warning("corrupt_log", self.integrity().and_then(Integrity::log_warning));
+        report.warning("suspect_disk", self.integrity().and_then(Integrity::suspect_disk_warning));
+        report.warning("scrub_failed", self.integrity().and_then(Integrity::scrub_warning));
+    }
+
+    /// The status during a repair, from what the node last recorded about its cluster.
+    pub(super) fn repair_status(&self) -> Option<wire::NodeStatus> {
+        let integrity = self.integrity().filter(|_| self.is_repairing())?;
+        let cluster = integrity.stored_cluster().unwrap_or_else(|| AppliedCluster::unknown(&self.info().identity));
+        let members = cluster.members.all().map(|(node, address)| wire::Member {
+            node,
+            address: address.to_string(),
+            voter: cluster.members.voters.contains_key(&node),
+            key: cluster.keys.get(&node).map(|key| key.as_bytes().to_vec().into()).unwrap_or_default(),
+            ..wire::Member::default()
+        });
+        let settings = &cluster.governance.settings;
+        Some(wire::NodeStatus {
+            node: self.info().node,
+            role: "stopped".to_owned(),
+            health: Health::Repairing.to_string(),
+            head: canonical_bytes(&AppliedCluster::unknown(&self.info().identity).governance.head).into(),
+            members: members.collect(),
+            protocol: u32::from(cluster.protocol.number()),
+            protocol_newest: u32::from(cluster.protocol.number()),
+            software_version: SOFTWARE_VERSION.to_owned(),
+            incarnation: cluster.incarnation().map(|it| it.as_bytes().to_vec().into()).unwrap_or_default(),
+            incarnation_first_batch: cluster.registry.as_ref().map_or(0, |registry| registry.first_batch),
+            keep_history_ms: settings.keep_history_ms,
+            keep_references_ms: settings.keep_references_ms,
+            is_private: settings.is_private,
+            warnings: self.warnings(),
+            integrity: Some(integrity.status()),
+            ..wire::NodeStatus::default()
+        })
+    }
+}

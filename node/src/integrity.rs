@@ -1,0 +1,214 @@
+//! Detects corruption on a node's disk, keeps it from spreading, and repairs the tables (docs/runbooks/corruption.md).
+//!
+//! The [`monitor`] and the [`scrubber`] report findings, which are stored in a [`record`] outside the tables. A node with corrupt
+//! tables supplies no state to others. The [`scheduler`] transfers its leadership, and uses a [`survey`] of the peers to decide when
+//! the cluster can spare it. The node's owner then restarts the replica, which runs the [`repair`] before it starts Raft.
+//!
+//! Invariants: a repair never lowers the vote, and never drops a log entry that may be committed. The old tables stay in place until
+//! their replacement is verified and durable. A node that can still apply entries stops voting only while the others have a quorum.
+//!
+//! Deliberately absent: repair of the log. A node that has lost votes or entries must not take part under its node id.
+
+mod record;
+mod monitor;
+mod scrubber;
+mod survey;
+mod scheduler;
+mod repair;
+mod status;
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::time::Duration;
+
+use seams::{Clock, Compute, offload};
+use sequencer::NodeId;
+use storage::{DataKind, KvStore, KvVolume, StorageFault};
+use tokio::sync::{Notify, watch};
+use tokio::time::Instant;
+
+use self::record::IntegrityRecord;
+use self::scrubber::ScrubProgress;
+use crate::peers::Peers;
+
+pub(crate) use self::repair::open_state;
+pub(crate) use self::scheduler::schedule_repairs;
+pub use self::scrubber::ScrubOptions;
+pub(crate) use self::scrubber::Scrubber;
+pub(crate) use self::survey::{answer_survey, is_survey};
+
+/// Shortest time between two log lines about what a repair is waiting for.
+const ACTIVITY_LOG_INTERVAL: Duration = Duration::from_secs(3);
+
+/// What a node knows about the integrity of its disk. It outlives the restarts of the replica within one process. Clones share it.
+#[derive(Debug, Clone)]
+pub struct Integrity(Arc<IntegrityInner>);
+
+#[derive(Debug)]
+struct IntegrityInner {
+    node: NodeId,
+    volume: Arc<dyn KvVolume>,
+    clock: Arc<dyn Clock>,
+    state: Mutex<IntegrityState>,
+    /// Held while the record is written, so that an older version never replaces a newer one.
+    writing: Mutex<()>,
+    /// The repair that the next start of the replica runs, or that is running.
+    due: watch::Sender<Option<RepairMode>>,
+    found: Notify,
+    scrub_requested: Notify,
+}
+
+#[derive(Debug, Default)]
+struct IntegrityState {
+    record: IntegrityRecord,
+    /// Whether the stored record was corrupt, so that it may have hidden an interrupted repair.
+    was_record_lost: bool,
+    /// How often each kind of data was reported as corrupt, including repetitions.
+    reports: BTreeMap<DataKind, u64>,
+    scrub: ScrubProgress,
+    /// What the repair is doing or waiting for.
+    activity: Option<String>,
+    logged_activity: Option<(String, Instant)>,
+    tables: Option<Weak<dyn KvStore>>,
+    /// Planned repairs that were abandoned since the last successful one.
+    abandoned: u32,
+    /// The node that may stop for a repair, and until when.
+    lease: Option<(NodeId, Instant)>,
+    /// Answers the probes of other nodes while a repair runs.
+    repair_peers: Option<Peers>,
+}
+
+/// Why the replica restarts.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum RepairMode {
+    /// The node can still apply entries, and returns to its old tables if the repair does not succeed.
+    Planned,
+    /// The node cannot run on its tables, and waits for a source.
+    Forced,
+}
+
+impl Integrity {
+    /// Loads a node's record. A corrupt record is itself a finding.
+    ///
+    /// # Errors
+    /// If the record cannot be read, or a newer release wrote it.
+    pub fn load(node: NodeId, volume: Arc<dyn KvVolume>, clock: Arc<dyn Clock>) -> Result<Self, StorageFault> {
+        let stored = IntegrityRecord::read(&*volume)?;
+        let was_record_lost = stored.is_none();
+        let mut record = stored.unwrap_or_default();
+        if was_record_lost {
+            record.add_incident("the node's record of earlier findings is corrupt".to_owned());
+        }
+        Ok(Self(Arc::new(IntegrityInner {
+            node,
+            volume,
+            clock,
+            state: Mutex::new(IntegrityState { record, was_record_lost, ..IntegrityState::default() }),
+            writing: Mutex::default(),
+            due: watch::Sender::new(None),
+            found: Notify::new(),
+            scrub_requested: Notify::new(),
+        })))
+    }
+
+    /// To be called when the replica has stopped, or failed to start, for this reason. If it returns true, the owner ends the
+    /// replica's tasks and starts a new one, which repairs the tables. Otherwise the node has to exit.
+    #[must_use]
+    pub fn restarts_for_repair(&self, reason: &str) -> bool {
+        if self.can_repair(reason) {
+            self.0.due.send_replace(Some(RepairMode::Forced));
+            return true;
+        }
+        self.due() == Some(RepairMode::Planned) && reason == scheduler::STOP_REASON
+    }
+
+    /// Whether new tables would fix this failure. A full disk or a disputed head does not trigger a repair.
+    pub(crate) fn can_repair(&self, reason: &str) -> bool {
+        StorageFault::is_corruption_message(reason)
+            && self.has_corrupt_tables()
+            && self.due() != Some(RepairMode::Forced)
+    }
+
+    /// Whether the node has stopped taking part in order to repair its tables.
+    #[must_use]
+    pub fn is_repairing(&self) -> bool {
+        self.due().is_some()
+    }
+
+    /// Whether corruption was found in the tables, and is not repaired yet.
+    #[must_use]
+    pub fn has_corrupt_tables(&self) -> bool {
+        self.state().record.tables.is_some()
+    }
+
+    /// Fails if the tables are known to be corrupt, and so must not be copied.
+    pub(crate) fn require_intact_tables(&self) -> Result<(), StorageFault> {
+        let Some(finding) = self.state().record.tables.clone() else { return Ok(()) };
+        let subject = format!("the ledger of node {}", self.0.node);
+        let detail = format!("{finding}. Use another node until this one is repaired");
+        Err(StorageFault::corruption(crate::data_dir::LEDGER.as_ref(), subject, detail))
+    }
+
+    /// Records a fault if it is corruption. A new finding is durable when this returns, so it can block.
+    fn report(&self, kind: DataKind, fault: &StorageFault) {
+        if !fault.is_corruption() {
+            return;
+        }
+        let is_new = {
+            let mut state = self.state();
+            *state.reports.entry(kind).or_default() += 1;
+            state.record.add_finding(kind, fault.cause())
+        };
+        if is_new {
+            tracing::error!(?kind, "found corruption: {}", fault.cause());
+            self.save_or_warn();
+            self.0.found.notify_one();
+        }
+    }
+
+    fn save(&self) -> Result<(), StorageFault> {
+        let _writing = self.0.writing.lock().unwrap_or_else(PoisonError::into_inner);
+        let record = self.state().record.clone();
+        record.write(&*self.0.volume)
+    }
+
+    /// A record that cannot be written does not stop the node: after a restart, the scrubber finds the corruption again.
+    fn save_or_warn(&self) {
+        if let Err(fault) = self.save() {
+            tracing::warn!(%fault, "the record of scrubs and findings could not be written");
+        }
+    }
+
+    /// Runs a call that blocks.
+    async fn offload<T: Send + 'static>(
+        &self,
+        compute: &dyn Compute,
+        call: impl FnOnce(&Self) -> T + Send + 'static,
+    ) -> T {
+        let integrity = self.clone();
+        offload(compute, move || call(&integrity)).await
+    }
+
+    fn set_activity(&self, activity: String) {
+        let mut state = self.state();
+        let is_news = |(text, at): &(String, Instant)| *text != activity && at.elapsed() >= ACTIVITY_LOG_INTERVAL;
+        if state.logged_activity.as_ref().is_none_or(is_news) {
+            tracing::warn!("this node has corrupt tables. {activity}");
+            state.logged_activity = Some((activity.clone(), Instant::now()));
+        }
+        state.activity = Some(activity);
+    }
+
+    /// Whether anything still uses the tables of the last replica.
+    pub(crate) fn has_open_tables(&self) -> bool {
+        self.state().tables.as_ref().is_some_and(|tables| tables.strong_count() > 0)
+    }
+
+    fn due(&self) -> Option<RepairMode> {
+        *self.0.due.borrow()
+    }
+
+    fn state(&self) -> MutexGuard<'_, IntegrityState> {
+        self.0.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}

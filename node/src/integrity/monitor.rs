@@ -1,0 +1,186 @@
+//! Wraps a store, so that every operation reports the corruption that it hits, and no corrupt snapshot leaves the node.
+
+use std::collections::VecDeque;
+use std::path::Path;
+use std::sync::{Arc, Mutex, PoisonError};
+
+use blake3::Hasher;
+use bytes::Bytes;
+use flaws::{Flaw, is_planted};
+use storage::{
+    DataKind, DetachedContent, DetachedTables, FileEntry, KvChanges, KvStore, Manifest, RowExpiry, ScrubItem,
+    SnapshotSink, SnapshotSource, StorageFault, Table, WriteOptions,
+};
+
+use super::Integrity;
+
+/// Partly read files whose hashes a snapshot keeps: more than the peers and backups that read it at once.
+const READERS_MAX: usize = 8;
+
+type Rows = Vec<(Bytes, Bytes)>;
+
+/// A store, or detached tables.
+#[derive(Debug)]
+pub(super) struct Monitored<T> {
+    pub(super) inner: T,
+    pub(super) integrity: Integrity,
+}
+
+impl<T> Monitored<T> {
+    fn observe<R>(&self, outcome: Result<R, StorageFault>) -> Result<R, StorageFault> {
+        if is_planted(Flaw::CorruptReadUnreported) {
+            return outcome;
+        }
+        outcome.inspect_err(|fault| self.integrity.report(DataKind::Tables, fault))
+    }
+
+    fn verifying(&self, inner: Arc<dyn SnapshotSource>) -> Arc<dyn SnapshotSource> {
+        if is_planted(Flaw::SnapshotSentUnverified) {
+            return inner;
+        }
+        Arc::new(VerifyingSnapshot { inner, integrity: self.integrity.clone(), partly_read: Mutex::default() })
+    }
+}
+
+impl KvStore for Monitored<Arc<dyn KvStore>> {
+    fn get(&self, table: Table, key: &[u8]) -> Result<Option<Bytes>, StorageFault> {
+        self.observe(self.inner.get(table, key))
+    }
+
+    fn get_many(&self, table: Table, keys: &[&[u8]]) -> Result<Vec<Option<Bytes>>, StorageFault> {
+        self.observe(self.inner.get_many(table, keys))
+    }
+
+    fn scan(&self, table: Table, prefix: &[u8], from: &[u8], limit: usize) -> Result<Rows, StorageFault> {
+        self.observe(self.inner.scan(table, prefix, from, limit))
+    }
+
+    fn write(&self, options: WriteOptions<'_>, emit: &dyn Fn(&mut dyn KvChanges)) -> Result<(), StorageFault> {
+        self.observe(self.inner.write(options, emit))
+    }
+
+    fn sync(&self) -> Result<(), StorageFault> {
+        self.observe(self.inner.sync())
+    }
+
+    fn expire(&self, table: Table, expiry: RowExpiry) -> Result<(), StorageFault> {
+        self.observe(self.inner.expire(table, expiry))
+    }
+
+    /// A corrupt file does not fail the call: Raft needs a snapshot to compact the log, and the node may have to keep voting.
+    fn checkpoint(&self, label: Bytes, taken: Box<dyn FnOnce() + '_>) -> Result<Arc<dyn SnapshotSource>, StorageFault> {
+        let snapshot = self.observe(self.inner.checkpoint(label, taken))?;
+        if let Some(file) = snapshot.manifest().files().iter().find(|file| file.hash() == FileEntry::CORRUPT) {
+            let detail = "it failed verification when a snapshot was made";
+            self.integrity.report(DataKind::Tables, &StorageFault::corruption(file.name().as_ref(), "a file", detail));
+        }
+        Ok(self.verifying(snapshot))
+    }
+
+    fn newest_checkpoint(&self) -> Result<Option<Arc<dyn SnapshotSource>>, StorageFault> {
+        Ok(self.inner.newest_checkpoint()?.map(|snapshot| self.verifying(snapshot)))
+    }
+
+    fn begin_restore(&self, manifest: Manifest) -> Result<Box<dyn SnapshotSink>, StorageFault> {
+        self.inner.begin_restore(manifest)
+    }
+
+    fn detach(&self, content: DetachedContent<'_>) -> Result<Box<dyn DetachedTables>, StorageFault> {
+        Ok(Box::new(Monitored {
+            inner: self.observe(self.inner.detach(content))?,
+            integrity: self.integrity.clone(),
+        }))
+    }
+
+    fn scrub_items(&self) -> Result<Vec<ScrubItem>, StorageFault> {
+        self.observe(self.inner.scrub_items())
+    }
+
+    fn bytes_on_disk(&self) -> Result<u64, StorageFault> {
+        self.inner.bytes_on_disk()
+    }
+
+    fn table_bytes(&self) -> Result<Vec<(Table, u64)>, StorageFault> {
+        self.inner.table_bytes()
+    }
+}
+
+/// Detached tables share their files with the store.
+impl DetachedTables for Monitored<Box<dyn DetachedTables>> {
+    fn scan(&self, table: Table, prefix: &[u8], from: &[u8], limit: usize) -> Result<Rows, StorageFault> {
+        self.observe(self.inner.scan(table, prefix, from, limit))
+    }
+
+    fn write(&self, emit: &dyn Fn(&mut dyn KvChanges)) -> Result<(), StorageFault> {
+        self.observe(self.inner.write(emit))
+    }
+
+    fn prepare(&self) -> Result<(), StorageFault> {
+        self.observe(self.inner.prepare())
+    }
+
+    fn install(self: Box<Self>) -> Result<(), StorageFault> {
+        self.inner.install()
+    }
+}
+
+/// A snapshot that hashes each file while it is read in order, and withholds the last piece of a file that has changed.
+#[derive(Debug)]
+struct VerifyingSnapshot {
+    inner: Arc<dyn SnapshotSource>,
+    integrity: Integrity,
+    partly_read: Mutex<VecDeque<(String, Hasher)>>,
+}
+
+impl VerifyingSnapshot {
+    fn read_verified(&self, file: &str, offset: u64, length: usize) -> Result<Bytes, StorageFault> {
+        let piece = self.inner.read(file, offset, length)?;
+        let Some(entry) = self.manifest().file(file) else { return Ok(piece) };
+        let mut partly_read = self.partly_read.lock().unwrap_or_else(PoisonError::into_inner);
+        let earlier = partly_read.iter().position(|(name, hasher)| name == file && hasher.count() == offset);
+        let earlier = earlier.and_then(|position| partly_read.remove(position)).map(|(_, hasher)| hasher);
+        let mut is_intact = !piece.is_empty() || offset >= entry.length();
+        // if a transfer resumes in the middle of a file, only the receiver can verify that file
+        if let Some(mut hasher) = earlier.or_else(|| (offset == 0).then(Hasher::new)) {
+            if hasher.update(&piece).count() >= entry.length() {
+                is_intact &= hasher.finalize() == entry.hash();
+            } else {
+                partly_read.push_front((file.to_owned(), hasher));
+                partly_read.truncate(READERS_MAX);
+            }
+        }
+        let path = self.directory().unwrap_or(Path::new("")).join(file);
+        let changed = || StorageFault::corruption(&path, "a file of a snapshot", "its hash differs from the manifest");
+        is_intact.then_some(piece).ok_or_else(changed)
+    }
+}
+
+impl SnapshotSource for VerifyingSnapshot {
+    fn manifest(&self) -> &Manifest {
+        self.inner.manifest()
+    }
+
+    fn read(&self, file: &str, offset: u64, length: usize) -> Result<Bytes, StorageFault> {
+        self.integrity.require_intact_tables()?;
+        self.read_verified(file, offset, length).inspect_err(|fault| {
+            if fault.is_corruption() && !self.is_discarded() {
+                self.integrity.report(DataKind::Snapshot, fault);
+                self.discard();
+            }
+        })
+    }
+
+    fn directory(&self) -> Option<&Path> {
+        self.inner.directory()
+    }
+
+    fn discard(&self) {
+        self.inner.discard();
+        // the live tables may share the file
+        self.integrity.request_scrub();
+    }
+
+    fn is_discarded(&self) -> bool {
+        self.inner.is_discarded()
+    }
+}

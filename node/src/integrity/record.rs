@@ -1,0 +1,178 @@
+//! The file `log/INTEGRITY`: a BLAKE3 hash of the rest, a version byte, and the borsh encoding of [`IntegrityRecord`].
+//!
+//! It is stored with the log because it has to survive the loss of the tables. Older releases ignore it.
+
+use std::sync::Arc;
+
+use borsh::{BorshDeserialize, BorshSerialize};
+use ledger::identifier::canonical_bytes;
+use seams::Compute;
+use storage::{DataKind, KvVolume, StorageFault};
+use tokio::sync::watch;
+
+use super::Integrity;
+use crate::peers::{AppliedCluster, StoredCluster};
+
+const VERSION: u8 = 1;
+/// A disk that needs this many repairs in a day has to be replaced. Every repair costs the peers a full copy of the ledger.
+pub(super) const REPAIRS_PER_DAY_MAX: usize = 10;
+const DAY_MS: u64 = 86_400_000;
+
+#[derive(Debug, Clone, Default, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
+pub(super) struct IntegrityRecord {
+    /// The first unresolved finding in the tables.
+    pub(super) tables: Option<String>,
+    /// The first unresolved finding in the log.
+    pub(super) log: Option<String>,
+    pub(super) history: DiskHistory,
+    /// The number of complete scrub passes, and when the last one ended, in milliseconds of Unix time.
+    pub(super) last_pass: u64,
+    pub(super) last_pass_ms: Option<u64>,
+    /// The last item that an unfinished pass has verified.
+    pub(super) cursor: Option<String>,
+    /// The members and the signed settings, which tell a node without readable tables whom to trust.
+    pub(super) cluster: Option<StoredCluster>,
+}
+
+/// What has happened since an operator last cleared the warning.
+#[derive(Debug, Clone, Default, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
+pub(super) struct DiskHistory {
+    pub(super) incidents: u64,
+    pub(super) last_finding: String,
+    pub(super) repairs: u64,
+    /// When the repairs of the last day ended, in milliseconds of Unix time.
+    recent_repairs_ms: Vec<u64>,
+}
+
+impl IntegrityRecord {
+    /// Returns the default if there is no record yet, and `None` if it is corrupt.
+    pub(super) fn read(volume: &dyn KvVolume) -> Result<Option<Self>, StorageFault> {
+        volume.read_record()?.map_or(Ok(Some(Self::default())), |stored| Self::decode(&stored))
+    }
+
+    pub(super) fn write(&self, volume: &dyn KvVolume) -> Result<(), StorageFault> {
+        volume.write_record(&self.encode())
+    }
+
+    fn encode(&self) -> Vec<u8> {
+        let content = canonical_bytes(&(VERSION, self));
+        [blake3::hash(&content).as_bytes(), content.as_slice()].concat()
+    }
+
+    fn decode(stored: &[u8]) -> Result<Option<Self>, StorageFault> {
+        let verified = stored.split_first_chunk::<32>().filter(|(hash, content)| blake3::hash(content) == **hash);
+        let Some((_, content)) = verified else { return Ok(None) };
+        let record = content.strip_prefix(&[VERSION]).and_then(|rest| Self::try_from_slice(rest).ok());
+        record.map(Some).ok_or_else(|| StorageFault::UnknownFormat {
+            location: crate::data_dir::INTEGRITY.into(),
+            found: "a newer version".to_owned(),
+            supported: "integrity record 1",
+        })
+    }
+
+    /// A corrupt snapshot has no such finding, because it is discarded at once.
+    pub(super) const fn unresolved(&mut self, kind: DataKind) -> Option<&mut Option<String>> {
+        match kind {
+            DataKind::Tables => Some(&mut self.tables),
+            DataKind::Log => Some(&mut self.log),
+            DataKind::Snapshot => None,
+        }
+    }
+
+    /// Returns false if the finding adds nothing to those that are unresolved.
+    pub(super) fn add_finding(&mut self, kind: DataKind, finding: String) -> bool {
+        let has_corrupt_tables = self.tables.is_some();
+        match self.unresolved(kind) {
+            Some(Some(_)) => return false,
+            Some(unresolved) => *unresolved = Some(finding.clone()),
+            None if has_corrupt_tables => return false,
+            None => {}
+        }
+        self.add_incident(finding);
+        true
+    }
+
+    pub(super) fn add_incident(&mut self, finding: String) {
+        self.history.incidents += 1;
+        self.history.last_finding = finding;
+    }
+
+    pub(super) fn add_repair(&mut self, now_ms: u64) {
+        let history = &mut self.history;
+        // the warning may have been cleared since the finding
+        history.last_finding = self.tables.take().unwrap_or_default();
+        history.repairs += 1;
+        history.incidents = history.incidents.max(history.repairs);
+        history.recent_repairs_ms.retain(|at| at.abs_diff(now_ms) < DAY_MS);
+        history.recent_repairs_ms.push(now_ms);
+        self.cursor = None;
+    }
+
+    pub(super) fn has_too_many_repairs(&self, now_ms: u64) -> bool {
+        self.history.recent_repairs_ms.iter().filter(|at| at.abs_diff(now_ms) < DAY_MS).count() >= REPAIRS_PER_DAY_MAX
+    }
+}
+
+impl Integrity {
+    /// Stores the members and the settings whenever they change. Runs until the replica stops.
+    pub(crate) async fn record_cluster(
+        self,
+        mut applied: watch::Receiver<Arc<AppliedCluster>>,
+        compute: Arc<dyn Compute>,
+    ) {
+        // the rest of the registry changes several times a second
+        let version = |it: &AppliedCluster| (it.governance.head.epoch, it.membership_index, it.incarnation().is_some());
+        let mut stored = self.stored_cluster().as_ref().map(version);
+        loop {
+            let cluster = applied.borrow_and_update().clone();
+            // after a crash, the state can be older than the record
+            if stored < Some(version(&cluster)) {
+                stored = Some(version(&cluster));
+                self.state().record.cluster = Some(cluster.to_stored());
+                self.offload(&*compute, Self::save_or_warn).await;
+            }
+            if applied.changed().await.is_err() {
+                return;
+            }
+        }
+    }
+
+    /// The cluster as this node last knew it.
+    pub(crate) fn stored_cluster(&self) -> Option<AppliedCluster> {
+        AppliedCluster::from_stored(self.state().record.cluster.clone()?)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #![expect(clippy::unwrap_used, reason = "tests")]
+
+    use super::*;
+
+    #[test]
+    fn the_record_matches_its_golden_bytes_and_detects_every_flipped_bit() {
+        let mut record = IntegrityRecord { last_pass: 2, ..IntegrityRecord::default() };
+        assert!(record.add_finding(DataKind::Tables, "a".to_owned()));
+        assert!(!record.add_finding(DataKind::Tables, "b".to_owned()));
+        let stored = record.encode();
+        let golden = "01 010100000061 00 0100000000000000 0100000061 0000000000000000 00000000 0200000000000000 000000";
+        assert_eq!(hex::encode(&stored[32..]), golden.replace(' ', ""));
+        assert_eq!(IntegrityRecord::decode(&stored).unwrap(), Some(record));
+        for bit in 0..stored.len() * 8 {
+            let mut flipped = stored.clone();
+            flipped[bit / 8] ^= 1 << (bit % 8);
+            assert_eq!(IntegrityRecord::decode(&flipped).unwrap(), None, "bit {bit}");
+        }
+    }
+
+    #[test]
+    fn only_the_repairs_of_the_last_day_count_towards_the_limit() {
+        let mut record = IntegrityRecord::default();
+        for now_ms in (0..).take(REPAIRS_PER_DAY_MAX) {
+            assert!(!record.has_too_many_repairs(now_ms));
+            record.add_repair(now_ms);
+        }
+        assert!(record.has_too_many_repairs(DAY_MS - 1));
+        assert!(!record.has_too_many_repairs(DAY_MS));
+    }
+}

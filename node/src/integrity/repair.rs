@@ -1,0 +1,329 @@
+//! Replaces corrupt tables before Raft starts. A running Raft ignores a snapshot that is not ahead of its commit position.
+//!
+//! 1. The node introduces itself with the end of its log alone, so that the peers can reject a disk that was rolled back.
+//! 2. It builds a staged store at a committed position that its log can continue: from a peer's rows, from one of its own snapshots, or
+//!    empty if the log was never purged.
+//! 3. It promotes the staged store, aligns the log with it, and clears the finding.
+//!
+//! The finding is durable throughout, and every start with a finding aligns the log. A crash at any step is therefore safe.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use flaws::{Flaw, is_planted};
+use futures::FutureExt;
+use ledger::Limits;
+use seams::{BoxFuture, CallError, Method, offload};
+use sequencer::{Applied, LogExtent, Members, align_log};
+use state::{LedgerState, StateFault};
+use storage::{DataKind, KvStore, SnapshotSource, StorageFault};
+use tokio::sync::watch;
+use tokio::time::{Instant, sleep};
+
+use super::monitor::Monitored;
+use super::record::REPAIRS_PER_DAY_MAX;
+use super::survey::{Survey, SurveyRequest};
+use super::{Integrity, RepairMode};
+use crate::peers::{AppliedCluster, Peers};
+use crate::replica::{ReplicaDependencies, ReplicaFault, ReplicaOptions};
+use crate::vouching::{FetchFault, FetchGoal, FetchProgress, Fetcher, LocatedState};
+
+pub(super) const NO_SOURCE: &str = "No peer with healthy and recent tables answers, and no file has been deleted. Start the other \
+    members, or add them to --members. If none is left, keep the data directory and restore a backup \
+    (docs/runbooks/backup-and-restore.md)";
+/// Pause between two attempts.
+const RETRY_PAUSE: Duration = Duration::from_millis(250);
+/// Time between two renewals of the lease.
+const RENEWAL_INTERVAL: Duration = Duration::from_secs(1);
+/// How long the peers get before the node tries its own log and snapshots, which are on the suspect disk.
+const PEERS_FIRST_FOR: Duration = Duration::from_secs(3);
+/// A planned repair is abandoned after this time without a source, or without a quorum among the others.
+const PLANNED_WAIT_MAX: Duration = Duration::from_secs(5);
+const PIECE_BYTES: usize = 1 << 20;
+
+/// Opens a replica's tables and its state, after repairing them if that is due.
+pub(crate) async fn open_state(
+    options: &ReplicaOptions,
+    dependencies: &ReplicaDependencies,
+) -> Result<(Arc<dyn KvStore>, LedgerState), ReplicaFault> {
+    let ReplicaDependencies { integrity, compute, log, .. } = dependencies;
+    let is_repaired = Box::pin(repair_if_due(options, dependencies)).await?;
+    let identity = options.identity;
+    let opened = integrity.offload(&**compute, move |integrity| {
+        let inner = integrity.0.volume.open().inspect_err(|fault| integrity.report(DataKind::Tables, fault))?;
+        let kv: Arc<dyn KvStore> = Arc::new(Monitored { inner, integrity: integrity.clone() });
+        integrity.state().tables = Some(Arc::downgrade(&kv));
+        LedgerState::open(Arc::clone(&kv), identity, Limits::V1).map(|state| (kv, state))
+    });
+    let (kv, state) = opened.await?;
+    let position = state.position().and_then(|position| Applied::decode(&position));
+    let may_be_new = integrity.has_corrupt_tables() || integrity.state().was_record_lost;
+    if let Some(position) = position.as_ref().filter(|_| may_be_new) {
+        align_log(&**log, position.last).await?;
+    }
+    // Raft restores the newest snapshot if that is ahead of the tables
+    let snapshot_end = state.newest_snapshot()?.map_or(0, |snapshot| end_of(&*snapshot));
+    let (end, begin) = (snapshot_end.max(position.map_or(0, |it| it.last.index + 1)), LogExtent::read(&**log)?.begin);
+    if end < begin {
+        let detail = format!("its tables cover {end} log entries, but {begin} were purged from the log");
+        let fault = StorageFault::corruption(crate::data_dir::LEDGER.as_ref(), "the ledger", detail);
+        integrity.report(DataKind::Tables, &fault);
+        return Err(StateFault::Storage(fault).into());
+    }
+    if is_repaired {
+        integrity.offload(&**compute, Integrity::finish_repair).await;
+    }
+    Ok((kv, state))
+}
+
+/// The index after the last log entry in a snapshot.
+fn end_of(snapshot: &dyn SnapshotSource) -> u64 {
+    Applied::decode(snapshot.manifest().label()).map_or(0, |position| position.last.index + 1)
+}
+
+/// Returns whether the tables were replaced.
+async fn repair_if_due(options: &ReplicaOptions, dependencies: &ReplicaDependencies) -> Result<bool, ReplicaFault> {
+    let integrity = &dependencies.integrity;
+    // such a cluster can never spare a running voter, but this one is down anyway
+    let is_small = integrity.stored_cluster().is_some_and(|cluster| cluster.members.voters.len() < 3);
+    let on_restart = (is_small && integrity.has_corrupt_tables()).then_some(RepairMode::Planned);
+    let Some(mode) = integrity.due().or(on_restart) else { return Ok(false) };
+    integrity.0.due.send_replace(Some(mode));
+    integrity.set_activity("It is looking for a source".to_owned());
+    tracing::warn!(?mode, "repairing the tables; this node does not vote until that is finished");
+    let outcome = async {
+        integrity.require_repairable().map_err(ReplicaFault::Unrepaired)?;
+        let repair = Repair::begin(options, dependencies, mode).await?;
+        repair.run(mode == RepairMode::Planned && !is_small).await
+    };
+    match outcome.await {
+        Ok(()) => Ok(true),
+        Err(fault @ (ReplicaFault::Unrepaired(_) | ReplicaFault::State(_))) if mode == RepairMode::Planned => {
+            tracing::warn!(%fault, "the repair was abandoned; continuing with the old tables");
+            integrity.set_activity(format!("The last repair was abandoned, and will be retried: {fault}"));
+            integrity.state().abandoned += 1;
+            Ok(false)
+        }
+        Err(ReplicaFault::Unrepaired(why)) => {
+            let finding = integrity.state().record.tables.clone().unwrap_or_default();
+            Err(ReplicaFault::Unrepaired(format!("the tables cannot be repaired: {finding}. {why}")))
+        }
+        Err(fault) => Err(fault),
+    }
+}
+
+struct Repair<'a> {
+    options: &'a ReplicaOptions,
+    dependencies: &'a ReplicaDependencies,
+    mode: RepairMode,
+    peers: Peers,
+    fetcher: Fetcher,
+    /// The new state has to include every entry before this index.
+    log_begin: u64,
+}
+
+impl<'a> Repair<'a> {
+    async fn begin(
+        options: &'a ReplicaOptions,
+        dependencies: &'a ReplicaDependencies,
+        mode: RepairMode,
+    ) -> Result<Self, ReplicaFault> {
+        let integrity = &dependencies.integrity;
+        integrity.offload(&*dependencies.compute, Integrity::save).await.map_err(StateFault::Storage)?;
+        let cluster = integrity.stored_cluster().unwrap_or_else(|| AppliedCluster::unknown(&options.identity));
+        let applied_end = if is_planted(Flaw::RepairHidesRollback) { u64::MAX } else { 0 };
+        let peers = dependencies.start_peers(options, watch::channel(Arc::new(cluster)).1, applied_end).await?;
+        let log_begin = LogExtent::read(&*dependencies.log)?.begin;
+        let log_begin = if is_planted(Flaw::RepairFromStaleSource) { log_begin.min(1) } else { log_begin };
+        integrity.state().repair_peers = Some(peers.clone());
+        let fetcher = Fetcher::new(options, peers.clone(), Arc::clone(&dependencies.compute));
+        Ok(Self { options, dependencies, mode, peers, fetcher, log_begin })
+    }
+
+    async fn run(self, needs_quorum: bool) -> Result<(), ReplicaFault> {
+        let (integrity, mut ended) = (&self.dependencies.integrity, self.peers.ended());
+        let (has_source, lease_wanted) = watch::channel(self.mode == RepairMode::Planned);
+        // cancelling the first branch loses only the staged store
+        tokio::select! {
+            staged = self.stage(&has_source) => staged?,
+            () = self.renew_lease(lease_wanted, needs_quorum) => {
+                return Err(ReplicaFault::Unrepaired("the other voters lost their quorum".to_owned()));
+            }
+            reason = ended.wait_for(Option::is_some).map(|reason| reason.ok().and_then(|it| it.clone())) => {
+                return Err(ReplicaFault::Excluded(reason.unwrap_or_default()));
+            }
+        }
+        self.peers.close().await.map_err(ReplicaFault::Excluded)?;
+        let promoted = integrity.offload(&*self.dependencies.compute, |it| it.0.volume.promote_staged()).await;
+        Ok(promoted.map_err(StateFault::Storage)?)
+    }
+
+    /// Keeps other planned repairs waiting while this one has a source. Returns if the cluster needs this node's vote back.
+    async fn renew_lease(&self, is_wanted: watch::Receiver<bool>, needs_quorum: bool) {
+        let mut last_quorum = Instant::now();
+        while !needs_quorum || last_quorum.elapsed() < PLANNED_WAIT_MAX {
+            let request = if *is_wanted.borrow() { SurveyRequest::Acquire } else { SurveyRequest::Release };
+            let survey = Survey::take(&self.peers, request(self.peers.id())).await;
+            if survey.reports().any(|(_, report)| report.is_leader && report.is_led) {
+                last_quorum = Instant::now();
+            }
+            if let Some(progress) = self.fetcher.take_activity() {
+                self.dependencies.integrity.set_activity(format!("It needs a new state: {progress}"));
+            }
+            sleep(RENEWAL_INTERVAL).await;
+        }
+    }
+
+    /// Returns once the staged store is complete, verified and closed.
+    async fn stage(&self, has_source: &watch::Sender<bool>) -> Result<(), ReplicaFault> {
+        let (integrity, has_peers) = (&self.dependencies.integrity, !self.peers.known_addresses().is_empty());
+        let (mut progress, mut waiting_since, mut has_tried_own) = (FetchProgress::default(), Instant::now(), false);
+        loop {
+            self.peers.find_members().await;
+            let survey = Survey::take(&self.peers, SurveyRequest::Report).await;
+            has_source.send_replace(self.mode == RepairMode::Planned || survey.sources(self.log_begin).count() > 0);
+            let obstacle = match self.stage_from_peers(&survey, &mut progress).await {
+                Ok(()) => return Ok(()),
+                Err(FetchFault::Disk(fault)) => return Err(fault.into()),
+                Err(FetchFault::Unavailable(obstacle)) => obstacle,
+            };
+            if progress.take_is_hashing() {
+                waiting_since = Instant::now();
+            }
+            let waited = if has_peers { waiting_since.elapsed() } else { Duration::MAX };
+            if waited >= PEERS_FIRST_FOR && !std::mem::replace(&mut has_tried_own, true) && self.stage_own().await? {
+                return Ok(());
+            }
+            if !has_peers || (self.mode == RepairMode::Planned && waited >= PLANNED_WAIT_MAX) {
+                return Err(ReplicaFault::Unrepaired(obstacle));
+            }
+            // peers need a moment to confirm a new start
+            if waited >= PEERS_FIRST_FOR || obstacle != NO_SOURCE {
+                integrity.set_activity(obstacle);
+            }
+            sleep(RETRY_PAUSE).await;
+        }
+    }
+
+    async fn stage_from_peers(&self, survey: &Survey, progress: &mut FetchProgress) -> Result<(), FetchFault> {
+        let located = locate(&self.fetcher, survey, self.log_begin, progress).await.map_err(FetchFault::Unavailable)?;
+        let state = Arc::new(self.empty_state().await.map_err(FetchFault::Disk)?);
+        let (position, import) = self.fetcher.download(&located, &state).await?;
+        assert!(position.last.index + 1 >= self.log_begin, "the log continues the new state");
+        // this verifies the unspent outputs against the head
+        offload(&*self.dependencies.compute, move || state.finish_restore(Box::new(import))).await?;
+        tracing::info!(index = position.last.index, sources = ?located.sources(), "fetched new tables");
+        Ok(())
+    }
+
+    /// Returns false if neither the log nor a snapshot on this disk is a source.
+    async fn stage_own(&self) -> Result<bool, StateFault> {
+        let ReplicaDependencies { integrity, compute, .. } = self.dependencies;
+        if self.log_begin == 0 {
+            tracing::info!("rebuilding the tables from this node's complete log");
+            return self.empty_state().await.map(|_| true);
+        }
+        let mut snapshots = integrity.offload(&**compute, |it| it.0.volume.checkpoints()).await;
+        snapshots.retain(|snapshot| end_of(&**snapshot) >= self.log_begin);
+        for snapshot in snapshots {
+            let state = self.empty_state().await?;
+            let restored = offload(&**compute, move || {
+                let mut sink = state.begin_restore(snapshot.manifest().clone())?;
+                snapshot.copy_to(&mut *sink, PIECE_BYTES)?;
+                Ok::<_, StateFault>(state.finish_restore(sink)?.as_ref() == Some(snapshot.manifest().label()))
+            });
+            match restored.await {
+                Ok(true) => {
+                    tracing::info!("rebuilding the tables from one of this node's snapshots");
+                    return Ok(true);
+                }
+                Err(full @ StateFault::Storage(StorageFault::DiskFull { .. })) => return Err(full),
+                Ok(false) | Err(_) => tracing::warn!("one of this node's snapshots is corrupt too"),
+            }
+        }
+        Ok(false)
+    }
+
+    async fn empty_state(&self) -> Result<LedgerState, StateFault> {
+        let ReplicaOptions { identity, protocol_newest, .. } = *self.options;
+        let open = move |integrity: &Integrity| {
+            LedgerState::open(integrity.0.volume.stage()?, identity, Limits::V1)?.with_protocol_newest(protocol_newest)
+        };
+        self.dependencies.integrity.offload(&*self.dependencies.compute, open).await
+    }
+}
+
+impl Drop for Repair<'_> {
+    fn drop(&mut self) {
+        self.peers.stop_admitting();
+        self.dependencies.integrity.state().repair_peers = None;
+    }
+}
+
+/// Has the peers prepare a copy of a state that this node can trust. The error says what is missing, and what to do.
+pub(super) async fn locate(
+    fetcher: &Fetcher,
+    survey: &Survey,
+    log_begin: u64,
+    progress: &mut FetchProgress,
+) -> Result<LocatedState, String> {
+    let is_governed = (fetcher.knows_of_governors() || survey.reports().any(|(_, report)| report.has_governors))
+        && !is_planted(Flaw::RepairFromOneMember);
+    // Only the leader can have all members copy the same state. Without governors, a follower has more capacity to spare.
+    let mut sources: Vec<_> = survey.sources(log_begin).collect();
+    sources.sort_by_key(|(_, report)| report.is_leader != is_governed);
+    let attempt = if is_governed { 0 } else { progress.failed_attempts() };
+    let &(supplier, report) = sources.iter().cycle().nth(attempt % sources.len().max(1)).ok_or(NO_SOURCE)?;
+    let voters = survey.0.iter().map(|(node, (at, _))| (*node, at.clone())).collect();
+    let goal = FetchGoal {
+        supplier,
+        is_leader: report.is_leader,
+        index_min: log_begin.saturating_sub(1),
+        members: Members { voters, ..Members::default() },
+        is_repair: true,
+    };
+    let located = match is_governed {
+        true => fetcher.locate_vouched(&goal, progress).await,
+        false => fetcher.locate_at_supplier(&goal, progress).await,
+    };
+    located.map_err(|obstacle| format!("It needs a new state: {obstacle}"))
+}
+
+impl Integrity {
+    /// The error says why a repair is pointless, and what to do.
+    pub(super) fn require_repairable(&self) -> Result<(), String> {
+        let record = &self.state().record;
+        let cause = if record.log.is_some() && self.due() != Some(RepairMode::Forced) {
+            "Its log is corrupt too".to_owned()
+        } else if record.has_too_many_repairs(self.0.clock.unix_millis()) {
+            format!("It has already been repaired {REPAIRS_PER_DAY_MAX} times within a day")
+        } else {
+            return Ok(());
+        };
+        Err(format!(
+            "{cause}. Replace the node by one with a new disk and a new node id (docs/runbooks/members.md)"
+        ))
+    }
+
+    fn finish_repair(&self) {
+        {
+            let mut state = self.state();
+            state.record.add_repair(self.0.clock.unix_millis());
+            (state.abandoned, state.activity) = (0, None);
+        }
+        self.save_or_warn();
+        tracing::warn!("the tables are repaired, and the corrupt files are in ledger/quarantine; check the disk");
+    }
+
+    /// Called once the new replica answers requests, so that no probe fails after a repair.
+    pub(crate) fn replica_started(&self) {
+        self.0.due.send_replace(None);
+    }
+
+    /// Answers a peer's probe during a repair, so that the peer can confirm this start. `None` if no repair is running.
+    pub(crate) fn answer_probe(&self, body: Bytes) -> Option<BoxFuture<'static, Result<Bytes, CallError>>> {
+        let peers = self.state().repair_peers.clone()?;
+        Some(async move { peers.serve(Method::Status, body, |_| async { Ok(peers.answer_probe()) }).await }.boxed())
+    }
+}

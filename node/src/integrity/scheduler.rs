@@ -1,0 +1,139 @@
+//! Decides when a running node with corrupt tables stops for its repair. Until then the node keeps voting.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use flaws::{Flaw, is_planted};
+use seams::{Entropy, next_u64};
+use sequencer::{NodeId, RaftRole};
+use tokio::time::{Instant, sleep, timeout};
+
+use super::repair::{NO_SOURCE, locate};
+use super::survey::{PeerReport, Survey, SurveyRequest};
+use super::{Integrity, RepairMode};
+use crate::replica::{LEADER_TRANSFER_TIMEOUT, Replica};
+use crate::vouching::{FetchProgress, VOUCHERS_MIN};
+
+/// What [`Replica::failed`] returns for a planned repair.
+pub(super) const STOP_REASON: &str = "the replica restarts to repair its tables";
+const NO_SPARE_VOTER: &str = "The cluster has no quorum without this node. Restart the node to repair it, which pauses the cluster. \
+    If it finds no source, restore a backup (docs/runbooks/backup-and-restore.md)";
+/// The pause between two rounds is between once and twice this, so that nodes that compete for the lease fall out of step.
+const PAUSE_MS: u64 = 300;
+/// The pause after an abandoned repair. It doubles each time, up to about 40 minutes.
+const BACKOFF: Duration = Duration::from_secs(5);
+const BACKOFF_DOUBLINGS_MAX: u32 = 9;
+
+impl Integrity {
+    /// Waits until the replica has to stop for a planned repair, and returns that as a reason.
+    pub(crate) async fn repair_planned(&self) -> String {
+        drop(self.0.due.subscribe().wait_for(Option::is_some).await);
+        STOP_REASON.to_owned()
+    }
+}
+
+/// Returns when the replica has to stop for a planned repair.
+pub(crate) async fn schedule_repairs(replica: Replica, entropy: Arc<dyn Entropy>) {
+    let integrity = replica.integrity();
+    let doublings = integrity.state().abandoned.checked_sub(1).map(|count| count.min(BACKOFF_DOUBLINGS_MAX));
+    let not_before = Instant::now() + doublings.map_or(Duration::ZERO, |doublings| BACKOFF * (1 << doublings));
+    loop {
+        while !integrity.has_findings() {
+            integrity.state().activity = None;
+            integrity.0.found.notified().await;
+        }
+        // a peer keeps up if it has this entry after the pause
+        let committed = replica.sequencer().status().committed.map(|id| id.index);
+        sleep(Duration::from_millis(PAUSE_MS + next_u64(&*entropy) % PAUSE_MS)).await;
+        let survey = Survey::take(replica.peers(), SurveyRequest::Report).await;
+        let round = SchedulingRound { replica: &replica, committed };
+        round.transfer_leadership(|node| survey.0.get(&node).is_none_or(|(_, report)| !report.has_findings)).await;
+        if !integrity.has_corrupt_tables() || Instant::now() < not_before {
+            continue;
+        }
+        match round.prepare(&survey).await {
+            Ok(()) if integrity.has_corrupt_tables() => break,
+            Ok(()) => {}
+            Err(obstacle) => integrity.set_activity(obstacle),
+        }
+    }
+    integrity.0.due.send_modify(|due| *due = due.or(Some(RepairMode::Planned)));
+}
+
+struct SchedulingRound<'a> {
+    replica: &'a Replica,
+    committed: Option<u64>,
+}
+
+impl SchedulingRound<'_> {
+    /// Succeeds if the node may stop now. The error says what it waits for.
+    async fn prepare(&self, survey: &Survey) -> Result<(), String> {
+        let (integrity, peers, own) = (self.replica.integrity(), self.replica.peers(), self.replica.id());
+        integrity.require_repairable()?;
+        let voters = &self.replica.sequencer().status().members.voters;
+        if voters.len() < 3 && voters.contains_key(&own) {
+            return Err(NO_SPARE_VOTER.to_owned());
+        }
+        self.require_source(survey).await?;
+        self.require_quorum(survey, |_| true)?;
+        let waits = || "It waits until another node has finished its repair".to_owned();
+        if survey.reports().any(|(_, report)| report.lease_holder.is_some_and(|holder| holder != own))
+            || integrity.update_lease(SurveyRequest::Acquire(own)) != Some(own)
+        {
+            return Err(waits());
+        }
+        let grants = Survey::take(peers, SurveyRequest::Acquire(own)).await;
+        let mut outcome = self.require_quorum(&grants, |it| it.lease_holder == Some(own)).map_err(|_quorum| waits());
+        if outcome.is_ok() && !self.transfer_leadership(|node| grants.0.contains_key(&node)).await {
+            outcome = Err("It waits until another node has taken over as the leader".to_owned());
+        }
+        if outcome.is_err() {
+            integrity.update_lease(SurveyRequest::Release(own));
+            Survey::take(peers, SurveyRequest::Release(own)).await;
+        }
+        outcome
+    }
+
+    async fn require_source(&self, survey: &Survey) -> Result<(), String> {
+        // a log that was never purged can be replayed
+        let Some(purged) = self.replica.sequencer().status().purged else { return Ok(()) };
+        let needed = if self.replica.state().governed_settings().is_some() { VOUCHERS_MIN } else { 1 };
+        match survey.sources(purged + 1).count() {
+            sources if sources >= needed || is_planted(Flaw::RepairWithoutSource) => Ok(()),
+            0 => Err(NO_SOURCE.to_owned()),
+            // succeeds with the right --accept-state, and otherwise names the hash to check
+            _ => locate(self.replica.fetcher(), survey, purged + 1, &mut FetchProgress::default()).await.map(drop),
+        }
+    }
+
+    /// Requires a majority of the voters, without this node, to keep up with the leader and to meet a condition.
+    fn require_quorum(&self, survey: &Survey, condition: impl Fn(&PeerReport) -> bool) -> Result<(), String> {
+        let members = self.replica.sequencer().status().members;
+        let keeps_up = |report: &PeerReport| report.is_led && Some(report.applied_end) > self.committed;
+        let voters = survey.reports().filter(|(node, _)| members.voters.contains_key(node));
+        let able = voters.filter(|(_, report)| keeps_up(report) && condition(report)).count();
+        if (able * 2 > members.voters.len() && !members.changing) || is_planted(Flaw::RepairIgnoresQuorum) {
+            return Ok(());
+        }
+        Err(
+            "It keeps voting until the other voters have a quorum without it. Start or upgrade those that are missing"
+                .to_owned(),
+        )
+    }
+
+    /// Transfers leadership to an eligible voter that keeps up. Returns false if this node still leads.
+    async fn transfer_leadership(&self, is_eligible: impl Fn(NodeId) -> bool) -> bool {
+        let sequencer = self.replica.sequencer();
+        let status = sequencer.status();
+        if status.role != RaftRole::Leader || is_planted(Flaw::CorruptLeaderStays) {
+            return true;
+        }
+        let can_lead =
+            |node| status.members.voters.contains_key(&node) && !sequencer.is_silent(node) && is_eligible(node);
+        let candidates = status.replicated.iter().filter(|(node, at)| can_lead(**node) && **at >= self.committed);
+        let Some((&successor, _)) = candidates.max_by_key(|(_, matched)| **matched) else { return false };
+        tracing::info!(successor, "transferring leadership, because this node has corrupt data");
+        let transfer = sequencer.transfer_leader(successor, LEADER_TRANSFER_TIMEOUT);
+        matches!(timeout(LEADER_TRANSFER_TIMEOUT * 2, transfer).await, Ok(Ok(leader)) if leader != status.id)
+    }
+}

@@ -1,0 +1,190 @@
+//! Reads everything that a node stores at a limited rate, so that corruption is found while the peers still have good copies.
+
+use std::num::NonZeroU64;
+use std::sync::Arc;
+use std::time::Duration;
+
+use flaws::{Flaw, is_planted};
+use futures::FutureExt;
+use seams::{Compute, offload};
+use storage::{DataKind, KvStore, LogEngine, ScrubItem, StorageFault};
+use tokio::time::{Instant, sleep_until, timeout};
+
+use super::Integrity;
+
+/// After a pass, the scrubber rests for this many times its duration. A small ledger is therefore checked often, at the same small
+/// share of the disk's bandwidth as a large one.
+const REST_FACTOR: u32 = 20;
+/// The shortest rest, which also keeps the first pass away from a node that is catching up.
+const REST_MIN: Duration = Duration::from_secs(30);
+/// How often the position of a pass is stored.
+const CURSOR_INTERVAL: Duration = Duration::from_secs(60);
+
+/// The pace of scrubbing.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct ScrubOptions {
+    /// The limit of the read rate.
+    pub bytes_per_second: NonZeroU64,
+    /// The longest time between the starts of two passes. With `None`, passes run only on request.
+    pub interval: Option<Duration>,
+}
+
+impl Default for ScrubOptions {
+    /// The rate is an eighth of what an entry-level cloud volume offers, and covers 1.3 TiB a day.
+    fn default() -> Self {
+        let bytes_per_second = const { NonZeroU64::new(16 << 20).expect("it is not zero") };
+        Self { bytes_per_second, interval: Some(Duration::from_secs(24 * 3_600)) }
+    }
+}
+
+#[derive(Debug, Default)]
+pub(super) struct ScrubProgress {
+    pub(super) scrubbed_bytes: u64,
+    pub(super) total_bytes: u64,
+    /// Why the last pass could not be completed.
+    pub(super) error: Option<String>,
+    /// Whether a pass has to start from the beginning. It replaces a running one, which may have passed the corruption already.
+    is_requested: bool,
+}
+
+impl Integrity {
+    /// Starts a complete scrub pass, and returns its number.
+    pub fn request_scrub(&self) -> u64 {
+        let mut state = self.state();
+        state.scrub = ScrubProgress { is_requested: true, ..ScrubProgress::default() };
+        self.0.scrub_requested.notify_one();
+        state.record.last_pass + 1
+    }
+}
+
+pub(crate) struct Scrubber {
+    pub(crate) options: ScrubOptions,
+    pub(crate) integrity: Integrity,
+    pub(crate) log: Arc<dyn LogEngine>,
+    pub(crate) kv: Arc<dyn KvStore>,
+    pub(crate) compute: Arc<dyn Compute>,
+}
+
+impl Scrubber {
+    /// Never returns.
+    pub(crate) async fn run(self) {
+        let (mut took, requested) = (Duration::ZERO, &self.integrity.0.scrub_requested);
+        loop {
+            match self.options.interval {
+                Some(interval) => drop(timeout(rest_after(took, interval), requested.notified()).await),
+                None => requested.notified().await,
+            }
+            let began = Instant::now();
+            if let Err(fault) = self.pass().await {
+                tracing::warn!(%fault, "a scrub pass could not be completed");
+                self.integrity.state().scrub.error = Some(fault.to_string());
+            }
+            took = began.elapsed();
+        }
+    }
+
+    async fn pass(&self) -> Result<(), StorageFault> {
+        let (cursor, reports_before) = {
+            let mut state = self.integrity.state();
+            if std::mem::take(&mut state.scrub.is_requested) {
+                state.record.cursor = None;
+                self.integrity.0.scrub_requested.notified().now_or_never();
+            }
+            (state.record.cursor.clone(), state.reports.clone())
+        };
+        let mut saved = Instant::now();
+        for item in self.items_after(cursor.as_ref()).await? {
+            let name = item.name.clone();
+            self.verify(item).await?;
+            if self.is_superseded() {
+                return Ok(());
+            }
+            self.integrity.state().record.cursor = Some(name);
+            if saved.elapsed() >= CURSOR_INTERVAL {
+                saved = Instant::now();
+                self.integrity.offload(&*self.compute, Integrity::save_or_warn).await;
+            }
+        }
+        {
+            let state = &mut *self.integrity.state();
+            if state.scrub.is_requested {
+                return Ok(());
+            }
+            for kind in [DataKind::Log, DataKind::Tables] {
+                let is_clean = cursor.is_none() && state.reports.get(&kind) == reports_before.get(&kind);
+                // a purge, a compaction or a snapshot from the leader can remove a corrupt file
+                if is_clean
+                    && !self.integrity.is_repairing()
+                    && state.record.unresolved(kind).and_then(Option::take).is_some()
+                {
+                    tracing::info!(?kind, "a complete scrub pass no longer finds the corruption");
+                }
+            }
+            state.record.last_pass += 1;
+            (state.record.last_pass_ms, state.record.cursor) = (Some(self.integrity.0.clock.unix_millis()), None);
+            (state.scrub.scrubbed_bytes, state.scrub.error) = (state.scrub.total_bytes, None);
+        }
+        self.integrity.offload(&*self.compute, Integrity::save_or_warn).await;
+        Ok(())
+    }
+
+    async fn items_after(&self, cursor: Option<&String>) -> Result<Vec<ScrubItem>, StorageFault> {
+        let kv = Arc::clone(&self.kv);
+        let mut items = offload(&*self.compute, move || kv.scrub_items()).await?;
+        items.extend(self.log.scrub_items());
+        items.sort_by(|one, other| one.name.cmp(&other.name));
+        let bytes = |items: &[ScrubItem]| items.iter().map(|item| item.bytes).sum::<u64>();
+        let progress = &mut self.integrity.state().scrub;
+        progress.total_bytes = bytes(&items);
+        items.retain(|item| Some(&item.name) > cursor);
+        progress.scrubbed_bytes = progress.total_bytes - bytes(&items);
+        Ok(items)
+    }
+
+    /// Corruption is a finding, and ends the item. The error is any other reason why it could not be read.
+    async fn verify(&self, mut item: ScrubItem) -> Result<(), StorageFault> {
+        while !self.is_superseded() {
+            let began = Instant::now();
+            let stepped = self.integrity.offload(&*self.compute, move |integrity| {
+                let step = (item.step)();
+                if let Some(fault) = step.as_ref().err().filter(|_| !is_planted(Flaw::ScrubFindingIgnored)) {
+                    integrity.report(item.kind, fault);
+                }
+                step.map(|step| (item, step))
+            });
+            let step;
+            (item, step) = match stepped.await {
+                Err(fault) if fault.is_corruption() => break,
+                stepped => stepped?,
+            };
+            self.integrity.state().scrub.scrubbed_bytes += step.bytes;
+            sleep_until(began + Duration::from_micros(step.bytes * 1_000_000 / self.options.bytes_per_second)).await;
+            if step.is_last {
+                break;
+            }
+        }
+        Ok(())
+    }
+
+    fn is_superseded(&self) -> bool {
+        self.integrity.state().scrub.is_requested
+    }
+}
+
+fn rest_after(took: Duration, interval: Duration) -> Duration {
+    (took * REST_FACTOR).max(REST_MIN).min(interval.saturating_sub(took))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_rest_grows_with_the_pass_and_keeps_to_the_interval() {
+        // the duration of the pass, the interval, and the rest, in seconds
+        for row in [[0, 86_400, 30], [60, 86_400, 1_200], [7_200, 86_400, 79_200], [90_000, 86_400, 0], [1, 5, 4]] {
+            let [took, interval, rest] = row.map(Duration::from_secs);
+            assert_eq!(rest_after(took, interval), rest, "{row:?}");
+        }
+    }
+}

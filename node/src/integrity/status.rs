@@ -1,0 +1,82 @@
+//! What operators see of findings, repairs and scrubbing.
+
+use proto::wire;
+use seams::Compute;
+use storage::StorageFault;
+
+use super::Integrity;
+use super::record::DiskHistory;
+
+impl Integrity {
+    /// Whether there is unresolved corruption in the tables or the log.
+    #[must_use]
+    pub fn has_findings(&self) -> bool {
+        let record = &self.state().record;
+        record.tables.is_some() || record.log.is_some()
+    }
+
+    /// The findings, and the progress of scrubbing.
+    #[must_use]
+    pub fn status(&self) -> wire::IntegrityStatus {
+        let state = self.state();
+        let (record, scrub) = (&state.record, &state.scrub);
+        wire::IntegrityStatus {
+            findings: record.tables.iter().chain(&record.log).cloned().collect(),
+            incidents: record.history.incidents,
+            repairs: record.history.repairs,
+            last_finding: record.history.last_finding.clone(),
+            is_repairing: self.is_repairing(),
+            last_pass_age_ms: record.last_pass_ms.map(|at| self.0.clock.unix_millis().saturating_sub(at)),
+            last_pass: record.last_pass,
+            scrubbed_bytes: scrub.scrubbed_bytes.min(scrub.total_bytes),
+            total_bytes: scrub.total_bytes,
+            scrub_error: scrub.error.clone().unwrap_or_default(),
+        }
+    }
+
+    pub(crate) fn tables_warning(&self) -> Option<String> {
+        Some(format!(
+            "found corruption in the tables: {}. The node repairs them when it has a source (docs/runbooks/corruption.md)",
+            self.state().record.tables.as_ref()?
+        ))
+    }
+
+    /// What the repair is doing, or what it waits for.
+    #[must_use]
+    pub fn repair_activity(&self) -> Option<String> {
+        let state = self.state();
+        state.record.tables.as_ref()?;
+        Some(format!("node {}: the repair is not finished. {}", self.0.node, state.activity.as_ref()?))
+    }
+
+    pub(crate) fn log_warning(&self) -> Option<String> {
+        Some(format!(
+            "found corruption in the log: {}. The node cannot restart while its log includes that segment. Replace it by a node with \
+             a new node id (docs/runbooks/members.md)",
+            self.state().record.log.as_ref()?
+        ))
+    }
+
+    pub(crate) fn scrub_warning(&self) -> Option<String> {
+        Some(format!("the last scrub pass could not be completed: {}", self.state().scrub.error.as_ref()?))
+    }
+
+    /// The warning that remains after corruption is resolved.
+    #[must_use]
+    pub fn suspect_disk_warning(&self) -> Option<String> {
+        let DiskHistory { incidents, last_finding, repairs, .. } = self.state().record.history.clone();
+        (incidents > 0 && !self.has_findings()).then(|| {
+            format!(
+                "the node has recovered from corruption (findings: {incidents}, repairs: {repairs}), so its disk is suspect. Last \
+                 finding: {last_finding}. Check or replace the disk, then run `seriatim admin scrub --node {} --clear-warning`",
+                self.0.node
+            )
+        })
+    }
+
+    /// Clears the warning about resolved corruption, and the count of repairs. Unresolved findings remain.
+    pub(crate) async fn clear_warning(&self, compute: &dyn Compute) -> Result<(), StorageFault> {
+        self.state().record.history = DiskHistory::default();
+        self.offload(compute, Self::save).await
+    }
+}

@@ -1,0 +1,143 @@
+//! What a node with corrupt tables asks its peers, under [`Method::Status`]. Older releases answer as to any probe, and so count as
+//! absent.
+//!
+//! Each node grants the repair lease to one node at a time. A planned repair needs it from a majority of the voters, not counting
+//! the node itself, so two planned repairs do not overlap. The lease protects availability only: no commit depends on it.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use borsh::{BorshDeserialize, BorshSerialize};
+use bytes::Bytes;
+use flaws::{Flaw, is_planted};
+use futures::future::join_all;
+use ledger::Party;
+use seams::{Address, Method, Transport};
+use sequencer::{NodeId, RaftRole};
+use state::Incarnation;
+use tokio::time::Instant;
+
+use super::Integrity;
+use crate::marked::Mark;
+use crate::peers::Peers;
+use crate::replica::Replica;
+
+const MARK: Mark = Mark(b"\xffrepair\xff\x01");
+/// How long a peer may take to answer.
+const ANSWER_TIMEOUT: Duration = Duration::from_secs(1);
+/// Long enough for a replica to stop and begin its repair, which renews the lease every second.
+const LEASE_DURATION: Duration = Duration::from_secs(8);
+
+/// Every request is answered with a [`PeerReport`].
+#[derive(Debug, Clone, Copy, BorshSerialize, BorshDeserialize)]
+pub(super) enum SurveyRequest {
+    Report,
+    /// Acquires or renews the lease for this node. The leader also retains its log for it.
+    Acquire(NodeId),
+    Release(NodeId),
+}
+
+#[derive(Debug, Clone, BorshSerialize, BorshDeserialize)]
+pub(super) struct PeerReport {
+    pub(super) lease_holder: Option<NodeId>,
+    /// Whether it is in contact with a leader, or as the leader with a quorum.
+    pub(super) is_led: bool,
+    pub(super) is_leader: bool,
+    /// Whether it is a voter that knows of no corruption in its tables, and whose ledger is not disputed.
+    pub(super) is_source: bool,
+    pub(super) has_findings: bool,
+    pub(super) has_governors: bool,
+    /// The index after the last entry that it has applied.
+    pub(super) applied_end: u64,
+    incarnation: Option<Incarnation>,
+    keys: BTreeMap<NodeId, Party>,
+    addresses: Vec<(NodeId, String)>,
+}
+
+/// The reports of the peers that share this node's history.
+#[derive(Debug, Default)]
+pub(super) struct Survey(pub(super) BTreeMap<NodeId, (Address, PeerReport)>);
+
+impl Survey {
+    /// Asks the known members, and then those that only they know.
+    pub(super) async fn take(peers: &Peers, request: SurveyRequest) -> Self {
+        let (mut survey, known) = (Self::default(), peers.known_addresses());
+        survey.ask(peers, request, &known).await;
+        let named = survey.reports().flat_map(|(_, report)| &report.addresses);
+        let unknown = named.filter(|(node, _)| *node != peers.id() && !survey.0.contains_key(node));
+        let unknown = unknown.map(|(node, at)| (*node, Address::new(at))).filter(|it| !known.contains(it)).collect();
+        survey.ask(peers, request, &unknown).await;
+        survey
+    }
+
+    async fn ask(&mut self, peers: &Peers, request: SurveyRequest, members: &BTreeSet<(NodeId, Address)>) {
+        let mut calls = Vec::new();
+        for (node, at) in members {
+            calls.push(peers.call_node(*node, at, Method::Status, MARK.encode(&request), ANSWER_TIMEOUT));
+        }
+        let answers = join_all(calls).await;
+        let shares_history = |report: &PeerReport| match peers.incarnation().zip(report.incarnation) {
+            Some((own, other)) => own == other,
+            None => report.keys.get(&peers.id()) == Some(&peers.key()),
+        };
+        for ((node, at), answer) in members.iter().zip(answers) {
+            if let Some(report) = answer.ok().and_then(|answer| MARK.decode(&answer)).filter(shares_history) {
+                self.0.insert(*node, (at.clone(), report));
+            }
+        }
+    }
+
+    pub(super) fn reports(&self) -> impl Iterator<Item = (NodeId, &PeerReport)> {
+        self.0.iter().map(|(node, (_, report))| (*node, report))
+    }
+
+    /// The healthy voters whose state a log that begins at this index can continue.
+    pub(super) fn sources(&self, log_begin: u64) -> impl Iterator<Item = (NodeId, &PeerReport)> {
+        self.reports().filter(move |(_, report)| report.is_source && report.applied_end >= log_begin)
+    }
+}
+
+impl Integrity {
+    /// Applies a request to the lease, and returns its holder.
+    pub(super) fn update_lease(&self, request: SurveyRequest) -> Option<NodeId> {
+        let lease = &mut self.state().lease;
+        lease.take_if(|(_, expiry)| Instant::now() >= *expiry || is_planted(Flaw::RepairsOverlap));
+        let is_free_for = |node| lease.is_none_or(|(holder, _)| holder == node);
+        match request {
+            SurveyRequest::Acquire(node) if is_free_for(node) => *lease = Some((node, Instant::now() + LEASE_DURATION)),
+            SurveyRequest::Release(node) if is_free_for(node) => *lease = None,
+            SurveyRequest::Report | SurveyRequest::Acquire(_) | SurveyRequest::Release(_) => {}
+        }
+        lease.map(|(holder, _)| holder)
+    }
+}
+
+pub(crate) fn is_survey(body: &[u8]) -> bool {
+    MARK.begins(body)
+}
+
+pub(crate) async fn answer_survey(replica: &Replica, body: &[u8]) -> Bytes {
+    let (integrity, sequencer, peers) = (replica.integrity(), replica.sequencer(), replica.peers());
+    let request = MARK.decode(body).unwrap_or(SurveyRequest::Report);
+    let (status, applied) = (sequencer.status(), peers.applied());
+    if let (SurveyRequest::Acquire(node), RaftRole::Leader) = (request, status.role) {
+        sequencer.retain_log_for(node, 0, replica.disk_usage().await.map_or(0, |usage| usage.ledger));
+    }
+    let addresses = status.members.all().filter_map(|(node, _)| Some((node, peers.address_of(node)?.to_string())));
+    let is_running = sequencer.fatal().borrow().is_none() && !integrity.is_repairing();
+    MARK.encode(&PeerReport {
+        lease_holder: integrity.update_lease(request),
+        is_led: is_running && sequencer.is_led(),
+        is_leader: status.role == RaftRole::Leader,
+        is_source: is_running
+            && status.members.voters.contains_key(&status.id)
+            && !integrity.has_corrupt_tables()
+            && replica.difference().is_none_or(|difference| !difference.is_undecided),
+        has_findings: integrity.has_findings(),
+        has_governors: applied.governance.settings.has_governors(),
+        applied_end: status.applied.map_or(0, |id| id.index + 1),
+        incarnation: peers.incarnation(),
+        keys: applied.keys.clone(),
+        addresses: addresses.collect(),
+    })
+}

@@ -1,0 +1,26 @@
+//! Several kinds of messages between nodes share [`seams::Method::Status`]. Each kind begins with its own mark.
+
+use borsh::{BorshDeserialize, BorshSerialize};
+use bytes::Bytes;
+use ledger::identifier::append_canonical_bytes;
+
+/// The prefix of the requests and responses of one kind. Its last byte is the version.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Mark(pub(crate) &'static [u8]);
+
+impl Mark {
+    pub(crate) fn begins(self, message: &[u8]) -> bool {
+        message.starts_with(self.0)
+    }
+
+    pub(crate) fn encode(self, message: &impl BorshSerialize) -> Bytes {
+        let mut bytes = self.0.to_vec();
+        append_canonical_bytes(&mut bytes, message);
+        bytes.into()
+    }
+
+    /// `None` for another kind of message, such as the response of a release that does not know this kind.
+    pub(crate) fn decode<T: BorshDeserialize>(self, message: &[u8]) -> Option<T> {
+        T::try_from_slice(message.strip_prefix(self.0)?).ok()
+    }
+}

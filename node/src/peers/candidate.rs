@@ -1,0 +1,79 @@
+//! Checks the history of a node before it is added to the membership.
+
+use std::time::Duration;
+
+use borsh::BorshDeserialize;
+use bytes::Bytes;
+use seams::Address;
+use sequencer::NodeId;
+use tokio::time::{sleep, timeout};
+
+use super::envelope::{Envelope, Fingerprint};
+use super::refusal::PeerRefusal;
+use super::{Exclusion, Peers};
+use crate::greeting::{Greeting, StartupStage};
+
+/// How long a node that was started a moment ago may take to answer.
+const ANSWER_WAIT: Duration = Duration::from_secs(2);
+const RETRY_PAUSE: Duration = Duration::from_millis(100);
+
+/// What a node that is about to join has on its disk.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum CandidateHistory {
+    /// Nothing, or data of this cluster from an earlier attempt to join.
+    Compatible,
+    /// Data of another cluster, such as a restored backup.
+    Different,
+    /// The node was started with the name of another ledger.
+    OtherLedger,
+    /// Data that it has not finished opening.
+    Opening,
+    /// The node does not answer at that address.
+    Unknown,
+}
+
+impl Peers {
+    pub(crate) async fn history_of(&self, node: NodeId, at: &Address) -> CandidateHistory {
+        let mut found = CandidateHistory::Unknown;
+        let asking = async {
+            loop {
+                found = self.ask_history(node, at).await.unwrap_or(found);
+                if !matches!(found, CandidateHistory::Opening | CandidateHistory::Unknown) {
+                    break;
+                }
+                sleep(RETRY_PAUSE).await;
+            }
+        };
+        drop(timeout(ANSWER_WAIT, asking).await);
+        found
+    }
+
+    async fn ask_history(&self, node: NodeId, at: &Address) -> Option<CandidateHistory> {
+        let probed = self.ask(node, at, self.seal(node, &[])).await;
+        if let Some(answer) = probed.and_then(|mut message| Envelope::open(&mut message)) {
+            return (answer.from == node).then(|| self.judge_history(&answer));
+        }
+        // a node whose replica does not run yet, and a release without envelopes, only greet
+        let greeting = Greeting::try_from_slice(&self.ask(node, at, Bytes::new()).await?).ok()?;
+        (greeting.node == node).then_some(match greeting.stage {
+            _ if greeting.cluster != self.0.dependencies.identity.cluster => CandidateHistory::OtherLedger,
+            StartupStage::Fresh | StartupStage::Uninitialized => CandidateHistory::Compatible,
+            StartupStage::Opening => CandidateHistory::Opening,
+            StartupStage::Founded | StartupStage::Member { .. } => CandidateHistory::Different,
+        })
+    }
+
+    fn judge_history(&self, answer: &Envelope) -> CandidateHistory {
+        if answer.cluster != self.0.dependencies.identity.cluster {
+            return CandidateHistory::OtherLedger;
+        }
+        // a restored node knows this node's key too, but as that of a former member
+        let knows_this_member = answer.to_key == Some(Fingerprint::from(&self.key()))
+            && answer.refusal != Some(PeerRefusal::Excluded(Exclusion::Removed));
+        let is_compatible = match answer.incarnation {
+            Some(_) => answer.incarnation == self.incarnation(),
+            None => answer.is_newcomer || knows_this_member,
+        };
+        if is_compatible { CandidateHistory::Compatible } else { CandidateHistory::Different }
+    }
+}

@@ -1,0 +1,83 @@
+//! Verifies a peer's claim that this node was removed. One claim only causes a warning.
+//!
+//! The node stops if a majority of the other voters in its own membership each cite a newer committed membership without it. Under
+//! governors, they also have to show the signed changes that removed it.
+
+use std::time::Duration;
+
+use borsh::{BorshDeserialize, BorshSerialize};
+use bytes::Bytes;
+use futures::future::join_all;
+use ledger::governance::SignedChange;
+use sequencer::NodeId;
+use state::{LedgerState, SIGNED_CHANGES_MAX};
+use tokio::time::sleep;
+
+use super::envelope::Envelope;
+use super::refusal::PeerRefusal;
+use super::{Exclusion, Peers, PeersState, follow_signed_changes};
+use crate::marked::Mark;
+
+/// The request holds the number of the first signed change that the sender lacks.
+const MARK: Mark = Mark(b"\xffremoved?\x01");
+/// Shortest time between two inquiries.
+const INQUIRY_PAUSE: Duration = Duration::from_millis(250);
+
+/// The only message that a member sends along with a refusal.
+#[derive(Debug, BorshSerialize, BorshDeserialize)]
+struct RemovalEvidence {
+    /// The log index of the membership that the member has applied.
+    membership_index: Option<u64>,
+    changes: Vec<SignedChange>,
+}
+
+pub(crate) fn is_removal_inquiry(body: &[u8]) -> bool {
+    MARK.begins(body)
+}
+
+impl Peers {
+    /// Answers an inquiry. It reads the tables, so it blocks.
+    pub(crate) fn removal_evidence(&self, state: &LedgerState, body: &[u8]) -> Bytes {
+        let changes = MARK.decode(body).and_then(|first| state.signed_changes(first, SIGNED_CHANGES_MAX).ok());
+        let membership_index = self.applied().membership_index;
+        MARK.encode(&RemovalEvidence { membership_index, changes: changes.unwrap_or_default() })
+    }
+
+    /// Asks the other voters in the background, unless an inquiry is running.
+    pub(super) fn inquire_about_removal(&self, state: &mut PeersState) {
+        if std::mem::replace(&mut state.is_inquiring, true) {
+            return;
+        }
+        let peers = self.clone();
+        drop(self.0.tasks.spawn(async move {
+            let voters = peers.other_voters();
+            let answers = join_all(voters.iter().map(|voter| peers.confirms_removal(*voter))).await;
+            if answers.into_iter().flatten().count() * 2 > voters.len() {
+                peers.exclude_self(&mut peers.state(), Exclusion::Removed);
+            }
+            sleep(INQUIRY_PAUSE).await;
+            peers.state().is_inquiring = false;
+        }));
+    }
+
+    async fn confirms_removal(&self, voter: NodeId) -> Option<()> {
+        let (applied, at) = (self.applied(), self.address_of(voter)?);
+        let mut signed = applied.governance.clone();
+        loop {
+            let mut message = self.ask(voter, &at, self.seal(voter, &MARK.encode(&(signed.changes + 1)))).await?;
+            let answer = Envelope::open(&mut message)?;
+            self.admit_answer(voter, &at, &answer).ok()?;
+            let evidence: RemovalEvidence = MARK.decode(&message)?;
+            let is_credible = answer.refusal == Some(PeerRefusal::Excluded(Exclusion::Removed))
+                && evidence.membership_index > applied.membership_index
+                && self.is_witness(&self.state(), &answer);
+            is_credible.then_some(())?;
+            let known = signed.changes;
+            signed = follow_signed_changes(signed, &evidence.changes);
+            if !signed.settings.has_governors() || !signed.settings.voters.contains_key(&self.id()) {
+                return Some(());
+            }
+            (signed.changes > known).then_some(())?;
+        }
+    }
+}

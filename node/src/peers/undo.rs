@@ -1,0 +1,40 @@
+//! Undoes a removal that a stopped node has recorded by mistake. Peers still refuse a node that they have really removed.
+
+use std::path::Path;
+
+use anyhow::{Context, bail};
+use ledger::check::LedgerIdentity;
+use ledger::{ClusterId, Limits};
+use sequencer::NodeId;
+use state::LedgerState;
+use storage::{KvVolume, LogOptions, SegmentLog};
+
+use super::record::NodeRecord;
+use super::{AppliedCluster, Exclusion};
+use crate::data_dir::{LOG, data_owner, volume};
+
+/// Clears the removal that is recorded in a data directory. Returns the node id, and whether there was a removal to clear.
+///
+/// # Errors
+/// If the node is running, its own ledger confirms the removal, or its disk was excluded as a copy: the other copy may have voted.
+pub fn undo_removal(data_dir: &Path) -> anyhow::Result<(NodeId, bool)> {
+    let (cluster, node) = data_owner(data_dir)?;
+    let volume = volume(data_dir, &cluster, node);
+    let log = SegmentLog::open(&data_dir.join(LOG), &volume.identity, LogOptions::default())?;
+    let identity = LedgerIdentity { cluster: ClusterId::of_name(&cluster), group: 0 };
+    let state = LedgerState::open(volume.open()?, identity, Limits::V1)?;
+    if AppliedCluster::of(&state).context("the members in the ledger cannot be read")?.has_removed(node) {
+        bail!(
+            "the ledger of node {node} confirms that it was removed, so that cannot be undone. Add a node with an empty data \
+             directory and a new node id (`seriatim admin join`)"
+        );
+    }
+    let mut record = NodeRecord::read(&log)?;
+    match record.excluded.take() {
+        None => Ok((node, false)),
+        Some(Exclusion::Removed) => Ok(futures::executor::block_on(record.write(&log)).map(|()| (node, true))?),
+        Some(copy @ (Exclusion::StaleDisk(_) | Exclusion::SecondCopy)) => {
+            bail!("only a removal can be undone, but {}", copy.advice(node))
+        }
+    }
+}

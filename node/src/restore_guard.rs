@@ -1,0 +1,202 @@
+//! Keeps several restores of one ledger from accepting writes side by side, which would let the same funds be spent in each.
+//!
+//! While a restored node is the only voter, it asks the addresses in `--members` which cluster they belong to. Empty nodes, nodes of
+//! the old cluster and addresses that do not answer are no obstacle. A conflict lasts until that address answers differently or this
+//! node restarts, because a node that has fallen silent may still serve its clients.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::{Arc, PoisonError, RwLock};
+use std::time::Duration;
+
+use borsh::{BorshDeserialize, BorshSerialize};
+use bytes::Bytes;
+use flaws::{Flaw, is_planted};
+use futures::future::join_all;
+use ledger::Party;
+use seams::{Address, Method, Transport};
+use sequencer::NodeId;
+use state::Incarnation;
+use tokio::time::{Instant, sleep};
+
+use crate::greeting::{GREETING_TIMEOUT, Greeting, StartupStage};
+use crate::marked::Mark;
+use crate::peers::Peers;
+
+/// The whole request, and the prefix of the response. It has no envelope, which another cluster would refuse.
+pub(crate) const LINEAGE: Mark = Mark(b"\xfflineage?\x01");
+const ROUND_PAUSE: Duration = Duration::from_millis(500);
+/// How long the first check waits for members that are opening their disks.
+const OPENING_WAIT: Duration = Duration::from_secs(5);
+
+/// The nodes of a cluster, and of the clusters that it was restored from.
+#[derive(Debug, Clone, BorshSerialize, BorshDeserialize)]
+struct Lineage {
+    node: (NodeId, Party),
+    incarnation: Option<Incarnation>,
+    voters: BTreeSet<NodeId>,
+    learners: BTreeSet<NodeId>,
+    /// The registered nodes that have taken part since the last restore. Before protocol 6, only the current members are known.
+    current: BTreeSet<(NodeId, Party)>,
+    /// All other registered nodes.
+    predecessors: BTreeSet<(NodeId, Party)>,
+}
+
+impl Lineage {
+    fn of(peers: &Peers) -> Self {
+        let applied = peers.applied();
+        let has_taken_part = |node| applied.members.address(node).is_some() || applied.disk_of(node).is_some();
+        let (current, predecessors) = applied.keys.clone().into_iter().partition(|(node, _)| has_taken_part(*node));
+        Self {
+            node: (peers.id(), peers.key()),
+            incarnation: peers.incarnation(),
+            voters: applied.members.voters.keys().copied().collect(),
+            learners: applied.members.learners.keys().copied().collect(),
+            current,
+            predecessors,
+        }
+    }
+
+    fn is_sole_restored_voter(&self) -> bool {
+        !self.predecessors.is_empty() && self.voters.iter().eq([&self.node.0])
+    }
+
+    /// Whether the other node continues the same old cluster as this one, but separately.
+    fn competes_with(&self, other: &Self) -> bool {
+        let is_same_cluster = match self.incarnation.zip(other.incarnation) {
+            Some((own, other)) => own == other,
+            None => {
+                self.node == other.node
+                    || (self.learners.contains(&other.node.0) && other.voters.contains(&self.node.0))
+            }
+        };
+        let is_old_cluster = !other.current.is_disjoint(&self.predecessors);
+        !is_same_cluster && !is_old_cluster && !other.predecessors.is_disjoint(&self.predecessors)
+    }
+}
+
+/// Answers a request for this node's lineage.
+pub(crate) fn answer(peers: &Peers) -> Bytes {
+    LINEAGE.encode(&Lineage::of(peers))
+}
+
+/// Why a restored node accepts no writes.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum RestoreObstacle {
+    /// The first check has not finished.
+    #[error("this restored node is checking that none of its --members was restored too")]
+    Checking,
+    /// A listed member belongs to another restore.
+    #[error(
+        "node {own} accepts no writes, because node {other} at {at} belongs to another restore of this ledger, and the same funds \
+         could be spent on both. Restore on one machine only, and keep the node that has accepted writes, if any has. Stop the \
+         other nodes, start them with empty data directories, and add them with `seriatim admin join`. If they stay stopped, \
+         restart the node that you keep"
+    )]
+    Conflict {
+        /// This node.
+        own: NodeId,
+        /// The node of the other restore.
+        other: NodeId,
+        /// Its address in `--members`.
+        at: Address,
+    },
+}
+
+/// The result of the checks. Clones share it.
+#[derive(Debug, Clone, Default)]
+pub struct RestoreGuard(Arc<RwLock<Option<RestoreObstacle>>>);
+
+impl RestoreGuard {
+    /// Its task joins the caller's task group. `transport` carries messages without an envelope.
+    pub(crate) fn start(peers: &Peers, listed: &BTreeMap<NodeId, Address>, transport: Arc<dyn Transport>) -> Self {
+        let guard = Self::default();
+        let others: Vec<_> = listed.iter().filter(|(node, _)| **node != peers.id()).map(|(_, at)| at.clone()).collect();
+        if Lineage::of(peers).is_sole_restored_voter()
+            && !others.is_empty()
+            && !is_planted(Flaw::ParallelRestoreUnchecked)
+        {
+            guard.set(Some(RestoreObstacle::Checking));
+            drop(seams::tasks::spawn(guard.clone().check(peers.clone(), others, transport)));
+        }
+        guard
+    }
+
+    /// Why the node must not accept writes now.
+    #[must_use]
+    pub fn obstacle(&self) -> Option<RestoreObstacle> {
+        self.0.read().unwrap_or_else(PoisonError::into_inner).clone()
+    }
+
+    fn set(&self, obstacle: Option<RestoreObstacle>) {
+        *self.0.write().unwrap_or_else(PoisonError::into_inner) = obstacle;
+    }
+
+    /// Returns once a second voter has joined.
+    async fn check(self, peers: Peers, others: Vec<Address>, transport: Arc<dyn Transport>) {
+        let (mut conflicts, began) = (BTreeMap::new(), Instant::now());
+        while Lineage::of(&peers).is_sole_restored_voter() {
+            let ask = |at| transport.call(at, Method::Status, Bytes::from_static(LINEAGE.0), GREETING_TIMEOUT);
+            let answers = join_all(others.iter().map(ask)).await;
+            let (own, mut is_opening) = (Lineage::of(&peers), false);
+            for (at, answer) in others.iter().zip(answers).filter_map(|(at, answer)| Some((at, answer.ok()?))) {
+                // a node whose replica does not run yet answers with its greeting
+                if Greeting::try_from_slice(&answer).is_ok_and(|greeting| greeting.stage == StartupStage::Opening) {
+                    is_opening = true;
+                } else if let Some(other) = LINEAGE.decode::<Lineage>(&answer).filter(|other| own.competes_with(other))
+                {
+                    conflicts.insert(at.clone(), other.node.0);
+                } else {
+                    conflicts.remove(at);
+                }
+            }
+            let conflict = conflicts.first_key_value();
+            let conflict =
+                conflict.map(|(at, &other)| RestoreObstacle::Conflict { own: peers.id(), other, at: at.clone() });
+            self.set(conflict.or((is_opening && began.elapsed() < OPENING_WAIT).then_some(RestoreObstacle::Checking)));
+            sleep(ROUND_PAUSE).await;
+        }
+        self.set(None);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use ledger::signature::SigningKey;
+
+    use super::*;
+
+    fn lineage(node: u8, current: &[u8], predecessors: &[u8]) -> Lineage {
+        let named = |node: &u8| (NodeId::from(*node), SigningKey::from_seed([*node; 32]).party());
+        Lineage {
+            node: named(&node),
+            incarnation: None,
+            voters: current.iter().copied().map(NodeId::from).collect(),
+            learners: BTreeSet::new(),
+            current: current.iter().map(named).collect(),
+            predecessors: predecessors.iter().map(named).collect(),
+        }
+    }
+
+    #[test]
+    fn only_another_restore_of_the_same_ledger_is_a_conflict() {
+        // nodes 4 and 5 were a restore of nodes 1 to 3, and node 7 is a restore of them
+        let own = Lineage { learners: [8].into(), ..lineage(7, &[7], &[1, 2, 3, 4, 5]) };
+        let table = [
+            ("itself, at the address of an old member", own.clone(), false),
+            ("its learner", lineage(8, &[7], &[1, 2, 3, 4, 5]), false),
+            ("an empty node", lineage(9, &[], &[]), false),
+            ("an old member", lineage(4, &[4, 5], &[1, 2, 3]), false),
+            ("a node that joined the old cluster after the backup", lineage(6, &[4, 5, 6], &[1, 2, 3]), false),
+            ("a member of the first cluster", lineage(1, &[1, 2, 3], &[]), false),
+            ("a restore of an unrelated ledger", lineage(21, &[21], &[20]), false),
+            ("a restore of the same backup", lineage(9, &[9], &[1, 2, 3, 4, 5]), true),
+            ("the same, added as a learner", lineage(8, &[8], &[1, 2, 3, 4, 5]), true),
+            ("a node that joined such a restore", lineage(10, &[9, 10], &[1, 2, 3, 4, 5]), true),
+            ("a restore of an earlier backup", lineage(9, &[9], &[1, 2, 3]), true),
+            ("a restore of a later backup", lineage(9, &[9], &[1, 2, 3, 4, 5, 6]), true),
+        ];
+        for (name, other, competes) in table {
+            assert_eq!(own.competes_with(&other), competes, "{name}");
+        }
+    }
+}

@@ -1,0 +1,56 @@
+//! Installs a fetched state in a running replica, in place of a deferred offer.
+
+use std::sync::Arc;
+
+use sequencer::StateOffer;
+use tokio::time::{Instant, sleep};
+
+use super::fetch::{PAUSE_MAX, PAUSE_MIN, REPORT_INTERVAL};
+use super::{FetchFault, FetchGoal, FetchProgress, Vouching, VouchingDependencies, lock};
+
+impl Vouching {
+    /// Never returns.
+    pub(super) async fn fetch_when_offered(self: Arc<Self>) {
+        let mut offers = self.deferred.subscribe();
+        while offers.changed().await.is_ok() {
+            let (mut pause, mut report_due) = (PAUSE_MIN, Instant::now() + PAUSE_MAX);
+            let mut progress = FetchProgress::default();
+            while let Some(offer) = self.needed_offer() {
+                let Err(obstacle) = self.attempt(&offer, &mut progress).await else { break };
+                if Instant::now() >= report_due {
+                    report_due = Instant::now() + REPORT_INTERVAL;
+                    tracing::warn!("this node waits for a state that it can trust: {obstacle}");
+                }
+                *lock(&self.dependencies.fetcher.activity) = Some(obstacle);
+                sleep(pause).await;
+                pause = PAUSE_MAX.min(pause * 2);
+            }
+            *lock(&self.dependencies.fetcher.activity) = None;
+        }
+    }
+
+    /// The error says what is in the way, and what to do.
+    async fn attempt(&self, offer: &StateOffer, progress: &mut FetchProgress) -> Result<(), String> {
+        let VouchingDependencies { fetcher, state, sequencer, .. } = &self.dependencies;
+        let goal = FetchGoal {
+            supplier: offer.leader(),
+            is_leader: true,
+            index_min: offer.index,
+            members: offer.members.clone(),
+            is_repair: false,
+        };
+        let located = fetcher.locate_vouched(&goal, progress).await?;
+        let (position, import) = fetcher.download(&located, state).await.map_err(|fault| match fault {
+            FetchFault::Unavailable(obstacle) => obstacle,
+            FetchFault::Disk(fault) => {
+                self.fatal.send_replace(Some(fault.to_string()));
+                fault.to_string()
+            }
+        })?;
+        let (offer, index) = (self.needed_offer().unwrap_or_else(|| offer.clone()), position.last.index);
+        let installed = sequencer.install(&offer, &position, Box::new(import)).await;
+        installed.map_err(|why| format!("the state of log entry {index} is not installed: {why}"))?;
+        tracing::info!(index, vouchers = ?located.sources(), "installed a state that was vouched for");
+        Ok(())
+    }
+}

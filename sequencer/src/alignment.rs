@@ -1,0 +1,33 @@
+//! Prepares a log for a state that was replaced while Raft was not running.
+//!
+//! At startup, openraft assumes that the log agrees with the state machine. A state from another replica can be ahead of this log, or
+//! contradict its uncommitted tail. [`align_log`] then does what Raft does when it installs a snapshot.
+
+use flaws::{Flaw, is_planted};
+use storage::{LogBatch, LogEngine, MetaKey};
+
+use crate::config::{LogId, Vote};
+use crate::{EntryId, LogExtent, StartFault, encoding, log_store};
+
+/// Makes a log that is not in use continue after the committed entry `last`. A log that holds or has purged that entry is not
+/// changed, because this node may have acknowledged later entries. The vote never decreases. Safe to repeat.
+///
+/// # Errors
+/// If the log cannot be read or written.
+pub async fn align_log(log: &dyn LogEngine, last: EntryId) -> Result<(), StartFault> {
+    let (extent, id) = (LogExtent::read(log)?, LogId::from(last));
+    let agrees = last.index < extent.begin
+        || (last.index < extent.end && log_store::record(log, last.index)?.0.entry.log_id == id);
+    if (agrees && !is_planted(Flaw::RepairDropsLogTail)) || is_planted(Flaw::RepairKeepsConflictingLog) {
+        return Ok(());
+    }
+    let mut batch = LogBatch::new()
+        .truncate_from(last.index.saturating_add(1))
+        .purge_through(last.index)
+        .put_meta(MetaKey::Purged, encoding::encode(&id))
+        .put_meta(MetaKey::Committed, encoding::encode(&id));
+    if extent.vote < (last.term, last.node) || is_planted(Flaw::RepairLowersVote) {
+        batch = batch.put_meta(MetaKey::Vote, encoding::encode(&Vote { leader_id: id.leader_id, committed: true }));
+    }
+    log.append(batch).await.map_err(StartFault::Log)
+}
