@@ -100,7 +100,7 @@ def check_addresses(settings, validator):
 
 
 def check_desk(template, settings, monitors):
-    """The desk listens where it is called, accepts the modes of its secrets, and is not scraped."""
+    """The desk listens where it is called, accepts the modes of its secrets, and is scraped."""
     pod = template["spec"]
     container = pod["containers"][0]
     listening = {variable["name"]: variable.get("value") for variable in container["env"]}["SERIATIM_HTTP_LISTEN"]
@@ -108,7 +108,8 @@ def check_desk(template, settings, monitors):
     require(listening == f"{host}:{container['ports'][0]['containerPort']}", f"the desk listens on {listening}")
     modes = [it["secret"].get("defaultMode", 0o644) for it in pod["volumes"] if "secret" in it]
     require(not any(mode & 0o007 for mode in modes), "others have access to a secret of the desk")
-    require(not any(matches(it["spec"]["selector"], template["metadata"]["labels"]) for it in monitors), "the desk is scraped")
+    scraped = any(matches(it["spec"]["selector"], template["metadata"]["labels"]) for it in monitors)
+    require(scraped or not monitors, "the desk is not scraped")
 
 
 def check_changes(overlay, jobs):
@@ -157,7 +158,7 @@ def check_connections(policies, templates):
         require(admitted and out, f"the policies keep clients from port {port} of {called}")
         strangers = [(client, {}), ({}, namespace), ({}, None)]
         if called == "desk":
-            strangers += [({}, in_namespace("observability")), *((it, None) for it in labels.values())]
+            strangers += [(it, None) for it in labels.values()]
         kept_out = not any(allowed(policies, "ingress", labels[called], *it, port) for it in strangers)
         require(kept_out, f"pods that are no clients reach port {port} of {called}")
 

@@ -8,7 +8,7 @@ use std::net::IpAddr;
 use std::os::unix::fs::{FileExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::sync::{Mutex, PoisonError};
-use std::time::SystemTime;
+use std::time::{Duration, Instant, SystemTime};
 
 use desk_engine::{DeskFault, Instruction, disk_failed};
 use ledger::TransactionId;
@@ -25,6 +25,8 @@ const PATH_BYTES_MAX: usize = 1_024;
 const STRANGERS_PATH_BYTES_MAX: usize = 128;
 /// The same of a method.
 const METHOD_BYTES_MAX: usize = 16;
+/// How long a failed write fails readiness. It has to expire, because a desk that is not ready gets no requests to log.
+const FAILURE_MEMORY: Duration = Duration::from_secs(10);
 
 #[derive(Debug)]
 pub(crate) struct AccessLog {
@@ -32,6 +34,8 @@ pub(crate) struct AccessLog {
     /// The date and its file; `None` after a failure.
     today: Mutex<Option<(String, File)>>,
     strangers: Mutex<Strangers>,
+    /// Set if the latest write failed.
+    failed_at: Mutex<Option<Instant>>,
 }
 
 /// The request that a line belongs to.
@@ -80,11 +84,17 @@ struct AccessLine<'a> {
 impl AccessLog {
     pub(crate) fn open(folder: PathBuf) -> Result<Self, DeskFault> {
         fs::create_dir_all(&folder).map_err(|fault| DeskFault::file(&folder, fault))?;
-        Ok(Self { folder, today: Mutex::default(), strangers: Mutex::default() })
+        Ok(Self { folder, today: Mutex::default(), strangers: Mutex::default(), failed_at: Mutex::default() })
     }
 
     pub(crate) fn write(&self, requester: &Requester, entry: &AccessEntry<'_>) -> Result<(), Problem> {
-        self.append(requester, entry).map_err(|fault| disk_failed("access log", fault))
+        let written = self.append(requester, entry);
+        *self.failed_at.lock().unwrap_or_else(PoisonError::into_inner) = written.is_err().then(Instant::now);
+        written.map_err(|fault| disk_failed("access log", fault))
+    }
+
+    pub(crate) fn has_failed_recently(&self) -> bool {
+        self.failed_at.lock().unwrap_or_else(PoisonError::into_inner).is_some_and(|at| at.elapsed() < FAILURE_MEMORY)
     }
 
     /// Writes that a request was answered. Of those without a valid token, all but the first are only counted.

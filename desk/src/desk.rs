@@ -11,10 +11,11 @@ use proto::{Problem, ProblemKind};
 use rest::{HttpFailure, IdempotencyKeys};
 
 use crate::access_log::AccessLog;
+use crate::metrics::DeskCounters;
 use crate::node_watch::NodeWatch;
 use crate::races::Races;
 use crate::sessions::Sessions;
-use crate::tokens::Tokens;
+use crate::tokens::{TOKENS_FILE, Tokens};
 use crate::trust::TrustWatch;
 use crate::uploads::Uploads;
 
@@ -47,6 +48,7 @@ pub struct Desk {
     pub(crate) idempotency_keys: IdempotencyKeys,
     pub(crate) results: Arc<Results>,
     pub(crate) uploads: Uploads,
+    pub(crate) counters: Arc<DeskCounters>,
     pub(crate) races: Races,
     pub(crate) nodes: Arc<NodeWatch>,
     pub(crate) trust: OnceLock<TrustWatch>,
@@ -59,7 +61,7 @@ impl Desk {
     /// If a file cannot be used, another desk uses the folder, or a strategy cannot be chosen.
     pub fn open(client: Client, options: DeskOptions) -> Result<Arc<Self>, DeskFault> {
         let DeskOptions { data_dir, keys, address_book, token_file, strategies, new_journal } = options;
-        let (tokens, access_log) = (data_dir.join("tokens.json"), data_dir.join("access"));
+        let (tokens, access_log) = (data_dir.join(TOKENS_FILE), data_dir.join("access"));
         let (sessions, folder) = (data_dir.join("sessions.json"), data_dir.clone());
         let options =
             EngineOptions { disk: Arc::new(LocalDisk), data_dir, keys, address_book, strategies, new_journal };
@@ -76,6 +78,7 @@ impl Desk {
             idempotency_keys: IdempotencyKeys::default(),
             results: Results::open(&engine, &LocalDisk, &folder, new_journal)?,
             uploads: Uploads::default(),
+            counters: Arc::default(),
             races: Races::new(&engine),
             nodes: NodeWatch::new(engine.client()),
             trust: OnceLock::new(),

@@ -7,6 +7,8 @@ use ledger::{Leg, Party, TransactionId};
 use proto::Problem;
 
 use crate::access_log::{AccessEntry, AccessLog, Requester};
+use crate::desk::Desk;
+use crate::metrics::DeskCounters;
 use crate::tokens::{AccessToken, TokenRight, Tokens};
 
 /// An authenticated request.
@@ -16,24 +18,20 @@ pub(crate) struct Principal {
     requester: Requester,
     tokens: Arc<Tokens>,
     access_log: Arc<AccessLog>,
+    counters: Arc<DeskCounters>,
     /// Where its failed instructions are noted. `None` for those of a file, whose lines are noted instead.
     results: Option<Arc<Results>>,
 }
 
 impl Principal {
-    pub(crate) fn new(
-        token: Arc<AccessToken>,
-        requester: Requester,
-        tokens: &Arc<Tokens>,
-        access_log: &Arc<AccessLog>,
-        results: &Arc<Results>,
-    ) -> Self {
+    pub(crate) fn new(token: Arc<AccessToken>, requester: Requester, desk: &Desk) -> Self {
         Self {
             token,
             requester,
-            tokens: Arc::clone(tokens),
-            access_log: Arc::clone(access_log),
-            results: Some(Arc::clone(results)),
+            tokens: Arc::clone(&desk.tokens),
+            access_log: Arc::clone(&desk.access_log),
+            counters: Arc::clone(&desk.counters),
+            results: Some(Arc::clone(&desk.results)),
         }
     }
 
@@ -91,6 +89,7 @@ impl Caller for Principal {
     }
 
     fn record_end(&self, index: usize, instruction: &Instruction, result: Result<TransactionId, &EngineError>) {
+        self.counters.record_instruction(&result);
         // the outcome stands, and the failure is logged
         drop(self.log(&AccessEntry::result(index, instruction, result.map_err(EngineError::code))));
         if let (Err(error), Some(results)) = (result, &self.results) {

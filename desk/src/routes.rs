@@ -1,30 +1,24 @@
-//! Joins the API, the page and the health checks.
+//! Joins the API, the page, the probes and the metrics.
 
 use std::sync::Arc;
 
 use axum::Router;
-use axum::extract::State;
-use axum::http::StatusCode;
-use axum::routing::get;
+use service::health::{HealthMonitor, ProcessHealth};
+use service::http::with_probes_and_metrics;
 
 use crate::desk::Desk;
+use crate::metrics::DeskMetrics;
 
 impl Desk {
-    /// All routes. Only health, the OpenAPI document with its page, and the catalogue of errors need no token.
+    /// All routes. Only health, metrics, the OpenAPI document with its page, and the catalogue of errors need no token.
     pub fn router(self: &Arc<Self>) -> Router {
-        crate::http::router(self)
-            .merge(crate::page::router(self))
-            .route("/health/live", get(async || "live"))
-            .route("/health/startup", get(async || "live"))
-            .route("/health/ready", get(ready))
-            .fallback(rest::no_such_path)
-            .method_not_allowed_fallback(rest::no_such_method)
-            .with_state(Arc::clone(self))
+        self.router_with_health(self.health_monitor(ProcessHealth::default()))
     }
-}
 
-async fn ready(State(desk): State<Arc<Desk>>) -> (StatusCode, String) {
-    desk.engine
-        .why_not_ready()
-        .map_or_else(|| (StatusCode::OK, "ready".to_owned()), |why| (StatusCode::SERVICE_UNAVAILABLE, why))
+    /// As [`Self::router`], for a process that also monitors its certificate and its disk.
+    pub fn router_with_health(self: &Arc<Self>, health: HealthMonitor) -> Router {
+        let routes = crate::http::router(self).merge(crate::page::router(self)).with_state(Arc::clone(self));
+        let desk = Arc::clone(self);
+        with_probes_and_metrics(routes, "desk", health, move || DeskMetrics(Arc::clone(&desk)))
+    }
 }

@@ -14,6 +14,7 @@ use proto::{Problem, ProblemKind};
 use rest::HttpFailure;
 use seams::{Entropy, OsEntropy};
 use serde::{Deserialize, Serialize};
+use service::lost_state::Inventory;
 use tokio::sync::watch;
 use utoipa::ToSchema;
 
@@ -103,6 +104,9 @@ struct StoredToken {
     limits: Option<BTreeMap<String, i128>>,
 }
 
+/// The file in the data directory with all tokens except the administrator's.
+pub(crate) const TOKENS_FILE: &str = "tokens.json";
+
 /// By the hashes of their secrets.
 type TokenTable = BTreeMap<String, Arc<AccessToken>>;
 
@@ -179,6 +183,8 @@ impl Tokens {
         change(&mut table)?;
         write(&file, &table).map_err(|fault| disk_failed("file of tokens", fault))?;
         self.table.send_replace(table);
+        let (inventory, entry) = Inventory::beside(&file);
+        crate::inventory::record(&inventory, &entry);
         Ok(())
     }
 }

@@ -35,3 +35,11 @@ scrape_configs:
     relabel_configs:
       - {target_label: component, replacement: prover}
       - {target_label: cluster, replacement: local}
+  - job_name: seriatim-desks
+    scheme: https
+    tls_config: {ca_file: /tls/ca.crt, server_name: localhost}
+    dns_sd_configs:
+      - {names: [desk], type: A, port: 7800, refresh_interval: 10s}
+    relabel_configs:
+      - {target_label: component, replacement: desk}
+      - {target_label: cluster, replacement: local}

@@ -1,5 +1,5 @@
 # Generated from the Helm chart by deploy/kubernetes/generate.py.
-# For the Prometheus operator. Nodes, validators and provers serve /metrics on their port `http`.
+# For the Prometheus operator. Nodes, validators, provers and desks serve /metrics on their port `http`.
 apiVersion: monitoring.coreos.com/v1
 kind: PodMonitor
 metadata:
@@ -9,7 +9,7 @@ metadata:
 spec:
   selector:
     matchExpressions:
-      - {key: app.kubernetes.io/component, operator: In, values: [validator, prover]}
+      - {key: app.kubernetes.io/component, operator: In, values: [validator, prover, desk]}
   podMetricsEndpoints:
     - port: http
       interval: 15s

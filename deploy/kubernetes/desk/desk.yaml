@@ -1,5 +1,5 @@
 # Generated from the Helm chart by deploy/kubernetes/generate.py.
-# Only clients reach the desk. It has no metrics.
+# Only clients and Prometheus reach the desk.
 apiVersion: networking.k8s.io/v1
 kind: NetworkPolicy
 metadata:
@@ -18,6 +18,8 @@ spec:
             matchLabels: {seriatim-client: "true"}
           podSelector:
             matchLabels: {seriatim-client: "true"}
+        - namespaceSelector:
+            matchLabels: {kubernetes.io/metadata.name: observability}
       ports: [{port: 7800, protocol: TCP}]
 ---
 apiVersion: v1

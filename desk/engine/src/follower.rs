@@ -6,7 +6,7 @@ mod resume;
 
 use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use client::{BatchEvents, Client, Consistency, Key, LedgerMismatch};
@@ -86,6 +86,8 @@ pub struct Follower {
     /// The parties whose gaps the journal has noted.
     recorded: watch::Sender<BTreeSet<Party>>,
     outage: Mutex<Option<String>>,
+    /// When it last received a batch, or found that there is no new one.
+    heard_at: Mutex<Option<Instant>>,
     /// Wakes those who wait for terms to be proposed.
     awaited: Keyed<Notify>,
     /// A party that is known to nobody. A stream of its events reports only progress, also on a private ledger.
@@ -117,6 +119,7 @@ impl Follower {
             is_vouched_for: AtomicBool::new(false),
             recorded: watch::Sender::default(),
             outage: Mutex::default(),
+            heard_at: Mutex::default(),
             awaited: Keyed::default(),
         })
     }
@@ -222,6 +225,15 @@ impl Follower {
         self.awaited.of(*terms.as_bytes())
     }
 
+    /// The time since it last received a batch or confirmed that the journal is current; zero before its first contact.
+    pub fn silence(&self) -> Duration {
+        self.heard_at().map(|at| at.elapsed()).unwrap_or_default()
+    }
+
+    fn heard_at(&self) -> MutexGuard<'_, Option<Instant>> {
+        self.heard_at.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
     /// Why it does not follow the ledger at the moment.
     pub(crate) fn outage(&self) -> Option<String> {
         self.outage.lock().unwrap_or_else(PoisonError::into_inner).clone()
@@ -261,6 +273,7 @@ impl Follower {
         self.reached.send_replace(next_batch - 1);
         self.is_own_ledger.send_replace(true);
         self.set_outage(None);
+        self.heard_at().get_or_insert_with(Instant::now);
         let (mut written_at, mut is_behind) = (Instant::now(), false);
         loop {
             // the ledger has got its first incarnation, which the journal has to note
@@ -279,6 +292,9 @@ impl Follower {
                 }
                 self.journal.checkpoint().await.map_err(journal_failed)?;
                 is_behind = self.client.position(Consistency::Linearizable).await?.batch > self.reached();
+                if !is_behind {
+                    *self.heard_at() = Some(Instant::now());
+                }
                 continue;
             };
             is_behind = false;
@@ -300,6 +316,7 @@ impl Follower {
             }
             followed.head = Some(head);
             self.reached.send_replace(head.batch);
+            *self.heard_at() = Some(Instant::now());
             // instructions have moved to the leader, which knows of a commit some milliseconds before the others
             if self.client.endpoint_in_use() != endpoint {
                 return Ok(());

@@ -113,3 +113,8 @@ pub use trades::{
 };
 pub use view::{Presenter, SettlementView};
 pub use warnings::Warnings;
+
+/// The database of queued instructions in a data directory.
+pub const INSTRUCTIONS_FILE: &str = kept::store::FILE;
+/// The database of failures and of the results of files in a data directory.
+pub const RESULTS_FILE: &str = results::FILE;

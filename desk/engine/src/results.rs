@@ -38,7 +38,7 @@ pub use recording::{FileOrigin, FilePart, RecordedFile};
 pub use terms::WrittenTerms;
 
 /// Its name in the data directory.
-const FILE: &str = "results.sqlite";
+pub(crate) const FILE: &str = "results.sqlite";
 /// The version of the tables and of the JSON in them.
 const FORMAT: i64 = 1;
 /// How long an entry is kept at most.

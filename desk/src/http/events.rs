@@ -10,7 +10,7 @@ use axum::response::sse::{Event, KeepAlive, Sse};
 use desk_engine::{EventCursor, ReadEvents, ReadRequest, ReaderPosition, SettlementView};
 use futures::{Stream, StreamExt, stream};
 use ledger::Party;
-use proto::Problem;
+use proto::{Problem, ProblemKind};
 use rest::{HttpFailure, ProblemDetails, QueryParameters, parsed};
 use serde::Deserialize;
 use tokio::time::timeout;
@@ -21,8 +21,8 @@ use super::guard::MaySee;
 use crate::desk::Desk;
 use crate::principal::Principal;
 
-/// How soon a stream without events ends when its token is revoked.
-const TOKEN_CHECK_INTERVAL: Duration = Duration::from_secs(2);
+/// How soon a stream without events ends when its token is revoked, or the desk has lost the ledger.
+const IDLE_CHECK_INTERVAL: Duration = Duration::from_secs(2);
 
 #[derive(Debug, Deserialize, IntoParams)]
 #[into_params(parameter_in = Query)]
@@ -45,7 +45,8 @@ pub(super) struct EventsQuery {
 ///
 /// Each event has the settlement as it was then, and its `position` as id. With `Last-Event-ID`, any desk with the same keys
 /// continues after that event. A position that is not of this history, as after a restore, is refused with 308. So is one before
-/// events that the desk lacks: at once, or by an event `problem` that ends the stream.
+/// events that the desk lacks: at once, or by an event `problem` that ends the stream. The stream also ends with a
+/// `problem` if the desk cannot follow the ledger.
 #[utoipa::path(get, path = "/v1/events", tag = "streams", params(EventsQuery, ("Last-Event-ID" = Option<String>, Header, nullable = false)),
     responses((status = 200, description = "Events `settlement`", content_type = "text/event-stream", body = SettlementView)))]
 pub(super) async fn watch_events(
@@ -85,10 +86,16 @@ async fn next_events(
     viewer: Option<Party>,
 ) -> Result<Vec<Event>, Problem> {
     let next = loop {
-        let next = timeout(TOKEN_CHECK_INTERVAL, cursor.next()).await;
+        let next = timeout(IDLE_CHECK_INTERVAL, cursor.next()).await;
         desk.tokens.still_valid(&by.token)?;
         if let Ok(next) = next {
             break next?;
+        }
+        if let Some(why) = desk.lost_contact() {
+            return Err(Problem::new(
+                ProblemKind::NoLeader,
+                format!("{why}. Resume the stream later, or at another desk"),
+            ));
         }
     };
     Ok(match next {

@@ -13,7 +13,7 @@ use bytes::Bytes;
 use proto::{Problem, ProblemKind};
 use rest::{ClientAddress, HttpFailure, json_body};
 use serde::de::DeserializeOwned;
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout};
 
 use super::DeskState;
 use crate::access_log::Requester;
@@ -41,10 +41,12 @@ pub(crate) async fn guard(State(desk): DeskState, request: Request, next: Next) 
     let requester = requester(&desk, &request, token.as_deref().ok());
     let (method, uri) = (request.method().clone(), request.uri().clone());
     let served = async {
-        let by = Principal::new(token?, requester.clone(), &desk.tokens, &desk.access_log, &desk.results);
+        let by = Principal::new(token?, requester.clone(), &desk);
         admit(&desk, by, request, next).await
     };
+    let started = Instant::now();
     let mut response = served.await.into_response();
+    desk.counters.record_request(response.status(), started.elapsed());
     // without a valid token, the query may be a secret in the wrong place
     let path = uri.path_and_query().filter(|_| requester.token.is_some()).map_or(uri.path(), |path| path.as_str());
     // the answer stands, and the failure is logged

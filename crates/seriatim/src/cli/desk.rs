@@ -18,6 +18,7 @@ use desk_engine::DeskLocations;
 use ledger::ClusterId;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
+use service::health::ProcessHealth;
 use service::http::HttpServer;
 use service::identity;
 use service::settings::{AddressList, ConfigFault, LogFormat, tls_files};
@@ -93,6 +94,9 @@ service::settings! {
         /// File with the administrator's token, created at the first start [default: <DATA_DIR>/admin.token]
         #[arg(long, env = "SERIATIM_TOKEN_FILE", value_name = "FILE")]
         token_file: PathBuf,
+        /// Lost state to start without, for one start: any of `keys`, `instructions` and `tokens` [default: refuse to start]
+        #[arg(long, env = "SERIATIM_ACCEPT_LOST", value_name = "STATE,…")]
+        accept_lost: String,
         /// The contention strategy of each party [default: shards:4:200]
         #[arg(long, env = "SERIATIM_STRATEGY", value_name = "STRATEGY")]
         strategy: String,
@@ -123,6 +127,7 @@ struct DeskConfig {
     http_listen: SocketAddr,
     tls: Option<Files>,
     log_format: LogFormat,
+    accept_lost: Option<String>,
     locations: DeskLocations,
     options: DeskOptions,
 }
@@ -150,6 +155,7 @@ impl TryFrom<DeskSettings> for DeskConfig {
         Ok(Self {
             cluster: settings.cluster,
             trust: settings.trust,
+            accept_lost: settings.accept_lost,
             endpoints: if given.is_empty() { LOCAL_NODES.map(str::to_owned).into() } else { given },
             http_listen: settings.http_listen.unwrap_or((Ipv4Addr::LOCALHOST, PORT).into()),
             tls: tls_files(settings.tls_ca, settings.tls_certificate, settings.tls_key)?,
@@ -208,7 +214,8 @@ impl DeskArgs {
             client = client.ledger(file.trust().cluster());
         }
         let (token_file, data_dir) = (config.options.token_file.clone(), config.options.data_dir.clone());
-        let desk = Desk::open(client.connect()?, DeskOptions { new_journal: self.new_journal, ..config.options })?;
+        let options = DeskOptions { new_journal: self.new_journal, ..config.options };
+        let desk = Desk::open_unless_state_is_lost(client.connect()?, options, config.accept_lost.as_deref())?;
         config.locations.note_in(&data_dir)?;
         if let Some(file) = trust {
             desk.trust(file);
@@ -216,7 +223,11 @@ impl DeskArgs {
         if self.same_ledger {
             desk.vouch_for_ledger();
         }
-        let server = HttpServer::serve(config.http_listen, desk.router(), tls.as_ref()).await?;
+        let process = ProcessHealth::new(tls.clone());
+        process.watch_directory(&data_dir, &["access", "outbox"])?;
+        let health = desk.health_monitor(process);
+        drop(tokio::spawn(health.clone().log_changes()));
+        let server = HttpServer::serve(config.http_listen, desk.router_with_health(health), tls.as_ref()).await?;
         let (http, scheme) = (server.address(), if tls.is_some() { "https" } else { "http" });
         let announced = async {
             desk.until_started().await;

@@ -109,7 +109,7 @@ spec:
         {{- include "seriatim.claim" .Values.desk.persistence | nindent 8 }}
 {{- if .Values.networkPolicy.enabled }}
 ---
-# Only clients reach the desk. It has no metrics.
+# Only clients and Prometheus reach the desk.
 apiVersion: networking.k8s.io/v1
 kind: NetworkPolicy
 metadata:
@@ -127,6 +127,8 @@ spec:
             matchLabels: {seriatim-client: "true"}
           podSelector:
             matchLabels: {seriatim-client: "true"}
+        - namespaceSelector:
+            matchLabels: {kubernetes.io/metadata.name: {{ .Values.monitoring.namespace }}}
       ports: [{port: 7800, protocol: TCP}]
 {{- end }}
 {{- end }}

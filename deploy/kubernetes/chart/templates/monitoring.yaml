@@ -18,7 +18,7 @@
       targetLabel: instance
 {{- end }}
 {{- if .Values.monitoring.enabled }}
-# For the Prometheus operator. Nodes, validators and provers serve /metrics on their port `http`.
+# For the Prometheus operator. Nodes, validators, provers and desks serve /metrics on their port `http`.
 apiVersion: monitoring.coreos.com/v1
 kind: PodMonitor
 metadata:
@@ -30,7 +30,7 @@ metadata:
 spec:
   selector:
     matchExpressions:
-      - {key: app.kubernetes.io/component, operator: In, values: [validator, prover]}
+      - {key: app.kubernetes.io/component, operator: In, values: [validator, prover, desk]}
   podMetricsEndpoints:
     {{- include "seriatim.scrape" . | nindent 4 }}
 ---

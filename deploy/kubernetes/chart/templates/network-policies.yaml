@@ -17,7 +17,7 @@ spec:
         - podSelector:
             matchLabels: {app.kubernetes.io/component: node}
       ports: [{port: 7400, protocol: TCP}, {port: 7480, protocol: TCP}]
-    # Clients in this namespace call the desk, whose own policy admits nobody else.
+    # Clients in this namespace call the desk, whose own policy admits no other pod of this namespace.
     - to:
         - podSelector:
             matchLabels: {app.kubernetes.io/component: desk}
@@ -88,7 +88,7 @@ spec:
             matchLabels: {app.kubernetes.io/component: node}
       ports: [{port: 7400, protocol: TCP}]
 ---
-# Prometheus scrapes every role that has metrics.
+# Prometheus scrapes these roles. The desk's own policy admits it too.
 apiVersion: networking.k8s.io/v1
 kind: NetworkPolicy
 metadata:

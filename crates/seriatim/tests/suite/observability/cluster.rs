@@ -21,7 +21,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 pub(crate) struct DevCluster {
     child: ChildProcess,
     pub(crate) addresses: Value,
-    backups: Option<(ChildProcess, TempDir)>,
+    companions: Vec<(ChildProcess, TempDir)>,
 }
 
 impl DevCluster {
@@ -29,20 +29,21 @@ impl DevCluster {
         let mut command = Command::new(env!("CARGO_BIN_EXE_seriatim"));
         command.args(["dev", "--json"]).args(arguments).envs([LONG_ELECTION_TIMEOUT]).envs(environment.iter().copied());
         let (child, line) = ChildProcess::announced(&mut command).unwrap();
-        Self { child, addresses: serde_json::from_str(&line).unwrap(), backups: None }
+        Self { child, addresses: serde_json::from_str(&line).unwrap(), companions: Vec::new() }
     }
 
-    /// Adds a process that takes backups. The list `backups` has its address.
-    pub(crate) fn with_backups(mut self) -> Self {
-        let (directory, address) = (TempDir::new().unwrap(), free_addresses(1)[0].to_string());
-        let mut command = Command::new(env!("CARGO_BIN_EXE_seriatim"));
-        command.args(["backups", "run", "--http-listen", &address, "--endpoint", &self.list("endpoints").join(",")]);
-        let mut child =
-            ChildProcess::logged(command.arg(directory.path().join("repository")), &directory.path().join("log"))
-                .unwrap();
-        wait_until_ready(&mut child, &address).unwrap();
-        self.backups = Some((child, directory));
-        self.addresses["backups"] = json!([address]);
+    /// Adds a process that takes backups, and a desk. The lists `backups` and `desks` have their addresses.
+    pub(crate) fn with_backups_and_desk(mut self) -> Self {
+        for (list, arguments) in [("backups", &["backups", "run", "repository"][..]), ("desks", &["desk"])] {
+            let (directory, address) = (TempDir::new().unwrap(), free_addresses(1)[0].to_string());
+            let mut command = Command::new(env!("CARGO_BIN_EXE_seriatim"));
+            command.args(arguments).args(["--http-listen", &address, "--endpoint", &self.list("endpoints").join(",")]);
+            let mut child =
+                ChildProcess::logged(command.current_dir(&directory), &directory.path().join("log")).unwrap();
+            wait_until_ready(&mut child, &address).unwrap();
+            self.companions.push((child, directory));
+            self.addresses[list] = json!([address]);
+        }
         self
     }
 

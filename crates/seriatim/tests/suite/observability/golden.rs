@@ -111,7 +111,7 @@ generated from a running cluster, by `SERIATIM_WRITE_DOCS=1 ./test list_of_metri
 Counters count since the process started. Histograms have the usual `_bucket`, `_sum` and `_count`. Every label has few
 values: `reason` and `code` those of [errors.md](errors.md), `stage` the six of [observability.md](observability.md), `table`
 the ledger's tables; `key`, `address` and `to` are the cluster's own validators, provers and nodes; `client` is `certificate` or
-`address`: how a client is known. Nothing is labelled with what clients send.
+`address`: how a client is known; `condition` and `effect` are those of [health.md](health.md#conditions). Nothing is labelled with what clients send.
 ";
 
 /// The page docs/metrics.md, generated from these families.

@@ -20,6 +20,7 @@ struct ClusterScrapes {
     validators: Vec<Scrape>,
     provers: Vec<Scrape>,
     backups: Vec<Scrape>,
+    desks: Vec<Scrape>,
 }
 
 impl ClusterScrapes {
@@ -29,6 +30,7 @@ impl ClusterScrapes {
             validators: scrape(&cluster.list("validator_http_endpoints")),
             provers: scrape(&cluster.list("provers")),
             backups: scrape(&cluster.list("backups")),
+            desks: scrape(&cluster.list("desks")),
         }
     }
 
@@ -69,8 +71,8 @@ impl ClusterScrapes {
 
 #[test]
 fn the_list_of_metrics_is_what_a_running_cluster_serves() {
-    let cluster =
-        DevCluster::start(&["--nodes", "3", "--validators", "2", "--provers", "1", "--pairs", "8"], &[]).with_backups();
+    let cluster = DevCluster::start(&["--nodes", "3", "--validators", "2", "--provers", "1", "--pairs", "8"], &[])
+        .with_backups_and_desk();
     let started = Instant::now();
     let seen = loop {
         let seen = ClusterScrapes::of(&cluster);
@@ -88,6 +90,7 @@ fn the_list_of_metrics_is_what_a_running_cluster_serves() {
         ("Validators", families(&seen.validators)),
         ("Provers", families(&seen.provers)),
         ("Backups", families(&seen.backups)),
+        ("Desks", families(&seen.desks)),
     ]);
     write_page("docs/metrics.md", &generated);
     let committed_text = committed_page();
@@ -105,7 +108,8 @@ fn the_list_of_metrics_is_what_a_running_cluster_serves() {
 
 /// Names end with a base unit, and the count of a histogram matches its buckets.
 fn assert_conventions(seen: &ClusterScrapes) {
-    for scrape in seen.nodes.iter().chain(&seen.validators).chain(&seen.provers).chain(&seen.backups) {
+    for scrape in seen.nodes.iter().chain(&seen.validators).chain(&seen.provers).chain(&seen.backups).chain(&seen.desks)
+    {
         for family in &scrape.families {
             let plain = family.name.trim_end_matches("_total");
             for unit in ["_ms", "_us", "_ns", "_millis", "_micros", "_percent", "_kb", "_mb", "_mib"] {

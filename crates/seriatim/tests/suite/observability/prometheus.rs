@@ -94,7 +94,7 @@ fn config_of(cluster: &DevCluster) -> Value {
         "rule_files": [root().join(ALERTS)],
         "scrape_configs":
             [job("node", "http_endpoints"), job("validator", "validator_http_endpoints"), job("prover", "provers"),
-             job("backup", "backups")],
+             job("backup", "backups"), job("desk", "desks")],
     })
 }
 
@@ -166,13 +166,15 @@ fn wait_until_empty<T: std::fmt::Debug>(mut left: impl FnMut() -> Vec<T>) {
 
 #[test]
 fn a_prometheus_evaluates_every_query_on_a_running_cluster() {
-    let cluster =
-        DevCluster::start(&["--nodes", "3", "--validators", "2", "--provers", "1", "--pairs", "8"], &[]).with_backups();
+    let cluster = DevCluster::start(&["--nodes", "3", "--validators", "2", "--provers", "1", "--pairs", "8"], &[])
+        .with_backups_and_desk();
     let prometheus = Prometheus::start(&cluster);
 
     let all = required_queries();
     let mut left: Vec<Query> = all.iter().filter(|query| !may_be_empty(query)).cloned().collect();
     wait_until_empty(|| {
+        // the desk's latency needs requests between two scrapes
+        ask(&cluster.list("desks")[0], "/v1/parties");
         left = missing(&prometheus, &left);
         left.clone()
     });

@@ -208,7 +208,7 @@ fn a_query_with_an_unknown_metric_or_label_is_detected() {
 #[test]
 fn dashboards_have_unique_ids_and_panels_that_do_not_overlap() {
     let names: Vec<String> = dashboards().into_iter().map(|(name, _)| name).collect();
-    assert_eq!(names, ["cluster.json", "contention.json", "proof.json", "settlement.json"]);
+    assert_eq!(names, ["cluster.json", "contention.json", "desk.json", "proof.json", "settlement.json"]);
     let documented = documented();
     let mut identifiers = BTreeSet::new();
     for (name, dashboard) in dashboards() {

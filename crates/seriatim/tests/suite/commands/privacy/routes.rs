@@ -293,7 +293,7 @@ fn the_table_has_every_method_and_route() {
         ("node/src", ["node"].as_slice()),
         ("desk/src", &["desk"]),
         ("crates/rest/src", &["node", "desk"]),
-        ("crates/service/src", &["node", "prover"]),
+        ("crates/service/src", &["node", "prover", "desk"]),
         ("crates/seriatim/src", &["prover"]),
     ];
     for (folder, servers) in folders {
@@ -304,6 +304,8 @@ fn the_table_has_every_method_and_route() {
             }
         }
     }
+    // a desk has all shared routes but this one
+    served.retain(|(server, route)| !(*server == "desk" && route.ends_with("/log-level")));
     let definitions = std::fs::read_to_string(root.join("crates/proto/proto/seriatim.proto")).unwrap();
     for service in definitions.split("\nservice ").skip(1) {
         let (name, methods) = service.split_once(' ').unwrap();

@@ -1,0 +1,38 @@
+//! The desk's health conditions (docs/health.md).
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use service::health::{HealthMonitor, ProcessHealth};
+
+use crate::desk::Desk;
+
+/// How long the desk may go without news from the ledger: longer than an election and a failover. An idle desk asks every second.
+const SILENCE_MAX: Duration = Duration::from_secs(12);
+
+impl Desk {
+    /// Adds the desk's conditions to those of its process.
+    pub fn health_monitor(self: &Arc<Self>, process: ProcessHealth) -> HealthMonitor {
+        let desk = Arc::clone(self);
+        HealthMonitor::new(process, move |report| {
+            let outage = desk.engine.why_not_ready();
+            let (starting, outage) = if desk.engine.has_started() { (None, outage) } else { (outage, None) };
+            report.not_ready("starting", starting);
+            report.not_ready("ledger_unreachable", outage.or_else(|| desk.lost_contact()));
+            let unwritable =
+                "the access log cannot be written, so instructions are refused. The desk's log has the error";
+            report.not_ready("access_log_failed", desk.access_log.has_failed_recently().then(|| unwritable.to_owned()));
+        })
+    }
+
+    /// Says so if the journal has stopped following the ledger for longer than a failover takes.
+    pub(crate) fn lost_contact(&self) -> Option<String> {
+        let silence = self.engine.follower().silence();
+        (silence > SILENCE_MAX).then(|| {
+            format!(
+                "the desk has not been able to follow the ledger for {} s: check that its nodes are ready",
+                silence.as_secs()
+            )
+        })
+    }
+}

@@ -1,0 +1,115 @@
+//! The desk's state that cannot be rebuilt: its parties' keys, its queued instructions and its tokens.
+//!
+//! The journal and the movements are read from the ledger again, and deleting the administrator's token is how it is rotated.
+//! So those are not listed.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::io::{self, ErrorKind};
+use std::path::Path;
+use std::sync::Arc;
+
+use client::{Client, Signer};
+use desk_engine::{DeskFault, INSTRUCTIONS_FILE, KeyService, RESULTS_FILE};
+use service::lost_state::{Inventory, LostState, refuse_unless_accepted};
+
+use crate::desk::{Desk, DeskOptions};
+use crate::tokens::TOKENS_FILE;
+
+/// Each file, its name for `--accept-lost`, and the consequence of its loss.
+const FILES: [(&str, &str, &str); 2] = [
+    (INSTRUCTIONS_FILE, "instructions", "Queued instructions, holds and approval amounts are then gone"),
+    (TOKENS_FILE, "tokens", "Only the administrator's token is then valid"),
+];
+/// A key's entry is `key PARTY NAME`.
+const KEY_PREFIX: &str = "key ";
+
+type Signers = BTreeMap<String, Arc<dyn Signer>>;
+
+impl Desk {
+    /// As [`Self::open`], but first checks that no irreplaceable state is missing. `accept_lost` is the value of `--accept-lost`.
+    ///
+    /// # Errors
+    /// As [`Self::open`], and if state is missing whose loss is not accepted. Nothing has been written then.
+    pub fn open_unless_state_is_lost(
+        client: Client,
+        options: DeskOptions,
+        accept_lost: Option<&str>,
+    ) -> Result<Arc<Self>, DeskFault> {
+        let (directory, signers) = (options.data_dir.clone(), options.keys.signers()?);
+        let inventory = Inventory::in_directory(&directory);
+        let lost = find_lost(&inventory, &directory, &signers).map_err(unusable)?;
+        refuse_unless_accepted(&lost, accept_lost).map_err(|fault| DeskFault::Settings(fault.to_string()))?;
+
+        let key_entries: Vec<String> = signers.iter().map(|(name, signer)| key_entry(name, &**signer)).collect();
+        let keys = Arc::new(RecordedKeys { service: options.keys, signers, inventory: inventory.clone() });
+        let desk = Self::open(client, DeskOptions { keys, ..options })?;
+        let files = FILES.map(|(file, ..)| file.to_owned());
+        let updated = inventory.update(|entries| {
+            entries.retain(|entry| !entry.starts_with(KEY_PREFIX) && !files.contains(entry));
+            entries.extend(files.iter().filter(|file| directory.join(file).exists()).chain(&key_entries).cloned());
+        });
+        updated.map(|()| desk).map_err(unusable)
+    }
+}
+
+fn find_lost(inventory: &Inventory, directory: &Path, signers: &Signers) -> io::Result<Vec<LostState>> {
+    let mut known = inventory.entries()?;
+    // versions without an inventory created the results after the instructions
+    if directory.join(RESULTS_FILE).exists() {
+        known.insert(INSTRUCTIONS_FILE.to_owned());
+    }
+    let files = FILES.into_iter().filter(|(file, ..)| known.contains(*file) && is_missing(&directory.join(file)));
+    let files = files.map(|(file, name, consequence)| LostState {
+        name,
+        description: format!("the file {}", directory.join(file).display()),
+        consequence,
+    });
+    // by party, because a key file may be renamed
+    let parties: BTreeSet<String> = signers.values().map(|signer| signer.party().to_string()).collect();
+    let keys = known.iter().filter_map(|entry| entry.strip_prefix(KEY_PREFIX)?.split_once(' '));
+    let keys = keys.filter(|(party, _)| !parties.contains(*party)).map(|(party, name)| LostState {
+        name: "keys",
+        description: format!("the key {name}.key of party {party}"),
+        consequence: "The desk then cannot move the funds of a party whose key is missing",
+    });
+    Ok(files.chain(keys).collect())
+}
+
+/// SQLite would take a truncated file for a new database. Other errors are reported when the file is opened.
+fn is_missing(file: &Path) -> bool {
+    file.metadata().map_or_else(|error| error.kind() == ErrorKind::NotFound, |found| found.len() == 0)
+}
+
+fn key_entry(name: &str, signer: &dyn Signer) -> String {
+    format!("{KEY_PREFIX}{} {name}", signer.party())
+}
+
+fn unusable(error: io::Error) -> DeskFault {
+    DeskFault::Settings(format!("{error}. Check the permissions and the free space of --data-dir"))
+}
+
+/// Records state that a running desk has just made durable. After a failure, the next start records it.
+pub(crate) fn record(inventory: &Inventory, entry: &str) {
+    if let Err(error) = inventory.record(entry) {
+        tracing::warn!(%error, entry, "the inventory cannot be updated");
+    }
+}
+
+/// Adds each new key to the inventory.
+#[derive(Debug)]
+struct RecordedKeys {
+    service: Arc<dyn KeyService>,
+    /// A key service lists its keys only once.
+    signers: Signers,
+    inventory: Inventory,
+}
+
+impl KeyService for RecordedKeys {
+    fn signers(&self) -> Result<Signers, DeskFault> {
+        Ok(self.signers.clone())
+    }
+
+    fn create(&self, name: &str) -> Result<Arc<dyn Signer>, DeskFault> {
+        self.service.create(name).inspect(|signer| record(&self.inventory, &key_entry(name, &**signer)))
+    }
+}

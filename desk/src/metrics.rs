@@ -1,0 +1,66 @@
+//! The desk's metrics. They are served without a token, so none names a party, an asset or an amount.
+
+use std::fmt;
+use std::sync::Arc;
+use std::time::Duration;
+
+use axum::http::StatusCode;
+use seams::meters::{Counter, Durations};
+use service::metrics::{Metrics, MetricsWriter};
+
+use crate::desk::Desk;
+
+const STATUS_CLASSES: [&str; 4] = ["2xx", "3xx", "4xx", "5xx"];
+
+/// Counts since the start of the process.
+#[derive(Debug, Default)]
+pub(crate) struct DeskCounters {
+    requests: [Counter; STATUS_CLASSES.len()],
+    response_times: Durations,
+    succeeded: Counter,
+    failed: Counter,
+}
+
+impl DeskCounters {
+    pub(crate) fn record_request(&self, status: StatusCode, time: Duration) {
+        if let Some(counter) = self.requests.get(usize::from(status.as_u16() / 100).saturating_sub(2)) {
+            counter.add(1);
+        }
+        self.response_times.record(time);
+    }
+
+    pub(crate) fn record_instruction<T, E>(&self, result: &Result<T, E>) {
+        let counter = if result.is_ok() { &self.succeeded } else { &self.failed };
+        counter.add(1);
+    }
+}
+
+#[derive(Debug)]
+pub(crate) struct DeskMetrics(pub(crate) Arc<Desk>);
+
+impl Metrics for DeskMetrics {
+    fn write(&self, writer: &mut MetricsWriter<'_>) -> fmt::Result {
+        let Desk { engine, counters, .. } = &*self.0;
+        let series = |label, value: &str, counter: &Counter| (vec![(label, value.to_owned())], counter.get());
+        let requests: Vec<_> = STATUS_CLASSES
+            .iter()
+            .zip(&counters.requests)
+            .map(|(class, counter)| series("status", class, counter))
+            .collect();
+        writer.counters("desk_requests", "Requests to the API and the web UI, by class of HTTP status", &requests)?;
+        let help = "Time from a request to the headers of its response";
+        writer.histogram("desk_response", help, &counters.response_times.distribution())?;
+        let results =
+            [series("result", "succeeded", &counters.succeeded), series("result", "failed", &counters.failed)];
+        writer.counters(
+            "desk_instructions",
+            "Instructions executed immediately, including repeats, by result",
+            &results,
+        )?;
+        let help = "Settlements of the desk's parties that it has read from the ledger";
+        writer.counter("desk_settlements", help, engine.pulse().settlements())?;
+        writer.gauge("desk_journal_batch", "Last batch that the journal has read", engine.follower().reached())?;
+        let help = "Time since the desk last received a batch or confirmed that it is current";
+        writer.seconds_gauge("desk_ledger_silence", help, engine.follower().silence())
+    }
+}
