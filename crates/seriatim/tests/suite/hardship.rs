@@ -6,8 +6,11 @@ mod killed_clients;
 mod killed_desks;
 mod process;
 mod pruned_desks;
+mod site;
 
 mod backups;
 mod disks;
+mod health;
 mod hostile;
+mod lost_state;
 mod other_ledgers;

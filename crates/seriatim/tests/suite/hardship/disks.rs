@@ -106,7 +106,7 @@ async fn a_full_disk_ends_the_node_with_advice_and_loses_nothing() {
     );
 
     // if the full disk keeps the node from starting, it must name the reason
-    let again = NodeProcess::start(&data, 1);
+    let again = NodeProcess::spawn(&data, 1, "test", "127.0.0.1:0");
     if let Err(NodeExit { status, errors }) = &again {
         assert!(status.code().is_some() && errors.to_lowercase().contains("no space left"), "{errors}");
     }

@@ -35,6 +35,13 @@ impl NodeProcess {
 
     /// As [`Self::start`], for a ledger of this name at this address.
     pub(crate) fn start_of(directory: &Path, id: u64, ledger: &str, listen: &str) -> Result<Self, NodeExit> {
+        let mut node = Self::spawn(directory, id, ledger, listen)?;
+        wait_until_ready(&mut node.child, &node.http).map_err(|status| NodeExit { status, errors: node.log() })?;
+        Ok(node)
+    }
+
+    /// As [`Self::start_of`], for a node that may never become ready.
+    pub(crate) fn spawn(directory: &Path, id: u64, ledger: &str, listen: &str) -> Result<Self, NodeExit> {
         // the log is elsewhere, because the data's disk may be full
         let log = NamedTempFile::new().unwrap();
         let mut command = Command::new(env!("CARGO_BIN_EXE_seriatim"));
@@ -43,14 +50,11 @@ impl NodeProcess {
             .args(["--listen", listen, "--http-listen", "127.0.0.1:0"])
             .args(["--id", &id.to_string(), "--data-dir", directory.to_str().unwrap()])
             .stderr(log.reopen().unwrap());
-        let (mut child, line) = ChildProcess::announced(&mut command).unwrap();
+        let (child, line) = ChildProcess::announced(&mut command).unwrap();
         let Ok(ready) = serde_json::from_str::<Value>(&line) else {
             return Err(NodeExit { status: child.wait().unwrap(), errors: fs::read_to_string(log.path()).unwrap() });
         };
         let address = |name: &str| ready[name].as_str().unwrap().to_owned();
-        if let Err(status) = wait_until_ready(&mut child, &address("http")) {
-            return Err(NodeExit { status, errors: fs::read_to_string(log.path()).unwrap() });
-        }
         Ok(Self { grpc: address("grpc"), http: address("http"), child, log })
     }
 

@@ -1,0 +1,155 @@
+//! Readiness, streams and backups when a disk, the quorum or a consumer fails.
+
+use std::fs;
+use std::io::{BufRead, BufReader};
+use std::net::TcpStream;
+use std::process::Command;
+
+use client::Client;
+use futures::StreamExt;
+use proto::ProblemKind;
+use seams::process::Signal;
+use serde_json::Value;
+
+use super::clients::{commit_something, eventually, in_time, issue, key};
+use super::disks::SmallDisk;
+use super::site::{Server, Site};
+
+fn client(address: &str) -> Client {
+    Client::builder().endpoint(address).connect().unwrap()
+}
+
+fn assert_ends_with_problem((status, events): (u16, BufReader<TcpStream>)) {
+    // the limit ends a stream that has only keep-alives
+    let lines: Vec<String> = events.lines().take(40).map(Result::unwrap).collect();
+    assert!(status == 200 && lines.len() < 40 && lines.iter().any(|line| line == "event: problem"), "{lines:?}");
+}
+
+#[tokio::test]
+async fn a_full_disk_fails_the_readiness_of_every_role_that_writes() {
+    let (site, disk) = (Site::new(), SmallDisk::mount());
+    let ([_node], addresses) = site.cluster("");
+    let (small, node) = (disk.path().display(), &addresses[0]);
+    // without a ledger, the node and the desk do not exit on a failed write of their own
+    let nobody = test_cluster::addresses::free_addresses(1)[0];
+    let servers = [
+        site.spawn(&format!("node --listen 127.0.0.1:0 --data-dir {small}/node")),
+        site.spawn(&format!("desk --endpoints {nobody} --data-dir {small}/desk")),
+        site.spawn(&format!("prover --nodes {node} --data-dir {small}/prover")),
+        site.spawn(&format!("backups run {small}/repository --endpoint {node}")).ready(),
+    ];
+    for server in &servers {
+        eventually(|| async { server.get("/health/startup") }).await;
+    }
+    let filler = disk.fill(0);
+    for server in &servers {
+        server.until_not_ready("disk_full").await;
+    }
+    let status: Value = serde_json::from_str(&servers[0].get("/v1/status").unwrap()).unwrap();
+    assert_eq!(status["health"], "disk full");
+    fs::remove_file(filler).unwrap();
+    for server in &servers {
+        eventually(|| async { server.get("/health/conditions").filter(|body| !body.contains("disk_full")) }).await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_leader_whose_followers_cannot_store_entries_is_not_ready() {
+    let site = Site::new();
+    fs::write(site.path("hung.c"), include_str!("hung_sync.c")).unwrap();
+    let compiled =
+        Command::new("cc").args(["-shared", "-fPIC", "-o", "hung.so", "hung.c"]).current_dir(site.path("")).status();
+    assert!(compiled.unwrap().success());
+    let (nodes, addresses) =
+        site.cluster::<3>("export LD_PRELOAD=./hung.so HANG_WHILE=hang-$id SERIATIM_ELECTION_TIMEOUT_MS=5000");
+    let leads =
+        |node: &Server| serde_json::from_str::<Value>(&node.get("/v1/status").unwrap()).unwrap()["role"] == "leader";
+    let leader = eventually(|| async { nodes.iter().position(leads) }).await;
+    let client = client(&addresses[leader]);
+    let transaction = issue(&client, &key(1), key(2).party(), 1).await;
+    let updates = nodes[leader].send("GET /v1/updates", "", "");
+
+    let switches = [1, 2].map(|step| site.path(&format!("hang-{}", (leader + step) % 3 + 1)));
+    switches.iter().for_each(|switch| fs::write(switch, "").unwrap());
+    let submitting = tokio::spawn(async move { client.submit(&transaction).await });
+    for node in &nodes {
+        node.until_not_ready("replication_stalled").await;
+    }
+    assert_ends_with_problem(updates);
+    switches.iter().for_each(|switch| fs::remove_file(switch).unwrap());
+    let _recovered = nodes.map(Server::ready);
+    in_time(submitting).await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn without_a_quorum_streams_end_and_backups_warn_or_wait() {
+    let site = Site::new();
+    let ([node, other], addresses) = site.cluster("");
+    let (address, client) = (&addresses[0], client(&addresses[0]));
+    let desk = site.spawn(&format!("desk --endpoints {address}")).ready();
+    let batch = commit_something(&client).await;
+    let warns = |directory: &str| {
+        let taken = site.run(&format!("admin backup {directory} --json --endpoint {address}"));
+        assert!(taken.status.success(), "{taken:?}");
+        serde_json::from_slice::<Value>(&taken.stdout).unwrap()["warning"].is_string()
+    };
+    assert!(!warns("current"));
+    let streams = [
+        node.send("GET /v1/updates", "", ""),
+        node.send("GET /v1/attestations/watch", "", ""),
+        desk.send("GET /v1/events", &site.token(), ""),
+    ];
+    let events = client.events(0, &[]).await.unwrap();
+
+    other.child.signal(Signal::STOP);
+    let mut backup = site.spawn(&format!("backups run --once repository --endpoint {address}"));
+    assert!(warns("stale"));
+    streams.into_iter().for_each(assert_ends_with_problem);
+    assert_eq!(in_time(events.collect::<Vec<_>>()).await.pop().unwrap().unwrap_err().kind, ProblemKind::NoLeader);
+    assert_eq!(node.send("GET /v1/updates", "", "").0, 503);
+    assert!(client.evidence(batch).await.unwrap().next().await.unwrap().is_ok(), "stored batches stay readable");
+    desk.until_not_ready("ledger_unreachable").await;
+    eventually(|| async { backup.log().find("retrying") }).await;
+
+    other.child.signal(Signal::CONT);
+    assert!(in_time(backup.child.exited()).await.success(), "{}", backup.log());
+    desk.ready();
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_node_serves_and_stops_although_nobody_reads_its_log() {
+    let site = Site::new();
+    let ([node], addresses) =
+        site.cluster("mkfifo pipe; exec 2<>pipe; export SERIATIM_LOG=trace,h2=trace,openraft=trace");
+    let client = client(&addresses[0]);
+    in_time(async {
+        while !node.has_condition("log_lines_dropped") {
+            commit_something(&client).await;
+        }
+    })
+    .await;
+    commit_something(&client).await;
+    assert!(!node.get("/metrics").unwrap().contains("seriatim_log_lines_dropped_total 0"));
+    node.ready().stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn subscribers_leave_capacity_for_calls_and_probes() {
+    let site = Site::new();
+    // 64 connections per server, 32 per address, and 24 of those for subscribers
+    let ([node], addresses) = site.cluster("ulimit -n 256");
+    let accepted: Vec<_> = (0..40).map(|_| node.send("GET /v1/updates", "", "")).filter(|it| it.0 == 200).collect();
+    assert_eq!(accepted.len(), 24);
+    let mut streams = Vec::new();
+    let refusal = loop {
+        let connection = client::node_at(&addresses[0], None).unwrap();
+        match connection.watch_updates(proto::wire::WatchUpdatesRequest::default()).await {
+            Ok(stream) => streams.push((connection, stream)),
+            Err(problem) => break problem,
+        }
+    };
+    assert_eq!((streams.len(), refusal.kind), (24, ProblemKind::Overloaded));
+    commit_something(&client(&addresses[0])).await;
+    assert!(node.has_condition("connection_limit"));
+    node.ready().stop().await;
+}

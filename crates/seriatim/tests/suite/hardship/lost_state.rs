@@ -1,0 +1,78 @@
+//! Processes that have lost a key or a database.
+
+use std::fs;
+
+use service::lost_state::INVENTORY_FILE;
+
+use super::clients::in_time;
+use super::site::Site;
+
+/// Checks twice, because a refusal must not create a replacement.
+async fn assert_refused(site: &Site, command: &str, file: &str, name: &str) {
+    for _ in 0..2 {
+        let mut refused = site.spawn(command);
+        assert_eq!(in_time(refused.child.exited()).await.code(), Some(1));
+        let (log, file) = (refused.log(), file.rsplit('/').next().unwrap());
+        assert!(log.contains(file) && log.contains(&format!("`--accept-lost {name}`")), "{log}");
+    }
+}
+
+async fn assert_loss_needs_override(site: &Site, command: &str, file: &str, name: &str) {
+    fs::remove_file(site.path(file)).unwrap();
+    assert_refused(site, command, file, name).await;
+    site.spawn(&format!("{command} --accept-lost {name}")).stop().await;
+    site.spawn(command).stop().await;
+}
+
+#[tokio::test]
+async fn no_role_silently_replaces_its_lost_key() {
+    let site = Site::new();
+    let ([node], addresses) = site.cluster("");
+    let validator = "validator --listen 127.0.0.1:0".to_owned();
+    let prover = format!("prover --nodes {}", addresses[0]);
+    for (command, file) in [(&validator, "data/validator.key"), (&prover, "data/prover/prover.key")] {
+        site.spawn(command).stop().await;
+        assert_loss_needs_override(&site, command, file, "key").await;
+        fs::remove_file(site.path(file)).unwrap();
+        assert!(!site.run(&format!("key {file}")).status.success());
+    }
+    assert_refused(&site, &format!("{prover} --key-file unmounted/prover.key"), "prover.key", "key").await;
+    node.stop().await;
+    let node = format!("node --listen {}", addresses[0]);
+    assert_loss_needs_override(&site, &node, "data/node-1/node.key", "key").await;
+}
+
+#[tokio::test]
+async fn a_desk_refuses_to_start_without_state_that_it_cannot_rebuild() {
+    let site = Site::new();
+    let ([_node], addresses) = site.cluster("");
+    let command = format!("desk --endpoints {}", addresses[0]);
+    let desk = site.spawn(&command).ready();
+    for (request, body) in [
+        ("POST /v1/parties", r#"{"name": "alice"}"#),
+        ("POST /v1/parties", r#"{"name": "bob"}"#),
+        ("POST /v1/tokens", r#"{"name": "reader", "rights": ["see"]}"#),
+    ] {
+        assert_eq!(desk.send(request, &site.token(), body).0 / 100, 2);
+    }
+    desk.stop().await;
+    let path = |file: &str| site.path("data/desk").join(file);
+    for (file, name) in [("tokens.json", "tokens"), ("keys/alice.key", "keys"), ("instructions.sqlite", "instructions")]
+    {
+        assert_loss_needs_override(&site, &command, &format!("data/desk/{file}"), name).await;
+    }
+
+    // the documented rebuilds need no override
+    fs::rename(path("keys/bob.key"), path("keys/robert.key")).unwrap();
+    for file in ["journal.sqlite", "movements.sqlite", "admin.token"] {
+        fs::remove_file(path(file)).unwrap();
+    }
+    site.spawn(&command).ready().stop().await;
+
+    // a directory of an earlier version has no inventory
+    fs::remove_file(path(INVENTORY_FILE)).unwrap();
+    site.spawn(&command).ready().stop().await;
+    fs::remove_file(path(INVENTORY_FILE)).unwrap();
+    fs::write(path("instructions.sqlite"), "").unwrap();
+    assert_refused(&site, &command, "instructions.sqlite", "instructions").await;
+}

@@ -1,0 +1,126 @@
+//! Processes of any role, started from command lines in one temporary directory.
+
+use std::fs;
+use std::io::{BufRead, BufReader, Write};
+use std::net::TcpStream;
+use std::path::PathBuf;
+use std::process::{Command, Output};
+
+use seams::process::{ChildProcess, Signal};
+use serde_json::Value;
+use tempfile::TempDir;
+use test_cluster::addresses::free_addresses;
+
+use super::clients::{HANG_TIMEOUT, eventually, in_time};
+use crate::probes::{http_get, wait_until_ready};
+
+pub(super) struct Site(TempDir);
+
+/// A process that serves HTTP. Dropping it kills it.
+pub(super) struct Server {
+    pub(super) child: ChildProcess,
+    pub(super) http: String,
+    log: PathBuf,
+}
+
+impl Site {
+    pub(super) fn new() -> Self {
+        Self(tempfile::tempdir().unwrap())
+    }
+
+    pub(super) fn path(&self, name: &str) -> PathBuf {
+        self.0.path().join(name)
+    }
+
+    /// `setup` is a shell command that runs first in the same process.
+    fn command(&self, setup: &str, arguments: &str) -> Command {
+        let mut command = Command::new("sh");
+        command.args(["-ec", &format!("{setup}\nexec \"$0\" {arguments}"), env!("CARGO_BIN_EXE_seriatim")]);
+        command.current_dir(&self.0);
+        command
+    }
+
+    pub(super) fn run(&self, arguments: &str) -> Output {
+        self.command("", arguments).output().unwrap()
+    }
+
+    pub(super) fn spawn(&self, arguments: &str) -> Server {
+        self.spawn_after("", arguments)
+    }
+
+    pub(super) fn spawn_after(&self, setup: &str, arguments: &str) -> Server {
+        let http = free_addresses(1)[0].to_string();
+        let log = self.path(&format!("{http}.log"));
+        let mut command = self.command(setup, &format!("{arguments} --http-listen {http}"));
+        Server { child: ChildProcess::logged(&mut command, &log).unwrap(), http, log }
+    }
+
+    /// Starts a cluster, and returns its ready nodes and their gRPC addresses. `setup` gets each node's id as `$id`.
+    pub(super) fn cluster<const N: usize>(&self, setup: &str) -> ([Server; N], Vec<String>) {
+        let addresses: Vec<String> = free_addresses(N).iter().map(ToString::to_string).collect();
+        let members =
+            (1..).zip(&addresses).map(|(id, address)| format!("{id}={address}")).collect::<Vec<_>>().join(",");
+        let nodes = std::array::from_fn(|index| {
+            let node = format!("node --initialize --id $id --members {members} --listen {}", addresses[index]);
+            self.spawn_after(&format!("id={}\n{setup}", index + 1), &node)
+        });
+        (nodes.map(Server::ready), addresses)
+    }
+
+    /// The administrator's token of a desk in the default directory.
+    pub(super) fn token(&self) -> String {
+        fs::read_to_string(self.path("data/desk/admin.token")).unwrap().trim().to_owned()
+    }
+}
+
+impl Server {
+    pub(super) fn ready(mut self) -> Self {
+        assert!(wait_until_ready(&mut self.child, &self.http).is_ok(), "{}", self.log());
+        self
+    }
+
+    pub(super) fn log(&self) -> String {
+        fs::read_to_string(&self.log).unwrap()
+    }
+
+    /// The body of a response with status 200.
+    pub(super) fn get(&self, path: &str) -> Option<String> {
+        http_get(&self.http, path).map(|body| String::from_utf8(body).unwrap())
+    }
+
+    /// Sends a request such as `GET /v1/events`. Returns the status, and the connection with the rest of the response.
+    pub(super) fn send(&self, request: &str, token: &str, body: &str) -> (u16, BufReader<TcpStream>) {
+        let (mut stream, mut line) = (TcpStream::connect(&self.http).unwrap(), String::new());
+        stream.set_read_timeout(Some(HANG_TIMEOUT)).unwrap();
+        let headers = format!("Authorization: Bearer {token}\r\nContent-Length: {}", body.len());
+        stream.write_all(format!("{request} HTTP/1.0\r\n{headers}\r\n\r\n{body}").as_bytes()).unwrap();
+        let mut response = BufReader::new(stream);
+        response.read_line(&mut line).unwrap();
+        (line.split(' ').nth(1).unwrap().parse().unwrap(), response)
+    }
+
+    pub(super) fn has_condition(&self, name: &str) -> bool {
+        self.get("/health/conditions").is_some_and(|body| {
+            let report: Value = serde_json::from_str(&body).unwrap();
+            report["conditions"].as_array().unwrap().iter().any(|condition| condition["name"] == name)
+        })
+    }
+
+    /// Waits until a condition shows in the probes, the metrics and the log, while the process stays live.
+    pub(super) async fn until_not_ready(&self, condition: &str) {
+        let sample = format!("seriatim_health_condition{{condition=\"{condition}\",effect=\"not_ready\"}} 1");
+        eventually(|| async {
+            let is_reported = self.has_condition(condition) && self.get("/metrics")?.contains(&sample);
+            (is_reported && self.log().contains(condition) && self.get("/health/ready").is_none()).then_some(())
+        })
+        .await;
+        assert!(self.get("/health/live").is_some() && self.get("/health/startup").is_some());
+    }
+
+    /// Waits until the process has started, and stops it gracefully.
+    pub(super) async fn stop(mut self) {
+        eventually(|| async { self.get("/health/startup") }).await;
+        self.child.signal(Signal::TERM);
+        assert!(in_time(self.child.exited()).await.success(), "{}", self.log());
+    }
+}
