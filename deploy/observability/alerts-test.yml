@@ -220,3 +220,26 @@ tests:
           - {labels: '{alertname="SeriatimDeskDown", instance="down"}', value: 1}
           - {labels: '{alertname="SeriatimDeskNotReady", instance="failing"}', value: 1}
           - {labels: '{alertname="SeriatimDeskErrors", instance="failing"}', value: 1}
+
+  - name: corruption and overdue scrubs raise alerts
+    interval: 4m
+    input_series:
+      - {series: 'seriatim_corruption_findings{instance="healthy"}', values: 0x6}
+      - {series: 'seriatim_corruption_findings{instance="repaired"}', values: 1x6}
+      - {series: 'seriatim_corruption_unresolved{instance="repaired"}', values: 1 0x6}
+      - {series: 'seriatim_corruption_unresolved{instance="waiting"}', values: 1x6}
+      - {series: 'seriatim_scrub_passes_total{instance="healthy"}', values: 0+1x6}
+      - {series: 'seriatim_scrub_age_seconds{instance="healthy"}', values: 30x6}
+      - {series: 'seriatim_scrub_passes_total{instance="never"}', values: 0x6}
+      - {series: 'seriatim_scrub_age_seconds{instance="late"}', values: 180000+240x6}
+      - {series: 'process_start_time_seconds{instance="never"}', values: -180000x6}
+      - {series: 'seriatim_scrub_passes_total{instance="new"}', values: 0x6}
+      - {series: 'process_start_time_seconds{instance="new"}', values: 0x6}
+    promql_expr_test:
+      - expr: count by (alertname, instance) (ALERTS{alertstate="firing", alertname=~"SeriatimCorruption.*|SeriatimScrub.*"})
+        eval_time: 20m
+        exp_samples:
+          - {labels: '{alertname="SeriatimCorruptionFound", instance="repaired"}', value: 1}
+          - {labels: '{alertname="SeriatimCorruptionNotRepaired", instance="waiting"}', value: 1}
+          - {labels: '{alertname="SeriatimScrubOverdue", instance="never"}', value: 1}
+          - {labels: '{alertname="SeriatimScrubOverdue", instance="late"}', value: 1}

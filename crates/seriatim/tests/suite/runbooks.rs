@@ -15,6 +15,7 @@ mod members;
 mod governors;
 mod governed_restore;
 mod mistakes;
+mod corruption;
 mod restarts;
 mod upgrades;
 mod rotation;

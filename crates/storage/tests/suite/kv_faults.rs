@@ -113,17 +113,6 @@ fn a_snapshot_in_use_stays_until_it_is_dropped() {
 }
 
 #[test]
-fn a_snapshot_without_its_manifest_is_a_fault() {
-    let root = tempfile::tempdir().unwrap();
-    let kv = with_row(root.path(), "1");
-    drop(kv.checkpoint(Bytes::new(), Box::new(|| ())).unwrap());
-    drop(kv);
-    fs::remove_file(root.path().join("snapshots/1/MANIFEST.seriatim")).unwrap();
-    let fault = open(root.path()).unwrap_err();
-    assert!(matches!(fault, StorageFault::Corruption { .. }), "{fault:?}");
-}
-
-#[test]
 fn a_flipped_byte_in_a_table_file_is_a_fault_that_says_what_to_do() {
     let root = tempfile::tempdir().unwrap();
     let kv = with_row(root.path(), "1");
@@ -142,7 +131,7 @@ fn a_flipped_byte_in_a_table_file_is_a_fault_that_says_what_to_do() {
 
 #[test]
 fn a_missing_or_damaged_pointer_is_a_fault_and_removes_nothing() {
-    for damage in [None, Some("ledger-x\n"), Some("ledger-1"), Some("")] {
+    for damage in [None, Some("ledger-x\n"), Some("ledger-1"), Some("ledger-3\n"), Some("")] {
         let root = tempfile::tempdir().unwrap();
         drop(with_row(root.path(), "1"));
         let pointer = root.path().join("CURRENT_LEDGER");
@@ -163,7 +152,7 @@ fn a_missing_database_is_a_fault() {
     drop(with_row(root.path(), "1"));
     fs::remove_dir_all(root.path().join("ledger-1")).unwrap();
     let fault = open(root.path()).unwrap_err();
-    assert!(matches!(fault, StorageFault::Io { .. }), "{fault:?}");
+    assert!(fault.is_corruption(), "{fault:?}");
 }
 
 const LARGE_ROWS: u32 = 5_000;

@@ -3,6 +3,7 @@
 
 mod conformance;
 mod compaction;
+mod corruption;
 mod directory_faults;
 mod kv_faults;
 mod log_faults;

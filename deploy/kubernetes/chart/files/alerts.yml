@@ -54,12 +54,35 @@ groups:
           description: A validator, prover or backup process is running but cannot work. Its /health/conditions endpoint gives the cause and the remedy.
       - alert: SeriatimHealthWarning
         # see: [health conditions](health.md#conditions)
-        expr: seriatim_health_condition{effect="warning", condition!~"certificate_expiring|disk_low|snapshot_overdue"} == 1
+        expr: seriatim_health_condition{effect="warning", condition!~"certificate_expiring|disk_low|snapshot_overdue|corrupt_tables|corrupt_log|suspect_disk"} == 1
         for: 2m
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }} reports {{ $labels.condition }}"
           description: The process still serves. Its /health/conditions endpoint and its log give the cause and the remedy.
+      - alert: SeriatimCorruptionFound
+        # see: [disk corruption](runbooks/corruption.md#after-a-repair)
+        expr: seriatim_corruption_findings > 0
+        labels: {severity: warning}
+        annotations:
+          summary: "Node {{ $labels.instance }} has found corruption on its disk"
+          description: "`seriatim admin status` shows the finding, and whether it is repaired. Check or replace the disk, then run `seriatim admin scrub --clear-warning`."
+      - alert: SeriatimCorruptionNotRepaired
+        # see: [disk corruption](runbooks/corruption.md)
+        expr: seriatim_corruption_unresolved > 0
+        for: 15m
+        labels: {severity: critical}
+        annotations:
+          summary: "Node {{ $labels.instance }} still has corrupt data"
+          description: The cluster has one healthy copy fewer. `seriatim admin status` shows the progress of the repair, or what it waits for. A node with a corrupt log has to be replaced.
+      - alert: SeriatimScrubOverdue
+        # see: [disk corruption](runbooks/corruption.md#check-the-disks)
+        expr: seriatim_scrub_age_seconds > 172800 or (seriatim_scrub_passes_total == 0 and time() - process_start_time_seconds > 172800)
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "Node {{ $labels.instance }} has not completed a scrub pass for two days"
+          description: Corruption may go unnoticed. Check `--scrub-interval`, or raise `--scrub-bytes-per-second` for a large ledger.
       - alert: SeriatimDeskDown
         # see: [desk](desk.md#run-it)
         expr: up{component="desk"} == 0

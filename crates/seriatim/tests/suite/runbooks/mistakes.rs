@@ -95,21 +95,67 @@ async fn a_node_at_another_members_former_address_counts_once_and_a_new_node_can
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_removed_node_gets_no_vote_from_an_empty_node_and_ends_when_it_meets_a_member() {
+async fn a_removed_node_gets_no_vote_from_an_empty_node_and_exits_once_a_majority_confirms_it() {
     let (stage, [one, two, three]) = three_nodes(Stage::with_quick_elections("")).await;
     drop(two);
     eventually(|| async { admin(&stage, 'a', &["remove", "2"]).await.ok() }).await;
     commit_something(&stage.client("a")).await;
     drop((one, three));
     // an empty node has the address and even the number of node 3
-    let _empty = spawn(&stage, "empty", ('c', data(&stage, 'd')), "--cluster venue --id 3");
+    let empty = spawn(&stage, "empty", ('c', data(&stage, 'd')), "--cluster venue --id 3");
     let two = spawn(&stage, "two", ('b', data(&stage, 'b')), "--cluster venue --id 2");
     wait_for_refusal(&stage, 'c', "other_key").await;
     assert!(!commits(&stage, 'b').await);
     let _one = stage.spawn_first(1, &[]);
+    let is_warned = async || stage.own_status('b').await["warnings"].to_string().contains("node 1 claims that node 2");
+    eventually(|| async { is_warned().await.then_some(()) }).await;
+    drop(empty);
+    let _three = stage.spawn_first(3, &[]);
     assert_eq!(exit_code(&stage, "two", two, "node 2 was removed from the cluster").await, Some(0));
     let again = spawn(&stage, "again", ('b', data(&stage, 'b')), "--cluster venue --id 2");
-    assert_eq!(exit_code(&stage, "again", again, "Delete its data directory").await, Some(1));
+    assert_eq!(exit_code(&stage, "again", again, "seriatim admin undo-removal").await, Some(1));
+    // its own ledger does not know of the removal, but the members still do
+    assert!(undo_removal(&stage, data(&stage, 'b')).await.unwrap().contains("no longer considers itself removed"));
+    assert!(undo_removal(&stage, data(&stage, 'b')).await.unwrap().contains("nothing to undo"));
+    let undone = spawn(&stage, "undone", ('b', data(&stage, 'b')), "--cluster venue --id 2");
+    assert_eq!(exit_code(&stage, "undone", undone, "node 2 was removed from the cluster").await, Some(0));
+    assert!(undo_removal(&stage, data(&stage, 'f')).await.unwrap_err().contains("holds no node's data"));
+}
+
+async fn undo_removal(stage: &Stage, data: &Path) -> Result<String, String> {
+    admin(stage, 'f', &["undo-removal", "--data-dir", data.to_str().unwrap()]).await
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn restores_on_two_machines_accept_no_writes_until_one_joins_the_other_empty() {
+    let stage = Stage::with_quick_elections("");
+    let _old = spawn(&stage, "old", ('a', data(&stage, 'a')), "--cluster venue --initialize").ready().await;
+    let backup = stage.path("backup").display().to_string();
+    admin(&stage, 'a', &["backup", &backup]).await.unwrap();
+    for (letter, id) in [('d', 4), ('e', 5)] {
+        let (address, directory) = (stage.grpc(letter), data(&stage, letter).display());
+        let line = format!("restore {backup} --cluster venue --id {id} --advertise {address} --data-dir {directory}");
+        assert!(run(&line.split(' ').collect::<Vec<_>>()).await.status.success());
+    }
+    let members =
+        format!("--cluster venue --members 1={},4={},5={}", stage.grpc('a'), stage.grpc('d'), stage.grpc('e'));
+    let _four = spawn(&stage, "four", ('d', data(&stage, 'd')), &format!("{members} --id 4")).ready().await;
+    let five = spawn(&stage, "five", ('e', data(&stage, 'e')), &format!("{members} --id 5"));
+    for letter in ['d', 'e'] {
+        eventually(|| async { (stage.own_status(letter).await["health"] == "conflicting restore").then_some(()) })
+            .await;
+    }
+    assert_eq!(tokio::join!(commits(&stage, 'd'), commits(&stage, 'e')), (false, false));
+    for leader in ['a', 'd'] {
+        let refusal = admin(&stage, leader, &["join", "5", stage.grpc('e')]).await.unwrap_err();
+        assert!(refusal.contains("has a different history"), "{refusal}");
+        assert_eq!(stage.own_status(leader).await["members"].as_array().unwrap().len(), 1);
+    }
+    drop(five);
+    let _five = spawn(&stage, "empty", ('e', data(&stage, 'f')), &format!("{members} --id 5"));
+    stage.ready('d').await;
+    admin(&stage, 'd', &["join", "5", stage.grpc('e')]).await.unwrap();
+    commit_something(&stage.client("d")).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -177,6 +223,7 @@ async fn an_old_copy_of_a_disk_ends_and_stays_out_when_the_leader_is_gone() {
     assert!(status.contains("WARNING: a process was refused: node 2 runs on an older"), "{status}");
     drop(one);
     let _three = stage.spawn_first(3, &[]);
+    assert!(undo_removal(&stage, &copied).await.unwrap_err().contains("only a removal can be undone"));
     assert_eq!(exit_code(&stage, "again", old("again"), "seriatim admin remove 2").await, Some(1));
     let _real = [1, 2].map(|number| stage.spawn_first(number, &[]));
     stage.wait_for_leader("abc").await;

@@ -24,7 +24,8 @@ pub(super) fn items(store: &Arc<RocksInner>) -> Result<Vec<ScrubItem>, StorageFa
     for (name, file) in table_files(&content, &content.path)? {
         let path = content.path.join(&name);
         let hash = newest.as_ref().and_then(|snapshot| snapshot.verified_hash(&name, &path));
-        if file.crc32c.is_none() && hash.is_none() {
+        // a row scan would read a deleted file through its open handle
+        if file.crc32c.is_none() && hash.is_none() && path.exists() {
             without_checksum.insert(name);
             continue;
         }
