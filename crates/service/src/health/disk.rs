@@ -4,11 +4,15 @@
 //! also writes and syncs a small unnamed file. Health checks only read the thread's latest result, and never touch the disk.
 
 use std::collections::BTreeSet;
+use std::fs::{self, File};
 use std::io::{self, ErrorKind, Write};
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
+
+use rustix::fs::{Mode, OFlags};
+use rustix::io::Errno;
 
 use super::HealthReport;
 
@@ -127,12 +131,24 @@ impl DiskFindings {
 
 /// Syncs only once per device. The file has no name, so a crash leaves nothing behind.
 fn write_test_file(directory: &Path, synced_devices: &mut BTreeSet<u64>) -> io::Result<()> {
-    let mut file = tempfile::tempfile_in(directory)?;
+    let mut file = unnamed_file(directory)?;
     if synced_devices.insert(file.metadata()?.dev()) {
         file.write_all(&[1; PROBE_BYTES])?;
         file.sync_data()?;
     }
     Ok(())
+}
+
+fn unnamed_file(directory: &Path) -> io::Result<File> {
+    match rustix::fs::open(directory, OFlags::TMPFILE | OFlags::WRONLY | OFlags::CLOEXEC, Mode::WUSR) {
+        // some file systems, such as NFS, cannot create a file without a name
+        Err(Errno::OPNOTSUPP | Errno::ISDIR | Errno::INVAL) => {
+            let path = directory.join(".write-test");
+            let file = File::create(&path)?;
+            fs::remove_file(path).map(|()| file)
+        }
+        opened => Ok(opened?.into()),
+    }
 }
 
 #[cfg(test)]
@@ -177,7 +193,7 @@ mod tests {
         let directory = parent.path().join("data");
         probe.run_once(&directory, &["optional"]);
         assert_eq!(active(&probe, Instant::now()), ["disk_unwritable"]);
-        std::fs::create_dir(&directory).unwrap();
+        fs::create_dir(&directory).unwrap();
         probe.run_once(&directory, &["optional"]);
         assert!(!active(&probe, Instant::now()).contains(&"disk_unwritable"));
         assert_eq!(directory.read_dir().unwrap().count(), 0);
