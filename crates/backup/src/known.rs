@@ -9,8 +9,7 @@ use crate::{Repository, RepositoryFault, store};
 /// Where the existence of a repository is recorded, and what to do if the repository is gone.
 #[derive(Debug, Clone, Copy)]
 pub struct RepositoryRecord<'a> {
-    /// The directory of the inventory. By default, it is the parent of a local repository, and the working directory for
-    /// object storage.
+    /// The directory of the inventory. By default, it is the parent of a local repository. Object storage has no default.
     pub state_dir: Option<&'a Path>,
     /// The value of `--accept-lost`.
     pub accept_lost: Option<&'a str>,
@@ -22,7 +21,9 @@ impl RepositoryRecord<'_> {
     /// # Errors
     /// As [`Repository::open_or_create`], and if the repository was lost.
     pub async fn open_or_create(self, location: &str, key_file: Option<&Path>) -> Result<Repository, RepositoryFault> {
-        let (inventory, entry) = self.inventory(location).map_err(RepositoryFault::Inventory)?;
+        let Some((inventory, entry)) = self.inventory(location).map_err(RepositoryFault::Inventory)? else {
+            return Repository::open_or_create(location, key_file).await;
+        };
         let repository = match Repository::open(location, key_file).await {
             Err(RepositoryFault::NoRepository(_)) => None,
             opened => Some(opened?),
@@ -48,16 +49,16 @@ impl RepositoryRecord<'_> {
         Ok(repository)
     }
 
-    fn inventory(self, location: &str) -> std::io::Result<(Inventory, String)> {
+    fn inventory(self, location: &str) -> std::io::Result<Option<(Inventory, String)>> {
         if store::is_remote(location) {
-            let directory = self.state_dir.unwrap_or(Path::new("."));
-            return Ok((Inventory::in_directory(directory), location.trim_end_matches('/').to_owned()));
+            let entry = location.trim_end_matches('/').to_owned();
+            return Ok(self.state_dir.map(|directory| (Inventory::in_directory(directory), entry)));
         }
         let path = std::path::absolute(location)?;
-        Ok(match self.state_dir {
+        Ok(Some(match self.state_dir {
             Some(directory) => (Inventory::in_directory(directory), path.components().as_path().display().to_string()),
             None => Inventory::beside(&path),
-        })
+        }))
     }
 }
 

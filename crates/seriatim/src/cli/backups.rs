@@ -79,7 +79,7 @@ pub(super) struct BackupsRunArguments {
     #[arg(long)]
     once: bool,
     /// Directory that records that the repository exists, so that its loss is detected. Choose another volume than the
-    /// repository's [default: the repository's parent directory; for object storage, the working directory]
+    /// repository's [default: the repository's parent directory; none for object storage]
     #[arg(long, env = "SERIATIM_BACKUP_STATE_DIR", value_name = "DIRECTORY")]
     state_dir: Option<PathBuf>,
     /// Set to `repository` for one run to create a new repository where one was lost or moved away [default: refuse to start]
