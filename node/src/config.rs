@@ -84,7 +84,7 @@ service::settings! {
         log_bytes_max: u64,
         /// Limit of the rate at which the scrubber reads the tables and the log [default: 16777216, 16 MiB]
         #[arg(long, env = "SERIATIM_SCRUB_BYTES_PER_SECOND", value_name = "BYTES")]
-        scrub_bytes_per_second: NonZeroU64,
+        scrub_bytes_per_second: u64,
         /// Longest time between the starts of two scrub passes, such as 6h; small ledgers are scrubbed more often. With `off`, only
         /// `seriatim admin scrub` starts a pass [default: 24h]
         #[arg(long, env = "SERIATIM_SCRUB_INTERVAL", value_name = "TIME")]
@@ -323,7 +323,7 @@ impl TryFrom<NodeSettings> for NodeConfig {
     }
 }
 
-fn scrub_options(rate: Option<NonZeroU64>, interval: Option<&str>) -> Result<ScrubOptions, ConfigFault> {
+fn scrub_options(rate: Option<u64>, interval: Option<&str>) -> Result<ScrubOptions, ConfigFault> {
     let default = ScrubOptions::default();
     let interval = match interval.map(str::trim) {
         None => default.interval,
@@ -334,7 +334,9 @@ fn scrub_options(rate: Option<NonZeroU64>, interval: Option<&str>) -> Result<Scr
             ))
         })?),
     };
-    Ok(ScrubOptions { bytes_per_second: rate.unwrap_or(default.bytes_per_second), interval })
+    let zero = "--scrub-bytes-per-second must be above 0. To disable scrubbing, use --scrub-interval off";
+    let rate = rate.map_or(Some(default.bytes_per_second), NonZeroU64::new);
+    Ok(ScrubOptions { bytes_per_second: rate.ok_or_else(|| ConfigFault::Settings(zero.to_owned()))?, interval })
 }
 
 fn state_hash(text: &str) -> Result<ledger::Hash, ConfigFault> {

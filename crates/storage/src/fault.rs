@@ -12,8 +12,8 @@ use std::{
 use rustix::io::Errno;
 
 /// The end of every message about corruption.
-const CORRUPTION_ADVICE: &str = "This copy cannot be trusted. A node repairs corrupt tables from its peers. If its log is corrupt, \
-    set its data directory aside, and let it join the cluster again as a new node under a new node id";
+const CORRUPTION_ADVICE: &str = "Corrupt tables can be repaired, but a corrupt log needs a new node under a new node id: see \
+    docs/runbooks/corruption.md";
 
 /// Why stored data could not be read or written. The message says what to do.
 #[derive(Debug, Clone, thiserror::Error)]
@@ -175,10 +175,11 @@ impl StorageFault {
 
     /// Classifies a failed read of a file that must exist. A missing file and a bad sector are corruption.
     pub(crate) fn unreadable(error: io::Error, file: &Path) -> Self {
-        if matches!(Errno::from_io_error(&error), Some(Errno::NOENT | Errno::IO | Errno::BADMSG)) {
-            return Self::corruption(file, "a file", error.to_string());
+        match Errno::from_io_error(&error) {
+            Some(Errno::NOENT) => Self::corruption(file, "the stored data", "this file is missing"),
+            Some(Errno::IO | Errno::BADMSG) => Self::corruption(file, "a file", error.to_string()),
+            Some(_) | None => Self::from_io(error, "reading a file", file),
         }
-        Self::from_io(error, "reading a file", file)
     }
 
     /// Classifies an error of RocksDB.
@@ -188,22 +189,28 @@ impl StorageFault {
 
     /// Classifies a failure to open a database that must exist. A missing file is corruption.
     pub(crate) fn from_rocks_open(error: rocksdb::Error, location: &Path) -> Self {
-        if ["No such file or directory", "does not exist"].iter().any(|words| error.as_ref().contains(words)) {
-            return Self::corruption(location, "the database", error.as_ref());
+        if error.as_ref().contains("does not exist") {
+            return Self::corrupt_database(error.as_ref(), location);
         }
         Self::from_rocks(error, "opening the ledger", location)
     }
 
     /// Classifies a status of RocksDB, which reports the operating system's errors as text.
     pub(crate) fn from_status(message: &str, action: &'static str, location: &Path) -> Self {
-        if message.starts_with("Corruption") {
-            return Self::corruption(location, format!("what RocksDB read while {action}"), message);
+        let is_file_missing = message.contains("No such file or directory");
+        let is_bad_sector = message.contains("While pread") && message.contains("Input/output error");
+        if message.starts_with("Corruption") || is_file_missing || is_bad_sector {
+            return Self::corrupt_database(message, location);
         }
         if message.contains("lock file") || message.contains("lock hold") {
             return Self::Locked { location: location.to_path_buf(), holder: format!("another process ({message})") };
         }
         let full = message.contains("No space left") || message.contains("Disk quota exceeded");
         Self::from_source(full, Arc::new(io::Error::other(message)), action, location)
+    }
+
+    fn corrupt_database(status: &str, location: &Path) -> Self {
+        Self::corruption(location, "the database", status.trim_start_matches("Corruption: ").trim_end_matches('.'))
     }
 
     fn from_source(

@@ -59,6 +59,7 @@ impl Api {
         let replica = self.replica().ok();
         report.not_ready("replication_stalled", self.stall().map(|stall| stall.to_string()));
         report.warning("wrong_key", replica.and_then(wrong_key));
+        report.not_ready("no_validator", replica.and_then(no_validator));
         let restore = replica.and_then(Replica::restore_obstacle);
         let message = |is_checking| restore.as_ref().filter(|it| (**it == RestoreObstacle::Checking) == is_checking);
         report.not_ready("checking_restore", message(true).map(ToString::to_string));
@@ -72,6 +73,17 @@ fn wrong_key(replica: &Replica) -> Option<String> {
     (registered != replica.party()).then(|| {
         "the key file does not hold the key that the cluster has registered for this node, so its signatures are ignored. \
          Restore the original key file, or replace the node"
+            .to_owned()
+    })
+}
+
+/// A node normally validates bundles itself when no validator is available. It cannot do that with an unregistered key.
+fn no_validator(replica: &Replica) -> Option<String> {
+    wrong_key(replica)?;
+    let set = &replica.state().configuration().validators;
+    (!set.keys.contains(&replica.party()) && replica.pool().capacity(set).at_once == 0).then(|| {
+        "writes cannot be validated, because this node's key is not admitted and no validator is available. Start a \
+         validator, or admit the key with `seriatim admin add-validator --key-file FILE`"
             .to_owned()
     })
 }

@@ -83,7 +83,7 @@ pub enum BackupFault {
         directory: PathBuf,
     },
     /// The manifest is invalid.
-    #[error("manifest.json is damaged: {detail}. Use another backup")]
+    #[error("manifest.json is corrupt: {detail}. Use another backup")]
     ManifestDamaged {
         /// The reason why it is invalid.
         detail: String,
@@ -111,7 +111,7 @@ pub enum BackupFault {
         expected: u64,
     },
     /// A file has the wrong content.
-    #[error("file {name} is damaged: its hash is {found} instead of {expected}. Use another backup")]
+    #[error("file {name} is corrupt: its hash is {found} instead of {expected}. Use another backup")]
     FileDamaged {
         /// The file's name.
         name: String,

@@ -49,9 +49,11 @@ impl AdminService {
     ) -> AdminReply {
         self.require_addressed(&request)?;
         let forwarded = request.metadata().contains_key(FORWARDED);
+        // a leader that is being removed has stepped down, and passes the request to its successor
+        let removes_this_node = matches!(change, MemberChange::Remove(node) if node == self.api.info().node);
         match self.api.change_members(&change).await? {
             ChangeResult::Made(message) => reply(message),
-            ChangeResult::Redirect(leader) if forwarded => {
+            ChangeResult::Redirect(leader) if forwarded && !removes_this_node => {
                 let message = format!("leadership has moved to node {}", leader.id);
                 Err(Problem::new(ProblemKind::NoLeader, message).into())
             }

@@ -32,9 +32,14 @@ async fn a_follower_forwards_membership_changes_to_the_leader() {
     in_time(status.wait_for(|status| status.role == RaftRole::Leader)).await.unwrap();
 
     // the leader is asked to remove itself, and transfers leadership first
-    let admin = cluster.admin_stub(4).await;
+    let (admin, mut status) = (cluster.admin_stub(1).await, cluster.node(1).replica().sequencer().watch_leadership());
+    in_time(status.wait_for(|known| known.leader == Some(4))).await.unwrap();
     // it refuses until the others have answered it as their leader
-    eventually(|| async { admin.clone().remove(wire::NodeRequest { node: 4 }).await.ok() }).await;
+    eventually(|| async {
+        let removed = admin.clone().remove(wire::NodeRequest { node: 4 }).await;
+        removed.inspect_err(|status| assert!(!status.message().contains("leadership has moved"), "{status}")).ok()
+    })
+    .await;
     cluster.stop_node(4).await;
     commit_something(&cluster.client_of(1)).await;
     let members = cluster.node(1).replica().sequencer().status().members;

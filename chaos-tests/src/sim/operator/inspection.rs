@@ -5,6 +5,7 @@ use std::time::Duration;
 use ledger::entry::{ConfigurationChange, KEEP_HISTORY_MS_MIN, LogEntry, LogPayload};
 use ledger::parallel::Serial;
 use node::replica::Replica;
+use sequencer::NodeId;
 use tokio::time::{sleep, timeout};
 
 use super::{Operator, has_removed};
@@ -54,9 +55,13 @@ impl Operator {
         let knows_of_removal = eventually(|| {
             let members = stray.replica.sequencer().status().members;
             let others = members.voters.keys().filter(|voter| **voter != id);
-            let has_majority =
-                others.clone().filter(|voter| self.cluster.nodes().contains(voter)).count() * 2 > others.count();
-            // without a majority of the voters that it knows, it can only warn
+            let state = stray.replica.state();
+            let can_confirm = |voter: &&NodeId| {
+                let is_recognised = state.registry().is_some() || state.configuration().nodes.contains_key(voter);
+                is_recognised && self.cluster.nodes().contains(voter)
+            };
+            let has_majority = others.clone().filter(can_confirm).count() * 2 > others.count();
+            // without a majority of voters that it recognises by incarnation or key, it can only warn
             let warns = !has_majority && stray.replica.peers().warnings().concat().contains("was removed");
             stray.replica.is_removed() || warns || members.voters.is_empty()
         });

@@ -76,6 +76,17 @@ fn is_marked_corrupt(snapshot: &dyn SnapshotSource) -> bool {
 }
 
 #[test]
+fn a_snapshot_reports_a_deleted_file_as_corruption() {
+    for name in [".sst", "MANIFEST"] {
+        let root = tempfile::tempdir().unwrap();
+        let kv = store(&volume(root.path(), "a"), false);
+        fs::remove_file(file_in(&root.path().join("a/ledger-1"), name)).unwrap();
+        let fault = kv.checkpoint(Bytes::new(), Box::new(|| ())).unwrap_err();
+        assert!(fault.is_corruption(), "{fault}");
+    }
+}
+
+#[test]
 fn scrubbing_finds_a_flipped_bit_anywhere_in_a_table_file() {
     for is_older in [false, true] {
         let root = tempfile::tempdir().unwrap();

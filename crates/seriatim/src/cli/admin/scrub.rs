@@ -77,7 +77,7 @@ pub(super) async fn run(
     if !arguments.clear_warning {
         cluster.wait_for(&mut scrubs).await;
     }
-    Ok(report(&scrubs))
+    Ok(report(&scrubs, arguments.clear_warning))
 }
 
 struct ScrubbedCluster<'a> {
@@ -165,7 +165,7 @@ impl NodeScrub<'_> {
     }
 }
 
-fn report(scrubs: &[NodeScrub<'_>]) -> (CommandOutput, ExitCode) {
+fn report(scrubs: &[NodeScrub<'_>], clear_warning: bool) -> (CommandOutput, ExitCode) {
     let mut table = vec![["NODE", "RESULT", "VERIFIED"].map(str::to_owned).to_vec()];
     let (mut nodes, mut notes) = (Vec::<Value>::new(), String::new());
     for (scrub, result) in scrubs.iter().filter_map(|scrub| Some((scrub, scrub.result.as_ref()?))) {
@@ -180,6 +180,9 @@ fn report(scrubs: &[NodeScrub<'_>]) -> (CommandOutput, ExitCode) {
                     "\n\nWARNING: node {node}: {}. `seriatim admin status` shows what happens next",
                     findings.join("; ")
                 );
+                if clear_warning {
+                    notes += ". The warning was not cleared, because the corruption is still there";
+                }
                 "corrupt"
             }
             ScrubResult::NotChecked(problem) => {
@@ -191,6 +194,9 @@ fn report(scrubs: &[NodeScrub<'_>]) -> (CommandOutput, ExitCode) {
         entry["result"] = word.into();
         nodes.push(entry);
         table.push(vec![node.to_string(), word.to_owned(), size(bytes)]);
+    }
+    if clear_warning {
+        table.iter_mut().for_each(|row| row.truncate(2));
     }
     let code = if notes.is_empty() { ExitCode::SUCCESS } else { ExitCode::FAILURE };
     (CommandOutput { text: columns(&table) + &notes, json: json!({ "nodes": nodes }) }, code)

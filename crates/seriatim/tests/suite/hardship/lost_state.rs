@@ -40,6 +40,12 @@ async fn no_role_silently_replaces_its_lost_key() {
     node.stop().await;
     let node = format!("node --listen {}", addresses[0]);
     assert_loss_needs_override(&site, &node, "data/node-1/node.key", "key").await;
+
+    let rekeyed = site.spawn(&node);
+    rekeyed.until_not_ready("no_validator").await;
+    let admit = format!("admin add-validator --key-file data/node-1/node.key --endpoint {}", addresses[0]);
+    assert!(site.run(&admit).status.success());
+    assert!(rekeyed.ready().has_condition("wrong_key"));
 }
 
 #[tokio::test]

@@ -113,6 +113,6 @@ fn check_complete(durable: &DurableLog, directory: &Path) -> Result<(), StorageF
 }
 
 fn damaged(found: &ScannedSegment, at: usize, detail: &str) -> StorageFault {
-    let subject = format!("what begins at byte {at} of log segment {}", found.header.number);
+    let subject = format!("the record at byte {at} of log segment {}", found.header.number);
     StorageFault::corruption(&found.path, subject, detail)
 }
