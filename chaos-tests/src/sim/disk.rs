@@ -128,6 +128,13 @@ impl DiskConditions {
         self.state().sync_fails = Some(part);
     }
 
+    /// Cancels the failures that are scheduled and have not happened yet.
+    pub fn cancel_pending_failures(&self) {
+        let mut conditions = self.state();
+        conditions.fails_after.take_if(|operations| *operations > 0);
+        conditions.sync_fails = None;
+    }
+
     /// Makes the disk full, or frees its space again.
     pub fn set_full(&self, full: bool) {
         self.state().full = full.then_some(DiskFull { was_hit: false });

@@ -165,6 +165,7 @@ impl SimNemesis {
         for id in self.cluster.nodes() {
             self.cluster.disk(id).conditions().set_sync(quick.clone());
             self.cluster.disk(id).conditions().set_full(false);
+            self.cluster.disk(id).conditions().cancel_pending_failures();
         }
         for number in 0..self.cluster.validators() {
             self.cluster.set_delay(number, Duration::ZERO..=Duration::ZERO);

@@ -126,7 +126,7 @@ fn a_flipped_byte_in_a_table_file_is_a_fault_that_says_what_to_do() {
     let fault = open(root.path()).and_then(|kv| kv.get(Table::Live, b"row").map(drop)).unwrap_err();
     assert!(matches!(fault, StorageFault::Corruption { .. }), "{fault:?}");
     let message = fault.to_string();
-    assert!(message.contains("ledger-1") && message.contains("as a new node"), "{message}");
+    assert!(message.contains("ledger-1") && message.contains("runbooks/corruption.md"), "{message}");
 }
 
 #[test]

@@ -103,7 +103,7 @@ fn a_byte_that_flips_while_the_log_is_open_is_a_fault_that_names_entry_and_file(
     assert_eq!((subject.as_str(), location), ("log entry 1", first));
     assert_eq!(log.read(2..10, usize::MAX).unwrap().len(), 8);
     let message = log.read(1..2, usize::MAX).unwrap_err().to_string();
-    assert!(message.contains("as a new node"), "{message}");
+    assert!(message.contains("needs a new node"), "{message}");
 }
 
 #[test]

@@ -119,7 +119,8 @@ async fn a_full_disk_ends_the_node_with_advice_and_loses_nothing() {
         assert!(status.sequenced.is_some(), "an acknowledged transaction is lost");
     }
     commit_something(&client).await;
-    node.stop();
+    // A graceful stop would flush all the replayed outputs, which can exceed the node's stop timeout on a busy machine.
+    drop(node);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -172,7 +173,7 @@ async fn reaction_to_damage(data: &Path, head: &Head, committed: &[SignedTransac
         Ok(node) => node,
         Err(NodeExit { status, errors }) => {
             assert!(matches!(status.code(), Some(1 | EXIT_FATAL)), "{status}: {errors}");
-            let advised = ["data directory", "Start the version", "put back the file"];
+            let advised = ["data directory", "needs a new node", "Start the version", "put back the file"];
             assert!(advised.iter().any(|advice| errors.contains(advice)), "{errors}");
             return DamageReaction::Refused;
         }

@@ -81,6 +81,7 @@ impl NodeProcess {
 
     /// Stops the node gracefully.
     pub(crate) fn stop(self) {
-        assert!(self.child.wait().unwrap().success());
+        let status = self.child.wait().unwrap();
+        assert!(status.success(), "{status}: {}", fs::read_to_string(self.log.path()).unwrap());
     }
 }
