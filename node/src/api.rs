@@ -249,7 +249,11 @@ impl Api {
     }
 
     /// The order in which clients get permits for the gateway.
+    /// The admission lanes, sized for the gateway's current window.
     fn turns(&self) -> &Turns {
+        if let Ok(replica) = self.replica() {
+            self.0.turns.resize(replica.gateway().window());
+        }
         &self.0.turns
     }
 

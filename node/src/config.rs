@@ -75,7 +75,15 @@ service::settings! {
         /// PEM file with the private key of that certificate
         #[arg(long, env = "SERIATIM_TLS_KEY", value_name = "FILE")]
         tls_key: PathBuf,
-        /// A follower starts an election after hearing nothing from a leader for this long, or up to 1.23 times as long
+        /// The longest round trip that you expect between two nodes, up to 500. Heartbeats and elections slow down in proportion above
+        /// the default [default: 100]
+        #[arg(long, env = "SERIATIM_MAX_RTT_MS", value_name = "MILLISECONDS")]
+        max_rtt_ms: u64,
+        /// The nodes that should lead, best first. Give every node the same list [default: any node may lead]
+        #[arg(long, env = "SERIATIM_PREFERRED_LEADERS", value_name = "ID,…")]
+        preferred_leaders: String,
+        /// A follower starts an election after hearing nothing from a leader for this long, or up to 1.23 times as long. It overrides
+        /// --max-rtt-ms
         /// [default: 650]
         #[arg(long, env = "SERIATIM_ELECTION_TIMEOUT_MS", value_name = "MILLISECONDS")]
         election_timeout_ms: u64,
@@ -215,6 +223,10 @@ pub struct NodeConfig {
     pub tls: Option<Files>,
     /// The shortest time without a leader after which the node starts an election; the longest is 1.23 times that.
     pub election_timeout: Option<Duration>,
+    /// The longest expected round trip between two nodes.
+    pub rtt_max: Option<Duration>,
+    /// The nodes that should lead, best first.
+    pub preferred_leaders: Vec<u64>,
     /// The log is compacted when it is larger than this, in bytes.
     pub log_bytes_max: Option<u64>,
     /// The pace of scrubbing.
@@ -307,6 +319,8 @@ impl TryFrom<NodeSettings> for NodeConfig {
             validators: settings.validators.unwrap_or_default(),
             local_validation_bytes: settings.local_validation_bytes.unwrap_or(32 * 1024),
             election_timeout: settings.election_timeout_ms.map(Duration::from_millis),
+            rtt_max: settings.max_rtt_ms.map(rtt_max).transpose()?,
+            preferred_leaders: preferred_leaders(settings.preferred_leaders.as_deref().unwrap_or_default())?,
             log_bytes_max: settings.log_bytes_max,
             scrub: scrub_options(settings.scrub_bytes_per_second, settings.scrub_interval.as_deref())?,
             queued_transactions_max: settings.queued_transactions_max,
@@ -321,6 +335,25 @@ impl TryFrom<NodeSettings> for NodeConfig {
             log_format: settings.log_format.unwrap_or_default(),
         })
     }
+}
+
+/// Beyond the limit, a TLS handshake and a probe no longer fit into the fixed timeouts of connections.
+fn rtt_max(millis: u64) -> Result<Duration, ConfigFault> {
+    let too_long = || {
+        ConfigFault::Settings(format!(
+            "--max-rtt-ms {millis} is above the limit of 500: place the nodes closer together"
+        ))
+    };
+    (millis <= 500).then(|| Duration::from_millis(millis)).ok_or_else(too_long)
+}
+
+fn preferred_leaders(text: &str) -> Result<Vec<u64>, ConfigFault> {
+    let ids = text.trim().trim_matches(['"', '\'']).split([',', ' ']).filter(|id| !id.is_empty());
+    ids.map(|id| id.parse().ok().map(NonZeroU64::get)).collect::<Option<_>>().ok_or_else(|| {
+        ConfigFault::Settings(format!(
+            "--preferred-leaders {text:?} is invalid: give node ids separated by commas, such as 1,2"
+        ))
+    })
 }
 
 fn scrub_options(rate: Option<u64>, interval: Option<&str>) -> Result<ScrubOptions, ConfigFault> {
@@ -477,6 +510,7 @@ mod tests {
         let raft = sequencer::SequencerOptions::new(1);
         let table = [
             (node("election_timeout_ms"), raft.election_timeout_min.as_millis().to_string()),
+            (node("max_rtt_ms"), raft.rtt_max().as_millis().to_string()),
             (node("log_bytes_max"), raft.log_bytes_max.to_string()),
             (
                 node("queued_transactions_max"),

@@ -15,6 +15,7 @@ mod forward;
 mod pace;
 mod traced;
 mod waiting;
+pub(crate) mod window;
 
 use std::fmt;
 use std::num::NonZeroU32;
@@ -30,14 +31,16 @@ use seams::traces::Span;
 use sequencer::Sequencer;
 use state::LedgerState;
 use tokio::sync::{Semaphore, mpsc, oneshot, watch};
-use tokio::time::{Instant, sleep_until};
+use tokio::time::{Instant, sleep_until, timeout};
 use validator::ValidatorPool;
 
 use crate::clocks::Clocks;
 use crate::restore_guard::RestoreGuard;
+use crate::round_trips::RoundTrips;
 use crate::transaction_metrics::TransactionMetrics;
 use bundler::InFlight;
 use pace::Pace;
+use window::Window;
 
 pub use forward::{ConfigureFault, ForwardAnswer, ForwardRequest};
 pub(crate) use forward::{attest, configure, hold_settings, misstates_members, serve as serve_forward};
@@ -64,6 +67,9 @@ pub struct ClientRate {
 
 /// Number of traces that stay open until their batch is attested. Further traces end without the attestation.
 const AWAITED_ATTESTATIONS_MAX: usize = 1_024;
+
+/// How often the window is adjusted to the measured round trips.
+const WINDOW_INTERVAL: Duration = Duration::from_millis(250);
 
 /// Delays submissions, so that a benchmark measures the latencies of a model. Never set in production.
 pub trait Delays: fmt::Debug + Send + Sync {
@@ -100,7 +106,7 @@ pub struct GatewayOptions {
 }
 
 impl Default for GatewayOptions {
-    /// Measured: more than two bundles in flight, or bundles of 2 MiB, bring no gain.
+    /// Measured within one region: more than two bundles in flight, or bundles of 2 MiB, bring no gain.
     fn default() -> Self {
         Self {
             queued_transactions_max: 16_384,
@@ -196,6 +202,8 @@ pub struct GatewayDependencies {
     pub settings_lock: Arc<tokio::sync::Mutex<()>>,
     /// Holds back bundles on a restored node that may not be the only restore.
     pub restore_guard: RestoreGuard,
+    /// Sizes the window.
+    pub round_trips: RoundTrips,
 }
 
 /// One node's gateway. Clones share it.
@@ -214,6 +222,7 @@ struct GatewayInner {
     counters: GatewayCounters,
     in_flight: [Arc<InFlight>; 2],
     pace: Pace,
+    window: watch::Sender<Window>,
     /// Limits the tasks that wait for an attestation only to record it in a trace.
     awaited_attestations: Arc<Semaphore>,
 }
@@ -270,12 +279,32 @@ impl Gateway {
             counters: GatewayCounters::default(),
             in_flight,
             pace: Pace::default(),
+            window: watch::Sender::default(),
             awaited_attestations: Arc::new(Semaphore::new(AWAITED_ATTESTATIONS_MAX)),
         }));
         for (arrivals, in_flight) in [light_arrivals, bulk_arrivals].into_iter().zip(lanes_in_flight) {
             drop(seams::tasks::spawn(bundler::run(gateway.clone(), arrivals, in_flight)));
         }
+        drop(seams::tasks::spawn(gateway.clone().adjust_window()));
         gateway
+    }
+
+    /// Follows the round trips and the leader, until the sequencer ends.
+    async fn adjust_window(self) {
+        let GatewayInner { dependencies, options, window, pace, .. } = &*self.0;
+        let (mut leadership, mut paced) = (dependencies.sequencer.watch_leadership(), Duration::ZERO);
+        while !matches!(timeout(WINDOW_INTERVAL, leadership.changed()).await, Ok(Err(_))) {
+            let delay = dependencies.round_trips.commit_delay(&dependencies.sequencer.status());
+            window.send_replace(Window::for_delay(delay, options));
+            if delay.abs_diff(paced) > crate::round_trips::NEARBY {
+                paced = delay;
+                pace.reset();
+            }
+        }
+    }
+
+    pub(crate) fn window(&self) -> Window {
+        *self.0.window.borrow()
     }
 
     /// Admits one transaction, or an atomic group in order, as canonical bytes. The answers arrive in the order of the members,

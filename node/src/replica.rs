@@ -29,7 +29,9 @@ use crate::heads::{HeadDifference, Heads};
 use crate::integrity::{self, Integrity, ScrubOptions, Scrubber};
 use crate::machine::LedgerMachine;
 use crate::peers::{AppliedCluster, Exclusion, PeerOptions, Peers, PeersDependencies, is_removal_inquiry};
+use crate::preferred_leader;
 use crate::restore_guard::{self, LINEAGE, RestoreGuard, RestoreObstacle};
+use crate::round_trips::RoundTrips;
 use crate::transaction_metrics::TransactionMetrics;
 use crate::vouching::{self, Fetcher, Vouching, VouchingDependencies};
 
@@ -65,6 +67,8 @@ pub struct ReplicaOptions {
     pub expects_governors: bool,
     /// The pace of scrubbing.
     pub scrub: ScrubOptions,
+    /// The nodes that should lead, best first.
+    pub preferred_leaders: Vec<NodeId>,
 }
 
 /// A replica's dependencies.
@@ -174,6 +178,7 @@ struct ReplicaInner {
     service: ValidatorService,
     compute: Arc<dyn Compute>,
     key: SigningKey,
+    preferred_leaders: Vec<NodeId>,
     tasks: TaskGroup,
 }
 
@@ -241,6 +246,7 @@ impl Replica {
             attestations: attestations.clone(),
             metrics,
             settings_lock: Arc::default(),
+            round_trips: RoundTrips::default(),
             restore_guard: RestoreGuard::start(&peers, &listed, Arc::clone(&bare_transport)),
         };
         let gateway = Gateway::start(gateway, dependencies.clone(), waiting);
@@ -273,12 +279,19 @@ impl Replica {
             service,
             compute,
             key,
+            preferred_leaders: options.preferred_leaders,
             tasks,
         }));
         replica.warnings().iter().for_each(|warning| tracing::warn!("{warning}"));
         drop(seams::tasks::spawn(replica.clone().register()));
         drop(seams::tasks::spawn(replica.clone().publish_validator_set(cluster)));
         drop(seams::tasks::spawn(integrity::schedule_repairs(replica.clone(), entropy)));
+        drop(seams::tasks::spawn(
+            replica.round_trips().clone().measure(replica.peers().clone(), replica.sequencer().clone()),
+        ));
+        if !replica.preferred_leaders().is_empty() {
+            drop(seams::tasks::spawn(preferred_leader::run(replica.clone())));
+        }
         Ok(replica)
     }
 
@@ -350,6 +363,22 @@ impl Replica {
     #[must_use]
     pub fn integrity(&self) -> &Integrity {
         &self.0.integrity
+    }
+
+    /// The measured round trips to the other members.
+    #[must_use]
+    pub fn round_trips(&self) -> &RoundTrips {
+        &self.0.dependencies.round_trips
+    }
+
+    /// What to set if a member is further away than the timers allow.
+    #[must_use]
+    pub fn round_trip_warning(&self) -> Option<String> {
+        self.round_trips().warning(self.sequencer().options().rtt_max())
+    }
+
+    pub(crate) fn preferred_leaders(&self) -> &[NodeId] {
+        &self.0.preferred_leaders
     }
 
     pub(crate) fn fetcher(&self) -> &Fetcher {
@@ -659,6 +688,7 @@ impl Replica {
             },
             Method::Status if vouching::is_vouching(&body) => Ok(self.0.vouching.answer(&body).await),
             Method::Status if integrity::is_survey(&body) => Ok(integrity::answer_survey(self, &body).await),
+            Method::Status if preferred_leader::OFFER.begins(&body) => Ok(preferred_leader::answer(self, &body)),
             Method::Status if is_removal_inquiry(&body) => {
                 let (peers, state) = (self.0.peers.clone(), Arc::clone(self.state()));
                 Ok(offload(self.compute(), move || peers.removal_evidence(&state, &body)).await)

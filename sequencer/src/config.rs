@@ -135,7 +135,12 @@ pub(crate) fn raft_config(options: &SequencerOptions) -> Result<Arc<openraft::Co
     let lease = options.election_timeout_max / 2;
     let config = openraft::Config {
         cluster_name: "seriatim".to_owned(),
-        heartbeat_interval: millis(options.heartbeat),
+        // openraft also uses this as the timeout of a heartbeat, so `send_heartbeats` keeps the shorter interval
+        heartbeat_interval: millis(if is_planted(Flaw::HeartbeatTimeoutIsInterval) {
+            options.heartbeat
+        } else {
+            options.heartbeat_timeout()
+        }),
         election_timeout_min: millis(options.election_timeout_min.saturating_sub(lease)),
         election_timeout_max: millis(lease),
         // a leader whose heartbeats arrive but which receives no answers must step back, or it would block an

@@ -5,8 +5,10 @@ use std::time::Duration;
 use crate::{NodeId, StartFault};
 
 const MIB: usize = 1024 * 1024;
+/// The round-trip time that the default timers allow for, in milliseconds.
+const DEFAULT_RTT_MS: u32 = 100;
 
-/// Options of a node. The defaults of [`SequencerOptions::new`] suit a cluster in one region.
+/// Options of a node. The defaults of [`SequencerOptions::new`] suit round trips of up to 100 ms.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct SequencerOptions {
     /// The id of this node.
@@ -79,6 +81,26 @@ impl SequencerOptions {
             log_bytes_keep: 256 * 1024 * 1024,
             promote_lag_entries_max: 1000,
         }
+    }
+
+    /// Scales the default timers to the longest round trip between two nodes. They never become shorter than the defaults, which
+    /// also allow for slow disks.
+    pub fn set_rtt_max(&mut self, rtt: Duration) {
+        let rtt_ms = u32::try_from(rtt.as_millis()).unwrap_or(u32::MAX).max(DEFAULT_RTT_MS);
+        let Self { heartbeat, election_timeout_min, election_timeout_max, .. } = Self::new(self.id);
+        [self.heartbeat, self.election_timeout_min, self.election_timeout_max] =
+            [heartbeat, election_timeout_min, election_timeout_max].map(|time| time * rtt_ms / DEFAULT_RTT_MS);
+    }
+
+    /// The longest round trip that the timers allow for.
+    #[must_use]
+    pub fn rtt_max(&self) -> Duration {
+        self.election_timeout_max / 8
+    }
+
+    /// How long the answer to a heartbeat counts: about two round trips. openraft requires less than the timeout of a vote.
+    pub(crate) fn heartbeat_timeout(&self) -> Duration {
+        (self.election_timeout_min.saturating_sub(self.election_timeout_max / 2) * 4 / 5).max(self.heartbeat)
     }
 
     /// # Errors

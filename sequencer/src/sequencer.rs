@@ -17,7 +17,7 @@ use seams::{
 };
 use storage::LogEngine;
 use tokio::sync::{Mutex, Semaphore, watch};
-use tokio::time::{Instant, timeout_at};
+use tokio::time::{Instant, sleep, timeout_at};
 
 use crate::NodeId;
 use crate::compaction::Compaction;
@@ -134,6 +134,7 @@ impl Sequencer {
         let raft = seeded(next_u64(&*entropy), raft).await.map_err(|fatal| StartFault::Recovery(fatal.to_string()))?;
 
         let (status, leadership) = watch_status(&raft, fatal.clone());
+        drop(seams::tasks::spawn(send_heartbeats(raft.clone(), leadership.clone(), Arc::clone(&options))));
         let compaction = Compaction {
             raft: raft.clone(),
             log: Arc::clone(&log),
@@ -360,7 +361,9 @@ impl Sequencer {
         &self.0.state_machine
     }
 
-    pub(crate) fn options(&self) -> &SequencerOptions {
+    /// The options that this node was started with.
+    #[must_use]
+    pub fn options(&self) -> &SequencerOptions {
         &self.0.options
     }
 
@@ -417,6 +420,16 @@ impl Service for Sequencer {
 /// Runs a future that spawns openraft's tasks. These inherit the seed for their randomness.
 fn seeded<F: Future>(seed: u64, future: F) -> impl Future<Output = F::Output> {
     DeterministicRng::<SeamsRuntime>::scope(seed, future)
+}
+
+/// Triggers heartbeats while this node leads. Ends with openraft.
+async fn send_heartbeats(raft: Raft, mut leadership: watch::Receiver<Leadership>, options: Arc<SequencerOptions>) {
+    while leadership.wait_for(|now| now.leader == Some(options.id)).await.is_ok() {
+        if raft.trigger().heartbeat().await.is_err() {
+            return;
+        }
+        sleep(options.heartbeat).await;
+    }
 }
 
 /// Follows openraft's metrics. Raises a fatal fault if openraft ends without a shutdown.

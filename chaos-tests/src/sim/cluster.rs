@@ -82,6 +82,10 @@ pub struct ClusterOptions {
     pub flush_size: FlushSize,
     /// Time between two heartbeats.
     pub heartbeat: Duration,
+    /// If set, nodes use the production timers for this round-trip time instead.
+    pub rtt_max: Option<Duration>,
+    /// The preferred leaders of every node.
+    pub preferred_leaders: Vec<NodeId>,
     /// How long a node's first election waits for the other voters.
     pub first_election_grace: Duration,
     /// Maximum number of bundles in flight per gateway. The lower it is, the more transactions share a bundle.

@@ -14,9 +14,10 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
 use bytes::Bytes;
+use relay::{SiteLinks, Topology};
 use seams::{Address, BoxFuture, CallError, Duplex, Method, Service, TaskGroup, Transport};
 use tokio::sync::{oneshot, watch};
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 pub(super) use self::identity::{NodeIdentity, Witnesses};
 use crate::check::Property;
@@ -71,6 +72,10 @@ struct SimNetworkState {
     is_repaired: bool,
     streams: BTreeMap<u64, stream::SimStream>,
     streams_opened: u64,
+    /// Permanent latency and bandwidth, which add to the conditions.
+    links: SiteLinks,
+    /// The addresses that are assigned to the sites in turn. Any other is at the first site.
+    placed: Vec<Address>,
 }
 
 /// The process that listens at an address.
@@ -99,6 +104,8 @@ impl SimNetwork {
             is_repaired: false,
             streams: BTreeMap::new(),
             streams_opened: 0,
+            links: SiteLinks::default(),
+            placed: Vec::new(),
         };
         Self(Arc::new(SimNetworkInner {
             world: world.clone(),
@@ -149,6 +156,20 @@ impl SimNetwork {
     #[must_use]
     pub fn endpoint(&self, from: Address) -> Arc<dyn Transport> {
         Arc::new(Endpoint { network: self.clone(), from, node: None })
+    }
+
+    /// Spreads these addresses over the sites of a topology.
+    pub fn place_at_sites(&self, topology: Topology, addresses: Vec<Address>) {
+        let mut state = self.state();
+        (state.links, state.placed) = (SiteLinks::new(topology), addresses);
+    }
+
+    /// When bytes that are sent now have crossed the link between the sites of two addresses.
+    fn site_arrival(&self, from: &Address, to: &Address, bytes: usize) -> Instant {
+        let state = self.state();
+        let site =
+            |address| state.links.topology().site_of(state.placed.iter().position(|it| it == address).unwrap_or(0));
+        state.links.arrival(site(from), site(to), bytes)
     }
 
     /// Changes the conditions; returns false if that changes nothing.
@@ -206,7 +227,7 @@ impl SimNetwork {
         world.record(&TraceEvent::Sent { from, to, method, body });
         let conditions = self.conditions();
         let lost = world.chance(conditions.loss_per_mille);
-        sleep(world.pause(&conditions.latency)).await;
+        sleep_until(self.site_arrival(from, to, body.len()) + world.pause(&conditions.latency)).await;
         if lost || self.is_cut(from, to) {
             world.record(&TraceEvent::Dropped { from, to, method });
             return false;

@@ -356,6 +356,8 @@ fn draw_cluster(world: &Simulation, options: &SimulationOptions) -> ClusterOptio
             entries: usize::MAX,
         },
         heartbeat: Duration::from_millis(world.between(30..=80)),
+        rtt_max: None,
+        preferred_leaders: Vec::new(),
         bundles_in_flight_max: if world.chance(500) { 1 } else { 4 },
         provers,
         lie,

@@ -121,6 +121,9 @@ const fn expected_detection(flaw: Flaw) -> Option<ExpectedDetection> {
         | Flaw::RepairIgnoresQuorum
         | Flaw::RepairsOverlap
         | Flaw::RepairWithoutSource
+        | Flaw::HeartbeatTimeoutIsInterval
+        | Flaw::WindowIgnoresDelay
+        | Flaw::PreferenceWithoutDelay
         | Flaw::RepairFromStaleSource
         | Flaw::RepairKeepsConflictingLog
         | Flaw::RepairDropsLogTail

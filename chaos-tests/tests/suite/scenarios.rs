@@ -1,9 +1,10 @@
-//! Scripted simulations of corruption, repair and exclusion, for orders of events that random faults rarely produce.
+//! Scripted simulations of corruption, repair, exclusion and distant sites, for orders of events that random faults rarely produce.
 //!
 //! Each scenario returns what went wrong. In a build with injected bugs, every guard is removed in turn, and its scenario has to fail.
 
 mod exclusion;
 mod repair;
+mod sites;
 
 use std::time::Duration;
 

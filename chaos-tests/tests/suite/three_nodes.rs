@@ -34,6 +34,8 @@ impl ThreeNodes {
             log_bytes_max: 1024 * 1024,
             flush_size: state::FlushSize::default(),
             heartbeat: Duration::from_millis(50),
+            rtt_max: None,
+            preferred_leaders: Vec::new(),
             first_election_grace: Duration::ZERO,
             bundles_in_flight_max: 4,
             provers: Vec::new(),

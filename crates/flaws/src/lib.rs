@@ -202,6 +202,12 @@ flaws! {
     RepairsOverlap;
     /// A node stops for a repair before it has found a source.
     RepairWithoutSource;
+    /// A heartbeat times out when the next one is due, however far away its receiver is.
+    HeartbeatTimeoutIsInterval;
+    /// A gateway keeps as few bundles in flight across sites as within one.
+    WindowIgnoresDelay;
+    /// Leadership returns to a preferred node as soon as that answers.
+    PreferenceWithoutDelay;
     /// A repair accepts a state that is older than the start of the log.
     RepairFromStaleSource;
     /// A repair leaves log entries in place that conflict with the new state.

@@ -201,6 +201,15 @@ pub struct NodeStatusView {
     validators: Option<ValidatorSetView>,
     proofs: Option<ProofStatusView>,
     integrity: Option<IntegrityView>,
+    round_trips: Vec<RoundTripView>,
+}
+
+/// The shortest recent round trip to another member.
+#[derive(Debug, Serialize, ToSchema)]
+#[schema(as = RoundTrip)]
+struct RoundTripView {
+    node: u64,
+    micros: u64,
 }
 
 /// What a node knows about corruption on its disk.
@@ -271,6 +280,11 @@ impl From<&wire::NodeStatus> for NodeStatusView {
             incarnation: unless_empty(hex::encode(&status.incarnation)),
             incarnation_first_batch: unless_zero(status.incarnation_first_batch),
             warnings: status.warnings.clone(),
+            round_trips: status
+                .round_trips
+                .iter()
+                .map(|it| RoundTripView { node: it.node, micros: it.micros })
+                .collect(),
             integrity: status.integrity.as_ref().map(Into::into),
             leader: unless_zero(status.leader),
             head: canonical::<Head>("head", &status.head).ok().as_ref().map(Into::into),

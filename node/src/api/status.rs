@@ -216,6 +216,10 @@ impl Api {
         let status = replica.sequencer().status();
         let state = replica.state();
         let disk = replica.disk_usage().await.map_err(faults::state)?;
+        let round_trip = |(node, rtt): (u64, std::time::Duration)| wire::RoundTrip {
+            node,
+            micros: u64::try_from(rtt.as_micros()).unwrap_or(u64::MAX),
+        };
         Ok(wire::NodeStatus {
             node: status.id,
             role: role_name(status.role).to_owned(),
@@ -245,6 +249,7 @@ impl Api {
             incarnation: self.incarnation_bytes(),
             incarnation_first_batch: state.registry().map_or(0, |registry| registry.first_batch),
             warnings: self.warnings(),
+            round_trips: replica.round_trips().all().into_iter().map(round_trip).collect(),
             integrity: Some(replica.integrity().status()),
             is_private: state.is_private(),
         })

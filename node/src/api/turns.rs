@@ -5,7 +5,7 @@
 //! for each answer overtakes the queue in the light lane, as long as there are few such clients.
 
 use std::collections::VecDeque;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -15,18 +15,11 @@ use seams::traces::Arrival;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::{Instant, timeout_at};
 
+use crate::gateway::window::{LIGHT_PIECES_MAX, PIECE_BYTES, PIECES_MAX, Window};
 use crate::gateway::{GatewayOptions, Lane};
 
-/// The weight of a submission is counted in pieces: one per transaction or per this many bytes, which cost about the same.
-const PIECE_BYTES: usize = 4 * 1_024;
-/// Pieces in the gateway at once. With few validators, that is two bundles in flight (each up to 256 transactions or 1 MiB) and
-/// one that is being filled. With many validators, it is twelve smaller bundles. With four times as many pieces, clients waited
-/// for four times as much work, and throughput did not rise.
-const PIECES_MAX: u32 = 3 * 256;
 /// Pieces of one turn. The last submission of a turn may exceed it.
 const TURN_PIECES_MAX: u32 = 64;
-/// Pieces in the light lane at once.
-const LIGHT_PIECES_MAX: u32 = 128;
 /// The largest turn that may use the light lane, in pieces.
 const LIGHT_TURN_PIECES_MAX: u32 = 16;
 const _: () = assert!(TURN_PIECES_MAX < PIECES_MAX, "the gateway holds the turns of several clients at once");
@@ -48,6 +41,8 @@ pub(super) struct Turns {
     /// overtake, and one lane makes half as many bundles as two.
     bulk_busy_at: usize,
     light: Arc<Semaphore>,
+    /// The permits that the window has added to the bulk and the light lane.
+    added: Mutex<[usize; 2]>,
     /// Limits how many pieces of single requests may wait: as many as the gateway may hold transactions.
     waiting: Semaphore,
     waiting_max: usize,
@@ -112,9 +107,23 @@ impl Turns {
             bulk_busy_at: bulk.available_permits().saturating_sub(light.available_permits()),
             bulk: Arc::new(bulk),
             light: Arc::new(light),
+            added: Mutex::default(),
             waiting: Semaphore::new(waiting_max),
             waiting_max,
             refused: Counter::default(),
+        }
+    }
+
+    /// Adjusts the lanes to the window. Permits that are in use are removed by a later call.
+    pub(super) fn resize(&self, window: Window) {
+        let mut added = self.added.lock().unwrap_or_else(PoisonError::into_inner);
+        let lanes = [(&self.bulk, window.extra_bulk_pieces), (&self.light, window.extra_light_pieces)];
+        for (added, (lane, wanted)) in added.iter_mut().zip(lanes) {
+            if wanted > *added {
+                lane.add_permits(wanted - std::mem::replace(added, wanted));
+            } else {
+                *added -= lane.forget_permits(*added - wanted);
+            }
         }
     }
 
@@ -228,6 +237,19 @@ mod tests {
 
     fn turn(bytes: usize) -> Turn {
         turns_of(request(1, bytes), &Arrival::default()).pop_front().unwrap()
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_lane_follows_the_window_even_while_its_permits_are_in_use() {
+        let (turns, all, mut wide) = (Turns::new(&GatewayOptions::default()), turn(4 << 20), Window::default());
+        wide.extra_bulk_pieces = 1_000;
+        turns.resize(wide);
+        let held = [(); 2].map(|()| turns.acquire(&all, RequestKind::Busy).now_or_never().unwrap().unwrap());
+        turns.resize(Window::default());
+        assert_eq!(turns.bulk.available_permits(), 0);
+        drop(held);
+        turns.resize(Window::default());
+        assert_eq!(turns.bulk.available_permits(), 768);
     }
 
     #[tokio::test(start_paused = true)]

@@ -20,6 +20,7 @@ use tokio::time::{Instant, sleep, timeout_at};
 use validator::PoolCapacity;
 
 use super::pace::{LINGER, PAUSE_MAX, PAUSE_MIN};
+use super::window::Window;
 use super::{Gateway, GatewayInner, GatewayOptions, PendingSubmission, forward, traced};
 
 /// Waiting transactions are split among idle validators, but into at most this many parts of a full bundle, because signatures
@@ -49,12 +50,17 @@ pub(super) async fn run(
         };
         let GatewayInner { dependencies, options, .. } = &*gateway.0;
         let capacity = || dependencies.pool.capacity(&dependencies.state.configuration().validators);
-        let (capacity, permit) = in_flight.acquire(options, capacity).await;
+        let window = gateway.window();
+        let (capacity, permit) = in_flight.acquire(options, window, capacity).await;
         let share = share(arrivals.len() + 1, capacity.idle, options.bundle_transactions_max);
         // a submission close to its deadline does not wait for others
         let latest = first.deadline.checked_sub(2 * PAUSE_MAX).unwrap_or(previous_closed_at);
-        let due = latest.min((previous_closed_at + gateway.0.pace.pause()).max(Instant::now() + PAUSE_MIN));
-        let mut open = OpenBundle::new(first, share);
+        let paced = previous_closed_at + gateway.0.pace.pause().max(window.spacing.unwrap_or_default());
+        // across sites, the previous bundle is not answered soon enough to wait for it
+        let (wait_min, linger_bytes_max) =
+            if window.spacing.is_some() { (LINGER, usize::MAX) } else { (PAUSE_MIN, LINGER_BYTES_MAX) };
+        let due = latest.min(paced.max(Instant::now() + wait_min));
+        let mut open = OpenBundle::new(first, share, linger_bytes_max);
         let follows_another = in_flight.count() > 1;
         overflow = tokio::select! {
             biased;
@@ -103,11 +109,12 @@ impl InFlight {
     async fn acquire(
         self: &Arc<Self>,
         options: &GatewayOptions,
+        window: Window,
         capacity: impl Fn() -> PoolCapacity,
     ) -> (PoolCapacity, Permit) {
         loop {
             let capacity = capacity();
-            let max = options.bundles_in_flight.max(capacity.at_once + 1).min(options.bundles_in_flight_max);
+            let max = window.bundles(options, capacity.at_once);
             if self.count.load(Ordering::Acquire) < max {
                 let before = self.count.fetch_add(1, Ordering::AcqRel);
                 assert!(before < max, "only one task takes the permits of a lane");
@@ -134,12 +141,14 @@ impl Drop for Permit {
 struct OpenBundle {
     builder: BundleBuilder,
     transactions_max: usize,
+    linger_bytes_max: usize,
     submissions: Vec<PendingSubmission>,
 }
 
 impl OpenBundle {
-    fn new(first: PendingSubmission, transactions_max: usize) -> Self {
-        let mut open = Self { builder: BundleBuilder::new(), transactions_max, submissions: Vec::new() };
+    fn new(first: PendingSubmission, transactions_max: usize, linger_bytes_max: usize) -> Self {
+        let mut open =
+            Self { builder: BundleBuilder::new(), transactions_max, linger_bytes_max, submissions: Vec::new() };
         open.push(first);
         open
     }
@@ -156,7 +165,7 @@ impl OpenBundle {
         loop {
             let next = match arrivals.try_recv() {
                 Ok(next) => next,
-                Err(_) if self.builder.bytes_len() >= LINGER_BYTES_MAX || self.submissions.len() >= expected => {
+                Err(_) if self.builder.bytes_len() >= self.linger_bytes_max || self.submissions.len() >= expected => {
                     return None;
                 }
                 // cancellation loses nothing: a submission that was not received stays in the channel
@@ -422,7 +431,7 @@ mod tests {
         let capacity = || PoolCapacity { at_once, idle: at_once };
         let mut permits = Vec::new();
         let mut waiting = loop {
-            let mut next = Box::pin(in_flight.acquire(options, capacity));
+            let mut next = Box::pin(in_flight.acquire(options, Window::default(), capacity));
             match poll!(&mut next) {
                 Poll::Ready((_, permit)) => permits.push(permit),
                 Poll::Pending => break next,

@@ -44,6 +44,12 @@ impl Pace {
         self.average_micros.store(average, Ordering::Relaxed);
     }
 
+    /// Forgets the recorded times, so that a longer path to the quorum is not mistaken for load.
+    pub(super) fn reset(&self) {
+        self.minimum_micros.store(0, Ordering::Relaxed);
+        self.average_micros.store(0, Ordering::Relaxed);
+    }
+
     /// How long after its start a bundle in flight may hold up a small one. This grows when nodes are busy, and not because
     /// disks are slow or nodes far away.
     pub(super) fn pause(&self) -> Duration {

@@ -314,6 +314,14 @@ impl RunningMetrics {
         )?;
         let in_flight = by("lane", queued.bundles_in_flight(), count);
         writer.gauges("gateway_bundles_in_flight", "Bundles in flight, by lane", &in_flight)?;
+        // the node itself is included, so that the metric exists before the first probe
+        let round_trips = self.replica.round_trips().all().into_iter().chain([(self.status.id, Duration::ZERO)]);
+        let round_trips: Vec<_> = round_trips.map(|(node, rtt)| (vec![("peer", node.to_string())], rtt)).collect();
+        writer.seconds_gauges(
+            "peer_round_trip",
+            "Shortest of the last ten round trips to each member that answers; 0 for this node",
+            &round_trips,
+        )?;
         writer.counter("gateway_admitted", "Transactions admitted", gateway.admitted)?;
         writer.counter("gateway_overloaded", "Transactions refused because the queue was full", gateway.overloaded)?;
         writer.counter("gateway_bundles", "Bundles formed", gateway.bundles)?;

@@ -344,6 +344,7 @@ fn replica_options(config: &NodeConfig, gateway: GatewayOptions, info: &NodeInfo
         accepted_state: config.accepted_state,
         expects_governors: config.expects_governors,
         scrub: config.scrub,
+        preferred_leaders: config.preferred_leaders.clone(),
     };
     let message_bytes_max = sequencer::Sequencer::message_bytes_max(&options.sequencer);
     assert!(message_bytes_max < MESSAGE_BYTES_MAX, "what the order sends passes the network");
@@ -362,6 +363,7 @@ fn clock(config: &NodeConfig) -> Arc<dyn Clock> {
 
 fn sequencer_options(config: &NodeConfig) -> sequencer::SequencerOptions {
     let mut options = sequencer::SequencerOptions::new(config.id);
+    options.set_rtt_max(config.rtt_max.unwrap_or_default());
     if let Some(shortest) = config.election_timeout {
         options.election_timeout_min = shortest;
         options.election_timeout_max = shortest * 16 / 13;

@@ -25,8 +25,8 @@ use super::{PeerConnection, Waiters, rpc_error, unreadable};
 use crate::config::{LogId, TypeConfig};
 use crate::encoding;
 
-/// Most messages in flight: as many as openraft accepts at once on the other side.
-const UNANSWERED_MAX: usize = 64;
+/// Most messages in flight: the bundles and commit notices of several gateways during a long round trip. The transport limits the bytes.
+const UNANSWERED_MAX: usize = 256;
 /// How long a commit notice is held back: enough for a client on the local network to get its answer and submit again.
 const NOTICE_DELAY: Duration = Duration::from_millis(5);
 

@@ -148,7 +148,7 @@ impl SimCluster {
     #[must_use]
     pub fn replica_options(&self, id: NodeId) -> ReplicaOptions {
         let options = &self.0.options;
-        let sequencer = sequencer::SequencerOptions {
+        let mut sequencer = sequencer::SequencerOptions {
             heartbeat: options.heartbeat,
             election_timeout_min: options.heartbeat * 7,
             election_timeout_max: options.heartbeat * 9,
@@ -163,11 +163,14 @@ impl SimCluster {
             log_bytes_keep: options.log_bytes_max / 4,
             ..sequencer::SequencerOptions::new(id)
         };
+        if let Some(rtt) = options.rtt_max {
+            sequencer.set_rtt_max(rtt);
+        }
         let gateway = GatewayOptions {
             bundle_transactions_max: 8,
             bundles_in_flight: options.bundles_in_flight_max.min(2),
             bundles_in_flight_max: options.bundles_in_flight_max,
-            forward_timeout: Duration::from_millis(500),
+            forward_timeout: Duration::from_millis(500) + options.rtt_max.unwrap_or_default() * 2,
             ..GatewayOptions::default()
         };
         let pool = PoolOptions {
@@ -199,6 +202,7 @@ impl SimCluster {
             flush_size,
             protocol_newest,
             accepted_day_ms: None,
+            preferred_leaders: options.preferred_leaders.clone(),
             accepted_state,
             expects_governors: id > options.nodes && self.has_governors(),
             scrub: ScrubOptions { interval: Some(SCRUB_INTERVAL), ..ScrubOptions::default() },

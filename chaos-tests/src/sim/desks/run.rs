@@ -127,6 +127,8 @@ pub(super) fn draw_cluster(world: &Simulation) -> ClusterOptions {
             entries: usize::MAX,
         },
         heartbeat: Duration::from_millis(150),
+        rtt_max: None,
+        preferred_leaders: Vec::new(),
         first_election_grace: Duration::ZERO,
         bundles_in_flight_max: 4,
         provers: Vec::new(),

@@ -134,7 +134,9 @@ impl StreamDirection {
         let conditions = self.network.conditions();
         let retransmission =
             if world.chance(conditions.loss_per_mille) { RETRANSMISSION_DELAY } else { Duration::ZERO };
-        Instant::now() + world.pause(&conditions.latency) + retransmission
+        self.network.site_arrival(&self.from, &self.to, message.len())
+            + world.pause(&conditions.latency)
+            + retransmission
     }
 
     /// Delivers a message if the link is intact or is restored in time; otherwise the stream breaks.

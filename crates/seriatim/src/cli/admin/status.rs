@@ -151,6 +151,12 @@ fn status_text(
         text.push_str(&format!("\n\nWARNING: {warning}"));
     }
     text.push_str(&format!("\n\n{}", super::scrub::summary(found.iter().flat_map(|(_, status)| status))));
+    for status in found.iter().flat_map(|(_, status)| status).filter(|status| !status.round_trips.is_empty()) {
+        let describe =
+            |it: &wire::RoundTrip| format!("{}.{} ms to node {}", it.micros / 1_000, it.micros / 100 % 10, it.node);
+        let times: Vec<String> = status.round_trips.iter().map(describe).collect();
+        text.push_str(&format!("\nround trips from node {}: {}", status.node, times.join(", ")));
+    }
     if is_repairing(first) {
         return text;
     }

@@ -1,0 +1,56 @@
+//! Computes when bytes arrive. All connections in one direction between two sites share that link's bandwidth.
+
+use std::collections::BTreeMap;
+use std::sync::{Mutex, PoisonError};
+use std::time::Duration;
+
+use tokio::time::{Instant, sleep_until};
+
+use crate::Topology;
+
+/// A sender waits while more than this is queued on its link, as behind a router's buffer.
+const QUEUE_MAX: Duration = Duration::from_millis(10);
+
+/// The links of a topology, with their queues.
+#[derive(Debug, Default)]
+pub struct SiteLinks {
+    topology: Topology,
+    busy_until: Mutex<BTreeMap<(usize, usize), Instant>>,
+}
+
+impl SiteLinks {
+    /// Idle links.
+    #[must_use]
+    pub fn new(topology: Topology) -> Self {
+        Self { topology, busy_until: Mutex::default() }
+    }
+
+    /// The sites that the links connect.
+    #[must_use]
+    pub const fn topology(&self) -> &Topology {
+        &self.topology
+    }
+
+    /// Queues bytes on a link, and returns when they arrive.
+    pub fn arrival(&self, from: usize, to: usize, bytes: usize) -> Instant {
+        let mut sent = Instant::now();
+        if let Some(rate) = self.topology.bandwidth(from, to) {
+            let mut links = self.busy_until.lock().unwrap_or_else(PoisonError::into_inner);
+            let busy_until = links.entry((from, to)).or_insert(sent);
+            let nanos = u64::try_from(bytes).unwrap_or(u64::MAX).saturating_mul(1_000_000_000) / rate;
+            sent = sent.max(*busy_until) + Duration::from_nanos(nanos);
+            *busy_until = sent;
+        }
+        sent + self.topology.one_way(from, to)
+    }
+
+    /// As [`Self::arrival`], but waits while the queue is long, so that one connection cannot starve the others.
+    pub async fn transmit(&self, from: usize, to: usize, bytes: usize) -> Instant {
+        let arrival = self.arrival(from, to, bytes);
+        let resume = arrival.checked_sub(self.topology.one_way(from, to) + QUEUE_MAX);
+        if let Some(resume) = resume.filter(|resume| *resume > Instant::now()) {
+            sleep_until(resume).await;
+        }
+        arrival
+    }
+}

@@ -1,0 +1,21 @@
+//! Finds the process at the other end of a loopback connection.
+
+use std::net::SocketAddr;
+
+use procfs::process::{FDTarget, Process};
+
+/// The value of the process, among these process ids, that has connected from `peer` to `here`. It reads `/proc`, so it blocks.
+pub fn connection_owner<T>(
+    peer: SocketAddr,
+    here: SocketAddr,
+    processes: impl IntoIterator<Item = (u32, T)>,
+) -> Option<T> {
+    let sockets = procfs::net::tcp().ok()?;
+    let inode = sockets.iter().find(|socket| socket.local_address == peer && socket.remote_address == here)?.inode;
+    let holds = |pid: u32| {
+        let process = i32::try_from(pid).ok().and_then(|pid| Process::new(pid).ok());
+        let mut files = process.and_then(|process| process.fd().ok()).into_iter().flatten().flatten();
+        files.any(|file| matches!(file.target, FDTarget::Socket(found) if found == inode))
+    };
+    processes.into_iter().find(|(pid, _)| holds(*pid)).map(|(_, value)| value)
+}

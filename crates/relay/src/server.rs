@@ -1,0 +1,142 @@
+//! The TCP relays in front of the processes of one cluster.
+
+use std::collections::BTreeMap;
+use std::io;
+use std::net::SocketAddr;
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
+
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
+use tokio::net::{TcpListener, TcpStream};
+use tokio::sync::mpsc;
+use tokio::task::{JoinSet, spawn_blocking};
+use tokio::time::{Instant, sleep, sleep_until};
+
+use crate::{SiteLinks, Topology, connection_owner};
+
+const CHUNK_BYTES: usize = 64 * 1024;
+/// Chunks in flight in one direction of a connection. They hold more than any HTTP/2 window of the cluster.
+const CHUNKS_MAX: usize = 4_096;
+const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
+
+/// Dropping it closes its ports.
+#[derive(Debug)]
+pub struct Relay {
+    shared: Arc<RelayShared>,
+    listeners: JoinSet<()>,
+}
+
+#[derive(Debug)]
+struct RelayShared {
+    links: SiteLinks,
+    sites_by_pid: Mutex<BTreeMap<u32, usize>>,
+}
+
+impl Relay {
+    /// A relay without ports.
+    #[must_use]
+    pub fn new(topology: Topology) -> Self {
+        let shared = RelayShared { links: SiteLinks::new(topology), sites_by_pid: Mutex::default() };
+        Self { shared: Arc::new(shared), listeners: JoinSet::new() }
+    }
+
+    /// Places a process at the site of this position. Any other process is at the first site.
+    pub fn register(&self, pid: u32, position: usize) {
+        let site = self.shared.links.topology().site_of(position);
+        self.shared.sites_by_pid.lock().unwrap_or_else(PoisonError::into_inner).insert(pid, site);
+    }
+
+    /// Relays connections from `listen` to a process at the site of this position. Returns the bound address.
+    ///
+    /// # Errors
+    /// If the address cannot be bound.
+    pub fn forward(&mut self, listen: SocketAddr, target: SocketAddr, position: usize) -> io::Result<SocketAddr> {
+        let listener = std::net::TcpListener::bind(listen)?;
+        listener.set_nonblocking(true)?;
+        let (address, listener) = (listener.local_addr()?, TcpListener::from_std(listener)?);
+        let (shared, site) = (Arc::clone(&self.shared), self.shared.links.topology().site_of(position));
+        self.listeners.spawn(async move {
+            loop {
+                match listener.accept().await {
+                    // a failure closes the connection, which informs both ends
+                    Ok((near, _)) => drop(tokio::spawn(connect(Arc::clone(&shared), near, target, site))),
+                    Err(_) => sleep(ACCEPT_PAUSE).await,
+                }
+            }
+        });
+        Ok(address)
+    }
+}
+
+async fn connect(shared: Arc<RelayShared>, mut near: TcpStream, target: SocketAddr, to: usize) -> io::Result<()> {
+    let (peer, here, mut far) = (near.peer_addr()?, near.local_addr()?, TcpStream::connect(target).await?);
+    let sites = shared.sites_by_pid.lock().unwrap_or_else(PoisonError::into_inner).clone();
+    let from = spawn_blocking(move || connection_owner(peer, here, sites)).await?.unwrap_or(0);
+    near.set_nodelay(true).and(far.set_nodelay(true))?;
+    let ((near_in, near_out), (far_in, far_out), links) = (near.split(), far.split(), &shared.links);
+    tokio::try_join!(carry(links, (from, to), near_in, far_out), carry(links, (to, from), far_in, near_out)).map(drop)
+}
+
+/// Carries one direction of a connection until its end has arrived.
+async fn carry(
+    links: &SiteLinks,
+    (from, to): (usize, usize),
+    mut input: impl AsyncRead + Unpin,
+    mut output: impl AsyncWrite + Unpin,
+) -> io::Result<()> {
+    let (in_flight, mut arriving) = mpsc::channel::<(Instant, Vec<u8>)>(CHUNKS_MAX);
+    let reading = async move {
+        let mut buffer = vec![0; CHUNK_BYTES];
+        while let Ok(count @ 1..) = input.read(&mut buffer).await {
+            let arrival = links.transmit(from, to, count).await;
+            in_flight.send((arrival, buffer[..count].to_vec())).await.map_err(io::Error::other)?;
+        }
+        Ok(())
+    };
+    let writing = async {
+        while let Some((arrival, chunk)) = arriving.recv().await {
+            // a timer would round even a past instant up to the next millisecond
+            if arrival > Instant::now() {
+                sleep_until(arrival).await;
+            }
+            output.write_all(&chunk).await?;
+        }
+        output.shutdown().await
+    };
+    tokio::try_join!(reading, writing).map(drop)
+}
+
+#[cfg(test)]
+mod tests {
+    #![expect(clippy::unwrap_used, reason = "tests")]
+
+    use super::*;
+
+    /// The virtual milliseconds until two connections have each carried this many bytes.
+    async fn transfer_ms(bandwidth: Option<&str>, bytes: usize) -> u128 {
+        let (links, began) = (SiteLinks::new(Topology::parse("70ms", bandwidth).unwrap()), Instant::now());
+        let (sent, mut first, mut second) = (b"0123456789".repeat(bytes / 10), Vec::new(), Vec::new());
+        tokio::try_join!(carry(&links, (0, 1), &sent[..], &mut first), carry(&links, (0, 1), &sent[..], &mut second))
+            .unwrap();
+        assert!(first == sent && second == sent);
+        began.elapsed().as_millis()
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn latency_does_not_limit_throughput() {
+        assert_eq!(transfer_ms(None, 40_000_000).await, 35);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn connections_share_the_bandwidth_of_their_link() {
+        assert_eq!(transfer_ms(Some("1MB/s"), 1_000_000).await, 2_035);
+    }
+
+    #[test]
+    fn the_owner_of_a_connection_is_found() {
+        let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+        let client = std::net::TcpStream::connect(listener.local_addr().unwrap()).unwrap();
+        let processes = [(u32::MAX, "other"), (std::process::id(), "own")];
+        assert_eq!(connection_owner(client.local_addr().unwrap(), client.peer_addr().unwrap(), processes), Some("own"));
+    }
+}

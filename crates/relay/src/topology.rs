@@ -1,0 +1,160 @@
+//! The emulated sites, as given on the command line.
+
+use std::collections::BTreeMap;
+use std::num::NonZeroU64;
+use std::time::Duration;
+
+const SITES_DEFAULT: usize = 3;
+const SITES_MAX: usize = 5;
+const RTT_MAX: Duration = Duration::from_millis(500);
+/// A slower link cannot carry the heartbeats.
+const BANDWIDTH_MIN: u64 = 100_000;
+
+/// The links between the sites. Sites are counted from 0 here, and from 1 on the command line.
+#[derive(Debug, Clone, Default, clap::Args)]
+#[command(about = None, long_about = None)]
+pub struct Topology {
+    /// Emulate sites with this round-trip time, such as 70ms, or 70ms,1-2=10ms to set a pair of sites. Nodes and validators are
+    /// assigned to three sites in turn, or to as many as the pairs name
+    #[arg(long, value_name = "TIME", value_parser = |text: &str| PerLink::parse(text, round_trip))]
+    rtt: Option<PerLink<Duration>>,
+    /// Limit each direction between two emulated sites, such as 100Mbit/s, or 1-3=1MB/s,2-3=1MB/s
+    #[arg(long, value_name = "RATE", value_parser = |text: &str| PerLink::parse(text, bytes_per_second))]
+    bandwidth: Option<PerLink<NonZeroU64>>,
+}
+
+impl Topology {
+    /// Whether traffic has to pass through relays.
+    #[must_use]
+    pub const fn is_emulated(&self) -> bool {
+        self.rtt.is_some() || self.bandwidth.is_some()
+    }
+
+    /// The site of the node or validator at this position.
+    #[must_use]
+    pub fn site_of(&self, position: usize) -> usize {
+        let delayed = self.rtt.iter().flat_map(|rtt| rtt.pairs.keys());
+        let named = delayed.chain(self.bandwidth.iter().flat_map(|bandwidth| bandwidth.pairs.keys()));
+        position % named.map(|(_, higher)| higher + 1).fold(SITES_DEFAULT, usize::max)
+    }
+
+    /// The longest round trip in milliseconds, if any is emulated.
+    #[must_use]
+    pub fn rtt_max_ms(&self) -> Option<u128> {
+        let rtt = self.rtt.as_ref()?;
+        rtt.pairs.values().chain(&rtt.default).max().map(Duration::as_millis)
+    }
+
+    /// The names and values of the flags that were given.
+    pub fn flags(&self) -> impl Iterator<Item = (&'static str, String)> {
+        let rtt = self.rtt.iter().map(|rtt| ("rtt", rtt.text.clone()));
+        rtt.chain(self.bandwidth.iter().map(|bandwidth| ("bandwidth", bandwidth.text.clone())))
+    }
+
+    pub(crate) fn one_way(&self, from: usize, to: usize) -> Duration {
+        self.rtt.as_ref().and_then(|rtt| rtt.between(from, to)).unwrap_or_default() / 2
+    }
+
+    pub(crate) fn bandwidth(&self, from: usize, to: usize) -> Option<NonZeroU64> {
+        self.bandwidth.as_ref()?.between(from, to)
+    }
+
+    /// A topology from the values of `--rtt` and `--bandwidth`.
+    ///
+    /// # Errors
+    /// What is wrong with a value.
+    pub fn parse(rtt: &str, bandwidth: Option<&str>) -> Result<Self, String> {
+        let bandwidth = bandwidth.map(|text| PerLink::parse(text, bytes_per_second)).transpose()?;
+        Ok(Self { rtt: Some(PerLink::parse(rtt, round_trip)?), bandwidth })
+    }
+}
+
+#[derive(Debug, Clone)]
+struct PerLink<T> {
+    default: Option<T>,
+    /// The lower site comes first.
+    pairs: BTreeMap<(usize, usize), T>,
+    text: String,
+}
+
+impl<T: Copy> PerLink<T> {
+    fn parse(text: &str, value: fn(&str) -> Result<T, String>) -> Result<Self, String> {
+        let (mut default, mut pairs, text) = (None, BTreeMap::new(), text.split_whitespace().collect::<String>());
+        for item in text.split(',') {
+            let earlier = match item.split_once('=') {
+                Some((sites, given)) => pairs.insert(pair(sites)?, value(given)?),
+                None => default.replace(value(item)?),
+            };
+            if earlier.is_some() {
+                return Err(format!(
+                    "{item} sets a link twice: give one general value, and one per pair as in 1-2=VALUE"
+                ));
+            }
+        }
+        Ok(Self { default, pairs, text })
+    }
+
+    fn between(&self, from: usize, to: usize) -> Option<T> {
+        self.pairs.get(&(from.min(to), from.max(to))).copied().or(self.default).filter(|_| from != to)
+    }
+}
+
+fn pair(text: &str) -> Result<(usize, usize), String> {
+    let site = |text: &str| text.parse::<usize>().ok()?.checked_sub(1).filter(|site| *site < SITES_MAX);
+    match text.split_once('-').and_then(|(one, other)| site(one).zip(site(other))) {
+        Some((one, other)) if one != other => Ok((one.min(other), one.max(other))),
+        Some(_) | None => Err(format!("{text:?} is not a pair of different sites from 1 to {SITES_MAX}, such as 1-3")),
+    }
+}
+
+/// A number without a unit is in milliseconds.
+fn round_trip(text: &str) -> Result<Duration, String> {
+    let time = text.parse().map(Duration::from_millis).ok().or_else(|| humantime::parse_duration(text).ok());
+    time.filter(|time| *time <= RTT_MAX)
+        .ok_or_else(|| format!("{text:?} is not a time up to {RTT_MAX:?}, such as 70ms"))
+}
+
+fn bytes_per_second(text: &str) -> Result<NonZeroU64, String> {
+    let (number, unit) = text.split_at(text.find(|letter: char| !letter.is_ascii_digit()).unwrap_or(text.len()));
+    let invalid = || {
+        format!("{text:?} is not a rate of 100kB/s or more: give a whole number and a unit, as in 1MB/s or 100Mbit/s")
+    };
+    let factor: u64 = match unit.trim_end_matches("/s") {
+        "kB" | "KB" => 1_000,
+        "MB" => 1_000_000,
+        "GB" => 1_000_000_000,
+        "KiB" => 1 << 10,
+        "MiB" => 1 << 20,
+        "Mbit" | "mbit" | "Mbps" => 125_000,
+        "Gbit" | "gbit" | "Gbps" => 125_000_000,
+        _ => return Err(invalid()),
+    };
+    let rate = number.parse().ok().and_then(|number| factor.checked_mul(number));
+    rate.filter(|rate| *rate >= BANDWIDTH_MIN).and_then(NonZeroU64::new).ok_or_else(invalid)
+}
+
+#[cfg(test)]
+mod tests {
+    #![expect(clippy::unwrap_used, reason = "tests")]
+
+    use super::*;
+
+    #[test]
+    fn a_pair_overrides_the_general_value_in_both_directions() {
+        let topology = Topology::parse("70, 3-1=250 ms", Some("1-2=8Mbit/s")).unwrap();
+        let delays = [(0, 0), (0, 1), (0, 2), (2, 0)].map(|(from, to)| topology.one_way(from, to).as_millis());
+        assert_eq!((delays, topology.rtt_max_ms()), ([0, 35, 125, 125], Some(250)));
+        assert_eq!((topology.bandwidth(1, 0), topology.bandwidth(0, 2)), (NonZeroU64::new(1_000_000), None));
+        assert_eq!((topology.site_of(4), Topology::parse("1-5=9", None).unwrap().site_of(4)), (1, 4));
+    }
+
+    #[test]
+    fn ambiguous_and_excessive_values_are_rejected() {
+        for rtt in ["", "70,80", "70s", "-1", "1-1=5", "0-1=5", "1-6=5", "1-2=5,2-1=6"] {
+            assert!(Topology::parse(rtt, None).is_err(), "{rtt}");
+        }
+        for bandwidth in ["100", "0MB/s", "1kB/s", "1Mb", "99999999999GB"] {
+            assert!(Topology::parse("0", Some(bandwidth)).is_err(), "{bandwidth}");
+        }
+    }
+}

@@ -1,0 +1,72 @@
+//! How much work a gateway keeps in flight. Admission and bundling both take their limits from here.
+//!
+//! Within one region, a few bundles keep the processors busy. Across sites, the network also has to hold a full bundle for every few
+//! milliseconds of its delay, or requests would wait for each other's round trips. The gateway's queue limits still bound the memory.
+
+use std::time::Duration;
+
+use flaws::{Flaw, is_planted};
+
+use super::GatewayOptions;
+use super::pace::PAUSE_MIN;
+use crate::round_trips::NEARBY;
+
+/// Admission counts pieces: one per transaction or per this many bytes, which cost about the same.
+pub(crate) const PIECE_BYTES: usize = 4 * 1_024;
+/// Pieces in the bulk lane within one region. With few validators, that is two bundles in flight (each up to 256 transactions or
+/// 1 MiB) and one that is being filled. With four times as many pieces, clients waited longer, and throughput did not rise.
+pub(crate) const PIECES_MAX: u32 = 3 * 256;
+/// Pieces in the light lane within one region.
+pub(crate) const LIGHT_PIECES_MAX: u32 = 128;
+/// The network's delay is divided among at most this many bundles, which leaves permits for those that are being processed.
+const SPACED_BUNDLES_MAX: u32 = 40;
+
+/// What the network's delay adds to the limits of one region. The default adds nothing.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub(crate) struct Window {
+    /// The time between two bundles that are not full. Without it, a burst would use all permits and then wait for a round trip.
+    pub(super) spacing: Option<Duration>,
+    pub(super) extra_bundles: usize,
+    pub(crate) extra_bulk_pieces: usize,
+    pub(crate) extra_light_pieces: usize,
+}
+
+impl Window {
+    pub(super) fn for_delay(delay: Duration, options: &GatewayOptions) -> Self {
+        if delay <= NEARBY || is_planted(Flaw::WindowIgnoresDelay) {
+            return Self::default();
+        }
+        let spacing = PAUSE_MIN.max(delay / SPACED_BUNDLES_MAX);
+        let extra_bundles = usize::try_from(delay.as_micros().div_ceil(spacing.as_micros())).unwrap_or_default();
+        let queue = options.queued_transactions_max.min(options.queued_bytes_max / PIECE_BYTES);
+        let room = queue.saturating_sub(usize::try_from(PIECES_MAX + LIGHT_PIECES_MAX).unwrap_or(usize::MAX));
+        let pieces = extra_bundles.saturating_mul(options.bundle_transactions_max).min(room);
+        Self {
+            spacing: Some(spacing),
+            extra_bundles,
+            extra_bulk_pieces: pieces - pieces / 8,
+            extra_light_pieces: pieces / 8,
+        }
+    }
+
+    /// The limit of bundles in flight per lane, if the validators can check `at_once` at a time.
+    pub(super) fn bundles(&self, options: &GatewayOptions, at_once: usize) -> usize {
+        (options.bundles_in_flight.max(at_once + 1) + self.extra_bundles).min(options.bundles_in_flight_max)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_window_grows_with_the_delay_and_stays_within_the_queue() {
+        let limits = |millis, queued_transactions_max| {
+            let options = GatewayOptions { queued_transactions_max, ..GatewayOptions::default() };
+            let window = Window::for_delay(Duration::from_millis(millis), &options);
+            (window.bundles(&options, 1), window.extra_bulk_pieces + window.extra_light_pieces)
+        };
+        assert_eq!([1, 70, 4_000].map(|millis| limits(millis, 16_384)), [(2, 0), (16, 3_584), (42, 10_240)]);
+        assert_eq!([100, 1_000].map(|queue| limits(70, queue).1), [0, 104]);
+    }
+}

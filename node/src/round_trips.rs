@@ -1,0 +1,95 @@
+//! Measures the round-trip time (RTT) to every other member.
+//!
+//! The RTT is the minimum of the recent probes, so that queues and busy processors do not count as distance.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures::future::{join, join_all};
+use seams::{Address, Method, Transport};
+use sequencer::{NodeId, Sequencer, Status};
+use tokio::time::{Instant, sleep};
+
+use crate::peers::Peers;
+
+const PROBE_INTERVAL: Duration = Duration::from_secs(1);
+const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
+/// The number of probes that are remembered per member.
+const SAMPLES: usize = 10;
+/// A member that is at most this far away counts as being in the same region.
+pub(crate) const NEARBY: Duration = Duration::from_millis(10);
+
+/// The latest probes of each member, oldest first. `None` is a probe without an answer.
+type ProbeResults = BTreeMap<NodeId, VecDeque<Option<Duration>>>;
+
+/// The measured round trips of one node. Clones share them.
+#[derive(Debug, Clone, Default)]
+pub struct RoundTrips(Arc<Mutex<ProbeResults>>);
+
+impl RoundTrips {
+    /// Probes the members. Never returns.
+    pub(crate) async fn measure(self, peers: Peers, sequencer: Sequencer) {
+        loop {
+            let members = sequencer.status().members;
+            self.results().retain(|node, _| members.address(*node).is_some());
+            let mut probes = Vec::new();
+            for (node, at) in members.all().filter(|(node, _)| *node != sequencer.id()) {
+                probes.push(self.probe(&peers, node, at));
+            }
+            join(join_all(probes), sleep(PROBE_INTERVAL)).await;
+        }
+    }
+
+    async fn probe(&self, peers: &Peers, node: NodeId, at: &Address) {
+        let began = Instant::now();
+        let answer = peers.call_node(node, at, Method::Status, Bytes::new(), PROBE_TIMEOUT).await;
+        let mut results = self.results();
+        let samples = results.entry(node).or_default();
+        if samples.len() == SAMPLES {
+            samples.pop_front();
+        }
+        samples.push_back(answer.is_ok().then(|| began.elapsed()));
+    }
+
+    /// The RTT to each member that has answered one of its last two probes.
+    #[must_use]
+    pub fn all(&self) -> BTreeMap<NodeId, Duration> {
+        let results = self.results();
+        let answering = results.iter().filter(|(_, samples)| samples.iter().rev().take(2).any(Option::is_some));
+        answering.filter_map(|(node, samples)| Some((*node, *samples.iter().flatten().min()?))).collect()
+    }
+
+    /// The network's share of the time that a write through this node takes. A follower assumes that the leader is as far from a
+    /// quorum as it is itself.
+    pub(crate) fn commit_delay(&self, status: &Status) -> Duration {
+        let (all, voters) = (self.all(), &status.members.voters);
+        let mut to_voters: Vec<Duration> = voters.keys().filter_map(|voter| all.get(voter).copied()).collect();
+        to_voters.sort_unstable();
+        let to_quorum = to_voters.iter().take(voters.len() / 2).next_back();
+        to_quorum.into_iter().chain(status.leader.as_ref().and_then(|leader| all.get(&leader.id))).sum()
+    }
+
+    /// A warning if a member has been consistently further away than the timers allow.
+    pub(crate) fn warning(&self, tolerated: Duration) -> Option<String> {
+        let results = self.results();
+        let measured = results.iter().filter(|(_, samples)| samples.iter().flatten().count() > SAMPLES / 2);
+        let (rtt, node) =
+            measured.filter_map(|(node, samples)| Some((*samples.iter().flatten().min()?, *node))).max()?;
+        // a probe also includes the time to handle it
+        (rtt > tolerated + NEARBY).then(|| {
+            format!(
+                "the round trip to node {node} takes {} ms, but the timers allow for {} ms, which can cause needless elections. Set \
+                 --max-rtt-ms {} on every node, and remove --election-timeout-ms if it is set",
+                rtt.as_millis(),
+                tolerated.as_millis(),
+                rtt.as_millis().next_multiple_of(50)
+            )
+        })
+    }
+
+    fn results(&self) -> MutexGuard<'_, ProbeResults> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
