@@ -254,6 +254,7 @@ impl LiveCluster {
             ("--advertise", node.proxy.to_string()),
             ("--scrub-interval", "5s".to_owned()),
         ];
+        options.extend(self.links.topology().rtt_max_ms().map(|millis| ("--max-rtt-ms", millis.to_string())));
         if !self.usual_log {
             options.push(("--log-bytes-max", LOG_BYTES_MAX.to_string()));
         }

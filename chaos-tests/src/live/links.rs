@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use relay::{SiteLinks, Topology};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
 use tokio::net::{TcpListener, TcpSocket, TcpStream};
@@ -19,7 +20,7 @@ use crate::dice::Dice;
 /// Bytes read from a connection at once.
 const CHUNK_BYTES: usize = 64 * 1024;
 /// Number of chunks in flight in one direction of a connection.
-const IN_FLIGHT_MAX: usize = 64;
+const IN_FLIGHT_MAX: usize = 1_024;
 /// Extra delay of a chunk that is lost and sent again.
 const RETRANSMISSION_DELAY: Duration = Duration::from_millis(200);
 /// Time between two attempts to connect to a process that is cut off.
@@ -50,13 +51,25 @@ struct LinksState {
 pub(super) struct Links {
     state: Arc<watch::Sender<LinksState>>,
     network: Arc<LiveNetwork>,
+    sites: Arc<SiteLinks>,
     dice: Dice,
 }
 
 impl Links {
-    pub(super) fn new(network: LiveNetwork, dice: &Dice) -> Self {
+    pub(super) fn new(network: LiveNetwork, topology: Topology, dice: &Dice) -> Self {
         let state = Arc::new(watch::Sender::new(LinksState::default()));
-        Self { state, network: Arc::new(network), dice: dice.branch() }
+        Self { state, network: Arc::new(network), sites: Arc::new(SiteLinks::new(topology)), dice: dice.branch() }
+    }
+
+    pub(super) fn topology(&self) -> &Topology {
+        self.sites.topology()
+    }
+
+    fn site_of(&self, end: LinkEnd) -> usize {
+        match end {
+            LinkEnd::Node(position) | LinkEnd::Validator(position) => self.topology().site_of(position),
+            LinkEnd::Clients | LinkEnd::Prover => 0,
+        }
     }
 
     /// The network below the proxies.
@@ -156,7 +169,7 @@ impl Links {
     /// Carries one direction of a connection until its end is forwarded.
     async fn pump(&self, from: LinkEnd, to: LinkEnd, input: OwnedReadHalf, mut output: OwnedWriteHalf) {
         let (in_flight, mut arriving) = mpsc::channel(IN_FLIGHT_MAX);
-        let reading = self.read_chunks(input, in_flight);
+        let reading = self.read_chunks(from, to, input, in_flight);
         let mut state = self.state.subscribe();
         let arriving = async {
             while let Some((arrival, chunk)) = arriving.recv().await {
@@ -178,14 +191,20 @@ impl Links {
     }
 
     /// Reads what is sent, and determines when each chunk arrives.
-    async fn read_chunks(&self, mut input: OwnedReadHalf, in_flight: mpsc::Sender<(Instant, Bytes)>) {
+    async fn read_chunks(
+        &self,
+        from: LinkEnd,
+        to: LinkEnd,
+        mut input: OwnedReadHalf,
+        in_flight: mpsc::Sender<(Instant, Bytes)>,
+    ) {
         let mut buffer = vec![0; CHUNK_BYTES];
         let mut last = Instant::now();
         while let Ok(count @ 1..) = input.read(&mut buffer).await {
             let LinkConditions { delay_ms, jitter_ms, loss_per_mille } = self.state.borrow().conditions;
             let retransmission = if self.dice.chance(loss_per_mille) { RETRANSMISSION_DELAY } else { Duration::ZERO };
             let delay = Duration::from_millis(delay_ms + self.dice.between(0..=jitter_ms)) + retransmission;
-            last = last.max(Instant::now() + delay);
+            last = last.max(self.sites.transmit(self.site_of(from), self.site_of(to), count).await + delay);
             let chunk = Bytes::copy_from_slice(buffer.get(..count).unwrap_or_default());
             if in_flight.send((last, chunk)).await.is_err() {
                 return;

@@ -58,6 +58,8 @@ pub struct LiveOptions {
     pub faults: Vec<Fault>,
     /// The network between the processes.
     pub network: NetworkChoice,
+    /// The emulated sites. Clients and the prover are at the first one.
+    pub topology: relay::Topology,
     /// Directory for data, logs, histories and the report.
     pub directory: PathBuf,
     /// The command that repeats the run.
@@ -103,7 +105,7 @@ async fn run_cluster(
     // clients draw in an unpredictable order, so the faults need a sequence of their own
     let fault_dice = dice.branch();
     let network_name = network.name();
-    let links = Links::new(network, &dice);
+    let links = Links::new(network, options.topology.clone(), &dice);
     for root in disk::reclaim() {
         progress(&format!("unmounted what a dead run had left: {}", root.display()));
     }

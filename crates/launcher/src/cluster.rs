@@ -13,7 +13,9 @@ use std::time::Duration;
 use bench::processes::{NODES, PROVERS, VALIDATORS, Watched};
 use client::{Access, Client};
 use ledger::Party;
+use relay::{Relay, Topology};
 use tls::Files;
+use tokio::time::{Instant, sleep};
 
 use crate::certificates::{Certificates, tls_flags};
 use crate::fault::{LocalFault, io};
@@ -41,6 +43,8 @@ pub struct LocalCluster {
     prover_keys: Vec<Party>,
     certificates: Option<Certificates>,
     ports: ReservedPorts,
+    /// Set if sites are emulated.
+    relay: Option<Relay>,
 }
 
 impl LocalCluster {
@@ -57,6 +61,37 @@ impl LocalCluster {
     /// # Errors
     /// As [`Self::start`].
     pub async fn start_with(options: &LocalOptions, extra: &ExtraArguments) -> Result<Self, LocalFault> {
+        Self::launch(options, extra, None).await
+    }
+
+    /// Starts a cluster across emulated sites, if the topology has any. Clients, provers and the desk are then at the first site, and
+    /// node 1 is the preferred leader.
+    ///
+    /// # Errors
+    /// As [`Self::start`].
+    pub async fn start_across(options: &LocalOptions, topology: &Topology) -> Result<Self, LocalFault> {
+        if !topology.is_emulated() {
+            return Self::start(options).await;
+        }
+        let mut nodes = vec!["--preferred-leaders=1".to_owned()];
+        nodes.extend(topology.rtt_max_ms().map(|millis| format!("--max-rtt-ms={millis}")));
+        let extra = ExtraArguments { nodes, ..ExtraArguments::default() };
+        let (cluster, started) =
+            (Self::launch(options, &extra, Some(Relay::new(topology.clone()))).await?, Instant::now());
+        while cluster.leader().await != Some(0) {
+            if started.elapsed() > START_TIMEOUT {
+                return Err(LocalFault::Timeout(
+                    "the election of node 1",
+                    START_TIMEOUT,
+                    cluster.directory.display().to_string(),
+                ));
+            }
+            sleep(Duration::from_millis(100)).await;
+        }
+        Ok(cluster)
+    }
+
+    async fn launch(options: &LocalOptions, extra: &ExtraArguments, relay: Option<Relay>) -> Result<Self, LocalFault> {
         let temporary = options.directory.is_none();
         let directory = match &options.directory {
             Some(directory) => directory.clone(),
@@ -65,6 +100,7 @@ impl LocalCluster {
         std::fs::create_dir_all(&directory).map_err(io("creating the cluster's directory"))?;
         let program = programs::product().map_err(io("finding the program to start"))?;
         let mut cluster = Self::empty(directory, temporary, program);
+        cluster.relay = relay;
         if options.tls {
             cluster.certificates = Some(Certificates::make(&cluster.directory)?);
         }
@@ -72,8 +108,8 @@ impl LocalCluster {
         for position in 0..cluster.nodes.len() {
             cluster.spawn_node(position)?;
         }
-        for validator in &mut cluster.validators {
-            spawn(&cluster.program, validator)?;
+        for (position, validator) in cluster.validators.iter_mut().enumerate() {
+            spawn_at_site(&cluster.program, validator, cluster.relay.as_ref(), position)?;
         }
         cluster.wait_until_ready(&keys).await?;
         if !cluster.provers.is_empty() {
@@ -100,12 +136,13 @@ impl LocalCluster {
             prover_keys: Vec::new(),
             certificates: None,
             ports: ReservedPorts::new(),
+            relay: None,
         }
     }
 
     fn spawn_node(&mut self, position: usize) -> Result<(), LocalFault> {
         match self.nodes.get_mut(position) {
-            Some(node) => spawn(&self.program, node),
+            Some(node) => spawn_at_site(&self.program, node, self.relay.as_ref(), position),
             None => Ok(()),
         }
     }
@@ -232,7 +269,7 @@ impl LocalCluster {
             }
         }
         node.arguments.extend(["--advertise".to_owned(), node.address.clone()]);
-        spawn(&self.program, node)
+        spawn_at_site(&self.program, node, self.relay.as_ref(), position)
     }
 
     /// Kills the provers with SIGKILL, and starts them again with their data.
@@ -269,6 +306,19 @@ impl LocalCluster {
             removed => removed,
         }
     }
+}
+
+fn spawn_at_site(
+    program: &Path,
+    process: &mut LocalProcess,
+    relay: Option<&Relay>,
+    position: usize,
+) -> Result<(), LocalFault> {
+    spawn(program, process)?;
+    if let Some((relay, child)) = relay.zip(process.child.as_ref()) {
+        relay.register(child.id(), position);
+    }
+    Ok(())
 }
 
 impl Drop for LocalCluster {

@@ -5,8 +5,6 @@ use std::io;
 use std::net::{Ipv4Addr, SocketAddr, TcpListener};
 use std::sync::Mutex;
 
-use procfs::process::{FDTarget, Process};
-
 use super::{LinkEnd, ProcessAddresses};
 use crate::dice::lock;
 
@@ -33,15 +31,7 @@ impl Loopback {
 
     /// The place of a connection's other end: the kernel knows the socket and the process that holds it.
     pub(super) fn owner(&self, peer: SocketAddr, here: SocketAddr) -> LinkEnd {
-        let sockets = procfs::net::tcp().unwrap_or_default();
-        let socket = sockets.iter().find(|socket| socket.local_address == peer && socket.remote_address == here);
-        let Some(inode) = socket.map(|socket| socket.inode) else { return LinkEnd::Clients };
-        let holds = |pid: u32| {
-            let process = i32::try_from(pid).ok().and_then(|pid| Process::new(pid).ok());
-            let sockets = process.and_then(|process| process.fd().ok()).into_iter().flatten().flatten();
-            sockets.into_iter().any(|found| matches!(found.target, FDTarget::Socket(found) if found == inode))
-        };
         let pids = lock(&self.pids).clone();
-        pids.into_iter().find(|(pid, _)| holds(*pid)).map_or(LinkEnd::Clients, |(_, place)| place)
+        relay::connection_owner(peer, here, pids).unwrap_or(LinkEnd::Clients)
     }
 }

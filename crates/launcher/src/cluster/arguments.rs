@@ -1,5 +1,6 @@
 //! The addresses and the command line of each process.
 
+use std::net::{Ipv4Addr, SocketAddr};
 use std::path::Path;
 use std::time::SystemTime;
 
@@ -46,6 +47,15 @@ impl LocalCluster {
         self.certificates.as_ref().map_or(Ok(Vec::new()), |certificates| certificates.arguments(role, name))
     }
 
+    /// Where a process listens that others reach at this port. With emulated sites, the relay takes that port.
+    fn listen_address(&mut self, port: u16, position: usize) -> Result<String, LocalFault> {
+        let advertised = SocketAddr::from((Ipv4Addr::LOCALHOST, port));
+        let Some(relay) = &mut self.relay else { return Ok(advertised.to_string()) };
+        let own = SocketAddr::from((Ipv4Addr::LOCALHOST, self.ports.reserve_any()?));
+        relay.forward(advertised, own, position).map_err(io("starting a relay"))?;
+        Ok(own.to_string())
+    }
+
     fn describe_nodes(&mut self, options: &LocalOptions, ports: &[u16], extra: &[String]) -> Result<(), LocalFault> {
         let address = |port: u16| format!("127.0.0.1:{port}");
         let members: Vec<String> =
@@ -61,7 +71,7 @@ impl LocalCluster {
                 // a ledger for development may have been stopped for months
                 ("--accept-clock", today()),
                 ("--data-dir", data.display().to_string()),
-                ("--listen", grpc.clone()),
+                ("--listen", self.listen_address(ports[0], index)?),
                 ("--http-listen", http.clone()),
                 ("--members", members.join(",")),
             ] {
@@ -92,7 +102,8 @@ impl LocalCluster {
             for (flag, value) in [
                 ("--cluster", options.name.clone()),
                 ("--key-file", key_file.display().to_string()),
-                ("--listen", grpc.clone()),
+                ("--advertise", grpc.clone()),
+                ("--listen", self.listen_address(ports[0], index)?),
                 ("--http-listen", http.clone()),
                 ("--nodes", nodes.join(",")),
             ] {

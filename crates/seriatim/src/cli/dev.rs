@@ -17,7 +17,7 @@ use anyhow::Context as _;
 use checker::{Replay, ReplayCopy};
 use client::Client;
 use client::trust::{Trust, TrustFile};
-use launcher::{LocalCluster, LocalDesk, LocalOptions};
+use launcher::{LocalCluster, LocalDesk, LocalOptions, Topology};
 use ledger::Party;
 use proto::ProblemKind;
 use serde_json::json;
@@ -75,6 +75,8 @@ pub(crate) struct DevArguments {
     /// written to the cluster's directory
     #[arg(long)]
     governors: bool,
+    #[command(flatten)]
+    topology: Topology,
     /// Print the addresses as JSON
     #[arg(long)]
     json: bool,
@@ -98,7 +100,7 @@ pub(crate) async fn run(arguments: DevArguments) -> anyhow::Result<ExitCode> {
     // already running while the cluster starts, because a user may interrupt that, too
     let mut stopping = tokio::spawn(super::signals::asked_to_stop(false));
     let mut cluster = tokio::select! {
-        started = LocalCluster::start(&options) => started?,
+        started = LocalCluster::start_across(&options, &arguments.topology) => started?,
         _asked = &mut stopping => return Ok(ExitCode::from(INTERRUPTED)),
     };
     // a ledger that is kept may have been made private before

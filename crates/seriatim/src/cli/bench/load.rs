@@ -11,6 +11,7 @@ use ::bench::trade::{Steps, TradeOptions};
 use anyhow::Context as _;
 use clap::value_parser;
 use client::Access;
+use launcher::Topology;
 
 use super::ReportArguments;
 use super::run::{self, RunOptions, TargetCluster};
@@ -40,6 +41,7 @@ Examples:
   seriatim bench load --one-transaction --in-flight 16
   seriatim bench load --rate 1000 --html load.html --report load.json
   seriatim bench load --in-flight 64 --settlements-per-tx 50
+  seriatim bench load --rtt 70ms --one-transaction --rate 500
   seriatim bench load --hot --in-flight 128
   seriatim bench load --live-outputs 2000000 --no-audit
   seriatim bench load --endpoints 10.0.0.1:7400,10.0.0.2:7400 --connections 8";
@@ -79,7 +81,7 @@ pub(crate) struct LoadArguments {
     #[arg(long, default_value_t = 0, value_parser = value_parser!(u64).range(..=1_000_000_000))]
     live_outputs: u64,
     /// Nodes of a running cluster, separated by commas
-    #[arg(long, alias = "endpoint", value_parser = typed::address, value_delimiter = ',', conflicts_with_all = ["nodes", "validators", "provers"])]
+    #[arg(long, alias = "endpoint", value_parser = typed::address, value_delimiter = ',', conflicts_with_all = ["nodes", "validators", "provers", "rtt", "bandwidth"])]
     endpoints: Vec<String>,
     #[command(flatten)]
     tls_files: TlsArgs,
@@ -101,6 +103,8 @@ pub(crate) struct LoadArguments {
     /// Make the temporary cluster's ledger private. Implies --tls
     #[arg(long, conflicts_with = "endpoints")]
     private: bool,
+    #[command(flatten)]
+    topology: Topology,
     /// Skip the audit of every node's history at the end; the report says so
     #[arg(long)]
     no_audit: bool,
@@ -133,6 +137,7 @@ impl LoadArguments {
                 tls: tls || private,
                 governors,
                 private,
+                topology: Box::new(self.topology.clone()),
             });
         }
         Ok(TargetCluster::Running(Access {
@@ -190,6 +195,7 @@ impl LoadArguments {
             .chain(governors)
             .chain(self.private.then(|| ("private", true.to_string())))
             .chain(steps)
+            .chain(self.topology.flags())
             .map(|(name, value)| (name.to_owned(), value))
             .collect()
     }

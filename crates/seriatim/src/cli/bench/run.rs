@@ -10,7 +10,7 @@ use ::bench::processes::Watched;
 use ::bench::proofs::{AttestationTimes, audit_proofs};
 use ::bench::report::Report;
 use client::Access;
-use launcher::{LocalCluster, LocalOptions, healthy_validators};
+use launcher::{LocalCluster, LocalOptions, Topology, healthy_validators};
 use tokio::task::JoinHandle;
 
 use crate::cli::demo::single_clients;
@@ -33,6 +33,8 @@ pub enum TargetCluster {
         governors: bool,
         /// Whether its ledger is private.
         private: bool,
+        /// The emulated sites.
+        topology: Box<Topology>,
     },
     /// The nodes of a running cluster.
     Running(Access),
@@ -53,8 +55,10 @@ pub struct RunOptions {
 /// If the cluster does not start, or the load cannot begin.
 pub async fn run(target: &TargetCluster, load: Load, run_options: RunOptions) -> anyhow::Result<Report> {
     match target {
-        TargetCluster::Running(nodes) => run_against(nodes, &[Watched::load_generator()], load, run_options).await,
-        TargetCluster::Temporary { nodes, validators, provers, tls, governors, private } => {
+        TargetCluster::Running(nodes) => {
+            run_against(nodes, nodes, &[Watched::load_generator()], load, run_options).await
+        }
+        TargetCluster::Temporary { nodes, validators, provers, tls, governors, private, topology } => {
             let options = LocalOptions {
                 nodes: usize::from(*nodes),
                 validators: usize::from(*validators),
@@ -64,7 +68,7 @@ pub async fn run(target: &TargetCluster, load: Load, run_options: RunOptions) ->
                 directory: None,
                 tls: *tls,
             };
-            let cluster = LocalCluster::start(&options).await?;
+            let cluster = LocalCluster::start_across(&options, topology).await?;
             if *private {
                 cluster.make_private().await?;
             }
@@ -76,7 +80,12 @@ pub async fn run(target: &TargetCluster, load: Load, run_options: RunOptions) ->
             let arrivals = AttestationTimes::default();
             let client = cluster.client()?;
             let timing = tokio::spawn(arrivals.clone().watch(client.clone()));
-            let mut report = run_against(&cluster.access(), &watched, load, run_options).await;
+            let mut gateways = cluster.access();
+            if topology.is_emulated() {
+                // the clients use the node at their own site
+                gateways.addresses.truncate(1);
+            }
+            let mut report = run_against(&cluster.access(), &gateways, &watched, load, run_options).await;
             if let (Ok(report), false) = (&mut report, cluster.prover_keys().is_empty()) {
                 audit_proofs(&client, cluster.prover_keys(), None, &arrivals, progress::proofs(), report).await;
             }
@@ -89,6 +98,7 @@ pub async fn run(target: &TargetCluster, load: Load, run_options: RunOptions) ->
 
 async fn run_against(
     nodes: &Access,
+    gateways: &Access,
     watched: &[Watched],
     load: Load,
     run_options: RunOptions,
@@ -99,7 +109,7 @@ async fn run_against(
     report.nodes = u64::try_from(nodes.addresses.len())?;
     report.validators = healthy_validators(nodes).await;
     let display = RunDisplay::new(nodes, &meter, load.warm_up + load.duration, run_options);
-    let done = load.run(nodes, watched, &meter, &display, &mut report).await;
+    let done = load.run(gateways, watched, &meter, &display, &mut report).await;
     display.close();
     let done = done?;
     if run_options.audited {

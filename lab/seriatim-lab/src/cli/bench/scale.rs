@@ -74,6 +74,7 @@ pub(super) async fn run(arguments: ScaleArguments) -> anyhow::Result<ExitCode> {
             tls: false,
             governors: false,
             private: false,
+            topology: Box::default(),
         };
         let mut report = run::run(&target, load, RunOptions { audited: !arguments.no_audit, shown: false }).await?;
         "bench load".clone_into(&mut report.workload);

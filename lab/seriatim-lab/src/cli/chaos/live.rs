@@ -63,6 +63,8 @@ pub(crate) struct RunArguments {
     /// Network between the processes
     #[arg(long, value_enum, default_value_t = NetworkChoice::Auto)]
     network: NetworkChoice,
+    #[command(flatten)]
+    topology: launcher::Topology,
     /// Directory for data, logs, histories and the report [default: chaos/SEED, or chaos/SEED-2 where that is taken, and so on]
     #[arg(long, value_name = "DIRECTORY")]
     out: Option<PathBuf>,
@@ -109,6 +111,7 @@ pub(crate) async fn run(arguments: RunArguments) -> anyhow::Result<ExitCode> {
         workloads: or_all(arguments.workloads),
         faults: or_all(arguments.faults),
         network: arguments.network,
+        topology: arguments.topology,
         directory: directory.clone(),
     };
     eprintln!("seed {seed}; writing everything to {}", directory.display());
@@ -143,6 +146,7 @@ fn replay_command(arguments: &RunArguments, seed: u64) -> String {
     if arguments.network != NetworkChoice::Auto {
         command.push_str(&format!(" --network {}", live::name(&arguments.network)));
     }
+    command.extend(arguments.topology.flags().map(|(flag, value)| format!(" --{flag} {value}")));
     let faults: Vec<String> = arguments.faults.iter().map(live::name).collect();
     let workloads: Vec<String> = arguments.workloads.iter().map(live::name).collect();
     for (flag, names) in [("--faults", faults), ("--workloads", workloads)] {
