@@ -42,6 +42,8 @@ services:
       # The first members. Do not add nodes that join later.
       SERIATIM_MEMBERS: ${SERIATIM_NUMBER_1:-1}=node-1:7400,${SERIATIM_NUMBER_2:-2}=node-2:7400,${SERIATIM_NUMBER_3:-3}=node-3:7400
       SERIATIM_INITIALIZE: ${SERIATIM_INITIALIZE:-true}
+      SERIATIM_MAX_RTT_MS: ${SERIATIM_MAX_RTT_MS:-100}
+      SERIATIM_PREFERRED_LEADERS: ${SERIATIM_PREFERRED_LEADERS:-}
 
   # A one-off command that is safe to repeat.
   step:
