@@ -28,7 +28,7 @@ const POWER_CUTS_MIN: usize = 8;
 #[test]
 fn a_seed_gives_the_same_one_line_report_every_time() {
     let simulate = || -> Value {
-        let output = seriatim(&["chaos", "sim", "--seed", "11", "--steps", "12", "--json"]);
+        let output = seriatim(&["chaos", "sim", "--seed", "10", "--steps", "12", "--json"]);
         assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
         let text = String::from_utf8(output.stdout).unwrap();
         assert_eq!(text.lines().count(), 1, "{text}");
@@ -70,7 +70,7 @@ fn a_seed_reports_its_replay_command_and_writes_its_history() {
     let directory = tempfile::tempdir().unwrap();
     let out = directory.path().to_str().unwrap();
     let simulate = |arguments: &[&str]| -> Value {
-        let output = seriatim(&[&["chaos", "sim", "--seed", "11", "--steps", "12", "--json"], arguments].concat());
+        let output = seriatim(&[&["chaos", "sim", "--seed", "10", "--steps", "12", "--json"], arguments].concat());
         assert!(output.status.success(), "{output:?}");
         serde_json::from_slice(&output.stdout).unwrap()
     };
