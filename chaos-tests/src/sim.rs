@@ -17,6 +17,7 @@ pub mod options;
 pub mod world;
 pub mod clock;
 pub mod network;
+pub mod sites;
 pub mod disk;
 pub mod liars;
 mod intruder;

@@ -4,7 +4,7 @@ mod attempts;
 mod cluster;
 mod cosigned;
 mod events;
-mod leader;
+mod fastest;
 mod passes;
 mod probes;
 mod proofs;
@@ -15,8 +15,8 @@ mod submit;
 mod witnesses;
 
 use std::ops::Range;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use ledger::{ClusterId, Party, Rejection};
@@ -36,6 +36,8 @@ use crate::retry::{Budget, RetryPolicy};
 use crate::route::ConfigurationFault;
 
 use cluster::ClusterCache;
+use fastest::BackgroundSearch;
+pub(crate) use fastest::{FasterEndpoint, SEARCH_INTERVAL};
 use passes::Passes;
 pub use probes::NodeProbe;
 pub use proofs::Numbered;
@@ -76,6 +78,7 @@ struct ClientInner {
     /// The endpoint in use, modulo their number.
     current: AtomicUsize,
     prefers_leader: bool,
+    search: Mutex<BackgroundSearch>,
     policy: RetryPolicy,
     budget: Budget,
     deadline: Duration,
@@ -198,8 +201,8 @@ impl ClientBuilder {
         self
     }
 
-    /// Whether the client moves to the leader while a [`crate::Submitter`] of it has few submissions open. They save a hop there, and
-    /// share bundles with those of other clients. Default: true.
+    /// Whether the client moves to the endpoint that commits fastest. It leaves a follower in another region for a nearby node, or else
+    /// for the leader. Within a region, it moves to the leader while a [`crate::Submitter`] of it has few submissions open. Default: true.
     #[must_use]
     pub const fn prefer_leader(mut self, prefer: bool) -> Self {
         self.prefers_leader = prefer;
@@ -262,6 +265,7 @@ impl ClientBuilder {
             current: AtomicUsize::new(start),
             budget: Budget::new(&self.policy),
             prefers_leader: self.prefers_leader,
+            search: Mutex::default(),
             policy: self.policy,
             deadline: self.deadline,
             validity: self.validity,
@@ -311,6 +315,7 @@ impl Client {
             given: 1,
             current: AtomicUsize::new(0),
             prefers_leader: false,
+            search: Mutex::default(),
             policy: all.policy,
             budget: Budget::new(&all.policy),
             deadline,
@@ -417,7 +422,7 @@ impl Client {
         self.shared.endpoints.start + position % self.shared.endpoints.len()
     }
 
-    /// Which endpoint new calls go to, counted from 0. It changes when a node fails, and when a [`crate::Submitter`] finds the leader.
+    /// Which endpoint new calls go to, counted from 0. It changes when a node fails, and when the client finds a faster one.
     #[must_use]
     pub fn endpoint_in_use(&self) -> usize {
         self.endpoint() % self.shared.endpoints.len()

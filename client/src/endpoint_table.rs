@@ -60,10 +60,26 @@ struct EndpointState {
     inquiry: Option<WeakShared<Inquiry>>,
     admitted: Option<AdmittedNode>,
     heard_at: Option<Instant>,
+    round_trip: ShortestRoundTrip,
     /// When it was found silent and which endpoint answered instead, unless it was heard since.
     silent: Option<(Instant, usize)>,
     /// Whether the log has said that it serves another ledger.
     is_reported: bool,
+}
+
+/// The shortest inquiry since an endpoint last failed, so that load does not count as distance. Clones share it.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct ShortestRoundTrip(Arc<Mutex<Option<Duration>>>);
+
+impl ShortestRoundTrip {
+    pub(crate) fn record(&self, sample: Duration) {
+        let mut shortest = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        *shortest = Some(shortest.map_or(sample, |shortest| shortest.min(sample)));
+    }
+
+    pub(crate) fn get(&self) -> Option<Duration> {
+        *self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
 }
 
 /// A node that has shown that it serves the ledger in use.
@@ -144,8 +160,13 @@ impl EndpointTable {
     /// Records that a call or a stream has failed. The next connection may lead to another node.
     pub(crate) fn record_failure(&self, endpoint: usize, problem: &Problem) {
         if problem.retry() == Retry::Elsewhere {
-            self.state().endpoints[endpoint].admitted = None;
+            let known = &mut self.state().endpoints[endpoint];
+            (known.admitted, known.round_trip) = Default::default();
         }
+    }
+
+    pub(crate) fn round_trip(&self, endpoint: usize) -> ShortestRoundTrip {
+        self.state().endpoints[endpoint].round_trip.clone()
     }
 
     /// Asks a node what it is, and admits it if it serves the ledger in use.
@@ -156,11 +177,12 @@ impl EndpointTable {
 
     fn inquire(&self, endpoint: usize) -> Shared<Inquiry> {
         let mut state = self.state();
-        let running = &mut state.endpoints[endpoint].inquiry;
+        let EndpointState { inquiry: running, round_trip, .. } = &mut state.endpoints[endpoint];
         if let Some(inquiry) = running.as_ref().and_then(WeakShared::upgrade).filter(|it| it.peek().is_none()) {
             return inquiry;
         }
-        let inquiry = inquiry(Arc::clone(&self.nodes[endpoint]), self.name(endpoint)).boxed().shared();
+        let inquiry =
+            inquiry(Arc::clone(&self.nodes[endpoint]), self.name(endpoint), round_trip.clone()).boxed().shared();
         *running = inquiry.downgrade();
         inquiry
     }
@@ -220,9 +242,14 @@ impl EndpointState {
     }
 }
 
-async fn inquiry(node: Arc<dyn LedgerApi>, name: String) -> Result<Arc<wire::ClusterInfo>, Problem> {
+async fn inquiry(
+    node: Arc<dyn LedgerApi>,
+    name: String,
+    round_trip: ShortestRoundTrip,
+) -> Result<Arc<wire::ClusterInfo>, Problem> {
+    let began = Instant::now();
     match timeout(INQUIRY_TIMEOUT, node.get_cluster(wire::GetClusterRequest {})).await {
-        Ok(answer) => answer.map(Arc::new).map_err(without_effect),
+        Ok(answer) => answer.inspect(|_| round_trip.record(began.elapsed())).map(Arc::new).map_err(without_effect),
         Err(_elapsed) => Err(unanswered(&name)),
     }
 }

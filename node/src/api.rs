@@ -52,7 +52,7 @@ use crate::access::ExpectedRole;
 use crate::gateway::GatewayOptions;
 use crate::intake::Intake;
 use crate::integrity::Integrity;
-use crate::network::Channels;
+use crate::network::{Channels, TrafficClass};
 use crate::replica::Replica;
 use progress::Outage;
 use rates::Rates;
@@ -266,7 +266,7 @@ impl Api {
         let unreachable = |why: String| Problem::new(ProblemKind::Unreachable, format!("node {node}: {why}"));
         let peers = self.replica()?.peers();
         let address = peers.address_of(node).ok_or_else(|| unreachable("it is no member".to_owned()))?;
-        let connection = self.channels().get(&address, ExpectedRole::Member(node)).await;
+        let connection = self.channels().get(&address, ExpectedRole::Member(node), TrafficClass::Control).await;
         let channel = connection.map_err(|why| unreachable(why.to_string()))?.channel;
         Ok(AdminClient::with_interceptor(channel, Addressed(MetadataValue::from_bytes(&peers.seal(node, &[])))))
     }

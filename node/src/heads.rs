@@ -4,33 +4,42 @@
 //! batch. From protocol 6 on, a peer that lacks this batch answers with its newest, and both say how many batches their log has
 //! made so far. Rounds go on while the ledger is idle. A node stops if a majority of the voters contradict it.
 //! If only some do, it serves clients as long as a majority confirms it.
+//!
+//! A round publishes its head as soon as [enough members](collection) have signed, and still compares the late answers. A receipt
+//! starts its own round without waiting for those in flight.
 
+mod collection;
 mod descriptions;
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
 use borsh::{BorshDeserialize, BorshSerialize};
 use bytes::Bytes;
 use flaws::{Flaw, is_planted};
-use futures::future::join_all;
+use futures::StreamExt;
+use futures::stream::FuturesOrdered;
 use ledger::head::HeadSignature;
 use ledger::identifier::canonical_bytes;
 use ledger::signature::SigningKey;
 use ledger::{Head, Party, Sequence, SignedHead};
-use seams::{Address, CallError, Method, Transport};
+use seams::{Address, CallError};
 use sequencer::{Applied, Sequencer};
 use state::LedgerState;
-use tokio::sync::{Notify, watch};
-use tokio::time::{Instant, sleep, timeout};
+use tokio::sync::watch;
+use tokio::time::{Instant, sleep_until, timeout};
 
+use self::collection::SignatureCollection;
 use crate::peers::Peers;
+use crate::round_trips::RoundTrips;
 
 /// Time between two rounds while the ledger changes.
 pub const ROUND_INTERVAL: Duration = Duration::from_millis(200);
 /// Time between two rounds while it does not.
 const IDLE_INTERVAL: Duration = Duration::from_secs(3);
+/// Shortest time between the starts of two overlapping rounds, which bounds their number.
+const ROUND_SPACING: Duration = Duration::from_millis(10);
 /// How long a lagging peer may take to reach the requested batch.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_millis(500);
 /// Number of rounds whose signed heads are kept for receipts.
@@ -58,6 +67,14 @@ pub struct HeadDifference {
 struct ReplicaProgress {
     index: u64,
     batch: u64,
+}
+
+/// The result of a round.
+struct Comparison {
+    voters: BTreeMap<u64, Address>,
+    /// The nodes that answered without a difference.
+    agreeing: Vec<u64>,
+    differences: BTreeMap<u64, String>,
 }
 
 impl HeadStatement {
@@ -96,8 +113,13 @@ pub struct Heads {
     newest: watch::Receiver<Head>,
     signed: Mutex<VecDeque<SignedHead>>,
     descriptions: descriptions::CollectedDescriptions,
-    rounds: watch::Sender<u64>,
-    round_requested: Notify,
+    round_trips: RoundTrips,
+    /// The members that rounds do not wait for, because they were late.
+    overdue: Mutex<BTreeSet<u64>>,
+    /// Changes whenever a signed head is kept.
+    published: watch::Sender<()>,
+    /// The largest size of the ledger that a receipt has waited for.
+    wanted: watch::Sender<Sequence>,
     difference: Mutex<Option<HeadDifference>>,
     diverged: watch::Sender<Option<String>>,
 }
@@ -110,6 +132,7 @@ impl Heads {
         sequencer: Sequencer,
         state: Arc<LedgerState>,
         peers: Peers,
+        round_trips: RoundTrips,
         newest: watch::Receiver<Head>,
     ) -> Arc<Self> {
         let heads = Arc::new(Self {
@@ -120,8 +143,10 @@ impl Heads {
             newest,
             signed: Mutex::default(),
             descriptions: descriptions::CollectedDescriptions::default(),
-            rounds: watch::Sender::new(0),
-            round_requested: Notify::new(),
+            round_trips,
+            overdue: Mutex::default(),
+            published: watch::Sender::new(()),
+            wanted: watch::Sender::default(),
             difference: Mutex::default(),
             diverged: watch::Sender::new(None),
         });
@@ -159,15 +184,15 @@ impl Heads {
     /// A signed head that covers the first `size` transactions, with as many signatures as a round collects. Waits for the next
     /// round if there is none yet.
     pub async fn covering(&self, size: Sequence, time_limit: Duration) -> Option<SignedHead> {
-        let mut rounds = self.rounds.subscribe();
+        let mut published = self.published.subscribe();
         let wait = async {
             loop {
                 let kept = self.kept_covering(size);
                 if kept.is_some() {
                     return kept;
                 }
-                self.round_requested.notify_one();
-                if rounds.changed().await.is_err() {
+                self.wanted.send_modify(|wanted| *wanted = size.max(*wanted));
+                if published.changed().await.is_err() {
                     return None;
                 }
             }
@@ -191,24 +216,45 @@ impl Heads {
     }
 
     async fn run(self: Arc<Self>) {
-        let mut last = None;
-        let mut idle_round = Instant::now() + IDLE_INTERVAL;
-        let mut newest = self.newest.clone();
+        let (mut rounds, mut wanted) = (FuturesOrdered::new(), self.wanted.subscribe());
+        let (mut last, mut covered) = (None, Sequence::default());
+        let (mut began, mut due) = (Instant::now(), Instant::now());
         loop {
-            let head = *newest.borrow_and_update();
-            let is_due = Instant::now() >= idle_round && !is_planted(Flaw::HeadsComparedAtOneBatch);
-            if head.batch > 0
-                && (last != Some(head.batch) || self.lacks_signatures(&head) || is_due || self.difference().is_some())
-            {
-                self.round().await;
-                (last, idle_round) = (Some(head.batch), Instant::now() + IDLE_INTERVAL);
-            }
-            self.rounds.send_modify(|round| *round += 1);
+            let is_running = !rounds.is_empty();
+            let requested = async {
+                if is_running {
+                    sleep_until(began + ROUND_SPACING).await;
+                }
+                wanted.wait_for(|size| *size > covered).await.map(|size| *size)
+            };
+            // cancelling loses nothing: the rounds stay in the queue, and the other branches only wait
             tokio::select! {
-                () = sleep(ROUND_INTERVAL) => {}
-                () = self.round_requested.notified() => {}
+                biased;
+                Some(comparison) = rounds.next() => {
+                    self.record_differences(&comparison);
+                    due = Instant::now() + ROUND_INTERVAL;
+                    continue;
+                }
+                Ok(size) = requested => covered = size,
+                () = sleep_until(due), if !is_running => {
+                    due = Instant::now() + ROUND_INTERVAL;
+                    if !self.needs_round(last, began) {
+                        continue;
+                    }
+                }
             }
+            let (head, progress) = self.own_progress();
+            (last, covered, began) = (Some(head.batch), covered.max(head.size), Instant::now());
+            rounds.push_back(self.round(head, progress));
         }
+    }
+
+    /// Whether a periodic round is useful, given the batch and the start of the last round.
+    fn needs_round(&self, last: Option<u64>, began: Instant) -> bool {
+        let head = *self.newest.borrow();
+        let is_due = began.elapsed() >= IDLE_INTERVAL && !is_planted(Flaw::HeadsComparedAtOneBatch);
+        head.batch > 0
+            && (last != Some(head.batch) || self.lacks_signatures(&head) || is_due || self.difference().is_some())
     }
 
     /// Whether the head still lacks signatures of some voters.
@@ -225,40 +271,32 @@ impl Heads {
         (head, ReplicaProgress { index, batch: head.batch })
     }
 
-    async fn round(&self) {
+    async fn round(&self, head: Head, progress: ReplicaProgress) -> Comparison {
         let status = self.sequencer.status();
-        let (head, progress) = self.own_progress();
         let own = HeadStatement { node: status.id, head, signature: head.sign(&self.key) };
         let request = own.encode(self.peers.incarnation().map(|_| progress));
-        let others: Vec<_> = status.members.all().filter(|(node, _)| *node != status.id).collect();
-        let asked = others.iter().map(|(node, address)| {
-            self.peers.call_node(
-                *node,
-                address,
-                Method::ExchangeHead,
-                request.clone(),
-                CATCH_UP_TIMEOUT + ROUND_INTERVAL,
-            )
-        });
-        let answers = join_all(asked).await;
-        let mut signatures = vec![own.signature];
+        let mut collection = SignatureCollection::begin(self, &status.members, &request);
         let (mut agreeing, mut differences) = (Vec::new(), BTreeMap::new());
-        for ((node, _), answer) in others.iter().zip(answers) {
-            let answer = answer.ok().and_then(|bytes| HeadStatement::decode(&bytes));
-            let Some((statement, theirs)) = answer.filter(|(statement, _)| self.is_authentic(*node, statement)) else {
-                continue;
-            };
-            if statement.head == head {
-                signatures.push(statement.signature);
+        let mut compare = |node: u64, answer: Option<Bytes>| {
+            let (statement, theirs) = HeadStatement::decode(&answer?).filter(|(it, _)| self.is_authentic(node, it))?;
+            match self.contradiction(&head, &statement.head).or_else(|| progress.contradiction(theirs?)) {
+                Some(difference) => drop(differences.insert(node, difference)),
+                None => agreeing.push(node),
             }
-            let difference = self.contradiction(&head, &statement.head).or_else(|| progress.contradiction(theirs?));
-            match difference {
-                Some(difference) => drop(differences.insert(*node, difference)),
-                None => agreeing.push(*node),
-            }
+            (statement.head == head).then_some(statement.signature)
+        };
+        let mut signed = SignedHead { head, signatures: vec![own.signature] };
+        while let Some((node, answer)) = collection.next_prompt().await {
+            signed.signatures.extend(compare(node, answer).inspect(|_| collection.count(node)));
         }
-        self.record_differences(&status.members.voters, &agreeing, &differences);
-        self.keep(SignedHead { head, signatures });
+        if self.lacks_signatures(&head) {
+            self.keep(signed.clone());
+        }
+        while let Some((node, answer)) = collection.next().await {
+            signed.signatures.extend(compare(node, answer));
+        }
+        self.keep(signed);
+        Comparison { voters: status.members.voters.clone(), agreeing, differences }
     }
 
     /// A statement counts if it is signed with the key that is registered for the node.
@@ -276,13 +314,7 @@ impl Heads {
         })
     }
 
-    /// `agreeing` are the nodes that answered without a difference.
-    fn record_differences(
-        &self,
-        voters: &BTreeMap<u64, Address>,
-        agreeing: &[u64],
-        differences: &BTreeMap<u64, String>,
-    ) {
+    fn record_differences(&self, Comparison { voters, agreeing, differences }: &Comparison) {
         let own = self.sequencer.id();
         let nodes: Vec<u64> = differences.keys().copied().collect();
         let are_majority =
@@ -292,7 +324,7 @@ impl Heads {
                 "the ledger of node {own} differs from that of nodes {nodes:?}: {first}. Keep every node's data directory: after \
                  a disk was put back, a single one may hold what was acknowledged"
             ),
-            is_undecided: nodes.iter().any(|node| voters.contains_key(node)) && !are_majority(&[agreeing, &[own]].concat()),
+            is_undecided: nodes.iter().any(|node| voters.contains_key(node)) && !are_majority(&[agreeing.as_slice(), &[own]].concat()),
         });
         let before = std::mem::replace(&mut *self.difference.lock().expect("no holder panics"), difference.clone());
         let Some(HeadDifference { message, .. }) = difference else { return };
@@ -310,7 +342,9 @@ impl Heads {
     fn keep(&self, head: SignedHead) {
         let mut signed = self.signed();
         signed.retain(|kept| kept.head.batch != head.head.batch);
-        signed.push_back(head);
+        let position = signed.partition_point(|kept| kept.head.batch < head.head.batch);
+        signed.insert(position, head);
+        self.published.send_replace(());
         if signed.len() > SIGNED_HEADS_MAX {
             signed.pop_front();
         }

@@ -12,6 +12,7 @@ use seams::Method;
 use seams::traces::{Call, Parent, Span, SpanKind};
 
 pub use channels::Channels;
+pub(crate) use channels::TrafficClass;
 pub use server::InternalServer;
 pub use transport::GrpcTransport;
 

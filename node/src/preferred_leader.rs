@@ -3,7 +3,7 @@
 //! The leader transfers to a voter that ranks above itself and has kept up for several seconds. The voter has to agree by its own list,
 //! so that nodes with different lists do not pass leadership around. Each transfer doubles the wait for the next one.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -24,6 +24,9 @@ const CHECKS_MAX: u32 = 320;
 /// After this long without a transfer, the wait is short again.
 const CALM_PERIOD: Duration = Duration::from_secs(600);
 
+/// The applied index, or `None` from a node that declines.
+type OfferAnswer = Option<u64>;
+
 /// A node with corrupt data would give leadership away again.
 pub(crate) fn answer(replica: &Replica, body: &[u8]) -> Bytes {
     let has_same_list = OFFER.decode::<Vec<NodeId>>(body).is_some_and(|list| list == replica.preferred_leaders());
@@ -32,12 +35,22 @@ pub(crate) fn answer(replica: &Replica, body: &[u8]) -> Bytes {
     OFFER.encode(&applied.filter(|_| has_same_list && is_healthy))
 }
 
+/// A warning if the list names nodes that cannot lead.
+pub(crate) fn warning(replica: &Replica) -> Option<String> {
+    let members = replica.sequencer().status().members;
+    let unknown = replica.preferred_leaders().iter().find(|node| members.address(**node).is_none())?;
+    (!members.voters.is_empty()).then(|| {
+        format!("--preferred-leaders names node {unknown}, which is not a member and is ignored. Correct the list on every node")
+    })
+}
+
 /// Never returns.
 pub(crate) async fn run(replica: Replica) {
     let sequencer = replica.sequencer();
     let better: Vec<NodeId> =
         replica.preferred_leaders().iter().copied().take_while(|node| *node != replica.id()).collect();
     let (mut passed, mut required, mut transferred) = (BTreeMap::<NodeId, u32>::new(), CHECKS_MIN, Instant::now());
+    let mut declining = BTreeSet::new();
     loop {
         let committed = sequencer.status().committed.map(|id| id.index);
         sleep(CHECK_INTERVAL).await;
@@ -46,7 +59,16 @@ pub(crate) async fn run(replica: Replica) {
         }
         for &node in &better {
             let count = passed.entry(node).or_default();
-            let keeps_up = applied_by_candidate(&replica, node).await.is_some_and(|applied| Some(applied) >= committed);
+            let answer = ask_candidate(&replica, node).await;
+            if answer != Some(None) {
+                declining.remove(&node);
+            } else if declining.insert(node) {
+                tracing::warn!(
+                    node,
+                    "a preferred leader declines to lead: check its health, and that it has the same --preferred-leaders"
+                );
+            }
+            let keeps_up = answer.flatten().is_some_and(|applied| Some(applied) >= committed);
             *count = if keeps_up { *count + 1 } else { 0 };
             if *count >= required || (keeps_up && is_planted(Flaw::PreferenceWithoutDelay)) {
                 tracing::info!(node, "transferring leadership to a preferred leader");
@@ -60,13 +82,11 @@ pub(crate) async fn run(replica: Replica) {
     }
 }
 
-/// The last index that a voter has applied, if this node leads and the voter is willing to.
-async fn applied_by_candidate(replica: &Replica, node: NodeId) -> Option<u64> {
+/// A voter's answer to an offer, if this node leads.
+async fn ask_candidate(replica: &Replica, node: NodeId) -> Option<OfferAnswer> {
     let status = replica.sequencer().status();
     let at =
         status.members.voters.get(&node).filter(|_| status.role == RaftRole::Leader && !status.members.changing)?;
     let offer = OFFER.encode(&replica.preferred_leaders().to_vec());
-    OFFER.decode::<Option<u64>>(
-        &replica.peers().call_node(node, at, Method::Status, offer, CHECK_INTERVAL).await.ok()?,
-    )?
+    OFFER.decode(&replica.peers().call_node(node, at, Method::Status, offer, CHECK_INTERVAL).await.ok()?)
 }

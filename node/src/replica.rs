@@ -260,7 +260,7 @@ impl Replica {
             transport: bare_transport,
             compute: Arc::clone(&compute),
         });
-        let heads = Heads::start(key.clone(), sequencer, state, peers.clone(), heads);
+        let heads = Heads::start(key.clone(), sequencer, state, peers.clone(), dependencies.round_trips.clone(), heads);
         let service = ValidatorService::new(validation, identity, Limits::V1, key.clone(), Arc::clone(&compute));
         let tasks = TaskGroup::current().unwrap_or_default();
         drop(tasks.spawn(integrity.clone().record_cluster(cluster.clone(), Arc::clone(&compute))));

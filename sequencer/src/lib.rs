@@ -37,6 +37,7 @@ mod network;
 mod reads;
 mod snapshot_transfer;
 mod state_machine;
+mod transfer_window;
 mod transfers;
 #[cfg(test)]
 mod durability;
@@ -51,6 +52,7 @@ pub use options::SequencerOptions;
 pub use sequencer::{ProposeResult, Sequencer, SequencerDependencies, SequencerMetrics};
 pub use status::{Leader, Leadership, Members, RaftRole, Status};
 pub use succession::{SuccessionFault, bootstrap_after};
+pub use transfer_window::TransferWindow;
 
 /// Permanent id of a node. An id is never reused, not even for the same node after it has lost its disk.
 pub type NodeId = u64;

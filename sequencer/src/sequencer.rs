@@ -147,7 +147,7 @@ impl Sequencer {
         drop(seams::tasks::spawn(compaction.run()));
         Ok(Sequencer(Arc::new(SequencerInner {
             transport,
-            receiver: Receiver::new(raft.clone(), state_machine.clone()),
+            receiver: Receiver::new(raft.clone(), state_machine.clone(), &options),
             raft,
             state_machine,
             log,

@@ -1,6 +1,7 @@
 //! Sends snapshots in pieces from the leader's store to a follower's.
 //!
-//! The sender offers the manifest, sends the files piece by piece in order, and then requests the installation. Each
+//! The sender offers the manifest, sends the files several pieces at a time, and then requests the installation. The
+//! receiver writes the pieces in order, and each
 //! answer contains the receiver's position. A transfer is identified by the digest of its manifest, so an interrupted
 //! one resumes where it stopped, even from another sender with the same snapshot. The receiver accepts one transfer
 //! at a time, and its present state stays in use. It verifies the snapshot before Raft sees it, so a corrupt
@@ -11,12 +12,14 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use flaws::{Flaw, is_planted};
-use futures::future::{OptionFuture, join};
+use futures::StreamExt;
+use futures::stream::FuturesOrdered;
 use openraft::errors::{NetworkError, StreamingError, Unreachable};
 use openraft::raft::SnapshotResponse;
 use seams::{CallError, Method};
 use storage::{Manifest, SnapshotSink, SnapshotSource, StorageFault};
-use tokio::sync::Mutex;
+use tokio::sync::{Mutex, MutexGuard, Notify, Semaphore};
+use tokio::time::{Instant, timeout_at};
 
 use crate::config::{TypeConfig, Vote};
 use crate::encoding::{self, TransferAnswer, TransferRequest};
@@ -24,6 +27,7 @@ use crate::machine::Applied;
 use crate::network::{PeerConnection, STOPPED, UNREADABLE, refused};
 use crate::options::SequencerOptions;
 use crate::state_machine::{self, Raft, RaftSnapshot, SnapshotData, StateMachine};
+use crate::transfer_window::{PIECES_MAX, TransferWindow};
 
 /// [`CallError::Refused`]: the receiver does not know this transfer, or no longer does. Start it again.
 const UNKNOWN_TRANSFER: u16 = 16;
@@ -73,29 +77,64 @@ fn failed(error: &CallError) -> StreamingError<TypeConfig> {
 async fn send_pieces(peer: &PeerConnection, vote: Vote, source: &Arc<dyn SnapshotSource>) -> Result<Vote, CallError> {
     let manifest = source.manifest();
     let transfer = *manifest.digest().as_bytes();
-    let mut request = TransferRequest::Begin { vote, manifest: manifest.encode().into() };
-    let request_at = |(file, offset): (u32, u64)| async move {
-        let Some(entry) = usize::try_from(file).ok().and_then(|file| manifest.files().get(file)) else {
-            return Ok((TransferRequest::Finish { transfer, vote }, None));
-        };
-        let bytes = piece(peer, source, entry.name(), offset).await?;
-        let end = offset.saturating_add(u64::try_from(bytes.len()).expect("a piece is shorter than 2^64 bytes"));
-        let next = if end == entry.length() { (file + 1, 0) } else { (file, end) };
-        Ok::<_, CallError>((TransferRequest::Piece { transfer, file, offset, bytes }, Some(next)))
-    };
-    let mut expected = None;
+    let mut answer = ask(peer, &TransferRequest::Begin { vote, manifest: manifest.encode().into() }).await?;
+    let (mut is_pipelined, began) = (true, Instant::now());
     loop {
-        // the next piece is read while this one travels
-        let (answer, ahead) = join(ask(peer, &request), OptionFuture::from(expected.map(&request_at))).await;
-        let position = match answer? {
+        answer = match answer {
             TransferAnswer::Done { vote } => return Ok(vote),
-            TransferAnswer::At { file, offset } => (file, offset),
+            TransferAnswer::At { file, .. } if file_at(manifest, file).is_none() => {
+                tracing::info!(
+                    node = peer.id,
+                    seconds = began.elapsed().as_secs_f64(),
+                    "sent a snapshot; the node installs it"
+                );
+                ask(peer, &TransferRequest::Finish { transfer, vote }).await?
+            }
+            TransferAnswer::At { file, offset } => send_from(peer, source, (file, offset), is_pipelined).await?,
         };
-        (request, expected) = match ahead.filter(|_| expected == Some(position)) {
-            Some(ahead) => ahead?,
-            None => request_at(position).await?,
-        };
+        // a receiver that stops early is of an older release, which discards pieces that arrive out of order
+        is_pipelined = false;
     }
+}
+
+/// Sends pieces until the receiver has all of them, or skips one. Returns its last answer.
+async fn send_from(
+    peer: &PeerConnection,
+    source: &Arc<dyn SnapshotSource>,
+    mut next: (u32, u64),
+    is_pipelined: bool,
+) -> Result<TransferAnswer, CallError> {
+    let (manifest, options) = (source.manifest(), &peer.options);
+    let transfer = *manifest.digest().as_bytes();
+    let mut window = TransferWindow::new(options.snapshot_piece_bytes, options.snapshot_piece_timeout);
+    let mut sent = FuturesOrdered::new();
+    loop {
+        while let Some(entry) =
+            file_at(manifest, next.0).filter(|_| sent.is_empty() || (is_pipelined && window.has_room()))
+        {
+            let ((file, offset), began) = (next, Instant::now());
+            let rest = usize::try_from(entry.length().saturating_sub(offset)).unwrap_or(usize::MAX);
+            let length = rest.min(options.snapshot_piece_bytes);
+            let end = offset + u64::try_from(length).expect("a piece is shorter than 2^64 bytes");
+            next = if length == rest { (file + 1, 0) } else { (file, end) };
+            window.sent(length);
+            sent.push_back(async move {
+                let bytes = piece(peer, source, entry.name(), offset).await?;
+                let answer = ask(peer, &TransferRequest::Piece { transfer, file, offset, bytes }).await?;
+                Ok::<_, CallError>((answer, next, length, began.elapsed()))
+            });
+        }
+        let Some(answered) = sent.next().await else { return Ok(TransferAnswer::At { file: next.0, offset: next.1 }) };
+        let (answer, expected, length, latency) = answered?;
+        if !matches!(answer, TransferAnswer::At { file, offset } if (file, offset) >= expected) {
+            return Ok(answer);
+        }
+        window.answered(length, latency);
+    }
+}
+
+fn file_at(manifest: &Manifest, file: u32) -> Option<&storage::FileEntry> {
+    manifest.files().get(usize::try_from(file).ok()?)
 }
 
 async fn piece(
@@ -128,6 +167,11 @@ pub(crate) struct Receiver {
     state_machine: StateMachine,
     /// The running transfer. Locked during each step, including the installation.
     incoming: Arc<Mutex<Option<Incoming>>>,
+    /// Notified after each step.
+    advanced: Arc<Notify>,
+    /// Limits the pieces that wait for earlier ones: one window, and one of an abandoned attempt.
+    early_pieces: Arc<Semaphore>,
+    piece_timeout: Duration,
 }
 
 struct Incoming {
@@ -147,8 +191,15 @@ impl Incoming {
 }
 
 impl Receiver {
-    pub(crate) fn new(raft: Raft, state_machine: StateMachine) -> Self {
-        Receiver { raft, state_machine, incoming: Arc::new(Mutex::new(None)) }
+    pub(crate) fn new(raft: Raft, state_machine: StateMachine, options: &SequencerOptions) -> Self {
+        Receiver {
+            raft,
+            state_machine,
+            incoming: Arc::default(),
+            advanced: Arc::default(),
+            early_pieces: Arc::new(Semaphore::new(2 * PIECES_MAX)),
+            piece_timeout: options.snapshot_piece_timeout,
+        }
     }
 
     /// Runs one step of a transfer, in its own task, so that a caller that disconnects does not interrupt it.
@@ -156,13 +207,15 @@ impl Receiver {
         let request = encoding::decode_transfer(body).map_err(|error| refused(UNREADABLE, error))?;
         let receiver = self.clone();
         let step = seams::tasks::spawn(async move {
-            match request {
+            let answer = match request {
                 TransferRequest::Begin { vote, manifest } => receiver.begin(vote, &manifest).await,
                 TransferRequest::Piece { transfer, file, offset, bytes } => {
                     receiver.piece(transfer, file, offset, bytes).await
                 }
                 TransferRequest::Finish { transfer, vote } => receiver.finish(transfer, vote).await,
-            }
+            };
+            receiver.advanced.notify_waiters();
+            answer
         });
         let answer = step.await.map_err(|error| refused(STOPPED, error))??;
         // the leader counts the snapshot's entries as stored here, also if it was not needed because the log has them
@@ -204,6 +257,20 @@ impl Receiver {
         Ok(incoming.insert(begun).at())
     }
 
+    /// Locks the transfer once the pieces before this position are written, or are not expected any more.
+    async fn lock_at(&self, transfer: [u8; 32], position: (u32, u64)) -> MutexGuard<'_, Option<Incoming>> {
+        let (deadline, permit) = (Instant::now() + self.piece_timeout, self.early_pieces.try_acquire());
+        loop {
+            let (advanced, slot) = (self.advanced.notified(), self.incoming.lock().await);
+            let is_early = slot.as_ref().is_some_and(|it| it.transfer == transfer && (it.file, it.offset) < position);
+            if !is_early || permit.is_err() || Instant::now() >= deadline {
+                return slot;
+            }
+            drop(slot);
+            drop(timeout_at(deadline, advanced).await);
+        }
+    }
+
     async fn piece(
         &self,
         transfer: [u8; 32],
@@ -211,7 +278,7 @@ impl Receiver {
         offset: u64,
         bytes: Bytes,
     ) -> Result<TransferAnswer, CallError> {
-        let mut slot = self.incoming.lock().await;
+        let mut slot = self.lock_at(transfer, (file, offset)).await;
         let known = slot.take_if(|known| known.transfer == transfer);
         let Some(mut incoming) = known else { return Err(refused(UNKNOWN_TRANSFER, "unknown transfer")) };
         if (file, offset) != (incoming.file, incoming.offset) {

@@ -3,7 +3,7 @@
 //! Input: a bundle and the active validator set. Output: the required number of agreeing certificates from different
 //! validators. The pool has four parts. [`roster`] keeps the validators and chooses among them, [`call`] sends one
 //! request to one validator and checks the answer, [`round`] certifies one bundle, and a background task in this file
-//! probes validators that failed.
+//! probes validators that failed or may be distant.
 //!
 //! Rules:
 //! * No certificate leaves the pool before its signature, digest, epoch, key and reasons are checked.
@@ -71,7 +71,7 @@ pub struct PoolOptions {
     pub probation_max: Duration,
     /// Time after which an announcement expires.
     pub announcement_lease: Duration,
-    /// The node checks bundles up to this size itself, if a validator got one within the last 100 ms.
+    /// The node checks bundles up to this size itself, if a validator got one within the last 100 ms or all are distant.
     pub local_bytes_max: usize,
     /// The limits for bundles.
     pub limits: Limits,
@@ -350,7 +350,9 @@ impl PoolInner {
         let is_local = size(bundle) <= self.options.local_bytes_max
             && set.required <= 1
             && set.keys.contains(&self.local_key.party())
-            && last_round.is_some_and(|(began, epoch)| epoch == set.epoch && began.elapsed() < ROUND_INTERVAL_MAX);
+            && last_round.is_some_and(|(began, epoch)| {
+                epoch == set.epoch && (began.elapsed() < ROUND_INTERVAL_MAX || self.roster().are_all_distant(set))
+            });
         if !is_local {
             *last_round = Some((Instant::now(), set.epoch));
         }
@@ -421,6 +423,21 @@ async fn maintain(pool: Weak<PoolInner>) {
             // not awaited, because it reports to the roster
             drop(tasks::spawn(run_probe(Arc::clone(&inner), probe)));
         }
+        let instances = inner.roster().due_measurements(Instant::now());
+        for instance in instances {
+            drop(tasks::spawn(measure(Arc::clone(&inner), instance)));
+        }
+    }
+}
+
+/// Times an empty bundle. This also detects the failure of a distant instance, which gets no other bundles.
+async fn measure(inner: Arc<PoolInner>, instance: Instance) {
+    let (epoch, began) = (inner.roster().epoch(), Instant::now());
+    let request = Arc::new(EncodedRequest::probe(epoch, &inner.options.limits));
+    match call::send(&inner, &instance.address, &request, Some(instance.validator)).await {
+        Ok(_) => inner.roster().measured(&instance, began.elapsed()),
+        Err(CallFault::Busy(_)) => {}
+        failed => inner.record_call(&instance, began.elapsed(), &failed),
     }
 }
 

@@ -36,6 +36,7 @@ use crate::sim::privacy::{self, Outsider};
 use crate::sim::provers::Provers;
 use crate::sim::recorder::Recorder;
 use crate::sim::replicas::{self, CLOCK_SKEW_MS_MAX};
+use crate::sim::sites::{self, DrawnLinks};
 use crate::sim::swaps;
 use crate::sim::thief::Thief;
 use crate::sim::world::Simulation;
@@ -225,7 +226,8 @@ async fn run(options: SimulationOptions, artifacts: &RunArtifacts) -> SeedReport
     let network = SimNetwork::new(&world);
     let history = Recorder::new(&world, &artifacts.journal);
     let observations = Observations::new(&world, &history);
-    let drawn = governors::draw(&options, draw_cluster(&world, &options));
+    let (mut drawn, links) = (governors::draw(&options, draw_cluster(&world, &options)), DrawnLinks::draw(&options));
+    drawn.rtt_max = links.as_ref().map(|_| sites::RTT_MAX);
     let protocol = drawn.protocol;
     let cluster = SimCluster::new(&world, &network, &observations, drawn);
     cluster.bootstrap().await;
@@ -250,6 +252,12 @@ async fn run(options: SimulationOptions, artifacts: &RunArtifacts) -> SeedReport
     let traders =
         if options.swaps || options.private { swaps::open(&world, &network, &cluster, &history).await } else { None };
     addresses.extend(traders.as_ref().map(|_| swaps::address()));
+    if let Some(links) = &links {
+        world.tally("runs across sites");
+        network.place_at_sites(links.topology(), [cluster.addresses(), addresses.clone()].concat());
+    }
+    let term = || cluster.replicas().iter().map(|(_, replica)| replica.sequencer().status().term).max();
+    let calm_term = (!options.faults && cluster.governors().is_none()).then(term);
     let until = world.now() + STEP * options.steps;
     let schedule = &artifacts.schedule;
     let mut tasks: Vec<_> = clients.iter().map(|client| tokio::spawn(client.clone().run(until))).collect();
@@ -272,6 +280,9 @@ async fn run(options: SimulationOptions, artifacts: &RunArtifacts) -> SeedReport
         if task.await.is_err() {
             world.violation(Property::Soundness, "a part of the simulation itself panicked");
         }
+    }
+    if calm_term.is_some_and(|before| before != term()) {
+        world.violation(Property::Recovery, format!("a cluster without faults held an election; its links: {links:?}"));
     }
     if let Some(operator) = governing {
         operator.settle_voters().await;

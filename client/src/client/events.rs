@@ -135,7 +135,19 @@ impl Client {
     /// If no node answers in time, or all are too old to sign ([`ProblemKind::Unsupported`]).
     #[compiled_once]
     pub async fn signed_description(&self, asset: &AssetType) -> Result<Option<SignedDescription>, Problem> {
-        let consistency = Some(Consistency::Linearizable.into());
+        // a description never changes, so only its absence needs the leader's confirmation
+        match self.signed_description_as_of(asset, Consistency::Local).await? {
+            Some(found) => Ok(Some(found)),
+            None => self.signed_description_as_of(asset, Consistency::Linearizable).await,
+        }
+    }
+
+    async fn signed_description_as_of(
+        &self,
+        asset: &AssetType,
+        consistency: Consistency,
+    ) -> Result<Option<SignedDescription>, Problem> {
+        let consistency = Some(consistency.into());
         let request = wire::GetAssetRequest { asset: Some(convert::asset_to_wire(asset)), consistency };
         let attempt = |node: Arc<dyn LedgerApi>| {
             let answer = node.get_signed_description(request.clone());

@@ -53,8 +53,12 @@ impl Client {
             let result = SubmissionResult::try_from(result).map_err(|fault| invalid_answer(&fault))?;
             definite(result.answers?, &submission.ids).inspect_err(|_| self.doubt_limits())
         };
+        self.move_to_faster();
         match self.call_until(deadline, attempt).await {
-            Ok(decisions) => outcomes(submission, decisions),
+            Ok(decisions) => {
+                self.search_in_background();
+                outcomes(submission, decisions)
+            }
             Err((problem, may_have_happened)) => {
                 span.fail(problem.kind.name());
                 submission.unanswered(&problem, may_have_happened)

@@ -15,7 +15,7 @@ use tokio::time::{Instant, sleep, sleep_until};
 use super::SubmitterOptions;
 use super::flights::{Flight, Flights};
 use crate::api::BatchStream;
-use crate::client::{Client, definite, invalid_answer, millis, outcomes};
+use crate::client::{Client, FasterEndpoint, SEARCH_INTERVAL, definite, invalid_answer, millis, outcomes};
 
 /// The most flights taken from the queue at once.
 const ADMIT_MAX: usize = 1_024;
@@ -25,9 +25,7 @@ const ATTEMPTS_PER_NODE: u32 = 3;
 const IN_FLIGHT_MIN: usize = 64;
 /// A pipeline with more open flights fills bundles by itself, and stays where it is, which spreads the work over the nodes.
 const LIGHT_FLIGHTS_MAX: usize = 64;
-/// Time between two searches for the leader.
-const SEARCH_INTERVAL: Duration = Duration::from_secs(2);
-/// A pipeline leaves the leader that it moved to if that is silent for this long, which is less than an election takes. A follower then forwards to the
+/// A pipeline leaves the nearby leader that it moved to if that is silent for this long, which is less than an election takes. A follower then forwards to the
 /// next leader as soon as there is one.
 const LEADER_SILENCE_MAX: Duration = Duration::from_millis(500);
 
@@ -157,11 +155,11 @@ struct Pipeline {
     in_flight_max: usize,
     /// When the node last answered, or when an answer first became due.
     heard_at: Instant,
-    /// The running search for the leader.
-    search: Option<BoxFuture<'static, Option<(usize, BatchStream)>>>,
+    /// The running search for a faster endpoint.
+    search: Option<BoxFuture<'static, Option<(FasterEndpoint, BatchStream)>>>,
     search_due: Instant,
-    /// The leader's position and a stream to it, which replaces the link once everything on that is answered.
-    next_link: Option<(usize, BatchStream)>,
+    /// A faster endpoint and a stream to it, which replaces the link once everything on that is answered.
+    next_link: Option<(FasterEndpoint, BatchStream)>,
     /// Whether the link leads to a node that was chosen as the leader.
     is_on_leader: bool,
 }
@@ -183,19 +181,29 @@ impl Pipeline {
         if self.is_on_leader { longest.min(LEADER_SILENCE_MAX) } else { longest }
     }
 
-    /// Called when answers arrive. Slow ones start no search, because a leader that is as slow would be left again.
+    /// Called when answers arrive. Slow ones cause no move within a region, because a leader that is as slow would be left again.
     fn search_if_due(&mut self) {
         let is_light = self.flights.len() <= LIGHT_FLIGHTS_MAX && self.heard_at.elapsed() < LEADER_SILENCE_MAX / 4;
-        if is_light && self.search_due <= Instant::now() && self.client.prefers_leader() {
+        if self.search.is_none()
+            && self.search_due <= Instant::now()
+            && self.client.may_find_faster(self.endpoint, is_light)
+        {
             self.search_due = Instant::now() + SEARCH_INTERVAL;
-            self.search = Some(Box::pin(self.client.clone().find_leader(self.endpoint)));
+            let (client, from) = (self.client.clone(), self.endpoint);
+            self.search = Some(Box::pin(async move {
+                let faster = client.find_faster(from, is_light).await?;
+                Some((faster, client.open_pipeline(faster.position).await.ok()?))
+            }));
         }
     }
 
     fn move_if_drained(&mut self) {
-        if let Some((endpoint, stream)) = self.next_link.take_if(|_| self.flights.sent() == 0) {
-            self.client.use_endpoint(endpoint);
-            (self.endpoint, self.link, self.is_on_leader) = (endpoint, Link::Open(stream), true);
+        // a follower may not have the last submission yet, so local reads move there only with the next one
+        let flights = &self.flights;
+        let next = self.next_link.take_if(|(to, _)| flights.sent() == 0 && (to.is_local_hop || flights.has_waiting()));
+        if let Some((FasterEndpoint { position, is_local_hop }, stream)) = next {
+            self.client.use_endpoint(position);
+            (self.endpoint, self.link, self.is_on_leader) = (position, Link::Open(stream), is_local_hop);
         }
     }
 

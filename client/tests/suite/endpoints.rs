@@ -3,3 +3,4 @@
 mod host;
 mod frozen;
 mod ledgers;
+mod distant;

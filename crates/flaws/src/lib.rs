@@ -208,6 +208,8 @@ flaws! {
     WindowIgnoresDelay;
     /// Leadership returns to a preferred node as soon as that answers.
     PreferenceWithoutDelay;
+    /// A receipt waits for the signature of every member.
+    ReceiptWaitsForAll;
     /// A repair accepts a state that is older than the start of the log.
     RepairFromStaleSource;
     /// A repair leaves log entries in place that conflict with the new state.

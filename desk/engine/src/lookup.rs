@@ -98,6 +98,31 @@ impl Lookup {
         self.by_form(sight, forms.plain(), party).await
     }
 
+    /// As [`Self::by_reference`], for a caller that needs the receipt next. The nodes sign while the leader confirms the lookup, which
+    /// saves a round trip.
+    ///
+    /// # Errors
+    /// As [`Self::by_reference`].
+    pub async fn for_receipt(
+        &self,
+        sight: &Sight,
+        text: &str,
+        party: Option<String>,
+    ) -> Result<FoundSettlement, Problem> {
+        let request_signatures = async {
+            let named = party.as_ref().and_then(|party| self.names.party("party", party).ok());
+            let (_, record) = self.given(sight, forms("reference", text).ok()?.plain(), named).await.ok()?.pop()?;
+            self.client.receipt(&record.transaction).await.ok()
+        };
+        let mut lookup = Box::pin(self.by_reference(sight, text, party.clone()));
+        // cancelling the request loses nothing: the node keeps the signatures
+        tokio::select! {
+            biased;
+            found = &mut lookup => found,
+            _signed = Box::pin(request_signatures) => lookup.await,
+        }
+    }
+
     async fn by_form(
         &self,
         sight: &Sight,

@@ -158,7 +158,7 @@ pub(super) async fn get_receipt(
     PathParameter(reference): PathParameter,
     QueryParameters(asked): QueryParameters<OwnerQuery>,
 ) -> Answered<SettlementReceipt> {
-    let found = desk.engine.lookup().by_reference(&by.token.sight(), &reference, asked.party).await?;
+    let found = desk.engine.lookup().for_receipt(&by.token.sight(), &reference, asked.party).await?;
     let (proofs, events) = (desk.engine.proofs(), events_until(&desk, &found.record).await?);
     let (held, descriptions) = tokio::join!(proofs.of_settlement(&events), proofs.descriptions(&found.record));
     let mut earlier = held?.transactions;
@@ -200,7 +200,7 @@ pub(super) async fn get_proof(
     PathParameter(reference): PathParameter,
     QueryParameters(asked): QueryParameters<OwnerQuery>,
 ) -> Answered<ProofView> {
-    let found = desk.engine.lookup().by_reference(&by.token.sight(), &reference, asked.party).await?;
+    let found = desk.engine.lookup().for_receipt(&by.token.sight(), &reference, asked.party).await?;
     let file = desk.engine.proofs().file(&events_until(&desk, &found.record).await?).await?;
     Ok(Json(serde_json::from_str(&file.to_json()).expect("a file with a subject has these members")))
 }

@@ -7,15 +7,14 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use borsh::BorshDeserialize;
 use bytes::Bytes;
-use futures::future::join_all;
 use ledger::description::{FirstDescription, SignedDescription};
 use ledger::head::HeadSignature;
 use ledger::identifier::canonical_bytes;
 use ledger::{AssetDescription, AssetType, Sequence};
-use seams::{CallError, Method, Transport};
+use seams::CallError;
 use tokio::time::{Instant, timeout};
 
-use super::{CATCH_UP_TIMEOUT, Heads, IDLE_INTERVAL, ROUND_INTERVAL};
+use super::{CATCH_UP_TIMEOUT, Heads, IDLE_INTERVAL, SignatureCollection};
 
 /// Stands where a head statement has its node's number.
 pub(super) const TAG: &[u8] = b"seriatim first..";
@@ -33,7 +32,7 @@ impl CollectedDescriptions {
 }
 
 impl Heads {
-    /// This replica's first description of an asset, signed by every member that has the same and answers.
+    /// This replica's first description of an asset, signed by every member that has the same and answers promptly.
     pub(crate) async fn signed_description(&self, found: (Sequence, AssetDescription)) -> SignedDescription {
         let (head, asset) = (*self.newest.borrow(), found.1.asset);
         let first = FirstDescription::new(head.cluster, head.group, found.0, found.1);
@@ -46,15 +45,12 @@ impl Heads {
             }
         }
         let request = Bytes::from([TAG, &canonical_bytes(&first)].concat());
-        let asked = others.iter().map(|(node, address)| {
-            let time_limit = CATCH_UP_TIMEOUT + ROUND_INTERVAL;
-            self.peers.call_node(*node, address, Method::ExchangeHead, request.clone(), time_limit)
-        });
-        let answers = join_all(asked).await;
+        let mut collection = SignatureCollection::begin(self, &status.members, &request);
         let mut signatures = vec![first.sign(&self.key)];
-        for ((node, _), answer) in others.iter().zip(answers) {
-            let signature = answer.ok().and_then(|bytes| HeadSignature::try_from_slice(&bytes).ok());
-            signatures.extend(signature.filter(|it| keys.get(node) == Some(&it.node) && first.is_signed(it)));
+        while let Some((node, answer)) = collection.next_prompt().await {
+            let signature = answer.and_then(|bytes| HeadSignature::try_from_slice(&bytes).ok());
+            let signature = signature.filter(|it| keys.get(&node) == Some(&it.node) && first.is_signed(it));
+            signatures.extend(signature.inspect(|_| collection.count(node)));
         }
         let signed = SignedDescription::new(first, signatures);
         let mut collected = self.descriptions.lock();

@@ -1,4 +1,4 @@
-//! One connection per address and expected node, made when first needed and dropped when it fails.
+//! One connection per address, expected node and traffic class, made when first needed and dropped when it fails.
 //!
 //! Names are resolved again for each connection. There is no back-off: a caller without a connection tries at once, and all
 //! callers share one attempt. So a peer that returns is found within one attempt.
@@ -22,11 +22,24 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 /// A connection that is silent for interval plus timeout is dropped: about as long as an election takes.
 const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(1);
 const KEEP_ALIVE_TIMEOUT: Duration = Duration::from_millis(1_500);
+/// A ping waits behind the bytes in flight, which take seconds on a slow link.
+const BULK_KEEP_ALIVE_TIMEOUT: Duration = Duration::from_secs(15);
+
+/// Each class has its own TCP connection, so that a heartbeat never waits behind megabytes of data.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum TrafficClass {
+    /// Heartbeats, votes and all other calls.
+    Control,
+    /// The stream of log entries.
+    Replication,
+    /// Snapshots and repairs.
+    Bulk,
+}
 
 /// A channel and, if connections are secured, its TLS connector.
 type Connected = (Channel, Option<Connector>);
-/// An address, and the node whose certificate is expected there.
-type Target = (Address, Option<u64>);
+/// An address, the node whose certificate is expected there, and the class.
+type Target = (Address, Option<u64>, TrafficClass);
 type Attempt = Shared<BoxFuture<'static, Result<Connected, String>>>;
 
 /// Connections by address. Clones share them.
@@ -67,8 +80,13 @@ impl Channels {
     ///
     /// # Errors
     /// If there is no connection. Then nothing was sent.
-    pub(crate) async fn get(&self, address: &Address, expected: ExpectedRole) -> Result<NumberedChannel, CallError> {
-        let target = (address.clone(), expected.number());
+    pub(crate) async fn get(
+        &self,
+        address: &Address,
+        expected: ExpectedRole,
+        class: TrafficClass,
+    ) -> Result<NumberedChannel, CallError> {
+        let target = (address.clone(), expected.number(), class);
         let (number, attempt) = self.attempt(&target);
         let (channel, connector) = match attempt.await {
             Ok(connected) => connected,
@@ -124,10 +142,10 @@ fn wrong_role(address: &Address, expected: ExpectedRole, found: Option<Role>) ->
     }
 }
 
-async fn connect(identity: Option<Identity>, (address, node): Target) -> Result<Connected, String> {
+async fn connect(identity: Option<Identity>, (address, node, class): Target) -> Result<Connected, String> {
     let expectation = move || node.map_or(Expectation::Server, Expectation::Node);
     let connector = identity.map(|identity| Connector::between_roles(identity, expectation));
-    let endpoint = endpoint(&address, connector.is_some())?;
+    let endpoint = endpoint(&address, connector.is_some(), class)?;
     let connecting = async {
         match connector.clone() {
             Some(connector) => endpoint.connect_with_connector(connector).await,
@@ -142,14 +160,14 @@ async fn connect(identity: Option<Identity>, (address, node): Target) -> Result<
     }
 }
 
-fn endpoint(address: &Address, secured: bool) -> Result<Endpoint, String> {
+fn endpoint(address: &Address, secured: bool, class: TrafficClass) -> Result<Endpoint, String> {
     let scheme = if secured { "https" } else { "http" };
     let endpoint = Endpoint::from_shared(format!("{scheme}://{address}"))
         .map_err(|fault| format!("{address} is not an address (host:port): {fault}"))?
         .connect_timeout(CONNECT_TIMEOUT)
         .tcp_nodelay(true)
         .http2_keep_alive_interval(KEEP_ALIVE_INTERVAL)
-        .keep_alive_timeout(KEEP_ALIVE_TIMEOUT)
+        .keep_alive_timeout(if class == TrafficClass::Bulk { BULK_KEEP_ALIVE_TIMEOUT } else { KEEP_ALIVE_TIMEOUT })
         .keep_alive_while_idle(true)
         .initial_stream_window_size(STREAM_WINDOW_BYTES)
         .initial_connection_window_size(CONNECTION_WINDOW_BYTES);

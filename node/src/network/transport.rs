@@ -13,9 +13,11 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::transport::Channel;
 use tonic::{Request, Status, Streaming};
 
-use super::channels::{Channels, NumberedChannel};
+use super::channels::{Channels, NumberedChannel, TrafficClass};
 use super::{MESSAGE_BYTES_MAX, refusal};
 use crate::access::ExpectedRole;
+use crate::peers::unsealed;
+use crate::vouching::is_chunk_request;
 
 /// Messages of one stream that are buffered in each direction; HTTP/2 windows limit the rest.
 pub(super) const STREAM_MESSAGES: usize = 16;
@@ -44,7 +46,15 @@ impl GrpcTransport {
         trace: &Parent,
     ) -> Result<Bytes, CallError> {
         let deadline = Instant::now() + time_limit;
-        let connection = match timeout_at(deadline, self.channels.get(&to, role)).await {
+        if method == Method::RaftVote {
+            // the handshake overlaps with the election, instead of delaying the new leader's first entry
+            let (channels, to) = (self.channels.clone(), to.clone());
+            drop(seams::tasks::spawn(async move { channels.get(&to, role, TrafficClass::Replication).await }));
+        }
+        let is_bulk = method == Method::RaftSnapshotChunk
+            || (method == Method::Status && is_chunk_request(&unsealed(body.clone())));
+        let class = if is_bulk { TrafficClass::Bulk } else { TrafficClass::Control };
+        let connection = match timeout_at(deadline, self.channels.get(&to, role, class)).await {
             Ok(connected) => connected?,
             Err(_) => return Err(CallError::Unreachable(format!("{to}: no connection within {time_limit:?}"))),
         };
@@ -59,7 +69,7 @@ impl GrpcTransport {
     }
 
     async fn stream(self, to: Address, role: ExpectedRole, method: Method) -> Result<Duplex, CallError> {
-        let connection = self.channels.get(&to, role).await?;
+        let connection = self.channels.get(&to, role, TrafficClass::Replication).await?;
         let (user, wire) = duplex(STREAM_MESSAGES);
         drop(seams::tasks::spawn(self.carry(connection, method, wire)));
         Ok(user)

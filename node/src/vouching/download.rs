@@ -3,14 +3,16 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures::StreamExt;
+use futures::stream::{FuturesOrdered, FuturesUnordered};
 use ledger::Hash;
 use seams::{Address, offload};
-use sequencer::{Applied, NodeId};
+use sequencer::{Applied, NodeId, TransferWindow};
 use state::{ChunkEntry, ChunkList, LedgerState, StateFault, StateImport, StatePart, part_hash};
 use tokio::time::{Instant, sleep};
 
 use super::fetch::{PAUSE_MAX, REPORT_INTERVAL};
-use super::messages::{VouchAnswer, VouchRequest};
+use super::messages::{PIECE_BYTES, TRANSFER_TIMEOUT, VouchAnswer, VouchRequest};
 use super::{Fetcher, LocatedState, lock};
 
 /// How often each source is asked for a chunk before all that was fetched is given up.
@@ -67,9 +69,25 @@ impl Fetcher {
                     format!("nodes {nodes:?} do not send the state of log entry {index} that they have vouched for");
                 FetchFault::Unavailable(why)
             };
-            let chunks = self.chunk_list(&sources, index, part, *hash).await.ok_or_else(withheld)?;
-            for (number, entry) in (0..).zip(&chunks) {
-                let chunk = self.chunk(&mut sources, (index, part, number), entry).await.ok_or_else(withheld)?;
+            let chunks = self.chunk_list(&mut sources, index, part, *hash).await.ok_or_else(withheld)?;
+            let (mut window, mut requests) =
+                (TransferWindow::new(PIECE_BYTES, TRANSFER_TIMEOUT), FuturesOrdered::new());
+            for (done, (number, entry)) in (0..).zip(&chunks).enumerate() {
+                for (number, entry) in (0..).zip(&chunks).skip(done + requests.len()) {
+                    let Some(source) = sources.first().filter(|_| window.has_room()).cloned() else { break };
+                    window.sent(usize::try_from(entry.length.min(CHUNK_BYTES_MAX)).unwrap_or_default());
+                    let began = Instant::now();
+                    requests.push_back(async move {
+                        Some((self.chunk_from(&source, (index, part, number), entry).await?, began.elapsed()))
+                    });
+                }
+                let chunk = if let Some((chunk, latency)) = requests.next().await.flatten() {
+                    window.answered(chunk.len(), latency);
+                    chunk
+                } else {
+                    (window, requests) = (TransferWindow::new(PIECE_BYTES, TRANSFER_TIMEOUT), FuturesOrdered::new());
+                    self.retry_chunk(&mut sources, (index, part, number), entry).await.ok_or_else(withheld)?
+                };
                 import = offload(&*self.compute, move || import.add(part, &chunk).map(|()| import)).await?;
                 if Instant::now() >= report_due {
                     report_due = Instant::now() + REPORT_INTERVAL;
@@ -82,19 +100,25 @@ impl Fetcher {
         Ok(import)
     }
 
+    /// The source that answers first is taken to be the nearest, and becomes the first one.
     async fn chunk_list(
         &self,
-        sources: &[(NodeId, Address)],
+        sources: &mut [(NodeId, Address)],
         index: u64,
         part: StatePart,
         hash: Hash,
     ) -> Option<ChunkList> {
         for _ in 0..CHUNK_ROUNDS {
-            for (node, at) in sources {
-                if let Some(VouchAnswer::Chunks(chunks)) =
-                    self.ask(*node, at, VouchRequest::Chunks { index, part }).await
+            let mut answers = FuturesUnordered::new();
+            for (position, (node, at)) in sources.iter().cloned().enumerate() {
+                answers
+                    .push(async move { (position, self.ask(node, &at, VouchRequest::Chunks { index, part }).await) });
+            }
+            while let Some((position, answer)) = answers.next().await {
+                if let Some(VouchAnswer::Chunks(chunks)) = answer
                     && part_hash(part, &chunks) == hash
                 {
+                    sources.rotate_left(position);
                     return Some(chunks);
                 }
             }
@@ -103,33 +127,39 @@ impl Fetcher {
         None
     }
 
-    /// A source that fails becomes the last one.
-    async fn chunk(
+    /// Asks the sources in turn, after the first one has failed. The one that succeeds becomes the first.
+    async fn retry_chunk(
         &self,
         sources: &mut [(NodeId, Address)],
         name: (u64, StatePart, u64),
         entry: &ChunkEntry,
     ) -> Option<Vec<u8>> {
-        let (index, part, number) = name;
-        let length = |bytes: &[u8]| u64::try_from(bytes.len()).unwrap_or(u64::MAX);
         for _ in 0..CHUNK_ROUNDS {
             for _ in 0..sources.len() {
-                let ((node, at), mut chunk) = (sources.first()?, Vec::new());
-                while length(&chunk) < entry.length.min(CHUNK_BYTES_MAX) {
-                    match self.ask(*node, at, VouchRequest::Chunk { index, part, number, offset: length(&chunk) }).await
-                    {
-                        Some(VouchAnswer::Piece(piece)) if !piece.is_empty() => chunk.extend(piece),
-                        Some(_) | None => break,
-                    }
-                }
-                let (found, chunk) = offload(&*self.compute, move || (ChunkEntry::of(&chunk), chunk)).await;
-                if found == *entry {
+                sources.rotate_left(1);
+                if let Some(chunk) = self.chunk_from(sources.first()?, name, entry).await {
                     return Some(chunk);
                 }
-                sources.rotate_left(1);
             }
             sleep(PAUSE_MAX).await;
         }
         None
+    }
+
+    async fn chunk_from(
+        &self,
+        (node, at): &(NodeId, Address),
+        (index, part, number): (u64, StatePart, u64),
+        entry: &ChunkEntry,
+    ) -> Option<Vec<u8>> {
+        let (length, mut chunk) = (|bytes: &[u8]| u64::try_from(bytes.len()).unwrap_or(u64::MAX), Vec::new());
+        while length(&chunk) < entry.length.min(CHUNK_BYTES_MAX) {
+            match self.ask(*node, at, VouchRequest::Chunk { index, part, number, offset: length(&chunk) }).await {
+                Some(VouchAnswer::Piece(piece)) if !piece.is_empty() => chunk.extend(piece),
+                Some(_) | None => return None,
+            }
+        }
+        let (found, chunk) = offload(&*self.compute, move || (ChunkEntry::of(&chunk), chunk)).await;
+        (found == *entry && entry.length <= CHUNK_BYTES_MAX).then_some(chunk)
     }
 }

@@ -15,6 +15,9 @@ use super::Fetcher;
 use crate::marked::Mark;
 
 pub(super) const MARK: Mark = Mark(b"\xffvouch\xff\x01");
+pub(super) const TRANSFER_TIMEOUT: Duration = Duration::from_secs(10);
+/// Most bytes of a chunk in one answer.
+pub(super) const PIECE_BYTES: usize = 4 << 20;
 /// Asks whether a node's state has governors. It has no envelope: a false leader could spoil that of an empty node.
 pub const GOVERNED_QUESTION: &[u8] = b"\xffgoverned?\x01";
 
@@ -99,6 +102,11 @@ pub(crate) fn is_vouching(body: &[u8]) -> bool {
     MARK.begins(body)
 }
 
+/// Whether a probe asks for rows of a state.
+pub(crate) fn is_chunk_request(body: &[u8]) -> bool {
+    matches!(MARK.decode(body), Some(VouchRequest::Chunk { .. }))
+}
+
 impl VouchRequest {
     const fn timeout(self) -> Duration {
         match self {
@@ -108,7 +116,7 @@ impl VouchRequest {
             | Self::OwnCopy
             | Self::CurrentCopy { .. }
             | Self::Chunks { .. }
-            | Self::Chunk { .. } => Duration::from_secs(10),
+            | Self::Chunk { .. } => TRANSFER_TIMEOUT,
         }
     }
 }

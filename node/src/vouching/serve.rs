@@ -10,7 +10,7 @@ use state::{LedgerState, SEAL_ENTRY, SIGNED_CHANGES_MAX, StateCopy, StateFault, 
 use storage::StorageFault;
 use tokio::time::{Instant, sleep, sleep_until};
 
-use super::messages::{MARK, VouchAnswer, VouchRequest, Voucher};
+use super::messages::{MARK, PIECE_BYTES, VouchAnswer, VouchRequest, Voucher};
 use super::{Vouching, lock};
 
 /// How long the leader waits for the entry that makes the members copy their states.
@@ -19,8 +19,6 @@ const SEAL_TIMEOUT: Duration = Duration::from_secs(2);
 const SEAL_INTERVAL_MIN: Duration = Duration::from_secs(1);
 /// Copies are removed when nobody has asked about one for between once and twice this time.
 const UNUSED_FOR: Duration = Duration::from_secs(120);
-/// Most bytes of a chunk in one answer.
-const PIECE_BYTES: usize = 4 << 20;
 
 impl Vouching {
     /// Answers a request of another node of this cluster.

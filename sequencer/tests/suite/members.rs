@@ -92,6 +92,21 @@ fn an_interrupted_snapshot_transfer_resumes_where_it_stopped() {
 }
 
 #[test]
+fn a_snapshot_transfer_sends_several_pieces_per_round_trip() {
+    simulate(1, async {
+        let mut cluster = ToyCluster::with(1, 3, bounded).await;
+        let leader = write_until_purged(&cluster).await;
+        cluster.start(4).await;
+        cluster.node(leader).add_learner(4, address(4)).await.unwrap();
+        let pieces = || cluster.hub.calls(Method::RaftSnapshotChunk);
+        eventually("the window to open", || pieces() >= 20).await;
+        let (before, round_trip) = (pieces(), Duration::from_millis(2));
+        tokio::time::sleep(round_trip * 10).await;
+        assert!((40..=90).contains(&(pieces() - before)), "{} pieces in ten round trips", pieces() - before);
+    });
+}
+
+#[test]
 fn the_log_stays_bounded_in_bytes() {
     simulate(1, async {
         let cluster = ToyCluster::with(1, 3, bounded).await;

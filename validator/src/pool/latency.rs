@@ -25,6 +25,10 @@ impl Latencies {
         self.p95 = sorted.get((sorted.len() - 1) * 95 / 100).copied();
     }
 
+    pub(super) fn shortest(&self) -> Option<Duration> {
+        self.recent.iter().min().copied()
+    }
+
     /// The time within which 95 % of the latest answers arrived.
     pub(super) const fn p95(&self) -> Option<Duration> {
         self.p95

@@ -45,6 +45,11 @@ const REFUSALS_MAX: u32 = 8;
 const BUSY_MAX: Duration = Duration::from_secs(1);
 const BUSY_DEFAULT: Duration = Duration::from_millis(50);
 
+/// A round trip of up to this length is within one region.
+const NEARBY: Duration = Duration::from_millis(15);
+/// Time between two measurements of the distance of an instance. Only instances that answer no bundle quickly are measured.
+const MEASURE_INTERVAL: Duration = Duration::from_secs(1);
+
 #[derive(Debug)]
 pub(super) struct Roster {
     pub(super) metrics: PoolMetrics,
@@ -77,6 +82,9 @@ struct InstanceState {
     busy_until: Instant,
     permits: Arc<Semaphore>,
     latencies: Latencies,
+    /// The latencies of empty bundles, which tell distance from work.
+    round_trips: Latencies,
+    measure_due: Instant,
     served: u64,
     failed: u64,
     refused: u64,
@@ -159,6 +167,8 @@ impl InstanceState {
             busy_until: now,
             permits: Arc::new(Semaphore::new(options.in_flight_max)),
             latencies: Latencies::default(),
+            round_trips: Latencies::default(),
+            measure_due: now,
             served: 0,
             failed: 0,
             refused: 0,
@@ -174,6 +184,13 @@ impl InstanceState {
 
     fn is_healthy(&self) -> bool {
         matches!(self.health, InstanceHealth::Healthy)
+    }
+
+    /// The measured round trip. It is zero for an instance that is nearby, or has not been measured.
+    fn distance(&self) -> Duration {
+        let Some(measured) = self.round_trips.shortest() else { return Duration::ZERO };
+        let shortest = self.latencies.shortest().map_or(measured, |bundle| bundle.min(measured));
+        if shortest > NEARBY { shortest } else { Duration::ZERO }
     }
 
     fn in_flight(&self, options: &PoolOptions) -> usize {
@@ -213,7 +230,7 @@ impl Roster {
         self.epoch
     }
 
-    /// Chooses the usable instance with the fewest bundles in progress, at random among equals.
+    /// Among the nearest instances that have capacity, chooses the one with the fewest bundles in progress, at random among equals.
     pub(super) fn choose(
         &self,
         options: &PoolOptions,
@@ -237,8 +254,10 @@ impl Roster {
                 .map(|(instance, member)| (member.in_flight(options), *instance, *member))
                 .filter(|(load, ..)| *load < load_max)
         };
-        let fewest = with_capacity().map(|(load, ..)| load).min();
-        let tied: Vec<_> = with_capacity().filter(|(load, ..)| Some(*load) == fewest).collect();
+        let nearest = with_capacity().map(|(.., member)| member.distance()).min().unwrap_or_default();
+        let near = || with_capacity().filter(|(.., member)| member.distance() <= nearest + NEARBY);
+        let fewest = near().map(|(load, ..)| load).min();
+        let tied: Vec<_> = near().filter(|(load, ..)| Some(*load) == fewest).collect();
         let chosen = random_index(draw, tied.len()).and_then(|winner| tied.get(winner));
         let permit = chosen.and_then(|(_, _, member)| Arc::clone(&member.permits).try_acquire_owned().ok());
         match (chosen, permit) {
@@ -254,6 +273,31 @@ impl Roster {
         let loads = || self.usable(set, &nobody).map(|(_, member)| member.in_flight(options));
         let required = usize::from(set.required.max(1));
         PoolCapacity { at_once: loads().count() / required, idle: loads().filter(|load| *load == 0).count() / required }
+    }
+
+    /// Whether there are usable validators, and all are in other regions.
+    pub(super) fn are_all_distant(&self, set: &ValidatorSet) -> bool {
+        let nobody = Excluded { asked: &BTreeSet::new(), validators: BTreeSet::new() };
+        self.usable(set, &nobody).map(|(_, member)| member.distance()).min().is_some_and(|nearest| nearest > NEARBY)
+    }
+
+    /// The instances whose distance has to be measured now.
+    pub(super) fn due_measurements(&mut self, now: Instant) -> Vec<Instance> {
+        let mut due = Vec::new();
+        for (instance, member) in &mut self.members {
+            let is_usable = member.is_healthy() && !self.faulty.contains_key(&instance.validator);
+            if is_usable && member.measure_due <= now && member.latencies.shortest() > Some(NEARBY) {
+                member.measure_due = now + MEASURE_INTERVAL;
+                due.push(instance.clone());
+            }
+        }
+        due
+    }
+
+    pub(super) fn measured(&mut self, instance: &Instance, round_trip: Duration) {
+        if let Some(member) = self.members.get_mut(instance) {
+            member.round_trips.record(round_trip);
+        }
     }
 
     fn usable<'a>(

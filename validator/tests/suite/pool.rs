@@ -599,3 +599,40 @@ async fn a_node_checks_more_than_a_few_transactions_off_its_runtime() {
         assert_eq!(jobs.0.load(Ordering::Relaxed), offloaded);
     }
 }
+
+/// A pool that has learned that validator 2 is 70 ms away.
+async fn with_distant_validator(validators: &[u8], local_bytes_max: usize) -> (Arc<MemoryNetwork>, ValidatorPool) {
+    let network = network(validators);
+    network.change(&address(2), |endpoint| endpoint.delay = Duration::from_millis(70));
+    let pool = pool_with(PoolOptions { local_bytes_max, ..options() }, &network);
+    validators.iter().for_each(|number| announce(&pool, *number, 1));
+    let set = set(1, 1, &[1, 2, 200]);
+    join_all((0..2).map(|_| certify(&pool, &set))).await;
+    sleep(Duration::from_secs(1)).await;
+    (network, pool)
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_distant_validator_gets_only_what_the_near_ones_cannot_take() {
+    let ((network, pool), set) = (with_distant_validator(&[1, 2], 0).await, set(1, 1, &[1, 2, 200]));
+    let by_distant = async |bundles| {
+        let results = join_all((0..bundles).map(|_| certify(&pool, &set))).await;
+        results.into_iter().filter(|result| result.as_ref().unwrap().certificates[0].validator == party(2)).count()
+    };
+    assert_eq!(by_distant(8).await, 0);
+    let before = network.calls(&address(2));
+    by_distant(12).await;
+    assert!(network.calls(&address(2)) >= before + 4);
+    network.remove(&address(1));
+    assert_eq!(by_distant(3).await, 3);
+}
+
+#[tokio::test(start_paused = true)]
+async fn small_bundles_never_wait_for_a_distant_validator_whose_failure_is_still_noticed() {
+    let (network, pool) = with_distant_validator(&[2], 32 * 1024).await;
+    let certified = certify(&pool, &set(1, 1, &[1, 2, 200])).await.unwrap();
+    assert_eq!(certified.certificates[0].validator, local_key().party());
+    network.remove(&address(2));
+    sleep(Duration::from_secs(2)).await;
+    assert!(is_on_probation(&pool, 2));
+}

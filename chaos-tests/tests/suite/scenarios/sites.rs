@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use chaos_tests::sim::clock::NodeClock;
+use chaos_tests::sim::sites::DrawnLinks;
 use chaos_tests::workload::WorkloadMarket;
 use futures::future::join_all;
 use node::gateway::Lane;
@@ -18,6 +19,8 @@ scenarios! {
     a_healthy_cluster_holds_no_election, HeartbeatTimeoutIsInterval => "election";
     writes_do_not_wait_for_each_other, WindowIgnoresDelay => "round trips";
     a_distant_or_slow_follower_does_not_delay_commits;
+    writes_take_the_shortest_path_over_random_links;
+    a_receipt_takes_one_round_trip_to_a_majority, ReceiptWaitsForAll => "receipt took";
     commits_resume_within_two_seconds_without_the_leaders_site;
     a_node_names_the_setting_for_a_distant_peer;
     leadership_returns_to_a_preferred_node_once_it_is_stable, PreferenceWithoutDelay => "unstable";
@@ -27,6 +30,10 @@ scenarios! {
 impl Scenario {
     /// Node 1 is the preferred leader, and leads when this returns.
     async fn across_sites(seed: u64, rtt_max_ms: u64, rtt: &str, bandwidth: Option<&str>) -> Self {
+        Self::over(seed, rtt_max_ms, Topology::parse(rtt, bandwidth).unwrap()).await
+    }
+
+    async fn over(seed: u64, rtt_max_ms: u64, topology: Topology) -> Self {
         let scenario = Self::begin(seed, |options| {
             options.rtt_max = Some(Duration::from_millis(rtt_max_ms));
             (options.bundles_in_flight_max, options.preferred_leaders) = (64, vec![1]);
@@ -34,7 +41,7 @@ impl Scenario {
         .await;
         assert!(within(SECOND * 30, || scenario.cluster.leaders() == [1]).await);
         let addresses = [1, 2, 3].map(|id| scenario.cluster.address(id));
-        scenario.parts.network.place_at_sites(Topology::parse(rtt, bandwidth).unwrap(), addresses.to_vec());
+        scenario.parts.network.place_at_sites(topology, addresses.to_vec());
         // until the measurements of the local network are forgotten
         sleep(SECOND * 12).await;
         scenario
@@ -44,21 +51,56 @@ impl Scenario {
         self.cluster.replicas().iter().map(|(_, it)| it.sequencer().status().term).max().unwrap()
     }
 
-    /// The median latency of 100 writes that arrive 4 ms apart.
-    async fn median_latency(&self, node: NodeId) -> Duration {
+    /// The times to commit 100 writes that arrive 4 ms apart, and then to get their receipts, both ascending.
+    async fn latencies(&self, node: NodeId) -> (Vec<Duration>, Vec<Duration>) {
         let (world, replica) = (&self.parts.world, &self.replica(node));
         let market = &WorkloadMarket::new(world, Arc::new(NodeClock::exact(world)), self.cluster.identity());
         let write = |number: u64| async move {
             sleep(Duration::from_millis(4 * number)).await;
-            let (began, members) = (Instant::now(), vec![market.issue().encode().into()]);
+            let transaction = market.issue();
+            let (began, members) = (Instant::now(), vec![transaction.encode().into()]);
             let answer = replica.gateway().submit(Lane::Bulk, members, began + SECOND * 30, Default::default(), None);
             assert!(matches!(answer.unwrap().await.unwrap()[..], [Decision::Sequenced { .. }]));
-            began.elapsed()
+            let committed = Instant::now();
+            let receipt = replica.receipt(transaction.body.id(), SECOND * 30).await.unwrap().unwrap();
+            assert!(receipt.head.signatures.len() >= 2);
+            (committed - began, committed.elapsed())
         };
-        let mut latencies = join_all((0..100).map(write)).await;
-        latencies.sort_unstable();
-        latencies[50]
+        let (mut commits, mut receipts): (Vec<_>, Vec<_>) = join_all((0..100).map(write)).await.into_iter().unzip();
+        commits.sort_unstable();
+        receipts.sort_unstable();
+        (commits, receipts)
     }
+
+    async fn median_latency(&self, node: NodeId) -> Duration {
+        self.latencies(node).await.0[50]
+    }
+}
+
+async fn writes_take_the_shortest_path_over_random_links(seed: u64) -> Verdict {
+    let links = DrawnLinks::of_seed(seed);
+    let scenario = Scenario::over(seed, 100, links.topology()).await;
+    let ([to_second, to_third, _], term) = (links.rtt_ms.map(Duration::from_millis), scenario.term());
+    for (node, to_leader) in [(1, Duration::ZERO), (2, to_second), (3, to_third)] {
+        let (shortest, latency) = (to_leader + to_second.min(to_third), scenario.median_latency(node).await);
+        // simulated hosts and disks add a few milliseconds to every hop
+        let allowed = shortest..shortest + Duration::from_millis(25);
+        require(allowed.contains(&latency), &format!("{latency:?} at node {node} over {links:?}"))?;
+    }
+    require(scenario.term() == term, "an election")
+}
+
+async fn a_receipt_takes_one_round_trip_to_a_majority(seed: u64) -> Verdict {
+    for (rtt, is_site_lost) in [("70", false), ("150,1-2=70", false), ("70", true)] {
+        let scenario = Scenario::across_sites(seed, 100, rtt, None).await;
+        if is_site_lost {
+            scenario.isolate(3);
+            scenario.latencies(1).await;
+        }
+        let slow = scenario.latencies(1).await.1[90];
+        require(slow <= Duration::from_millis(105), &format!("a receipt took {slow:?} ({rtt}, {is_site_lost})"))?;
+    }
+    Ok(())
 }
 
 async fn a_healthy_cluster_holds_no_election(seed: u64) -> Verdict {

@@ -38,6 +38,8 @@ pub(crate) struct Behaviour {
     pub(crate) incarnation: Option<u8>,
     /// Replaces the key of the ledger's only member.
     pub(crate) member_key: Option<u8>,
+    /// Replaces the ids that the node reports.
+    pub(crate) node_and_leader: Option<(u64, u64)>,
     pub(crate) inquiry_time: Duration,
     /// How long every other answer takes.
     pub(crate) answer_time: Duration,
@@ -51,6 +53,7 @@ impl FreezableNode {
             node: ledger.node(),
             incarnation,
             member_key: None,
+            node_and_leader: None,
             inquiry_time: Duration::ZERO,
             answer_time: Duration::ZERO,
             addressee: None,
@@ -161,6 +164,7 @@ impl LedgerApi for FreezableNode {
             if let Some(seed) = behaviour.member_key {
                 about.members[0].key = Key::from_seed([seed; 32]).party().as_bytes().to_vec().into();
             }
+            (about.node, about.leader) = behaviour.node_and_leader.unwrap_or((about.node, about.leader));
             Ok(about)
         }
         .boxed()

@@ -106,6 +106,8 @@ enum AdminCommand {
     /// Remove a node. A leader transfers leadership first
     Remove(MemberArguments),
     /// Transfer leadership to a node
+    ///
+    /// If the nodes have --preferred-leaders, leadership returns to the best healthy one after a few seconds.
     TransferLeader(NodeNumber),
     /// Make a snapshot on the node that receives this command
     Snapshot,

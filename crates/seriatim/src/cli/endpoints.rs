@@ -15,7 +15,7 @@ use proto::{Problem, ProblemKind};
 use tokio::time::{Instant, sleep, timeout};
 use tonic::service::Interceptor;
 use tonic::service::interceptor::InterceptedService;
-use tonic::transport::Channel;
+use tonic::transport::{Channel, Endpoint};
 use tonic::{Request, Response, Status};
 
 use super::typed;
@@ -32,8 +32,11 @@ const RETRY_PAUSE: Duration = Duration::from_millis(100);
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(40);
 /// A node that is silent for twice this time during a request is considered dead.
 const KEEP_ALIVE: Duration = Duration::from_secs(10);
-/// HTTP/2 window: how much a node may send before the command has read it.
-const WINDOW_BYTES: u32 = 256 * 1024;
+/// HTTP/2 window: how much a node may send before the command has read it. It allows 480 MB/s at a round trip of 70 ms.
+const WINDOW_BYTES: u32 = 32 * 1024 * 1024;
+/// The window of a reader up to this rate, whose link the large window would flood for many seconds.
+const SLOW_WINDOW_BYTES: u32 = 256 * 1024;
+const SLOW_BYTES_PER_SECOND: u64 = 2_500_000;
 
 /// Where nodes on this machine listen: a single one, and those of `seriatim dev` and Compose.
 pub(super) const LOCAL_NODES: [&str; 4] = ["127.0.0.1:7400", "127.0.0.1:7401", "127.0.0.1:7402", "127.0.0.1:7403"];
@@ -124,6 +127,8 @@ pub(crate) struct Endpoints {
     /// Finds the ledger at the first request, and keeps all later ones to it.
     #[arg(skip)]
     surveyor: Arc<OnceLock<Client>>,
+    #[arg(skip)]
+    is_slow: bool,
 }
 
 /// The certificates that secure connections to nodes.
@@ -181,6 +186,11 @@ impl TlsArgs {
 }
 
 impl Endpoints {
+    /// The same nodes, for a reader that limits its rate.
+    pub(crate) fn paced(&self, bytes_per_second: Option<u64>) -> Self {
+        Self { is_slow: bytes_per_second.is_some_and(|rate| rate <= SLOW_BYTES_PER_SECOND), ..self.clone() }
+    }
+
     /// The addresses of the nodes, and the TLS identity for connections to them.
     ///
     /// # Errors
@@ -208,7 +218,7 @@ impl Endpoints {
         loop {
             let mut problems = Vec::new();
             for (address, addressing) in self.addresses.iter().zip(self.survey().await?) {
-                match async { ask_addressed(&access, address, addressing?, &ask).await }.await {
+                match async { ask_addressed(&access, address, addressing?, self.is_slow, &ask).await }.await {
                     Err(problem) if problem.retry() == Retry::Elsewhere => problems.push(problem),
                     answer => return answer,
                 }
@@ -271,19 +281,20 @@ pub(crate) async fn ask_one<C: ServiceConnection, T, F>(
 where
     F: Future<Output = Result<Response<T>, Status>>,
 {
-    ask_addressed(access, address, Addressing(None), ask).await
+    ask_addressed(access, address, Addressing(None), false, ask).await
 }
 
 async fn ask_addressed<C: ServiceConnection, T, F>(
     access: &Access,
     address: &str,
     addressing: Addressing,
+    is_slow: bool,
     ask: impl Fn(C) -> F,
 ) -> Result<T, Problem>
 where
     F: Future<Output = Result<Response<T>, Status>>,
 {
-    let client = connect(access, address, addressing).await?;
+    let client = connect(access, address, addressing, is_slow).await?;
     match timeout(ANSWER_TIMEOUT, ask(client)).await {
         // a status with a source is the connection's failure, not the node's answer
         Ok(Err(status)) if access.tls.is_none() && std::error::Error::source(&status).is_some() => {
@@ -295,15 +306,22 @@ where
     }
 }
 
-async fn connect<C: ServiceConnection>(access: &Access, address: &str, addressing: Addressing) -> Result<C, Problem> {
-    let channel = access.channel(address, CONNECT_TIMEOUT, |endpoint| {
-        endpoint
-            .http2_keep_alive_interval(KEEP_ALIVE)
-            .keep_alive_timeout(KEEP_ALIVE)
-            .initial_stream_window_size(WINDOW_BYTES)
-            .initial_connection_window_size(2 * WINDOW_BYTES)
-    });
-    Ok(C::over(channel.await?, addressing))
+async fn connect<C: ServiceConnection>(
+    access: &Access,
+    address: &str,
+    addressing: Addressing,
+    is_slow: bool,
+) -> Result<C, Problem> {
+    let configure = if is_slow { with_window::<SLOW_WINDOW_BYTES> } else { with_window::<WINDOW_BYTES> };
+    Ok(C::over(access.channel(address, CONNECT_TIMEOUT, configure).await?, addressing))
+}
+
+fn with_window<const BYTES: u32>(endpoint: Endpoint) -> Endpoint {
+    endpoint
+        .http2_keep_alive_interval(KEEP_ALIVE)
+        .keep_alive_timeout(KEEP_ALIVE)
+        .initial_stream_window_size(BYTES)
+        .initial_connection_window_size(2 * BYTES)
 }
 
 /// Converts a problem to the error of a command, with advice. With `--json`, also prints it as JSON to standard output.

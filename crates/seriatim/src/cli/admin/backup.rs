@@ -86,7 +86,8 @@ async fn receive(
     arguments: &BackupArguments,
     writer: &mut BackupWriter,
 ) -> Result<Option<&'static str>, BackupFault> {
-    let (mut parts, warning) = open(endpoints).await.map_err(|problem| writer.broken_off(problem))?;
+    let (mut parts, warning) =
+        open(&endpoints.paced(arguments.bytes_per_second)).await.map_err(|problem| writer.broken_off(problem))?;
     let progress = progress::backup("Taking a backup");
     let started = Instant::now();
     loop {

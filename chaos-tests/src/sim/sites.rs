@@ -1,0 +1,49 @@
+//! Draws permanent latency and bandwidth between three sites.
+
+use std::time::Duration;
+
+use relay::Topology;
+
+use crate::dice::Dice;
+use crate::sim::options::SimulationOptions;
+
+/// The longest round trip that is drawn, which the default timers have to tolerate.
+pub(super) const RTT_MAX: Duration = Duration::from_millis(100);
+/// Share of seeds that run across sites, in thousandths.
+const SITES_PER_MILLE: u32 = 150;
+
+/// The links between sites 1 and 2, 1 and 3, and 2 and 3.
+#[derive(Debug)]
+pub struct DrawnLinks {
+    /// Round-trip times in milliseconds.
+    pub rtt_ms: [u64; 3],
+    megabytes_per_second: [u64; 3],
+}
+
+impl DrawnLinks {
+    /// The links of a seed.
+    #[must_use]
+    pub fn of_seed(seed: u64) -> Self {
+        let dice = Dice::new(seed);
+        Self {
+            rtt_ms: [(); 3].map(|()| dice.between(12..=95)),
+            megabytes_per_second: [(); 3].map(|()| dice.between(1..=100)),
+        }
+    }
+
+    /// The links of a simulation, if it runs across sites. A search for given kinds of faults stays on the faster local network.
+    pub(super) fn draw(options: &SimulationOptions) -> Option<Self> {
+        let is_distant = options.kinds.is_empty() && Dice::new(options.seed.reverse_bits()).chance(SITES_PER_MILLE);
+        is_distant.then(|| Self::of_seed(options.seed))
+    }
+
+    /// The same links, for a network.
+    ///
+    /// # Panics
+    /// Never: the drawn values are within the limits.
+    #[must_use]
+    pub fn topology(&self) -> Topology {
+        let list = |[a, b, c]: [u64; 3], unit: &str| format!("1-2={a}{unit},1-3={b}{unit},2-3={c}{unit}");
+        Topology::parse(&list(self.rtt_ms, "ms"), Some(&list(self.megabytes_per_second, "MB/s"))).expect("valid links")
+    }
+}

@@ -1,0 +1,112 @@
+//! Finds the endpoint that commits fastest.
+//!
+//! Every write passes through the leader, so no endpoint is faster than the leader. A follower in the client's own region is about as
+//! fast, and also serves local reads quickly. Only a follower in another region costs an extra round trip.
+
+use std::sync::atomic::Ordering;
+use std::sync::{MutexGuard, PoisonError};
+use std::time::Duration;
+
+use futures::StreamExt;
+use futures::stream::FuturesUnordered;
+use proto::wire;
+use tokio::time::{Instant, timeout_at};
+
+use super::Client;
+
+/// Time between two searches.
+pub(crate) const SEARCH_INTERVAL: Duration = Duration::from_secs(2);
+/// An endpoint that takes longer to answer is not worth moving to.
+const ANSWER_MAX: Duration = Duration::from_secs(1);
+/// An endpoint with at most this round-trip time is in the client's region.
+const NEARBY: Duration = Duration::from_millis(15);
+
+/// The result of a search.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct FasterEndpoint {
+    pub(crate) position: usize,
+    /// Whether the move only saves the hop from a follower to the leader within one region.
+    pub(crate) is_local_hop: bool,
+}
+
+/// The searches for submissions that use no pipeline.
+#[derive(Debug, Default)]
+pub(super) struct BackgroundSearch {
+    began: Option<Instant>,
+    /// The positions to move from and to.
+    found: Option<(usize, usize)>,
+}
+
+impl Client {
+    /// Whether another endpoint may be faster. Under heavy load, a client stays within its region, which spreads the work over the nodes.
+    pub(crate) fn may_find_faster(&self, from: usize, is_light: bool) -> bool {
+        self.shared.prefers_leader && self.endpoints() > 1 && (is_light || self.round_trip(from) > NEARBY)
+    }
+
+    /// Only the node at `from` is asked who leads, because it has just answered. A leader that is cut off still names itself.
+    pub(crate) async fn find_faster(&self, from: usize, is_light: bool) -> Option<FasterEndpoint> {
+        let (_, here) = self.describe(from).await?;
+        if here.node == here.leader || !self.may_find_faster(from, is_light) {
+            return None;
+        }
+        let is_near = |position| self.round_trip(position) <= NEARBY;
+        let mut others: FuturesUnordered<_> =
+            (1..self.shared.endpoints.len()).map(|step| self.describe(from.wrapping_add(step))).collect();
+        let mut nearest = from;
+        while let Some(answer) = others.next().await {
+            let Some((position, there)) = answer else { continue };
+            if there.node == here.leader {
+                if is_near(position) || !is_near(nearest) {
+                    return Some(FasterEndpoint { position, is_local_hop: is_near(from) });
+                }
+                break;
+            }
+            if there.leader == here.leader && self.round_trip(position) + NEARBY < self.round_trip(nearest) {
+                nearest = position;
+            }
+        }
+        (nearest != from).then_some(FasterEndpoint { position: nearest, is_local_hop: false })
+    }
+
+    /// Called before a single submission. A move at any other time could hide the last submission from local reads.
+    pub(super) fn move_to_faster(&self) {
+        let found = self.background_search().found.take();
+        if let Some((from, to)) = found {
+            self.move_from(from, to);
+        }
+    }
+
+    /// Called after a single submission has been answered.
+    pub(super) fn search_in_background(&self) {
+        let (from, mut search) = (self.endpoint(), self.background_search());
+        if self.may_find_faster(from, false) && search.began.is_none_or(|at| at.elapsed() >= SEARCH_INTERVAL) {
+            search.began = Some(Instant::now());
+            let client = self.clone();
+            drop(seams::tasks::spawn(async move {
+                let found = client.find_faster(from, false).await;
+                client.background_search().found = found.map(|faster| (from, faster.position));
+            }));
+        }
+    }
+
+    /// Sends all further calls to this endpoint, so that local reads see what was submitted there.
+    pub(crate) fn use_endpoint(&self, position: usize) {
+        self.shared.current.store(position, Ordering::Relaxed);
+    }
+
+    async fn describe(&self, position: usize) -> Option<(usize, wire::ClusterInfo)> {
+        let end = Instant::now() + ANSWER_MAX;
+        let (node, began) = (self.reach(position, end).await.ok()?, Instant::now());
+        let about = timeout_at(end, node.get_cluster(wire::GetClusterRequest {})).await.ok()?.ok()?;
+        self.shared.endpoint_table.round_trip(self.table_index(position)).record(began.elapsed());
+        Some((position, about))
+    }
+
+    fn round_trip(&self, position: usize) -> Duration {
+        self.shared.endpoint_table.round_trip(self.table_index(position)).get().unwrap_or_default()
+    }
+
+    fn background_search(&self) -> MutexGuard<'_, BackgroundSearch> {
+        self.shared.search.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}

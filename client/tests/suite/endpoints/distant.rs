@@ -1,0 +1,44 @@
+//! A client moves to the endpoint that commits fastest. All times are those of a paused clock.
+
+use std::time::Duration;
+
+use client::testkit::LocalLedger;
+use client::{Submitter, SubmitterOptions};
+use tokio::time::sleep;
+
+use super::host::{FreezableNode, builder, issue};
+
+/// The node that a client ends up with. It starts at node 1.
+async fn chosen_node(round_trips_ms: [u64; 3], leader: u64, is_pipelined: bool) -> usize {
+    let ledger = LocalLedger::new("distant");
+    let hosts = round_trips_ms.map(|_| FreezableNode::of(&ledger, Some(1)));
+    for ((node, host), rtt) in (1..).zip(&hosts).zip(round_trips_ms.map(Duration::from_millis)) {
+        host.change(|it| (it.inquiry_time, it.answer_time, it.node_and_leader) = (rtt, rtt * 3, Some((node, leader))));
+    }
+    let client = builder(&ledger, &hosts).connect().unwrap();
+    let submitter = Submitter::start(&client, SubmitterOptions::default());
+    for _ in 0..8 {
+        let transaction = issue(&client).await;
+        let outcome =
+            if is_pipelined { submitter.submit(transaction).await } else { client.submit(&transaction).await };
+        assert!(outcome.is_committed());
+        sleep(Duration::from_secs(1)).await;
+    }
+    client.endpoint_in_use() + 1
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_client_leaves_a_distant_follower() {
+    let cases = [
+        ("the leader is near", [70, 70, 1], 3, 3),
+        ("a follower is near", [70, 1, 70], 3, 2),
+        ("it starts at a near follower", [1, 70, 70], 3, 1),
+        ("no node is near", [70, 40, 90], 3, 3),
+        ("the leader is not listed", [250, 40, 90], 4, 2),
+    ];
+    for (case, round_trips_ms, leader, expected) in cases {
+        for is_pipelined in [false, true] {
+            assert_eq!(chosen_node(round_trips_ms, leader, is_pipelined).await, expected, "{case}, {is_pipelined}");
+        }
+    }
+}

@@ -1,0 +1,86 @@
+//! Asks every member for a signature, and decides when enough have answered.
+//!
+//! A majority is enough. Voters that are no further away than that majority get a short grace period, so that a healthy cluster still
+//! collects every signature. A voter that misses the grace period gets none until it has answered promptly again.
+
+use std::collections::BTreeSet;
+use std::sync::{MutexGuard, PoisonError};
+use std::time::Duration;
+
+use bytes::Bytes;
+use flaws::{Flaw, is_planted};
+use futures::stream::FuturesUnordered;
+use futures::{FutureExt, StreamExt};
+use seams::{BoxFuture, Method, Transport};
+use sequencer::{Members, NodeId};
+use tokio::time::{Instant, timeout_at};
+
+use super::{CATCH_UP_TIMEOUT, Heads};
+use crate::round_trips::NEARBY;
+
+const GRACE: Duration = Duration::from_millis(100);
+
+/// One request to all other members.
+pub(super) struct SignatureCollection<'a> {
+    heads: &'a Heads,
+    members: &'a Members,
+    calls: FuturesUnordered<BoxFuture<'static, (NodeId, Option<Bytes>)>>,
+    /// The members whose answers are still worth waiting for.
+    awaited: BTreeSet<NodeId>,
+    signers: Vec<NodeId>,
+    /// Set once a majority has signed.
+    grace_end: Option<Instant>,
+}
+
+impl<'a> SignatureCollection<'a> {
+    pub(super) fn begin(heads: &'a Heads, members: &'a Members, request: &Bytes) -> Self {
+        let (own, timeout) = (heads.sequencer.id(), CATCH_UP_TIMEOUT + heads.sequencer.options().rtt_max() * 2);
+        let (calls, mut awaited) = (FuturesUnordered::new(), BTreeSet::new());
+        for (node, at) in members.all().filter(|(node, _)| *node != own) {
+            let call = heads.peers.call_node(node, at, Method::ExchangeHead, request.clone(), timeout);
+            calls.push(call.map(move |answer| (node, answer.ok())).boxed());
+            awaited.insert(node);
+        }
+        Self { heads, members, calls, awaited, signers: vec![own], grace_end: None }
+    }
+
+    /// The next member that has answered or failed. `None` once the remaining ones are not worth waiting for.
+    pub(super) async fn next_prompt(&mut self) -> Option<(NodeId, Option<Bytes>)> {
+        let Some(grace_end) = self.grace_end else { return self.next().await };
+        self.awaited.first()?;
+        timeout_at(grace_end, self.next()).await.unwrap_or_else(|_elapsed| {
+            self.overdue().extend(&self.awaited);
+            None
+        })
+    }
+
+    /// The next member that has answered or failed, however late. Cancelling loses nothing.
+    pub(super) async fn next(&mut self) -> Option<(NodeId, Option<Bytes>)> {
+        let (node, answer) = self.calls.next().await?;
+        self.awaited.remove(&node);
+        if answer.is_some() && self.grace_end.is_none_or(|end| Instant::now() < end) {
+            self.overdue().remove(&node);
+        }
+        Some((node, answer))
+    }
+
+    /// Counts a valid signature. Clients may take the keys that they trust from the voters or from all members, so both need a majority.
+    pub(super) fn count(&mut self, signer: NodeId) {
+        self.signers.push(signer);
+        let voters = &self.members.voters;
+        let has_majority = self.signers.iter().filter(|node| voters.contains_key(node)).count() > voters.len() / 2
+            && self.signers.len() > self.members.all().count() / 2;
+        if !has_majority || self.grace_end.is_some() || is_planted(Flaw::ReceiptWaitsForAll) {
+            return;
+        }
+        let (round_trips, overdue) = (self.heads.round_trips.all(), self.overdue());
+        let furthest = self.signers.iter().filter_map(|node| round_trips.get(node)).max();
+        let is_further = |node: &NodeId| round_trips.get(node).zip(furthest).is_some_and(|(it, to)| *it > *to + NEARBY);
+        self.awaited.retain(|node| voters.contains_key(node) && !overdue.contains(node) && !is_further(node));
+        self.grace_end = Some(Instant::now() + GRACE);
+    }
+
+    fn overdue(&self) -> MutexGuard<'a, BTreeSet<NodeId>> {
+        self.heads.overdue.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
