@@ -16,5 +16,5 @@ pub use certificates::tls_flags;
 pub use cluster::{LocalCluster, LocalDesk};
 pub use fault::LocalFault;
 pub use options::{ExtraArguments, LocalOptions};
-pub use relay::Topology;
+pub use relay::{Relay, Topology};
 pub use status::{NodeView, healthy_validators, status_of};

@@ -1,7 +1,8 @@
-//! `seriatim bench`: measures performance from outside. All commands except `load` belong to the laboratory.
+//! `seriatim bench`: measures performance from outside. All commands except `load` and `relay` belong to the laboratory.
 
 pub mod run;
 pub mod load;
+mod relay;
 
 use std::path::PathBuf;
 use std::process::ExitCode;
@@ -61,6 +62,9 @@ pub(crate) enum BenchCommand {
     Prove(LaboratoryArguments),
     /// Measure single steps: encode, decode, verify, apply, commitments, flush
     Micro(LaboratoryArguments),
+    /// Print the ports through which sites 2 and 3 reach a server, as JSON, and relay them until stopped
+    #[command(hide = true)]
+    Relay(relay::RelayArguments),
 }
 
 /// Says on standard error if this program is too slow to be measured.
@@ -76,6 +80,7 @@ pub(crate) async fn run(command: BenchCommand) -> anyhow::Result<ExitCode> {
             warn_of_quick_build();
             load::run(*arguments).await
         }
+        BenchCommand::Relay(arguments) => relay::run(arguments).await,
         BenchCommand::Scale(_)
         | BenchCommand::Strategies(_)
         | BenchCommand::Synchrony(_)

@@ -40,7 +40,7 @@ const READY_PAUSE: Duration = Duration::from_millis(50);
 /// page. Ctrl-C stops it.
 #[derive(Debug, clap::Args)]
 #[command(
-    after_help = "Examples:\n  seriatim dev\n  seriatim dev --example                          with Alice, Bob and their assets\n  seriatim dev --nodes 5 --data-dir ./ledger      keep the data between runs\n  seriatim dev --tls                              with certificates for every role\n  seriatim dev --private                          a party reads only what concerns it\n  seriatim dev --governors                        with two governors, who sign every change\n  seriatim dev --pairs 32                         with settlements running all the time"
+    after_help = "Examples:\n  seriatim dev\n  seriatim dev --example                          with Alice, Bob and their assets\n  seriatim dev --nodes 5 --data-dir ./ledger      keep the data between runs\n  seriatim dev --tls                              with certificates for every role\n  seriatim dev --private                          a party reads only what concerns it\n  seriatim dev --governors                        with two governors, who sign every change\n  seriatim dev --rtt 70ms                         across three emulated sites\n  seriatim dev --pairs 32                         with settlements running all the time"
 )]
 pub(crate) struct DevArguments {
     /// Number of voting nodes
@@ -97,6 +97,11 @@ pub(crate) async fn run(arguments: DevArguments) -> anyhow::Result<ExitCode> {
         directory: arguments.data_dir,
         tls: arguments.tls || arguments.private,
     };
+    if let Some(rtt) = arguments.topology.rtt_max_ms() {
+        eprintln!(
+            "Starting across emulated sites, up to {rtt} ms apart. Every step of the start takes a few round trips."
+        );
+    }
     // already running while the cluster starts, because a user may interrupt that, too
     let mut stopping = tokio::spawn(super::signals::asked_to_stop(false));
     let mut cluster = tokio::select! {
