@@ -124,6 +124,7 @@ const fn expected_detection(flaw: Flaw) -> Option<ExpectedDetection> {
         | Flaw::HeartbeatTimeoutIsInterval
         | Flaw::WindowIgnoresDelay
         | Flaw::PreferenceWithoutDelay
+        | Flaw::ReceiptWaitsForAll
         | Flaw::RepairFromStaleSource
         | Flaw::RepairKeepsConflictingLog
         | Flaw::RepairDropsLogTail
