@@ -208,9 +208,10 @@ fn a_follower_that_lags_beyond_the_log_gets_a_snapshot() {
 
 #[test]
 fn a_node_that_gets_a_snapshot_under_load_needs_no_second_one() {
+    let slow_transfer = |id| SequencerOptions { snapshot_piece_bytes: 20, ..bounded(id) };
     for seed in 0..10 {
         simulate(seed, async {
-            let mut cluster = ToyCluster::with(seed, 3, bounded).await;
+            let mut cluster = ToyCluster::with(seed, 3, slow_transfer).await;
             let leader = write_until_purged(&cluster).await;
             cluster.start(4).await;
             cluster.node(leader).add_learner(4, address(4)).await.unwrap();

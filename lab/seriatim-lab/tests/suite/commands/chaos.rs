@@ -85,7 +85,7 @@ fn a_seed_reports_its_replay_command_and_writes_its_history() {
         let again = seriatim(&[replay.split(' ').skip(1).collect::<Vec<_>>(), vec!["--json"]].concat());
         assert_eq!(serde_json::from_slice::<Value>(&again.stdout).unwrap(), report);
     }
-    let seed = directory.path().join("seed-11");
+    let seed = directory.path().join("seed-10");
     let read = |name: &str| std::fs::read_to_string(seed.join(name)).unwrap();
     let lines = read("history.jsonl");
     assert_eq!(lines.lines().count(), read("history.edn").lines().count());
