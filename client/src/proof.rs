@@ -186,13 +186,27 @@ impl Client {
     /// If no node answers in time, or the transaction has not been ordered or was pruned.
     #[compiled_once]
     pub async fn transaction_proof(&self, transaction: &TransactionId) -> Result<TransactionProof, Problem> {
+        self.collect_proof(transaction, true).await
+    }
+
+    /// As [`Self::transaction_proof`], without attestations, which saves a linearizable read.
+    ///
+    /// # Errors
+    /// As [`Self::transaction_proof`].
+    #[compiled_once]
+    pub async fn unattested_proof(&self, transaction: &TransactionId) -> Result<TransactionProof, Problem> {
+        self.collect_proof(transaction, false).await
+    }
+
+    async fn collect_proof(&self, transaction: &TransactionId, is_attested: bool) -> Result<TransactionProof, Problem> {
         let receipt = self.receipt(transaction).await?;
         let status = self.transaction(transaction, Consistency::AtLeast(receipt.head.head.size), true).await?;
         let ((_, batch), bytes) = status
             .sequenced
             .zip(status.body)
             .ok_or_else(|| Problem::not_found("transaction", transaction.to_string()))?;
-        let found = match self.attestations_of(batch).await {
+        let found = if is_attested { self.attestations_of(batch).await } else { Ok(Vec::new()) };
+        let found = match found {
             Err(none) if matches!(none.kind, ProblemKind::NotFound | ProblemKind::Unsupported) => Vec::new(),
             found => found?,
         };

@@ -6,6 +6,7 @@
 
 mod peer;
 mod pipeline;
+mod search;
 pub(crate) mod serve;
 mod waiters;
 
@@ -46,6 +47,7 @@ impl PeerFactory {
             waiters: Arc::clone(&self.waiters),
             pipelined,
             reachability: Reachability::default(),
+            search: search::LogSearch::default(),
         }
     }
 }

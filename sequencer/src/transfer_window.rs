@@ -5,8 +5,8 @@
 
 use std::time::Duration;
 
-/// The largest window, in full pieces. With pieces of 4 MiB, it allows 480 MB/s at a round trip of 70 ms.
-const FULL_PIECES_MAX: usize = 8;
+/// The largest window, in full pieces. With pieces of 4 MiB, half of them fill the HTTP/2 window while the others are read or written.
+const FULL_PIECES_MAX: usize = 16;
 /// The most pieces in flight, however small they are.
 pub(crate) const PIECES_MAX: usize = 32;
 
@@ -58,6 +58,6 @@ mod tests {
             (0..pieces).for_each(|_| window.answered(100, Duration::from_secs(seconds)));
             pieces
         };
-        assert_eq!([1, 1, 1, 1, 3, 3, 1, 1].map(round), [1, 2, 4, 8, 8, 1, 1, 2]);
+        assert_eq!([1, 1, 1, 1, 1, 3, 3, 1, 1].map(round), [1, 2, 4, 8, 16, 16, 1, 1, 2]);
     }
 }

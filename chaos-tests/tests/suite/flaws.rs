@@ -125,6 +125,7 @@ const fn expected_detection(flaw: Flaw) -> Option<ExpectedDetection> {
         | Flaw::WindowIgnoresDelay
         | Flaw::PreferenceWithoutDelay
         | Flaw::ReceiptWaitsForAll
+        | Flaw::WholeLogBisected
         | Flaw::RepairFromStaleSource
         | Flaw::RepairKeepsConflictingLog
         | Flaw::RepairDropsLogTail

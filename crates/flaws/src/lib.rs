@@ -210,6 +210,8 @@ flaws! {
     PreferenceWithoutDelay;
     /// A receipt waits for the signature of every member.
     ReceiptWaitsForAll;
+    /// A new leader bisects each follower's whole log over the network.
+    WholeLogBisected;
     /// A repair accepts a state that is older than the start of the log.
     RepairFromStaleSource;
     /// A repair leaves log entries in place that conflict with the new state.

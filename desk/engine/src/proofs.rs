@@ -66,12 +66,18 @@ impl ProofKeeper {
     /// # Errors
     /// With 308, if it was pruned before the desk had it. If no node answers, and the desk does not have it.
     pub async fn of_event(&self, record: &SettlementRecord) -> Result<TransactionProof, Problem> {
+        self.event_proof(record, true).await
+    }
+
+    async fn event_proof(&self, record: &SettlementRecord, is_attested: bool) -> Result<TransactionProof, Problem> {
         let kept = self.journal.proof_at(record.sequence()).await?;
         let kept = kept.filter(|proof| proof.receipt.record.transaction == record.transaction);
         if let Some(kept) = kept.as_ref().filter(|_| self.follower.outage().is_some()) {
             return Ok(kept.clone());
         }
-        self.client.transaction_proof(&record.transaction).await.or_else(|problem| match kept {
+        let (client, id) = (&self.client, &record.transaction);
+        let fetched = if is_attested { client.transaction_proof(id).await } else { client.unattested_proof(id).await };
+        fetched.or_else(|problem| match kept {
             Some(kept) => Ok(kept),
             None if is_pruned(&problem) => Err(Problem {
                 message: format!(
@@ -91,9 +97,25 @@ impl ProofKeeper {
     /// # Errors
     /// As [`Self::of_event`], except that only the last event's proof must not be missed.
     pub async fn of_settlement(&self, events: &[SettlementRecord]) -> Result<SettlementProofs, Problem> {
+        self.settlement_proofs(events, true).await
+    }
+
+    /// As [`Self::of_settlement`], without asking for attestations.
+    ///
+    /// # Errors
+    /// As [`Self::of_settlement`].
+    pub async fn receipts(&self, events: &[SettlementRecord]) -> Result<SettlementProofs, Problem> {
+        self.settlement_proofs(events, false).await
+    }
+
+    async fn settlement_proofs(
+        &self,
+        events: &[SettlementRecord],
+        is_attested: bool,
+    ) -> Result<SettlementProofs, Problem> {
         let mut events: Vec<&SettlementRecord> = events.iter().collect();
         events.dedup_by_key(|record| record.transaction);
-        let found = futures::future::join_all(events.iter().map(|record| self.of_event(record))).await;
+        let found = futures::future::join_all(events.iter().map(|record| self.event_proof(record, is_attested))).await;
         let mut proofs = SettlementProofs::default();
         for (number, (record, proof)) in (1..).zip(events.iter().zip(found)) {
             match proof {

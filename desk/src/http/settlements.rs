@@ -160,7 +160,7 @@ pub(super) async fn get_receipt(
 ) -> Answered<SettlementReceipt> {
     let found = desk.engine.lookup().for_receipt(&by.token.sight(), &reference, asked.party).await?;
     let (proofs, events) = (desk.engine.proofs(), events_until(&desk, &found.record).await?);
-    let (held, descriptions) = tokio::join!(proofs.of_settlement(&events), proofs.descriptions(&found.record));
+    let (held, descriptions) = tokio::join!(proofs.receipts(&events), proofs.descriptions(&found.record));
     let mut earlier = held?.transactions;
     let last = earlier.pop().expect("the proof of the last event is there");
     // the amounts must have the decimals that the receipt proves

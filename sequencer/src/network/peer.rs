@@ -70,6 +70,7 @@ pub(crate) struct PeerConnection {
     pub(crate) pipelined: bool,
     /// Tracks whether the node answers.
     pub(crate) reachability: Reachability,
+    pub(super) search: super::search::LogSearch,
 }
 
 impl PeerConnection {
@@ -77,7 +78,7 @@ impl PeerConnection {
         self.transport.call_node(self.id, &self.address, method, body, timeout).await
     }
 
-    async fn ask<A: EncodedForm>(
+    pub(super) async fn ask<A: EncodedForm>(
         &self,
         method: Method,
         body: Bytes,

@@ -21,7 +21,7 @@ use seams::{CallError, Duplex, Method};
 use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep_until, timeout};
 
-use super::{PeerConnection, Waiters, rpc_error, unreadable};
+use super::{PeerConnection, Waiters, rpc_error, search, unreadable};
 use crate::config::{LogId, TypeConfig};
 use crate::encoding;
 
@@ -81,6 +81,9 @@ where
     // after a failure, openraft pauses only before it provides the first request; opening the connection earlier
     // would retry without a pause
     let Some(first) = requests.next().await else { return Ok(stream::empty().boxed()) };
+    if let Some(answer) = search::answer(peer, &first).await? {
+        return Ok(stream::iter([Ok(answer)]).boxed());
+    }
     let answer_timeout = peer.options.append_timeout;
     let opening = timeout(answer_timeout, peer.transport.open_node(peer.id, &peer.address, Method::RaftAppend)).await;
     let opened = opening.unwrap_or(Err(CallError::Timeout));

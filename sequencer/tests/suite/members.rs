@@ -102,7 +102,7 @@ fn a_snapshot_transfer_sends_several_pieces_per_round_trip() {
         eventually("the window to open", || pieces() >= 20).await;
         let (before, round_trip) = (pieces(), Duration::from_millis(2));
         tokio::time::sleep(round_trip * 10).await;
-        assert!((40..=90).contains(&(pieces() - before)), "{} pieces in ten round trips", pieces() - before);
+        assert!((80..=180).contains(&(pieces() - before)), "{} pieces in ten round trips", pieces() - before);
     });
 }
 
@@ -208,7 +208,7 @@ fn a_follower_that_lags_beyond_the_log_gets_a_snapshot() {
 
 #[test]
 fn a_node_that_gets_a_snapshot_under_load_needs_no_second_one() {
-    let slow_transfer = |id| SequencerOptions { snapshot_piece_bytes: 20, ..bounded(id) };
+    let slow_transfer = |id| SequencerOptions { snapshot_piece_bytes: 10, ..bounded(id) };
     for seed in 0..10 {
         simulate(seed, async {
             let mut cluster = ToyCluster::with(seed, 3, slow_transfer).await;

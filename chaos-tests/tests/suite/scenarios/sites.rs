@@ -21,7 +21,7 @@ scenarios! {
     a_distant_or_slow_follower_does_not_delay_commits;
     writes_take_the_shortest_path_over_random_links;
     a_receipt_takes_one_round_trip_to_a_majority, ReceiptWaitsForAll => "receipt took";
-    commits_resume_within_two_seconds_without_the_leaders_site;
+    commits_resume_within_two_seconds_without_the_leaders_site, WholeLogBisected => "outage lasted";
     a_node_names_the_setting_for_a_distant_peer;
     leadership_returns_to_a_preferred_node_once_it_is_stable, PreferenceWithoutDelay => "unstable";
     a_preferred_node_with_corrupt_data_does_not_lead;
@@ -35,6 +35,7 @@ impl Scenario {
 
     async fn over(seed: u64, rtt_max_ms: u64, topology: Topology) -> Self {
         let scenario = Self::begin(seed, |options| {
+            options.log_bytes_max = 1 << 30;
             options.rtt_max = Some(Duration::from_millis(rtt_max_ms));
             (options.bundles_in_flight_max, options.preferred_leaders) = (64, vec![1]);
         })
@@ -131,6 +132,9 @@ async fn a_distant_or_slow_follower_does_not_delay_commits(seed: u64) -> Verdict
 
 async fn commits_resume_within_two_seconds_without_the_leaders_site(seed: u64) -> Verdict {
     let scenario = Scenario::across_sites(seed, 100, "70", None).await;
+    for _ in 0..20 {
+        join_all((0..100).map(|_| scenario.propose(1, SECOND))).await;
+    }
     scenario.isolate(1);
     let lost = Instant::now();
     scenario.commit_marker(2).await?;

@@ -32,8 +32,8 @@ const RETRY_PAUSE: Duration = Duration::from_millis(100);
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(40);
 /// A node that is silent for twice this time during a request is considered dead.
 const KEEP_ALIVE: Duration = Duration::from_secs(10);
-/// HTTP/2 window: how much a node may send before the command has read it. It allows 480 MB/s at a round trip of 70 ms.
-const WINDOW_BYTES: u32 = 32 * 1024 * 1024;
+/// HTTP/2 window: how much a node may send before the command has read it. It allows about 900 MB/s at a round trip of 70 ms.
+const WINDOW_BYTES: u32 = 64 * 1024 * 1024;
 /// The window of a reader up to this rate, whose link the large window would flood for many seconds.
 const SLOW_WINDOW_BYTES: u32 = 256 * 1024;
 const SLOW_BYTES_PER_SECOND: u64 = 2_500_000;
