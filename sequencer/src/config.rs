@@ -143,9 +143,9 @@ pub(crate) fn raft_config(options: &SequencerOptions) -> Result<Arc<openraft::Co
         }),
         election_timeout_min: millis(options.election_timeout_min.saturating_sub(lease)),
         election_timeout_max: millis(lease),
-        // a leader whose heartbeats arrive but which receives no answers must step back, or it would block an
-        // election
-        quorum_loss_probe_interval: Some(millis(lease) * 2),
+        // A leader that receives no answers must stay silent long enough for an election. Its last heartbeat may leave one timeout late,
+        // and followers need a timer tick and a pre-vote after their own timeout.
+        quorum_loss_probe_interval: Some(millis(options.election_timeout_max + options.heartbeat_timeout() * 3)),
         enable_pre_vote: Some(options.pre_vote),
         // a leader that lost its unsynced entries in a restart must not continue in the same term
         enable_leader_restore: Some(is_planted(Flaw::LeaderRestored)),
@@ -180,7 +180,7 @@ mod tests {
         let lease = raft.election_timeout_max;
         assert_eq!(lease + raft.election_timeout_min, millis(options.election_timeout_min));
         assert_eq!(lease + raft.election_timeout_max, millis(options.election_timeout_max));
-        assert_eq!(raft.quorum_loss_probe_interval, Some(millis(options.election_timeout_max)));
+        assert_eq!(raft.quorum_loss_probe_interval, Some(1_400));
     }
 
     #[test]
