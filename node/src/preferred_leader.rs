@@ -64,8 +64,8 @@ pub(crate) async fn run(replica: Replica) {
                 declining.remove(&node);
             } else if declining.insert(node) {
                 tracing::warn!(
-                    node,
-                    "a preferred leader declines to lead: check its health, and that it has the same --preferred-leaders"
+                    "preferred leader {node} declines to lead: check its health, and that its --preferred-leaders is also {:?}",
+                    replica.preferred_leaders()
                 );
             }
             let keeps_up = answer.flatten().is_some_and(|applied| Some(applied) >= committed);

@@ -107,7 +107,7 @@ enum AdminCommand {
     Remove(MemberArguments),
     /// Transfer leadership to a node
     ///
-    /// If the nodes have --preferred-leaders, leadership returns to the best healthy one after a few seconds.
+    /// If the nodes have --preferred-leaders, leadership returns to the first healthy node of that list after a few seconds.
     TransferLeader(NodeNumber),
     /// Make a snapshot on the node that receives this command
     Snapshot,

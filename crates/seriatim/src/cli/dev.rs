@@ -99,7 +99,7 @@ pub(crate) async fn run(arguments: DevArguments) -> anyhow::Result<ExitCode> {
     };
     if let Some(rtt) = arguments.topology.rtt_max_ms() {
         eprintln!(
-            "Starting across emulated sites, up to {rtt} ms apart. Every step of the start takes a few round trips."
+            "Starting across emulated sites, up to {rtt} ms apart, which takes longer. Clients and node 1, the preferred leader, are at site 1."
         );
     }
     // already running while the cluster starts, because a user may interrupt that, too
