@@ -18,6 +18,7 @@ pub mod world;
 pub mod clock;
 pub mod network;
 pub mod sites;
+mod workers;
 pub mod disk;
 pub mod liars;
 mod intruder;

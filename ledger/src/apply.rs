@@ -1,13 +1,14 @@
 //! Order-bound validation and the next state: applies an admitted bundle to the unspent set.
 //!
 //! ```text
-//! bytes ─► prepare (parallel: decode, name outputs, look up) ─► place (serial: duplicates, sequence numbers)
-//!       ─► components (linked by outputs and terms that change) ─► resolve (parallel over components, serial inside)
-//!       ─► effects (in order: records, leaves, net changes)
+//! without state: bytes ─► decode and hash ─► components (linked by outputs and terms that change)
+//! with state:    look up (parallel) ─► place (serial: duplicates, sequence numbers)
+//!                ─► resolve (parallel over components, serial inside) ─► effects (in order: records, leaves, net changes)
 //! ```
 //! The first spender in the order wins. The result does not depend on the number of threads: sequence numbers are
 //! assigned before outcomes are known, and no component changes anything that another one reads.
 
+mod decode;
 mod component;
 mod prepare;
 mod resolve;
@@ -36,6 +37,7 @@ use crate::rejection::Rejection;
 use crate::transaction::{Command, Origin};
 use crate::view::{LedgerView, LiveOutput, Place, ViewFault};
 
+pub use decode::DecodedBundle;
 use prepare::PreparedMember;
 use resolve::Resolved;
 
@@ -220,13 +222,30 @@ pub fn apply(
     context: &BatchContext<'_>,
     bundle: &AdmittedBundle<'_>,
 ) -> Result<BatchEffects, ViewFault> {
+    apply_decoded(view, threads, context, &DecodedBundle::decode(bundle, threads, context.protocol))
+}
+
+/// The part of [`apply`] that depends on the state.
+///
+/// # Errors
+/// As [`apply`].
+///
+/// # Panics
+/// As [`apply`], or if the bundle was decoded for another protocol version.
+pub fn apply_decoded(
+    view: &dyn LedgerView,
+    threads: &dyn Parallel,
+    context: &BatchContext<'_>,
+    bundle: &DecodedBundle,
+) -> Result<BatchEffects, ViewFault> {
+    assert_eq!(bundle.protocol, context.protocol, "a bundle is decoded for the active version");
     let members = prepare::prepare_members(view, threads, context, bundle)?;
-    assert_eq!(members.len(), bundle.verdicts.len(), "every member of the bundle has one verdict and one slot");
+    assert_eq!(members.len(), bundle.layout.members().len(), "every member of the bundle has one slot");
     let hashing = SeededIds::new(bundle.layout.digest().as_bytes());
     let placed = prepare::place(&members, bundle.layout.submissions(), context, hashing);
-    let components = component::components(&members, &placed);
+    let components = &bundle.components;
     debug_assert!(components.iter().all(|units| units.is_sorted()), "a component keeps the order of the log");
-    let resolved = parallel_resolve(view, threads, context, &members, &placed, &components)?;
+    let resolved = parallel_resolve(view, threads, context, &members, &placed, components)?;
     let mut effects = assemble(threads, context, &members, placed, resolved);
     if is_planted(Flaw::OutcomesByChance) && flaws::toss() {
         effects.leaves.reverse();
@@ -255,7 +274,7 @@ struct SequencedMember {
     stamp: Sequence,
 }
 
-/// A single transaction or an atomic group.
+/// One submission: a single transaction or an atomic group.
 #[derive(Debug, Clone)]
 struct Unit {
     /// The members that are sequenced here, as a range of [`Placement::transactions`].
@@ -277,7 +296,7 @@ fn parallel_resolve(
     view: &dyn LedgerView,
     threads: &dyn Parallel,
     context: &BatchContext<'_>,
-    members: &[Option<Box<PreparedMember>>],
+    members: &[Option<PreparedMember<'_>>],
     placed: &Placement,
     components: &[Vec<usize>],
 ) -> Result<Vec<Option<Resolved>>, ViewFault> {
@@ -296,7 +315,7 @@ fn parallel_resolve(
 fn assemble(
     threads: &dyn Parallel,
     context: &BatchContext<'_>,
-    members: &[Option<Box<PreparedMember>>],
+    members: &[Option<PreparedMember<'_>>],
     placed: Placement,
     resolved: Vec<Option<Resolved>>,
 ) -> BatchEffects {
@@ -309,7 +328,7 @@ fn assemble(
     effects.consumed.reserve(consumed);
     for (place, resolved) in placed.transactions.iter().zip(resolved) {
         let resolved = resolved.expect("every placed transaction is in exactly one component");
-        let prepared = members.get(place.member).and_then(Option::as_deref);
+        let prepared = members.get(place.member).and_then(Option::as_ref);
         let prepared = prepared.expect("only prepared members are placed");
         let transaction = prepared.id();
         assert!(

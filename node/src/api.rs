@@ -23,6 +23,7 @@ mod formation;
 mod greeting;
 mod integrity;
 mod privacy;
+mod pauses;
 mod progress;
 mod rates;
 mod streams;

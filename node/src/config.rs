@@ -11,7 +11,12 @@ use std::time::Duration;
 use clap::Args;
 use ledger::protocol::Protocol;
 use serde::{Deserialize, Serialize};
-use service::settings::{AddressList, ConfigFault, LogFormat, MemberList, cluster_name, loopback, tls_files, trimmed};
+use service::resources;
+use service::settings::{
+    AddressList, ConfigFault, LogFormat, MemberList, cluster_name, loopback, tls_files, trimmed, within,
+};
+use state::FlushSize;
+use storage::KvOptions;
 use tls::Files;
 
 use crate::gateway::ClientRate;
@@ -90,6 +95,19 @@ service::settings! {
         /// The log is compacted when it exceeds this size [default: 1073741824, a GiB]
         #[arg(long, env = "SERIATIM_LOG_BYTES_MAX", value_name = "BYTES")]
         log_bytes_max: u64,
+        /// Size of the tables' block cache [default: a sixteenth of the memory of the machine or its cgroup, from 128 MiB to 4 GiB]
+        #[arg(long, env = "SERIATIM_CACHE_BYTES", value_name = "BYTES")]
+        cache_bytes: usize,
+        /// Threads that flush and compact the tables [default: one per two cores, from 3 to 8]
+        #[arg(long, env = "SERIATIM_BACKGROUND_THREADS", value_name = "COUNT")]
+        background_threads: i32,
+        /// Limit of the rate at which flushes and compaction write. Keep it below the disk's rate, which the log needs too [default:
+        /// 128 MiB per four cores, from 128 to 512 MiB]
+        #[arg(long, env = "SERIATIM_WRITE_BYTES_PER_SECOND", value_name = "BYTES")]
+        write_bytes_per_second: i64,
+        /// Changed rows that are kept in memory before a flush. Fewer need less memory and more compaction [default: 200000]
+        #[arg(long, env = "SERIATIM_FLUSH_ROWS", value_name = "COUNT")]
+        flush_rows: usize,
         /// Limit of the rate at which the scrubber reads the tables and the log [default: 16777216, 16 MiB]
         #[arg(long, env = "SERIATIM_SCRUB_BYTES_PER_SECOND", value_name = "BYTES")]
         scrub_bytes_per_second: u64,
@@ -229,6 +247,10 @@ pub struct NodeConfig {
     pub preferred_leaders: Vec<u64>,
     /// The log is compacted when it is larger than this, in bytes.
     pub log_bytes_max: Option<u64>,
+    /// The cache, threads and write limit of the tables.
+    pub tables: KvOptions,
+    /// The changed rows at which a flush is due.
+    pub flush_rows: usize,
     /// The pace of scrubbing.
     pub scrub: ScrubOptions,
     /// Limit of transactions that are admitted and not yet answered.
@@ -322,6 +344,9 @@ impl TryFrom<NodeSettings> for NodeConfig {
             rtt_max: settings.max_rtt_ms.map(rtt_max).transpose()?,
             preferred_leaders: preferred_leaders(settings.preferred_leaders.as_deref().unwrap_or_default())?,
             log_bytes_max: settings.log_bytes_max,
+            tables: table_options(settings.cache_bytes, settings.background_threads, settings.write_bytes_per_second)?,
+            flush_rows: within("--flush-rows", settings.flush_rows, 1_000..=1_000_000)?
+                .unwrap_or(FlushSize::default().rows),
             scrub: scrub_options(settings.scrub_bytes_per_second, settings.scrub_interval.as_deref())?,
             queued_transactions_max: settings.queued_transactions_max,
             client_rate: client_rate(settings.client_rate_max, settings.client_burst_max)?,
@@ -353,6 +378,17 @@ fn preferred_leaders(text: &str) -> Result<Vec<u64>, ConfigFault> {
         ConfigFault::Settings(format!(
             "--preferred-leaders {text:?} is invalid: give node ids separated by commas, such as 1,2"
         ))
+    })
+}
+
+fn table_options(cache: Option<usize>, threads: Option<i32>, rate: Option<i64>) -> Result<KvOptions, ConfigFault> {
+    let default = KvOptions::for_machine(resources::cores().get(), resources::memory_bytes());
+    Ok(KvOptions {
+        block_cache_bytes: within("--cache-bytes", cache, 1 << 20..=1 << 40)?.unwrap_or(default.block_cache_bytes),
+        background_jobs: within("--background-threads", threads, 2..=64)?.unwrap_or(default.background_jobs),
+        write_bytes_per_second: within("--write-bytes-per-second", rate, 1 << 20..=1 << 40)?
+            .unwrap_or(default.write_bytes_per_second),
+        ..default
     })
 }
 

@@ -27,6 +27,7 @@ use bytes::Bytes;
 use ledger::{Head, Rejection, Sequence};
 use proto::convert::Decision;
 use seams::Transport;
+use seams::stages::Stage;
 use seams::traces::Span;
 use sequencer::Sequencer;
 use state::LedgerState;
@@ -283,7 +284,7 @@ impl Gateway {
             awaited_attestations: Arc::new(Semaphore::new(AWAITED_ATTESTATIONS_MAX)),
         }));
         for (arrivals, in_flight) in [light_arrivals, bulk_arrivals].into_iter().zip(lanes_in_flight) {
-            drop(seams::tasks::spawn(bundler::run(gateway.clone(), arrivals, in_flight)));
+            drop(seams::tasks::spawn(Stage::Bundling.poll(bundler::run(gateway.clone(), arrivals, in_flight))));
         }
         drop(seams::tasks::spawn(gateway.clone().adjust_window()));
         gateway

@@ -3,15 +3,19 @@
 //! Invariant: the position of the last entry is stored together with its effects, so a restart resumes exactly after what is
 //! stored. Background flushes write net changes; the first one that fails stops the node.
 
+mod lookahead;
+
 use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, mpsc};
+use std::time::Duration;
 
 use bytes::Bytes;
 use flaws::{Flaw, is_planted};
 use ledger::parallel::{Parallel, Serial};
 use ledger::{Head, Party};
+use seams::stages::Stage;
 use seams::{Compute, Entropy};
 use sequencer::{Applied, CommittedEntry, EntryId, EntryKind, Machine, MachineFault, Members, NodeId};
 use state::{AppliedEntry, EntryResult, LedgerState, StateFault};
@@ -20,6 +24,7 @@ use tokio::sync::watch;
 use tokio::time::Instant;
 use validator::check::Cores;
 
+use self::lookahead::Lookahead;
 use crate::peers::AppliedCluster;
 use crate::transaction_metrics::TransactionMetrics;
 
@@ -40,6 +45,7 @@ pub struct LedgerMachine {
     cluster: watch::Sender<Arc<AppliedCluster>>,
     entropy: Arc<dyn Entropy>,
     flush: Arc<BackgroundFlush>,
+    lookahead: Arc<Lookahead>,
     metrics: Arc<TransactionMetrics>,
 }
 
@@ -63,8 +69,25 @@ const _: () = assert!(
 /// An entry up to this size, a full bundle of unbatched transactions, is applied by one thread. Preparing, resolving and hashing
 /// in parallel would each wake other threads for less than a millisecond of work.
 const SERIAL_BYTES_MAX: usize = 96 * 1024;
+/// An entry up to this size, about forty transactions, is not worth handing to a worker before its turn.
+pub const INLINE_BYTES_MAX: usize = 16 * 1024;
+/// The delay of each bundle just before applying would have to wait for a flush.
+const ADMISSION_DELAY_MAX: Duration = Duration::from_millis(400);
 /// Entries whose certificates are verified together. Few enough for the state to remember those of several validators.
 const VERIFIED_TOGETHER_MAX: usize = 32;
+
+/// How long a gateway holds back each bundle while flushes fall behind. The delay grows with the cube of the excess, so that the rate
+/// settles at what the disk can take.
+pub(crate) fn admission_delay(memory_percent: usize) -> Option<Duration> {
+    let excess = memory_percent.min(FILL_PERCENT_MAX).checked_sub(FLUSH_THRESHOLD.end)?;
+    let percent = u32::try_from(100 * excess / (FILL_PERCENT_MAX - FLUSH_THRESHOLD.end)).ok()?;
+    Some(ADMISSION_DELAY_MAX * percent.pow(3) / 1_000_000)
+}
+
+/// Runs work on an entry of this size with the threads that it is worth.
+fn with_threads<T>(compute: &dyn Compute, entry_bytes: usize, work: impl FnOnce(&dyn Parallel) -> T) -> T {
+    if entry_bytes <= SERIAL_BYTES_MAX { work(&Serial) } else { work(&Cores(compute)) }
+}
 
 impl BackgroundFlush {
     fn new(entropy: &dyn Entropy) -> Self {
@@ -98,6 +121,7 @@ impl LedgerMachine {
         observer: Arc<dyn Observer>,
         entropy: Arc<dyn Entropy>,
         metrics: Arc<TransactionMetrics>,
+        inline_bytes_max: usize,
     ) -> Result<Self, MachineFault> {
         let membership = read_position(state.position())?.map(|applied| applied.membership).unwrap_or_default();
         let heads = watch::Sender::new(state.head());
@@ -105,7 +129,20 @@ impl LedgerMachine {
         let flush = Arc::new(BackgroundFlush::new(&*entropy));
         let membership = Mutex::new(membership);
         let cluster = watch::Sender::new(Arc::new(applied_cluster(&state)?));
-        Ok(Self { state, compute, observer, membership, heads, attestations, cluster, entropy, flush, metrics })
+        let lookahead = Lookahead::new(Arc::clone(&state), Arc::clone(&compute), inline_bytes_max);
+        Ok(Self {
+            state,
+            compute,
+            observer,
+            membership,
+            heads,
+            attestations,
+            cluster,
+            entropy,
+            flush,
+            lookahead,
+            metrics,
+        })
     }
 
     /// Watches the newest head.
@@ -147,6 +184,31 @@ impl LedgerMachine {
         )))
     }
 
+    fn apply_all(&self, entries: &[CommittedEntry]) -> Result<Vec<Bytes>, MachineFault> {
+        let mut answers = Vec::with_capacity(entries.len());
+        for group in entries.chunks(VERIFIED_TOGETHER_MAX) {
+            if group.len() > 1 {
+                self.state.verify_certificates(
+                    group.iter().filter_map(|entry| content(entry, self.lookahead.inline_bytes_max)),
+                );
+            }
+            for entry in group {
+                // a node that restarts or lags has not prepared these when they were appended
+                for later in entries.iter().skip(answers.len() + 1).take(lookahead::ENTRIES_MAX / 2) {
+                    if let EntryKind::Entry(bytes) = &later.kind {
+                        self.lookahead.schedule(later.id.index, bytes);
+                    }
+                }
+                answers.push(self.apply_one(entry.clone())?);
+            }
+        }
+        if self.state.memory_percent() >= FILL_PERCENT_MAX {
+            self.await_room();
+        }
+        self.flush_if_due()?;
+        Ok(answers)
+    }
+
     fn apply_one(&self, committed: CommittedEntry) -> Result<Bytes, MachineFault> {
         let CommittedEntry { id, kind } = committed;
         let is_membership = matches!(kind, EntryKind::Membership(_));
@@ -160,12 +222,12 @@ impl LedgerMachine {
             EntryKind::Entry(bytes) => Some(bytes),
         };
         let position = self.position(id);
-        let cores = Cores(&*self.compute);
-        let is_small = entry.as_ref().is_none_or(|entry| entry.len() <= SERIAL_BYTES_MAX);
-        let threads: &dyn Parallel = if is_small { &Serial } else { &cores };
         let began = Instant::now();
         let before = self.state.head();
-        let applied = self.state.apply(threads, id.index, entry.as_deref(), position.clone()).map_err(machine_fault)?;
+        let applied = with_threads(&*self.compute, entry.as_ref().map_or(0, Bytes::len), |threads| {
+            self.apply_to_state(threads, id.index, entry.as_ref(), &position)
+        });
+        let applied = applied.map_err(machine_fault)?;
         debug_assert_eq!(self.state.position(), Some(position), "an entry's position is stored with its effects");
         if is_membership
             || matches!(applied.result, EntryResult::Configured { changed: true } | EntryResult::RegistryUpdated)
@@ -173,6 +235,22 @@ impl LedgerMachine {
             self.publish_cluster()?;
         }
         Ok(self.publish(id.index, &before, &applied, began))
+    }
+
+    fn apply_to_state(
+        &self,
+        threads: &dyn Parallel,
+        index: u64,
+        entry: Option<&Bytes>,
+        position: &Bytes,
+    ) -> Result<AppliedEntry, StateFault> {
+        if let Some(prepared) = entry.and_then(|bytes| self.lookahead.take(index, bytes))
+            && let Some((applied, decoded)) = self.state.apply_prepared(threads, prepared, position)?
+        {
+            self.lookahead.retire(decoded);
+            return Ok(applied);
+        }
+        self.state.apply(threads, index, entry.map(AsRef::as_ref), position.clone())
     }
 
     fn position(&self, last: EntryId) -> Bytes {
@@ -217,6 +295,7 @@ impl LedgerMachine {
 
     /// Waits until the running flush has ended and the next one has begun. Another thread writes that one, too.
     fn await_room(&self) {
+        let _activity = Stage::Apply.activity("waiting for a flush");
         let (state, flush) = (Arc::clone(&self.state), Arc::clone(&self.flush));
         let (made_room, room) = mpsc::channel();
         self.compute.execute(Box::new(move || {
@@ -313,27 +392,22 @@ impl Machine for LedgerMachine {
     }
 
     fn apply(&self, entries: Vec<CommittedEntry>) -> Result<Vec<Bytes>, MachineFault> {
-        let mut answers = Vec::with_capacity(entries.len());
-        for group in entries.chunks(VERIFIED_TOGETHER_MAX) {
-            if group.len() > 1 {
-                self.state.verify_certificates(group.iter().filter_map(|entry| content(entry, SERIAL_BYTES_MAX)));
-            }
-            for entry in group {
-                answers.push(self.apply_one(entry.clone())?);
-            }
-        }
-        if self.state.memory_percent() >= FILL_PERCENT_MAX {
-            self.await_room();
-        }
-        self.flush_if_due()?;
-        Ok(answers)
+        Stage::Apply.measure(|| self.apply_all(&entries))
+    }
+
+    fn appended(&self, index: u64, entry: &Bytes) {
+        self.lookahead.schedule(index, entry);
     }
 
     fn try_apply(&self, entry: &CommittedEntry) -> Result<Option<Bytes>, MachineFault> {
         let has_room = || self.state.memory_percent() < FILL_PERCENT_MAX;
-        let Some(bytes) = content(entry, SERIAL_BYTES_MAX).filter(|_| has_room()) else { return Ok(None) };
+        let Some(bytes) = content(entry, self.lookahead.inline_bytes_max).filter(|_| has_room()) else {
+            return Ok(None);
+        };
         let (began, before) = (Instant::now(), self.state.head());
-        let Some(applied) = self.state.try_apply(bytes, self.position(entry.id)) else { return Ok(None) };
+        let Some(applied) = Stage::Apply.measure(|| self.state.try_apply(bytes, self.position(entry.id))) else {
+            return Ok(None);
+        };
         let answer = self.publish(entry.id.index, &before, &applied, began);
         self.flush_if_due()?;
         Ok(Some(answer))
@@ -365,5 +439,16 @@ impl Machine for LedgerMachine {
         self.heads.send_replace(self.state.head());
         self.attestations.send_replace(self.state.proof_status().attestations);
         Ok(applied)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn admission_slows_gradually_once_a_flush_is_overdue() {
+        let millis = [129, 148, 175, 220, 900].map(|percent| admission_delay(percent).map(|delay| delay.as_millis()));
+        assert_eq!(millis, [None, Some(3), Some(50), Some(400), Some(400)]);
     }
 }

@@ -12,6 +12,7 @@ use ledger::entry::ConfigurationChange;
 use ledger::protocol::Protocol;
 use ledger::signature::SigningKey;
 use ledger::{Hash, Head, Limits, Receipt, Sequence, SignedHead, TransactionId};
+use seams::stages::Stage;
 use seams::{
     Address, BoxFuture, CallError, Clock, Compute, Duplex, Entropy, Method, Service, TaskGroup, Transport,
     compiled_once, offload,
@@ -57,6 +58,8 @@ pub struct ReplicaOptions {
     pub validation: ServiceOptions,
     /// How many changes gather in memory before a flush.
     pub flush_size: FlushSize,
+    /// Larger log entries are prepared on worker threads.
+    pub inline_entry_bytes_max: usize,
     /// The newest protocol version that the replica supports.
     pub protocol_newest: Protocol,
     /// The day, as its first millisecond, to which an operator lets the clock of a lone voter leap.
@@ -208,6 +211,7 @@ impl Replica {
             observer,
             Arc::clone(&entropy),
             Arc::clone(&metrics),
+            options.inline_entry_bytes_max,
         );
         let machine = Arc::new(machine?);
         let (heads, attestations, cluster) = (machine.heads(), machine.attestations(), machine.cluster());
@@ -225,7 +229,9 @@ impl Replica {
             entropy: Arc::clone(&entropy),
         };
         let machine: Arc<dyn Machine> = machine;
-        let sequencer = Sequencer::start(sequencer, sequencer_dependencies, Arc::clone(&log), machine).await?;
+        let sequencer = Stage::Replication
+            .poll(Sequencer::start(sequencer, sequencer_dependencies, Arc::clone(&log), machine))
+            .await?;
         clocks.follow_members(sequencer.watch());
         peers.follow(&sequencer, heads.clone());
         let pool = ValidatorPool::new(
@@ -679,7 +685,7 @@ impl Replica {
                 let answer = dependencies.sequencer.handle(method, body).await?;
                 Ok(if clocks::carries_time(method) { dependencies.clocks.add_time(&answer) } else { answer })
             }
-            Method::Forward => gateway::serve_forward(dependencies, &body).await,
+            Method::Forward => Stage::Replication.poll(gateway::serve_forward(dependencies, &body)).await,
             Method::ExchangeHead => self.0.heads.serve(&body).await,
             Method::Validate => self.0.service.validate(body).await,
             Method::AnnounceValidator => match dependencies.pool.handle_announcement(&body) {
@@ -711,7 +717,7 @@ impl Service for Replica {
             if let Some(admitted) = replica.0.peers.accept(method, duplex).await
                 && let Some(admitted) = replica.0.vouching.admit_stream(admitted).await
             {
-                replica.0.dependencies.sequencer.accept(method, admitted);
+                Stage::Replication.measure(|| replica.0.dependencies.sequencer.accept(method, admitted));
             }
         }));
     }

@@ -77,6 +77,9 @@ pub trait Machine: Send + Sync + Debug + 'static {
     /// The effects cannot be stored, or an invariant is violated.
     fn apply(&self, entries: Vec<CommittedEntry>) -> Result<Vec<Bytes>, MachineFault>;
 
+    /// Announces an entry that was appended to the log, and may never be committed. Called on the runtime, so it must not block.
+    fn appended(&self, _index: u64, _entry: &Bytes) {}
+
     /// Applies one entry as [`Machine::apply`] does, if that takes no longer than waking a thread and waits for nothing. Otherwise
     /// it changes nothing, and returns `None`.
     ///

@@ -11,6 +11,7 @@ use ledger::bundle::{self, BundleFault, BundleLayout};
 use ledger::check::LedgerIdentity;
 use ledger::signature::SigningKey;
 use seams::meters::{Distribution, Durations};
+use seams::stages::Stage;
 use seams::traces::{Parent, Span, SpanKind};
 use seams::{BoxFuture, CallError, Compute, Duplex, Inline, Method, Service, offload};
 use tokio::sync::Semaphore;
@@ -145,7 +146,7 @@ impl ValidatorService {
         // the job holds the permit, because it runs to its end even if the caller stops waiting
         let check = move || {
             let compute = if is_small { &Inline } else { &*job.compute };
-            job.answer(&request, compute).map(|(answer, count)| (answer, count, permit))
+            Stage::Validation.measure(|| job.answer(&request, compute)).map(|(answer, count)| (answer, count, permit))
         };
         let (answer, transactions, permit) = if is_small { check() } else { offload(&*shared.compute, check).await }?;
         span.set("seriatim.transactions", || i64::from(transactions));

@@ -150,6 +150,8 @@ const fn expected_detection(flaw: Flaw) -> Option<ExpectedDetection> {
         | Flaw::MembersInOneStep
         | Flaw::NettingUnchecked
         | Flaw::OldEpochAccepted
+        | Flaw::PreparedUnderOldValidators
+        | Flaw::StalePrefetchUsed
         | Flaw::AttestationLinkUnchecked => None,
     }
 }

@@ -10,6 +10,7 @@ pub mod report;
 pub mod meter;
 pub mod processes;
 pub mod sustained;
+pub mod stages;
 pub mod party;
 pub mod schedule;
 pub mod pool;

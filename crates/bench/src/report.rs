@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use serde::Serialize;
 
+use crate::stages::StageMinute;
 use crate::sustained::Sustained;
 
 /// Percentiles of a latency, in milliseconds unless stated otherwise.
@@ -189,6 +190,9 @@ pub struct Report {
     /// How the end of a long run compares with its beginning.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub sustained: Option<Sustained>,
+    /// The time by pipeline stage, and the bottleneck, of each minute.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub stages: Vec<StageMinute>,
     /// The figures of each second.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub timeline: Vec<SecondMetrics>,

@@ -24,6 +24,8 @@ pub struct Sustained {
     pub last_settlements_per_second: f64,
     /// The second as a share of the first, corrected by the load generator's processor time per transaction.
     pub corrected_share: f64,
+    /// The same share for the slowest whole minute.
+    pub lowest_minute_share: f64,
 }
 
 impl Sustained {
@@ -35,10 +37,14 @@ impl Sustained {
         let last_from = seconds.checked_sub(LAST_SECONDS).filter(|from| *from >= FIRST_SECONDS)?;
         let first = Period::of(&report.timeline, samples, 0..FIRST_SECONDS)?;
         let last = Period::of(&report.timeline, samples, last_from..seconds)?;
+        let share = |it: &Period| (it.rate * it.cpu_per_transaction) / (first.rate * first.cpu_per_transaction);
+        let minutes =
+            (0..seconds / 60).map(|minute| Period::of(&report.timeline, samples, 60 * minute..60 * (minute + 1)));
         Some(Self {
             first_settlements_per_second: first.rate,
             last_settlements_per_second: last.rate,
-            corrected_share: (last.rate * last.cpu_per_transaction) / (first.rate * first.cpu_per_transaction),
+            corrected_share: share(&last),
+            lowest_minute_share: minutes.map(|minute| minute.as_ref().map_or(0.0, share)).fold(1.0, f64::min),
         })
     }
 }
@@ -86,6 +92,7 @@ mod tests {
         let percent = |report| Sustained::of(&report).map(|it| whole(it.corrected_share * 100.0 + 0.5));
         assert_eq!(percent(run(240, 100, 1.0)), Some(100));
         assert_eq!(percent(run(900, 50, 1.0)), Some(50));
+        assert_eq!(Sustained::of(&run(900, 40, 2.0)).map(|it| whole(it.lowest_minute_share * 100.0 + 0.5)), Some(80));
         assert_eq!(percent(run(900, 50, 2.0)), Some(100));
         assert_eq!([percent(run(239, 100, 1.0)), percent(run(240, 0, 1.0))], [None, None]);
     }

@@ -54,6 +54,10 @@ flaws! {
     FlushInTwoSteps;
     /// After a restart, the filter of stored ids says that the store has none.
     KeyFilterStartsEmpty;
+    /// A bundle that was prepared ahead is applied although the validator set has changed since.
+    PreparedUnderOldValidators;
+    /// Prefetched inputs are used although later changes have left memory.
+    StalePrefetchUsed;
     /// A transaction that was sequenced before is sequenced again.
     NoDeduplication;
     /// Within a batch, inputs are judged by the state before it.

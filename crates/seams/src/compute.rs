@@ -12,6 +12,8 @@ use rayon::iter::{IntoParallelIterator, ParallelIterator};
 use rustix::process::setpriority_process;
 use tokio::sync::oneshot;
 
+use crate::stages;
+
 /// The nice value of the threads of parallel loops. When cores are scarce, threads that move bytes or wait for one small
 /// result run before long computations.
 const LOOPS_PRIORITY: i32 = 5;
@@ -21,6 +23,11 @@ pub trait Compute: Send + Sync + Debug + 'static {
     /// Starts one job on a thread that may block. Called on the runtime. Returns at once in production,
     /// and after the job in simulation.
     fn execute(&self, job: Box<dyn FnOnce() + Send>);
+
+    /// Starts a job that only saves later work. Nobody waits for it to begin, so a simulation may run it late.
+    fn speculate(&self, job: Box<dyn FnOnce() + Send>) {
+        self.execute(job);
+    }
 
     /// Runs `job(0)`, …, `job(count - 1)` in parallel and returns when all are done. This blocks, so call it
     /// only from within a job.
@@ -76,7 +83,8 @@ impl Debug for ThreadPool {
 
 impl Compute for ThreadPool {
     fn execute(&self, job: Box<dyn FnOnce() + Send>) {
-        drop(tokio::task::spawn_blocking(job));
+        let stage = stages::current();
+        drop(tokio::task::spawn_blocking(move || stages::within(stage, job)));
     }
 
     fn for_each(&self, count: usize, job: &(dyn Fn(usize) + Sync)) {
@@ -84,7 +92,10 @@ impl Compute for ThreadPool {
         if count == 1 {
             return job(0);
         }
-        self.cores.install(|| (0..count).into_par_iter().for_each(job));
+        let stage = stages::current();
+        let parts = || (0..count).into_par_iter().for_each(|index| stages::within(stage, || job(index)));
+        // the parts account for this time
+        stages::within(None, || self.cores.install(parts));
     }
 }
 

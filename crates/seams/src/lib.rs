@@ -1,5 +1,5 @@
 //! The system's interfaces to the outside world: time, randomness, processors, tasks and the network; what it tells about itself
-//! ([`meters`], [`traces`]); files that are replaced as a whole; and child processes.
+//! ([`meters`], [`stages`], [`traces`]); files that are replaced as a whole; and child processes.
 //!
 //! Everything non-deterministic enters through one of the first five, so that the simulator can run production code
 //! unchanged and replay a whole cluster from one seed. Four of them have their production implementation here. That of the
@@ -13,6 +13,7 @@ pub mod entropy;
 pub mod files;
 pub mod scratch;
 pub mod meters;
+pub mod stages;
 pub mod process;
 pub mod tasks;
 pub mod traces;

@@ -199,7 +199,10 @@ pub fn spawn<F>(future: F) -> JoinHandle<F::Output>
 where
     F: Future<Output: Send> + Send + 'static,
 {
-    let future: BoxFuture<'static, F::Output> = Box::pin(future);
+    let mut future: BoxFuture<'static, F::Output> = Box::pin(future);
+    if let Some(stage) = crate::stages::current() {
+        future = Box::pin(stage.poll(future));
+    }
     match TaskGroup::current() {
         Some(group) => group.spawn_boxed(future),
         None => tokio::spawn(future),

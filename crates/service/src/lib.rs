@@ -4,6 +4,7 @@
 //! Deliberately absent: the settings, metrics and routes of any one role.
 
 pub mod settings;
+pub mod resources;
 pub mod telemetry;
 pub mod lost_state;
 mod key_file;

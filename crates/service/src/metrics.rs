@@ -4,6 +4,7 @@
 mod calls;
 mod health;
 mod process;
+mod stages;
 mod standard;
 mod writer;
 

@@ -5,7 +5,9 @@
 
 mod lists;
 
+use std::fmt::Display;
 use std::net::SocketAddr;
+use std::ops::RangeInclusive;
 use std::path::{Path, PathBuf};
 
 use clap::ValueEnum;
@@ -50,6 +52,25 @@ pub enum LogFormat {
     Text,
     /// One JSON object per line.
     Json,
+}
+
+/// Checks a number that may have been given.
+///
+/// # Errors
+/// If it is outside the range.
+pub fn within<T: PartialOrd + Display>(
+    flag: &str,
+    given: Option<T>,
+    range: RangeInclusive<T>,
+) -> Result<Option<T>, ConfigFault> {
+    match given {
+        Some(value) if !range.contains(&value) => Err(ConfigFault::Settings(format!(
+            "{flag} {value} is out of range: give {} to {}",
+            range.start(),
+            range.end()
+        ))),
+        given => Ok(given),
+    }
 }
 
 /// Settings that are all optional.

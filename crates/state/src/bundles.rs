@@ -7,7 +7,7 @@ use flaws::{Flaw, is_planted};
 use ledger::apply::{self, AdmissionFault, AdmittedBundle, BatchContext, BatchEffects, MemberResult};
 use ledger::bundle;
 use ledger::certificate::Certificate;
-use ledger::entry::{CertifiedBundle, LogEntry, LogPayload};
+use ledger::entry::{CertifiedBundle, Configuration, LogEntry, LogPayload};
 use ledger::merkle::TileId;
 use ledger::parallel::{Parallel, Serial};
 use ledger::protocol::Protocol;
@@ -32,7 +32,8 @@ impl LedgerState {
             return None;
         }
         let mut memory = self.memory.try_write().ok().filter(|memory| !memory.core.awaits_governors())?;
-        let admitted = self.admit(&memory.core, &certified, &self.verified.take(&certified.certificates)).ok()?;
+        let admitted =
+            self.admit(&memory.core.configuration, &certified, &self.verified.take(&certified.certificates)).ok()?;
         let log_time = next_log_time(&memory.core, log_time);
         let view = InMemory(View { kv: &*self.kv, memory: &memory });
         let Ok(effects) = self.effects(&view, &memory.core, &Serial, &admitted, log_time) else {
@@ -53,7 +54,7 @@ impl LedgerState {
     ) -> Result<AppliedEntry, StateFault> {
         let verified = self.verified.take(&certified.certificates);
         let memory = self.read();
-        let admitted = match self.admit(&memory.core, &certified, &verified) {
+        let admitted = match self.admit(&memory.core.configuration, &certified, &verified) {
             Ok(admitted) => admitted,
             Err(fault) => {
                 drop(memory);
@@ -73,19 +74,14 @@ impl LedgerState {
         Ok(AppliedEntry { bundle: Some(digest), result: EntryResult::Applied { results, batch }, head })
     }
 
-    fn admit<'a>(
+    pub(super) fn admit<'a>(
         &self,
-        core: &CoreRow,
+        configuration: &Configuration,
         certified: &'a CertifiedBundle,
         verified: &[Certificate],
     ) -> Result<AdmittedBundle<'a>, AdmissionFault> {
-        let admitted =
-            AdmittedBundle::admit_knowing(certified, &core.configuration.validators, &self.limits, verified)?;
-        if core.configuration.protocol >= Protocol::GOVERNORS {
-            admitted.of_ledger(&self.identity)
-        } else {
-            Ok(admitted)
-        }
+        let admitted = AdmittedBundle::admit_knowing(certified, &configuration.validators, &self.limits, verified)?;
+        if configuration.protocol >= Protocol::GOVERNORS { admitted.of_ledger(&self.identity) } else { Ok(admitted) }
     }
 
     pub(super) fn effects(
@@ -96,21 +92,22 @@ impl LedgerState {
         admitted: &AdmittedBundle<'_>,
         log_time: LogTime,
     ) -> Result<BatchEffects, ViewFault> {
-        let context = BatchContext {
+        apply::apply(view, threads, &self.context(core, log_time), admitted)
+    }
+
+    pub(super) fn context<'a>(&'a self, core: &'a CoreRow, log_time: LogTime) -> BatchContext<'a> {
+        BatchContext {
             next: core.commitments.head().size,
             log_time,
             limits: &self.limits,
             validity_ms_max: core.configuration.validity_ms_max(&self.limits),
             history: &core.history,
             protocol: core.configuration.protocol,
-        };
-        let effects = apply::apply(view, threads, &context, admitted)?;
-        assert_eq!(effects.results.len(), admitted.layout().members().len(), "every member of a bundle has one result");
-        Ok(effects)
+        }
     }
 }
 
-fn next_log_time(core: &CoreRow, stamped: LogTime) -> LogTime {
+pub(super) fn next_log_time(core: &CoreRow, stamped: LogTime) -> LogTime {
     let head = core.commitments.head();
     if is_planted(Flaw::LogTimeRunsBack) {
         stamped

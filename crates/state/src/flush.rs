@@ -7,6 +7,7 @@ use std::time::{Duration, Instant};
 
 use flaws::{Flaw, is_planted};
 use ledger::{Head, TransactionId};
+use seams::stages::Stage;
 use storage::{DetachedContent, KvChanges, SnapshotSource, WriteOptions, WrittenPart};
 
 use super::overlay::Overlay;
@@ -95,8 +96,10 @@ impl LedgerState {
         paced: bool,
         made_room: &dyn Fn(),
     ) -> Result<(), StateFault> {
-        if self.flush_oldest(paced, made_room)? {
-            self.flush_oldest(paced, made_room)?;
+        let _activity = Stage::Flush.activity("flushing");
+        let flush = || Stage::Flush.measure(|| self.flush_oldest(paced, made_room));
+        if flush()? {
+            flush()?;
         }
         Ok(())
     }
@@ -124,6 +127,7 @@ impl LedgerState {
             let overlay = Arc::new(changes);
             let flushed = Flushed { changes: Arc::clone(&overlay), stored: false, read_fault: None };
             let before = memory.flushed.replace(flushed);
+            memory.generation = Arc::default();
             (overlay, core, before, is_sealed, Arc::clone(&memory.stored_ids))
         };
         if !is_sealed {
@@ -173,7 +177,9 @@ impl LedgerState {
             }
         };
         self.kv.write(WriteOptions { bytes_about, pause: &pause }, &emit)?;
+        let syncing = Stage::Flush.activity("writing table files");
         self.kv.sync()?;
+        drop(syncing);
         {
             let mut memory = self.write();
             let flushed = memory.flushed.as_mut().filter(|flushed| Arc::ptr_eq(&flushed.changes, &overlay));
@@ -185,7 +191,9 @@ impl LedgerState {
         if is_sealed {
             self.keep_copy(self.copy(DetachedContent::Present)?);
         } else if paced {
-            stored_ids.build_some(&*self.kv, overlay.transactions.len())?;
+            let _activity = Stage::Compaction.activity("rebuilding the history filter");
+            let is_awaited = || self.flush_waiters.load(Ordering::Relaxed) > 0 || self.memory_percent() >= 100;
+            Stage::Compaction.measure(|| stored_ids.build_some(&*self.kv, overlay.transactions.len(), is_awaited))?;
         }
         Ok(is_sealed)
     }
@@ -222,6 +230,6 @@ impl LedgerState {
         };
         // the lock is released once the copy is taken: hashing its files is slow, and a flush that waits would stop
         // the order
-        Ok((self.kv.checkpoint(label, Box::new(move || drop(no_flush)))?, head))
+        Ok((Stage::Snapshot.measure(|| self.kv.checkpoint(label, Box::new(move || drop(no_flush))))?, head))
     }
 }

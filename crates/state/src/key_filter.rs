@@ -71,8 +71,14 @@ impl KeyFilter {
         }
     }
 
-    /// Builds some of the shards that are missing or too full. Nothing may be written to the store or added meanwhile.
-    pub(super) fn build_some(&self, kv: &dyn KvStore, written_rows: usize) -> Result<(), StateFault> {
+    /// Builds some of the shards that are missing or too full. Nothing may be written to the store or added meanwhile, so it
+    /// stops after any shard at which the next flush `is_awaited`.
+    pub(super) fn build_some(
+        &self,
+        kv: &dyn KvStore,
+        written_rows: usize,
+        is_awaited: impl Fn() -> bool,
+    ) -> Result<(), StateFault> {
         let mut budget = 2 * written_rows + ROWS_PER_FLUSH;
         for number in 0..SHARDS {
             let room = self.shard(number).as_ref().map(|shard| shard.room.load(Ordering::Relaxed));
@@ -81,6 +87,9 @@ impl KeyFilter {
                 budget = budget.saturating_sub(if room.is_none() { rows / MISSING_FASTER } else { rows });
                 let built = Some(Shard::of(number, &ids));
                 *self.shards[usize::from(number)].write().unwrap_or_else(PoisonError::into_inner) = built;
+                if is_awaited() {
+                    break;
+                }
             }
         }
         Ok(())
@@ -188,7 +197,7 @@ mod tests {
             }
         })
         .unwrap();
-        filter.build_some(kv, ids.len()).unwrap();
+        filter.build_some(kv, ids.len(), || false).unwrap();
     }
 
     fn passed(filter: &KeyFilter, ids: &[Id]) -> usize {
@@ -209,6 +218,8 @@ mod tests {
         }
         let restarted = KeyFilter::of(&kv).unwrap();
         assert_eq!(passed(&restarted, &absent), absent.len(), "it knows nothing yet");
+        restarted.build_some(&kv, 0, || true).unwrap();
+        assert!((1_400..1_600).contains(&passed(&restarted, &absent)), "a waiting flush stops it after one shard");
         flush(&restarted, &kv, &[]);
         assert_eq!(passed(&restarted, &stored), stored.len());
         assert!(passed(&restarted, &absent) < 10);

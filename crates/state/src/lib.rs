@@ -28,6 +28,7 @@ mod live;
 mod overlay;
 mod owners;
 mod parts;
+mod prepared;
 mod proposals;
 mod proposed;
 mod prune;
@@ -77,6 +78,7 @@ use key_filter::KeyFilter;
 pub use ledger::batch::{BatchRecord, BatchUpdate};
 use overlay::Overlay;
 pub use parts::StatePart;
+pub use prepared::PreparedBundle;
 pub use proposals::{OpenProposal, OpenProposals, PAGE_MAX as PROPOSALS_MAX};
 pub use registry::{DiskLineage, DiskRecord, Incarnation, Registry, RegistryUpdate, StaleDisk, Start};
 pub use seal::SEAL_ENTRY;
@@ -274,13 +276,22 @@ struct Memory {
     flushed: Option<Flushed>,
     /// The ids that the store has in `Transactions`.
     stored_ids: Arc<KeyFilter>,
+    /// Replaced whenever changes leave memory. Only its identity matters.
+    generation: Arc<()>,
 }
 
 impl Memory {
     /// The memory over a store that has this core, and nothing newer.
     fn over(kv: &dyn KvStore, core: CoreRow) -> Result<Self, StateFault> {
         let stored_ids = Arc::new(KeyFilter::of(kv)?);
-        Ok(Self { current: Overlay::after(&core.history), core, sealed: None, flushed: None, stored_ids })
+        Ok(Self {
+            current: Overlay::after(&core.history),
+            core,
+            sealed: None,
+            flushed: None,
+            stored_ids,
+            generation: Arc::default(),
+        })
     }
 
     /// Records that one more log entry is part of the state.

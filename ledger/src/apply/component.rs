@@ -2,8 +2,10 @@
 
 use flaws::{Flaw, is_planted};
 
-use super::Placement;
-use super::prepare::PreparedMember;
+use super::decode::DecodedMember;
+use crate::bundle::BundleLayout;
+use crate::id_map::SeededIds;
+use crate::transaction::Intent;
 
 /// Groups the units of the batch into components. Units are in order, and components are ordered by their first units.
 ///
@@ -11,27 +13,28 @@ use super::prepare::PreparedMember;
 /// output that the batch neither creates nor consumes does not change. So the users of one grant need not wait for each
 /// other. In the same way, terms link the transactions that settle them and those that propose them.
 /// Commands choose their inputs later and could touch anything, so a batch with a command is a single component.
-pub(super) fn components(members: &[Option<Box<PreparedMember>>], placed: &Placement) -> Vec<Vec<usize>> {
+/// A transaction that turns out to be a duplicate may link more than is needed, which changes no outcome.
+pub(super) fn components(members: &[Option<Box<DecodedMember>>], layout: &BundleLayout) -> Vec<Vec<usize>> {
+    let submissions = layout.submissions();
     if is_planted(Flaw::ConflictsUnlinked) {
-        return (0..placed.units.len()).map(|unit| vec![unit]).collect();
+        return (0..submissions.len()).map(|unit| vec![unit]).collect();
     }
-    if placed.has_commands {
-        return vec![(0..placed.units.len()).collect()];
+    if members.iter().flatten().any(|member| matches!(member.received.transaction().body.intent, Intent::Command(_))) {
+        return vec![(0..submissions.len()).collect()];
     }
     let effects_of = |unit: usize| {
-        let places = placed.units.get(unit).map(|unit| unit.places.clone()).unwrap_or_default();
-        let transactions = placed.transactions.get(places).unwrap_or_default();
-        transactions.iter().filter_map(|placed| members.get(placed.member)?.as_deref()).map(|member| &member.effects)
+        let own = submissions.get(unit).and_then(|submission| members.get(submission.members.clone()));
+        own.unwrap_or_default().iter().flatten().map(|member| &member.effects)
     };
-    let mut links = DisjointSets::new(placed.units.len());
+    let mut links = DisjointSets::new(submissions.len());
     let changed = members.iter().flatten().map(|member| member.effects.changed_count()).sum();
-    let mut first_to_change = placed.hashing.map::<[u8; 32], usize>(changed);
-    for unit in 0..placed.units.len() {
+    let mut first_to_change = SeededIds::new(layout.digest().as_bytes()).map::<[u8; 32], usize>(changed);
+    for unit in 0..submissions.len() {
         for name in effects_of(unit).flat_map(|effects| effects.changed_names()) {
             links.join(*first_to_change.entry(*name).or_insert(unit), unit);
         }
     }
-    for unit in 0..placed.units.len() {
+    for unit in 0..submissions.len() {
         for name in effects_of(unit).flat_map(|effects| effects.needed_names()) {
             if let Some(changer) = first_to_change.get(name) {
                 links.join(*changer, unit);

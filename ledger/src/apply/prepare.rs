@@ -1,11 +1,8 @@
-//! The first steps of applying a bundle: decode its members, identify their outputs, look everything up, and assign places.
-
-use std::ops::Range;
+//! The first stateful steps of applying a bundle: look everything up, and assign log positions.
 
 use flaws::{Flaw, is_planted};
 
 use crate::bundle::Submission;
-use crate::check::group_is_complete;
 use crate::contract::Contract;
 use crate::effects::Effects;
 use crate::id_map::SeededIds;
@@ -17,14 +14,15 @@ use crate::quantity::Sequence;
 use crate::transaction::{Body, Intent, ReceivedTransaction};
 use crate::view::{LedgerView, Place, ViewFault};
 
-use super::{AdmittedBundle, BatchContext, MemberResult, Placement, SequencedMember, Unit};
+use super::decode::{DecodedBundle, DecodedMember};
+use super::{BatchContext, MemberResult, Placement, SequencedMember, Unit};
 
 /// A member that passed validation, with the state before the batch of everything that it touches. For a transaction
 /// that was sequenced before, only the earlier outcome is filled in.
-pub(super) struct PreparedMember {
-    received: ReceivedTransaction,
+pub(super) struct PreparedMember<'a> {
+    received: &'a ReceivedTransaction,
     prior: Option<(Sequence, RecordedOutcome)>,
-    pub(super) effects: Effects,
+    pub(super) effects: &'a Effects,
     /// For each consumed output, its place if it is live; in input order.
     pub(super) consumed_live: Vec<Option<Place>>,
     /// For each referenced output, its place if it is live; in reference order.
@@ -38,10 +36,7 @@ pub(super) struct PreparedMember {
     pub(super) noted_before: Option<(TermsId, TransactionId)>,
 }
 
-/// The members of a bundle; `None` for a member without a place in the order. Boxed, because they are too large to be moved.
-pub(super) type PreparedMembers = Vec<Option<Box<PreparedMember>>>;
-
-impl PreparedMember {
+impl PreparedMember<'_> {
     pub(super) const fn id(&self) -> TransactionId {
         self.received.id()
     }
@@ -55,55 +50,24 @@ impl PreparedMember {
     }
 }
 
-/// Decodes the members and looks them up, in parallel by submission. If a member failed validation, neither it nor the
-/// rest of its group gets a place in the order.
-pub(super) fn prepare_members(
+/// Looks the members up in parallel. The result is `None` for a member that failed validation.
+pub(super) fn prepare_members<'a>(
     view: &dyn LedgerView,
     threads: &dyn Parallel,
     context: &BatchContext<'_>,
-    bundle: &AdmittedBundle<'_>,
-) -> Result<PreparedMembers, ViewFault> {
-    let submissions = parallel::map(threads, bundle.layout.submissions(), |submission| {
-        let Some(received) = decode_passed(bundle, &submission.members, context.protocol) else {
-            return Ok(submission.members.clone().map(|_| None).collect::<PreparedMembers>());
-        };
-        received
-            .into_iter()
-            .map(|member| look_up(view, context, member).map(|prepared| Some(Box::new(prepared))))
-            .collect()
-    });
-    let mut members = Vec::with_capacity(bundle.layout.members().len());
-    for submission in submissions {
-        members.extend(submission?);
-    }
-    Ok(members)
+    bundle: &'a DecodedBundle,
+) -> Result<Vec<Option<PreparedMember<'a>>>, ViewFault> {
+    let members: Vec<_> = bundle.members.iter().map(Option::as_deref).collect();
+    parallel::map(threads, &members, |member| member.map(|member| look_up(view, context, member)).transpose())
+        .into_iter()
+        .collect()
 }
 
-/// The decoded members, if all of them passed. Validators vouch for decoding and grouping, too. Both are checked
-/// again, because a wrong certificate must not stop a replica or split a group. Notes decode only once their version is
-/// active, because older programs cannot decode them.
-fn decode_passed(
-    bundle: &AdmittedBundle<'_>,
-    members: &Range<usize>,
-    protocol: Protocol,
-) -> Option<Vec<ReceivedTransaction>> {
-    let decode = |member: usize| {
-        if bundle.verdicts.passed(member) != Some(true) {
-            return None;
-        }
-        let range = bundle.layout.members().get(member)?.clone();
-        let received = ReceivedTransaction::decode(bundle.bytes.get(range)?).ok()?;
-        (protocol >= Protocol::NOTES || received.transaction().body.notes.is_empty()).then_some(received)
-    };
-    let received: Vec<_> = members.clone().map(decode).collect::<Option<_>>()?;
-    group_is_complete(&received).then_some(received)
-}
-
-fn look_up(
+fn look_up<'a>(
     view: &dyn LedgerView,
     context: &BatchContext<'_>,
-    received: ReceivedTransaction,
-) -> Result<PreparedMember, ViewFault> {
+    DecodedMember { received, effects }: &'a DecodedMember,
+) -> Result<PreparedMember<'a>, ViewFault> {
     let may_have_outcome = view.may_have_outcome(&received.id(), received.transaction().body.valid_until);
     let prior = if may_have_outcome { view.outcome(&received.id())? } else { None };
     let prior = prior.filter(|_| !is_planted(Flaw::NoDeduplication));
@@ -111,7 +75,7 @@ fn look_up(
         return Ok(PreparedMember {
             received,
             prior,
-            effects: Effects::default(),
+            effects,
             consumed_live: Vec::new(),
             referenced_live: Vec::new(),
             head_is_known: true,
@@ -120,7 +84,6 @@ fn look_up(
         });
     }
     let body = &received.transaction().body;
-    let effects = Effects::of(&received.id(), body);
     let head_is_known = match body.seen_head {
         Some(seen) => view.log_root_at(seen.size)? == Some(seen.log_root),
         None => true,
@@ -128,7 +91,7 @@ fn look_up(
     let consumed_live: Vec<Option<Place>> =
         effects.consumed.iter().map(|(id, _)| view.live(id)).collect::<Result<_, _>>()?;
     let settled_before = match context.protocol >= Protocol::TERMS_SETTLE_ONCE {
-        true => settled_before(view, body, &effects, &consumed_live, context.next)?,
+        true => settled_before(view, body, effects, &consumed_live, context.next)?,
         false => None,
     };
     let noted: Vec<_> = effects.noted.iter().map(|note| (note.index_key(), Sequence::default())).collect();
@@ -175,7 +138,7 @@ fn settled_before(
 
 /// Why a new transaction gets no place, if it gets none. History has to remember a transaction for as long as it is valid,
 /// or it could be sequenced twice.
-fn reason_for_no_place(prepared: &PreparedMember, context: &BatchContext<'_>) -> Option<MemberResult> {
+fn reason_for_no_place(prepared: &PreparedMember<'_>, context: &BatchContext<'_>) -> Option<MemberResult> {
     let BatchContext { log_time, validity_ms_max, history, .. } = context;
     let valid_until = prepared.body().valid_until;
     let latest = log_time.plus_millis(*validity_ms_max);
@@ -196,7 +159,7 @@ fn reason_for_no_place(prepared: &PreparedMember, context: &BatchContext<'_>) ->
 /// If some members of a group were sequenced before, alone or in another group, the group is barred: the other members
 /// get their places and are rejected there.
 pub(super) fn place(
-    members: &[Option<Box<PreparedMember>>],
+    members: &[Option<PreparedMember<'_>>],
     submissions: &[Submission],
     context: &BatchContext<'_>,
     hashing: SeededIds,
@@ -212,14 +175,14 @@ pub(super) fn place(
     for submission in submissions {
         let first = placement.transactions.len();
         let sequenced = |member: usize| {
-            let prepared = members.get(member).and_then(Option::as_deref);
+            let prepared = members.get(member).and_then(Option::as_ref);
             prepared.is_some_and(|prepared| prepared.prior.is_some() || placed_here.contains_key(&prepared.id()))
         };
         let barred_by = submission.members.clone().position(sequenced);
-        let mut prepared = submission.members.clone().filter_map(|member| members.get(member)?.as_deref());
+        let mut prepared = submission.members.clone().filter_map(|member| members.get(member)?.as_ref());
         let reason_for_no_place = prepared.find_map(|prepared| reason_for_no_place(prepared, context));
         for member in submission.members.clone() {
-            let Some(prepared) = members.get(member).and_then(Option::as_deref) else { continue };
+            let Some(prepared) = members.get(member).and_then(Option::as_ref) else { continue };
             let result = match (&prepared.prior, placed_here.get(&prepared.id())) {
                 (Some((sequence, outcome)), _) => {
                     MemberResult::Duplicate { sequence: *sequence, outcome: outcome.clone() }
@@ -238,9 +201,7 @@ pub(super) fn place(
                 *slot = result;
             }
         }
-        if placement.transactions.len() > first {
-            placement.units.push(Unit { places: first..placement.transactions.len(), barred_by });
-        }
+        placement.units.push(Unit { places: first..placement.transactions.len(), barred_by });
     }
     placement
 }

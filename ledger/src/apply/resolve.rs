@@ -51,7 +51,7 @@ impl Resolved {
 pub(super) fn resolve_component(
     view: &dyn LedgerView,
     context: &BatchContext<'_>,
-    members: &[Option<Box<PreparedMember>>],
+    members: &[Option<PreparedMember<'_>>],
     placed: &Placement,
     units: &[usize],
 ) -> Result<Vec<(usize, Resolved)>, ViewFault> {
@@ -59,7 +59,7 @@ pub(super) fn resolve_component(
     let prepared = |unit: &usize| {
         let places = placed.units.get(*unit).map(|unit| unit.places.clone()).unwrap_or_default();
         let transactions = placed.transactions.get(places).unwrap_or_default();
-        transactions.iter().filter_map(|placed| members.get(placed.member)?.as_deref())
+        transactions.iter().filter_map(|placed| members.get(placed.member)?.as_ref())
     };
     let changed = units.iter().flat_map(prepared).map(|prepared| prepared.effects.changed_count()).sum();
     let (changes, claimed) = (placed.hashing.map(changed), placed.hashing.map(0));
@@ -67,11 +67,11 @@ pub(super) fn resolve_component(
     let mut resolved = Vec::with_capacity(units.len());
     for unit in units {
         let Some(Unit { places, barred_by }) = placed.units.get(*unit) else { continue };
-        let unit: Vec<(usize, &SequencedMember, &PreparedMember)> = places
+        let unit: Vec<(usize, &SequencedMember, &PreparedMember<'_>)> = places
             .clone()
             .filter_map(|place| {
                 let placed = placed.transactions.get(place)?;
-                Some((place, placed, members.get(placed.member)?.as_deref()?))
+                Some((place, placed, members.get(placed.member)?.as_ref()?))
             })
             .collect();
         match barred_by {
@@ -129,7 +129,7 @@ impl Resolver<'_> {
     /// Resolves a unit, which commits as a whole or not at all: if one member is rejected, those before it are undone.
     fn resolve_unit(
         &mut self,
-        unit: &[(usize, &SequencedMember, &PreparedMember)],
+        unit: &[(usize, &SequencedMember, &PreparedMember<'_>)],
     ) -> Result<Vec<(usize, Resolved)>, ViewFault> {
         let mut resolved = Vec::with_capacity(unit.len());
         for (member, (place, placed, prepared)) in unit.iter().enumerate() {
@@ -155,7 +155,11 @@ impl Resolver<'_> {
         Ok(resolved)
     }
 
-    fn resolve_one(&mut self, placed: &SequencedMember, prepared: &PreparedMember) -> Result<Resolved, ResolveError> {
+    fn resolve_one(
+        &mut self,
+        placed: &SequencedMember,
+        prepared: &PreparedMember<'_>,
+    ) -> Result<Resolved, ResolveError> {
         self.check_times(prepared)?;
         let transaction = prepared.id();
         let live = |created: &[(OutputId, Contract)]| -> Vec<LiveOutput> {
@@ -192,7 +196,7 @@ impl Resolver<'_> {
         Ok(Resolved { outcome: RecordedOutcome::Committed { chosen }, consumed, created, claimed })
     }
 
-    fn check_times(&self, prepared: &PreparedMember) -> Result<(), Rejection> {
+    fn check_times(&self, prepared: &PreparedMember<'_>) -> Result<(), Rejection> {
         let mut log_time = self.context.log_time;
         if is_planted(Flaw::ExpiryByLocalClock) {
             log_time = LogTime::from_unix_millis(flaws::local_clock(log_time.unix_millis()));
@@ -219,7 +223,7 @@ impl Resolver<'_> {
     fn consume_inputs(
         &mut self,
         movements: &Movements,
-        prepared: &PreparedMember,
+        prepared: &PreparedMember<'_>,
     ) -> Result<Vec<LiveOutput>, ResolveError> {
         let mut consumed = Vec::with_capacity(prepared.effects.consumed.len());
         let checked = self
@@ -248,7 +252,7 @@ impl Resolver<'_> {
     fn try_consume_inputs(
         &mut self,
         movements: &Movements,
-        prepared: &PreparedMember,
+        prepared: &PreparedMember<'_>,
         consumed: &mut Vec<LiveOutput>,
     ) -> Result<(), ResolveError> {
         let lengths = (prepared.effects.consumed.len(), prepared.consumed_live.len());
@@ -276,7 +280,7 @@ impl Resolver<'_> {
         Ok(())
     }
 
-    fn check_references(&self, prepared: &PreparedMember) -> Result<(), ResolveError> {
+    fn check_references(&self, prepared: &PreparedMember<'_>) -> Result<(), ResolveError> {
         assert_eq!(prepared.effects.referenced.len(), prepared.referenced_live.len(), "every reference was looked up");
         let named = prepared.effects.referenced.iter().zip(&prepared.referenced_live);
         for (position, (named, before)) in named.enumerate() {
@@ -347,7 +351,7 @@ impl Resolver<'_> {
 }
 
 /// Terms settle only once: no terms that the transaction proposes or settles may have settled, here or before the batch.
-fn check_terms(claimed: &IdMap<OnceKey, TransactionId>, prepared: &PreparedMember) -> Result<(), Rejection> {
+fn check_terms(claimed: &IdMap<OnceKey, TransactionId>, prepared: &PreparedMember<'_>) -> Result<(), Rejection> {
     let here = |terms: &TermsId| Some((*terms, *claimed.get(terms)?));
     let named = prepared.effects.proposed.iter().chain(&prepared.effects.settled);
     match named.filter_map(here).chain(prepared.settled_before).min() {
@@ -357,7 +361,7 @@ fn check_terms(claimed: &IdMap<OnceKey, TransactionId>, prepared: &PreparedMembe
 }
 
 /// A note is committed only once, here or before the batch.
-fn check_notes(claimed: &IdMap<OnceKey, TransactionId>, prepared: &PreparedMember) -> Result<(), Rejection> {
+fn check_notes(claimed: &IdMap<OnceKey, TransactionId>, prepared: &PreparedMember<'_>) -> Result<(), Rejection> {
     let keys = || prepared.effects.noted.iter().map(NoteId::index_key);
     let here = keys().filter_map(|key| Some((key, *claimed.get(&key)?)));
     let before = prepared.noted_before.filter(|_| !is_planted(Flaw::ReferenceUsedAgain));
@@ -374,19 +378,22 @@ enum OutputState {
 }
 
 fn reject_unit(
-    unit: &[(usize, &SequencedMember, &PreparedMember)],
+    unit: &[(usize, &SequencedMember, &PreparedMember<'_>)],
     failed_member: usize,
     reason: Rejection,
 ) -> Vec<(usize, Resolved)> {
     let code = reason.code();
     let because = Rejection::GroupMemberRejected { member: small_index(failed_member), code };
-    let rejected = |(member, (place, ..)): (usize, &(usize, &SequencedMember, &PreparedMember))| {
+    let rejected = |(member, (place, ..)): (usize, &(usize, &SequencedMember, &PreparedMember<'_>))| {
         (*place, Resolved::rejected(if member == failed_member { reason.clone() } else { because.clone() }))
     };
     unit.iter().enumerate().map(rejected).collect()
 }
 
-fn bar_unit(unit: &[(usize, &SequencedMember, &PreparedMember)], sequenced_before: usize) -> Vec<(usize, Resolved)> {
+fn bar_unit(
+    unit: &[(usize, &SequencedMember, &PreparedMember<'_>)],
+    sequenced_before: usize,
+) -> Vec<(usize, Resolved)> {
     let reason = Rejection::GroupMemberSequenced { member: small_index(sequenced_before) };
     unit.iter().map(|(place, ..)| (*place, Resolved::rejected(reason.clone()))).collect()
 }

@@ -92,7 +92,7 @@ impl Api {
                 sleep(SAMPLE_INTERVAL).await;
             }
         };
-        tokio::join!(sampling, self.poll_leader(&replica, &leader));
+        tokio::join!(sampling, self.poll_leader(&replica, &leader), super::pauses::log_pauses(&replica));
     }
 
     /// A follower that gets heartbeats but no entries cannot tell an idle cluster from a stalled one without asking.

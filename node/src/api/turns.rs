@@ -11,6 +11,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use proto::{Problem, wire};
 use seams::meters::Counter;
+use seams::stages::Stage;
 use seams::traces::Arrival;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::{Instant, timeout_at};
@@ -157,7 +158,10 @@ impl Turns {
             if let Some(permit) = light.and_then(|light| light.try_acquire_many_owned(pieces).ok()) {
                 return Ok(TurnPermits { permit, lane: Lane::Light });
             }
-            match timeout_at(deadline, bulk.acquire_many_owned(pieces)).await {
+            let began = Instant::now();
+            let acquired = timeout_at(deadline, bulk.acquire_many_owned(pieces)).await;
+            Stage::Admission.add_wait(began.elapsed());
+            match acquired {
                 Ok(Ok(permit)) => Ok(TurnPermits { permit, lane: Lane::Bulk }),
                 Ok(Err(_)) | Err(_) => Err(Problem::overloaded(RETRY_AFTER)),
             }

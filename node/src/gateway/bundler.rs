@@ -13,6 +13,7 @@ use ledger::transaction::ReceivedTransaction;
 use ledger::{Limits, LogTime, RecordedOutcome, Rejection};
 use proto::convert::Decision;
 use proto::{Problem, ProblemKind};
+use seams::stages::Stage;
 use seams::traces::{Span, SpanKind};
 use state::{AppliedEntry, EntryResult, LedgerState};
 use tokio::sync::{Notify, mpsc};
@@ -50,7 +51,10 @@ pub(super) async fn run(
         };
         let GatewayInner { dependencies, options, .. } = &*gateway.0;
         let capacity = || dependencies.pool.capacity(&dependencies.state.configuration().validators);
-        let window = gateway.window();
+        let (window, began) = (gateway.window(), Instant::now());
+        if let Some(delay) = crate::machine::admission_delay(dependencies.state.memory_percent()) {
+            sleep(delay).await;
+        }
         let (capacity, permit) = in_flight.acquire(options, window, capacity).await;
         let share = share(arrivals.len() + 1, capacity.idle, options.bundle_transactions_max);
         // a submission close to its deadline does not wait for others
@@ -75,7 +79,8 @@ pub(super) async fn run(
         previous = open.submissions.len();
         previous_closed_at = Instant::now();
         gateway.0.counters.bundles.fetch_add(1, Ordering::Relaxed);
-        drop(seams::tasks::spawn(process(gateway.clone(), open, permit)));
+        Stage::Bundling.add_wait(previous_closed_at - began);
+        drop(Stage::Validation.measure(|| seams::tasks::spawn(process(gateway.clone(), open, permit))));
     }
 }
 
@@ -226,7 +231,9 @@ async fn order(
 ) {
     let dependencies = &gateway.0.dependencies;
     let (_registration, mut applied) = gateway.0.waiting.register(layout.digest());
+    let mut certifying = None;
     while Instant::now() < deadline {
+        certifying.get_or_insert_with(|| Stage::Validation.activity("waiting for certificates"));
         let configuration = dependencies.state.configuration();
         let began = Instant::now();
         let packed = if configuration.protocol >= Protocol::PACKED { bundle::pack(bytes) } else { None };
@@ -243,9 +250,10 @@ async fn order(
             }
             Err(_) => return validation.fail("timeout"),
         };
-        drop(validation);
+        drop((validation, certifying.take()));
         let certified_at = Instant::now();
         dependencies.metrics.stages.validation.record(certified_at - began);
+        Stage::Validation.add_wait(certified_at - began);
         answers.reject(certified.rejections);
         if answers.all_decided() {
             return;
@@ -262,6 +270,7 @@ async fn order(
         if let Some(decided) = &decided {
             let took = decided.began.saturating_duration_since(certified_at);
             dependencies.metrics.stages.ordering.record(took);
+            Stage::Replication.add_wait(took);
             gateway.0.pace.record(took);
             ordering.end_at(decided.began);
             span.past("apply", decided.began, decided.ended);

@@ -9,6 +9,7 @@ use proto::convert::{self, BatchEvents, Consistency, SubmissionResult};
 use proto::wire;
 use proto::wire::ledger_server::Ledger;
 use proto::{ConversionFault, Problem};
+use seams::stages::Stage;
 use seams::traces::{Arrival, Call};
 use service::access::peer_of;
 use tokio::sync::mpsc;
@@ -55,7 +56,9 @@ impl LedgerService {
         // the headers apply to every request of the stream
         let arrival = Arrival::with_headers(requests.metadata().as_ref(), Call::Grpc(method));
         let requests = requests.into_inner().map(move |message| message.map(&request));
-        self.api.spawn(async move { api.pipeline(client.as_ref(), requests, sender, arrival).await });
+        self.api.spawn(
+            Stage::Admission.poll(async move { api.pipeline(client.as_ref(), requests, sender, arrival).await }),
+        );
         ReceiverStream::new(results)
     }
 }
@@ -83,7 +86,7 @@ impl Ledger for LedgerService {
     async fn submit(&self, request: Request<wire::SubmitRequest>) -> Result<Response<wire::SubmitResponse>, Status> {
         let client = Subject::of(request.extensions());
         let arrival = Arrival::with_headers(request.metadata().as_ref(), Call::Grpc("seriatim.v1.Ledger/Submit"));
-        let results = self.api.submit(client.as_ref(), request.into_inner(), &arrival).await?;
+        let results = Stage::Admission.poll(self.api.submit(client.as_ref(), request.into_inner(), &arrival)).await?;
         Ok(Response::new(response(&results)))
     }
 

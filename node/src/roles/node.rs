@@ -189,7 +189,10 @@ impl NodeHost {
         };
         let ready = ready(&config, grpc_address, http_address, &address, &key);
         let (compute, clock) = (Arc::new(ThreadPool::new(config.compute_threads)?), clock(&config));
-        let volume = Arc::new(volume(&config.data_dir, &config.cluster, config.id));
+        let volume = Arc::new(storage::RocksVolume {
+            options: config.tables,
+            ..volume(&config.data_dir, &config.cluster, config.id)
+        });
         let integrity = Integrity::load(config.id, volume, Arc::clone(&clock)).context(UNOPENED)?;
         Ok(Self { config, gateway, info, key, identity, listeners, ready, compute, clock, integrity })
     }
@@ -338,7 +341,8 @@ fn replica_options(config: &NodeConfig, gateway: GatewayOptions, info: &NodeInfo
             ..PoolOptions::default()
         },
         validation: ServiceOptions::default(),
-        flush_size: FlushSize::default(),
+        flush_size: FlushSize { rows: config.flush_rows, ..FlushSize::default() },
+        inline_entry_bytes_max: crate::machine::INLINE_BYTES_MAX,
         protocol_newest: config.protocol_newest,
         accepted_day_ms: config.accepted_day_ms,
         accepted_state: config.accepted_state,

@@ -5,13 +5,13 @@ use std::sync::Arc;
 
 use flaws::{Flaw, is_planted};
 use futures::future::BoxFuture;
-use openraft::OptionalSend;
 use openraft::storage::{IOFlushed, LogState, RaftLogStorage};
+use openraft::{EntryPayload, OptionalSend};
 use storage::{LogBatch, MetaKey, StorageFault};
 use tokio::sync::{mpsc, oneshot};
 
 use super::{LogStore, LogStoreInner, LogStoreReader, after, stopped};
-use crate::config::{LogId, RaftEntry, TypeConfig, Vote};
+use crate::config::{LogId, Payload, RaftEntry, TypeConfig, Vote};
 use crate::encoding::{self, Record};
 use crate::fault::FatalSwitch;
 
@@ -137,6 +137,12 @@ impl RaftLogStorage<TypeConfig> for LogStore {
         I: IntoIterator<Item = RaftEntry> + OptionalSend,
         I::IntoIter: OptionalSend,
     {
+        let entries: Vec<RaftEntry> = entries.into_iter().collect();
+        for entry in &entries {
+            if let EntryPayload::Normal(Payload(bytes)) = &entry.payload {
+                self.shared.machine.appended(entry.log_id.index, bytes);
+            }
+        }
         let (batch, end) = self.accept(entries);
         self.shared.publish_live_bytes();
         if is_planted(Flaw::AppendBeforeSync) {

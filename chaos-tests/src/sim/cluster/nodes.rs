@@ -15,7 +15,7 @@ use node::peers::PeerOptions;
 use node::replica::{Replica, ReplicaDependencies, ReplicaOptions};
 use proto::wire::NodeStatus;
 use proto::{Problem, ProblemKind};
-use seams::{Address, Inline, TaskGroup};
+use seams::{Address, TaskGroup};
 use sequencer::{LogExtent, NodeId};
 use tokio::time::sleep;
 use validator::{PoolOptions, ServiceOptions};
@@ -25,6 +25,7 @@ use crate::check::Property;
 use crate::dice::lock;
 use crate::sim::bugs::PlantedBug;
 use crate::sim::network::NodeIdentity;
+use crate::sim::workers::SimWorkers;
 use crate::sim::world::TraceEvent;
 
 /// How long a node stays down after a failure of its disk.
@@ -68,7 +69,7 @@ impl SimCluster {
         let vote_before_repair = integrity.has_corrupt_tables().then(vote).flatten();
         let dependencies = ReplicaDependencies {
             transport: self.0.network.endpoint_of(self.identity_of(id), address.clone()),
-            compute: Arc::new(Inline),
+            compute: Arc::new(SimWorkers(self.0.world.branch())),
             clock: machine.clock.clone(),
             entropy: Arc::new(self.0.world.branch()),
             log: Arc::clone(&log),
@@ -200,6 +201,8 @@ impl SimCluster {
             pool,
             validation,
             flush_size,
+            // replicas that prepare entries ahead have to agree with those that do not
+            inline_entry_bytes_max: if id == 1 { node::machine::INLINE_BYTES_MAX } else { 0 },
             protocol_newest,
             accepted_day_ms: None,
             preferred_leaders: options.preferred_leaders.clone(),

@@ -21,7 +21,36 @@ pub fn load_page(report: &Report) -> String {
     page.verdict(report.is_good(), verdict);
     page.facts(&facts(report));
     page.charts(&charts(report));
+    add_stages(&mut page, report);
     page.finish(&report.workload)
+}
+
+fn add_stages(page: &mut Page, report: &Report) {
+    if report.stages.is_empty() {
+        return;
+    }
+    let rows = (1_u32..).zip(&report.stages).map(|(minute, it)| vec![minute.to_string(), it.bottleneck.clone()]);
+    page.rows("Bottleneck", &["Minute", "Limit"], &rows.collect::<Vec<_>>());
+    for role in ["node", "prover"] {
+        let mut stages: Vec<(&str, Vec<String>)> = Vec::new();
+        for (minute, times) in report.stages.iter().enumerate() {
+            for (stage, [cpu, wait]) in times.micros_per_transaction(role) {
+                let row = stages.iter().position(|(name, _)| *name == stage).unwrap_or_else(|| {
+                    stages.push((stage, vec![String::new(); report.stages.len()]));
+                    stages.len() - 1
+                });
+                stages[row].1[minute] = format!("{cpu:.1} ({wait:.0})");
+            }
+        }
+        let names: Vec<&str> = ["Minute"].into_iter().chain(stages.iter().map(|(name, _)| *name)).collect();
+        let row = |minute: usize| {
+            [(minute + 1).to_string()].into_iter().chain(stages.iter().map(|(_, it)| it[minute].clone())).collect()
+        };
+        if !stages.is_empty() {
+            let heading = format!("CPU time (and wait time) of a {role} by stage, µs per transaction");
+            page.rows(&heading, &names, &(0..report.stages.len()).map(row).collect::<Vec<_>>());
+        }
+    }
 }
 
 fn facts(report: &Report) -> Vec<(&'static str, String)> {

@@ -3,6 +3,7 @@
 pub mod run;
 pub mod load;
 mod relay;
+mod stages;
 
 use std::path::PathBuf;
 use std::process::ExitCode;

@@ -104,11 +104,16 @@ fn print(report: &Report) {
         );
         line("settlement latency", latency(&report.settlement_latency_ms));
     }
-    if let Some(Sustained { first_settlements_per_second: first, last_settlements_per_second: last, corrected_share }) =
-        report.sustained
+    if let Some(Sustained {
+        first_settlements_per_second: first,
+        last_settlements_per_second: last,
+        corrected_share,
+        lowest_minute_share,
+    }) = report.sustained
     {
         let rates = format!("{last:.0}/s in the last three minutes, {first:.0}/s in the first");
         line("sustained", format!("{rates}: {corrected_share:.2} of it, corrected for the machine's drift"));
+        line("slowest minute", format!("{lowest_minute_share:.2} of the first, corrected"));
     }
     line(
         "transactions",
@@ -125,6 +130,7 @@ fn print(report: &Report) {
     if let Some(resources) = &report.resources {
         print_resources(resources);
     }
+    print_stages(report);
     for fault in &report.faults {
         line("fault", fault.clone());
     }
@@ -148,6 +154,19 @@ fn print(report: &Report) {
         (false, _) => "NOT GOOD: see above.",
     };
     println!("  {verdict}");
+}
+
+fn print_stages(report: &Report) {
+    for (number, minute) in (1..).zip(&report.stages) {
+        line(&format!("bottleneck, minute {number}"), minute.bottleneck.clone());
+        for role in ["node", "prover"] {
+            let times = minute.micros_per_transaction(role);
+            let stages: Vec<String> = times.iter().map(|(stage, [cpu, _])| format!("{stage} {cpu:.1}")).collect();
+            if !stages.is_empty() {
+                line(&format!("  µs of CPU/tx, each {role}"), stages.join(", "));
+            }
+        }
+    }
 }
 
 fn print_audit(report: &Report) {

@@ -46,10 +46,11 @@ impl<S: Args + Settings> RoleArgs<S> {
     }
 }
 
-/// Starts the log and the traces of a serving process.
+/// Starts the log, the traces and the stage times of a serving process.
 pub(super) fn observe(role: &str, log_format: LogFormat) {
     telemetry::init(log_format);
     telemetry::init_traces(role);
+    seams::stages::enable();
 }
 
 /// Reports the process's addresses: in the log for people, and as JSON on standard output for programs.

@@ -54,6 +54,7 @@ impl Metrics for ProcessMetrics {
             "Changes of the certificate files, by whether the new files were used or refused",
             &results,
         )?;
+        super::stages::write(writer)?;
         super::calls::write(writer)
     }
 }

@@ -54,6 +54,14 @@ impl<'a> MetricsWriter<'a> {
         ConstCounter::new(value.as_secs_f64()).encode(family)
     }
 
+    /// Counters of seconds with labels.
+    pub fn seconds_counters(&mut self, name: &str, help: &str, values: &Series<'_, Duration>) -> fmt::Result {
+        let mut family = self.family(name, Some(&Unit::Seconds), help, MetricType::Counter)?;
+        values.iter().try_for_each(|(labels, value)| {
+            ConstCounter::new(value.as_secs_f64()).encode(family.encode_family(labels)?)
+        })
+    }
+
     /// Counters with labels.
     pub fn counters(&mut self, name: &str, help: &str, values: &Series<'_, u64>) -> fmt::Result {
         let mut family = self.family(name, None, help, MetricType::Counter)?;

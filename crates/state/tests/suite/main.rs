@@ -8,6 +8,7 @@ mod flushes;
 mod governance;
 mod notes;
 mod opening;
+mod prepared;
 mod privacy;
 mod proposals;
 mod pruning;

@@ -11,6 +11,7 @@ mod merges;
 mod restore;
 mod scrub;
 mod snapshots;
+mod trash;
 mod volume;
 
 use std::{
@@ -44,10 +45,6 @@ const FORMAT: &str = "seriatim-kv 2\n";
 const POINTER: &str = "CURRENT_LEDGER";
 const GENERATION: &str = "ledger-";
 const SNAPSHOTS: &str = "snapshots";
-/// Rate limit for flushes and compaction together, in bytes per second. Flushes go first, because ordering waits for
-/// them. Compaction gets the rest at an even pace, instead of occupying a whole processor now and then. At 64 MiB/s,
-/// flushes fall behind under full load; RocksDB's own auto-tuning delays them for 7 to 20 s when load begins.
-const WRITE_BYTES_PER_SECOND_MAX: i64 = 128 << 20;
 /// Refill period of the rate limiter, in microseconds.
 const RATE_LIMIT_REFILL_US: i64 = 10_000;
 /// Compaction goes first once in this many times, so that it is never starved.
@@ -70,7 +67,7 @@ const ROW_BYTES: usize = 48;
 const UNCACHED_ROWS_MIN: usize = 2_048;
 
 /// Memory and threads of the store.
-#[derive(Debug, Clone, Copy)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct KvOptions {
     /// Cache for blocks, indices and filters of the tables, in bytes.
     pub block_cache_bytes: usize,
@@ -80,6 +77,9 @@ pub struct KvOptions {
     pub write_buffers_total_bytes: usize,
     /// Threads that flush and compact tables. With three, one flushes, and small compactions go on beside a long one.
     pub background_jobs: i32,
+    /// Rate limit for flushes and compaction together. Flushes go first, and compaction gets the rest at an even pace. At 64 MiB/s,
+    /// flushes fall behind under full load; RocksDB's own auto-tuning delays them for 7 to 20 s when load begins.
+    pub write_bytes_per_second: i64,
 }
 
 impl Default for KvOptions {
@@ -89,6 +89,7 @@ impl Default for KvOptions {
             write_buffer_bytes: 256 << 20,
             write_buffers_total_bytes: 512 << 20,
             background_jobs: 3,
+            write_bytes_per_second: 128 << 20,
         }
     }
 }
@@ -262,6 +263,19 @@ impl KvStore for RocksKv {
 }
 
 impl KvOptions {
+    /// The defaults for a machine. Two cores and 4 GiB give those of [`Self::default`].
+    #[must_use]
+    pub fn for_machine(cores: usize, memory_bytes: Option<usize>) -> Self {
+        let (default, pairs) = (Self::default(), i32::try_from(cores / 2).unwrap_or(i32::MAX));
+        Self {
+            block_cache_bytes: memory_bytes
+                .map_or(default.block_cache_bytes, |bytes| (bytes / 16).clamp(128 << 20, 4 << 30)),
+            background_jobs: pairs.clamp(default.background_jobs, 8),
+            write_bytes_per_second: default.write_bytes_per_second * i64::from((pairs / 2).clamp(1, 4)),
+            ..default
+        }
+    }
+
     /// Bytes that the memtables can always take before one of them is flushed.
     fn memtable_bytes(&self) -> usize {
         self.write_buffer_bytes.min(self.write_buffers_total_bytes / 2)
@@ -396,7 +410,7 @@ impl Generation {
         database.set_atomic_flush(true);
         database.set_db_write_buffer_size(options.write_buffers_total_bytes);
         database.set_max_background_jobs(options.background_jobs);
-        database.set_ratelimiter(WRITE_BYTES_PER_SECOND_MAX, RATE_LIMIT_REFILL_US, RATE_LIMIT_FAIRNESS);
+        database.set_ratelimiter(options.write_bytes_per_second, RATE_LIMIT_REFILL_US, RATE_LIMIT_FAIRNESS);
         if directory::supports_direct_io(&path) {
             database.set_use_direct_io_for_flush_and_compaction(true);
         } else {
@@ -529,8 +543,6 @@ fn table_options(table: Table, cache: &Cache, options: KvOptions) -> Options {
         // keys ascend, so without compression files can move down the levels unchanged
         Table::Batches | Table::Tiles | Table::Heads | Table::Attestations | Table::Meta => {
             family.set_compression_type(DBCompressionType::None);
-            // RocksDB would otherwise rewrite all history every 30 days, because the table has a filter for expired rows
-            family.set_periodic_compaction_seconds(0);
         }
     }
     family.set_write_buffer_size(options.write_buffer_bytes);

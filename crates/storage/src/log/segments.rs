@@ -36,6 +36,7 @@ use std::{
 
 use bytes::Bytes;
 use futures::future::{BoxFuture, FutureExt};
+use seams::stages::Stage;
 use tokio::sync::oneshot;
 
 use self::file::{Active, Header};
@@ -320,7 +321,8 @@ impl SegmentWriter {
     /// Runs until the queue is closed and empty.
     fn run(mut self, inbox: &Receiver<WriteRequest>) {
         while let Some(group) = next_group(inbox, self.options.group_bytes_max) {
-            self.commit(group);
+            let _activity = Stage::LogWrite.activity("syncing the log");
+            Stage::LogWrite.measure(|| self.commit(group));
         }
         self.close();
     }

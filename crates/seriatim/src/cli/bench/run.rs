@@ -11,8 +11,11 @@ use ::bench::proofs::{AttestationTimes, audit_proofs};
 use ::bench::report::Report;
 use client::Access;
 use launcher::{LocalCluster, LocalOptions, Topology, healthy_validators};
+use tokio::sync::Notify;
 use tokio::task::JoinHandle;
+use tokio::time::Instant;
 
+use super::stages::{self, MetricSources};
 use crate::cli::demo::single_clients;
 use crate::cli::{progress, view};
 
@@ -56,7 +59,8 @@ pub struct RunOptions {
 pub async fn run(target: &TargetCluster, load: Load, run_options: RunOptions) -> anyhow::Result<Report> {
     match target {
         TargetCluster::Running(nodes) => {
-            run_against(nodes, nodes, &[Watched::load_generator()], load, run_options).await
+            run_against(nodes, nodes, &[Watched::load_generator()], stages::of_running(nodes).await, load, run_options)
+                .await
         }
         TargetCluster::Temporary { nodes, validators, provers, tls, governors, private, topology } => {
             let options = LocalOptions {
@@ -85,7 +89,9 @@ pub async fn run(target: &TargetCluster, load: Load, run_options: RunOptions) ->
                 // the clients use the node at their own site
                 gateways.addresses.truncate(1);
             }
-            let mut report = run_against(&cluster.access(), &gateways, &watched, load, run_options).await;
+            let mut report =
+                run_against(&cluster.access(), &gateways, &watched, stages::of_local(&cluster), load, run_options)
+                    .await;
             if let (Ok(report), false) = (&mut report, cluster.prover_keys().is_empty()) {
                 audit_proofs(&client, cluster.prover_keys(), None, &arrivals, progress::proofs(), report).await;
             }
@@ -100,6 +106,7 @@ async fn run_against(
     nodes: &Access,
     gateways: &Access,
     watched: &[Watched],
+    sources: MetricSources,
     load: Load,
     run_options: RunOptions,
 ) -> anyhow::Result<Report> {
@@ -109,9 +116,16 @@ async fn run_against(
     report.nodes = u64::try_from(nodes.addresses.len())?;
     report.validators = healthy_validators(nodes).await;
     let display = RunDisplay::new(nodes, &meter, load.warm_up + load.duration, run_options);
-    let done = load.run(gateways, watched, &meter, &display, &mut report).await;
+    let (warm_up, duration) = (load.warm_up, load.duration);
+    let sampling = async {
+        display.begun.notified().await;
+        Ok(stages::sample(nodes.clone(), sources, Instant::now() + warm_up, duration).await)
+    };
+    let done =
+        tokio::try_join!(Box::pin(load.run(gateways, watched, &meter, &display, &mut report)), Box::pin(sampling));
     display.close();
-    let done = done?;
+    let (done, samples) = done?;
+    report.stages = ::bench::stages::minutes(&report, &samples, service::resources::cores().get());
     if run_options.audited {
         let expected = ExpectedState { acknowledged: &done.acknowledged, supply: &done.supply };
         let nodes = single_clients(nodes)?;
@@ -131,6 +145,7 @@ struct RunDisplay {
     length: Duration,
     run_options: RunOptions,
     shown: Mutex<ProgressDisplay>,
+    begun: Notify,
 }
 
 #[derive(Default)]
@@ -142,7 +157,7 @@ struct ProgressDisplay {
 impl RunDisplay {
     fn new(nodes: &Access, meter: &Arc<Meter>, length: Duration, run_options: RunOptions) -> Self {
         let (nodes, meter) = (nodes.clone(), Arc::clone(meter));
-        Self { nodes, meter, length, run_options, shown: Mutex::default() }
+        Self { nodes, meter, length, run_options, shown: Mutex::default(), begun: Notify::new() }
     }
 
     fn close(self) {
@@ -167,6 +182,7 @@ impl LoadObserver for RunDisplay {
     }
 
     fn begun(&self) {
+        self.begun.notify_one();
         let mut shown = self.shown.lock().unwrap_or_else(PoisonError::into_inner);
         if self.run_options.shown {
             eprintln!("Settling for {} s", self.length.as_secs());

@@ -13,6 +13,7 @@ const OPTIONS: KvOptions = KvOptions {
     write_buffer_bytes: 64 << 20,
     write_buffers_total_bytes: 128 << 20,
     background_jobs: 2,
+    write_bytes_per_second: 128 << 20,
 };
 
 pub(super) struct RocksDetached {

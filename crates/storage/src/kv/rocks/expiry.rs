@@ -72,7 +72,9 @@ impl Generation {
         }
         let before = self.expiries.0.write().unwrap_or_else(PoisonError::into_inner).insert(table, Arc::new(expiry));
         if before.is_none() && merges::is_history(table) {
-            let set = self.set_options_cf(self.family(table), &[merges::WITH_EXPIRY]);
+            let period = merges::rewrite_period_seconds().to_string();
+            let set = self
+                .set_options_cf(self.family(table), &[merges::WITH_EXPIRY, ("periodic_compaction_seconds", &period)]);
             set.map_err(self.failed("preparing to remove pruned history"))?;
         }
         Ok(())

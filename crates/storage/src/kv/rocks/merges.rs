@@ -42,7 +42,16 @@ pub(super) fn options(table: Table) -> Options {
     family.set_soft_pending_compaction_bytes_limit(0);
     family.set_hard_pending_compaction_bytes_limit(0);
     family.set_level_compaction_dynamic_level_bytes(true);
+    // either default would rewrite all history after 30 days, on all replicas at once
+    family.set_ttl(0);
+    family.set_periodic_compaction_seconds(0);
     family
+}
+
+/// Once rows expire, a ledger that hardly grows still has to drop them. Each process draws its own period, of 30 to 40 days.
+pub(super) fn rewrite_period_seconds() -> u64 {
+    const DAY: u64 = 86_400;
+    30 * DAY + RandomState::new().hash_one(0) % (10 * DAY)
 }
 
 fn by_period() -> Options {
@@ -102,6 +111,26 @@ mod tests {
             let (history, files) = rewrites(table, 100, None);
             assert!(history <= 1.0 && live > 1.5 && files < 25, "{history} against {live}, in {files} files");
         }
+    }
+
+    #[test]
+    fn only_a_table_with_expired_rows_is_rewritten_because_of_its_age() {
+        let path = tempfile::tempdir().unwrap();
+        let kv = RocksKv::open(path.path(), b"test", KvOptions::default()).unwrap();
+        let periods = || {
+            let database = kv.shared.content().path.clone();
+            let names = crate::directory::names(&database).unwrap();
+            let newest = names.iter().filter(|name| name.starts_with("OPTIONS-")).max().unwrap();
+            let options = std::fs::read_to_string(database.join(newest)).unwrap();
+            // the first column family is RocksDB's default one, which stays empty
+            let settings =
+                options.split("[CFOptions").skip(2).flat_map(str::lines).filter_map(|it| it.trim().split_once('='));
+            let ages = settings.filter(|(name, _)| ["ttl", "periodic_compaction_seconds"].contains(name));
+            ages.map(|(_, seconds)| seconds.parse::<u64>().unwrap() / 86_400).collect::<Vec<_>>()
+        };
+        assert_eq!(periods(), [0; 2 * Table::ALL.len()]);
+        kv.expire(Table::Spent, RowExpiry::Before(vec![1])).unwrap();
+        assert!((30..40).contains(&periods().iter().sum::<u64>()));
     }
 
     #[test]

@@ -17,6 +17,7 @@ use std::{
 
 use blake3::Hash;
 use bytes::Bytes;
+use seams::stages::Stage;
 
 use super::checksums::{FileDigest, InspectedDatabase, is_as_written};
 use crate::{
@@ -59,6 +60,7 @@ impl Snapshots {
     pub(super) fn open(path: PathBuf) -> Result<Self, StorageFault> {
         directory::create(&path)?;
         directory::discard_partial(&path)?;
+        super::trash::empty(&path);
         let mut numbers = numbers(&path)?;
         let surplus = numbers.len().saturating_sub(SNAPSHOTS_KEPT);
         for number in numbers.drain(..surplus) {
@@ -104,6 +106,7 @@ impl Snapshots {
         let path = self.path.join(number.to_string());
         let partial = self.path.join(format!("{number}{PARTIAL}"));
         directory::discard_partial(&self.path)?;
+        let _activity = Stage::Snapshot.activity("making a snapshot");
         fill(&partial)?;
         let manifest = describe(&partial, label, previous.as_deref())?;
         debug_assert_eq!(
@@ -198,7 +201,7 @@ impl Drop for StoredSnapshot {
     fn drop(&mut self) {
         if self.retired.load(Ordering::Acquire) {
             // if this fails, the next start removes it as surplus
-            drop(directory::remove(&self.path));
+            drop(super::trash::remove_snapshot(&self.path));
         }
     }
 }

@@ -1,0 +1,33 @@
+//! Simulated worker threads, which finish in an order that the seed chooses.
+
+use std::time::Duration;
+
+use seams::Compute;
+
+use crate::dice::Dice;
+
+/// About as long as a commit takes, so that some workers finish before their entry's turn and some after it.
+const DELAY_MAX: Duration = Duration::from_millis(8);
+
+#[derive(Debug)]
+pub(super) struct SimWorkers(pub(super) Dice);
+
+impl Compute for SimWorkers {
+    fn execute(&self, job: Box<dyn FnOnce() + Send>) {
+        job();
+    }
+
+    fn speculate(&self, job: Box<dyn FnOnce() + Send>) {
+        let delay = self.0.pause(&(Duration::ZERO..=DELAY_MAX));
+        drop(seams::tasks::spawn(async move {
+            tokio::time::sleep(delay).await;
+            job();
+        }));
+    }
+
+    fn for_each(&self, count: usize, job: &(dyn Fn(usize) + Sync)) {
+        let mut order: Vec<usize> = (0..count).collect();
+        order.sort_by_cached_key(|_| self.0.number());
+        order.into_iter().for_each(job);
+    }
+}

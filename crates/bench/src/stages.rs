@@ -1,0 +1,163 @@
+//! Where the processes spent their time in each minute of a run, and what limited the throughput.
+
+use std::collections::BTreeMap;
+
+use serde::Serialize;
+
+use crate::report::{Report, count, number};
+
+/// The length of a period, in seconds.
+pub const PERIOD_SECONDS: usize = 60;
+/// The CPU time of a process that belongs to no stage, such as that of HTTP/2.
+const OTHER: &str = "other";
+/// The stages that handle one thing at a time, and that every commit or proof passes through.
+const SERIAL: [&str; 2] = ["log_write", "apply"];
+/// A resource that is busy for this share of the time is saturated.
+const SATURATED: f64 = 0.85;
+
+/// The times of one stage of one process.
+#[derive(Debug, Clone, Copy, PartialEq, Default, Serialize)]
+pub struct StageTimes {
+    /// CPU time.
+    pub cpu_seconds: f64,
+    /// Time waiting for a queue, a peer, the disk, a lock or a CPU. Concurrent waits add up.
+    pub wait_seconds: f64,
+}
+
+/// Times by process and stage. A process is named by its role and a number, as in `node 1`.
+pub type StageSample = BTreeMap<String, BTreeMap<String, StageTimes>>;
+
+/// One minute of a run, or what remains of it.
+#[derive(Debug, Clone, PartialEq, Serialize)]
+pub struct StageMinute {
+    /// Its length.
+    pub seconds: f64,
+    /// Transactions that committed.
+    pub transactions: u64,
+    /// What limited the throughput, in words.
+    pub bottleneck: String,
+    /// The processes whose metrics could be read at both ends.
+    pub processes: StageSample,
+}
+
+/// Reads the totals from the metrics of a process. `None` if it does not export them.
+#[must_use]
+pub fn parse(metrics: &str) -> Option<BTreeMap<String, StageTimes>> {
+    let value = |name: &str| metrics.lines().find_map(|line| line.strip_prefix(name)?.trim().parse::<f64>().ok());
+    let (mut stages, mut rest) = (BTreeMap::new(), value("process_cpu_seconds_total")?);
+    for stage in seams::stages::Stage::ALL.iter().map(|stage| stage.name()) {
+        let total = |kind: &str| value(&format!("seriatim_pipeline_{kind}_seconds_total{{stage=\"{stage}\"}}"));
+        let times = StageTimes { cpu_seconds: total("cpu")?, wait_seconds: total("wait")? };
+        rest -= times.cpu_seconds;
+        stages.insert(stage.to_owned(), times);
+    }
+    stages.insert(OTHER.to_owned(), StageTimes { cpu_seconds: rest, wait_seconds: 0.0 });
+    Some(stages)
+}
+
+/// The minutes of a run on a machine with this many cores, from samples at their boundaries.
+#[must_use]
+pub fn minutes(report: &Report, samples: &[StageSample], cores: usize) -> Vec<StageMinute> {
+    let local_cpu_at = |second: usize| -> f64 {
+        let latest =
+            report.processes.iter().filter_map(|it| it.samples.iter().rfind(|it| it.seconds < count(second) + 0.5));
+        latest.map(|sample| sample.cpu_seconds).sum()
+    };
+    let mut minutes = Vec::new();
+    for ((ends, timeline), first) in
+        samples.windows(2).zip(report.timeline.chunks(PERIOD_SECONDS)).zip((0..).step_by(PERIOD_SECONDS))
+    {
+        let (seconds, processes) = (count(timeline.len()), difference(&ends[0], &ends[1]));
+        let machine_load = (local_cpu_at(first + timeline.len()) - local_cpu_at(first)) / seconds / count(cores);
+        let transactions = timeline.iter().map(|second| second.transactions).sum();
+        minutes.push(StageMinute {
+            seconds,
+            transactions,
+            bottleneck: bottleneck(&processes, seconds, machine_load),
+            processes,
+        });
+    }
+    minutes
+}
+
+fn difference(before: &StageSample, after: &StageSample) -> StageSample {
+    let mut found = StageSample::new();
+    for (process, stage, now) in flattened(after) {
+        let Some(earlier) = before.get(process).and_then(|stages| stages.get(stage)) else { continue };
+        // counters start again when a process restarts
+        let times = StageTimes {
+            cpu_seconds: (now.cpu_seconds - earlier.cpu_seconds).max(0.0),
+            wait_seconds: (now.wait_seconds - earlier.wait_seconds).max(0.0),
+        };
+        if times != StageTimes::default() {
+            found.entry(process.to_owned()).or_default().insert(stage.to_owned(), times);
+        }
+    }
+    found
+}
+
+fn flattened(sample: &StageSample) -> impl Iterator<Item = (&str, &str, StageTimes)> {
+    sample.iter().flat_map(|(name, stages)| stages.iter().map(|(stage, times)| (name.as_str(), stage.as_str(), *times)))
+}
+
+fn bottleneck(processes: &StageSample, seconds: f64, machine_load: f64) -> String {
+    let serial = flattened(processes).filter(|(_, stage, _)| SERIAL.contains(stage));
+    let busy =
+        serial.map(|(process, stage, times)| (process, stage, (times.cpu_seconds + times.wait_seconds) / seconds));
+    let Some((process, stage, share)) = busy.max_by(|one, other| one.2.total_cmp(&other.2)) else {
+        return "unknown: no node's HTTP address serves the stage metrics".to_owned();
+    };
+    let busiest = format!("{stage} on {process} ({:.0} % busy)", share * 100.0);
+    if machine_load >= SATURATED {
+        format!("this machine's CPUs ({:.0} % busy); then {busiest}", machine_load * 100.0)
+    } else if share >= SATURATED {
+        busiest
+    } else {
+        format!("no serial stage is saturated; the busiest is {busiest}")
+    }
+}
+
+impl StageMinute {
+    /// The mean CPU time and wait time of the processes of a role, in microseconds per transaction, in the order of the pipeline.
+    #[must_use]
+    pub fn micros_per_transaction(&self, role: &str) -> Vec<(&'static str, [f64; 2])> {
+        let own: Vec<_> = self.processes.iter().filter(|(name, _)| name.starts_with(role)).map(|(_, it)| it).collect();
+        let scale = 1e6 / count(own.len()) / number(self.transactions.max(1));
+        let mean = |stage| {
+            let times = own.iter().filter_map(|stages| stages.get(stage)).map(|it| [it.cpu_seconds, it.wait_seconds]);
+            Some((stage, times.reduce(|sum, next| [sum[0] + next[0], sum[1] + next[1]])?.map(|sum| sum * scale)))
+        };
+        seams::stages::Stage::ALL.iter().map(|stage| stage.name()).chain([OTHER]).filter_map(mean).collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::report::SecondMetrics;
+
+    fn sample(apply_cpu: f64, log_wait: f64) -> StageSample {
+        let stages = [("apply", apply_cpu, 0.0), ("log_write", 0.0, log_wait), ("admission", 0.0, 99.0 * log_wait)];
+        let stages =
+            stages.map(|(name, cpu_seconds, wait_seconds)| (name.to_owned(), StageTimes { cpu_seconds, wait_seconds }));
+        [("node 2".to_owned(), stages.into())].into()
+    }
+
+    #[test]
+    fn each_minute_names_its_own_bottleneck() {
+        let timeline = vec![SecondMetrics { transactions: 10_000, ..Default::default() }; 190];
+        let samples = [sample(1.0, 1.0), sample(55.0, 7.0), sample(61.0, 64.0), sample(73.0, 65.0), StageSample::new()];
+        let minutes = minutes(&Report { timeline, ..Report::default() }, &samples, 2);
+        assert_eq!(
+            Vec::from_iter(minutes.iter().map(|minute| minute.bottleneck.as_str())),
+            [
+                "apply on node 2 (90 % busy)",
+                "log_write on node 2 (95 % busy)",
+                "no serial stage is saturated; the busiest is apply on node 2 (20 % busy)",
+                "unknown: no node's HTTP address serves the stage metrics"
+            ]
+        );
+        assert_eq!(format!("{:.0?}", minutes[0].micros_per_transaction("node")[2].1), "[90, 0]");
+        assert!(bottleneck(&minutes[0].processes, 60.0, 0.97).starts_with("this machine's CPUs (97 % busy)"));
+    }
+}

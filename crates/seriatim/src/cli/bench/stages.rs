@@ -1,0 +1,61 @@
+//! Reads the stage metrics of a cluster's processes during a load.
+
+use std::time::Duration;
+
+use ::bench::stages::{PERIOD_SECONDS, StageSample, parse};
+use client::Access;
+use futures::future::join_all;
+use launcher::LocalCluster;
+use proto::wire;
+use tokio::time::{Instant, sleep_until, timeout};
+
+use crate::cli::endpoints::{LedgerConnection, ask_one};
+use crate::cli::http::{ServerTrust, get};
+
+const READ_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// The names and HTTP addresses of processes.
+pub(super) type MetricSources = Vec<(String, String)>;
+
+pub(super) fn of_local(cluster: &LocalCluster) -> MetricSources {
+    let roles = [
+        ("node", cluster.http_endpoints()),
+        ("validator", cluster.validator_http_endpoints()),
+        ("prover", cluster.prover_endpoints()),
+    ];
+    roles
+        .into_iter()
+        .flat_map(|(role, addresses)| (1..).map(move |number| format!("{role} {number}")).zip(addresses))
+        .collect()
+}
+
+/// The members, as the first node that answers names them.
+pub(super) async fn of_running(nodes: &Access) -> MetricSources {
+    let ask = |mut ledger: LedgerConnection| async move { ledger.get_cluster(wire::GetClusterRequest {}).await };
+    for address in &nodes.addresses {
+        if let Ok(Ok(cluster)) = timeout(READ_TIMEOUT, ask_one(nodes, address, ask)).await {
+            return cluster.members.into_iter().map(|it| (format!("node {}", it.node), it.http_address)).collect();
+        }
+    }
+    Vec::new()
+}
+
+/// Samples at `begin`, after each minute, and after `length`.
+pub(super) async fn sample(
+    access: Access,
+    sources: MetricSources,
+    begin: Instant,
+    length: Duration,
+) -> Vec<StageSample> {
+    let trust = access.tls.as_ref().map_or(ServerTrust::Anybody, ServerTrust::OfCluster);
+    let read = |(name, address): (String, String)| async move {
+        let (_, body) = timeout(READ_TIMEOUT, get(trust, &address, "/metrics")).await.ok()?.ok()?;
+        Some((name, parse(std::str::from_utf8(&body).ok()?)?))
+    };
+    let mut samples = Vec::new();
+    for offset in (0..length.as_secs()).step_by(PERIOD_SECONDS).map(Duration::from_secs).chain([length]) {
+        sleep_until(begin + offset).await;
+        samples.push(join_all(sources.clone().into_iter().map(read)).await.into_iter().flatten().collect());
+    }
+    samples
+}

@@ -1,0 +1,50 @@
+//! CPU time and wait time by pipeline stage.
+
+use std::time::Duration;
+use std::{fmt, fs};
+
+use seams::stages::Stage;
+
+use super::MetricsWriter;
+
+pub(super) fn write(writer: &mut MetricsWriter<'_>) -> fmt::Result {
+    let threads = rocksdb_threads();
+    let (mut cpu, mut wait) = (Vec::new(), Vec::new());
+    for stage in Stage::ALL {
+        let labels = vec![("stage", stage.name().to_owned())];
+        let own = || threads.iter().filter(|thread| thread.stage == *stage);
+        cpu.push((labels.clone(), stage.cpu_time() + own().map(|thread| thread.cpu).sum::<Duration>()));
+        wait.push((labels, stage.wait_time() + own().map(|thread| thread.runnable).sum::<Duration>()));
+    }
+    writer.seconds_counters("pipeline_cpu", "CPU time by pipeline stage", &cpu)?;
+    let help =
+        "Time that each stage has waited for a queue, a peer, the disk, a lock or a CPU; concurrent waits add up";
+    writer.seconds_counters("pipeline_wait", help, &wait)
+}
+
+struct BackgroundThread {
+    stage: Stage,
+    cpu: Duration,
+    /// Time spent waiting for a CPU.
+    runnable: Duration,
+}
+
+/// RocksDB's threads run none of our code, so the kernel's statistics stand in. They live as long as the process.
+fn rocksdb_threads() -> Vec<BackgroundThread> {
+    let read = |thread: fs::DirEntry| {
+        let file = |name| fs::read_to_string(thread.path().join(name)).ok();
+        let stage = match file("comm")?.strip_prefix("rocksdb:")?.trim() {
+            "high" => Stage::Flush,
+            _ => Stage::Compaction,
+        };
+        if let Some(statistics) = file("schedstat") {
+            let mut times = statistics.split_whitespace().map(|nanos| nanos.parse().ok().map(Duration::from_nanos));
+            return Some(BackgroundThread { stage, cpu: times.next()??, runnable: times.next()?? });
+        }
+        // user and system time are fields 14 and 15 in proc(5); these threads' names have no spaces
+        let ticks: u64 = file("stat")?.split(' ').skip(13).take(2).flat_map(str::parse::<u64>).sum();
+        let cpu = Duration::from_millis(ticks * 1_000 / rustix::param::clock_ticks_per_second());
+        Some(BackgroundThread { stage, cpu, runnable: Duration::ZERO })
+    };
+    fs::read_dir("/proc/self/task").into_iter().flatten().flatten().filter_map(read).collect()
+}

@@ -1,0 +1,54 @@
+//! The memory and the cores that this process may use: those of the machine, or less in a cgroup.
+
+use std::fs;
+use std::num::NonZeroUsize;
+use std::path::Path;
+
+/// The number of cores, within the CPU quota.
+#[must_use]
+pub fn cores() -> NonZeroUsize {
+    std::thread::available_parallelism().unwrap_or(NonZeroUsize::MIN)
+}
+
+/// The memory in bytes, if the kernel reports it.
+#[must_use]
+pub fn memory_bytes() -> Option<usize> {
+    memory_from(|path| fs::read_to_string(path).ok())
+}
+
+fn memory_from(read: impl Fn(&Path) -> Option<String>) -> Option<usize> {
+    let machine = read(Path::new("/proc/meminfo"))?;
+    let kibibytes: usize = machine.strip_prefix("MemTotal:")?.split_whitespace().next()?.parse().ok()?;
+    let mut lowest = kibibytes.saturating_mul(1_024);
+    for line in read(Path::new("/proc/self/cgroup")).unwrap_or_default().lines() {
+        let (root, file, group) = match line.splitn(3, ':').collect::<Vec<_>>()[..] {
+            [_, "", group] => ("/sys/fs/cgroup", "memory.max", group),
+            [_, "memory", group] => ("/sys/fs/cgroup/memory", "memory.limit_in_bytes", group),
+            _ => continue,
+        };
+        let limit = |group: &Path| read(&Path::new(root).join(group).join(file))?.trim().parse().ok();
+        lowest = Path::new(group.trim_start_matches('/')).ancestors().filter_map(limit).fold(lowest, usize::min);
+    }
+    Some(lowest)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_lowest_limit_of_the_machine_and_all_enclosing_cgroups_counts() {
+        for (groups, file, limit, expected) in [
+            ("0::/", "memory.max", "max\n", 8_192),
+            ("0::/", "memory.max", "4000\n", 4_000),
+            ("0::/system.slice/node.service", "system.slice/memory.max", "3000\n", 3_000),
+            ("5:cpu:/\n4:memory:/docker/1", "memory/memory.limit_in_bytes", "2000\n", 2_000),
+            ("4:memory:/", "memory/memory.limit_in_bytes", "9223372036854771712\n", 8_192),
+        ] {
+            let file = format!("/sys/fs/cgroup/{file}");
+            let files = [("/proc/meminfo", "MemTotal:  8 kB\n"), ("/proc/self/cgroup", groups), (&file, limit)];
+            let read = |path: &Path| Some(files.iter().find(|(name, _)| Path::new(name) == path)?.1.to_owned());
+            assert_eq!(memory_from(read), Some(expected), "{groups}");
+        }
+    }
+}

@@ -1,0 +1,78 @@
+//! An entry has the same effect however early it was prepared, and whatever was flushed meanwhile.
+
+use bytes::Bytes;
+use ledger::LogTime;
+use ledger::entry::{ConfigurationChange, LogEntry, LogPayload};
+use ledger::parallel::Serial;
+use ledger::view::LiveOutput;
+
+use crate::support::{TestReplica, all_holdings, bundle_of, issue, key, pay};
+
+/// What is applied between the preparation of a payment and its turn.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Meanwhile {
+    OtherPayment,
+    InputCreated,
+    InputSpent,
+    SamePayment,
+    ValidatorsChanged,
+}
+
+fn issued_output() -> LiveOutput {
+    let mut replica = TestReplica::new();
+    replica.submit(&[issue(1, 1, 100)]);
+    all_holdings(replica.state(), 1, 10)[0]
+}
+
+fn result(input: &LiveOutput, meanwhile: Meanwhile, flushes: usize, is_prepared: bool) -> String {
+    let mut replica = TestReplica::new();
+    if meanwhile != Meanwhile::InputCreated {
+        replica.submit(&[issue(1, 1, 100)]);
+    }
+    (0..2).for_each(|_| replica.state().flush().unwrap());
+    let payload = LogPayload::Bundle(bundle_of(replica.state(), &[pay(2, 1, input, 2)]));
+    let entry = LogEntry { log_time: LogTime::ZERO, payload }.encode();
+    let prepared = is_prepared.then(|| replica.state().prepare(&Serial, &entry).unwrap());
+    match meanwhile {
+        Meanwhile::OtherPayment => drop(replica.submit(&[issue(3, 3, 1)])),
+        Meanwhile::InputCreated => drop(replica.submit(&[issue(1, 1, 100)])),
+        Meanwhile::InputSpent => drop(replica.submit(&[pay(3, 1, input, 3)])),
+        Meanwhile::SamePayment => drop(replica.submit(&[pay(2, 1, input, 2)])),
+        Meanwhile::ValidatorsChanged => {
+            replica.apply(LogPayload::Configure(ConfigurationChange::AddValidators(vec![key(98).party()])));
+        }
+    }
+    let (state, position) = (replica.state(), Bytes::new());
+    (0..flushes).for_each(|_| state.flush().unwrap());
+    let applied = prepared.and_then(|prepared| state.apply_prepared(&Serial, prepared, &position).unwrap());
+    assert!(applied.is_some() || !is_prepared || meanwhile == Meanwhile::ValidatorsChanged);
+    format!(
+        "{:?}",
+        applied.map_or_else(|| state.apply(&Serial, 0, Some(&entry), position).unwrap(), |(it, _)| it)
+    )
+}
+
+fn differing() -> Vec<Meanwhile> {
+    use Meanwhile::{InputCreated, InputSpent, OtherPayment, SamePayment, ValidatorsChanged};
+    let input = issued_output();
+    let differs = |meanwhile: &Meanwhile| {
+        let expected = result(&input, *meanwhile, 0, false);
+        (0..3).any(|flushes| result(&input, *meanwhile, flushes, true) != expected)
+    };
+    [OtherPayment, InputCreated, InputSpent, SamePayment, ValidatorsChanged].into_iter().filter(differs).collect()
+}
+
+#[test]
+fn preparation_changes_no_result() {
+    assert_eq!(differing(), []);
+}
+
+#[cfg(feature = "planted")]
+#[test]
+fn planted_bugs_are_found_here() {
+    flaws::plant(Some(flaws::Flaw::StalePrefetchUsed));
+    assert_eq!(differing(), [Meanwhile::InputCreated, Meanwhile::InputSpent]);
+    flaws::plant(Some(flaws::Flaw::PreparedUnderOldValidators));
+    assert_eq!(differing(), [Meanwhile::ValidatorsChanged]);
+    flaws::plant(None);
+}

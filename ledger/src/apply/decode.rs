@@ -1,0 +1,87 @@
+//! The part of applying a bundle that needs no state, and so can run ahead on any thread.
+
+use std::ops::Range;
+
+use super::{AdmittedBundle, component};
+use crate::bundle::BundleLayout;
+use crate::check::group_is_complete;
+use crate::effects::Effects;
+use crate::identifier::OutputId;
+use crate::parallel::{self, Parallel};
+use crate::protocol::Protocol;
+use crate::transaction::ReceivedTransaction;
+
+/// An admitted bundle whose transactions are decoded, hashed, and grouped by their conflicts.
+#[derive(Debug)]
+pub struct DecodedBundle {
+    pub(super) layout: BundleLayout,
+    pub(super) protocol: Protocol,
+    /// `None` for a member that failed validation, or whose group did.
+    pub(super) members: Vec<Option<Box<DecodedMember>>>,
+    /// The sets of submissions that are independent of each other.
+    pub(super) components: Vec<Vec<usize>>,
+}
+
+#[derive(Debug)]
+pub(super) struct DecodedMember {
+    pub(super) received: ReceivedTransaction,
+    pub(super) effects: Effects,
+}
+
+impl DecodedBundle {
+    /// Decodes a bundle that will be applied under this protocol version.
+    #[must_use]
+    pub fn decode(bundle: &AdmittedBundle<'_>, threads: &dyn Parallel, protocol: Protocol) -> Self {
+        let with_effects = |received: ReceivedTransaction| {
+            Some(Box::new(DecodedMember {
+                effects: Effects::of(&received.id(), &received.transaction().body),
+                received,
+            }))
+        };
+        let submissions = parallel::map(threads, bundle.layout.submissions(), |submission| {
+            match decode_passed(bundle, &submission.members, protocol) {
+                Some(received) => received.into_iter().map(with_effects).collect::<Vec<_>>(),
+                None => submission.members.clone().map(|_| None).collect(),
+            }
+        });
+        let members: Vec<_> = submissions.into_iter().flatten().collect();
+        Self {
+            components: component::components(&members, &bundle.layout),
+            layout: bundle.layout.clone(),
+            protocol,
+            members,
+        }
+    }
+
+    /// The positions of submissions and transactions in the bundle.
+    #[must_use]
+    pub const fn layout(&self) -> &BundleLayout {
+        &self.layout
+    }
+
+    /// The outputs that its transactions name as inputs or references.
+    pub fn inputs(&self) -> impl Iterator<Item = &OutputId> {
+        let effects = self.members.iter().flatten().map(|member| &member.effects);
+        effects.flat_map(|effects| effects.consumed.iter().chain(&effects.referenced)).map(|(id, _)| id)
+    }
+}
+
+/// The decoded members, if all of them passed. Validators vouch for decoding and grouping, too. Both are checked
+/// again, because a wrong certificate must not stop a replica or split a group. Notes decode only once their version is
+/// active, because older programs cannot decode them.
+fn decode_passed(
+    bundle: &AdmittedBundle<'_>,
+    members: &Range<usize>,
+    protocol: Protocol,
+) -> Option<Vec<ReceivedTransaction>> {
+    let decode = |member: usize| {
+        if bundle.verdicts.passed(member) != Some(true) {
+            return None;
+        }
+        let range = bundle.layout.members().get(member)?.clone();
+        let received = ReceivedTransaction::decode(bundle.bytes.get(range)?).ok()?;
+        (protocol >= Protocol::NOTES || received.transaction().body.notes.is_empty()).then_some(received)
+    };
+    let received: Vec<_> = members.clone().map(decode).collect::<Option<_>>()?;
+    group_is_complete(&received).then_some(received)
+}

@@ -1,0 +1,106 @@
+//! Logs why commits pause: the stage that the oldest pending work is in, and every step of this process that is taking long.
+
+use std::time::Duration;
+
+use seams::stages::{self, Stage};
+use sequencer::Status;
+use tokio::time::{Instant, sleep};
+
+use crate::replica::Replica;
+
+const SAMPLE_INTERVAL: Duration = Duration::from_millis(200);
+/// A pause is logged after this time, and again whenever its length has quadrupled.
+const PAUSE_MIN: Duration = Duration::from_secs(1);
+
+/// Never returns.
+pub(super) async fn log_pauses(replica: &Replica) {
+    let (mut applied, mut pending_since, mut due) = (None, None::<Instant>, PAUSE_MIN);
+    loop {
+        let slept_at = Instant::now();
+        sleep(SAMPLE_INTERVAL).await;
+        let overslept = slept_at.elapsed().saturating_sub(SAMPLE_INTERVAL);
+        if overslept > PAUSE_MIN {
+            tracing::warn!(
+                "this process did not run for {overslept:.1?}: check for CPU throttling, swapping or a paused machine"
+            );
+        }
+        let status = replica.sequencer().status();
+        let mut slow = stages::activities();
+        slow.retain(|activity| activity.began.elapsed() > PAUSE_MIN / 2);
+        slow.dedup_by_key(|activity| activity.description);
+        let is_slow = |stage| slow.iter().any(|activity| activity.stage == stage);
+        let cause = cause(&status, replica.sequencer().is_led(), replica.gateway().queued_transactions() > 0, is_slow);
+        let has_advanced = std::mem::replace(&mut applied, status.applied) != status.applied;
+        let paused = pending_since.map(|since| since.elapsed()).unwrap_or_default();
+        match cause.filter(|_| !has_advanced && pending_since.is_some()) {
+            Some((stage, reason)) if paused >= due => {
+                let steps = slow
+                    .iter()
+                    .map(|it| format!("{}: {} for {:.1?}", it.stage.name(), it.description, it.began.elapsed()));
+                let slow_steps = steps.collect::<Vec<_>>().join("; ");
+                tracing::warn!(
+                    stage = stage.name(),
+                    slow_steps,
+                    "commits have paused for {paused:.1?}, waiting for {reason}"
+                );
+                due = paused * 4;
+            }
+            Some(_) => {}
+            None => {
+                if due > PAUSE_MIN && has_advanced {
+                    tracing::info!("commits resumed after {paused:.1?}");
+                }
+                (pending_since, due) = (cause.map(|_| Instant::now()), PAUSE_MIN);
+            }
+        }
+    }
+}
+
+/// The stage that holds up commits, and what it waits for. `None` if nothing is pending.
+fn cause(
+    status: &Status,
+    is_led: bool,
+    has_submissions: bool,
+    is_slow: impl Fn(Stage) -> bool,
+) -> Option<(Stage, &'static str)> {
+    let [applied, committed] = [status.applied, status.committed].map(|id| id.map(|id| id.index));
+    let has_entries = status.last_log > applied;
+    let causes = [
+        (is_slow(Stage::LogWrite), Stage::LogWrite, "the log's disk"),
+        (committed > applied && is_slow(Stage::Apply), Stage::Apply, "a flush to make room in memory"),
+        (committed > applied, Stage::Apply, "reads from the tables or a CPU"),
+        (!is_led, Stage::Replication, "a leader that has a quorum"),
+        (has_entries, Stage::Replication, "a majority to store the entries"),
+        (is_slow(Stage::Validation), Stage::Validation, "certificates from validators"),
+        (true, Stage::Replication, "entries from the leader"),
+    ];
+    let (_, stage, reason) = causes.into_iter().find(|(applies, ..)| *applies)?;
+    (has_entries || has_submissions).then_some((stage, reason))
+}
+
+#[cfg(test)]
+mod tests {
+    use sequencer::EntryId;
+
+    use super::*;
+
+    #[test]
+    fn the_cause_is_the_stage_of_the_oldest_pending_work() {
+        let id = |index| Some(EntryId { term: 1, node: 1, index });
+        for (last_log, committed, is_led, has_submissions, slow, expected) in [
+            (5, 5, false, false, Stage::LogWrite, None),
+            (6, 5, true, true, Stage::LogWrite, Some("the log's disk")),
+            (7, 6, true, false, Stage::Apply, Some("a flush to make room in memory")),
+            (7, 6, true, true, Stage::Flush, Some("reads from the tables or a CPU")),
+            (5, 5, false, true, Stage::Flush, Some("a leader that has a quorum")),
+            (6, 5, true, true, Stage::Validation, Some("a majority to store the entries")),
+            (5, 5, true, true, Stage::Validation, Some("certificates from validators")),
+            (5, 5, true, true, Stage::Flush, Some("entries from the leader")),
+        ] {
+            let status =
+                Status { last_log: Some(last_log), committed: id(committed), applied: id(5), ..Status::default() };
+            let found = cause(&status, is_led, has_submissions, |stage| stage == slow);
+            assert_eq!(found.map(|(_, reason)| reason), expected);
+        }
+    }
+}

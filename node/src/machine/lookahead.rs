@@ -1,0 +1,98 @@
+//! Prepares upcoming entries on worker threads, while they are replicated and earlier ones are applied.
+//!
+//! The applying thread never waits for a worker that has not started: it prepares such an entry itself.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use bytes::Bytes;
+use ledger::apply::DecodedBundle;
+use seams::Compute;
+use seams::stages::Stage;
+use state::{LedgerState, PreparedBundle};
+
+use super::with_threads;
+
+/// The most entries that are prepared ahead, and so the most workers.
+pub(super) const ENTRIES_MAX: usize = 16;
+/// No further entry is prepared beyond this many bytes. Decoded, they take up to twenty times as much.
+const BYTES_MAX: usize = 4 << 20;
+
+pub(super) struct Lookahead {
+    state: Arc<LedgerState>,
+    compute: Arc<dyn Compute>,
+    /// An entry up to this size costs less than waking a worker.
+    pub(super) inline_bytes_max: usize,
+    upcoming: Mutex<BTreeMap<u64, Arc<UpcomingEntry>>>,
+    /// The last applied bundle, which the next worker frees.
+    retired: Mutex<Option<DecodedBundle>>,
+}
+
+struct UpcomingEntry {
+    bytes: Bytes,
+    /// Locked during the preparation.
+    preparation: Mutex<Preparation>,
+}
+
+#[derive(Default)]
+struct Preparation {
+    is_done: bool,
+    result: Option<PreparedBundle>,
+}
+
+impl Lookahead {
+    pub(super) fn new(state: Arc<LedgerState>, compute: Arc<dyn Compute>, inline_bytes_max: usize) -> Arc<Self> {
+        Arc::new(Self { state, compute, inline_bytes_max, upcoming: Mutex::default(), retired: Mutex::default() })
+    }
+
+    /// Starts a worker for an entry, if there is room. Earlier entries displace later ones.
+    pub(super) fn schedule(self: &Arc<Self>, index: u64, bytes: &Bytes) {
+        let mut upcoming = lock(&self.upcoming);
+        if bytes.len() <= self.inline_bytes_max || upcoming.contains_key(&index) {
+            return;
+        }
+        while upcoming.len() >= ENTRIES_MAX || upcoming.values().map(|it| it.bytes.len()).sum::<usize>() >= BYTES_MAX {
+            let Some(later) = upcoming.last_entry().filter(|last| *last.key() > index) else { return };
+            later.remove();
+        }
+        let entry = Arc::new(UpcomingEntry { bytes: bytes.clone(), preparation: Mutex::default() });
+        upcoming.insert(index, Arc::clone(&entry));
+        drop(upcoming);
+        let (lookahead, retired) = (Arc::clone(self), lock(&self.retired).take());
+        self.compute.speculate(Box::new(move || {
+            Stage::Prepare.measure(|| {
+                drop(retired);
+                drop(lookahead.prepare(&entry));
+            });
+        }));
+    }
+
+    /// The preparation of the entry whose turn it is. A new leader may have replaced the entry that was scheduled at this index.
+    pub(super) fn take(&self, index: u64, bytes: &Bytes) -> Option<PreparedBundle> {
+        let entry = {
+            let mut upcoming = lock(&self.upcoming);
+            upcoming.retain(|scheduled, _| *scheduled >= index);
+            upcoming.remove(&index).filter(|entry| entry.bytes == *bytes)?
+        };
+        self.prepare(&entry).result.take()
+    }
+
+    pub(super) fn retire(&self, applied: DecodedBundle) {
+        let earlier = lock(&self.retired).replace(applied);
+        drop(earlier);
+    }
+
+    fn prepare<'a>(&self, entry: &'a UpcomingEntry) -> MutexGuard<'a, Preparation> {
+        let mut preparation = lock(&entry.preparation);
+        if !preparation.is_done {
+            let prepare =
+                || with_threads(&*self.compute, entry.bytes.len(), |threads| self.state.prepare(threads, &entry.bytes));
+            *preparation = Preparation { is_done: true, result: Stage::Prepare.measure(prepare) };
+        }
+        preparation
+    }
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
