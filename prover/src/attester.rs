@@ -1,7 +1,7 @@
 //! The prover: follows a ledger, proves each batch, and submits attestations to be ordered.
 //!
 //! ```text
-//! nodes ─► evidence (two nodes) ─► judge (one thread: signatures, replay, solver) ─► run of batches ─► attestation ─► ledger
+//! nodes ─► evidence (two nodes) ─► signatures (workers) ─► replay (in order) ─► solver (workers) ─► run of batches ─► attestation ─► ledger
 //!    └───► heads (every node) ─► compared with what was proved
 //! ```
 //! The ledger keeps the attestations, so after a crash a prover continues after its last one there. On its own disk it keeps
@@ -24,7 +24,9 @@ mod heads;
 mod judge;
 mod run;
 mod session;
+mod workers;
 
+use std::num::NonZeroUsize;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
@@ -66,6 +68,8 @@ pub struct AttesterOptions {
     pub interval: Duration,
     /// Without it, all of the past stays in memory.
     pub archiving: Option<Archiving>,
+    /// The threads that verify signatures and solve. With one, the replay runs on it too.
+    pub workers: NonZeroUsize,
 }
 
 impl AttesterOptions {
@@ -73,7 +77,17 @@ impl AttesterOptions {
     #[must_use]
     pub fn new(cluster: ClusterId, key: SigningKey, data_dir: PathBuf) -> Self {
         let (proving, interval) = (ProverSettings::default(), Duration::from_millis(250));
-        Self { cluster, key, data_dir, copy: None, succeeds: None, proving, interval, archiving: None }
+        Self {
+            cluster,
+            key,
+            data_dir,
+            copy: None,
+            succeeds: None,
+            proving,
+            interval,
+            archiving: None,
+            workers: NonZeroUsize::MIN,
+        }
     }
 }
 

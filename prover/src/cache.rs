@@ -18,7 +18,7 @@ use crate::solver::{ObligationSolver, SolverAnswer};
 pub const PATTERNS_MAX: usize = 1 << 16;
 
 /// A bounded set of proved patterns.
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 pub struct PatternCache {
     young: HashMap<PatternKey, Hash, RandomState>,
     old: HashMap<PatternKey, Hash, RandomState>,

@@ -1,6 +1,8 @@
 //! The proof of a chunk. The linear checker and the solver judge the same evidence independently. The chunk is proved
 //! only if both accept it.
 
+mod ahead;
+
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
@@ -13,6 +15,7 @@ use checker::{
 use ledger::Hash;
 use ledger::signature::SigningKey;
 
+pub(crate) use self::ahead::SolvedChunk;
 use crate::abstraction::{Abstraction, Window};
 use crate::cache::PatternCache;
 use crate::encode::{Amounts, Label, encode};
@@ -52,6 +55,14 @@ impl Default for ProverSettings {
             solver: SolverSettings::default(),
             steps: StepBounds::default(),
         }
+    }
+}
+
+impl ProverSettings {
+    /// Splits the components into windows. They are shorter if there is a long chain.
+    fn windows(&self, abstraction: &Abstraction<'_>) -> Vec<Window> {
+        let Self { window_units, chain_window_units, chain_units, .. } = *self;
+        abstraction.windows(if abstraction.longest() > chain_units { chain_window_units } else { window_units })
     }
 }
 
@@ -119,6 +130,7 @@ pub struct Prover {
     cache: PatternCache,
     steps: StepLemmas,
     uses: u64,
+    has_failed_audit: bool,
 }
 
 /// The result for a window.
@@ -138,6 +150,7 @@ impl Prover {
             cache: PatternCache::new(settings.patterns_max),
             steps: StepLemmas::prove(&settings.steps, &SolverSettings::default()),
             uses: 0,
+            has_failed_audit: false,
         }
     }
 
@@ -214,15 +227,9 @@ impl Prover {
     }
 
     fn prove(&mut self, chunk: &Chunk, replay_accepts: bool, report: &mut SolverReport) -> Result<(), Finding> {
-        let stamps = chunk.entries.iter().map(|entry| realtime::Stamped {
-            id: entry.id(),
-            sequence: entry.sequence,
-            invoked: entry.invoked,
-            responded: entry.responded,
-        });
-        realtime::scan(chunk.before.real_time, stamps).map_err(Finding::Refuted)?;
+        check_real_time(chunk)?;
         let abstraction = Abstraction::of_judged(chunk, replay_accepts)?;
-        let windows = self.windows(&abstraction);
+        let windows = self.settings.windows(&abstraction);
         report.statistics.components = count(abstraction.components());
         report.statistics.windows = count(windows.len());
         let mut open = None;
@@ -239,12 +246,6 @@ impl Prover {
             }
         }
         open.map_or(Ok(()), |reason| Err(Finding::Inconclusive(reason)))
-    }
-
-    /// Splits the components into windows. They are shorter if there is a long chain.
-    fn windows(&self, abstraction: &Abstraction<'_>) -> Vec<Window> {
-        let ProverSettings { window_units, chain_window_units, chain_units, .. } = self.settings;
-        abstraction.windows(if abstraction.longest() > chain_units { chain_window_units } else { window_units })
     }
 
     fn window(
@@ -341,12 +342,14 @@ impl Prover {
         let amounts = abstraction.amounts(window);
         if self.solver.can_hold(&encode(&window.pattern, Some(&amounts))) == Some(false) {
             self.cache.clear();
+            self.has_failed_audit = true;
             return WindowResult::Undecided("the amounts do not satisfy the hypotheses of their pattern".to_owned());
         }
         match self.solve(&window.pattern, Some(&amounts), digest, report) {
             SolverAnswer::Proved => WindowResult::Proved(digest),
             SolverAnswer::Refuted(labels) => {
                 self.cache.clear();
+                self.has_failed_audit = true;
                 WindowResult::Refuted(Box::new(explain(abstraction, window, &labels)))
             }
             SolverAnswer::Unknown(reason) => WindowResult::Undecided(reason),
@@ -377,7 +380,7 @@ impl Prover {
     /// # Errors
     /// The evidence is malformed.
     pub fn export(&self, chunk: &Chunk) -> Result<Vec<Obligation>, Finding> {
-        let windows = self.windows(&Abstraction::of(chunk)?);
+        let windows = self.settings.windows(&Abstraction::of(chunk)?);
         let obligation = |window: Window| Obligation {
             pattern: window.pattern.key().digest(),
             smt_lib: self.solver.export(&encode(&window.pattern, None)),
@@ -416,6 +419,16 @@ impl Prover {
         let findings = Findings { statement, verdict, versions, patterns, statistics, predecessor };
         Ok((findings.sign(key), reports))
     }
+}
+
+fn check_real_time(chunk: &Chunk) -> Result<(), Finding> {
+    let stamps = chunk.entries.iter().map(|entry| realtime::Stamped {
+        id: entry.id(),
+        sequence: entry.sequence,
+        invoked: entry.invoked,
+        responded: entry.responded,
+    });
+    realtime::scan(chunk.before.real_time, stamps).map(drop).map_err(Finding::Refuted)
 }
 
 /// Explains a model in words: the first wrong claim, its transaction, and the other transactions that name the output

@@ -138,6 +138,8 @@ impl Provers {
         let mut options =
             AttesterOptions::new(cluster.identity().cluster, machine.prover.key.clone(), machine.directory.clone());
         options.interval = INTERVAL;
+        // real threads, whose timing must not show in the trace
+        options.workers = options.workers.saturating_add(usize::from(options.key.party().as_bytes()[0] % 2));
         let steps = StepBounds { inputs_max: 0, references_max: 0, outputs_max: 0 };
         // only the solver's own units limit it: real time must not affect a simulation
         let solver = SolverSettings { timeout: Duration::from_secs(3_600), ..SolverSettings::default() };

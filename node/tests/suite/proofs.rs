@@ -183,3 +183,34 @@ async fn attestations_are_ordered_listed_watched_and_refused_with_a_reason() {
     let (code, _) = crate::http::get(format!("{}/v1/evidence/99999", cluster.http(follower))).await;
     assert_eq!(code, 404);
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn provers_with_any_number_of_workers_attest_the_same() {
+    let cluster = TestCluster::start(1).await;
+    let (client, directory) = (cluster.client(), tempfile::tempdir().unwrap());
+    configure(&cluster, &[1, 2, 4], 3).await;
+    crate::provers::work(&client, 30).await;
+    let _provers = [1, 2, 4].map(|workers| {
+        let mut options = crate::provers::options(workers, &directory.path().join(workers.to_string()));
+        (options.workers, options.proving.audit_every) = (usize::from(workers).try_into().unwrap(), 7);
+        crate::provers::start_with(options, &crate::provers::addresses(&cluster))
+    });
+    let (newest, mut attestations) = (crate::provers::attested(&client).await, std::collections::BTreeMap::new());
+    for batch in 1..=newest {
+        attestations
+            .extend(client.attestations_of(batch).await.unwrap().into_iter().map(|it| (it.number, it.attestation)));
+    }
+    // where one attestation ends and the next begins depends on timing
+    let [one, two, four] = [1, 2, 4].map(|number| {
+        let (mut evidence, mut patterns, mut total) =
+            (Vec::new(), std::collections::BTreeSet::new(), ProofStatistics::default());
+        for Attestation { findings, .. } in attestations.values().filter(|it| it.prover == key(number).party()) {
+            evidence.extend(findings.statement.evidence.clone());
+            patterns.extend(findings.patterns.clone());
+            total.add(&ProofStatistics { solver_us: 0, total_us: 0, ..findings.statistics });
+        }
+        (evidence, patterns, total)
+    });
+    assert_eq!((one.2.transactions, one.2.audits), (30, 4));
+    assert_eq!([&two, &four], [&one; 2]);
+}

@@ -1,12 +1,15 @@
-//! The thread that judges batches. There is only one, because a solver cannot be shared and the replay has to be in order.
+//! The thread that judges batches. It replays them in order, while workers verify the signatures of later batches and solve earlier ones.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::io;
 use std::ops::Range;
-use std::sync::{Arc, mpsc as std_mpsc};
+use std::sync::{Arc, Mutex, mpsc as std_mpsc};
 use std::thread;
+use std::time::Instant;
 
-use crate::Prover;
+use crate::cache::PatternCache;
+use crate::prove::SolvedChunk;
+use crate::{Prover, ProverSettings};
 use checker::attestation::ProofStatistics;
 use checker::collect::{Collected, Testimony, TestimonyFault};
 use checker::frontier::Standing;
@@ -15,16 +18,22 @@ use checker::{Chunk, Frontier, Replay, Verdict};
 use futures::executor::block_on;
 use ledger::batch::BatchRecord;
 use ledger::{Hash, Head};
+use seams::stages::Stage;
 use seams::{Entropy, next_u64};
 use tokio::sync::mpsc;
 use tokio::task::unconstrained;
 
 use super::files::ProverDirectory;
 use super::metrics::ProverState;
+use super::workers::{PendingWork, Workers};
 use super::{AttesterDependencies, AttesterOptions};
 
 /// How many jobs may wait.
 const JOBS_MAX: usize = 8;
+/// How many jobs the workers may begin before their turn.
+const JOBS_AHEAD: usize = 2;
+/// A worker verifies the signatures of at least this many transactions together, if the job has them. Fewer cost more per signature.
+const SCREENED_TOGETHER: usize = 512;
 /// A copy of the replay is due after as many transactions as the replay holds, but at least this many. So all copies together
 /// write at most twice as much as the last one.
 const COPY_TRANSACTIONS_MIN: u64 = 1_000_000;
@@ -96,8 +105,23 @@ pub(crate) struct Judged {
     pub(crate) refused: Option<Box<BatchRecord>>,
 }
 
+/// Consecutive batches, read and with their signatures verified.
+type ScreenedBatches = Vec<(BatchRecord, Result<Screened, TestimonyFault>)>;
+
+/// A worker's results for the chunks of a batch.
+struct SolvedBatch {
+    evidence: Hash,
+    chunks: Vec<Collected>,
+    /// One for each chunk that the replay has accepted.
+    solved: Vec<Option<SolvedChunk>>,
+}
+
 struct Judge {
     prover: Prover,
+    settings: ProverSettings,
+    workers: Workers,
+    /// The patterns that any worker has proved.
+    proved: Arc<Mutex<PatternCache>>,
     replay: Option<Replay>,
     files: ProverDirectory,
     shared: Arc<ProverState>,
@@ -128,9 +152,13 @@ pub(crate) fn start(
     let settings = options.proving;
     let (entropy, timed) = (Arc::clone(&dependencies.entropy), !dependencies.judged_at_once);
     let (ended, end) = std_mpsc::channel();
+    let workers = Workers::start(options.workers, settings.solver)?;
     let work = move |requests| {
         let mut judge = Judge {
             prover: Prover::new(settings),
+            settings,
+            workers,
+            proved: Arc::default(),
             replay: None,
             files,
             shared,
@@ -144,6 +172,7 @@ pub(crate) fn start(
             attested: 0,
         };
         judge.load_patterns();
+        judge.proved = Arc::new(Mutex::new(judge.prover.cache().clone()));
         judge.work(requests);
         drop(ended);
     };
@@ -216,15 +245,18 @@ impl Judge {
 
     fn work(&mut self, mut jobs: mpsc::Receiver<JudgeRequest>) {
         let mut replies: Option<mpsc::Sender<JudgeReply>> = None;
-        while let Some(job) = jobs.blocking_recv() {
+        let mut begun = VecDeque::new();
+        while let Some((job, screened)) = begun.pop_front().or_else(|| Some(self.begin(jobs.blocking_recv()?))) {
+            let waiting = std::iter::from_fn(|| jobs.try_recv().ok()).take(JOBS_AHEAD - begun.len());
+            begun.extend(waiting.map(|job| self.begin(job)));
             let reply = match job {
                 JudgeRequest::Restore { at_most, from_scratch, reply_to } => {
                     replies = Some(reply_to);
                     self.refused = false;
                     self.restore(at_most, from_scratch)
                 }
-                JudgeRequest::Follow { batches, bytes, attested } => {
-                    let followed = self.follow(batches, attested);
+                JudgeRequest::Follow { bytes, attested, .. } => {
+                    let followed = self.follow(screened, attested);
                     // a failing disk says nothing about the ledger, so no verdict leaves the thread
                     match self.replay.as_ref().and_then(Replay::archive_fault) {
                         Some(fault) => {
@@ -241,6 +273,23 @@ impl Judge {
             }
         }
         self.checkpoint();
+    }
+
+    /// Takes the batches out of a job, and hands them to the workers.
+    fn begin(&self, mut job: JudgeRequest) -> (JudgeRequest, Vec<PendingWork<ScreenedBatches>>) {
+        let mut screened = Vec::new();
+        if let JudgeRequest::Follow { batches, attested, .. } = &mut job {
+            while !batches.is_empty() {
+                let (attested, mut transactions) = (*attested, 0);
+                let last = batches.iter().position(|record| {
+                    transactions += record.records.len();
+                    transactions >= SCREENED_TOGETHER
+                });
+                let part = batches.drain(..last.map_or(batches.len(), |last| last + 1)).collect();
+                screened.push(self.workers.prepare(move || screen_new(part, attested)));
+            }
+        }
+        (job, screened)
     }
 
     fn restore(&mut self, at_most: u64, from_scratch: bool) -> JudgeReply {
@@ -285,40 +334,50 @@ impl Judge {
         Ok(found)
     }
 
-    fn follow(&mut self, batches: Vec<BatchRecord>, attested: u64) -> Vec<BatchJudgement> {
+    fn follow(&mut self, screened: Vec<PendingWork<ScreenedBatches>>, attested: u64) -> Vec<BatchJudgement> {
         if self.refused {
             return Vec::new();
         }
         self.attested = attested;
         self.forget_attested(attested);
-        let mut followed = Vec::with_capacity(batches.len());
-        // the signatures of a whole job are verified at once, but not those of batches that are only replayed
-        let mut screened = screen(batches.iter().filter(|record| record.head.batch > attested)).into_iter();
-        for record in batches.into_iter().map(Box::new) {
-            followed.push(if record.head.batch <= attested {
-                BatchJudgement::Replayed(self.replay(record))
-            } else {
-                let judged = self.judge(record, screened.next().expect("every new batch was screened"));
-                self.count(&judged);
-                if judged.refused.is_none() {
-                    self.unattested.push_back(judged.clone());
+        let mut followed = Vec::new();
+        for (record, screened) in screened.into_iter().flat_map(PendingWork::wait) {
+            let (judgement, solving) = Stage::Apply.measure(|| {
+                if record.head.batch <= attested {
+                    return (BatchJudgement::Replayed(self.replay(Box::new(record), screened)), None);
                 }
-                BatchJudgement::Judged(Box::new(judged))
+                let (judged, solving) = self.judge(Box::new(record), screened);
+                (BatchJudgement::Judged(Box::new(judged)), solving)
             });
-            if followed.last().is_some_and(|last| !last.advanced()) {
-                self.refused = true;
+            self.refused = !judgement.advanced();
+            followed.push((judgement, solving));
+            if self.refused {
                 break;
             }
         }
-        followed
+        for (judgement, solving) in &mut followed {
+            let BatchJudgement::Judged(judged) = judgement else { continue };
+            if let Some(solved) = solving.take().map(PendingWork::wait) {
+                Stage::Apply.measure(|| self.conclude(judged, solved));
+            }
+            self.count(judged);
+            if judged.refused.is_none() {
+                self.unattested.push_back(Judged::clone(judged));
+            }
+        }
+        followed.into_iter().map(|(judgement, _)| judgement).collect()
     }
 
-    fn replay(&mut self, record: Box<BatchRecord>) -> Result<Frontier, (Verdict, Box<BatchRecord>)> {
+    fn replay(
+        &mut self,
+        record: Box<BatchRecord>,
+        screened: Result<Screened, TestimonyFault>,
+    ) -> Result<Frontier, (Verdict, Box<BatchRecord>)> {
         let Some(replay) = self.replay.as_mut() else {
             return Err((Verdict::Inconclusive("there is no replay".to_owned()), record));
         };
-        let chunks = match Testimony::of_record(&record) {
-            Ok(testimony) => Screened::judged_before(testimony).collected(replay),
+        let chunks = match screened {
+            Ok(screened) => screened.collected(replay),
             Err(fault) => return Err((unreadable(&fault), record)),
         };
         for chunk in &chunks {
@@ -331,7 +390,12 @@ impl Judge {
         Ok(frontier)
     }
 
-    fn judge(&mut self, record: Box<BatchRecord>, screened: Result<Screened, TestimonyFault>) -> Judged {
+    /// Judges a batch by the replay, and hands it to the solvers.
+    fn judge(
+        &mut self,
+        record: Box<BatchRecord>,
+        screened: Result<Screened, TestimonyFault>,
+    ) -> (Judged, Option<PendingWork<SolvedBatch>>) {
         let before = self.replay.as_ref().map_or_else(Frontier::genesis, |replay| *replay.frontier());
         let mut judged = Judged {
             head: record.head,
@@ -343,7 +407,7 @@ impl Judge {
             patterns: BTreeSet::new(),
             refused: None,
         };
-        let refused = |judged: Judged, record| Judged { refused: Some(record), ..judged };
+        let refused = |judged: Judged, record| (Judged { refused: Some(record), ..judged }, None);
         let Some(replay) = self.replay.as_mut() else { return refused(judged, record) };
         let chunks = match screened {
             Ok(screened) => screened.collected(replay),
@@ -352,25 +416,48 @@ impl Judge {
                 return refused(judged, record);
             }
         };
-        judged.evidence = Some(Chunk::digest(chunks.iter().map(Collected::chunk)));
         judged.after = chunks.last().map_or(before, |last| last.chunk().after);
-        judged.verdict = Verdict::Proved;
-        for chunk in &chunks {
-            let mut report = self.prover.judge_collected(chunk, replay);
-            if !self.timed {
-                (report.statistics.solver_us, report.statistics.total_us) = (0, 0);
+        let (began, mut accepted) = (Instant::now(), 0);
+        let replayed = chunks.iter().try_for_each(|chunk| replay.accept_collected(chunk).map(|_| accepted += 1));
+        judged.statistics.total_us = u64::try_from(began.elapsed().as_micros()).unwrap_or(u64::MAX);
+        let (settings, proved) = (self.settings, Arc::clone(&self.proved));
+        let solving = self.workers.solve(move |solver| {
+            let all = || chunks.iter().map(Collected::chunk);
+            let solved = all().take(accepted).map(|chunk| SolvedChunk::of(chunk, &settings, solver, &proved)).collect();
+            SolvedBatch { evidence: Chunk::digest(all()), solved, chunks }
+        });
+        match replayed {
+            Ok(()) => {
+                judged.verdict = Verdict::Proved;
+                self.checkpoint_if_due(&record);
             }
+            Err(finding) => (judged.verdict, judged.refused) = (finding.into(), Some(record)),
+        }
+        (judged, Some(solving))
+    }
+
+    /// Adds the solvers' findings to those of the replay. The verdict is that of the first chunk that is not proved.
+    fn conclude(&mut self, judged: &mut Judged, batch: SolvedBatch) {
+        let mut objection = None;
+        for (number, chunk) in batch.chunks.iter().map(Collected::chunk).enumerate().take(batch.solved.len() + 1) {
+            let accepted = batch.solved.get(number);
+            let adopted = accepted.and_then(|solved| self.prover.adopt(chunk, solved.as_ref()?));
+            let report = adopted.unwrap_or_else(|| self.prover.judge_by_solver(chunk, accepted.is_some()));
             judged.statistics.add(&report.statistics);
             judged.patterns.extend(&report.patterns);
-            if judged.verdict.is_proved() {
-                judged.verdict = report.verdict;
-            }
-            if !report.by_replay.is_proved() {
-                return refused(judged, record);
+            if accepted.is_some() && !report.verdict.is_proved() {
+                objection.get_or_insert(report.verdict);
             }
         }
-        self.checkpoint_if_due(&record);
-        judged
+        if let Some(verdict) = objection {
+            judged.verdict = verdict;
+        }
+        if !self.timed {
+            (judged.statistics.solver_us, judged.statistics.total_us) = (0, 0);
+        }
+        judged.evidence = Some(batch.evidence);
+        // freeing the evidence need not happen in order either
+        self.workers.solve(|_| drop(batch));
     }
 
     fn count(&self, judged: &Judged) {
@@ -396,7 +483,7 @@ impl Judge {
             || self.transactions_since_copy >= held.max(COPY_TRANSACTIONS_MIN)
             || is_stale(self.copied_batch, &retained, replay.forgets())
         {
-            self.checkpoint();
+            Stage::Snapshot.measure(|| self.checkpoint());
         }
     }
 
@@ -425,6 +512,20 @@ impl Judge {
             metrics.replayed_transactions = count(transactions);
         });
     }
+}
+
+/// Verifies the signatures of all batches at once, except those up to `attested`, which are only replayed.
+fn screen_new(batches: Vec<BatchRecord>, attested: u64) -> ScreenedBatches {
+    let mut new = screen(batches.iter().filter(|record| record.head.batch > attested)).into_iter();
+    let with_result = |record: BatchRecord| {
+        let screened = if record.head.batch > attested {
+            new.next().expect("every new batch was screened")
+        } else {
+            Testimony::of_record(&record).map(Screened::judged_before)
+        };
+        (record, screened)
+    };
+    batches.into_iter().map(with_result).collect()
 }
 
 /// Whether a copy is too old for a ledger that remembers these batches, and has forgotten earlier ones or is going to.

@@ -60,6 +60,7 @@ impl ProverArgs {
         options.copy = config.replay_copy;
         options.archiving = Some(Archiving { open: state::open_archive, recent_rows: RECENT_ROWS });
         options.succeeds = config.succeeds;
+        options.workers = config.workers;
         let prover = Arc::new(Attester::start(options, AttesterDependencies::of_nodes(&nodes)?)?);
         let metrics = {
             let prover = Arc::clone(&prover);

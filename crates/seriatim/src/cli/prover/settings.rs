@@ -1,6 +1,7 @@
 //! The settings of a prover.
 
 use std::net::SocketAddr;
+use std::num::NonZeroUsize;
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -53,6 +54,9 @@ service::settings! {
         /// Shortest time between two attestations. Each attestation is an entry of the log [default: 250]
         #[arg(long, env = "SERIATIM_ATTEST_INTERVAL_MS", value_name = "MILLISECONDS")]
         attest_interval_ms: u64,
+        /// Threads that verify signatures and solve, up to 256. With 1, the replay runs on the same thread [default: one per core, at most 8]
+        #[arg(long, env = "SERIATIM_WORKERS", value_name = "COUNT")]
+        workers: usize,
         /// Format of log lines [default: text]
         #[arg(long, env = "SERIATIM_LOG_FORMAT", value_name = "FORMAT")]
         log_format: LogFormat,
@@ -82,6 +86,8 @@ pub(super) struct ProverConfig {
     pub(super) succeeds: Option<Party>,
     /// The shortest time between two attestations.
     pub(super) attest_interval: Duration,
+    /// The threads that verify signatures and solve.
+    pub(super) workers: NonZeroUsize,
     /// The format of log lines.
     pub(super) log_format: LogFormat,
 }
@@ -103,11 +109,18 @@ impl TryFrom<ProverConfigSettings> for ProverConfig {
             tls: tls_files(settings.tls_ca, settings.tls_certificate, settings.tls_key)?,
             data_dir,
             replay_copy: settings.replay_copy,
+            workers: workers(settings.workers)?,
             succeeds: party(settings.succeeds)?,
             attest_interval: Duration::from_millis(settings.attest_interval_ms.unwrap_or(250)),
             log_format: settings.log_format.unwrap_or_default(),
         })
     }
+}
+
+fn workers(given: Option<usize>) -> Result<NonZeroUsize, ConfigFault> {
+    let count =
+        service::settings::within("--workers", given, 1..=256)?.unwrap_or(service::resources::cores().get().min(8));
+    Ok(NonZeroUsize::new(count).unwrap_or(NonZeroUsize::MIN))
 }
 
 fn party(given: Option<String>) -> Result<Option<Party>, ConfigFault> {

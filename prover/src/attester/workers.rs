@@ -1,0 +1,116 @@
+//! The threads that verify signatures and solve for the judge. Each has its own incremental solver.
+
+use std::cell::RefCell;
+use std::collections::VecDeque;
+use std::io;
+use std::num::NonZeroUsize;
+use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError, mpsc};
+use std::thread::{self, JoinHandle};
+
+use seams::stages::Stage;
+
+use crate::solver::{ObligationSolver, SolverSettings};
+
+type WorkerJob = Box<dyn FnOnce() + Send>;
+/// `None` stops one thread.
+type WorkerJobs = VecDeque<Option<WorkerJob>>;
+
+thread_local! {
+    /// A solver cannot move between threads, and has to be dropped before its thread's Z3 context is.
+    static SOLVER: RefCell<Option<ObligationSolver>> = const { RefCell::new(None) };
+}
+
+/// With one worker there is no thread, and the judge does everything itself.
+pub(super) struct Workers {
+    queue: Arc<WorkQueue>,
+    threads: Vec<JoinHandle<()>>,
+    settings: SolverSettings,
+}
+
+/// The evidence that a session keeps in flight bounds it.
+#[derive(Default)]
+struct WorkQueue {
+    jobs: Mutex<WorkerJobs>,
+    changed: Condvar,
+}
+
+/// The result of a job.
+pub(super) struct PendingWork<T>(mpsc::Receiver<T>);
+
+impl<T> PendingWork<T> {
+    pub(super) fn wait(self) -> T {
+        self.0.recv().expect("a worker finishes every job")
+    }
+}
+
+impl Workers {
+    pub(super) fn start(count: NonZeroUsize, settings: SolverSettings) -> io::Result<Self> {
+        let settings = SolverSettings { retries: 0, ..settings };
+        let mut workers = Self { queue: Arc::default(), threads: Vec::new(), settings };
+        for number in (0..count.get()).filter(|_| count.get() > 1) {
+            let queue = Arc::clone(&workers.queue);
+            let work = move || {
+                std::iter::from_fn(|| queue.next()).for_each(|job| job());
+                drop(SOLVER.take());
+            };
+            workers.threads.push(thread::Builder::new().name(format!("prover-{number}")).spawn(work)?);
+        }
+        Ok(workers)
+    }
+
+    /// Runs a job after all others.
+    pub(super) fn prepare<T: Send + 'static>(&self, job: impl FnOnce() -> T + Send + 'static) -> PendingWork<T> {
+        self.submit(VecDeque::push_back, || Stage::Prepare.measure(job))
+    }
+
+    /// Runs a job before all others, because the judge needs its result sooner.
+    pub(super) fn solve<T: Send + 'static>(
+        &self,
+        job: impl FnOnce(&mut ObligationSolver) -> T + Send + 'static,
+    ) -> PendingWork<T> {
+        let settings = self.settings;
+        let with_solver =
+            move || SOLVER.with_borrow_mut(|own| job(own.get_or_insert_with(|| ObligationSolver::new(settings))));
+        self.submit(VecDeque::push_front, || Stage::Proving.measure(with_solver))
+    }
+
+    fn submit<T: Send + 'static>(
+        &self,
+        push: fn(&mut WorkerJobs, Option<WorkerJob>),
+        job: impl FnOnce() -> T + Send + 'static,
+    ) -> PendingWork<T> {
+        let (sender, result) = mpsc::sync_channel(1);
+        // after a refuted batch, the judge wants no later result
+        let job: WorkerJob = Box::new(move || drop(sender.send(job())));
+        if self.threads.is_empty() {
+            job();
+        } else {
+            push(&mut self.queue.jobs(), Some(job));
+            self.queue.changed.notify_one();
+        }
+        PendingWork(result)
+    }
+}
+
+impl Drop for Workers {
+    fn drop(&mut self) {
+        drop(SOLVER.take());
+        *self.queue.jobs() = self.threads.iter().map(|_| None).collect();
+        self.queue.changed.notify_all();
+        // the panic hook has reported any panic
+        self.threads.drain(..).for_each(|thread| drop(thread.join()));
+    }
+}
+
+impl WorkQueue {
+    fn next(&self) -> Option<WorkerJob> {
+        self.changed
+            .wait_while(self.jobs(), |jobs| jobs.is_empty())
+            .unwrap_or_else(PoisonError::into_inner)
+            .pop_front()?
+    }
+
+    fn jobs(&self) -> MutexGuard<'_, WorkerJobs> {
+        self.jobs.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
