@@ -17,7 +17,7 @@ use crate::kept::ReplayedHistory;
 pub const RECENT_ROWS: usize = 500_000;
 
 /// What a [`Fact`] is looked up by.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, BorshSerialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, BorshSerialize)]
 pub enum FactKey {
     /// Finds [`Fact::Sequenced`] by its transaction.
     Sequenced(TransactionId),
@@ -85,6 +85,8 @@ impl HistoryHorizon {
 pub trait Archive: Debug + Send + Sync {
     /// The fact that was last added under this key.
     fn get(&self, key: &FactKey) -> io::Result<Option<Fact>>;
+    /// Prepares, on any thread, for calls of [`Self::get`] with these keys. It changes no answer.
+    fn prefetch(&self, _keys: &[FactKey]) {}
     /// Adds facts. From now on, those that the horizon does not include may be dropped.
     fn add(&self, facts: &[Fact], horizon: HistoryHorizon) -> io::Result<()>;
     /// All facts, one for each key.

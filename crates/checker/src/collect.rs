@@ -21,6 +21,7 @@ use crate::commands;
 use crate::evidence::{Chunk, Entry, Fate, Touched};
 use crate::frontier::{Frontier, Standing};
 use crate::hashing::{NameHashing, NameMap};
+use crate::precomputed::Precomputed;
 use crate::replay::Replay;
 use crate::state::ReplayState;
 
@@ -150,17 +151,23 @@ pub fn chunks(testimony: &Testimony, replay: &Replay) -> Vec<Chunk> {
 /// Like [`chunks`], with another maximum size.
 #[must_use]
 pub fn chunks_of(testimony: &Testimony, replay: &Replay, transactions_max: usize) -> Vec<Chunk> {
-    let collected = collected_of(testimony.clone(), replay, transactions_max);
+    let collected = collected_of(testimony.clone(), &[], replay, transactions_max);
     collected.into_iter().map(|collected| collected.chunk).collect()
 }
 
 /// Like [`chunks`], for [`Replay::accept_collected`].
 #[must_use]
 pub fn collected(testimony: Testimony, replay: &Replay) -> Vec<Collected> {
-    collected_of(testimony, replay, CHUNK_TRANSACTIONS_MAX)
+    collected_of(testimony, &[], replay, CHUNK_TRANSACTIONS_MAX)
 }
 
-pub(crate) fn collected_of(testimony: Testimony, replay: &Replay, transactions_max: usize) -> Vec<Collected> {
+/// `precomputed` is empty, or has an item for each line.
+pub(crate) fn collected_of(
+    testimony: Testimony,
+    precomputed: &[Precomputed],
+    replay: &Replay,
+    transactions_max: usize,
+) -> Vec<Collected> {
     let ranges = ranges(&testimony.lines, transactions_max);
     let last = ranges.len().saturating_sub(1);
     let Testimony { head, lines, groups, change } = testimony;
@@ -176,8 +183,11 @@ pub(crate) fn collected_of(testimony: Testimony, replay: &Replay, transactions_m
     };
     let mut lines = lines.into_iter();
     let chunk = |(position, range): (usize, Range<usize>)| {
-        let chunk = collector.chunk(lines.by_ref().take(range.len()).collect(), position == last);
-        Collected { chunk, log_after: collector.log.clone(), is_signed: false }
+        let (count, precomputed) = (range.len(), precomputed.get(range));
+        let chunk =
+            collector.chunk(lines.by_ref().take(count).collect(), precomputed.unwrap_or_default(), position == last);
+        let keeps_rules = precomputed.is_some_and(|all| all.iter().all(|it| it.keeps_rules));
+        Collected { chunk, log_after: collector.log.clone(), is_signed: false, keeps_rules }
     };
     ranges.into_iter().enumerate().map(chunk).collect()
 }
@@ -228,14 +238,16 @@ struct Listing {
 }
 
 impl Collector<'_> {
-    fn chunk(&mut self, lines: Vec<Line>, ends_batch: bool) -> Chunk {
+    fn chunk(&mut self, lines: Vec<Line>, precomputed: &[Precomputed], ends_batch: bool) -> Chunk {
         let head = self.head;
         let (before, log) = (self.frontier, self.log.clone());
         let log_time = lines.first().map_or(head.log_time, |line| line.record.log_time);
         let mut listing = Listing::with_capacity(lines.iter().map(count_outputs).fold(0_usize, usize::saturating_add));
         let mut known = self.state.look_up_all(lines.iter().flat_map(named)).into_iter();
         let barred = self.barred(&lines);
-        let entries: Vec<Entry> = lines.into_iter().map(|line| self.entry(line, &mut listing, &mut known)).collect();
+        let mut created = precomputed.iter().map(|it| it.created.as_slice());
+        let entry = |line| self.entry(line, created.next().unwrap_or_default(), &mut listing, &mut known);
+        let entries: Vec<Entry> = lines.into_iter().map(entry).collect();
         self.advance(&entries, &listing, log_time, ends_batch.then_some(head));
         Chunk {
             cluster: self.identity.0,
@@ -253,8 +265,14 @@ impl Collector<'_> {
         }
     }
 
-    fn entry(&self, line: Line, listing: &mut Listing, known: &mut impl Iterator<Item = (OutputId, Fate)>) -> Entry {
-        let CollectedSlots { named, inputs, created } = self.slots(&line, listing, known);
+    fn entry(
+        &self,
+        line: Line,
+        created_ids: &[OutputId],
+        listing: &mut Listing,
+        known: &mut impl Iterator<Item = (OutputId, Fate)>,
+    ) -> Entry {
+        let CollectedSlots { named, inputs, created } = self.slots(&line, created_ids, listing, known);
         let observations = observations(&line, inputs, named.len());
         let Line { record, received, responded, .. } = line;
         if record.outcome.is_committed() {
@@ -279,6 +297,7 @@ impl Collector<'_> {
     fn slots(
         &self,
         line: &Line,
+        created_ids: &[OutputId],
         listing: &mut Listing,
         known: &mut impl Iterator<Item = (OutputId, Fate)>,
     ) -> CollectedSlots {
@@ -292,7 +311,8 @@ impl Collector<'_> {
                     .map(|((origin, contract), known)| listing.add(self, known, origin, contract))
                     .collect();
                 let created = commands::originated(id, outputs);
-                slots.created = created.map(|(origin, contract)| listing.create(self, &origin, contract)).collect();
+                slots.created =
+                    created.map(|(origin, contract)| listing.create(self, created_ids, &origin, contract)).collect();
             }
             (Intent::Command(command), RecordedOutcome::Committed { chosen }) => {
                 let reported = line.chosen.iter().zip(chosen);
@@ -305,7 +325,8 @@ impl Collector<'_> {
                 slots.inputs = slots.named.len();
                 let outputs = commands::creates(command, &positions).unwrap_or_default();
                 let created = commands::originated(id, &outputs);
-                slots.created = created.map(|(origin, contract)| listing.create(self, &origin, contract)).collect();
+                slots.created =
+                    created.map(|(origin, contract)| listing.create(self, &[], &origin, contract)).collect();
             }
             (Intent::Command(_), RecordedOutcome::Rejected(_)) => {}
         }
@@ -416,8 +437,9 @@ impl Listing {
     }
 
     /// Lists an output that a transaction of this chunk creates. It did not exist before.
-    fn create(&mut self, collector: &Collector<'_>, origin: &Origin, contract: &Contract) -> usize {
-        self.add(collector, (origin.output_id(contract), Fate::Absent), origin, contract)
+    fn create(&mut self, collector: &Collector<'_>, ids: &[OutputId], origin: &Origin, contract: &Contract) -> usize {
+        let id = ids.get(usize::from(origin.index)).copied().unwrap_or_else(|| origin.output_id(contract));
+        self.add(collector, (id, Fate::Absent), origin, contract)
     }
 }
 

@@ -23,6 +23,7 @@ mod segments;
 mod contracts;
 mod counts;
 mod collected;
+mod precomputed;
 pub mod frontier;
 pub mod evidence;
 pub mod collect;

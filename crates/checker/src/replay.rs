@@ -135,6 +135,12 @@ impl Replay {
         self.state.archive.as_ref().filter(|link| link.moves > 0).map(|link| &*link.archive)
     }
 
+    /// The same archive, for other threads to [prefetch](Archive::prefetch) from.
+    #[must_use]
+    pub fn shared_archive(&self) -> Option<Arc<dyn Archive>> {
+        self.state.archive.as_ref().filter(|link| link.moves > 0).map(|link| Arc::clone(&link.archive))
+    }
+
     /// A number that grows whenever facts move to the archive.
     #[must_use]
     pub fn archive_moves(&self) -> u64 {
@@ -236,7 +242,7 @@ impl Replay {
         let placed = self.check_order(chunk)?;
         let real_time = realtime::scan(self.frontier.real_time, chunk.entries.iter().map(stamped));
         let real_time = real_time.map_err(Finding::Refuted)?;
-        self.check_admission(chunk)?;
+        self.check_admission(chunk, collected.is_some_and(|collected| collected.keeps_rules))?;
         let located = self.state.locate(&chunk.touched);
         self.check_prior_states(chunk, &located, &placed, log_after.is_some())?;
         if chunk.entries.iter().any(pass::is_command) {
@@ -353,7 +359,8 @@ impl Replay {
         Ok(seen)
     }
 
-    fn check_admission(&self, chunk: &Chunk) -> Result<(), Finding> {
+    fn check_admission(&self, chunk: &Chunk, keeps_rules: bool) -> Result<(), Finding> {
+        let judge = if keeps_rules { rules::judge_context } else { rules::judge };
         let (cluster, group, log_time) = (self.cluster, self.group, chunk.log_time);
         let context = rules::RuleContext { cluster, group, limits: &self.kept.limits(), log_time };
         for entry in &chunk.entries {
@@ -362,7 +369,7 @@ impl Replay {
                 let counterexample = Counterexample::new(Invariant::Order, message);
                 return Err(counterexample.naming(entry.id(), Some(entry.sequence)).into());
             }
-            if let Err(reason) = rules::judge(&entry.received, &context) {
+            if let Err(reason) = judge(&entry.received, &context) {
                 let invariant = match reason.code() {
                     120 | 121 => Invariant::Conservation,
                     122 => Invariant::Constraint,

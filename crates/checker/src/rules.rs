@@ -60,16 +60,7 @@ pub fn judge_admission(received: &ReceivedTransaction, context: &RuleContext<'_>
         let (bytes, bytes_max) = (to_u64(received.encoded_bytes()), to_u64(limits.transaction_bytes_max));
         return Err(Rejection::TooLarge { bytes, bytes_max });
     }
-    if body.cluster != context.cluster {
-        return Err(Rejection::WrongCluster {});
-    }
-    if body.group != context.group {
-        return Err(Rejection::WrongGroup { group: body.group });
-    }
-    let latest = context.log_time.plus_millis(limits.validity_ms_max);
-    if body.valid_until > latest {
-        return Err(Rejection::ValidityTooLong { latest });
-    }
+    judge_context(received, context)?;
     check_count(Counted::Signers, body.signers.len(), limits.signers_max)?;
     if let Some(signer) = first_unordered(&body.signers) {
         return Err(Rejection::SignersUnsorted { signer });
@@ -83,6 +74,22 @@ pub fn judge_admission(received: &ReceivedTransaction, context: &RuleContext<'_>
         Intent::Movements(movements) => judge_movements(movements, &body.signers, &body.notes, limits),
         Intent::Command(command) => commands::judge(command, &body.signers, limits),
     }
+}
+
+/// The rules that depend on the ledger, its settings or its time.
+pub(crate) fn judge_context(received: &ReceivedTransaction, context: &RuleContext<'_>) -> Judgement {
+    let (body, limits) = (&received.transaction().body, context.limits);
+    if body.cluster != context.cluster {
+        return Err(Rejection::WrongCluster {});
+    }
+    if body.group != context.group {
+        return Err(Rejection::WrongGroup { group: body.group });
+    }
+    let latest = context.log_time.plus_millis(limits.validity_ms_max);
+    if body.valid_until > latest {
+        return Err(Rejection::ValidityTooLong { latest });
+    }
+    Ok(())
 }
 
 /// Whether every signature of the transaction is valid.

@@ -3,23 +3,27 @@
 //! They depend on no state, so those of many batches can be verified together before any is replayed ([`screen`]). Heads do
 //! not cover them: a false one in a single node's record shows that this node or the ledger is wrong, but not which.
 
-use ledger::Sequence;
 use ledger::batch::BatchRecord;
 use ledger::signature::{SignatureClaim, all_hold, transaction_message};
 use ledger::transaction::ReceivedTransaction;
+use ledger::{Intent, Sequence};
 
+use crate::archive::FactKey;
 use crate::collect::{self, Collected, Testimony, TestimonyFault};
 use crate::counts::to_u64;
+use crate::precomputed::Precomputed;
 use crate::replay::Replay;
 use crate::verdict::{Counterexample, Invariant};
 
 /// Most signatures in one equation. A larger one saves next to nothing, and takes more memory.
 const CLAIMS_MAX: usize = 4_096;
 
-/// A testimony whose signatures were judged, so that a replay does not verify them again. Nothing else in it was judged.
+/// A testimony whose signatures were judged, so that a replay does not verify them again. Nothing that depends on
+/// state was judged.
 #[derive(Debug, Clone)]
 pub struct Screened {
     testimony: Testimony,
+    precomputed: Vec<Precomputed>,
     verified: Result<u64, Box<Counterexample>>,
 }
 
@@ -30,7 +34,8 @@ pub fn screen<'a>(records: impl IntoIterator<Item = &'a BatchRecord>) -> Vec<Res
     let screened = |testimony: Testimony| {
         let checked = if all_are_valid { Ok(()) } else { check(placed(&testimony)) };
         let count = placed(&testimony).map(|(_, received)| received.transaction().signatures.len()).sum();
-        Screened { verified: checked.map(|()| to_u64(count)), testimony }
+        let precomputed = placed(&testimony).map(|(_, received)| Precomputed::of(received)).collect();
+        Screened { verified: checked.map(|()| to_u64(count)), testimony, precomputed }
     };
     testimonies.into_iter().map(|testimony| testimony.map(screened)).collect()
 }
@@ -40,7 +45,7 @@ impl Screened {
     /// was judged before and is replayed for its state alone.
     #[must_use]
     pub const fn judged_before(testimony: Testimony) -> Self {
-        Self { testimony, verified: Ok(0) }
+        Self { testimony, precomputed: Vec::new(), verified: Ok(0) }
     }
 
     /// The number of signatures that were verified.
@@ -49,6 +54,21 @@ impl Screened {
     /// The first transaction with a false signature.
     pub fn verified(&self) -> Result<u64, &Counterexample> {
         self.verified.as_ref().copied().map_err(|found| &**found)
+    }
+
+    /// The keys that a replay will probably look up in its archive for this batch.
+    #[must_use]
+    pub fn archive_keys(&self) -> Vec<FactKey> {
+        let mut keys = Vec::new();
+        for (_, received) in placed(&self.testimony) {
+            let body = &received.transaction().body;
+            keys.push(FactKey::Sequenced(received.id()));
+            keys.extend(body.notes.iter().map(|note| FactKey::Settled(note.id().index_key())));
+            if let Intent::Movements(movements) = &body.intent {
+                keys.extend(movements.terms.iter().map(|entry| FactKey::Settled(entry.terms.id())));
+            }
+        }
+        keys
     }
 
     /// The batch's chunks, as [`collect::collected`] makes them.
@@ -64,7 +84,7 @@ impl Screened {
     }
 
     fn collected_of(self, replay: &Replay, transactions_max: usize) -> Vec<Collected> {
-        let mut chunks = collect::collected_of(self.testimony, replay, transactions_max);
+        let mut chunks = collect::collected_of(self.testimony, &self.precomputed, replay, transactions_max);
         chunks.iter_mut().for_each(|chunk| chunk.is_signed = self.verified.is_ok());
         chunks
     }

@@ -2,16 +2,24 @@
 
 use std::io;
 use std::path::Path;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex, PoisonError, RwLock};
 
 use checker::archive::{Archive, Fact, FactKey, HistoryHorizon};
+use flaws::{Flaw, is_planted};
+use foldhash::HashSet;
 use ledger::identifier::{append_canonical_bytes, canonical_bytes};
 use storage::{RowExpiry, ScratchTable};
+
+use super::lock;
 
 #[derive(Debug)]
 struct DiskArchive {
     table: ScratchTable,
     horizon: Arc<Mutex<HistoryHorizon>>,
+    /// Prefetched keys that the table does not have.
+    absent: Mutex<HashSet<FactKey>>,
+    /// Keeps facts from being added during a prefetch.
+    adding: RwLock<()>,
 }
 
 /// A [`checker::archive::OpenArchive`]. Both directories have to be on one file system.
@@ -25,7 +33,12 @@ pub fn open_archive(parent: &Path, saved: Option<&Path>) -> io::Result<Arc<dyn A
         let horizon = *shared.lock().unwrap_or_else(PoisonError::into_inner);
         decode(key, value).is_ok_and(|fact| !horizon.includes(&fact))
     }));
-    Ok(Arc::new(DiskArchive { table: ScratchTable::open(parent, saved, expiry)?, horizon }))
+    Ok(Arc::new(DiskArchive {
+        table: ScratchTable::open(parent, saved, expiry)?,
+        horizon,
+        absent: Mutex::default(),
+        adding: RwLock::default(),
+    }))
 }
 
 /// A row is a fact's encoding, cut in two after its key.
@@ -35,11 +48,29 @@ fn decode(key: &[u8], value: &[u8]) -> io::Result<Fact> {
 
 impl Archive for DiskArchive {
     fn get(&self, key: &FactKey) -> io::Result<Option<Fact>> {
+        if lock(&self.absent).contains(key) {
+            return Ok(None);
+        }
         let key = canonical_bytes(key);
         self.table.get(&key)?.map(|value| decode(&key, &value)).transpose()
     }
 
+    fn prefetch(&self, keys: &[FactKey]) {
+        let Ok(_unchanged) = self.adding.try_read() else { return };
+        let mut unknown: Vec<FactKey> = {
+            let absent = lock(&self.absent);
+            keys.iter().filter(|key| !absent.contains(key)).copied().collect()
+        };
+        // a failed read is repeated and reported in order
+        unknown.retain(|key| matches!(self.table.get(&canonical_bytes(key)), Ok(None)));
+        lock(&self.absent).extend(unknown);
+    }
+
     fn add(&self, facts: &[Fact], horizon: HistoryHorizon) -> io::Result<()> {
+        let _adding = self.adding.write().unwrap_or_else(PoisonError::into_inner);
+        if !is_planted(Flaw::StalePrefetchUsed) {
+            lock(&self.absent).clear();
+        }
         *self.horizon.lock().unwrap_or_else(PoisonError::into_inner) = horizon;
         let (mut bytes, mut spans) = (Vec::new(), Vec::with_capacity(facts.len()));
         for fact in facts {

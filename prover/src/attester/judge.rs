@@ -10,6 +10,7 @@ use std::time::Instant;
 use crate::cache::PatternCache;
 use crate::prove::SolvedChunk;
 use crate::{Prover, ProverSettings};
+use checker::archive::Archive;
 use checker::attestation::ProofStatistics;
 use checker::collect::{Collected, Testimony, TestimonyFault};
 use checker::frontier::Standing;
@@ -286,7 +287,8 @@ impl Judge {
                     transactions >= SCREENED_TOGETHER
                 });
                 let part = batches.drain(..last.map_or(batches.len(), |last| last + 1)).collect();
-                screened.push(self.workers.prepare(move || screen_new(part, attested)));
+                let archive = self.replay.as_ref().and_then(Replay::shared_archive);
+                screened.push(self.workers.prepare(move || screen_new(part, attested, archive.as_deref())));
             }
         }
         (job, screened)
@@ -515,7 +517,7 @@ impl Judge {
 }
 
 /// Verifies the signatures of all batches at once, except those up to `attested`, which are only replayed.
-fn screen_new(batches: Vec<BatchRecord>, attested: u64) -> ScreenedBatches {
+fn screen_new(batches: Vec<BatchRecord>, attested: u64, archive: Option<&dyn Archive>) -> ScreenedBatches {
     let mut new = screen(batches.iter().filter(|record| record.head.batch > attested)).into_iter();
     let with_result = |record: BatchRecord| {
         let screened = if record.head.batch > attested {
@@ -523,6 +525,9 @@ fn screen_new(batches: Vec<BatchRecord>, attested: u64) -> ScreenedBatches {
         } else {
             Testimony::of_record(&record).map(Screened::judged_before)
         };
+        if let (Some(archive), Ok(screened)) = (archive, &screened) {
+            archive.prefetch(&screened.archive_keys());
+        }
         (record, screened)
     };
     batches.into_iter().map(with_result).collect()

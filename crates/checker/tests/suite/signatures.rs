@@ -126,3 +126,31 @@ proptest! {
         prop_assert_eq!(named(found), Some(id));
     }
 }
+
+#[test]
+fn screening_changes_neither_the_evidence_nor_the_verdict() {
+    let mistakes: [fn(&mut Body); 4] = [
+        |_| {},
+        |body| body.group = 1,
+        |body| body.cluster = ledger::ClusterId::of_name("another"),
+        |body| {
+            if let Intent::Movements(movements) = &mut body.intent {
+                movements.supply.clear();
+            }
+        },
+    ];
+    for (number, mistake) in mistakes.into_iter().enumerate() {
+        let mut transactions: Vec<Transaction> = (0..300).map(|nonce| issue(nonce, "bank")).collect();
+        let last = transactions.last_mut().unwrap();
+        mistake(&mut last.body);
+        last.signatures = vec![key("bank").sign_transaction(&last.body)];
+        let record = records(&transactions, 300).remove(0);
+        let (mut plain, mut helped) = (fixture::genesis(), fixture::genesis());
+        let chunks = collect::chunks(&collect::Testimony::of_record(&record).unwrap(), &plain);
+        let screened = screen([&record]).remove(0).unwrap().collected(&helped);
+        assert!(screened.iter().map(collect::Collected::chunk).eq(&chunks));
+        let verdicts: Vec<_> = screened.iter().map(|chunk| helped.accept_collected(chunk)).collect();
+        assert_eq!(verdicts, Vec::from_iter(chunks.iter().map(|chunk| plain.accept(chunk))));
+        assert_eq!(Vec::from_iter(verdicts.iter().map(Result::is_ok)), [true, number == 0]);
+    }
+}
