@@ -322,8 +322,8 @@ fn assemble(
     let mut effects = BatchEffects { results: placed.results, ..BatchEffects::default() };
     let created = resolved.iter().flatten().map(|resolved| resolved.created.len()).sum();
     let consumed = resolved.iter().flatten().map(|resolved| resolved.consumed.len()).sum();
-    let mut created_at = placed.hashing.map::<OutputId, usize>(created);
     let mut is_consumed = vec![false; created];
+    effects.records.reserve(resolved.len());
     effects.created.reserve(created);
     effects.consumed.reserve(consumed);
     for (place, resolved) in placed.transactions.iter().zip(resolved) {
@@ -338,21 +338,15 @@ fn assemble(
         );
         effects.expired_by = effects.expired_by.max(prepared.body().valid_until);
         for output in resolved.consumed {
-            let creation = created_at.remove(&output.id);
-            if let Some(slot) = creation.and_then(|index| is_consumed.get_mut(index)) {
-                *slot = true;
-            }
-            effects.consumed.push(ConsumedOutput {
-                output,
-                spender: place.sequence,
-                born_in_batch: creation.is_some(),
-            });
+            // outputs are created in the order of their places
+            let find = || effects.created.binary_search_by_key(&(output.place, output.id), |it| (it.place, it.id)).ok();
+            let creation = (output.place.sequence >= context.next).then(find).flatten();
+            let slot = creation.and_then(|index| is_consumed.get_mut(index));
+            let born_in_batch = slot.is_some_and(|slot| !std::mem::replace(slot, true));
+            effects.consumed.push(ConsumedOutput { output, spender: place.sequence, born_in_batch });
         }
         effects.settled.extend(resolved.claimed.into_iter().map(|key| (key, place.sequence)));
-        for output in resolved.created {
-            created_at.insert(output.id, effects.created.len());
-            effects.created.push(output);
-        }
+        effects.created.extend(resolved.created);
         let record = OutcomeRecord {
             sequence: place.sequence,
             transaction,

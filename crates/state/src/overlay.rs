@@ -170,20 +170,19 @@ impl Overlay {
     }
 
     fn consume(&mut self, older: Option<&Overlay>, output: &LiveOutput) {
-        let created_here = matches!(self.live.get(&output.id), Some(LiveChange::Created(_)));
-        let key = OwnerKey::of(output);
+        let before = self.live.remove(&output.id);
         // no older layer has an output that was created in this overlay, so no change remains
-        if created_here {
-            self.live.remove(&output.id);
+        if matches!(before, Some(LiveChange::Created(_))) {
             if let Some(owners) = self.owners.get_mut() {
-                owners.forget(&key);
+                owners.forget(&OwnerKey::of(output));
             }
         } else {
             debug_assert!(
                 older.is_none_or(|older| !matches!(older.live.get(&output.id), Some(LiveChange::Consumed(_)))),
                 "an output that the previous overlay consumed is not consumed again"
             );
-            let before = self.live.insert(output.id, LiveChange::Consumed(Box::new(key)));
+            let key = OwnerKey::of(output);
+            self.live.insert(output.id, LiveChange::Consumed(Box::new(key)));
             assert!(before.is_none() || DOUBLE_SPEND_FLAWS.into_iter().any(is_planted), "an output is consumed once");
             if let Some(owners) = self.owners.get_mut() {
                 owners.add(&key.holder(), &output.id);

@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use flaws::{Flaw, is_planted};
-use foldhash::HashMap;
+use foldhash::{HashMap, HashSet};
 use ledger::apply::DecodedBundle;
 use ledger::entry::{Configuration, LogEntry, LogPayload};
 use ledger::parallel::Parallel;
@@ -26,14 +26,18 @@ pub struct PreparedBundle {
     /// The configuration under which it was admitted and decoded.
     configuration: Configuration,
     decoded: DecodedBundle,
-    stored: StoredInputs,
+    stored: Prefetched,
 }
 
-/// What the store said about the inputs that no overlay had.
-#[derive(Debug)]
-struct StoredInputs {
+/// What was read before the bundle's turn.
+#[derive(Debug, Default)]
+struct Prefetched {
+    inputs: Vec<OutputId>,
+    /// What the store said about the inputs that no overlay had.
     places: HashMap<OutputId, Option<Place>>,
-    /// While the memory has this generation, every later change is in an overlay.
+    /// Terms and notes that neither the store nor an overlay had.
+    unclaimed: HashSet<TermsId>,
+    /// While the memory has this generation, every later change is in an overlay that no flush has taken.
     generation: Arc<()>,
 }
 
@@ -50,18 +54,29 @@ impl LedgerState {
         Some(PreparedBundle { bundle: certified.bundle, stamped, configuration, decoded, stored })
     }
 
-    fn prefetch(&self, decoded: &DecodedBundle) -> Option<StoredInputs> {
-        let (ids, generation) = self.view(|view| {
-            let ids: Vec<&OutputId> = decoded.inputs().filter(|id| view.recent_place(id).is_none()).collect();
-            (ids, Arc::clone(&view.memory.generation))
+    fn prefetch(&self, decoded: &DecodedBundle) -> Option<Prefetched> {
+        let (inputs, mut claims) = (Vec::from_iter(decoded.inputs().copied()), Vec::from_iter(decoded.new_claims()));
+        let (ids, filter, generation) = self.view(|view| {
+            claims.retain(|key| view.recent_claim(key).is_none());
+            let ids: Vec<&OutputId> = inputs.iter().filter(|id| !view.has_changed(id)).collect();
+            (ids, Arc::clone(&view.memory.stored_ids), Arc::clone(&view.memory.generation))
         });
-        let keys: Vec<&[u8]> = ids.iter().map(|id| id.as_bytes().as_slice()).collect();
-        let rows = if keys.is_empty() { Vec::new() } else { self.kv.get_many(Table::Live, &keys).ok()? };
+        let (doubtful, mut unclaimed): (Vec<_>, Vec<_>) =
+            claims.into_iter().partition(|key| filter.may_have(key.as_bytes()));
+        let rows = self.stored_rows(Table::Transactions, doubtful.iter().map(TermsId::as_bytes))?;
+        unclaimed.extend(doubtful.into_iter().zip(rows).filter_map(|(key, row)| row.is_none().then_some(key)));
+        let rows = self.stored_rows(Table::Live, ids.iter().map(|id| id.as_bytes()))?;
         let place = |(id, row): (&OutputId, Option<Bytes>)| match row {
             Some(row) => Some((*id, Some(codec::read_live(*id, &row)?.place))),
             None => Some((*id, None)),
         };
-        Some(StoredInputs { places: ids.into_iter().zip(rows).map(place).collect::<Option<_>>()?, generation })
+        let places = ids.into_iter().zip(rows).map(place).collect::<Option<_>>()?;
+        Some(Prefetched { inputs, places, unclaimed: unclaimed.into_iter().collect(), generation })
+    }
+
+    fn stored_rows<'a>(&self, table: Table, ids: impl Iterator<Item = &'a [u8; 32]>) -> Option<Vec<Option<Bytes>>> {
+        let keys: Vec<&[u8]> = ids.map(<[u8; 32]>::as_slice).collect();
+        if keys.is_empty() { Some(Vec::new()) } else { self.kv.get_many(table, &keys).ok() }
     }
 
     /// As [`Self::apply`]. Also returns the decoded transactions, so that another thread can free them. If the configuration has changed
@@ -82,8 +97,10 @@ impl LedgerState {
             return Ok(None);
         }
         let is_fresh = Arc::ptr_eq(&stored.generation, &memory.generation) || is_planted(Flaw::StalePrefetchUsed);
-        let places = if is_fresh { stored.places } else { HashMap::default() };
-        let view = PrefetchedView { view: View { kv: &*self.kv, memory: &memory }, places };
+        let view = View { kv: &*self.kv, memory: &memory };
+        // In a loop that does nothing else, the cache misses of these lookups overlap.
+        std::hint::black_box(stored.inputs.iter().filter_map(|id| view.recent_place(id)?).max());
+        let view = PrefetchedView { view, stored: if is_fresh { stored } else { Prefetched::default() } };
         let log_time = next_log_time(&memory.core, stamped);
         let effects = ledger::apply::apply_decoded(&view, threads, &self.context(&memory.core, log_time), &decoded)?;
         drop(memory);
@@ -95,12 +112,15 @@ impl LedgerState {
 
 struct PrefetchedView<'a> {
     view: View<'a>,
-    places: HashMap<OutputId, Option<Place>>,
+    stored: Prefetched,
 }
 
 impl LedgerView for PrefetchedView<'_> {
     fn live(&self, id: &OutputId) -> Result<Option<Place>, ViewFault> {
-        self.view.recent_place(id).or_else(|| self.places.get(id).copied()).map_or_else(|| self.view.live(id), Ok)
+        self.view
+            .recent_place(id)
+            .or_else(|| self.stored.places.get(id).copied())
+            .map_or_else(|| self.view.live(id), Ok)
     }
 
     fn spender(&self, id: &OutputId, origin: &Origin) -> Result<Option<TransactionId>, ViewFault> {
@@ -116,7 +136,11 @@ impl LedgerView for PrefetchedView<'_> {
     }
 
     fn first_settled(&self, terms: &[(TermsId, Sequence)]) -> Result<Option<(TermsId, TransactionId)>, ViewFault> {
-        self.view.first_settled(terms)
+        let is_unclaimed = |key: &TermsId| {
+            let id = codec::settlement(key);
+            self.stored.unclaimed.contains(key) && !self.view.unflushed().any(|it| it.transactions.contains_key(&id))
+        };
+        if terms.iter().all(|(key, _)| is_unclaimed(key)) { Ok(None) } else { self.view.first_settled(terms) }
     }
 
     fn log_root_at(&self, size: Sequence) -> Result<Option<Hash>, ViewFault> {

@@ -218,7 +218,7 @@ impl View<'_> {
         self.unflushed().chain(unstored)
     }
 
-    fn unflushed(&self) -> impl DoubleEndedIterator<Item = &Overlay> {
+    pub(super) fn unflushed(&self) -> impl DoubleEndedIterator<Item = &Overlay> {
         std::iter::once(&self.memory.current).chain(self.memory.sealed.as_ref().map(|sealed| &sealed.changes))
     }
 
@@ -237,9 +237,15 @@ impl View<'_> {
         }
     }
 
+    /// Whether an overlay has created or consumed the output.
+    pub(super) fn has_changed(&self, id: &OutputId) -> bool {
+        self.memory.current.live.contains_key(id) || self.recent_place(id).is_some()
+    }
+
     /// If an overlay has changed the output: its place, unless it is consumed.
     pub(super) fn recent_place(&self, id: &OutputId) -> Option<Option<Place>> {
-        Some(match self.overlays().find_map(|overlay| overlay.live.get(id))? {
+        let older = || self.overlays().skip(1).find_map(|overlay| overlay.live.get(id));
+        Some(match self.memory.current.live.get(id).or_else(older)? {
             LiveChange::Created(output) => Some(output.place),
             LiveChange::Consumed(_) => None,
         })

@@ -6,7 +6,7 @@ use super::{AdmittedBundle, component};
 use crate::bundle::BundleLayout;
 use crate::check::group_is_complete;
 use crate::effects::Effects;
-use crate::identifier::OutputId;
+use crate::identifier::{NoteId, OutputId, TermsId};
 use crate::parallel::{self, Parallel};
 use crate::protocol::Protocol;
 use crate::transaction::ReceivedTransaction;
@@ -63,6 +63,15 @@ impl DecodedBundle {
     pub fn inputs(&self) -> impl Iterator<Item = &OutputId> {
         let effects = self.members.iter().flatten().map(|member| &member.effects);
         effects.flat_map(|effects| effects.consumed.iter().chain(&effects.referenced)).map(|(id, _)| id)
+    }
+
+    /// The terms and notes for which applying searches the whole history. For terms that settle from allocations, it searches only
+    /// since those were created.
+    pub fn new_claims(&self) -> impl Iterator<Item = TermsId> {
+        self.members.iter().flatten().map(|member| &member.effects).flat_map(|effects| {
+            let direct = effects.settled.iter().filter(|_| effects.settlements.is_empty());
+            effects.proposed.iter().chain(direct).copied().chain(effects.noted.iter().map(NoteId::index_key))
+        })
     }
 }
 

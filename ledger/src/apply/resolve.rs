@@ -63,7 +63,8 @@ pub(super) fn resolve_component(
     };
     let changed = units.iter().flat_map(prepared).map(|prepared| prepared.effects.changed_count()).sum();
     let (changes, claimed) = (placed.hashing.map(changed), placed.hashing.map(0));
-    let mut resolver = Resolver { view, context, changes, claimed, holdings };
+    let remaining = units.iter().flat_map(prepared).count();
+    let mut resolver = Resolver { view, context, changes, claimed, holdings, remaining };
     let mut resolved = Vec::with_capacity(units.len());
     for unit in units {
         let Some(Unit { places, barred_by }) = placed.units.get(*unit) else { continue };
@@ -105,6 +106,8 @@ struct Resolver<'a> {
     claimed: IdMap<OnceKey, TransactionId>,
     /// Only present if the batch has commands: nothing else searches for positions.
     holdings: Option<PayablePositions>,
+    /// An upper bound on the transactions that are still to be resolved.
+    remaining: usize,
 }
 
 /// A rejection, or a state that cannot be read.
@@ -186,13 +189,15 @@ impl Resolver<'_> {
                 (consumed.iter().map(|output| output.id).collect(), consumed, live(&created))
             }
         };
-        for output in &created {
-            self.set_live(output);
-        }
         let settle_once = self.context.protocol >= Protocol::TERMS_SETTLE_ONCE;
         let mut claimed = if settle_once { prepared.effects.settled.clone() } else { Vec::new() };
         claimed.extend(prepared.effects.noted.iter().map(NoteId::index_key));
-        self.claimed.extend(claimed.iter().map(|key| (*key, transaction)));
+        self.remaining = self.remaining.saturating_sub(1);
+        // most components have one transaction, and nothing reads or undoes what the last one creates
+        if self.remaining > 0 {
+            created.iter().for_each(|output| self.set_live(output));
+            self.claimed.extend(claimed.iter().map(|key| (*key, transaction)));
+        }
         Ok(Resolved { outcome: RecordedOutcome::Committed { chosen }, consumed, created, claimed })
     }
 

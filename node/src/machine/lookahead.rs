@@ -17,6 +17,8 @@ use super::with_threads;
 pub(super) const ENTRIES_MAX: usize = 16;
 /// No further entry is prepared beyond this many bytes. Decoded, they take up to twenty times as much.
 const BYTES_MAX: usize = 4 << 20;
+/// Beyond this many applied bundles, the applying thread frees them itself.
+const RETIRED_MAX: usize = 4;
 
 pub(super) struct Lookahead {
     state: Arc<LedgerState>,
@@ -24,8 +26,8 @@ pub(super) struct Lookahead {
     /// An entry up to this size costs less than waking a worker.
     pub(super) inline_bytes_max: usize,
     upcoming: Mutex<BTreeMap<u64, Arc<UpcomingEntry>>>,
-    /// The last applied bundle, which the next worker frees.
-    retired: Mutex<Option<DecodedBundle>>,
+    /// The last applied bundles, which the next worker frees.
+    retired: Mutex<Vec<DecodedBundle>>,
 }
 
 struct UpcomingEntry {
@@ -58,7 +60,7 @@ impl Lookahead {
         let entry = Arc::new(UpcomingEntry { bytes: bytes.clone(), preparation: Mutex::default() });
         upcoming.insert(index, Arc::clone(&entry));
         drop(upcoming);
-        let (lookahead, retired) = (Arc::clone(self), lock(&self.retired).take());
+        let (lookahead, retired) = (Arc::clone(self), std::mem::take(&mut *lock(&self.retired)));
         self.compute.speculate(Box::new(move || {
             Stage::Prepare.measure(|| {
                 drop(retired);
@@ -72,14 +74,18 @@ impl Lookahead {
         let entry = {
             let mut upcoming = lock(&self.upcoming);
             upcoming.retain(|scheduled, _| *scheduled >= index);
-            upcoming.remove(&index).filter(|entry| entry.bytes == *bytes)?
+            upcoming
+                .remove(&index)
+                .filter(|entry| std::ptr::eq(&raw const *entry.bytes, &raw const **bytes) || entry.bytes == *bytes)?
         };
         self.prepare(&entry).result.take()
     }
 
     pub(super) fn retire(&self, applied: DecodedBundle) {
-        let earlier = lock(&self.retired).replace(applied);
-        drop(earlier);
+        let mut retired = lock(&self.retired);
+        if retired.len() < RETIRED_MAX {
+            retired.push(applied);
+        }
     }
 
     fn prepare<'a>(&self, entry: &'a UpcomingEntry) -> MutexGuard<'a, Preparation> {

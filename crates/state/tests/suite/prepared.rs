@@ -1,11 +1,13 @@
 //! An entry has the same effect however early it was prepared, and whatever was flushed meanwhile.
 
 use bytes::Bytes;
+use checker::archive::{Fact, HistoryHorizon};
 use ledger::LogTime;
 use ledger::entry::{ConfigurationChange, LogEntry, LogPayload};
 use ledger::parallel::Serial;
 use ledger::view::LiveOutput;
 
+use crate::references::{noted, reference};
 use crate::support::{TestReplica, all_holdings, bundle_of, issue, key, pay};
 
 /// What is applied between the preparation of a payment and its turn.
@@ -14,6 +16,7 @@ enum Meanwhile {
     OtherPayment,
     InputCreated,
     InputSpent,
+    ReferenceUsed,
     SamePayment,
     ValidatorsChanged,
 }
@@ -26,17 +29,21 @@ fn issued_output() -> LiveOutput {
 
 fn result(input: &LiveOutput, meanwhile: Meanwhile, flushes: usize, is_prepared: bool) -> String {
     let mut replica = TestReplica::new();
+    replica.raise_protocol();
     if meanwhile != Meanwhile::InputCreated {
         replica.submit(&[issue(1, 1, 100)]);
     }
     (0..2).for_each(|_| replica.state().flush().unwrap());
-    let payload = LogPayload::Bundle(bundle_of(replica.state(), &[pay(2, 1, input, 2)]));
+    let notes = || vec![reference(0, 1, ledger::ReferenceTarget::Payment(0))];
+    let [referenced, rival] = [8, 9].map(|nonce| noted(&replica, &issue(nonce, 4, 1), 0, notes()));
+    let payload = LogPayload::Bundle(bundle_of(replica.state(), &[pay(2, 1, input, 2), referenced]));
     let entry = LogEntry { log_time: LogTime::ZERO, payload }.encode();
     let prepared = is_prepared.then(|| replica.state().prepare(&Serial, &entry).unwrap());
     match meanwhile {
         Meanwhile::OtherPayment => drop(replica.submit(&[issue(3, 3, 1)])),
         Meanwhile::InputCreated => drop(replica.submit(&[issue(1, 1, 100)])),
         Meanwhile::InputSpent => drop(replica.submit(&[pay(3, 1, input, 3)])),
+        Meanwhile::ReferenceUsed => assert!(replica.submit(&[rival])[0].is_committed()),
         Meanwhile::SamePayment => drop(replica.submit(&[pay(2, 1, input, 2)])),
         Meanwhile::ValidatorsChanged => {
             replica.apply(LogPayload::Configure(ConfigurationChange::AddValidators(vec![key(98).party()])));
@@ -53,17 +60,33 @@ fn result(input: &LiveOutput, meanwhile: Meanwhile, flushes: usize, is_prepared:
 }
 
 fn differing() -> Vec<Meanwhile> {
-    use Meanwhile::{InputCreated, InputSpent, OtherPayment, SamePayment, ValidatorsChanged};
+    use Meanwhile::{InputCreated, InputSpent, OtherPayment, ReferenceUsed, SamePayment, ValidatorsChanged};
     let input = issued_output();
     let differs = |meanwhile: &Meanwhile| {
         let expected = result(&input, *meanwhile, 0, false);
         (0..3).any(|flushes| result(&input, *meanwhile, flushes, true) != expected)
     };
-    [OtherPayment, InputCreated, InputSpent, SamePayment, ValidatorsChanged].into_iter().filter(differs).collect()
+    [OtherPayment, InputCreated, InputSpent, ReferenceUsed, SamePayment, ValidatorsChanged]
+        .into_iter()
+        .filter(differs)
+        .collect()
+}
+
+/// Whether a prover's archive finds a fact that was added after its key was prefetched.
+fn archive_finds_later_fact() -> bool {
+    let parent = tempfile::tempdir().unwrap();
+    let archive = state::open_archive(parent.path(), None).unwrap();
+    let fact = Fact::Sequenced(ledger::TransactionId::from_bytes([1; 32]), ledger::Sequence::new(1));
+    archive.prefetch(&[fact.key()]);
+    assert_eq!(archive.get(&fact.key()).unwrap(), None);
+    archive.add(&[fact], HistoryHorizon::default()).unwrap();
+    archive.prefetch(&[fact.key()]);
+    archive.get(&fact.key()).unwrap() == Some(fact)
 }
 
 #[test]
 fn preparation_changes_no_result() {
+    assert!(archive_finds_later_fact());
     assert_eq!(differing(), []);
 }
 
@@ -71,7 +94,8 @@ fn preparation_changes_no_result() {
 #[test]
 fn planted_bugs_are_found_here() {
     flaws::plant(Some(flaws::Flaw::StalePrefetchUsed));
-    assert_eq!(differing(), [Meanwhile::InputCreated, Meanwhile::InputSpent]);
+    assert_eq!(differing(), [Meanwhile::InputCreated, Meanwhile::InputSpent, Meanwhile::ReferenceUsed]);
+    assert!(!archive_finds_later_fact());
     flaws::plant(Some(flaws::Flaw::PreparedUnderOldValidators));
     assert_eq!(differing(), [Meanwhile::ValidatorsChanged]);
     flaws::plant(None);
