@@ -44,6 +44,10 @@ services:
       SERIATIM_INITIALIZE: ${SERIATIM_INITIALIZE:-true}
       SERIATIM_MAX_RTT_MS: ${SERIATIM_MAX_RTT_MS:-100}
       SERIATIM_PREFERRED_LEADERS: ${SERIATIM_PREFERRED_LEADERS:-}
+      # passed on only if they are set
+      SERIATIM_CACHE_BYTES:
+      SERIATIM_BACKGROUND_THREADS:
+      SERIATIM_WRITE_BYTES_PER_SECOND:
 
   # A one-off command that is safe to repeat.
   step:

@@ -14,3 +14,4 @@ mod health;
 mod hostile;
 mod lost_state;
 mod other_ledgers;
+mod resources;

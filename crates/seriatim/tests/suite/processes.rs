@@ -77,6 +77,11 @@ fn an_open_loop_offers_what_was_asked_for_and_accounts_for_all_of_it() {
     }
     assert!(report["disk_bytes"]["node-1"].as_u64().unwrap() > 0);
     assert_eq!(report["processes"].as_array().unwrap().len(), 3);
+    let minute = &report["stages"][0];
+    assert!(minute["bottleneck"].as_str().unwrap().contains("on node 1"), "{minute}");
+    for stage in ["admission", "log_write", "apply"] {
+        assert!(minute["processes"]["node 1"][stage]["cpu_seconds"].as_f64() > Some(0.0), "{stage}: {minute}");
+    }
 }
 
 #[test]

@@ -76,6 +76,10 @@ async fn a_leader_whose_followers_cannot_store_entries_is_not_ready() {
         node.until_not_ready("replication_stalled").await;
     }
     assert_ends_with_problem(updates);
+    for (position, node) in nodes.iter().enumerate() {
+        let cause = if position == leader { "waiting for a majority" } else { "waiting for the log's disk" };
+        eventually(|| async { node.log().contains(cause).then_some(()) }).await;
+    }
     switches.iter().for_each(|switch| fs::remove_file(switch).unwrap());
     let _recovered = nodes.map(Server::ready);
     in_time(submitting).await.unwrap();
