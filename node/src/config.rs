@@ -13,7 +13,8 @@ use ledger::protocol::Protocol;
 use serde::{Deserialize, Serialize};
 use service::resources;
 use service::settings::{
-    AddressList, ConfigFault, LogFormat, MemberList, cluster_name, loopback, tls_files, trimmed, within,
+    AddressList, ConfigFault, LogFormat, MemberList, byte_count, byte_count_in_file, cluster_name, loopback, tls_files,
+    trimmed, within,
 };
 use state::FlushSize;
 use storage::KvOptions;
@@ -62,7 +63,8 @@ service::settings! {
         validators: AddressList,
         /// Bundles up to this size are mostly checked by this node, which is quicker than asking a validator. 0 sends all to validators
         /// [default: 32768]
-        #[arg(long, env = "SERIATIM_LOCAL_VALIDATION_BYTES", value_name = "BYTES")]
+        #[arg(long, env = "SERIATIM_LOCAL_VALIDATION_BYTES", value_name = "BYTES", value_parser = byte_count::<usize>)]
+        #[serde(deserialize_with = "byte_count_in_file")]
         local_validation_bytes: usize,
         /// File with this node's private key, created at the first start [default: <DATA_DIR>/node.key]
         #[arg(long, env = "SERIATIM_KEY_FILE", value_name = "FILE")]
@@ -93,23 +95,27 @@ service::settings! {
         #[arg(long, env = "SERIATIM_ELECTION_TIMEOUT_MS", value_name = "MILLISECONDS")]
         election_timeout_ms: u64,
         /// The log is compacted when it exceeds this size [default: 1073741824, a GiB]
-        #[arg(long, env = "SERIATIM_LOG_BYTES_MAX", value_name = "BYTES")]
+        #[arg(long, env = "SERIATIM_LOG_BYTES_MAX", value_name = "BYTES", value_parser = byte_count::<u64>)]
+        #[serde(deserialize_with = "byte_count_in_file")]
         log_bytes_max: u64,
-        /// Size of the tables' block cache [default: a sixteenth of the memory of the machine or its cgroup, from 128 MiB to 4 GiB]
-        #[arg(long, env = "SERIATIM_CACHE_BYTES", value_name = "BYTES")]
+        /// Size of the tables' block cache, such as 512MiB. It must fit in memory [default: a sixteenth of the memory of the machine or its cgroup, from 128 MiB to 4 GiB]
+        #[arg(long, env = "SERIATIM_CACHE_BYTES", value_name = "BYTES", value_parser = byte_count::<usize>)]
+        #[serde(deserialize_with = "byte_count_in_file")]
         cache_bytes: usize,
-        /// Threads that flush and compact the tables [default: one per two cores, from 3 to 8]
+        /// Threads that flush and compact the tables, from 2 to 64 [default: one per two cores, from 3 to 8]
         #[arg(long, env = "SERIATIM_BACKGROUND_THREADS", value_name = "COUNT")]
         background_threads: i32,
         /// Limit of the rate at which flushes and compaction write. Keep it below the disk's rate, which the log needs too [default:
         /// 128 MiB per four cores, from 128 to 512 MiB]
-        #[arg(long, env = "SERIATIM_WRITE_BYTES_PER_SECOND", value_name = "BYTES")]
+        #[arg(long, env = "SERIATIM_WRITE_BYTES_PER_SECOND", value_name = "BYTES", value_parser = byte_count::<i64>)]
+        #[serde(deserialize_with = "byte_count_in_file")]
         write_bytes_per_second: i64,
-        /// Changed rows that are kept in memory before a flush. Fewer need less memory and more compaction [default: 200000]
+        /// Changed rows that are kept in memory before a flush, from 1000 to 1000000. Fewer need less memory and more compaction [default: 200000]
         #[arg(long, env = "SERIATIM_FLUSH_ROWS", value_name = "COUNT")]
         flush_rows: usize,
         /// Limit of the rate at which the scrubber reads the tables and the log [default: 16777216, 16 MiB]
-        #[arg(long, env = "SERIATIM_SCRUB_BYTES_PER_SECOND", value_name = "BYTES")]
+        #[arg(long, env = "SERIATIM_SCRUB_BYTES_PER_SECOND", value_name = "BYTES", value_parser = byte_count::<u64>)]
+        #[serde(deserialize_with = "byte_count_in_file")]
         scrub_bytes_per_second: u64,
         /// Longest time between the starts of two scrub passes, such as 6h; small ledgers are scrubbed more often. With `off`, only
         /// `seriatim admin scrub` starts a pass [default: 24h]
@@ -382,9 +388,11 @@ fn preferred_leaders(text: &str) -> Result<Vec<u64>, ConfigFault> {
 }
 
 fn table_options(cache: Option<usize>, threads: Option<i32>, rate: Option<i64>) -> Result<KvOptions, ConfigFault> {
-    let default = KvOptions::for_machine(resources::cores().get(), resources::memory_bytes());
+    let memory = resources::memory_bytes();
+    let default = KvOptions::for_machine(resources::cores().get(), memory);
     Ok(KvOptions {
-        block_cache_bytes: within("--cache-bytes", cache, 1 << 20..=1 << 40)?.unwrap_or(default.block_cache_bytes),
+        block_cache_bytes: within("--cache-bytes", cache, 1 << 20..=memory.unwrap_or(1 << 40))?
+            .unwrap_or(default.block_cache_bytes),
         background_jobs: within("--background-threads", threads, 2..=64)?.unwrap_or(default.background_jobs),
         write_bytes_per_second: within("--write-bytes-per-second", rate, 1 << 20..=1 << 40)?
             .unwrap_or(default.write_bytes_per_second),

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use serde::Serialize;
 
-use crate::report::{Report, count, number};
+use crate::report::{Report, SecondMetrics, count, number};
 
 /// The length of a period, in seconds.
 pub const PERIOD_SECONDS: usize = 60;
@@ -73,7 +73,7 @@ pub fn minutes(report: &Report, samples: &[StageSample], cores: usize) -> Vec<St
         minutes.push(StageMinute {
             seconds,
             transactions,
-            bottleneck: bottleneck(&processes, seconds, machine_load),
+            bottleneck: pause(timeline).unwrap_or_default() + &bottleneck(&processes, seconds, machine_load),
             processes,
         });
     }
@@ -98,6 +98,14 @@ fn difference(before: &StageSample, after: &StageSample) -> StageSample {
 
 fn flattened(sample: &StageSample) -> impl Iterator<Item = (&str, &str, StageTimes)> {
     sample.iter().flat_map(|(name, stages)| stages.iter().map(|(stage, times)| (name.as_str(), stage.as_str(), *times)))
+}
+
+/// A pause keeps no stage busy. One second without a commit can be an effect of a low rate.
+fn pause(timeline: &[SecondMetrics]) -> Option<String> {
+    let is_closed_loop = timeline.iter().all(|second| second.offered == 0);
+    let runs = timeline.split(|second| second.transactions > 0 || (second.offered == 0 && !is_closed_loop));
+    let longest = runs.map(<[SecondMetrics]>::len).max().filter(|seconds| *seconds > 1)?;
+    Some(format!("nothing committed for {longest} s (see the nodes' logs); otherwise "))
 }
 
 fn bottleneck(processes: &StageSample, seconds: f64, machine_load: f64) -> String {
@@ -134,13 +142,22 @@ impl StageMinute {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::report::SecondMetrics;
 
     fn sample(apply_cpu: f64, log_wait: f64) -> StageSample {
         let stages = [("apply", apply_cpu, 0.0), ("log_write", 0.0, log_wait), ("admission", 0.0, 99.0 * log_wait)];
         let stages =
             stages.map(|(name, cpu_seconds, wait_seconds)| (name.to_owned(), StageTimes { cpu_seconds, wait_seconds }));
         [("node 2".to_owned(), stages.into())].into()
+    }
+
+    #[test]
+    fn only_seconds_with_pending_work_count_as_a_pause() {
+        let of = |seconds: [(u64, u64); 4]| {
+            pause(&seconds.map(|(offered, transactions)| SecondMetrics { transactions, offered, ..Default::default() }))
+        };
+        assert!(of([(5, 9), (5, 0), (5, 0), (5, 9)]).is_some_and(|text| text.contains("for 2 s")));
+        assert!(of([(0, 9), (0, 0), (0, 0), (0, 0)]).is_some_and(|text| text.contains("for 3 s")));
+        assert_eq!(of([(5, 2), (0, 0), (0, 0), (5, 0)]), None);
     }
 
     #[test]

@@ -153,7 +153,7 @@ impl Cli {
             CliCommand::Validator(args) => args.run().await,
             CliCommand::Prover(args) => args.run().await,
             CliCommand::Desk(args) => args.run().await,
-            CliCommand::Dev(arguments) => dev::run(arguments).await,
+            CliCommand::Dev(arguments) => Box::pin(dev::run(arguments)).await,
             CliCommand::Wallet(arguments) => wallet::run(*arguments).await,
             CliCommand::Demo(arguments) => demo::run(arguments).await,
             CliCommand::Bench(command) => until_stopped(Box::pin(bench::run(command))).await,

@@ -4,6 +4,7 @@
 //! settings with [`settings!`](crate::settings!), where every value is optional, and converts them to a complete configuration.
 
 mod lists;
+mod sizes;
 
 use std::fmt::Display;
 use std::net::SocketAddr;
@@ -16,6 +17,7 @@ use serde::{Deserialize, Serialize};
 use tls::{Files, OwnFiles};
 
 pub use lists::{AddressList, MemberList, list_items};
+pub use sizes::{byte_count, byte_count_in_file};
 
 const CLUSTER_DEFAULT: &str = "local";
 

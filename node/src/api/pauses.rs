@@ -37,7 +37,7 @@ pub(super) async fn log_pauses(replica: &Replica) {
                 let steps = slow
                     .iter()
                     .map(|it| format!("{}: {} for {:.1?}", it.stage.name(), it.description, it.began.elapsed()));
-                let slow_steps = steps.collect::<Vec<_>>().join("; ");
+                let slow_steps = steps.reduce(|all, step| format!("{all}; {step}"));
                 tracing::warn!(
                     stage = stage.name(),
                     slow_steps,

@@ -189,6 +189,12 @@ impl NodeHost {
         };
         let ready = ready(&config, grpc_address, http_address, &address, &key);
         let (compute, clock) = (Arc::new(ThreadPool::new(config.compute_threads)?), clock(&config));
+        tracing::info!(
+            cache_bytes = config.tables.block_cache_bytes,
+            background_threads = config.tables.background_jobs,
+            write_bytes_per_second = config.tables.write_bytes_per_second,
+            "storage settings"
+        );
         let volume = Arc::new(storage::RocksVolume {
             options: config.tables,
             ..volume(&config.data_dir, &config.cluster, config.id)

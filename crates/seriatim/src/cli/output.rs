@@ -163,7 +163,7 @@ fn print_stages(report: &Report) {
             let times = minute.micros_per_transaction(role);
             let stages: Vec<String> = times.iter().map(|(stage, [cpu, _])| format!("{stage} {cpu:.1}")).collect();
             if !stages.is_empty() {
-                line(&format!("  µs of CPU/tx, each {role}"), stages.join(", "));
+                line(&format!("  CPU µs/tx, mean {role}"), stages.join(", "));
             }
         }
     }

@@ -8,7 +8,7 @@ use super::site::Site;
 async fn storage_settings_reach_rocksdb() {
     let site = Site::new();
     let ([node], _) =
-        site.cluster("export SERIATIM_DATA_DIR=node SERIATIM_CACHE_BYTES=7340032 SERIATIM_BACKGROUND_THREADS=5");
+        site.cluster("export SERIATIM_DATA_DIR=node SERIATIM_CACHE_BYTES=7MiB SERIATIM_BACKGROUND_THREADS=5");
     node.stop().await;
     let log = fs::read_to_string(site.path("node/ledger/ledger-1/LOG")).unwrap();
     assert!(log.contains("capacity : 7340032") && log.contains("max_background_jobs: 5"), "{log}");
