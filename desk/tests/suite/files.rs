@@ -11,7 +11,7 @@ use serde_json::{Value, json};
 
 use crate::fixture::{TestDesk, answer, options, run_process, texts, with_desk};
 
-const TRADES: &str = include_str!("../../../crates/trades/samples/trades.csv");
+const TRADES: &str = include_str!("../../trades/samples/trades.csv");
 const HEADER: &str = "reference,buyer,seller,quantity,security,amount,currency\n";
 
 pub(crate) async fn text(desk: &TestDesk, query: &str, headers: &[(&str, &str)], file: &str) -> String {
@@ -76,7 +76,7 @@ fn a_file_is_shown_and_then_settles_once() {
 #[test]
 fn every_sample_settles() {
     with_desk(async |desk, _, _| {
-        let instructions = include_str!("../../../crates/trades/samples/instructions.csv");
+        let instructions = include_str!("../../trades/samples/instructions.csv");
         let expected = ["settled", "settled", "open", "settled", "open", "settled"];
         let mut found = results(&desk, "", instructions).await;
         // a proposal is reported as it is at that moment
@@ -84,11 +84,11 @@ fn every_sample_settles() {
         assert_eq!(found, expected);
         let again = ["settled", "settled", "settled", "settled", "not due", "settled"];
         assert_eq!(results(&desk, "", instructions).await, again);
-        let payments = include_str!("../../../crates/trades/samples/payments.csv");
+        let payments = include_str!("../../trades/samples/payments.csv");
         assert_eq!(results(&desk, "", payments).await, ["settled"; 3]);
-        let blotter = include_str!("../../../crates/trades/samples/blotter.csv");
+        let blotter = include_str!("../../trades/samples/blotter.csv");
         assert_eq!(results(&desk, "party=alice", blotter).await, ["settled"; 2]);
-        let answered = text(&desk, "", &[], include_str!("../../../crates/trades/samples/sese.023.xml")).await;
+        let answered = text(&desk, "", &[], include_str!("../../trades/samples/sese.023.xml")).await;
         assert_eq!(answered.matches("<SctiesSttlmTxConf>").count(), 3, "{answered}");
         assert_eq!(desk.free("alice").await, ["18 BOND", "725.26 USD"]);
     });

@@ -91,10 +91,10 @@ fn mappings_are_kept_in_a_file_that_people_may_edit() {
 fn a_workbook_settles_what_its_csv_does_and_only_once() {
     with_desk(async |desk, _, _| {
         let files: [(&str, &[u8]); 4] = [
-            ("sheet=trades", include_bytes!("../../../crates/trades/tests/workbooks/from-1900.xlsx")),
-            ("sheet=trades", include_bytes!("../../../crates/trades/tests/workbooks/from-1904.xls")),
-            ("sheet=trades", include_bytes!("../../../crates/trades/tests/workbooks/sheets.ods")),
-            ("", include_bytes!("../../../crates/trades/samples/trades.csv")),
+            ("sheet=trades", include_bytes!("../../trades/tests/workbooks/from-1900.xlsx")),
+            ("sheet=trades", include_bytes!("../../trades/tests/workbooks/from-1904.xls")),
+            ("sheet=trades", include_bytes!("../../trades/tests/workbooks/sheets.ods")),
+            ("", include_bytes!("../../trades/samples/trades.csv")),
         ];
         for (query, file) in files {
             let response = desk.send("POST", &format!("files?{query}"), &[], file.to_vec()).await;

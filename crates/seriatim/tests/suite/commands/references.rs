@@ -200,7 +200,7 @@ async fn a_desk_with_an_empty_journal_knows_pruned_messages_by_their_own_referen
     let (cluster, folder) = (TestCluster::start(1).await, tempfile::tempdir().unwrap());
     let first = first_desk(&cluster, folder.path(), Protocol::NEWEST).await;
     // both sides of a trade, a free delivery, and a seller that waits
-    let sample = include_str!("../../../../trades/samples/sese.023.xml");
+    let sample = include_str!("../../../../../desk/trades/samples/sese.023.xml");
     let seller = &sample[sample.find("<Document").unwrap()..sample.find("</Document>").unwrap() + "</Document>".len()];
     let sold = |instruction: &str, trade: &str| seller.replace("BOB-1", instruction).replace("S-5001", trade);
     let file = sample.replace("FREE</Pmt>", "FREE</Pmt><CmonId>S-5002</CmonId>") + &sold("BOB-3", "S-5003");

@@ -10,7 +10,7 @@ use serde_json::Value;
 use super::basics::{errors, seriatim, text};
 use super::support::TestCluster;
 
-const TRADES: &str = include_str!("../../../../trades/samples/trades.csv");
+const TRADES: &str = include_str!("../../../../../desk/trades/samples/trades.csv");
 
 /// A folder in which Alice has 1000.00 USD, and Bob 50 BOND.
 struct TwoWallets<'a> {
