@@ -12,6 +12,7 @@ use checker::collect::{Collected, TestimonyFault};
 use checker::signatures::{Screened, screen};
 use checker::{Attestation, Chunk, Finding, Frontier, Replay};
 use ledger::batch::BatchRecord;
+use ledger::change::DecodedChange;
 use ledger::entry::ConfigurationChange;
 use ledger::merkle::verify_consistency;
 use ledger::{Hash, Head, LogTime, Party, SignedHead};
@@ -154,11 +155,12 @@ impl DismissedProvers {
     /// Applies a batch's change of the configuration. Batches have to come in order.
     pub fn take(&mut self, record: &BatchRecord) {
         let changes = record.change.iter().flat_map(ledger::governance::plain_changes);
-        for change in changes.filter(|change| ledger::setting::Setting::of(change).is_none()) {
-            if let ConfigurationChange::RemoveProvers(keys) = &change {
+        for change in changes {
+            let DecodedChange::Plain(change) = DecodedChange::claimed(&change) else { continue };
+            if let ConfigurationChange::RemoveProvers(keys) = change {
                 self.0.extend(keys.iter().map(|key| (*key, record.head.batch)));
             }
-            if let ConfigurationChange::AddProvers(keys) = &change {
+            if let ConfigurationChange::AddProvers(keys) = change {
                 self.0.retain(|key, _| !keys.contains(key));
             }
         }

@@ -13,11 +13,11 @@ use borsh::{BorshDeserialize, BorshSerialize};
 
 use crate::apply::{self, BatchEffects, MemberResult};
 use crate::bundle::{self, BundleFault, BundleParts};
+use crate::change::DecodedChange;
 use crate::contract::Contract;
 use crate::effects::{self, Effects};
 use crate::entry::ConfigurationChange;
 use crate::event::SettlementEvent;
-use crate::governance::SignedChange;
 use crate::head::Head;
 use crate::identifier::{OutputId, Party, TermsId, TransactionId, append_canonical_bytes};
 use crate::limits::Limits;
@@ -73,8 +73,10 @@ fn read_change<R: Read>(reader: &mut R) -> io::Result<Option<ConfigurationChange
 }
 
 fn change_tag(change: Option<&ConfigurationChange>) -> u8 {
-    let signed =
-        change.and_then(SignedChange::of).map(|signed| (signed.change.before.protocol, signed.change.after.protocol));
+    let signed = change
+        .map(DecodedChange::claimed)
+        .and_then(DecodedChange::signed)
+        .map(|signed| (signed.change.before.protocol, signed.change.after.protocol));
     match (change, signed) {
         (Some(ConfigurationChange::RaiseProtocol(raised)), _) if *raised >= Protocol::REFERENCES => raised.number(),
         (_, Some((before, raised)))

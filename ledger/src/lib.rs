@@ -26,6 +26,8 @@ pub mod certificate;
 pub mod entry;
 pub mod setting;
 pub mod governance;
+#[doc(hidden)]
+pub mod change;
 pub mod history;
 pub mod memory;
 pub mod effects;

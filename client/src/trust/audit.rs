@@ -1,7 +1,7 @@
 //! An audit against a trust: up to its newest head, with the provers of each epoch, and under its governors.
 
 use ledger::batch::BatchRecord;
-use ledger::governance::SignedChange;
+use ledger::change::DecodedChange;
 use ledger::{Hash, Head};
 use proto::convert::Consistency;
 use proto::{Problem, ProblemKind};
@@ -45,7 +45,7 @@ impl Trust {
         self.refuse_conflict().map_err(doubtful)?;
         let mut changes: Vec<(Head, Hash)> = Vec::new();
         let note = |record: &BatchRecord, last_batch| {
-            let signed = record.change.as_ref().and_then(SignedChange::of);
+            let signed = record.change.as_ref().map(DecodedChange::claimed).and_then(DecodedChange::signed);
             changes.extend(signed.map(|signed| (record.head, signed.change.hash())));
             seen(record, last_batch);
         };

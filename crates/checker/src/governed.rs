@@ -2,6 +2,7 @@
 //!
 //! The replay keeps the settings that were signed last, and takes the next change only if it continues them.
 
+use ledger::change::DecodedChange;
 use ledger::entry::{ConfigurationChange, KEEP_HISTORY_MS_MIN};
 use ledger::governance::{GovernedChange, GovernedSettings, Quorum, SignedChange};
 use ledger::protocol::Protocol;
@@ -18,7 +19,7 @@ pub(crate) fn check_change(
     change: &ConfigurationChange,
     settings: Option<&GovernedSettings>,
 ) -> Result<(), String> {
-    match (SignedChange::of(change), settings, change) {
+    match (DecodedChange::claimed(change).signed(), settings, change) {
         (Some(signed), ..) => check_binding(chunk, &signed.change, settings).and_then(|()| check_signatures(&signed)),
         (None, None, _) => Ok(()),
         (None, Some(settings), ConfigurationChange::RegisterNode { node, key })

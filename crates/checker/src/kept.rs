@@ -9,8 +9,9 @@
 use std::io::{self, Read, Write};
 
 use borsh::{BorshDeserialize, BorshSerialize};
+use ledger::change::DecodedChange;
 use ledger::entry::ConfigurationChange;
-use ledger::governance::{GovernedSettings, SignedChange};
+use ledger::governance::GovernedSettings;
 use ledger::protocol::Protocol;
 use ledger::setting::Setting;
 use ledger::{Limits, LogTime, Sequence};
@@ -118,13 +119,14 @@ impl ReplayedHistory {
             if period.keep_ms.is_some() {
                 *first = period.first().min(self.history.first()).max(*first);
             }
-            if let Some(Setting::KeepReferences(keep_ms)) = change.and_then(Setting::of) {
-                period.keep_ms = keep_ms;
-            }
-            if let Some(signed) = change.filter(|_| protocol >= Protocol::GOVERNORS).and_then(SignedChange::of) {
-                let settings = signed.change.after;
-                (self.history.keep_ms, period.keep_ms) = (settings.keep_history_ms, settings.keep_references_ms);
-                self.governed = Some(settings);
+            match change.map(|change| DecodedChange::under(protocol.max(Protocol::REFERENCES), change)) {
+                Some(DecodedChange::Setting(Setting::KeepReferences(keep_ms))) => period.keep_ms = keep_ms,
+                Some(DecodedChange::Signed(signed)) => {
+                    let settings = signed.change.after;
+                    (self.history.keep_ms, period.keep_ms) = (settings.keep_history_ms, settings.keep_references_ms);
+                    self.governed = Some(settings);
+                }
+                Some(DecodedChange::Setting(_) | DecodedChange::Plain(_)) | None => {}
             }
         }
         match change {

@@ -10,8 +10,9 @@ mod pass;
 use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock};
 
+use ledger::change::DecodedChange;
 use ledger::entry::{ConfigurationChange, KEEP_HISTORY_MS_MIN};
-use ledger::governance::{GovernedSettings, SignedChange};
+use ledger::governance::GovernedSettings;
 use ledger::protocol::Protocol;
 use ledger::setting::Setting;
 use ledger::{ClusterId, Hash, Head, LogTime, Sequence, TermsId, TransactionId, merkle};
@@ -20,14 +21,12 @@ use crate::archive::{Archive, ArchiveLink};
 use crate::collected::Collected;
 use crate::evidence::{Chunk, Entry, Fate};
 use crate::frontier::{Frontier, Standing};
-use crate::governed;
 use crate::hashing::{NameHashing, NameMap};
 use crate::kept::ReplayedHistory;
 use crate::realtime::{self, Stamped};
-use crate::rules;
-use crate::signatures;
 use crate::state::{History, Located, OutputKnowledge, ReplayState, Snapshot, SnapshotFault};
 use crate::verdict::{Counterexample, Finding, Invariant};
+use crate::{governed, rules, signatures};
 
 use pass::Pass;
 
@@ -491,9 +490,12 @@ impl Replay {
             Some(ConfigurationChange::KeepHistory(Some(keep_ms))) if *keep_ms < KEEP_HISTORY_MS_MIN => {
                 wrong(format!("history was to be kept for {keep_ms} ms, which is too short"))
             }
-            Some(change) if Setting::of(change).is_some_and(|setting| !self.allows(setting)) => wrong(
-                "a setting is said to have changed that the protocol lacks, or to a value that it refuses".to_owned(),
-            ),
+            Some(change) if DecodedChange::claimed(change).setting().is_some_and(|setting| !self.allows(setting)) => {
+                wrong(
+                    "a setting is said to have changed that the protocol lacks, or to a value that it refuses"
+                        .to_owned(),
+                )
+            }
             Some(change) if head.epoch.checked_sub(1) == Some(here) => {
                 self.check_authority(chunk, change).map(|()| head.epoch)
             }
@@ -508,7 +510,7 @@ impl Replay {
         }
         let checked = governed::check_change(chunk, change, self.kept.governed());
         checked.map_err(|why| Counterexample::new(Invariant::Admission, why))?;
-        match SignedChange::of(change).map(|signed| signed.change.after.protocol) {
+        match DecodedChange::claimed(change).signed().map(|signed| signed.change.after.protocol) {
             Some(raised) if raised > Protocol::NEWEST => {
                 Err(Finding::Inconclusive(format!("the governors activate protocol {raised}: start a newer program")))
             }

@@ -11,6 +11,7 @@
 
 use borsh::{BorshDeserialize, BorshSerialize};
 use flaws::{Flaw, is_planted};
+use ledger::change::DecodedChange;
 use ledger::entry::{Configuration, ConfigurationChange};
 use ledger::governance::{ChangeFault, GovernanceStatus, GovernedChange, GovernedSettings, SignedChange};
 use ledger::memory::ReferenceMemory;
@@ -111,12 +112,12 @@ impl CoreRow {
 
     /// `None` if the change has no effect or is not allowed.
     pub(super) fn accept(&self, change: &ConfigurationChange, source: ChangeSource) -> Option<AcceptedChange> {
-        let signed = SignedChange::of(change).filter(|_| self.configuration.protocol >= Protocol::GOVERNORS);
+        let decoded = DecodedChange::under(self.configuration.protocol, change);
         let governance = self.governance.as_ref().filter(|_| !is_planted(Flaw::UnsignedChangeApplied));
         let (mut next, mut keep_references_ms) = (self.configuration.clone(), self.keep_references_ms());
         let mut is_private = self.is_private;
-        match (&signed, governance, change) {
-            (Some(signed), ..) => {
+        match (&decoded, governance, change) {
+            (DecodedChange::Signed(signed), ..) => {
                 self.check_signed(signed, source).ok()?;
                 let after = signed.change.after.clone();
                 (next.validators.required, next.validators.keys) = (after.validators.required, after.validators.keys);
@@ -125,7 +126,7 @@ impl CoreRow {
                 (next.protocol, is_private) = (after.protocol, after.is_private);
             }
             // a voter whom the governors have admitted reports that it has taken part
-            (None, Some(governance), ConfigurationChange::RegisterNode { node, key }) => {
+            (DecodedChange::Plain(_), Some(governance), ConfigurationChange::RegisterNode { node, key }) => {
                 // governors approve a restore at the head at which it ended
                 let is_early = source == ChangeSource::Log && self.awaits_governors();
                 if is_early
@@ -135,19 +136,17 @@ impl CoreRow {
                     return None;
                 }
             }
-            (None, Some(_), _) => return None,
-            (None, None, _) => match (Setting::of(change), &self.references) {
+            (_, Some(_), _) => return None,
+            (_, None, _) => match (decoded.clone().setting(), &self.references) {
                 (Some(Setting::KeepReferences(keep_ms)), Some(references)) => {
                     keep_references_ms = references.keeping(keep_ms)?.keep_ms();
                 }
-                (Some(Setting::MakePrivate), _) if next.protocol >= Protocol::PRIVACY && !is_private => {
-                    is_private = true
-                }
+                (Some(Setting::MakePrivate), _) if !is_private => is_private = true,
                 _ => next = self.configuration.after(change)?,
             },
         }
         next.validators.epoch = self.configuration.validators.epoch.checked_add(1)?;
-        Some(AcceptedChange { next, keep_references_ms, is_private, signed })
+        Some(AcceptedChange { next, keep_references_ms, is_private, signed: decoded.signed() })
     }
 
     /// Activates a change. Returns the row of a signed one.

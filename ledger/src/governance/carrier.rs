@@ -6,6 +6,7 @@
 use borsh::BorshDeserialize;
 
 use super::SignedChange;
+use crate::change::DecodedChange;
 use crate::entry::ConfigurationChange;
 use crate::identifier::{Party, canonical_bytes};
 
@@ -45,7 +46,7 @@ impl SignedChange {
 /// What a recorded change did, in the terms of a ledger without governors: the change itself, unless it carries a signed one.
 #[must_use]
 pub fn plain_changes(change: &ConfigurationChange) -> Vec<ConfigurationChange> {
-    match SignedChange::of(change) {
+    match DecodedChange::claimed(change).signed() {
         Some(SignedChange { change, .. }) => change.before.changes_to(&change.after),
         None => vec![change.clone()],
     }

@@ -8,6 +8,7 @@ use borsh::{BorshDeserialize, BorshSerialize};
 use bytes::Bytes;
 use futures::future::OptionFuture;
 use ledger::LogTime;
+use ledger::change::DecodedChange;
 use ledger::entry::{CertifiedBundle, ConfigurationChange, LogEntry, LogPayload};
 use ledger::governance::SignedChange;
 use ledger::identifier::append_canonical_bytes;
@@ -97,7 +98,8 @@ pub(crate) async fn serve(dependencies: &GatewayDependencies, body: &[u8]) -> Re
 
 async fn propose(dependencies: &GatewayDependencies, request: ForwardRequest, deadline: Instant) -> ForwardAnswer {
     let GatewayDependencies { sequencer, clocks, heads, settings_lock, .. } = dependencies;
-    let signed = if let ForwardRequest::Configure(change) = &request { SignedChange::of(change) } else { None };
+    let signed =
+        if let ForwardRequest::Configure(change) = &request { DecodedChange::claimed(change).signed() } else { None };
     let locking = signed.as_ref().map(|_| timeout_at(deadline, settings_lock.lock()));
     let _members_stay = match OptionFuture::from(locking).await {
         Some(Err(_elapsed)) => return ForwardAnswer::Overloaded(0),

@@ -12,6 +12,7 @@ use clap::{Args, Subcommand};
 use client::{Client, Numbered};
 use json::verdict_name;
 use ledger::batch::BatchRecord;
+use ledger::change::DecodedChange;
 use ledger::dependency::ConflictKind;
 use ledger::entry::ConfigurationChange;
 use ledger::governance::SignedChange;
@@ -320,15 +321,16 @@ fn print(shown: &ProvedBatch) {
 }
 
 fn describe(change: &ConfigurationChange) -> String {
-    if let Some(signed) = SignedChange::of(change) {
+    let decoded = DecodedChange::claimed(change);
+    if let DecodedChange::Signed(signed) = &decoded {
         let signers: Vec<String> = signed.signatures.keys().map(ToString::to_string).collect();
         return format!("{}; signed by {}", json::governance::effects(&signed.change).join("; "), signers.join(", "));
     }
-    if let Some(Setting::KeepReferences(keep_ms)) = Setting::of(change) {
+    if let DecodedChange::Setting(Setting::KeepReferences(keep_ms)) = decoded {
         let period = keep_ms.map(|keep| humantime::format_duration(std::time::Duration::from_millis(keep)).to_string());
         return format!("references are remembered for {}", period.as_deref().unwrap_or("ever"));
     }
-    if Setting::of(change) == Some(Setting::MakePrivate) {
+    if decoded == DecodedChange::Setting(Setting::MakePrivate) {
         return "the ledger is made private".to_owned();
     }
     let list = |keys: &[ledger::Party]| keys.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ");
