@@ -244,7 +244,7 @@ fn the_machine_keeps_the_membership_it_was_given() {
         let applied = cluster.nodes[&2].machine.content().applied.unwrap();
         assert!(!applied.membership.is_empty());
         assert_eq!(sequencer::Applied::decode(&applied.encode()), Some(applied.clone()));
-        assert_ne!(EntryKind::Membership(applied.membership), EntryKind::Blank);
+        assert_eq!(Vec::from_iter(applied.members().unwrap().voters.into_keys()), [1, 2, 3]);
     });
 }
 
