@@ -80,6 +80,12 @@ pub struct ResourceView {
 pub struct Transient;
 
 impl ProblemDetails {
+    /// Whether its `resource` is of this kind.
+    #[must_use]
+    pub fn is_about(&self, kind: &str) -> bool {
+        self.resource.as_ref().is_some_and(|resource| resource.kind == kind)
+    }
+
     /// The error with this number of the catalogue.
     ///
     /// # Panics

@@ -17,17 +17,13 @@ pub trait Caller: Send + Sync + Debug + 'static {
     fn record_start(&self, index: usize, instruction: &Instruction) -> Result<(), Problem>;
 
     /// Records that an instruction is about to be kept or changed.
-    fn record_change(&self, _what: &str, _to: serde_json::Value) -> Result<(), Problem> {
-        Ok(())
-    }
+    fn record_change(&self, what: &str, to: serde_json::Value) -> Result<(), Problem>;
 
     /// Records that an instruction was not kept, or may not have been.
-    fn record_refusal(&self, _request: &KeptRequest, _error: &EngineError) {}
+    fn record_refusal(&self, request: &KeptRequest, error: &EngineError);
 
     /// Its name in the history of a kept instruction. An approval needs another name than the author's.
-    fn name(&self) -> &str {
-        "owner"
-    }
+    fn name(&self) -> &str;
 
     /// Refuses a caller that has lost its rights since its request began.
     fn still_valid(&self) -> Result<(), Problem>;
@@ -36,9 +32,7 @@ pub trait Caller: Send + Sync + Debug + 'static {
     fn may_act_for(&self, party: &Party) -> Result<(), Problem>;
 
     /// Whose settlements it sees, in answers and refusals too.
-    fn sight(&self) -> Sight {
-        Sight::ALL
-    }
+    fn sight(&self) -> Sight;
 
     /// Refuses legs in which the party pays more than the caller may deliver.
     fn may_deliver(&self, party: &Party, legs: &[Leg]) -> Result<(), Problem>;
@@ -52,6 +46,20 @@ pub trait Caller: Send + Sync + Debug + 'static {
 pub struct KeyOwner;
 
 impl Caller for KeyOwner {
+    fn name(&self) -> &'static str {
+        "owner"
+    }
+
+    fn record_change(&self, _what: &str, _to: serde_json::Value) -> Result<(), Problem> {
+        Ok(())
+    }
+
+    fn record_refusal(&self, _request: &KeptRequest, _error: &EngineError) {}
+
+    fn sight(&self) -> Sight {
+        Sight::ALL
+    }
+
     fn record_start(&self, _index: usize, _instruction: &Instruction) -> Result<(), Problem> {
         Ok(())
     }

@@ -11,6 +11,9 @@ use ledger::{LogTime, Rejection};
 use proto::problem::{Effect, Family, codes, explain};
 use proto::{Problem, ProblemKind};
 
+/// The kind of a problem's `resource` if an amount was refused because it needs an approval.
+pub const APPROVAL_RESOURCE: &str = "approval";
+
 /// Why an instruction, a line or a file has failed. Nothing of it has happened, unless [`Self::is_unknown`] says so. A text says
 /// what happened in this case.
 #[derive(Debug, Clone)]

@@ -12,6 +12,9 @@
 //! 4. All attempts of an instruction use up the same reference, or propose the same terms. So the ledger lets one of them settle.
 
 mod calendar;
+mod hold;
+mod steps;
+mod codec;
 mod entry;
 mod settings;
 mod gate;

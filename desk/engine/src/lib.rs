@@ -69,7 +69,7 @@ pub use disk::memory::MemoryDisk;
 pub use disk::{BlockingJob, DeskDisk, ScratchFile, SharedDatabase, Worker};
 pub use dry_run::{DryRun, DryRunView, DryRuns, PendingCheck};
 pub use engine::{Engine, EngineOptions};
-pub use error::{DeskFault, EngineError, disk_failed, outcome_unknown};
+pub use error::{APPROVAL_RESOURCE, DeskFault, EngineError, disk_failed, outcome_unknown};
 pub use expiry::expiry_duration;
 pub use files::{
     FileAnswer, FileFault, FileOptions, FileRun, FileSumView, Files, LineReport, Mappings, ReviewedFile, SavedMapping,

@@ -158,7 +158,7 @@ fn keep_instead(form: &FilledForm) -> Option<String> {
         _ => return None,
     };
     let values = form.values.with("action", action).with("expires_in", "").with("terms", "");
-    let may_help = failure.code == codes::INSUFFICIENT || failure.detail.contains("approval");
+    let may_help = failure.code == codes::INSUFFICIENT || failure.is_about(desk_engine::APPROVAL_RESOURCE);
     may_help.then(|| format!("/instructions/new?{}", values.query()))
 }
 

@@ -31,5 +31,6 @@ mod rights;
 mod search;
 mod signing;
 mod statements;
+mod stored;
 mod swaps;
 mod trust;

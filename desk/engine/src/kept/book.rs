@@ -18,9 +18,11 @@ use super::calendar::SettlementDate;
 use super::entry::{Approval, DESK, KeptEnd, KeptEntry, KeptState};
 use super::funds::Need;
 use super::gate::KeptGate;
+use super::hold::HoldReason;
 use super::matching::{SideId, UnmatchedSides};
 use super::offer::Offer;
 use super::queues::{Queues, Rank};
+use super::steps::HistoryEvent;
 use super::sums::{Summand, Sums};
 use crate::names::Names;
 
@@ -155,7 +157,13 @@ impl Book {
     }
 
     /// Changes what is stored of an open entry, and notes in its history who did what.
-    pub(super) fn edit(&mut self, number: u64, by: &str, what: impl Into<String>, edit: impl FnOnce(&mut KeptEntry)) {
+    pub(super) fn edit(
+        &mut self,
+        number: u64,
+        by: &str,
+        what: impl Into<HistoryEvent>,
+        edit: impl FnOnce(&mut KeptEntry),
+    ) {
         let now = self.now;
         let Some(OpenEntry { entry, .. }) = self.touch(number) else { return };
         edit(entry);
@@ -171,8 +179,13 @@ impl Book {
 
     /// Puts it on hold until a person has looked at it.
     pub(super) fn suspend(&mut self, number: u64, why: &str) {
+        self.place_desk_hold(number, HoldReason::Suspended(why.to_owned()));
+    }
+
+    /// Places a hold on the desk's own behalf, unless there is one.
+    pub(super) fn place_desk_hold(&mut self, number: u64, why: HoldReason) {
         if self.entries.get(&number).is_some_and(|open| open.entry.hold.is_none()) {
-            self.edit(number, DESK, format!("put it on hold: {why}"), |entry| entry.hold = Some(why.to_owned()));
+            self.edit(number, DESK, format!("put it on hold: {why}"), |entry| entry.hold = Some(why));
         }
     }
 

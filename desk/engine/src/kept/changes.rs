@@ -15,9 +15,10 @@ use tokio::time::timeout;
 use super::Day;
 use super::book::Book;
 use super::entry::{Approval, KeptDetails, KeptEnd, KeptEntry};
-use super::of_files::{FileMark, hold_by_file};
+use super::hold::{HoldReason, HoldSource};
+use super::of_files::FileMark;
 use super::request::Amendment;
-use super::start::{AFTER_BACKUP, AFTER_NEW_JOURNAL};
+use super::steps::HistoryEvent;
 use super::view::{KeptPreview, KeptView};
 use crate::caller::Caller;
 use crate::error::{EngineError, outcome_unknown};
@@ -145,7 +146,7 @@ impl Day {
         caller.record_change("release after a restore", json!(null))?;
         let released = self.with_book(|book| {
             let is_meant = |entry: &&KeptEntry| {
-                matches!(entry.hold.as_deref(), Some(AFTER_BACKUP | AFTER_NEW_JOURNAL))
+                matches!(entry.hold, Some(HoldReason::Backup | HoldReason::NewJournal))
                     && may_let_go(caller, entry).is_ok()
             };
             let numbers: Vec<u64> =
@@ -175,7 +176,7 @@ impl Day {
         }
         let Some(mut after) = self.changed(caller, &before, version, change, false).await? else { return Ok(()) };
         if file.is_some() && *change == KeptChange::Hold {
-            after.hold = Some(hold_by_file(caller.name()));
+            after.hold = Some(HoldReason::Caller(caller.name().to_owned(), HoldSource::File));
         }
         if let Some(file) = file.filter(|_| is_amended_beyond_priority(&before.details, &after.details)) {
             after.file = file.id;
@@ -233,7 +234,7 @@ impl Day {
         }
         match change {
             // the desk's own hold becomes the caller's, which a release after a restore leaves alone
-            KeptChange::Hold => after.hold = Some(format!("{} has put it on hold", caller.name())),
+            KeptChange::Hold => after.hold = Some(HoldReason::Caller(caller.name().to_owned(), HoldSource::Request)),
             KeptChange::Release => after.hold = may_let_go(caller, before).map(|()| None)?,
             KeptChange::Approve if before.approval == Approval::NotNeeded => {}
             KeptChange::Approve => after.approval = may_approve(caller, before).map(|()| Approval::Given)?,
@@ -261,18 +262,13 @@ fn apply(book: &mut Book, by: &str, change: &KeptChange, before: &KeptDetails, a
             if is_amended_beyond_priority(before, &after.details) {
                 book.unmatch(number);
             }
-            book.edit(number, by, amendment_step(amendment), |entry| {
+            book.edit(number, by, HistoryEvent::amended(amendment), |entry| {
                 (entry.details, entry.version, entry.last_day) = (after.details, after.version, after.last_day);
                 (entry.tolerance, entry.is_remote) = (after.tolerance, after.is_remote);
                 (entry.approval, entry.authors, entry.file) = (after.approval, after.authors, after.file);
             });
         }
     }
-}
-
-/// As the history has it.
-pub(super) fn amendment_step(amendment: &Amendment) -> String {
-    format!("amended it: {}", json!(amendment))
 }
 
 fn is_amended_beyond_priority(before: &KeptDetails, after: &KeptDetails) -> bool {

@@ -7,8 +7,10 @@ use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
 use super::calendar::SettlementDate;
+use super::hold::HoldReason;
 use super::matching::{Side, SideId, link_of, security_and_cash};
 use super::offer::OfferReference;
+use super::steps::{HistoryEvent, HistoryStep};
 use crate::record::{SettlementRecord, SettlementStatus};
 
 /// The steps of a history that are kept: the first, and the newest.
@@ -176,14 +178,6 @@ pub(super) enum KeptEnd {
     Expired(KeptState),
 }
 
-/// Who did what when.
-#[derive(Debug, Clone, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
-pub(super) struct HistoryStep {
-    pub(super) time: LogTime,
-    pub(super) by: String,
-    pub(super) what: String,
-}
-
 #[derive(Debug, Clone, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 pub(super) struct KeptEntry {
     /// Ascends with the time at which it was kept.
@@ -205,7 +199,7 @@ pub(super) struct KeptEntry {
     /// The tokens that have written or amended it.
     pub(super) authors: Vec<String>,
     /// Why it is on hold.
-    pub(super) hold: Option<String>,
+    pub(super) hold: Option<HoldReason>,
     /// The side that it has matched, with the counterparty's reference.
     pub(super) partner: Option<(SideId, SettlementReference)>,
     /// Whether its offer is open on the ledger.
@@ -260,7 +254,7 @@ impl KeptEntry {
 
     /// Whether a token has asked for its hold, and not the desk.
     pub(super) fn is_held_on_request(&self) -> bool {
-        self.hold.as_deref().is_some_and(|why| why.ends_with(" on hold"))
+        matches!(self.hold, Some(HoldReason::Caller(..)))
     }
 
     /// Its side of a trade.
@@ -300,7 +294,7 @@ impl KeptEntry {
             && self.details.receive.is_none_or(|receive| record.legs.contains(&receive))
     }
 
-    pub(super) fn note(&mut self, time: LogTime, by: &str, what: impl Into<String>) {
+    pub(super) fn note(&mut self, time: LogTime, by: &str, what: impl Into<HistoryEvent>) {
         if self.history.len() >= HISTORY_MAX {
             self.history.remove(1);
         }

@@ -6,9 +6,10 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use ledger::{Leg, NoteId, Party, SettlementReference, TransactionId};
 use proto::{Problem, ProblemKind};
 
+use super::request::KeptRequest;
 use super::settings::DayRules;
 use crate::caller::Caller;
-use crate::error::EngineError;
+use crate::error::{APPROVAL_RESOURCE, EngineError};
 use crate::instruction::{Commitment, DeskOperation, Instruction, Resolution};
 use crate::sight::Sight;
 
@@ -75,6 +76,18 @@ impl Caller for Unapproved {
         self.caller.record_start(index, instruction)
     }
 
+    fn record_change(&self, what: &str, to: serde_json::Value) -> Result<(), Problem> {
+        self.caller.record_change(what, to)
+    }
+
+    fn record_refusal(&self, request: &KeptRequest, error: &EngineError) {
+        self.caller.record_refusal(request, error);
+    }
+
+    fn name(&self) -> &str {
+        self.caller.name()
+    }
+
     fn still_valid(&self) -> Result<(), Problem> {
         self.caller.still_valid()
     }
@@ -92,7 +105,10 @@ impl Caller for Unapproved {
         let why = "this amount needs another token's approval (GET /v1/settings), so it has to be kept: send it to \
                    POST /v1/instructions, or its file with keep=true";
         match self.rules.needs_approval(party, legs) {
-            true => Err(Problem::new(ProblemKind::Forbidden, why)),
+            true => Err(Problem {
+                resource: Some((APPROVAL_RESOURCE.to_owned(), "needed".to_owned())),
+                ..Problem::new(ProblemKind::Forbidden, why)
+            }),
             false => Ok(()),
         }
     }

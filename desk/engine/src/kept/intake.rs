@@ -11,7 +11,7 @@ use serde_json::json;
 use super::Day;
 use super::calendar::SettlementDate;
 use super::entry::{Approval, KeptEntry, KeptState};
-use super::of_files::hold_by_file;
+use super::hold::{HoldReason, HoldSource};
 use super::request::KeptRequest;
 use super::view::{KeptPreview, KeptView};
 use crate::caller::Caller;
@@ -178,8 +178,8 @@ impl Day {
             approval: if request.needs_approval { Approval::Awaited } else { Approval::NotNeeded },
             authors: Vec::new(),
             hold: request.hold.then(|| match request.file {
-                Some(_) => hold_by_file(caller.name()),
-                None => format!("{} has kept it on hold", caller.name()),
+                Some(_) => HoldReason::Caller(caller.name().to_owned(), HoldSource::File),
+                None => HoldReason::Caller(caller.name().to_owned(), HoldSource::Submission),
             }),
             partner: None,
             is_offered: false,

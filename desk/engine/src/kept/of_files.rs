@@ -13,9 +13,11 @@ use utoipa::ToSchema;
 
 use super::book::Book;
 use super::calendar::SettlementDate;
-use super::changes::{KeptChange, amendment_step, may_approve};
+use super::changes::{KeptChange, may_approve};
 use super::entry::{Approval, KeptAction, KeptDetails, KeptEnd, KeptEntry, KeptState};
+use super::hold::{HoldReason, HoldSource};
 use super::request::{Amendment, USUAL_PRIORITY};
+use super::steps::HistoryEvent;
 use super::store::StoreScan;
 use super::view::KeptView;
 use super::{Day, EXAMINATION_TIMEOUT};
@@ -24,8 +26,6 @@ use crate::error::EngineError;
 use crate::record::{SettlementRecord, SettlementStatus};
 use crate::sight::Sight;
 
-/// How the reason of a hold begins that a file has asked for. Only such a hold is released by a file.
-const HELD_BY_FILE: &str = "a file of ";
 /// How often a file looks whether its instructions have come to rest.
 const REST_PAUSE: Duration = Duration::from_millis(25);
 /// Stored instructions that are read together.
@@ -92,10 +92,6 @@ pub struct PartyAmount {
     pub party: String,
     /// Such as `1000.50 USD`.
     pub amount: String,
-}
-
-pub(super) fn hold_by_file(sender: &str) -> String {
-    format!("{HELD_BY_FILE}{sender} has put it on hold")
 }
 
 impl StatedTerms {
@@ -204,7 +200,7 @@ impl Day {
             _ if wish.as_new.as_ref().is_some_and(|new| new.were_first(&entry)) => {}
             Some(stated) if wish.amends => {
                 let amendment = self.amendment_to(terms, &stated).await?;
-                if entry.history.iter().any(|step| step.what == amendment_step(&amendment)) {
+                if entry.history.iter().any(|step| step.what == HistoryEvent::amended(&amendment)) {
                     return Err(taken(
                         "was amended so before, and has been amended again since: a file does not undo that",
                     ));
@@ -215,7 +211,7 @@ impl Day {
             _ if entry.end.is_some() => return Err(taken("stands for another kept instruction: use a new reference")),
             _ => return Err(taken("stands for a kept instruction with other terms: amend it, or use a new reference")),
         }
-        let is_held_by_file = entry.hold.as_deref().is_some_and(|why| why.starts_with(HELD_BY_FILE));
+        let is_held_by_file = matches!(entry.hold, Some(HoldReason::Caller(_, HoldSource::File)));
         let may_release = entry.details.signers().iter().all(|party| caller.may_act_for(party).is_ok());
         changes.extend(
             (is_held_by_file && may_release && !wish.holds && !wish.amends && entry.end.is_none())

@@ -6,17 +6,12 @@ use proto::Problem;
 
 use super::Day;
 use super::entry::{DESK, KeptEntry, KeptState};
+use super::hold::HoldReason;
 use super::matching::SideId;
 use super::offer::{OfferReference, is_locked_by};
 use super::store::{StoreDoubt, StoreScan};
 use super::sums::{Summand, Sums};
 use crate::record::{SettlementRecord, SettlementStatus};
-
-/// Why an instruction is on hold after a restore.
-pub(super) const AFTER_BACKUP: &str = "the desk has started from a backup, which lacks the holds, amendments and cancellations since. \
-    Repeat those, then release it, or all such with POST /v1/day/release";
-pub(super) const AFTER_NEW_JOURNAL: &str = "the desk has started with a new journal, so the ledger may have been restored or replaced. \
-    If it is still to settle, release it, or all such with POST /v1/day/release";
 
 /// Entries that are read from the store together.
 const PAGE_ENTRIES: usize = 4_096;
@@ -64,8 +59,8 @@ impl Day {
                 offered.iter().for_each(|record| book.apply(record));
                 used.iter().for_each(|record| book.apply_use(number, record));
                 match self.doubt {
-                    Some(StoreDoubt::Backup) => book.suspend(number, AFTER_BACKUP),
-                    Some(StoreDoubt::NewJournal) => book.suspend(number, AFTER_NEW_JOURNAL),
+                    Some(StoreDoubt::Backup) => book.place_desk_hold(number, HoldReason::Backup),
+                    Some(StoreDoubt::NewJournal) => book.place_desk_hold(number, HoldReason::NewJournal),
                     None => {}
                 }
             }

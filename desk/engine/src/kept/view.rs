@@ -8,8 +8,10 @@ use utoipa::ToSchema;
 use super::Day;
 use super::book::Book;
 use super::entry::{Approval, KeptAction, KeptEnd, KeptEntry, KeptState};
+use super::hold::HoldReason;
 use super::matching::{Side, SideField};
 use super::queues::Shortfall;
+use super::steps::HistoryStep;
 use crate::error::EngineError;
 use crate::record::time_text;
 use crate::sight::Sight;
@@ -185,10 +187,10 @@ impl Day {
             Some(Leg { quantity: entry.tolerance, ..details.deliver }).filter(|it| it.quantity != Quantity::ZERO);
         let lacking = snapshot.shortfalls.iter().filter(|_| state == KeptState::LackingFunds);
         let partner = entry.partner.as_ref().map(|(_, reference)| reference);
-        let step = |step: &super::entry::HistoryStep| KeptStep {
+        let step = |step: &HistoryStep| KeptStep {
             time: time_text(step.time),
             by: step.by.clone(),
-            what: step.what.clone(),
+            what: step.what.to_string(),
         };
         Ok(KeptView {
             reference: text(&entry.reference),
@@ -264,7 +266,9 @@ impl Day {
             (KeptState::AwaitingApproval, _) => {
                 format!("a token other than {} has to approve it", entry.authors.join(" and "))
             }
-            (KeptState::OnHold, _) => entry.hold.clone().unwrap_or_else(|| format!("{other} has its side on hold")),
+            (KeptState::OnHold, _) => {
+                entry.hold.as_ref().map_or_else(|| format!("{other} has its side on hold"), HoldReason::to_string)
+            }
             (KeptState::NotDue, _) => format!("it is due on {}", snapshot.partner_date.as_deref().unwrap_or_default()),
             (KeptState::Unmatched, _) if entry.is_offered => {
                 format!("it is offered on the ledger, and {other} has not accepted it yet")

@@ -4,7 +4,7 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
 use client::{Account, Outcome};
-use desk_engine::{Caller, Engine, EngineError, Instruction, KeptName, KeptView, Sight};
+use desk_engine::{Caller, Engine, EngineError, Instruction, KeptName, KeptRequest, KeptView, Sight};
 use ledger::{Leg, Party, Quantity, TransactionId};
 use proto::{Problem, ProblemKind};
 use tokio::time::sleep;
@@ -29,6 +29,16 @@ pub(super) const RETRY_PAUSE: Duration = Duration::from_millis(400);
 struct NamedCaller(&'static str);
 
 impl Caller for NamedCaller {
+    fn record_change(&self, _what: &str, _to: serde_json::Value) -> Result<(), Problem> {
+        Ok(())
+    }
+
+    fn record_refusal(&self, _request: &KeptRequest, _error: &EngineError) {}
+
+    fn sight(&self) -> Sight {
+        Sight::ALL
+    }
+
     fn name(&self) -> &str {
         self.0
     }

@@ -5,6 +5,7 @@ use ledger::{EventKind, NoteId};
 
 use super::{AttemptKind, Book};
 use crate::kept::entry::{DESK, KeptEnd};
+use crate::kept::hold::HoldReason;
 use crate::kept::matching::SideId;
 use crate::kept::offer::{Offer, OfferReference, is_locked_by};
 use crate::position::ReaderPosition;
@@ -63,7 +64,7 @@ impl Book {
             let what = if is_proposal && !is_settled { "a proposal that has ended" } else { "something else" };
             let why = format!("its reference was used for {what}, in transaction {transaction}. Cancel it");
             // this says more than any other hold of the desk's
-            if !open.entry.is_held_on_request() && open.entry.hold.as_ref() != Some(&why) {
+            if !open.entry.is_held_on_request() && open.entry.hold != Some(HoldReason::Suspended(why.clone())) {
                 open.entry.hold = None;
             }
             return self.suspend(number, &why);

@@ -11,9 +11,7 @@ use crate::kept::entry::DESK;
 use crate::kept::funds::{Account, Need};
 use crate::kept::netting::{NettingAccount, NettingCandidate, NettingWindow, net_debits};
 use crate::kept::queues::Rank;
-
-/// The step of a history that tells, after a crash, how an instruction has settled.
-const CHOSEN: &str = "chose it for netting";
+use crate::kept::steps::HistoryEvent;
 
 impl OpenEntry {
     /// Whether a settlement that is found now is one of netting.
@@ -22,7 +20,7 @@ impl OpenEntry {
     }
 
     fn was_just_chosen(&self) -> bool {
-        self.entry.history.last().is_some_and(|step| step.what == CHOSEN)
+        self.entry.history.last().is_some_and(|step| step.what == HistoryEvent::ChosenForNetting)
     }
 }
 
@@ -76,7 +74,7 @@ impl Book {
         let numbers: Vec<u64> = set.iter().flat_map(|it| self.members(it.rank.1)).collect();
         for number in &numbers {
             if self.entries.get(number).is_some_and(|open| !open.was_just_chosen()) {
-                self.edit(*number, DESK, CHOSEN, |_entry| {});
+                self.edit(*number, DESK, HistoryEvent::ChosenForNetting, |_entry| {});
             }
         }
         Some(self.begin_attempt(&numbers, needs, AttemptKind::Netted))

@@ -1,0 +1,40 @@
+//! A database of instructions in format 1, with every kind of hold, and the responses of the desk that wrote it.
+
+use std::fs;
+use std::os::unix::fs::PermissionsExt;
+
+use client::testkit::LocalLedger;
+use serde_json::{Value, json};
+
+use crate::fixture::{TestDesk, run_process, texts};
+
+const DATABASE: &[u8] = include_bytes!("../cases/instructions-format-1/instructions.sqlite");
+const RESPONSES: &str = include_str!("../cases/instructions-format-1/responses.json");
+
+#[test]
+fn instructions_of_format_1_open_with_their_holds_and_settings() {
+    let (ledger, directory) = (LocalLedger::new("desk"), tempfile::tempdir().unwrap());
+    let directory = directory.path();
+    fs::create_dir(directory.join("keys")).unwrap();
+    for (file, byte) in [("keys/alice.key", "01"), ("keys/bob.key", "02")] {
+        fs::write(directory.join(file), byte.repeat(32)).unwrap();
+        fs::set_permissions(directory.join(file), fs::Permissions::from_mode(0o600)).unwrap();
+    }
+    run_process(async { drop(TestDesk::funded(&ledger, directory).await) });
+    fs::write(directory.join("first/instructions.sqlite"), DATABASE).unwrap();
+    run_process(async {
+        let desk = TestDesk::open(&ledger, directory, "first").await;
+        let expected: Value = serde_json::from_str(RESPONSES).unwrap();
+        let assert_same = |now: Value, before: &Value| {
+            before.as_object().unwrap().iter().for_each(|(field, value)| assert_eq!(&now[field], value, "{now}"));
+        };
+        assert_same(desk.get("settings").await, &expected["settings"]);
+        for before in expected["instructions"].as_array().unwrap() {
+            assert_same(desk.get(&format!("instructions/{}", before["reference"].as_str().unwrap())).await, before);
+        }
+
+        assert_eq!(desk.post_ok("day/release", json!(null)).await["released"], 2);
+        let held = desk.get("instructions?state=on_hold").await;
+        assert_eq!(texts(&held["instructions"], "/reference"), ["SUSPENDED", "BY-FILE", "AT-INTAKE", "BY-ADMIN"]);
+    });
+}
