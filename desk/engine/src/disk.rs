@@ -9,13 +9,16 @@ use std::fmt::Debug;
 use std::io;
 use std::path::Path;
 use std::sync::{Arc, Mutex};
-use std::time::SystemTime;
+use std::time::{Duration, SystemTime};
 
 use client::AddressBook;
 use client::strategy::{Outbox, OutboxFault};
 use proto::{Problem, ProblemKind};
 use rusqlite::Connection;
 use tokio::sync::oneshot;
+
+/// How long a write waits for another program that writes to the same database.
+pub(crate) const LOCK_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Work that may block on the disk, or computes for long.
 pub type BlockingJob = Box<dyn FnOnce() + Send>;

@@ -14,33 +14,32 @@ mod zeros;
 
 use std::ops::Range;
 use std::path::Path;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, PoisonError};
 
 use client::BatchEvents;
 use ledger::{AssetType, Head, LogTime, Party, SettlementReference, TermsId, TransactionId};
 use proto::{Problem, ProblemKind};
-use tokio::sync::{oneshot, watch};
+use rusqlite::Connection;
+use tokio::sync::watch;
 
-use crate::disk::{DeskDisk, SharedDatabase, Worker};
+use crate::disk::DeskDisk;
 use crate::error::{DeskFault, disk_failed};
 use crate::record::SettlementRecord;
+use crate::sqlite::{Database, is_locked};
 
 pub(crate) use former::former_parties;
 pub use gaps::{GapCause, HistoryPoint, JournalGap};
 pub(crate) use origin::ClusterLife;
 pub(crate) use proofs::{PendingProof, ProofPass};
 pub use search::{JournalPage, JournalSearch, ReferencePart, SettlementFilter, SoughtAmount};
-pub(crate) use tables::{FollowedLedger, decoded, integer};
+pub(crate) use tables::FollowedLedger;
 use tables::{JournalTables, ReferenceState};
 
 /// The events of the followed parties. Calls are carried out in their order.
 #[derive(Debug)]
 pub struct Journal {
-    /// Its queue is bounded by the number of requests under way, each of which waits for one job at most. It is dropped first,
-    /// so that the database is closed, and can be opened again, once the journal is gone.
-    worker: Box<dyn Worker>,
-    database: SharedDatabase,
+    database: Database,
     has_forgotten: Arc<AtomicBool>,
     has_unnamed: Arc<AtomicBool>,
     gaps: watch::Sender<Arc<Vec<JournalGap>>>,
@@ -61,16 +60,14 @@ impl Journal {
     ) -> Result<Arc<Self>, DeskFault> {
         let database = file::open(disk, path, set_aside_at)?;
         let (has_forgotten, has_unnamed) = (Arc::<AtomicBool>::default(), Arc::<AtomicBool>::default());
-        let read = || {
-            let connection = &database.lock().unwrap_or_else(PoisonError::into_inner);
+        let read = |connection: &Connection| {
             for (table, has_row) in [("forgotten", &has_forgotten), ("unnamed", &has_unnamed)] {
                 has_row.store(connection.prepare(&format!("SELECT 1 FROM {table}"))?.exists([])?, Ordering::Relaxed);
             }
             JournalTables { connection, has_forgotten: &has_forgotten, has_unnamed: &has_unnamed }.gaps()
         };
-        let gaps = read().map_err(|fault| DeskFault::file(path, file::explain(&fault)))?;
+        let gaps = database.run_blocking(read).map_err(|fault| DeskFault::file(path, file::explain(&fault)))?;
         Ok(Arc::new(Self {
-            worker: disk.start_worker("journal").map_err(|fault| DeskFault::file(path, fault))?,
             database,
             has_forgotten,
             has_unnamed,
@@ -235,15 +232,11 @@ impl Journal {
         &self,
         job: impl FnOnce(&JournalTables<'_>) -> rusqlite::Result<T> + Send + 'static,
     ) -> Result<T, Problem> {
-        let (reply, result) = oneshot::channel();
-        let (database, has_forgotten) = (Arc::clone(&self.database), Arc::clone(&self.has_forgotten));
-        let has_unnamed = Arc::clone(&self.has_unnamed);
-        self.worker.execute(Box::new(move || {
-            let connection = &database.lock().unwrap_or_else(PoisonError::into_inner);
-            let tables = JournalTables { connection, has_forgotten: &has_forgotten, has_unnamed: &has_unnamed };
-            drop(reply.send(job(&tables)));
-        }));
-        result.await.map_err(|gone| disk_failed("journal", gone))?.map_err(|fault| match file::is_locked(&fault) {
+        let (has_forgotten, has_unnamed) = (Arc::clone(&self.has_forgotten), Arc::clone(&self.has_unnamed));
+        let result = self.database.run(move |connection| {
+            job(&JournalTables { connection, has_forgotten: &has_forgotten, has_unnamed: &has_unnamed })
+        });
+        result.await.map_err(|gone| disk_failed("journal", gone))?.map_err(|fault| match is_locked(&fault) {
             true => Problem::new(ProblemKind::Overloaded, format!("the desk's journal: {}", file::explain(&fault))),
             false => disk_failed("journal", file::explain(&fault)),
         })

@@ -22,6 +22,7 @@
 
 mod error;
 mod disk;
+mod sqlite;
 mod keys;
 mod keyed;
 mod shared_read;

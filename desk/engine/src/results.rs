@@ -23,14 +23,13 @@ use rusqlite::Connection;
 use rusqlite::types::Type;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
-use tokio::sync::oneshot;
 use utoipa::ToSchema;
 
-use crate::disk::{DeskDisk, SharedDatabase, Worker};
+use crate::disk::DeskDisk;
 use crate::engine::Engine;
 use crate::error::{DeskFault, EngineError, disk_failed};
-use crate::journal::file::format_of;
 use crate::sight::Sight;
+use crate::sqlite::{Database, Schema, in_transaction};
 
 pub use failures::{FailureFilter, FailurePage, FailureState, FailureView};
 pub use files::{FileFilter, FileState, FileSummary, FileSummaryPage, KeptUnder, LineResult, LineResultPage};
@@ -39,8 +38,10 @@ pub use terms::WrittenTerms;
 
 /// Its name in the data directory.
 pub(crate) const FILE: &str = "results.sqlite";
-/// The version of the tables and of the JSON in them.
-const FORMAT: i64 = 1;
+const SCHEMA: Schema =
+    Schema { name: "results", migrations: &[TABLES], explain: |fault| format!("{fault}. {AFTER_DAMAGE}") };
+const AFTER_DAMAGE: &str =
+    "If it is damaged, move it away with the files that end in -wal and -shm: no settlement depends on it";
 /// How long an entry is kept at most.
 const RETENTION: Duration = Duration::from_secs(30 * 24 * 3_600);
 /// An id is a time in milliseconds and a count, so that it tells nobody how many entries others have made.
@@ -98,9 +99,7 @@ impl From<&EngineError> for PastProblem {
 /// The failed instructions and the results of files of one desk.
 #[derive(Debug)]
 pub struct Results {
-    /// Dropped first, so that what it was given is written.
-    worker: Box<dyn Worker>,
-    database: SharedDatabase,
+    database: Database,
     engine: Arc<Engine>,
     last_id: Mutex<u64>,
     unwritten: Arc<Mutex<Vec<failures::NewFailure>>>,
@@ -120,46 +119,25 @@ impl Results {
         is_journal_new: bool,
     ) -> Result<Arc<Self>, DeskFault> {
         let path = folder.join(FILE);
-        let unusable = |fault: rusqlite::Error| {
-            let advice =
-                "If it is damaged, move it away with the files that end in -wal and -shm: no settlement depends on it";
-            DeskFault::file(&path, format!("{fault}. {advice}"))
-        };
-        let database = disk.open_database(&path).map_err(unusable)?;
-        let connection = lock(&database);
-        match format_of(&connection).map_err(unusable)? {
-            0 => connection
-                .execute_batch(&format!("BEGIN; {TABLES} PRAGMA user_version = {FORMAT}; COMMIT;"))
-                .map_err(unusable)?,
-            FORMAT => {}
-            other => {
-                let why = format!("it has format {other}, and this program reads {FORMAT}: use the one that wrote it");
-                return Err(DeskFault::file(&path, why));
-            }
-        }
-        let prepare = || {
-            connection.execute_batch(
-                "PRAGMA synchronous = NORMAL; PRAGMA cache_size = -8192; PRAGMA wal_autocheckpoint = 2048;",
-            )?;
+        let (database, last_id) = Database::open(disk, &path, &SCHEMA, |connection, _format| {
             if is_journal_new {
                 // the ledger may be another, which numbers its batches anew
                 connection.execute("UPDATE failures SET batch = 0 WHERE state = 'open'", [])?;
             }
-            let transaction = connection.unchecked_transaction()?;
-            failures::prune(&transaction, oldest_id(engine.client().now()))?;
-            files::prune(&transaction, oldest_id(engine.client().now()), &BTreeSet::new())?;
-            transaction.commit()?;
+
+            failures::prune(connection, oldest_id(engine.client().now()))?;
+            files::prune(connection, oldest_id(engine.client().now()), &BTreeSet::new())?;
+
             let query =
                 "SELECT max((SELECT coalesce(max(id), 0) FROM failures), (SELECT coalesce(max(id), 0) FROM files))";
             connection.query_row(query, [], |row| row.get::<_, i64>(0))
-        };
-        let last_id = prepare().map_err(unusable)?.unsigned_abs();
-        drop(connection);
+        })?;
+        let settings = "PRAGMA synchronous = NORMAL; PRAGMA cache_size = -8192; PRAGMA wal_autocheckpoint = 2048;";
+        database.run_blocking(|it| it.execute_batch(settings)).map_err(|fault| DeskFault::file(&path, fault))?;
         Ok(Arc::new(Self {
-            worker: disk.start_worker("results").map_err(|fault| DeskFault::file(&path, fault))?,
             database,
             engine: Arc::clone(engine),
-            last_id: Mutex::new(last_id),
+            last_id: Mutex::new(last_id.unsigned_abs()),
             unwritten: Arc::default(),
             running: Mutex::default(),
         }))
@@ -182,15 +160,7 @@ impl Results {
         &self,
         job: J,
     ) -> impl Future<Output = Result<T, Problem>> + Send + use<T, J> {
-        let ((reply, result), database) = (oneshot::channel(), Arc::clone(&self.database));
-        self.worker.execute(Box::new(move || {
-            let connection = lock(&database);
-            let done = connection.unchecked_transaction().and_then(|transaction| {
-                let done = job(&transaction)?;
-                transaction.commit().map(|()| done)
-            });
-            drop(reply.send(done.map_err(|fault| disk_failed(FILE, fault))));
-        }));
+        let result = self.database.run(|it| in_transaction(it, job).map_err(|fault| disk_failed(FILE, fault)));
         async move { result.await.map_err(|gone| disk_failed(FILE, gone))? }
     }
 }
@@ -206,10 +176,6 @@ fn first_id_at(time: LogTime) -> u64 {
 fn oldest_id(now: LogTime) -> u64 {
     let retention = RETENTION.as_secs() * 1_000;
     first_id_at(LogTime::from_unix_millis(now.unix_millis().saturating_sub(retention)))
-}
-
-fn integer(number: u64) -> i64 {
-    i64::try_from(number).unwrap_or(i64::MAX)
 }
 
 /// The column `audience` of what a sender with this sight has sent.

@@ -17,9 +17,11 @@ use ledger::Head;
 use rusqlite::{Connection, OpenFlags};
 use serde::Serialize;
 
+use crate::disk::LOCK_TIMEOUT;
 use crate::error::DeskFault;
-use crate::journal::file::{FILE, LOCK_TIMEOUT, format_of, is_locked};
+use crate::journal::file::FILE;
 use crate::kept;
+use crate::sqlite::{format_of, is_locked};
 
 const OUTBOX: &str = "outbox";
 /// The databases besides the journal. Each is copied as of one moment.

@@ -15,7 +15,7 @@ use rusqlite::config::DbConfig;
 use rusqlite::{Connection, ErrorCode, ffi};
 
 use super::{BlockingJob, DeskDisk, ScratchFile, SharedDatabase, Worker};
-use crate::journal::file::LOCK_TIMEOUT;
+use crate::disk::LOCK_TIMEOUT;
 
 /// The machine's file system.
 #[derive(Debug, Clone, Copy)]

@@ -11,8 +11,9 @@ use proto::Problem;
 use rusqlite::{OptionalExtension, Result, params};
 
 use super::Journal;
-use super::tables::{JournalTables, decoded, integer};
+use super::tables::JournalTables;
 use crate::record::SettlementRecord;
+use crate::sqlite::{decoded, integer};
 
 impl Journal {
     /// Adds open proposals whose terms the journal does not have. The ledger's state was read by this batch.

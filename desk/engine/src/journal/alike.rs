@@ -42,7 +42,6 @@ pub(super) fn other_form(reference: &str) -> Option<String> {
 
 /// Adds the second rows to a journal of format 1. It may be repeated.
 pub(super) fn add_second_rows(connection: &Connection) -> Result<()> {
-    let transaction = connection.unchecked_transaction()?;
     for (table, value) in [("given", "position"), ("forgotten", "sent")] {
         let mut unusual = connection.prepare(&format!(
             "SELECT DISTINCT reference FROM {table} WHERE reference GLOB '*[^ -~]*' OR reference GLOB '*  *'"
@@ -58,7 +57,7 @@ pub(super) fn add_second_rows(connection: &Connection) -> Result<()> {
             }
         }
     }
-    transaction.commit()
+    Ok(())
 }
 
 #[cfg(test)]

@@ -5,28 +5,25 @@ use std::sync::PoisonError;
 use std::time::Duration;
 
 use ledger::LogTime;
-use rusqlite::{Connection, ErrorCode};
+use rusqlite::{Connection, ErrorCode, ffi};
 
 use super::alike;
-use super::tables::{FORMAT, TABLES_1, TABLES_2};
-use crate::disk::{DeskDisk, SharedDatabase};
+use super::tables::{TABLES_1, TABLES_2};
+use crate::disk::{DeskDisk, LOCK_TIMEOUT};
 use crate::error::DeskFault;
 use crate::record::time_text;
+use crate::sqlite::{Database, Schema, format_of, in_transaction, is_locked, rename};
 
 /// Its name in the data directory.
 pub(crate) const FILE: &str = "journal.sqlite";
-/// How long a write waits for another program that writes to the journal.
-pub(crate) const LOCK_TIMEOUT: Duration = Duration::from_secs(5);
 
 const AFTER_DAMAGE: &str = "Put it back from a backup, or start once with --new-journal, which reads the ledger anew as far \
                             as its history is kept";
 
+const SCHEMA: Schema = Schema { name: "journal", migrations: &[TABLES_1, TABLES_2], explain };
+
 /// Opens the journal, and makes it if there is none. With `set_aside_at`, an existing one is renamed after that time.
-pub(super) fn open(
-    disk: &dyn DeskDisk,
-    path: &Path,
-    set_aside_at: Option<LogTime>,
-) -> Result<SharedDatabase, DeskFault> {
+pub(super) fn open(disk: &dyn DeskDisk, path: &Path, set_aside_at: Option<LogTime>) -> Result<Database, DeskFault> {
     if let Some(now) = set_aside_at.filter(|_| disk.exists(path)) {
         let aside = path.with_extension(format!("until-{}.sqlite", time_text(now).replace(':', "-")));
         rename(disk, path, &aside)?;
@@ -35,30 +32,22 @@ pub(super) fn open(
     if !disk.exists(path) {
         create(disk, path)?;
     }
-    let unusable = |fault| DeskFault::file(path, explain(&fault));
-    let database = disk.open_database(path).map_err(unusable)?;
-    let connection = database.lock().unwrap_or_else(PoisonError::into_inner);
-    connection.set_prepared_statement_cache_capacity(64);
-    match format_of(&connection).map_err(unusable)? {
+    let (database, ()) = Database::open(disk, path, &SCHEMA, |connection, format| match format {
         0 => {
             let why = "it is empty or has no tables, as a copy may be that was made while the desk ran";
-            return Err(DeskFault::file(path, format!("{why}. {AFTER_DAMAGE}")));
+            Err(rusqlite::Error::SqliteFailure(
+                ffi::Error::new(ffi::SQLITE_ERROR),
+                Some(format!("{why}. {AFTER_DAMAGE}")),
+            ))
         }
         1 => {
-            alike::add_second_rows(&connection).map_err(unusable)?;
+            alike::add_second_rows(connection)?;
             // its outbox and the positions that it has given out are of its own history
-            let origin = format!("UPDATE origin SET is_outbox_own = 1, plain_until = {}", i64::MAX);
-            let migration = format!("BEGIN; {TABLES_2} {origin}; PRAGMA user_version = {FORMAT}; COMMIT;");
-            connection.execute_batch(&migration).map_err(unusable)?;
+            connection.execute("UPDATE origin SET is_outbox_own = 1, plain_until = ?", [i64::MAX]).map(drop)
         }
-        FORMAT => {}
-        other => {
-            let why = format!("it has format {other}, and this program reads {FORMAT}: use the one that wrote it");
-            return Err(DeskFault::file(path, why));
-        }
-    }
-    checkpoint(&connection).map_err(unusable)?;
-    drop(connection);
+        _ => Ok(()),
+    })?;
+    database.run_blocking(checkpoint).map_err(|fault| DeskFault::file(path, explain(&fault)))?;
     Ok(database)
 }
 
@@ -69,8 +58,7 @@ fn create(disk: &dyn DeskDisk, path: &Path) -> Result<(), DeskFault> {
         let database = disk.open_database(&new)?;
         let connection = database.lock().unwrap_or_else(PoisonError::into_inner);
         if format_of(&connection)? == 0 {
-            connection
-                .execute_batch(&format!("BEGIN; {TABLES_1} {TABLES_2} PRAGMA user_version = {FORMAT}; COMMIT;"))?;
+            in_transaction(&connection, |connection| SCHEMA.migrate(connection, 0))?;
         }
         checkpoint(&connection)
     };
@@ -80,30 +68,11 @@ fn create(disk: &dyn DeskDisk, path: &Path) -> Result<(), DeskFault> {
     rename(disk, &new, path)
 }
 
-/// Renames those files of a database that exist.
-pub(crate) fn rename(disk: &dyn DeskDisk, from: &Path, to: &Path) -> Result<(), DeskFault> {
-    for extension in ["sqlite", "sqlite-wal", "sqlite-shm"] {
-        let (from, to) = (from.with_extension(extension), to.with_extension(extension));
-        if disk.exists(&from) {
-            disk.rename(&from, &to).map_err(|fault| DeskFault::file(&from, fault))?;
-        }
-    }
-    Ok(())
-}
-
-pub(crate) fn format_of(connection: &Connection) -> rusqlite::Result<i64> {
-    connection.query_row("PRAGMA user_version", [], |row| row.get(0))
-}
-
 /// Moves the last changes from the write-ahead log into the file itself, as far as no other program still reads the old pages.
 pub(super) fn checkpoint(connection: &Connection) -> rusqlite::Result<()> {
     connection.busy_timeout(Duration::ZERO)?;
     let done = connection.query_row("PRAGMA wal_checkpoint(TRUNCATE)", [], |_counts| Ok(()));
     connection.busy_timeout(LOCK_TIMEOUT).and(done)
-}
-
-pub(crate) fn is_locked(fault: &rusqlite::Error) -> bool {
-    matches!(fault.sqlite_error_code(), Some(ErrorCode::DatabaseBusy | ErrorCode::DatabaseLocked))
 }
 
 /// A fault with what to do about it. Only damage is worth a new journal.

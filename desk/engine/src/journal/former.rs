@@ -7,8 +7,8 @@ use std::sync::PoisonError;
 use ledger::Party;
 use rusqlite::OptionalExtension;
 
-use super::tables::decoded;
 use crate::disk::DeskDisk;
+use crate::sqlite::decoded;
 
 /// Reads them without changing the journal, which must not be open.
 pub(crate) fn former_parties(disk: &dyn DeskDisk, path: &Path) -> rusqlite::Result<BTreeSet<Party>> {

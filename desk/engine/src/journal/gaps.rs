@@ -12,8 +12,9 @@ use serde::Serialize;
 use utoipa::ToSchema;
 
 use super::Journal;
-use super::tables::{JournalTables, decoded};
+use super::tables::JournalTables;
 use crate::record::{SettlementRecord, first_position_of};
+use crate::sqlite::decoded;
 
 /// A point in the ledger's history, between two transactions.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, BorshSerialize, BorshDeserialize)]

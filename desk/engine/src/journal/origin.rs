@@ -9,7 +9,8 @@ use proto::Problem;
 use rusqlite::{OptionalExtension, Result, params};
 
 use super::Journal;
-use super::tables::{FollowedLedger, JournalTables, integer};
+use super::tables::{FollowedLedger, JournalTables};
+use crate::sqlite::integer;
 
 /// What tells one life of a cluster from another. The encoding is part of the journal's format.
 #[derive(Debug, Clone, PartialEq, Eq, BorshSerialize, BorshDeserialize)]

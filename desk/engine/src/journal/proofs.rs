@@ -7,8 +7,9 @@ use proto::Problem;
 use rusqlite::{OptionalExtension, Result, params};
 
 use super::Journal;
-use super::tables::{JournalTables, integer};
+use super::tables::JournalTables;
 use crate::record::{SettlementRecord, first_position_of};
+use crate::sqlite::integer;
 
 /// The two passes over the journal's transactions. Receipts exist at once, and attestations when the provers have caught up.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -7,11 +7,12 @@ use ledger::{AssetType, Leg, LogTime, Party, SettlementReference};
 use proto::Problem;
 use rusqlite::{Result, ToSql};
 
-use super::tables::{JournalTables, decoded, integer};
+use super::tables::JournalTables;
 use crate::error::parsed;
 use crate::names::Names;
 use crate::record::{SettlementRecord, SettlementStatus};
 use crate::sight::Sight;
+use crate::sqlite::{decoded, integer};
 
 /// Rows that one page looks at. Then it ends, even if it is empty, because instructions wait for the journal meanwhile.
 const EXAMINED_MAX: usize = 10_000;

@@ -7,16 +7,13 @@ use borsh::BorshDeserialize;
 use client::BatchEvents;
 use ledger::identifier::canonical_bytes;
 use ledger::{AssetType, Head, Party, SettlementEvent, SettlementReference, TermsId, TransactionId};
-use rusqlite::types::Type;
-use rusqlite::{Connection, OptionalExtension, Params, Result, Row, params};
+use rusqlite::{Connection, OptionalExtension, Params, Result, params};
 
 use super::alike;
 use super::gaps::{GapCause, HistoryPoint, JournalGap};
 use crate::kept::offer::OfferReference;
 use crate::record::{SettlementRecord, SettlementStatus};
-
-/// The version of the tables and of the encodings in them.
-pub(crate) const FORMAT: i64 = 2;
+use crate::sqlite::{decoded, integer};
 
 /// The tables of format 1.
 pub(super) const TABLES_1: &str = "
@@ -259,16 +256,4 @@ impl JournalTables<'_> {
     pub(super) fn one<T: BorshDeserialize>(&self, query: &str, values: impl Params) -> Result<Option<T>> {
         self.connection.prepare_cached(query)?.query_row(values, decoded).optional()
     }
-}
-
-/// Decodes the first column.
-pub(crate) fn decoded<T: BorshDeserialize>(row: &Row<'_>) -> Result<T> {
-    let wrong = |fault| rusqlite::Error::FromSqlConversionFailure(0, Type::Blob, fault);
-    let bytes = row.get_ref(0)?.as_blob().map_err(|fault| wrong(fault.into()))?;
-    T::try_from_slice(bytes).map_err(|fault| wrong(fault.into()))
-}
-
-/// SQLite's integers are signed. No ledger reaches the positions and times that are cut off here.
-pub(crate) fn integer(number: u64) -> i64 {
-    i64::try_from(number).unwrap_or(i64::MAX)
 }

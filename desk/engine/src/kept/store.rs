@@ -4,23 +4,24 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, PoisonError};
 
-use borsh::BorshDeserialize;
 use ledger::identifier::canonical_bytes;
 use ledger::{LogTime, Party, SettlementReference};
 use proto::Problem;
-use rusqlite::types::Type;
 use rusqlite::{Connection, OptionalExtension, Result, Row, params};
-use tokio::sync::{oneshot, watch};
+use tokio::sync::watch;
 
 use super::entry::{KeptEntry, KeptState};
-use crate::disk::{DeskDisk, SharedDatabase, Worker};
+use crate::disk::DeskDisk;
 use crate::error::{DeskFault, disk_failed};
-use crate::journal::file::format_of;
+use crate::sqlite::{Database, Schema, decoded, integer};
 
 /// Its name in the data directory.
 pub(crate) const FILE: &str = "instructions.sqlite";
-/// The version of the tables and of the encodings in them.
-const FORMAT: i64 = 1;
+const SCHEMA: Schema = Schema {
+    name: "instructions",
+    migrations: &[TABLES],
+    explain: |fault| format!("{fault}. If it is damaged, put it back from a backup"),
+};
 /// Makes the next start put all open instructions on hold.
 pub(crate) const MARK_AS_BACKUP: &str = "UPDATE day SET doubt = max(doubt, 1)";
 
@@ -64,9 +65,7 @@ pub(super) enum StoreScan {
 
 #[derive(Debug)]
 pub(super) struct KeptStore {
-    /// Dropped first, so that the database is closed with the store.
-    worker: Box<dyn Worker>,
-    database: SharedDatabase,
+    database: Database,
     path: PathBuf,
     unwritten: Arc<Mutex<BTreeMap<u64, KeptEntry>>>,
     /// Why a write has failed. From then on, the store answers nothing.
@@ -80,28 +79,15 @@ impl KeptStore {
         is_journal_new: bool,
     ) -> Result<(Self, StoredDay), DeskFault> {
         let path = folder.join(FILE);
-        let unusable = |fault| DeskFault::file(&path, format!("{fault}. If it is damaged, put it back from a backup"));
-        let database = disk.open_database(&path).map_err(unusable)?;
-        let connection = database.lock().unwrap_or_else(PoisonError::into_inner);
-        match format_of(&connection).map_err(unusable)? {
-            0 => {
-                let creation = format!("BEGIN; {TABLES} PRAGMA user_version = {FORMAT}; COMMIT;");
-                connection.execute_batch(&creation).map_err(unusable)?;
+        let (database, (settings, doubt, last_number)) = Database::open(disk, &path, &SCHEMA, |connection, format| {
+            if format > 0 && is_journal_new {
+                connection.execute_batch("UPDATE day SET doubt = 2")?;
             }
-            FORMAT if is_journal_new => connection.execute_batch("UPDATE day SET doubt = 2").map_err(unusable)?,
-            FORMAT => {}
-            other => {
-                let why = format!("it has format {other}, and this program reads {FORMAT}: use the one that wrote it");
-                return Err(DeskFault::file(&path, why));
-            }
-        }
-        let query = "SELECT settings, doubt, (SELECT coalesce(max(number), 0) FROM instructions) FROM day";
-        let (settings, doubt, last_number): (_, i64, i64) =
-            connection.query_row(query, [], |row| row.try_into()).map_err(unusable)?;
-        drop(connection);
+            let query = "SELECT settings, doubt, (SELECT coalesce(max(number), 0) FROM instructions) FROM day";
+            connection.query_row(query, [], |row| <(_, i64, i64)>::try_from(row))
+        })?;
         let doubt = (doubt > 0).then_some(if doubt == 1 { StoreDoubt::Backup } else { StoreDoubt::NewJournal });
-        let worker = disk.start_worker("instructions").map_err(|fault| DeskFault::file(&path, fault))?;
-        let store = Self { worker, database, path, unwritten: Arc::default(), failure: watch::Sender::default() };
+        let store = Self { database, path, unwritten: Arc::default(), failure: watch::Sender::default() };
         Ok((store, StoredDay { settings, doubt, last_number: last_number.unsigned_abs() }))
     }
 
@@ -113,13 +99,12 @@ impl KeptStore {
         if !needs_job {
             return;
         }
-        let (database, unwritten, failure) =
-            (Arc::clone(&self.database), Arc::clone(&self.unwritten), self.failure.clone());
-        self.worker.execute(Box::new(move || {
+        let (unwritten, failure) = (Arc::clone(&self.unwritten), self.failure.clone());
+        drop(self.database.run(move |connection| {
             let entries = std::mem::take(&mut *unwritten.lock().unwrap_or_else(PoisonError::into_inner));
-            let connection = database.lock().unwrap_or_else(PoisonError::into_inner);
+
             let has_failed = failure.borrow().is_some();
-            if !has_failed && let Err(fault) = write_all(&connection, entries.values()) {
+            if !has_failed && let Err(fault) = write_all(connection, entries.values()) {
                 failure.send_replace(Some(fault.to_string()));
             }
         }));
@@ -222,13 +207,11 @@ impl KeptStore {
         &self,
         job: impl FnOnce(&Connection) -> Result<T> + Send + 'static,
     ) -> impl Future<Output = Result<T, Problem>> {
-        let ((reply, result), database, failure) =
-            (oneshot::channel(), Arc::clone(&self.database), self.failure.subscribe());
-        self.worker.execute(Box::new(move || {
+        let failure = self.failure.subscribe();
+        let result = self.database.run(move |connection| {
             let failure = failure.borrow().clone();
-            let done = || job(&database.lock().unwrap_or_else(PoisonError::into_inner)).map_err(|it| it.to_string());
-            drop(reply.send(failure.map_or_else(done, Err)));
-        }));
+            failure.map_or_else(|| job(connection).map_err(|fault| fault.to_string()), Err)
+        });
         let failed = |why| disk_failed("file of instructions", why);
         async move { result.await.unwrap_or_else(|gone| Err(gone.to_string())).map_err(failed) }
     }
@@ -249,16 +232,6 @@ fn write_all<'a>(connection: &Connection, entries: impl Iterator<Item = &'a Kept
     transaction.commit()
 }
 
-fn decoded(row: &Row<'_>) -> Result<KeptEntry> {
-    let wrong = |fault| rusqlite::Error::FromSqlConversionFailure(0, Type::Blob, fault);
-    let bytes = row.get_ref(0)?.as_blob().map_err(|fault| wrong(fault.into()))?;
-    KeptEntry::try_from_slice(bytes).map_err(|fault| wrong(fault.into()))
-}
-
 fn number_in(row: &Row<'_>) -> Result<u64> {
     row.get(0).map(i64::unsigned_abs)
-}
-
-fn integer(number: u64) -> i64 {
-    i64::try_from(number).unwrap_or(i64::MAX)
 }

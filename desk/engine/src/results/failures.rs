@@ -12,13 +12,14 @@ use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
 use super::terms::{WrittenTerms, amount_mark, asset_mark, folded, party_mark, shortened};
-use super::{PastProblem, ResultOwner, Results, audience_of, decoded, encoded, first_id_at, integer, is_shown, lock};
+use super::{PastProblem, ResultOwner, Results, audience_of, decoded, encoded, first_id_at, is_shown, lock};
 use crate::error::EngineError;
 use crate::instruction::Instruction;
 use crate::kept::KeptRequest;
 use crate::record::{SettlementStatus, time_text};
 use crate::references::forms;
 use crate::sight::Sight;
+use crate::sqlite::integer;
 
 /// Failures that are kept. A further one displaces the oldest.
 const FAILURES_MAX: i64 = 100_000;

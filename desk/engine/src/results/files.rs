@@ -13,9 +13,10 @@ use utoipa::ToSchema;
 
 use super::failures::{FailureFilter, FailureState};
 use super::terms::{folded, shortened};
-use super::{PastProblem, Results, audience_of, decoded, first_id_at, integer, is_shown, lock};
+use super::{PastProblem, Results, audience_of, decoded, first_id_at, is_shown, lock};
 use crate::files::LineReport;
 use crate::sight::Sight;
+use crate::sqlite::integer;
 
 /// Files that are kept. A further one displaces the oldest.
 const FILES_MAX: i64 = 10_000;

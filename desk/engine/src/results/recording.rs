@@ -13,9 +13,10 @@ use rusqlite::{Connection, params};
 use super::failures::FailedWork;
 use super::files::{FileState, FileSummary, LineResult, prune, remove};
 use super::terms::{folded, shortened};
-use super::{PastProblem, ResultOwner, Results, audience_of, encoded, integer, lock};
+use super::{PastProblem, ResultOwner, Results, audience_of, encoded, lock};
 use crate::files::{FileFault, FileRun, LineReport};
 use crate::record::time_text;
+use crate::sqlite::integer;
 
 /// Lines that are written together.
 const LINES_PER_PART: usize = 256;

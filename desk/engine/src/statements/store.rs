@@ -2,27 +2,25 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
-use std::sync::{Arc, PoisonError};
 
 use borsh::{BorshDeserialize, BorshSerialize};
 use ledger::identifier::canonical_bytes;
 use ledger::{AssetType, Head, LogTime, Party, Sequence};
 use proto::{Problem, ProblemKind};
 use rusqlite::{Connection, OptionalExtension, Params, Result, params};
-use tokio::sync::oneshot;
 
 use super::balance::{AssetBalance, AssetBalances, add_to};
 use super::movement::Posting;
-use crate::disk::{DeskDisk, SharedDatabase, Worker};
+use crate::disk::DeskDisk;
 use crate::error::{DeskFault, disk_failed};
-use crate::journal::file::{format_of, is_locked, rename};
-use crate::journal::{HistoryPoint, decoded, integer};
+use crate::journal::HistoryPoint;
 use crate::record::time_text;
+use crate::sqlite::{Database, Schema, decoded, in_transaction, integer, is_locked, rename};
 
 /// Its name in the data directory.
 const FILE: &str = "movements.sqlite";
-/// The version of the tables and of the encodings in them.
-const FORMAT: i64 = 1;
+const SCHEMA: Schema =
+    Schema { name: "movements", migrations: &[TABLES], explain: |fault| format!("{fault}. {AFTER_DAMAGE}") };
 /// Of the heads without movements, one is kept for each such period, in milliseconds: a restore then costs at most an hour's reading.
 const IDLE_HEAD_PERIOD_MS: u64 = 3_600_000;
 
@@ -108,9 +106,7 @@ pub(super) enum RecordingPace {
 
 #[derive(Debug)]
 pub(crate) struct MovementStore {
-    /// It is dropped first, so that the database is closed once the store is gone.
-    worker: Box<dyn Worker>,
-    database: SharedDatabase,
+    database: Database,
 }
 
 impl MovementStore {
@@ -125,23 +121,7 @@ impl MovementStore {
             }
             None => {}
         }
-        let unusable = |fault| DeskFault::file(path, format!("{fault}. {AFTER_DAMAGE}"));
-        let database = disk.open_database(path).map_err(unusable)?;
-        let connection = database.lock().unwrap_or_else(PoisonError::into_inner);
-        connection.set_prepared_statement_cache_capacity(32);
-        match format_of(&connection).map_err(unusable)? {
-            0 => {
-                let creation = format!("BEGIN; {TABLES} PRAGMA user_version = {FORMAT}; COMMIT;");
-                connection.execute_batch(&creation).map_err(unusable)?;
-            }
-            FORMAT => {}
-            other => {
-                let why = format!("it has format {other}, and this program reads {FORMAT}: use the one that wrote it");
-                return Err(DeskFault::file(path, why));
-            }
-        }
-        drop(connection);
-        Ok(Self { worker: disk.start_worker("movements").map_err(|fault| DeskFault::file(path, fault))?, database })
+        Database::open(disk, path, &SCHEMA, |_connection, _format| Ok(())).map(|(database, ())| Self { database })
     }
 
     /// Runs a job in a transaction of its own, after all that were given before it.
@@ -149,15 +129,7 @@ impl MovementStore {
         &self,
         job: impl FnOnce(&MovementTables<'_>) -> Result<T> + Send + 'static,
     ) -> Result<T, Problem> {
-        let ((reply, result), database) = (oneshot::channel(), Arc::clone(&self.database));
-        self.worker.execute(Box::new(move || {
-            let connection = database.lock().unwrap_or_else(PoisonError::into_inner);
-            let done = connection.unchecked_transaction().and_then(|transaction| {
-                let value = job(&MovementTables(&transaction))?;
-                transaction.commit().map(|()| value)
-            });
-            drop(reply.send(done));
-        }));
+        let result = self.database.run(|connection| in_transaction(connection, |it| job(&MovementTables(it))));
         result.await.map_err(|gone| disk_failed(FILE, gone))?.map_err(|fault| match is_locked(&fault) {
             true => {
                 Problem::new(ProblemKind::Overloaded, format!("another program has locked the desk's {FILE}: end that"))
