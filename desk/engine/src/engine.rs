@@ -10,33 +10,33 @@ use futures::FutureExt;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
-use crate::assets::Assets;
-use crate::decimals::DecimalsGuard;
-use crate::direct::DirectSender;
-use crate::disk::DeskDisk;
-use crate::dry_run::DryRuns;
-use crate::error::DeskFault;
+use crate::base::disk::DeskDisk;
+use crate::base::error::DeskFault;
+use crate::base::keys::KeyService;
+use crate::base::pulse::Pulse;
 use crate::files::{Files, LineRunner, Matcher, Planner, Spool, Standings};
-use crate::follower::Follower;
-use crate::holdings::Holdings;
-use crate::instruction::Resolver;
-use crate::journal::{self, Journal, former_parties};
-use crate::kept::{Day, DayDependencies, DayFile};
-use crate::keys::KeyService;
-use crate::lookup::Lookup;
-use crate::names::Names;
-use crate::proofs::ProofKeeper;
-use crate::proposals::Proposals;
-use crate::pulse::Pulse;
-use crate::reader::Reader;
-use crate::recovery::Recovery;
-use crate::references::References;
-use crate::settle::{Committer, Settler};
-use crate::signing::ExternalSigning;
-use crate::statements::{MovementStore, Statements};
-use crate::strategies::{Strategies, StrategyChoice};
-use crate::view::Presenter;
-use crate::warnings::Warnings;
+use crate::history::assets::Assets;
+use crate::history::follower::Follower;
+use crate::history::holdings::Holdings;
+use crate::history::journal::{self, Journal, former_parties};
+use crate::history::lookup::Lookup;
+use crate::history::names::Names;
+use crate::history::proofs::ProofKeeper;
+use crate::history::reader::Reader;
+use crate::history::references::References;
+use crate::history::statements::{MovementStore, Statements};
+use crate::history::view::Presenter;
+use crate::history::warnings::Warnings;
+use crate::instructions::{Day, DayDependencies, InstructionFile};
+use crate::settle::decimals::DecimalsGuard;
+use crate::settle::direct::DirectSender;
+use crate::settle::dry_run::DryRuns;
+use crate::settle::proposals::Proposals;
+use crate::settle::recovery::Recovery;
+use crate::settle::resolver::Resolver;
+use crate::settle::settler::{Committer, Settler};
+use crate::settle::signing::ExternalSigning;
+use crate::settle::strategies::{Strategies, StrategyChoice};
 
 /// What an engine needs besides a client.
 #[derive(Debug)]
@@ -105,7 +105,8 @@ impl Engine {
         };
         let names = Names::open(&client, &disk, address_book, &folder, keys, former)?;
         let strategies = Strategies::new(&client, &outbox, strategies, &names.book())?;
-        let day_file = DayFile::open(&*disk, &folder, new_journal || !disk.exists(&folder.join(journal::file::FILE)))?;
+        let day_file =
+            InstructionFile::open(&*disk, &folder, new_journal || !disk.exists(&folder.join(journal::file::FILE)))?;
         let journal = Journal::open(&*disk, &folder.join(journal::file::FILE), new_journal.then(|| client.now()))?;
 
         let pulse = Arc::new(Pulse::default());

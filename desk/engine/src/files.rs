@@ -16,15 +16,11 @@ mod plan;
 mod planned;
 mod repeats;
 mod amendments;
-mod counterparts;
+
 mod lines;
-mod execution;
-mod receipts;
-mod stops;
-mod standing;
-mod matching;
-mod joint;
-mod kept;
+mod immediate;
+
+mod queued;
 mod sums;
 mod report;
 
@@ -41,21 +37,21 @@ use trades::{
     ReadingOptions, ReviewFault, TableReading, UnreadableFile,
 };
 
-use crate::caller::Caller;
-use crate::disk::DeskDisk;
-use crate::error::EngineError;
-use crate::follower::Follower;
-use crate::holdings::Holdings;
-use crate::names::Names;
-use crate::sight::Sight;
-use crate::warnings::Warnings;
+use crate::base::disk::DeskDisk;
+use crate::base::error::EngineError;
+use crate::history::follower::Follower;
+use crate::history::holdings::Holdings;
+use crate::history::names::Names;
+use crate::history::warnings::Warnings;
+use crate::model::caller::Caller;
+use crate::model::sight::Sight;
 
+pub(crate) use immediate::matching::Matcher;
+pub(crate) use immediate::standing::Standings;
 pub(crate) use lines::LineRunner;
 use lines::{FileSender, LineSource};
-pub(crate) use matching::Matcher;
 pub(crate) use plan::{Planner, written_asset};
 use spool::spool_failed;
-pub(crate) use standing::Standings;
 use sums::FileSums;
 
 pub use mappings::{Mappings, SavedMapping};

@@ -20,102 +20,81 @@
 //!
 //! Deliberately absent: HTTP, tokens and the access log.
 
-mod error;
-mod disk;
-mod sqlite;
-mod keys;
-mod keyed;
-mod shared_read;
-mod record;
-mod position;
-mod journal;
-mod names;
-mod assets;
-mod expiry;
-mod instruction;
-mod sight;
-mod caller;
-mod swap;
-mod view;
-mod pulse;
-mod follower;
-mod reader;
-mod proofs;
-mod warnings;
-mod lookup;
-mod references;
-mod strategies;
-mod direct;
-mod proposals;
-mod order;
-mod decimals;
+// Layers: each imports only those above it, and has no inner cycle. A test in `lab/architecture` enforces that.
+mod base;
+mod model;
+mod history;
 mod settle;
-mod signing;
-mod holdings;
-mod statements;
-mod dry_run;
-mod kept;
+mod instructions;
 mod files;
-mod recovery;
 mod engine;
 mod results;
+mod backup;
 
-pub use assets::Assets;
-pub use caller::{Caller, KeyOwner};
-pub use direct::DirectSender;
-pub use disk::backup::{DeskBackup, DeskLocations, back_up};
-pub use disk::key_folder::KeyFolder;
-pub use disk::local::LocalDisk;
-pub use disk::memory::MemoryDisk;
-pub use disk::{BlockingJob, DeskDisk, ScratchFile, SharedDatabase, Worker};
-pub use dry_run::{DryRun, DryRunView, DryRuns, PendingCheck};
+pub use backup::{DeskBackup, DeskLocations, back_up};
+pub use base::disk::key_folder::KeyFolder;
+pub use base::disk::local::LocalDisk;
+pub use base::disk::memory::MemoryDisk;
+pub use base::disk::{BlockingJob, DeskDisk, ScratchFile, SharedDatabase, Worker};
+pub use base::error::{APPROVAL_RESOURCE, DeskFault, EngineError, disk_failed, outcome_unknown};
+pub use base::expiry::expiry_duration;
+pub use base::keys::KeyService;
+pub use base::pulse::{PULSE_SECONDS, Pulse, PulseSecond};
 pub use engine::{Engine, EngineOptions};
-pub use error::{APPROVAL_RESOURCE, DeskFault, EngineError, disk_failed, outcome_unknown};
-pub use expiry::expiry_duration;
 pub use files::{
     FileAnswer, FileFault, FileOptions, FileRun, FileSumView, Files, LineReport, Mappings, ReviewedFile, SavedMapping,
     Spool, SpooledFile,
 };
-pub use follower::Follower;
-pub use holdings::{HeldAsset, HeldAssets, Holdings, KnownSums};
-pub use instruction::{FurtherReferences, Instruction, InstructionAction};
-pub use journal::{
+pub use history::assets::Assets;
+pub use history::follower::Follower;
+pub use history::holdings::{HeldAsset, HeldAssets, Holdings, KnownSums};
+pub use history::journal::{
     GapCause, HistoryPoint, Journal, JournalGap, JournalPage, JournalSearch, ReferencePart, SettlementFilter,
     SoughtAmount,
 };
-pub use kept::{
-    Amendment, CashTolerance, Day, DaySettings, DaySums, DeskTimeZone, FieldDifference, FileApproval, FileInstructions,
-    KeptAction, KeptChange, KeptName, KeptPage, KeptPreview, KeptRequest, KeptSearch, KeptSettlement, KeptState,
-    KeptStep, KeptView, NearMatch, PartyAmount, SettlementDate, StateSum,
-};
-pub use keys::KeyService;
-pub use lookup::{FoundSettlement, Lookup};
-pub use names::{NameWarning, Names, WarningSubject};
-pub use position::ReaderPosition;
-pub use proofs::{ProofKeeper, SettlementProofs};
-pub use pulse::{PULSE_SECONDS, Pulse, PulseSecond};
-pub use reader::{EventCursor, GapView, ReadEvents, ReadPage, ReadRequest, Reader};
-pub use record::{SettlementRecord, SettlementStatus, time_text};
-pub use results::{
-    FailureFilter, FailurePage, FailureState, FailureView, FileFilter, FileOrigin, FilePart, FileState, FileSummary,
-    FileSummaryPage, KeptUnder, LineResult, LineResultPage, PastProblem, RecordedFile, ResultOwner, Results,
-    WrittenTerms,
-};
-pub use settle::{PendingInstruction, Settler};
-pub use sight::Sight;
-pub use signing::ExternalSigning;
-pub use statements::{
+pub use history::lookup::{FoundSettlement, Lookup};
+pub use history::names::{NameWarning, Names, WarningSubject};
+pub use history::proofs::{ProofKeeper, SettlementProofs};
+pub use history::reader::{EventCursor, GapView, ReadEvents, ReadPage, ReadRequest, Reader};
+pub use history::statements::{
     AssetBalance, AssetBalances, MinorUnits, Movement, MovementGap, MovementKind, Posting, Statement, StatementRequest,
     Statements,
 };
-pub use strategies::StrategyChoice;
+pub use history::view::{Presenter, SettlementView};
+pub use history::warnings::Warnings;
+pub use instructions::{
+    Day, DaySums, FieldDifference, FileApproval, FileInstructions, KeptPage, KeptPreview, KeptSearch, KeptSettlement,
+    KeptState, KeptStep, KeptView, NearMatch, PartyAmount, StateSum,
+};
+pub use model::calendar::DeskTimeZone;
+pub use model::calendar::SettlementDate;
+pub use model::caller::{Caller, KeyOwner};
+pub use model::instruction::{FurtherReferences, Instruction, InstructionAction};
+pub use model::position::ReaderPosition;
+pub use model::record::{SettlementRecord, SettlementStatus, time_text};
+pub use model::request::Amendment;
+pub use model::request::KeptAction;
+pub use model::request::KeptChange;
+pub use model::request::KeptName;
+pub use model::request::KeptRequest;
+pub use model::sight::Sight;
+pub use model::written_terms::WrittenTerms;
+pub use results::{
+    FailureFilter, FailurePage, FailureState, FailureView, FileFilter, FileOrigin, FilePart, FileState, FileSummary,
+    FileSummaryPage, KeptUnder, LineResult, LineResultPage, PastProblem, RecordedFile, ResultOwner, Results,
+};
+pub use settle::direct::DirectSender;
+pub use settle::dry_run::{DryRun, DryRunView, DryRuns, PendingCheck};
+pub use settle::settings::CashTolerance;
+pub use settle::settings::DaySettings;
+pub use settle::settler::{PendingInstruction, Settler};
+pub use settle::signing::ExternalSigning;
+pub use settle::strategies::StrategyChoice;
 pub use trades::{
     DateOrder, DecimalMark, FileQuestion, FileQuestions, LineStatus, QuestionReading, TableReading, workbook_limits,
 };
-pub use view::{Presenter, SettlementView};
-pub use warnings::Warnings;
 
 /// The database of queued instructions in a data directory.
-pub const INSTRUCTIONS_FILE: &str = kept::store::FILE;
+pub const INSTRUCTIONS_FILE: &str = instructions::store::FILE;
 /// The database of failures and of the results of files in a data directory.
 pub const RESULTS_FILE: &str = results::FILE;

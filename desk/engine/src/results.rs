@@ -25,16 +25,16 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
-use crate::disk::DeskDisk;
+use crate::base::disk::DeskDisk;
+use crate::base::error::{DeskFault, EngineError, disk_failed};
+use crate::base::sqlite::{Database, Schema, in_transaction};
 use crate::engine::Engine;
-use crate::error::{DeskFault, EngineError, disk_failed};
-use crate::sight::Sight;
-use crate::sqlite::{Database, Schema, in_transaction};
+use crate::model::sight::Sight;
+use crate::model::written_terms::shortened;
 
 pub use failures::{FailureFilter, FailurePage, FailureState, FailureView};
 pub use files::{FileFilter, FileState, FileSummary, FileSummaryPage, KeptUnder, LineResult, LineResultPage};
 pub use recording::{FileOrigin, FilePart, RecordedFile};
-pub use terms::WrittenTerms;
 
 /// Its name in the data directory.
 pub(crate) const FILE: &str = "results.sqlite";
@@ -91,7 +91,7 @@ pub struct PastProblem {
 
 impl From<&EngineError> for PastProblem {
     fn from(error: &EngineError) -> Self {
-        let detail = terms::shortened(&error.detail());
+        let detail = shortened(&error.detail());
         Self { code: error.code(), name: error.name().to_owned(), detail, is_unknown: error.is_unknown() }
     }
 }

@@ -8,7 +8,8 @@ use rusqlite::{OptionalExtension, params};
 
 use super::planned::PlannedLine;
 use super::repeats::FileIndex;
-use crate::kept::{SettlementDate, StatedTerms};
+use crate::instructions::StatedTerms;
+use crate::model::calendar::SettlementDate;
 
 pub(super) const TABLES: &str = "
     CREATE TABLE options (

@@ -19,22 +19,22 @@ use tokio_util::sync::CancellationToken;
 use trades::{FileLine, FileLines, FileReview, LineReason, LineStatus};
 
 use super::amendments::RowOptions;
-use super::kept::{Keeping, KeptPass};
-use super::matching::Matcher;
+use super::immediate::matching::Matcher;
+use super::immediate::stops::LineStop;
 use super::plan::{LinePlan, LineStage, Planner};
 use super::planned::PlannedLine;
+use super::queued::{Keeping, QueuePass};
 use super::repeats::{FileIndex, FileTraits, names_of};
 use super::report::LineReport;
 use super::spool::{Spool, SpoolReader, SpooledFile, spool_failed};
-use super::stops::LineStop;
-use crate::caller::Caller;
-use crate::error::EngineError;
-use crate::journal::{Journal, JournalSearch, SettlementFilter};
-use crate::kept::{Day, FileMark};
-use crate::keyed::Keyed;
-use crate::record::SettlementStatus;
-use crate::settle::Settler;
-use crate::view::Presenter;
+use crate::base::error::EngineError;
+use crate::base::keyed::Keyed;
+use crate::history::journal::{Journal, JournalSearch, SettlementFilter};
+use crate::history::view::Presenter;
+use crate::instructions::{Day, FileMark};
+use crate::model::caller::Caller;
+use crate::model::record::SettlementStatus;
+use crate::settle::settler::Settler;
 
 /// Lines that are under way together: enough to fill the transactions of all strategies.
 const IN_FLIGHT_MAX: u16 = 4_096;
@@ -282,13 +282,13 @@ impl FileSession {
         }
         let has_left = || begun.is_closed();
         for (pass, is_needed) in
-            [(KeptPass::Stop, self.traits.has_holds), (KeptPass::Amend, self.traits.has_amendments)]
+            [(QueuePass::Stop, self.traits.has_holds), (QueuePass::Amend, self.traits.has_amendments)]
         {
             if is_needed {
                 self.keep(pass, source.lines()?, has_left).await?;
             }
         }
-        let numbers = self.keep(KeptPass::Begin, source.lines()?, has_left).await?;
+        let numbers = self.keep(QueuePass::Begin, source.lines()?, has_left).await?;
         self.runner.day.until_at_rest(numbers).await;
         Ok(())
     }

@@ -11,8 +11,8 @@ use toml_edit::DocumentMut;
 use trades::{FileMapping, NamedMapping};
 use utoipa::ToSchema;
 
-use crate::disk::DeskDisk;
-use crate::error::{EngineError, disk_failed};
+use crate::base::disk::DeskDisk;
+use crate::base::error::{EngineError, disk_failed};
 
 /// Asks for no mapping, not even for the one that was saved for the header.
 pub(super) const NO_MAPPING: &str = "none";

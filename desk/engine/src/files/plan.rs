@@ -9,17 +9,17 @@ use serde::Deserialize;
 use serde::de::IntoDeserializer;
 use trades::{LineOrder, TradeScope, WrittenAmount, WrittenInstruction, WrittenTrade};
 
-use crate::assets::Assets;
-use crate::caller::Caller;
-use crate::error::EngineError;
-use crate::instruction::{
-    Commitment, DeskOperation, FurtherReferences, Instruction, InstructionAction, ProposalName, Resolution, Resolver,
-};
-use crate::names::Names;
-use crate::record::SettlementRecord;
-use crate::references::{References, forms};
-use crate::swap::swap_signers;
-use crate::view::Presenter;
+use crate::base::error::EngineError;
+use crate::history::assets::Assets;
+use crate::history::names::Names;
+use crate::history::references::References;
+use crate::history::view::Presenter;
+use crate::model::caller::Caller;
+use crate::model::instruction::{FurtherReferences, Instruction, InstructionAction};
+use crate::model::record::SettlementRecord;
+use crate::model::reference_forms::forms;
+use crate::settle::resolver::{Commitment, DeskOperation, ProposalName, Resolution, Resolver};
+use crate::settle::swap::swap_signers;
 
 /// How long a trade waits for the counterparty's file, unless its line says so. Firms send their files once a day.
 pub(super) const TRADE_EXPIRES_IN: &str = "24h";

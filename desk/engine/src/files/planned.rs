@@ -6,14 +6,14 @@ use proto::{Problem, ProblemKind};
 use trades::{FileLine, FurtherName, KeptTerms, LineDue, LineOrder, MessageKeys, NamedThing};
 
 use super::amendments::AmendedRows;
-use super::counterparts::Counterpart;
+use super::immediate::counterparts::Counterpart;
+use super::immediate::standing::LineName;
 use super::lines::FileSession;
 use super::plan::{LinePlan, LineWork};
 use super::repeats::{OtherLines, ReferenceUse};
-use super::standing::LineName;
-use crate::error::EngineError;
-use crate::references::forms;
-use crate::results::WrittenTerms;
+use crate::base::error::EngineError;
+use crate::model::reference_forms::forms;
+use crate::model::written_terms::WrittenTerms;
 
 #[derive(Debug)]
 pub(super) struct PlannedLine {

@@ -11,10 +11,11 @@ use proto::Problem;
 use rusqlite::{Connection, OptionalExtension, Params, params};
 use trades::{FileLine, FileLines, LineDue, LineOrder};
 
+use super::amendments;
+use super::immediate::counterparts;
 use super::planned::PlannedLine;
 use super::spool::{SpoolReader, spool_failed};
-use super::{amendments, counterparts};
-use crate::disk::DeskDisk;
+use crate::base::disk::DeskDisk;
 
 /// One transaction that never ends, without a journal: pages go to the file only when 2 MiB of cache are full.
 const TABLES: &str = "

@@ -12,12 +12,12 @@ use trades::{
 
 use super::spool::{SpoolReader, SpooledFile, spool_failed};
 use super::sums::{FileSumView, LineMovement};
-use crate::disk::DeskDisk;
-use crate::error::EngineError;
-use crate::kept::KeptView;
-use crate::record::SettlementStatus;
-use crate::results::WrittenTerms;
-use crate::view::SettlementView;
+use crate::base::disk::DeskDisk;
+use crate::base::error::EngineError;
+use crate::history::view::SettlementView;
+use crate::instructions::KeptView;
+use crate::model::record::SettlementStatus;
+use crate::model::written_terms::WrittenTerms;
 
 /// Reports that are written together at most.
 const REPORTS_PER_CHUNK: usize = 256;

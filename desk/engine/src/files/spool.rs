@@ -11,8 +11,8 @@ use client::Client;
 use futures::{Stream, StreamExt};
 use proto::{Problem, ProblemKind};
 
-use crate::disk::{DeskDisk, ScratchFile};
-use crate::error::disk_failed;
+use crate::base::disk::{DeskDisk, ScratchFile};
+use crate::base::error::disk_failed;
 
 /// The largest file, in bytes: some ten million rows, or half a million messages.
 const FILE_BYTES_MAX: u64 = 1024 * 1024 * 1024;

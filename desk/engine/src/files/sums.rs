@@ -9,11 +9,11 @@ use utoipa::ToSchema;
 
 use super::plan::{LinePlan, LineWork};
 use super::planned::PlannedLine;
-use crate::assets::Assets;
-use crate::holdings::{HeldAssets, Holdings};
-use crate::instruction::InstructionAction;
-use crate::names::Names;
-use crate::sight::Sight;
+use crate::history::assets::Assets;
+use crate::history::holdings::{HeldAssets, Holdings};
+use crate::history::names::Names;
+use crate::model::instruction::InstructionAction;
+use crate::model::sight::Sight;
 
 /// Pairs of a party and an asset that a preview has. A file may name millions.
 const SUMS_MAX: usize = 10_000;

@@ -11,15 +11,16 @@ use rusqlite::{Connection, OptionalExtension, params};
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
-use super::terms::{WrittenTerms, amount_mark, asset_mark, folded, party_mark, shortened};
+use super::terms::{amount_mark, asset_mark, folded, party_mark};
 use super::{PastProblem, ResultOwner, Results, audience_of, decoded, encoded, first_id_at, is_shown, lock};
-use crate::error::EngineError;
-use crate::instruction::Instruction;
-use crate::kept::KeptRequest;
-use crate::record::{SettlementStatus, time_text};
-use crate::references::forms;
-use crate::sight::Sight;
-use crate::sqlite::integer;
+use crate::base::error::EngineError;
+use crate::base::sqlite::integer;
+use crate::model::instruction::Instruction;
+use crate::model::record::{SettlementStatus, time_text};
+use crate::model::reference_forms::forms;
+use crate::model::request::KeptRequest;
+use crate::model::sight::Sight;
+use crate::model::written_terms::{WrittenTerms, shortened};
 
 /// Failures that are kept. A further one displaces the oldest.
 const FAILURES_MAX: i64 = 100_000;

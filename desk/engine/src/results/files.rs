@@ -12,11 +12,12 @@ use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
 use super::failures::{FailureFilter, FailureState};
-use super::terms::{folded, shortened};
+use super::terms::folded;
 use super::{PastProblem, Results, audience_of, decoded, first_id_at, is_shown, lock};
+use crate::base::sqlite::integer;
 use crate::files::LineReport;
-use crate::sight::Sight;
-use crate::sqlite::integer;
+use crate::model::sight::Sight;
+use crate::model::written_terms::shortened;
 
 /// Files that are kept. A further one displaces the oldest.
 const FILES_MAX: i64 = 10_000;

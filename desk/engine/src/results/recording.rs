@@ -12,11 +12,12 @@ use rusqlite::{Connection, params};
 
 use super::failures::FailedWork;
 use super::files::{FileState, FileSummary, LineResult, prune, remove};
-use super::terms::{folded, shortened};
+use super::terms::folded;
 use super::{PastProblem, ResultOwner, Results, audience_of, encoded, lock};
+use crate::base::sqlite::integer;
 use crate::files::{FileFault, FileRun, LineReport};
-use crate::record::time_text;
-use crate::sqlite::integer;
+use crate::model::record::time_text;
+use crate::model::written_terms::shortened;
 
 /// Lines that are written together.
 const LINES_PER_PART: usize = 256;

@@ -1,0 +1,295 @@
+//! A backup of a desk, running or not: a folder that a desk can start from.
+//!
+//! The outbox is copied first, then the journal, then the rest. So a transaction that was under way is in one of the first two, and
+//! every party of the journal has its key. The copy gets its name when it is whole and on disk.
+#![expect(clippy::disallowed_methods, clippy::disallowed_types, reason = "a command of its own, outside the engine")]
+
+use std::fs::{self, File};
+use std::io::{self, ErrorKind};
+use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
+use std::path::{Path, PathBuf};
+use std::sync::mpsc::{RecvTimeoutError, channel};
+use std::time::Duration;
+
+use borsh::BorshDeserialize;
+use client::AddressBook;
+use ledger::Head;
+use rusqlite::{Connection, OpenFlags};
+use serde::Serialize;
+
+use crate::base::disk::LOCK_TIMEOUT;
+use crate::base::error::DeskFault;
+use crate::base::sqlite::{format_of, is_locked};
+use crate::history::journal::file::FILE;
+use crate::instructions;
+
+const OUTBOX: &str = "outbox";
+/// The databases besides the journal. Each is copied as of one moment.
+const DATABASES: [&str; 3] = [instructions::store::FILE, "results.sqlite", "movements.sqlite"];
+const KEYS: &str = "keys";
+/// Where the desk has noted what it keeps elsewhere: in each line a usual name, a space and a path.
+const LOCATIONS: &str = "locations.txt";
+const PROGRESS_INTERVAL: Duration = Duration::from_millis(100);
+
+/// The files that a desk can keep outside its data directory; `None` for one that is not named.
+#[derive(Debug, Clone, Default)]
+pub struct DeskLocations {
+    /// The folder of its keys.
+    pub keys: Option<PathBuf>,
+    /// Its address book.
+    pub address_book: Option<PathBuf>,
+    /// The file with its administrator's token.
+    pub token_file: Option<PathBuf>,
+}
+
+impl DeskLocations {
+    /// Notes them in the data directory, so that a backup finds them.
+    ///
+    /// # Errors
+    /// If the note cannot be written.
+    pub fn note_in(self, data_dir: &Path) -> Result<(), DeskFault> {
+        let (file, mut lines) = (data_dir.join(LOCATIONS), Vec::new());
+        for (name, path) in self.named().into_iter().filter_map(|(name, path)| Some((name, path?))) {
+            if !is_same_file(&path, &data_dir.join(name)) {
+                let path = std::path::absolute(&path).map_err(|fault| DeskFault::file(&path, fault))?;
+                lines.push(format!("{name} {}\n", path.display()));
+            }
+        }
+        seams::files::replace_with_mode(&file, lines.concat().as_bytes(), 0o600)
+            .map_err(|fault| DeskFault::file(&file, fault))
+    }
+
+    /// Each with the name that it has in a data directory.
+    fn named(self) -> [(&'static str, Option<PathBuf>); 3] {
+        [(KEYS, self.keys), (AddressBook::FILE, self.address_book), ("admin.token", self.token_file)]
+    }
+
+    /// Those that are not in their usual place: as they are named here, or else as the desk has noted them.
+    fn elsewhere(self, data_dir: &Path) -> Result<Vec<(&'static str, PathBuf)>, DeskFault> {
+        let noted = match fs::read_to_string(data_dir.join(LOCATIONS)) {
+            Err(absent) if absent.kind() == ErrorKind::NotFound => String::new(),
+            noted => noted.map_err(|fault| DeskFault::file(&data_dir.join(LOCATIONS), fault))?,
+        };
+        let noted =
+            |name: &str| noted.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(' ').map(Into::into));
+        let found = self.named().into_iter().filter_map(|(name, path)| Some((name, path.or_else(|| noted(name))?)));
+        let found: Vec<_> = found.filter(|(name, path)| !is_same_file(path, &data_dir.join(name))).collect();
+        // a desk needs no address book
+        match found.iter().find(|(name, path)| *name != AddressBook::FILE && !path.exists()) {
+            Some((name, path)) => {
+                Err(DeskFault::file(path, format!("is not there: name where the desk has its {name}")))
+            }
+            None => Ok(found),
+        }
+    }
+}
+
+/// What a backup has.
+#[derive(Debug, Default, Serialize)]
+pub struct DeskBackup {
+    /// Its folder.
+    pub directory: PathBuf,
+    /// The last batch that its journal has read.
+    pub batch: u64,
+    /// The number of its keys.
+    pub keys: usize,
+    /// The number of all its files.
+    pub files: usize,
+    /// Their size.
+    pub bytes: u64,
+}
+
+/// Copies a desk's data directory, and what it keeps elsewhere, to a new folder that only its owner can read. `progress` gets the
+/// bytes of the journal that are copied, and about their total.
+///
+/// # Errors
+/// If there is no journal, the target is not empty, or anything cannot be copied. Then no backup is left.
+pub fn back_up(
+    data_dir: &Path,
+    locations: DeskLocations,
+    target: &Path,
+    progress: &(dyn Fn(u64, u64) + Sync),
+) -> Result<DeskBackup, DeskFault> {
+    if let Err(fault) = fs::metadata(data_dir.join(FILE)) {
+        let why = format!("{fault}. Name the desk's data directory with --data-dir, and run as its user");
+        return Err(DeskFault::file(&data_dir.join(FILE), why));
+    }
+    let elsewhere = &locations.elsewhere(data_dir)?;
+    let sources = elsewhere.iter().map(|(_, path)| path.as_path()).chain([data_dir]);
+    let (target, partial) = prepare(target, sources)?;
+    let mut backup = DeskBackup { directory: target.clone(), ..DeskBackup::default() };
+    let done = backup.fill(data_dir, elsewhere, &partial, progress).and_then(|()| {
+        let renamed = fs::rename(&partial, &target).and_then(|()| seams::files::sync_directory_of(&target));
+        renamed.map_err(|fault| DeskFault::file(&target, format!("{fault}. Name a folder that does not exist yet")))
+    });
+    if done.is_err() {
+        drop(fs::remove_dir_all(&partial));
+    }
+    done.map(|()| backup)
+}
+
+/// Checks the target, and makes the folder in which the backup grows. Returns both.
+fn prepare<'a>(target: &Path, sources: impl Iterator<Item = &'a Path>) -> Result<(PathBuf, PathBuf), DeskFault> {
+    let failed = |fault: io::Error| DeskFault::file(target, fault);
+    let absolute = fs::canonicalize(target).or_else(|_absent| std::path::absolute(target)).map_err(failed)?;
+    match fs::read_dir(&absolute).map(|mut entries| entries.next().is_none()) {
+        Ok(false) => {
+            return Err(DeskFault::file(target, "is not empty, and a backup replaces nothing: name a new folder"));
+        }
+        Err(fault) if fault.kind() != ErrorKind::NotFound => return Err(failed(fault)),
+        Ok(true) | Err(_) => {}
+    }
+    let (Some(parent), Some(name)) = (absolute.parent(), absolute.file_name()) else {
+        return Err(DeskFault::file(target, "is no name of a new folder"));
+    };
+    let existing = parent.ancestors().find_map(|folder| fs::canonicalize(folder).ok()).unwrap_or_default();
+    if sources.filter_map(|source| fs::canonicalize(source).ok()).any(|source| existing.starts_with(source)) {
+        return Err(DeskFault::file(target, "is inside what is backed up: name a folder elsewhere"));
+    }
+    let partial = parent.join(format!("{}.partial-{}", name.to_string_lossy(), std::process::id()));
+    fs::create_dir_all(parent).and_then(|()| fs::DirBuilder::new().mode(0o700).create(&partial)).map_err(failed)?;
+    Ok((absolute, partial))
+}
+
+impl DeskBackup {
+    fn fill(
+        &mut self,
+        data_dir: &Path,
+        elsewhere: &[(&str, PathBuf)],
+        into: &Path,
+        progress: &(dyn Fn(u64, u64) + Sync),
+    ) -> Result<(), DeskFault> {
+        self.copy(&data_dir.join(OUTBOX), &into.join(OUTBOX))?;
+        self.copy_journal(&data_dir.join(FILE), &into.join(FILE), progress)?;
+        for name in DATABASES.into_iter().filter(|name| data_dir.join(name).exists()) {
+            self.copy_database(&data_dir.join(name), &into.join(name))?;
+        }
+        for (name, path) in elsewhere {
+            self.copy(path, &into.join(name))?;
+        }
+        for name in names_in(data_dir)? {
+            let text = name.to_string_lossy();
+            let is_copied = |database: &str| text.strip_prefix(database).is_some_and(is_part_of_database);
+            if [OUTBOX, LOCATIONS, "lost+found"].contains(&&*text)
+                || is_copied(FILE)
+                || DATABASES.into_iter().any(is_copied)
+            {
+                continue;
+            }
+            // a file that the desk does not use, because it has one of this kind elsewhere
+            let is_replaced = elsewhere.iter().any(|(taken, _)| *taken == text);
+            let copy = if is_replaced { into.join(format!("{text}.unused")) } else { into.join(&name) };
+            self.copy(&data_dir.join(&name), &copy)?;
+        }
+        let keys = names_in(&into.join(KEYS)).unwrap_or_default();
+        self.keys = keys.iter().filter(|name| name.extension().is_some_and(|extension| extension == "key")).count();
+        sync(into)
+    }
+
+    /// Copies a file or a folder, and what links lead to. What has gone meanwhile is left out.
+    fn copy(&mut self, from: &Path, to: &Path) -> Result<(), DeskFault> {
+        let is_gone = |fault: &io::Error| fault.kind() == ErrorKind::NotFound && !from.is_symlink();
+        let kind = match fs::metadata(from) {
+            Err(fault) if is_gone(&fault) => return Ok(()),
+            found => found.map_err(|fault| DeskFault::file(from, fault))?,
+        };
+        if kind.is_dir() {
+            fs::DirBuilder::new().mode(0o700).create(to).map_err(|fault| DeskFault::file(to, fault))?;
+            names_in(from)?.iter().try_for_each(|name| self.copy(&from.join(name), &to.join(name)))?;
+            return sync(to);
+        }
+        // sockets and pipes have no content
+        let mut source = match kind.is_file().then(|| File::open(from)) {
+            None => return Ok(()),
+            Some(Err(fault)) if is_gone(&fault) => return Ok(()),
+            Some(opened) => opened.map_err(|fault| DeskFault::file(from, fault))?,
+        };
+        let copied = create(to).and_then(|mut copy| io::copy(&mut source, &mut copy));
+        self.bytes += copied.map_err(|fault| DeskFault::file(to, fault))?;
+        self.files += 1;
+        sync(to)
+    }
+
+    fn copy_database(&mut self, from: &Path, to: &Path) -> Result<(), DeskFault> {
+        create(to).map_err(|fault| DeskFault::file(to, fault))?;
+        let mark = |()| match from.ends_with(instructions::store::FILE) {
+            true => Connection::open(to)?.execute_batch(instructions::store::MARK_AS_BACKUP),
+            false => Ok(()),
+        };
+        vacuum_into(from, to)
+            .and_then(mark)
+            .map_err(|fault| DeskFault::file(from, format!("cannot be copied to {}: {fault}", to.display())))?;
+        (self.files, self.bytes) = (self.files + 1, self.bytes + fs::metadata(to).map_or(0, |file| file.len()));
+        sync(to)
+    }
+
+    /// Copies the journal as of one moment, while the desk goes on writing.
+    fn copy_journal(&mut self, from: &Path, to: &Path, progress: &(dyn Fn(u64, u64) + Sync)) -> Result<(), DeskFault> {
+        let size = |path: &Path| fs::metadata(path).map_or(0, |file| file.len());
+        create(to).map_err(|fault| DeskFault::file(to, fault))?;
+        let (running, ended) = channel::<()>();
+        let copied = std::thread::scope(|scope| {
+            scope.spawn(move || {
+                while ended.recv_timeout(PROGRESS_INTERVAL) == Err(RecvTimeoutError::Timeout) {
+                    progress(size(to), size(from).max(size(to)));
+                }
+            });
+            let _running = running;
+            snapshot(from, to)
+        });
+        self.batch = match copied {
+            Ok(Some(batch)) => batch,
+            Ok(None) => return Err(DeskFault::file(from, "is empty or damaged, so no backup is made")),
+            Err(fault) if is_locked(&fault) => {
+                let why = "is locked. A desk of an earlier version does that: stop it for the backup";
+                return Err(DeskFault::file(from, why));
+            }
+            Err(fault) => return Err(DeskFault::file(from, format!("cannot be copied to {}: {fault}", to.display()))),
+        };
+        (self.files, self.bytes) = (self.files + 1, self.bytes + size(to));
+        progress(size(to), size(to));
+        sync(to)
+    }
+}
+
+fn vacuum_into(from: &Path, to: &Path) -> rusqlite::Result<()> {
+    let source = Connection::open_with_flags(from, OpenFlags::SQLITE_OPEN_READ_WRITE)?;
+    source.busy_timeout(LOCK_TIMEOUT)?;
+    source.execute("VACUUM INTO CAST(? AS TEXT)", [to.as_os_str().as_encoded_bytes()]).map(drop)
+}
+
+/// Returns the last batch that the copy has read; `None` if it is no journal.
+fn snapshot(from: &Path, to: &Path) -> rusqlite::Result<Option<u64>> {
+    vacuum_into(from, to)?;
+    let copy = Connection::open(to)?;
+    match format_of(&copy)? {
+        0 => return Ok(None),
+        1 => {}
+        // the desk goes on, and may tell a caller that a transaction of the outbox has not happened
+        _ => drop(copy.execute("UPDATE origin SET is_outbox_own = 0", [])?),
+    }
+    let head: Option<Vec<u8>> = copy.query_row("SELECT head FROM followed", [], |row| row.get(0))?;
+    Ok(head.map_or(Some(0), |head| Head::try_from_slice(&head).ok().map(|head| head.batch)))
+}
+
+fn is_same_file(one: &Path, other: &Path) -> bool {
+    let resolved = |path: &Path| fs::canonicalize(path).or_else(|_absent| std::path::absolute(path)).ok();
+    resolved(one) == resolved(other)
+}
+
+fn is_part_of_database(suffix: &str) -> bool {
+    ["", "-wal", "-shm", "-journal"].contains(&suffix)
+}
+
+fn names_in(folder: &Path) -> Result<Vec<PathBuf>, DeskFault> {
+    let names = fs::read_dir(folder).and_then(|entries| entries.map(|entry| Ok(entry?.file_name().into())).collect());
+    names.map_err(|fault| DeskFault::file(folder, fault))
+}
+
+fn create(path: &Path) -> io::Result<File> {
+    File::options().write(true).create_new(true).mode(0o600).open(path)
+}
+
+fn sync(path: &Path) -> Result<(), DeskFault> {
+    File::open(path).and_then(|file| file.sync_all()).map_err(|fault| DeskFault::file(path, fault))
+}

@@ -1,0 +1,95 @@
+//! Keys in files that have the names of their parties.
+#![expect(clippy::disallowed_methods, clippy::disallowed_types, reason = "the one real implementation")]
+
+use std::collections::BTreeMap;
+use std::fs::{self, File};
+use std::io;
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use client::{AddressBook, Key, Signer};
+use seams::OsEntropy;
+
+use super::DeskDisk;
+use super::local::LocalDisk;
+use crate::base::error::DeskFault;
+use crate::base::keys::KeyService;
+
+/// The signs that a name may have, and a file's name on some file system may not.
+const ESCAPES: [(&str, &str); 4] = [("/", "%2F"), (":", "%3A"), ("*", "%2A"), ("\"", "%22")];
+
+/// A folder of files as `seriatim wallet keygen` writes them. `alice.key` holds the key of the party `alice`, and `A%2FS.key` that
+/// of `A/S`.
+#[derive(Debug)]
+pub struct KeyFolder(pub PathBuf);
+
+impl KeyFolder {
+    /// The name of the party whose key is in a file with this stem.
+    ///
+    /// # Errors
+    /// If it cannot be a name.
+    pub fn name_of(stem: &str) -> Result<String, client::NameFault> {
+        let unescape = |text: String, (sign, escape): &(&str, &str)| {
+            text.replace(escape, sign).replace(&escape.to_ascii_lowercase(), sign)
+        };
+        AddressBook::valid_name(&ESCAPES.iter().fold(stem.to_owned(), unescape))
+    }
+
+    /// Keeps other desks from reading a key that is half written, or making a second one. Not every file system can.
+    fn lock(&self) -> Option<File> {
+        File::open(&self.0).ok().filter(|folder| folder.lock().is_ok())
+    }
+
+    /// The key files, each with its name.
+    fn files(&self) -> Result<Vec<(String, PathBuf)>, DeskFault> {
+        let entries = match fs::read_dir(&self.0) {
+            Err(absent) if absent.kind() == io::ErrorKind::NotFound => None,
+            entries => Some(entries.map_err(|fault| DeskFault::file(&self.0, fault))?),
+        };
+        let mut files = Vec::new();
+        for entry in entries.into_iter().flatten() {
+            let path = entry.map_err(|fault| DeskFault::file(&self.0, fault))?.path();
+            let file = path.file_name().unwrap_or_default().to_string_lossy();
+            let Some(stem) = file.strip_suffix(".key").filter(|stem| !stem.starts_with('.')) else { continue };
+            files.push((Self::name_of(stem).map_err(|fault| DeskFault::file(&path, fault))?, path));
+        }
+        Ok(files)
+    }
+}
+
+impl KeyService for KeyFolder {
+    fn signers(&self) -> Result<BTreeMap<String, Arc<dyn Signer>>, DeskFault> {
+        let _lock = self.lock();
+        let (mut signers, mut seen) = (BTreeMap::<String, Arc<dyn Signer>>::new(), BTreeMap::new());
+        for (name, path) in self.files()? {
+            if let Some(other) = seen.insert(AddressBook::name_key(&name).unwrap_or_default(), path.clone()) {
+                let why = format!("{} has this name in other letter case or spelling: move one away", other.display());
+                return Err(DeskFault::file(&path, why));
+            }
+            let unusable = |fault| {
+                DeskFault::Settings(format!("{fault}. A new key would be another party: keep or restore this one"))
+            };
+            signers.insert(name, Arc::new(Key::load(&path).map_err(unusable)?));
+        }
+        if signers.is_empty() {
+            tracing::info!(folder = %self.0.display(), "no files NAME.key: the desk acts for nobody until it makes a key");
+        }
+        Ok(signers)
+    }
+
+    fn create(&self, name: &str) -> Result<Arc<dyn Signer>, DeskFault> {
+        let name = AddressBook::valid_name(name).map_err(|fault| DeskFault::Settings(fault.to_string()))?;
+        LocalDisk.create_folder(&self.0).map_err(|fault| DeskFault::file(&self.0, fault))?;
+        let _lock = self.lock();
+        if let Some((_, path)) = self.files()?.into_iter().find(|(other, _)| AddressBook::is_same_name(other, &name)) {
+            return Err(DeskFault::InUse(path));
+        }
+        let stem = ESCAPES.iter().fold(name, |text, (sign, escape)| text.replace(sign, escape));
+        let (path, key) = (self.0.join(format!("{stem}.key")), Key::generate(&OsEntropy));
+        key.save(&path).map_err(|fault| DeskFault::Settings(fault.to_string()))?;
+        for made in [&path, &self.0] {
+            seams::files::sync_directory_of(made).map_err(|fault| DeskFault::file(made, fault))?;
+        }
+        Ok(Arc::new(key))
+    }
+}

@@ -1,0 +1,125 @@
+//! What the desk's SQLite databases share: opening, format versions, and the worker that runs their jobs in order.
+
+use std::path::Path;
+use std::sync::{Arc, PoisonError};
+
+use borsh::BorshDeserialize;
+use rusqlite::types::Type;
+use rusqlite::{Connection, ErrorCode, Result, Row};
+use tokio::sync::oneshot;
+
+use crate::base::disk::{DeskDisk, SharedDatabase, Worker};
+use crate::base::error::DeskFault;
+
+/// An open database with its worker.
+#[derive(Debug)]
+pub(crate) struct Database {
+    /// Dropped first, so that queued jobs finish before the database closes. Each request waits for at most one job, which bounds
+    /// the queue.
+    worker: Box<dyn Worker>,
+    connection: SharedDatabase,
+}
+
+/// The tables of one kind of database.
+#[derive(Debug)]
+pub(crate) struct Schema {
+    /// The name of the worker's thread.
+    pub(crate) name: &'static str,
+    /// Item `n` converts format `n` to the next. Format 0 is an empty file.
+    pub(crate) migrations: &'static [&'static str],
+    /// Describes a fault together with its remedy.
+    pub(crate) explain: fn(&rusqlite::Error) -> String,
+}
+
+impl Schema {
+    /// Applies the migrations after `format`. Call it in a transaction.
+    pub(crate) fn migrate(&self, connection: &Connection, format: usize) -> Result<()> {
+        let (steps, newest) = (self.migrations[format..].concat(), self.migrations.len());
+        connection.execute_batch(&format!("{steps} PRAGMA user_version = {newest};"))
+    }
+}
+
+impl Database {
+    /// Opens or creates a database and migrates it. `prepare` gets the format that was found, and commits with the migration.
+    pub(crate) fn open<T>(
+        disk: &dyn DeskDisk,
+        path: &Path,
+        schema: &Schema,
+        prepare: impl FnOnce(&Connection, usize) -> Result<T>,
+    ) -> Result<(Self, T), DeskFault> {
+        let unusable = |fault| DeskFault::file(path, (schema.explain)(&fault));
+        let shared = disk.open_database(path).map_err(unusable)?;
+        let connection = shared.lock().unwrap_or_else(PoisonError::into_inner);
+        connection.set_prepared_statement_cache_capacity(64);
+        let (found, newest) = (format_of(&connection).map_err(unusable)?, schema.migrations.len());
+        let Some(format) = usize::try_from(found).ok().filter(|format| *format <= newest) else {
+            let why = format!("it has format {found}, and this program reads {newest}: use the one that wrote it");
+            return Err(DeskFault::file(path, why));
+        };
+        let prepared = in_transaction(&connection, |connection| {
+            if format < newest {
+                schema.migrate(connection, format)?;
+            }
+            prepare(connection, format)
+        });
+        let prepared = prepared.map_err(unusable)?;
+        drop(connection);
+        let worker = disk.start_worker(schema.name).map_err(|fault| DeskFault::file(path, fault))?;
+        Ok((Self { worker, connection: shared }, prepared))
+    }
+
+    /// Runs a job on the calling thread. Use it only during start-up.
+    pub(crate) fn run_blocking<T>(&self, job: impl FnOnce(&Connection) -> T) -> T {
+        job(&self.connection.lock().unwrap_or_else(PoisonError::into_inner))
+    }
+
+    /// Queues a job at once. It runs after all earlier ones, even if the receiver is dropped.
+    pub(crate) fn run<T: Send + 'static>(
+        &self,
+        job: impl FnOnce(&Connection) -> T + Send + 'static,
+    ) -> oneshot::Receiver<T> {
+        let ((reply, result), connection) = (oneshot::channel(), Arc::clone(&self.connection));
+        self.worker.execute(Box::new(move || {
+            drop(reply.send(job(&connection.lock().unwrap_or_else(PoisonError::into_inner))));
+        }));
+        result
+    }
+}
+
+/// Commits what a job writes, unless it fails.
+pub(crate) fn in_transaction<T>(connection: &Connection, job: impl FnOnce(&Connection) -> Result<T>) -> Result<T> {
+    let transaction = connection.unchecked_transaction()?;
+    let value = job(&transaction)?;
+    transaction.commit().map(|()| value)
+}
+
+/// Renames those files of a database that exist.
+pub(crate) fn rename(disk: &dyn DeskDisk, from: &Path, to: &Path) -> Result<(), DeskFault> {
+    for extension in ["sqlite", "sqlite-wal", "sqlite-shm"] {
+        let (from, to) = (from.with_extension(extension), to.with_extension(extension));
+        if disk.exists(&from) {
+            disk.rename(&from, &to).map_err(|fault| DeskFault::file(&from, fault))?;
+        }
+    }
+    Ok(())
+}
+
+pub(crate) fn format_of(connection: &Connection) -> Result<i64> {
+    connection.query_row("PRAGMA user_version", [], |row| row.get(0))
+}
+
+pub(crate) fn is_locked(fault: &rusqlite::Error) -> bool {
+    matches!(fault.sqlite_error_code(), Some(ErrorCode::DatabaseBusy | ErrorCode::DatabaseLocked))
+}
+
+/// Decodes the first column.
+pub(crate) fn decoded<T: BorshDeserialize>(row: &Row<'_>) -> Result<T> {
+    let wrong = |fault| rusqlite::Error::FromSqlConversionFailure(0, Type::Blob, fault);
+    let bytes = row.get_ref(0)?.as_blob().map_err(|fault| wrong(fault.into()))?;
+    T::try_from_slice(bytes).map_err(|fault| wrong(fault.into()))
+}
+
+/// SQLite's integers are signed. No ledger reaches the positions and times that are cut off here.
+pub(crate) fn integer(number: u64) -> i64 {
+    i64::try_from(number).unwrap_or(i64::MAX)
+}

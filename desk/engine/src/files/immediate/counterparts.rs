@@ -1,0 +1,241 @@
+//! Finds the other side of a message: in its file, or among the newest proposals and payments when the file came.
+//!
+//! A party's first instruction for a trade is paired with the counterparty's first equal one, its second with the second.
+
+use borsh::BorshDeserialize;
+use client::plain_text;
+use ledger::identifier::canonical_bytes;
+use ledger::{EventKind, Leg, Party, SettlementReference};
+use rusqlite::types::Type;
+use rusqlite::{OptionalExtension, Params, Result, Row, params};
+use trades::{CalendarDay, TradeDifference};
+
+use super::matching::difference;
+use super::standing::{LineName, references_of};
+use crate::files::planned::PlannedLine;
+use crate::files::repeats::{FileIndex, OtherLines, ReferenceUse, content_of, hash_of, integer};
+use crate::model::record::{SettlementRecord, SettlementStatus};
+
+pub(in crate::files) const TABLES: &str = "
+    -- `terms` are the legs, the date and the kind of quantity; `rank` counts a party's equal instructions for a trade
+    CREATE TABLE sides (
+        line INTEGER, party BLOB, other BLOB, trade TEXT, terms BLOB, rank INTEGER, instruction TEXT,
+        content BLOB, moves BLOB, legs BLOB, date TEXT, is_face_amount INTEGER
+    );
+    CREATE INDEX sides_by_trade ON sides (trade, party, terms, rank);
+    CREATE INDEX sides_by_other ON sides (trade, other);
+    CREATE INDEX sides_by_instruction ON sides (instruction, party);
+    CREATE INDEX sides_by_moves ON sides (moves, party);
+    CREATE TABLE proposed (party BLOB, other BLOB, trade TEXT, moves BLOB);
+    CREATE INDEX proposed_by_moves ON proposed (moves, party);
+    CREATE INDEX proposed_by_trade ON proposed (trade, other);
+    CREATE TABLE paid (moves BLOB, day TEXT, reference TEXT);
+    CREATE INDEX paid_by_moves ON paid (moves, day);";
+
+/// Instructions that a query looks at, to find one that is not paired.
+const EXAMINED_MAX: u32 = 100;
+
+/// What is known of a message's other side.
+#[derive(Debug, Clone)]
+pub(in crate::files) enum Counterpart {
+    /// This message of the file states the same.
+    Equal { line: u64, instruction: SettlementReference, others: OtherLines },
+    /// This one states something else, and is not paired either.
+    Different { line: u64, how: TradeDifference, legs: Vec<Leg>, date: String },
+    /// The counterparty states the same under this reference.
+    OtherReference(String),
+    /// This third party has proposed a trade to the message's party under its reference.
+    OtherParty(Party),
+}
+
+/// A row of `sides`.
+struct IndexedSide {
+    line: u64,
+    party: Party,
+    other: Party,
+    trade: String,
+    terms: [u8; 32],
+    rank: i64,
+    instruction: String,
+    content: [u8; 32],
+    moves: [u8; 32],
+    legs: Vec<Leg>,
+    date: String,
+    is_face_amount: bool,
+}
+
+impl FileIndex {
+    /// Notes a message, unless it repeats an instruction.
+    pub(in crate::files) fn note_side(&self, line: &PlannedLine) -> Result<()> {
+        let (Ok(plan), Some(keys), [name]) = (&line.plan, &line.message, line.names.as_slice()) else { return Ok(()) };
+        let mut parties = plan.legs.iter().flat_map(|leg| [leg.payer, leg.receiver]);
+        let Some(other) = parties.find(|party| *party != name.party) else { return Ok(()) };
+        if self.side_of(name)?.is_some() {
+            return Ok(());
+        }
+        let date = keys.date.map(|day| day.to_string()).unwrap_or_default();
+        let row = params![
+            integer(line.number),
+            name.party.as_bytes(),
+            other.as_bytes(),
+            plain_text(name.trade.as_str()),
+            hash_of(&plan.legs, &format!("{date} {}", keys.is_face_amount)),
+            plain_text(name.own().as_str()),
+            content_of(line),
+            hash_of(&plan.legs, ""),
+            canonical_bytes(&plan.legs),
+            date,
+            keys.is_face_amount,
+        ];
+        let insert = "INSERT INTO sides VALUES (?1, ?2, ?3, ?4, ?5,
+            coalesce((SELECT max(rank) FROM sides WHERE trade = ?4 AND party = ?2 AND terms = ?5), 0) + 1, ?6, ?7, ?8, ?9, ?10, ?11)";
+        self.execute(insert, row).map(drop)
+    }
+
+    /// Notes an open proposal, or a payment.
+    pub(in crate::files) fn note_settlement(&self, record: &SettlementRecord) -> Result<()> {
+        for leg in &record.legs {
+            let Some(reference) = references_of(record, &leg.payer).next() else { continue };
+            let moves = hash_of(&record.legs, "");
+            if record.event == EventKind::Paid {
+                let day = CalendarDay::at(record.time.unix_millis()).to_string();
+                self.execute("INSERT INTO paid VALUES (?, ?, ?)", params![moves, day, reference.as_str()])?;
+            } else if record.status() == SettlementStatus::Open {
+                let trade = plain_text(reference.as_str().split(" (part ").next().unwrap_or_default());
+                let row = params![leg.payer.as_bytes(), leg.receiver.as_bytes(), trade, moves];
+                self.execute("INSERT INTO proposed VALUES (?, ?, ?, ?)", row)?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Takes out the reference of the first such payment from a day on.
+    pub(in crate::files) fn take_payment(&self, leg: &Leg, from: CalendarDay) -> Result<Option<String>> {
+        let take =
+            "DELETE FROM paid WHERE rowid = (SELECT rowid FROM paid WHERE moves = ? AND day >= ? ORDER BY day LIMIT 1)
+                    RETURNING reference";
+        self.0
+            .prepare_cached(take)?
+            .query_row(params![hash_of(&[*leg], ""), from.to_string()], |row| row.get(0))
+            .optional()
+    }
+
+    /// The parties that have an instruction with this reference in the file.
+    pub(in crate::files) fn instructors(&self, instruction: &str) -> Result<Vec<Party>> {
+        Ok(self.sides("instruction = ?", [plain_text(instruction)])?.into_iter().map(|side| side.party).collect())
+    }
+
+    /// The line that stops a party's proposal, and the instruction that it names. A proposal of a row, or of an earlier release,
+    /// has only its trade.
+    pub(in crate::files) fn stop_of(
+        &self,
+        party: &Party,
+        trade: &str,
+        instruction: Option<String>,
+    ) -> Result<Option<(String, (u64, ReferenceUse))>> {
+        let instructions = match instruction {
+            Some(instruction) => vec![instruction],
+            None => {
+                let sides = self.sides("trade = ? AND party = ?", params![trade, party.as_bytes()])?;
+                sides.into_iter().map(|side| side.instruction).chain([trade.to_owned()]).collect()
+            }
+        };
+        for instruction in instructions {
+            if let Some(stop) = self.about(&instruction, party, &[0; 32])?.stop {
+                return Ok(Some((instruction, stop)));
+            }
+        }
+        Ok(None)
+    }
+
+    pub(in crate::files) fn counterpart(&self, name: &LineName) -> Result<Option<Counterpart>> {
+        let Some(own) = self.side_of(name)? else { return Ok(None) };
+        if let Some(equal) = self.paired_with(&own)? {
+            let others = self.about(&equal.instruction, &equal.party, &equal.content)?;
+            let instruction = equal.instruction.parse().map_err(|fault| unreadable(Box::new(fault)))?;
+            return Ok(Some(Counterpart::Equal { line: equal.line, instruction, others }));
+        }
+        let (party, other) = (own.party.as_bytes(), own.other.as_bytes());
+        let mut opposing = self.sides("trade = ? AND party = ?", params![own.trade, other])?;
+        opposing.extend(self.sides("trade = ? AND other = ?", params![own.trade, party])?);
+        // firms may well number their instructions alike
+        opposing.retain(|side| name.has_common_id || (side.party, side.other) == (own.other, own.party));
+        if let Some(side) = self.first_unpaired(opposing)? {
+            let how = match side.moves == own.moves {
+                true if side.is_face_amount != own.is_face_amount => TradeDifference::QuantityKind,
+                true if side.date == own.date => return Ok(None),
+                _ => difference(&own.party, &own.legs, &side.legs),
+            };
+            return Ok(Some(Counterpart::Different { line: side.line, how, legs: side.legs, date: side.date }));
+        }
+        self.hint(&own)
+    }
+
+    fn hint(&self, own: &IndexedSide) -> Result<Option<Counterpart>> {
+        let (party, other) = (own.party.as_bytes(), own.other.as_bytes());
+        let alike = self.sides("moves = ? AND party = ?", params![own.moves, other])?;
+        if let Some(side) = self.first_unpaired(alike)?.filter(|side| side.trade != own.trade) {
+            return Ok(Some(Counterpart::OtherReference(side.trade)));
+        }
+        // not one that another message of the file is about
+        let query = "SELECT trade FROM (SELECT trade FROM proposed WHERE moves = ?1 AND party = ?2 LIMIT ?4) AS open
+                     WHERE NOT EXISTS (SELECT 1 FROM sides WHERE sides.trade = open.trade AND sides.party = ?3)";
+        let row = params![own.moves, other, party, EXAMINED_MAX];
+        if let Some(trade) = self.0.prepare_cached(query)?.query_row(row, |row| row.get(0)).optional()? {
+            return Ok(Some(Counterpart::OtherReference(trade)));
+        }
+        let mut query =
+            self.0.prepare_cached("SELECT party FROM proposed WHERE trade = ? AND other = ? AND party != ?")?;
+        let third = query.query_row(params![own.trade, party, other], |row| decoded(row, 0)).optional()?;
+        Ok(third.map(Counterpart::OtherParty))
+    }
+
+    fn first_unpaired(&self, sides: Vec<IndexedSide>) -> Result<Option<IndexedSide>> {
+        for side in sides {
+            let stop = self.about(&side.instruction, &side.party, &side.content)?.stop;
+            if !matches!(stop, Some((_, ReferenceUse::Cancels))) && self.paired_with(&side)?.is_none() {
+                return Ok(Some(side));
+            }
+        }
+        Ok(None)
+    }
+
+    fn paired_with(&self, side: &IndexedSide) -> Result<Option<IndexedSide>> {
+        let key = params![side.trade, side.other.as_bytes(), side.terms, side.rank];
+        Ok(self.sides("trade = ? AND party = ? AND terms = ? AND rank = ?", key)?.pop())
+    }
+
+    fn side_of(&self, name: &LineName) -> Result<Option<IndexedSide>> {
+        let key = params![plain_text(name.own().as_str()), name.party.as_bytes()];
+        Ok(self.sides("instruction = ? AND party = ?", key)?.pop())
+    }
+
+    fn sides(&self, condition: &str, values: impl Params) -> Result<Vec<IndexedSide>> {
+        let side = |row: &Row<'_>| {
+            Ok(IndexedSide {
+                line: row.get::<_, i64>(0)?.unsigned_abs(),
+                party: decoded(row, 1)?,
+                other: decoded(row, 2)?,
+                trade: row.get(3)?,
+                terms: row.get(4)?,
+                rank: row.get(5)?,
+                instruction: row.get(6)?,
+                content: row.get(7)?,
+                moves: row.get(8)?,
+                legs: decoded(row, 9)?,
+                date: row.get(10)?,
+                is_face_amount: row.get(11)?,
+            })
+        };
+        let query = format!("SELECT * FROM sides WHERE {condition} LIMIT {EXAMINED_MAX}");
+        self.0.prepare_cached(&query)?.query_map(values, side)?.collect()
+    }
+}
+
+fn decoded<T: BorshDeserialize>(row: &Row<'_>, column: usize) -> Result<T> {
+    T::try_from_slice(&row.get::<_, Vec<u8>>(column)?).map_err(|fault| unreadable(Box::new(fault)))
+}
+
+fn unreadable(fault: Box<dyn std::error::Error + Send + Sync>) -> rusqlite::Error {
+    rusqlite::Error::FromSqlConversionFailure(0, Type::Blob, fault)
+}

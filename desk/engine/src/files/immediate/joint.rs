@@ -1,0 +1,48 @@
+//! Settles a trade in one transaction, if one file speaks for both sides and neither has begun it.
+//!
+//! Whatever has begun, by an earlier release, at another desk or at this very moment, is left to [`crate::files::matching`]. Both ways use
+//! the same references, so only one of them can happen.
+
+use std::sync::Arc;
+
+use super::execution::index_of;
+use super::matching::{LineSide, was_overtaken};
+use crate::base::error::EngineError;
+use crate::files::lines::FileSession;
+use crate::files::planned::PlannedLine;
+use crate::files::report::LineReport;
+use crate::model::instruction::{FurtherReferences, Instruction, InstructionAction};
+
+impl FileSession {
+    /// Returns whether the trade has settled. If not, nothing has happened, and the sides go on by themselves.
+    pub(in crate::files) async fn swap(
+        &self,
+        line: &PlannedLine,
+        sides: [LineSide<'_>; 2],
+        report: &mut LineReport,
+    ) -> Result<bool, EngineError> {
+        let matcher = &self.runner.matcher;
+        let Some(own) = matcher.first_proposal(sides[0]).await else { return Ok(false) };
+        let Some(theirs) = matcher.first_proposal(sides[1]).await else { return Ok(false) };
+        let swap = Instruction {
+            action: InstructionAction::Swap,
+            expires_in: None,
+            counterparty_reference: theirs.reference.filter(|theirs| Some(theirs) != own.reference.as_ref()),
+            further: FurtherReferences { counterparty_second: theirs.further.second, ..own.further },
+            ..own
+        };
+        match self.runner.settler.settle(Arc::clone(&self.caller), index_of(line.number), swap).await {
+            Ok(settlement) => {
+                report.reached(settlement);
+                Ok(true)
+            }
+            Err(error) if error.is_unknown() => Err(error),
+            // a message stands even if the other side cannot deliver, and each is told its own reason
+            Err(error) if was_overtaken(&error) || line.message.is_some() => {
+                matcher.follower().until_current().await?;
+                Ok(false)
+            }
+            Err(error) => Err(error),
+        }
+    }
+}

@@ -1,0 +1,79 @@
+//! Finds the delivery that a receipt free of payment waits for. One delivery is confirmed to one receipt.
+//!
+//! The ledger has a delivery under its own reference, and only the desk that made it knows its trade. So for a delivery from
+//! another desk, a receipt with a `CmonId` goes by parties, security, quantity and date.
+
+use ledger::{Leg, SettlementReference};
+use trades::{LineReason, LineStatus};
+
+use super::matching::difference;
+use super::standing::{LineName, Standing};
+use crate::base::error::EngineError;
+use crate::files::lines::FileSession;
+use crate::files::planned::PlannedLine;
+use crate::files::report::LineReport;
+use crate::model::record::SettlementStatus;
+
+impl FileSession {
+    pub(in crate::files) async fn await_delivery(
+        &self,
+        line: &PlannedLine,
+        name: &LineName,
+        leg: &Leg,
+        report: &mut LineReport,
+    ) -> Result<(), EngineError> {
+        let (journal, mut different) = (&self.runner.journal, None);
+        let mut named = journal.claimed_by([name.party, leg.payer], name.own()).await?;
+        named.push(name.trade.clone());
+        named.extend(journal.deliveries_of(leg.payer, &name.trade).await?);
+        for reference in named {
+            match self.done_by_payer(leg, reference).await? {
+                Some(found) if !found.record.has_legs(&[*leg]) => different = Some(found.record),
+                Some(found) if self.confirm(name, leg, &found, report).await? => return Ok(()),
+                Some(_) | None => {}
+            }
+        }
+        let (leg, date) = (*leg, line.message.as_ref().and_then(|message| message.date));
+        if let Some(date) = date.filter(|_| name.has_common_id && different.is_none()) {
+            while let Some(reference) = self.with_index(move |index| index.take_payment(&leg, date)).await? {
+                let Ok(reference) = reference.parse() else { continue };
+                if journal.trade_of(leg.payer, &reference).await?.is_none()
+                    && let Some(found) = self.done_by_payer(&leg, reference).await?
+                    && self.confirm(name, &leg, &found, report).await?
+                {
+                    report.remark(&format!("taken to be the counterparty's {:?}", found.reference.as_str()));
+                    return Ok(());
+                }
+            }
+        }
+        report.status = LineStatus::Open;
+        if let Some(record) = different {
+            report.reason = Some(LineReason::Differs(difference(&name.party, &[leg], &record.legs)));
+            report.remark(&format!("under this reference, {}", self.runner.matcher.deliveries(&record.legs).await?));
+        }
+        Ok(())
+    }
+
+    async fn done_by_payer(&self, leg: &Leg, reference: SettlementReference) -> Result<Option<Standing>, EngineError> {
+        let found = self.runner.matcher.standings().seen_by(leg.receiver, leg.payer, reference).await?;
+        let counts = |it: &Standing| matches!(it.status(), SettlementStatus::Open | SettlementStatus::Settled);
+        Ok(found.filter(|it| it.record.involves(&leg.receiver) && counts(it)))
+    }
+
+    /// Reports a delivery, unless another receipt has it.
+    async fn confirm(
+        &self,
+        name: &LineName,
+        leg: &Leg,
+        found: &Standing,
+        report: &mut LineReport,
+    ) -> Result<bool, EngineError> {
+        let new = Some(name.own()).filter(|_| !self.dry_run);
+        let claimant = self.runner.journal.claim([name.party, leg.payer], &found.reference, new).await?;
+        let is_its = claimant.is_none_or(|claimant| claimant == *name.own());
+        if is_its {
+            self.report_settled(self.runner.presenter.view(&found.record, Some(leg.receiver)).await?, report);
+        }
+        Ok(is_its)
+    }
+}

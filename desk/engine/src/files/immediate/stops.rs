@@ -1,0 +1,266 @@
+//! Lines that are on hold, dated later or cancelled.
+//!
+//! ```text
+//! own settlement   hold or later date           cancellation
+//! none             not due                      noted for later lines
+//! open             withdrawn, to be released    withdrawn
+//! settled          settled                      refused
+//! ```
+//! Invariant: such a line is `not due` only if its party has nothing locked for it, and nothing has settled. The ledger decides
+//! between a withdrawal and an acceptance.
+
+use std::sync::Arc;
+
+use flaws::{Flaw, is_planted};
+use ledger::Party;
+use proto::Problem;
+use trades::{LineDue, LineReason};
+
+use super::standing::{LineName, Standing};
+use crate::base::error::EngineError;
+use crate::files::lines::FileSession;
+use crate::files::plan::{LineWork, reference_taken};
+use crate::files::planned::PlannedLine;
+use crate::files::queued::Keeping;
+use crate::files::repeats::ReferenceUse;
+use crate::files::report::LineReport;
+use crate::model::instruction::{FurtherReferences, Instruction, InstructionAction};
+use crate::model::record::{SettlementStatus, time_text};
+
+/// Why a line is not to be settled.
+#[derive(Debug, Clone)]
+pub(in crate::files) struct LineStop {
+    reason: LineReason,
+    remark: String,
+}
+
+impl LineStop {
+    /// What the line says itself, or else another line of its file. A cancellation counts in any case.
+    pub(in crate::files) fn of(line: &PlannedLine) -> Option<Self> {
+        let (reason, remark) = match (line.due, line.others.stop) {
+            (LineDue::Cancelled, _) => (LineReason::Cancelled, "cancelled".to_owned()),
+            (LineDue::Now, Some(other)) | (_, Some(other @ (_, ReferenceUse::Cancels))) => {
+                return Some(Self::by(other));
+            }
+            (LineDue::Held, _) => (LineReason::Held, "on hold: send it again without the hold".to_owned()),
+            (LineDue::On(day), _) => (LineReason::Later, format!("send it again on {day}")),
+            (LineDue::At(instant), _) => (
+                LineReason::Later,
+                format!("send it again at {}", time_text(ledger::LogTime::from_unix_millis(instant))),
+            ),
+            (LineDue::Now, None) => return None,
+        };
+        Some(Self { reason, remark })
+    }
+
+    pub(in crate::files) fn by((line, kind): (u64, ReferenceUse)) -> Self {
+        let (reason, what) = match kind {
+            ReferenceUse::Cancels => (LineReason::Cancelled, "cancels it"),
+            ReferenceUse::Delays => (LineReason::Later, "dates it later"),
+            ReferenceUse::Holds | ReferenceUse::Settles | ReferenceUse::IsUnreadable => (LineReason::Held, "holds it"),
+        };
+        Self { reason, remark: format!("line {line} has the same reference, and {what}") }
+    }
+
+    pub(in crate::files) fn cancelled_before() -> Self {
+        Self { reason: LineReason::Cancelled, remark: "cancelled".to_owned() }
+    }
+}
+
+impl FileSession {
+    /// Sees to it that nobody can settle the line, and reports what is true then.
+    pub(in crate::files) async fn stop(
+        &self,
+        line: &PlannedLine,
+        stop: &LineStop,
+        report: &mut LineReport,
+    ) -> Result<(), EngineError> {
+        let is_cancellation = line.due == LineDue::Cancelled;
+        let (names, is_in_file) = self.stopped_names(line).await?;
+        let mut found = Vec::new();
+        for name in names.iter().filter(|_| !is_planted(Flaw::HoldLeavesProposal)) {
+            self.runner.planner.check_acts_for(&*self.caller, &name.party)?;
+            found.extend(self.withdraw(line.number, name, stop).await?.map(|own| (name, own)));
+        }
+        // a row of a kept file may call off another row of it
+        let has_row = self.keeping == Keeping::Asked && line.others.same.or(line.others.different).is_some();
+        let mut is_known = is_in_file || has_row;
+        if let Some(name) = names.first() {
+            is_known |= is_cancellation && self.runner.journal.is_unreleased(name.id()).await?;
+            if stop.reason != LineReason::Cancelled && !self.dry_run {
+                self.runner.journal.set_unreleased(name.ids(), true).await?;
+            }
+        }
+        let rank = |own: &Standing| (own.status() == SettlementStatus::Settled, own.status() == SettlementStatus::Open);
+        let Some((name, own)) = found.into_iter().max_by_key(|(_, own)| rank(own)) else {
+            if is_cancellation && !is_known {
+                report.reason = Some(LineReason::Reference);
+                return Err(self.nothing_to_cancel(&names).into());
+            }
+            report.stopped(stop.reason, &stop.remark);
+            return Ok(());
+        };
+        let view = self.runner.presenter.view(&own.record, Some(name.party)).await?;
+        if own.status() == SettlementStatus::Open {
+            report.remark(&format!("{}; its proposal is open, and would be withdrawn", stop.remark));
+        } else if own.status() != SettlementStatus::Settled {
+            report.stopped(stop.reason, &format!("{}; its proposal is {}", stop.remark, own.status().name()));
+        } else if is_cancellation {
+            let detail = format!("it has settled in transaction {}, and cannot be cancelled", own.record.transaction);
+            report.settlement = Some(view);
+            return Err(EngineError::ReferenceTaken(detail));
+        } else if line.plan.as_ref().is_ok_and(|plan| !plan.legs.is_empty() && !own.record.has_legs(&plan.legs)) {
+            return Err(reference_taken(name.own(), &own.record));
+        } else {
+            report.remark("has settled before, which is not undone");
+            self.report_settled(view, report);
+            return Ok(());
+        }
+        report.settlement = Some(view);
+        Ok(())
+    }
+
+    /// A line that is due releases what its own party has held, but does not act for a counterparty that has held it. Returns
+    /// whether it has to wait for that one.
+    pub(in crate::files) async fn awaits_release(
+        &self,
+        line: &PlannedLine,
+        report: &mut LineReport,
+    ) -> Result<bool, EngineError> {
+        let (journal, Some((own, others))) = (&self.runner.journal, line.names.split_first()) else { return Ok(false) };
+        if !self.dry_run && journal.is_unreleased(own.id()).await? {
+            self.runner.planner.check_acts_for(&*self.caller, &own.party)?;
+            journal.set_unreleased(own.ids(), false).await?;
+        }
+        for other in others {
+            if journal.is_unreleased(other.id()).await? && self.runner.matcher.standings().is_idle(&line.names).await? {
+                let party = self.runner.matcher.names().book().party_text(&other.party);
+                report.stopped(
+                    LineReason::Held,
+                    &format!("{party} has held it or dated it later, and has to send it again"),
+                );
+                return Ok(true);
+            }
+        }
+        Ok(false)
+    }
+
+    /// Withdraws what a party has proposed under a name, unless this is a dry run. Returns what has become of it.
+    pub(in crate::files) async fn withdraw(
+        &self,
+        line: u64,
+        name: &LineName,
+        stop: &LineStop,
+    ) -> Result<Option<Standing>, EngineError> {
+        let lock = self.trade_lock([&name.trade]);
+        let _guard = lock.lock().await;
+        let standings = self.runner.matcher.standings();
+        let own = standings.own(name, false).await?;
+        if self.dry_run || own.as_ref().is_some_and(|own| own.status() == SettlementStatus::Settled) {
+            return Ok(own);
+        }
+        // noted first, so that a crash cannot leave a withdrawal without its reason
+        self.caller.still_valid()?;
+        match &own {
+            _ if stop.reason == LineReason::Cancelled => self.runner.journal.set_cancelled(name.id()).await?,
+            Some(own) => standings.hold(name.party, own).await?,
+            None => {}
+        }
+        let Some(open) = own.as_ref().filter(|own| own.status() == SettlementStatus::Open) else { return Ok(own) };
+        let withdrawal = Instruction {
+            action: InstructionAction::Withdraw,
+            party: self.runner.matcher.names().book().party_text(&name.party),
+            reference: Some(open.reference.to_string()),
+            counterparty: None,
+            deliver: None,
+            receive: None,
+            expires_in: None,
+            counterparty_reference: None,
+            terms: None,
+            earlier_references: Vec::new(),
+            further: FurtherReferences::default(),
+        };
+        let index = usize::try_from(line).unwrap_or(usize::MAX);
+        let failure = self.runner.settler.settle(Arc::clone(&self.caller), index, withdrawal).await.err();
+        if failure.is_some() {
+            self.runner.matcher.follower().until_current().await?;
+        }
+        match standings.own(name, false).await? {
+            Some(own) if own.status() == SettlementStatus::Open => Err(still_open(failure)),
+            // a reference no longer stands for an offer that has ended
+            None => {
+                let Some(terms) = open.record.terms else { return Ok(None) };
+                let ended = self.runner.journal.of_terms(terms).await?;
+                Ok(ended.map(|record| Standing { reference: open.reference.clone(), record }))
+            }
+            ended => Ok(ended),
+        }
+    }
+
+    /// Whom the line stops, and whether it cancels an instruction of its own file.
+    async fn stopped_names(&self, line: &PlannedLine) -> Result<(Vec<LineName>, bool), EngineError> {
+        let party = match line.plan.as_ref().map(|plan| &plan.work) {
+            Ok(LineWork::Cancel(party)) => *party,
+            Ok(_) => return Ok((line.names.clone(), false)),
+            Err(_) => None,
+        };
+        let text = line.own_reference().unwrap_or_default();
+        let instruction = text.to_owned();
+        let mut parties = self.with_index(move |index| index.instructors(&instruction)).await?;
+        parties.retain(|instructor| party.is_none_or(|party| party == *instructor));
+        let is_in_file = !parties.is_empty();
+        if !is_in_file {
+            parties = match party {
+                Some(party) => vec![party],
+                None => self.owners_of(text).await?,
+            };
+        }
+        let mut names = Vec::new();
+        for party in parties {
+            names.push(self.named(party, text, line.message.is_some()).await?);
+        }
+        Ok((names, is_in_file))
+    }
+
+    /// The party that a line means if it names only a reference: the one whose file it is, or else the one that has used it.
+    pub(in crate::files) async fn owners_of(&self, text: &str) -> Result<Vec<Party>, Problem> {
+        if self.owners.len() == 1 {
+            return Ok(self.owners.clone());
+        }
+        let reference = crate::model::reference_forms::forms("reference", text)?.plain().clone();
+        let found = self.runner.matcher.standings().users(&self.owners, &reference).await?;
+        let (users, mut positions): (Vec<Party>, Vec<u64>) = found.into_iter().unzip();
+        positions.dedup();
+        match positions.len() > 1 {
+            true => {
+                Err(Problem::bad_request("party", "is needed: several use this reference, and nothing is cancelled"))
+            }
+            false => Ok(users),
+        }
+    }
+
+    fn nothing_to_cancel(&self, names: &[LineName]) -> Problem {
+        let book = self.runner.matcher.names().book();
+        let parties: Vec<String> = names.iter().map(|name| book.party_text(&name.party)).collect();
+        let why = match (parties.join(" or "), self.dry_run) {
+            (nobody, _) if nobody.is_empty() => "is not found, so nothing is cancelled: name its party".to_owned(),
+            (parties, true) => format!("is not found: {parties} has proposed nothing under it"),
+            (parties, false) => {
+                format!("is not found: {parties} has proposed nothing under it. This desk will refuse it in files")
+            }
+        };
+        let advice = match names.iter().any(|name| name.instruction.is_some()) {
+            true => ". If it was proposed without its TxId, send both messages in one file",
+            false => "",
+        };
+        Problem::bad_request("reference", why + advice)
+    }
+}
+
+fn still_open(failure: Option<EngineError>) -> EngineError {
+    let cause = failure.map_or_else(|| "it was proposed again".to_owned(), |error| error.to_string());
+    crate::base::error::outcome_unknown(format!(
+        "its proposal is still open, and the counterparty can settle it ({cause})"
+    ))
+    .into()
+}

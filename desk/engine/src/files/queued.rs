@@ -1,0 +1,298 @@
+//! Lines as kept instructions.
+//!
+//! ```text
+//! holds and cancellations ─► amendments ─► new instructions and releases ─► wait until they rest ─► each line's report
+//! ```
+//! Each step is a pass over the whole file, so that nothing settles which a later line stops, and a line is reported only when later
+//! ones have brought its funds. Every step can be repeated: the last does again what has failed before, and so learns why.
+//!
+//! A line whose reference is kept is treated so in any file. One that has begun without being kept goes on as it began.
+
+mod approval;
+mod request;
+mod state;
+
+use futures::{StreamExt, stream};
+use ledger::{Party, SettlementReference};
+use proto::{Problem, ProblemKind};
+use trades::{FileLines, KeptStatus, LineDue, LineReason, LineStatus};
+
+use super::lines::FileSession;
+use super::plan::LineWork;
+use super::planned::PlannedLine;
+use super::repeats::ReferenceUse;
+use super::report::LineReport;
+use super::spool::SpoolReader;
+use super::sums::movements_of;
+use crate::base::error::EngineError;
+use crate::instructions::LineRequest;
+use crate::model::reference_forms::forms;
+use crate::model::request::{KeptChange, KeptRequest};
+
+/// Lines that are kept together, so that their priorities count among them.
+const TOGETHER_MAX: usize = 1_024;
+/// Lines whose changes or checks are under way together.
+const SIDE_BY_SIDE_MAX: usize = 256;
+
+/// Whether a file's new lines are kept.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Keeping {
+    No,
+    /// Its sender has asked for it.
+    Asked,
+    /// Only because the file waits for an approval. What is on hold is left to its sender.
+    ForApproval,
+}
+
+/// A pass that comes before the reports.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum QueuePass {
+    Stop,
+    Amend,
+    Begin,
+}
+
+impl QueuePass {
+    const fn of(change: &KeptChange) -> Self {
+        match change {
+            KeptChange::Hold | KeptChange::Cancel => Self::Stop,
+            KeptChange::Amend(_) => Self::Amend,
+            KeptChange::Release | KeptChange::Approve => Self::Begin,
+        }
+    }
+}
+
+impl PlannedLine {
+    pub(super) fn is_cancelled(&self) -> bool {
+        self.due == LineDue::Cancelled || matches!(self.others.stop, Some((_, ReferenceUse::Cancels)))
+    }
+
+    /// By itself, or by another line. A hold that cannot be read may have any cell in the place of its reference.
+    fn is_held(&self) -> bool {
+        (self.due == LineDue::Held && self.plan.is_ok()) || matches!(self.others.stop, Some((_, ReferenceUse::Holds)))
+    }
+
+    /// The line that amends it, unless that is this one.
+    fn superseded_by(&self) -> Option<u64> {
+        self.amended_by.filter(|line| *line != self.number)
+    }
+
+    /// Whether the file says two things about its reference, and no amendment decides.
+    fn is_contradicted(&self) -> bool {
+        self.others.different.is_some() && self.amended_by.is_none()
+    }
+}
+
+impl FileSession {
+    /// Gives each line the kept instructions that have its references.
+    pub(super) async fn find_kept(&self, lines: &mut [(PlannedLine, Vec<String>)]) -> Result<(), Problem> {
+        let is_named =
+            |line: &PlannedLine| line.plan.as_ref().is_ok_and(|plan| !matches!(plan.work, LineWork::Await(..)));
+        let names = lines.iter().filter(|(line, _)| is_named(line)).flat_map(|(line, _)| &line.names);
+        let mut numbers = self
+            .runner
+            .day
+            .numbers_in_force(names.map(|name| (name.party, name.own().clone())).collect())
+            .await?
+            .into_iter();
+        for (line, _) in lines {
+            if is_named(line) {
+                line.known = line
+                    .names
+                    .iter()
+                    .zip(&mut numbers)
+                    .filter_map(|(name, number)| Some((name.party, number?)))
+                    .collect();
+                // whoever may not act for a party learns nothing of its instructions
+                line.known.retain(|(party, _)| self.caller.may_act_for(party).is_ok());
+            }
+            if line.names.is_empty()
+                && !line.is_of_somebody_else()
+                && (line.plan.is_err() || line.due == LineDue::Cancelled)
+            {
+                line.known = self.keepers_of(line).await?;
+                if line.known.iter().any(|(_, number)| Some(number) != line.known.first().map(|(_, first)| first)) {
+                    let several =
+                        Problem::bad_request("party", "is needed: several keep this reference, and nothing is changed");
+                    (line.plan, line.due, line.known) = (Err(several.into()), LineDue::Now, Vec::new());
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// For a line of which only the reference is known.
+    async fn keepers_of(&self, line: &PlannedLine) -> Result<Vec<(Party, u64)>, Problem> {
+        let reference = line.own_reference().and_then(|text| forms("reference", text).ok());
+        let Some(reference): Option<SettlementReference> = reference.map(|forms| forms.plain().clone()) else {
+            return Ok(Vec::new());
+        };
+        let stated = line.written.party.as_deref().and_then(|name| self.planner.names().party("party", name).ok());
+        let mut keepers = self.runner.day.keepers_of(reference).await?;
+        keepers.retain(|(party, _)| self.caller.may_act_for(party).is_ok());
+        let is_stated = stated.is_some_and(|stated| keepers.iter().any(|(party, _)| *party == stated));
+        keepers.retain(|(party, _)| if is_stated { Some(*party) == stated } else { self.owners.contains(party) });
+        Ok(keepers)
+    }
+
+    /// One pass over the file. Returns the instructions that it has found or kept. What fails is left to the line's report.
+    pub(super) async fn keep(
+        &self,
+        pass: QueuePass,
+        mut lines: FileLines<SpoolReader>,
+        has_left: impl Fn() -> bool,
+    ) -> Result<Vec<u64>, Problem> {
+        let mut numbers = Vec::new();
+        loop {
+            let mut together = Vec::new();
+            while together.len() < TOGETHER_MAX {
+                let read;
+                (read, lines) = self.read(lines).await?;
+                if read.is_empty() {
+                    break;
+                }
+                together.extend(self.prepare(read).await?.into_iter().map(|(line, _)| line));
+            }
+            if together.is_empty() || has_left() {
+                return Ok(numbers);
+            }
+            if self.runner.stopping.is_cancelled() {
+                return Err(Problem::new(ProblemKind::ShuttingDown, "the desk stops: send the file again"));
+            }
+            let steps: Vec<_> = together.iter().map(|line| Box::pin(self.take_step(pass, line))).collect();
+            let requests: Vec<Option<KeptRequest>> = stream::iter(steps).buffered(SIDE_BY_SIDE_MAX).collect().await;
+            let requests: Vec<KeptRequest> = requests.into_iter().flatten().collect();
+            if !requests.is_empty() {
+                numbers
+                    .extend(Box::pin(self.runner.day.admit_all(&*self.caller, &requests)).await.into_iter().flatten());
+            }
+            numbers.extend(together.iter().flat_map(|line| &line.known).map(|(_, number)| number));
+        }
+    }
+
+    /// Makes the changes of this pass, and returns what the line has to keep anew.
+    async fn take_step(&self, pass: QueuePass, line: &PlannedLine) -> Option<KeptRequest> {
+        self.change_kept(line, Some(pass)).await.ok()?;
+        if pass == QueuePass::Begin { self.new_request(line).await.ok()? } else { None }
+    }
+
+    /// Makes the instructions of a line what it wants, or in a dry run checks that. Returns the changes.
+    async fn change_kept(&self, line: &PlannedLine, only: Option<QueuePass>) -> Result<Vec<KeptChange>, EngineError> {
+        let (day, mut made) = (&self.runner.day, Vec::new());
+        let mut numbers: Vec<u64> = line.known.iter().map(|(_, number)| *number).collect();
+        numbers.dedup();
+        // a line stops its instruction whatever else it says
+        let stop = LineRequest {
+            cancels: line.is_cancelled(),
+            holds: line.is_held(),
+            amends: false,
+            terms: None,
+            as_new: None,
+        };
+        let has_terms =
+            !stop.cancels && line.superseded_by().is_none() && !line.is_contradicted() && only != Some(QueuePass::Stop);
+        for is_stop in [true, false].into_iter().filter(|is_stop| !numbers.is_empty() && (*is_stop || has_terms)) {
+            let terms =
+                line.plan.as_ref().ok().filter(|_| !is_stop).map(|plan| self.stated_terms(line, plan)).transpose()?;
+            let as_new =
+                line.amended.original.as_ref().zip(terms.clone()).map(|(original, terms)| original.fill(terms));
+            let wish = LineRequest { amends: line.kept.is_amendment, terms, as_new, ..stop.clone() };
+            for number in &numbers {
+                let mut changes = day.changes_for(&*self.caller, *number, &wish).await?;
+                changes.retain(|change| (QueuePass::of(change) == QueuePass::Stop) == is_stop);
+                for change in changes.into_iter().filter(|change| only.is_none_or(|pass| pass == QueuePass::of(change)))
+                {
+                    match Box::pin(day.change_by_file(&self.caller, *number, &change, self.mark, self.dry_run)).await {
+                        // it has settled a moment ago, which its report says
+                        Err(EngineError::InstructionEnded(_)) if change == KeptChange::Hold => {}
+                        done => done.map(|()| made.push(change))?,
+                    }
+                }
+            }
+        }
+        Ok(made)
+    }
+
+    /// The report on a line that is or becomes a kept instruction. `None` for any other.
+    pub(super) async fn report_kept(&self, line: &PlannedLine) -> Option<LineReport> {
+        if line.known.is_empty() && self.keeping == Keeping::No {
+            return None;
+        }
+        let mut report = LineReport::new(line.number, line.reference.clone());
+        report.understood = line.plan.as_ref().ok().map(|plan| plan.sentence.clone());
+        match Box::pin(self.decide_kept(line, &mut report)).await {
+            Ok(true) => Some(report),
+            Ok(false) => None,
+            Err(error) => {
+                if let Some((party, number)) = line.known.first() {
+                    drop(Box::pin(self.describe_unchanged(*party, *number, &mut report)).await);
+                }
+                Some(report.failed(error))
+            }
+        }
+    }
+
+    /// Returns whether the line is one of kept instructions.
+    async fn decide_kept(&self, line: &PlannedLine, report: &mut LineReport) -> Result<bool, EngineError> {
+        let (day, changes) = (&self.runner.day, self.change_kept(line, None).await?);
+        let mut own = line.known.first().copied();
+        match (&line.plan, line.others.different) {
+            (Err(error), _) if own.is_some() && !line.is_cancelled() => return Err(error.clone()),
+            (Ok(_), Some(other)) if own.is_some() && line.is_contradicted() && !line.is_cancelled() => {
+                return Err(contradiction(other));
+            }
+            _ => {}
+        }
+        if let Some(amendment) = line.superseded_by().filter(|_| line.is_keepable || own.is_some()) {
+            report.remark(&format!("line {amendment} amends it, and counts instead"));
+            if own.is_none() && self.dry_run {
+                return Ok(true);
+            }
+        }
+        let request = self.new_request(line).await?;
+        if let Some(request) = request.as_ref().filter(|_| self.dry_run) {
+            report.remark(day.preview(&*self.caller, request).await?.when.trim_end_matches('.'));
+        } else if let Some(request) = request {
+            let party = self.planner.names().party("party", &request.party)?;
+            let number =
+                day.admit_all(&*self.caller, &[request]).await.pop().expect("each instruction has a result")?;
+            day.until_at_rest(vec![number]).await;
+            own = own.or(Some((party, number)));
+        } else if own.is_none() {
+            self.expect_no_approval(line).await?;
+            return Ok(false);
+        }
+        let is_final = match own {
+            Some((party, number)) => self.describe(party, number, &changes, report).await?,
+            None => false,
+        };
+        if let Ok(plan) = &line.plan
+            && self.dry_run
+            && !is_final
+            && !line.is_cancelled()
+            && line.superseded_by().is_none()
+            && line.others.same.is_none()
+        {
+            report.movements = movements_of(line, plan);
+        }
+        if let Some(earlier) = line.others.same {
+            report.remark(&format!("repeats line {earlier}, and settles once"));
+        }
+        Ok(true)
+    }
+
+    /// In a file that is kept, a line that was called off before it was kept is `cancelled` too.
+    pub(super) fn name_as_kept(&self, mut report: LineReport) -> LineReport {
+        if self.keeping == Keeping::Asked && report.status == LineStatus::NotDue {
+            match report.reason == Some(LineReason::Cancelled) {
+                true => report.kept = Some(state::outcome_of(KeptStatus::Cancelled)),
+                false => report.remark("it is not kept"),
+            }
+        }
+        report
+    }
+}
+
+fn contradiction(other: u64) -> EngineError {
+    EngineError::ReferenceTaken(format!("line {other} has the same reference, for something else: correct one of them"))
+}

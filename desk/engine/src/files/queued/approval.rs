@@ -1,0 +1,87 @@
+//! Whether a file waits for a second person. Its sums decide, so that an amount cannot pass in parts.
+
+use std::collections::BTreeMap;
+
+use ledger::{AssetType, Leg, Party, Quantity};
+use proto::{Problem, ProblemKind};
+use trades::{FileLines, LineDue};
+
+use super::Keeping;
+use crate::base::error::EngineError;
+use crate::files::immediate::stops::LineStop;
+use crate::files::lines::FileSession;
+use crate::files::plan::{LinePlan, LineWork};
+use crate::files::planned::PlannedLine;
+use crate::files::spool::SpoolReader;
+use crate::model::record::SettlementStatus;
+
+impl FileSession {
+    /// Whether any party delivers more of an asset in the whole file than it may without an approval.
+    pub(in crate::files) async fn is_above_approval(&self, mut lines: FileLines<SpoolReader>) -> Result<bool, Problem> {
+        let (day, most) = (&self.runner.day, Quantity::new(i128::MAX));
+        // only of the desk's parties and of assets that have such an amount, so it is bounded
+        let mut sums = BTreeMap::<(Party, AssetType), Quantity>::new();
+        loop {
+            let read;
+            (read, lines) = self.read(lines).await?;
+            if read.is_empty() {
+                return Ok(false);
+            }
+            for (line, _) in read {
+                let line = self.planned(line).await;
+                let counts =
+                    line.due == LineDue::Now || (self.keeping == Keeping::Asked && line.due != LineDue::Cancelled);
+                let Some(plan) = line.plan.as_ref().ok().filter(|_| counts) else { continue };
+                let is_own = |leg: &Leg| {
+                    line.names.iter().any(|name| name.party == leg.payer)
+                        && self.planner.check_acts_for(&*self.caller, &leg.payer).is_ok()
+                };
+                for leg in self
+                    .legs_of(plan)
+                    .await?
+                    .into_iter()
+                    .filter(|leg| is_own(leg) && day.is_above_approval(&leg.asset, most))
+                {
+                    let sum = sums.entry((leg.payer, leg.asset)).or_insert(Quantity::ZERO);
+                    *sum = sum.checked_add(leg.quantity).unwrap_or(most);
+                    if day.is_above_approval(&leg.asset, *sum) {
+                        return Ok(true);
+                    }
+                }
+            }
+        }
+    }
+
+    /// An acceptance may name only the id of its terms.
+    async fn legs_of(&self, plan: &LinePlan) -> Result<Vec<Leg>, Problem> {
+        let terms = match &plan.work {
+            LineWork::Instruct(it) if plan.only_accepts() => it.terms.as_deref().and_then(|terms| terms.parse().ok()),
+            LineWork::Instruct(_) | LineWork::Trade(_) | LineWork::Await(..) | LineWork::Cancel(_) => None,
+        };
+        match terms {
+            Some(terms) => Ok(self.runner.journal.of_terms(terms).await?.map(|record| record.legs).unwrap_or_default()),
+            None => Ok(plan.legs.clone()),
+        }
+    }
+
+    /// Refuses a line that cannot be kept and would deliver something now, if its file waits for an approval.
+    pub(super) async fn expect_no_approval(&self, line: &PlannedLine) -> Result<(), EngineError> {
+        let delivers = line.plan.as_ref().is_ok_and(|plan| !plan.references.is_empty()) && LineStop::of(line).is_none();
+        if !self.mark.needs_approval || !delivers || (line.may_be_stopped && self.is_cancelled(&line.names).await?) {
+            return Ok(());
+        }
+        let mut statuses = Vec::new();
+        for name in &line.names {
+            self.runner.planner.check_acts_for(&*self.caller, &name.party)?;
+            statuses.push(self.runner.matcher.standings().own(name, false).await?.map(|own| own.status()));
+        }
+        if statuses.contains(&Some(SettlementStatus::Settled))
+            || statuses.iter().all(|it| *it == Some(SettlementStatus::Open))
+        {
+            return Ok(());
+        }
+        let why = "the sums of this file need another token's approval, and this line cannot wait for it, because it proposes, accepts, \
+                   or was begun without being kept: send it as a `trade` under a new reference, or in a smaller file";
+        Err(Problem::new(ProblemKind::Forbidden, why).into())
+    }
+}

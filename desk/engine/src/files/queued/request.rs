@@ -1,0 +1,152 @@
+//! The instruction that a line becomes.
+
+use ledger::{LogTime, SettlementReference};
+use proto::Problem;
+use trades::{CalendarDay, LineDue};
+
+use super::{Keeping, contradiction};
+use crate::base::error::{EngineError, parsed};
+use crate::files::amendments::RowOptions;
+use crate::files::lines::FileSession;
+use crate::files::plan::{LinePlan, LineWork, TRADE_EXPIRES_IN};
+use crate::files::planned::PlannedLine;
+use crate::instructions::StatedTerms;
+use crate::model::calendar::SettlementDate;
+use crate::model::instruction::InstructionAction;
+use crate::model::request::{KeptAction, KeptRequest};
+
+impl FileSession {
+    /// Whether a new line with this plan would be kept. The others are steps on the ledger, or only ask.
+    pub(in crate::files) fn is_keepable(&self, plan: &LinePlan, due: LineDue) -> bool {
+        let is_of_kind = match &plan.work {
+            LineWork::Instruct(it) => matches!(it.action, InstructionAction::Pay | InstructionAction::Issue),
+            LineWork::Trade(_) => true,
+            LineWork::Await(..) | LineWork::Cancel(_) => false,
+        };
+        is_of_kind && (self.keeping == Keeping::Asked || (self.keeping == Keeping::ForApproval && due != LineDue::Held))
+    }
+
+    /// What a line may leave to an amendment in its file.
+    pub(in crate::files) fn row_options(&self, line: &PlannedLine) -> Option<RowOptions> {
+        let plan = line.plan.as_ref().ok().filter(|plan| self.traits.has_amendments && !plan.legs.is_empty())?;
+        self.stated_terms(line, plan).ok().map(RowOptions::of)
+    }
+
+    /// With what the file's earlier amendments state.
+    pub(super) fn stated_terms(&self, line: &PlannedLine, plan: &LinePlan) -> Result<StatedTerms, Problem> {
+        let day = |field, day: Option<CalendarDay>| {
+            day.map(|day| parsed::<SettlementDate>(field, &day.to_string())).transpose()
+        };
+        let zone = self.runner.day.time_zone();
+        let date = match line.kept.instant.map(LogTime::from_unix_millis) {
+            Some(instant) => Some(zone.date_at(instant)),
+            None => day("settlement_date", line.kept.date)?,
+        };
+        Ok(line.amended.amendments.fill(StatedTerms {
+            legs: plan.legs.clone(),
+            is_issue: matches!(&plan.work, LineWork::Instruct(it) if it.action == InstructionAction::Issue),
+            common_reference: common_reference(line, plan),
+            date,
+            last_day: day("last_day", line.kept.last_day)?,
+            priority: line.kept.priority,
+        }))
+    }
+
+    /// What a line has to keep that is not kept yet.
+    pub(super) async fn new_request(&self, line: &PlannedLine) -> Result<Option<KeptRequest>, EngineError> {
+        let is_new = |party| line.known.iter().all(|(known, _)| *known != party);
+        let names: Vec<_> = line.names.iter().filter(|name| is_new(name.party)).collect();
+        let (Ok(plan), Some(own), true) = (&line.plan, names.first(), line.is_keepable) else { return Ok(None) };
+        let is_left_to_sender = self.keeping == Keeping::ForApproval && line.is_held();
+        if line.is_cancelled() || is_left_to_sender || (line.known.is_empty() && self.has_begun_at_once(line).await?) {
+            return Ok(None);
+        }
+        if let Some(amendment) = line.superseded_by() {
+            let why = format!("is amended by line {amendment}, which is not kept");
+            return if line.known.is_empty() { Err(Problem::bad_request("reference", why).into()) } else { Ok(None) };
+        }
+        self.expect_keepable(line, plan).await?;
+        let (terms, book) = (self.stated_terms(line, plan)?, self.planner.names().book());
+        let terms = line.amended.original.clone().unwrap_or_default().fill(terms);
+        let mut amounts = [None, None];
+        for leg in &plan.legs {
+            amounts[usize::from(leg.payer != own.party)] =
+                Some(self.planner.assets().amount_text(&leg.asset, leg.quantity).await?);
+        }
+        let action = match (&plan.work, names.len()) {
+            (LineWork::Trade(_), 1) => KeptAction::Trade,
+            (LineWork::Trade(_), _) => KeptAction::Swap,
+            _ if terms.is_issue => KeptAction::Issue,
+            _ => KeptAction::Pay,
+        };
+        if action == KeptAction::Pay && own.has_common_id && !self.dry_run {
+            // by which a receipt finds it
+            self.runner.journal.set_trade(own.party, own.own().clone(), own.trade.clone()).await?;
+        }
+        let [deliver, receive] = amounts;
+        let (party, reference) = (book.party_text(&own.party), own.own().to_string());
+        Ok(Some(KeptRequest {
+            counterparty: plan.legs.iter().find(|leg| leg.payer == own.party).map(|leg| book.party_text(&leg.receiver)),
+            receive,
+            counterparty_reference: names.get(1).map(|other| other.own().to_string()),
+            common_reference: terms.common_reference.filter(|_| action == KeptAction::Trade).map(|it| it.to_string()),
+            settlement_date: terms.date.map(|date| date.to_string()),
+            last_day: terms.last_day.map(|date| date.to_string()),
+            priority: terms.priority,
+            hold: line.is_held(),
+            file: self.mark.id,
+            needs_approval: self.mark.needs_approval,
+            ..KeptRequest::new(action, party, reference, deliver.unwrap_or_default())
+        }))
+    }
+
+    /// Whether it was sent before without being kept, and has left something that counts.
+    async fn has_begun_at_once(&self, line: &PlannedLine) -> Result<bool, EngineError> {
+        let journal = &self.runner.journal;
+        for (index, name) in line.names.iter().enumerate() {
+            self.runner.planner.check_acts_for(&*self.caller, &name.party)?;
+            // a line releases only what its own party has held
+            let is_stopped = line.may_be_stopped
+                && (journal.is_cancelled(name.id()).await? || (index > 0 && journal.is_unreleased(name.id()).await?));
+            if is_stopped || self.runner.matcher.standings().own(name, false).await?.is_some() {
+                return Ok(true);
+            }
+        }
+        Ok(false)
+    }
+
+    async fn expect_keepable(&self, line: &PlannedLine, plan: &LinePlan) -> Result<(), EngineError> {
+        if let Some(other) = line.others.different.filter(|_| line.is_contradicted()) {
+            return Err(contradiction(other));
+        }
+        if line.kept.is_amendment && line.amended.original.is_none() {
+            let why = "is not kept, so there is nothing to amend: send a new trade without the word that amends";
+            return Err(Problem::bad_request("reference", why).into());
+        }
+        if matches!(&plan.work, LineWork::Trade(sides) if sides.iter().any(|it| it.proposal.expires_in.as_deref() != Some(TRADE_EXPIRES_IN)))
+        {
+            return Err(
+                Problem::bad_request("expires_in", "is not for a line that is kept: give it a `last day`").into()
+            );
+        }
+        let zone = self.runner.day.time_zone();
+        let is_within_day = |instant: LogTime| instant > self.began && instant != zone.start_of(zone.date_at(instant));
+        if line.kept.instant.map(LogTime::from_unix_millis).is_some_and(is_within_day) {
+            let why = format!(
+                "has a time to come, and what is kept settles from the start of its day in {zone}: give only the date"
+            );
+            return Err(Problem::bad_request("settlement_date", why).into());
+        }
+        self.expect_no_other_name(line, plan).await
+    }
+}
+
+/// What both sides of a trade know it by. If each names the other's reference, that is the first of the two.
+fn common_reference(line: &PlannedLine, plan: &LinePlan) -> Option<SettlementReference> {
+    let (LineWork::Trade(sides), Some(name)) = (&plan.work, line.names.first()) else { return None };
+    if name.has_common_id {
+        return Some(name.trade.clone());
+    }
+    let side = sides.first().filter(|side| side.reference != side.counterparty_reference)?;
+    [&side.reference, &side.counterparty_reference].into_iter().min_by_key(|it| it.as_str()).cloned()
+}

@@ -1,0 +1,149 @@
+//! What a line's report says of its kept instruction.
+
+use ledger::Party;
+use proto::Problem;
+use trades::{KeptOutcome, KeptStatus, LineReason, LineStatus, TradeDifference};
+
+use crate::files::lines::FileSession;
+use crate::files::report::LineReport;
+use crate::instructions::{FieldDifference, KeptState, KeptView};
+use crate::model::position::ReaderPosition;
+use crate::model::request::{KeptAction, KeptChange};
+
+impl FileSession {
+    /// Gives a report the present state. `changes` are those that a dry run has found. Returns whether the state is final.
+    pub(super) async fn describe(
+        &self,
+        party: Party,
+        number: u64,
+        changes: &[KeptChange],
+        report: &mut LineReport,
+    ) -> Result<bool, Problem> {
+        let (view, is_purchase) = self.runner.day.view_for_line(&self.caller.sight(), number).await?;
+        let is_final = view.state.is_final();
+        report.understood.get_or_insert_with(|| view.understood.clone());
+        if view.version > 1 && !self.dry_run {
+            report.remark(&format!("as amended: {}", view.understood));
+        }
+        match status_of(view.state) {
+            None if self.dry_run => {
+                report.has_settled_before = true;
+                report.remark("has settled before, and does not again");
+            }
+            None => {
+                report.status = LineStatus::Settled;
+                self.add_settlement(party, &view, report).await?;
+            }
+            Some(status) if self.dry_run => {
+                let changes: Vec<&str> = changes.iter().map(KeptChange::participle).collect();
+                let then = if changes.is_empty() {
+                    "stays so".to_owned()
+                } else {
+                    format!("would be {}", changes.join(" and "))
+                };
+                report.remark(&format!("it is kept already, is {}, and {then}", status.name()));
+            }
+            Some(status) => {
+                let own = self.planner.names().book().party_text(&party);
+                let is_counterpartys = match status {
+                    KeptStatus::OnHold => !view.hold,
+                    KeptStatus::LackingFunds => !view.lacking.is_empty() && !view.lacking.contains(&own),
+                    KeptStatus::AwaitingApproval
+                    | KeptStatus::NotDue
+                    | KeptStatus::Unmatched
+                    | KeptStatus::Settling
+                    | KeptStatus::Cancelled
+                    | KeptStatus::Expired => false,
+                };
+                let is_matched = (view.action != KeptAction::Pay && view.action != KeptAction::Issue)
+                    .then_some(view.matched || view.action == KeptAction::Swap);
+                report.status = if is_final { LineStatus::NotDue } else { LineStatus::Open };
+                report.kept = Some(KeptOutcome { status, is_matched, is_counterpartys });
+                report.remark(&explanation(&view));
+                let first = view.near_matches.first().and_then(|near| near.differences.first());
+                report.reason = first.map(|difference| reason_of(difference, is_purchase));
+            }
+        }
+        report.instruction = Some(Box::new(view));
+        Ok(is_final)
+    }
+
+    /// For a line that fails.
+    pub(super) async fn describe_unchanged(
+        &self,
+        party: Party,
+        number: u64,
+        report: &mut LineReport,
+    ) -> Result<(), Problem> {
+        let (view, _) = self.runner.day.view_for_line(&self.caller.sight(), number).await?;
+        let remark = format!("the kept instruction under its reference is {}", view.state.words());
+        match report.understood.is_some() {
+            true => report.remark(&remark),
+            false => report.understood = Some(remark),
+        }
+        self.add_settlement(party, &view, report).await?;
+        report.instruction = Some(Box::new(view));
+        Ok(())
+    }
+
+    async fn add_settlement(&self, party: Party, view: &KeptView, report: &mut LineReport) -> Result<(), Problem> {
+        let Some(settled) = &view.settlement else { return Ok(()) };
+        let place = settled.position.parse().ok().and_then(ReaderPosition::place);
+        let record = match place {
+            Some(place) => self.runner.journal.at(place).await?,
+            None => None,
+        };
+        match record.filter(|record| record.transaction.to_string() == settled.transaction) {
+            Some(record) => report.settlement = Some(self.runner.presenter.view(&record, Some(party)).await?),
+            None => report.remark(&format!("in transaction {}", settled.transaction)),
+        }
+        Ok(())
+    }
+}
+
+fn explanation(view: &KeptView) -> String {
+    let near = view.near_matches.first().map(|near| {
+        let fields =
+            near.differences.iter().map(|it| format!("{} {}, not {}", it.field.replace('_', " "), it.theirs, it.ours));
+        format!("; {}'s {:?} has {}", view.counterparty, near.reference, fields.collect::<Vec<_>>().join(", and "))
+    });
+    let file =
+        view.file.filter(|_| view.state == KeptState::AwaitingApproval).map(|file| format!(", with file {file}"));
+    format!("{}{}{}", view.reason, near.unwrap_or_default(), file.unwrap_or_default())
+}
+
+pub(super) const fn outcome_of(status: KeptStatus) -> KeptOutcome {
+    KeptOutcome { status, is_matched: None, is_counterpartys: false }
+}
+
+/// `None` if it has settled.
+const fn status_of(state: KeptState) -> Option<KeptStatus> {
+    Some(match state {
+        KeptState::AwaitingApproval => KeptStatus::AwaitingApproval,
+        KeptState::OnHold => KeptStatus::OnHold,
+        KeptState::NotDue => KeptStatus::NotDue,
+        KeptState::Unmatched => KeptStatus::Unmatched,
+        KeptState::LackingFunds => KeptStatus::LackingFunds,
+        KeptState::Settling => KeptStatus::Settling,
+        KeptState::Settled => return None,
+        KeptState::Cancelled => KeptStatus::Cancelled,
+        KeptState::Expired => KeptStatus::Expired,
+    })
+}
+
+fn reason_of(FieldDifference { field, ours, theirs }: &FieldDifference, is_purchase: bool) -> LineReason {
+    let asset_of = |amount: &str| amount.split_once(' ').map(|(_, asset)| asset.to_owned());
+    LineReason::Differs(match (*field, is_purchase) {
+        ("direction", _) => TradeDifference::Direction,
+        ("security", true) => TradeDifference::ReceivedAsset,
+        ("security", false) => TradeDifference::GivenAsset,
+        ("quantity", true) => TradeDifference::ReceivedQuantity,
+        ("quantity", false) => TradeDifference::GivenQuantity,
+        ("cash", true) if asset_of(ours) != asset_of(theirs) => TradeDifference::GivenAsset,
+        ("cash", false) if asset_of(ours) != asset_of(theirs) => TradeDifference::ReceivedAsset,
+        ("cash", true) => TradeDifference::GivenQuantity,
+        ("cash", false) => TradeDifference::ReceivedQuantity,
+        ("settlement_date", _) => TradeDifference::Date,
+        _ => return LineReason::OtherReference,
+    })
+}

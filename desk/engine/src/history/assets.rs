@@ -1,0 +1,281 @@
+//! Reads and writes amounts such as `1000.50 USD`, with the decimals that the asset's issuer has given.
+//!
+//! A number without a point counts minor units while its asset has no description, and whole units afterwards. So that the same text
+//! never changes its meaning, a point is demanded if the asset was counted in minor units: as the ledger knows, or by this desk.
+
+use std::collections::HashMap;
+use std::fmt::Display;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use client::{AmountFault, AssetStatus, Client, Consistency, DecimalAmount, UndescribedUse, with_decimals};
+use flaws::{Flaw, is_planted};
+use ledger::{AssetDescription, AssetType, Quantity, Sequence};
+use proto::{Problem, ProblemKind};
+use tokio::time::Instant;
+
+use crate::base::keyed::Keyed;
+use crate::base::shared_read::SharedRead;
+use crate::history::journal::Journal;
+use crate::history::names::Names;
+
+/// How long an asset counts as undescribed before the ledger is asked again, unless a caller wants it sooner.
+const UNDESCRIBED_FOR: Duration = Duration::from_secs(1);
+/// Anybody can send the desk's parties new assets, so what is known of them is dropped at this number.
+const ASSETS_MAX: usize = 100_000;
+
+#[derive(Debug, Clone)]
+struct KnownAsset {
+    status: AssetStatus,
+    /// Whether this desk has read amounts of it in minor units, because it had no description.
+    was_counted: bool,
+    asked_at: Instant,
+    /// [`Assets::generation`] when the ledger was asked.
+    generation: u64,
+}
+
+impl KnownAsset {
+    fn decimals(&self) -> Option<u8> {
+        self.status.description.as_ref().map(|description| description.decimals)
+    }
+
+    fn needs_point(&self) -> bool {
+        (self.status.needs_decimal_point() && !is_planted(Flaw::DecimalsRescale))
+            || (self.was_counted && self.decimals().is_some_and(|decimals| decimals > 0))
+    }
+
+    /// Why a number without a point is refused, and what to write instead.
+    fn ambiguity(&self, asset: &AssetType, number: &DecimalAmount) -> String {
+        let (symbol, decimals) = (asset.symbol, self.decimals().unwrap_or_default());
+        let why = if self.status.undescribed_use == UndescribedUse::Used {
+            format!("{symbol} was in use, counted in minor units, before it got {decimals} decimals")
+        } else if self.was_counted {
+            format!("this desk took {symbol} in minor units before it had {decimals} decimals")
+        } else {
+            format!(
+                "the ledger cannot tell whether {symbol} was counted in minor units before it got {decimals} decimals, because its \
+                 nodes are too old, or had pruned that before their upgrade"
+            )
+        };
+        let choice = number.quantity(None).map(|units| {
+            format!(": {units}.0 for whole units, {} for {units} minor units", with_decimals(&units, decimals))
+        });
+        format!(
+            "is ambiguous: {why}. Write a decimal point{}. In a spreadsheet, store the cell as text",
+            choice.unwrap_or_default()
+        )
+    }
+}
+
+/// What the ledger has said about assets.
+#[derive(Debug)]
+pub struct Assets {
+    client: Client,
+    journal: Arc<Journal>,
+    names: Arc<Names>,
+    known: Mutex<HashMap<AssetType, KnownAsset>>,
+    /// Counts the calls of [`Self::expire`].
+    generation: AtomicU64,
+    questions: Keyed<SharedRead<Result<KnownAsset, Problem>>>,
+}
+
+impl Assets {
+    pub(crate) fn new(client: &Client, journal: &Arc<Journal>, names: &Arc<Names>) -> Arc<Self> {
+        Arc::new(Self {
+            client: client.clone(),
+            journal: Arc::clone(journal),
+            names: Arc::clone(names),
+            known: Mutex::default(),
+            generation: AtomicU64::new(0),
+            questions: Keyed::default(),
+        })
+    }
+
+    /// From now on, an asset counts as undescribed only once the ledger has said so again. Call it before a request that reads or
+    /// writes amounts, so that it sees every description that was acknowledged before. Single instructions see to that themselves.
+    pub fn expire(&self) {
+        self.generation.fetch_add(1, Ordering::Relaxed);
+    }
+
+    /// Forgets the descriptions too. For the end of an outage: disks that were put back may lack one, although they have all events.
+    pub(crate) fn forget_all(&self) {
+        self.lock().clear();
+    }
+
+    /// What the issuer says about an asset. That it has no description may be a second out of date, but is newer than [`Self::expire`].
+    ///
+    /// # Errors
+    /// If no node answers, or the journal cannot be read.
+    pub async fn description(&self, asset: &AssetType) -> Result<Option<AssetDescription>, Problem> {
+        Ok(self.recent(asset).await?.status.description)
+    }
+
+    /// Learns of the description that an asset has by now.
+    ///
+    /// # Errors
+    /// As [`Self::description`].
+    pub async fn learn(&self, asset: &AssetType) -> Result<(), Problem> {
+        self.current_status(asset).await.map(drop)
+    }
+
+    /// Whether [`Self::amount`] refuses a number of this asset that has no decimal point.
+    ///
+    /// # Errors
+    /// As [`Self::description`].
+    pub async fn needs_decimal_point(&self, asset: &AssetType) -> Result<bool, Problem> {
+        Ok(self.recent(asset).await?.needs_point())
+    }
+
+    /// Reads `1000.50 USD` or `USD 1000.50`. An asset without a description is counted in minor units.
+    ///
+    /// # Errors
+    /// If the text is invalid or ambiguous, no node answers, or the journal fails.
+    pub async fn amount(&self, field: &str, text: &str) -> Result<(AssetType, Quantity), Problem> {
+        self.read(field, text, false).await
+    }
+
+    /// A trial does not record that the asset was counted in minor units.
+    pub(crate) async fn read(&self, field: &str, text: &str, is_trial: bool) -> Result<(AssetType, Quantity), Problem> {
+        let (number, asset) = self.parts(field, text)?;
+        let mut known = self.recent(&asset).await?;
+        let may_be_outdated = match known.decimals() {
+            // the writer may know of a description that is only moments old, unless it goes on counting as it did before
+            None => !known.was_counted || number.has_point(),
+            // a node may have been upgraded since
+            Some(_) => {
+                known.status.undescribed_use == UndescribedUse::Unknown
+                    && known.needs_point()
+                    && !number.has_point()
+                    && !self.is_recent(&known)
+            }
+        };
+        if may_be_outdated {
+            known = Box::pin(self.ask(&asset)).await?;
+        }
+        if known.needs_point() && !number.has_point() {
+            return Err(Problem::bad_request(field, known.ambiguity(&asset, &number)));
+        }
+        let quantity =
+            number.quantity(known.decimals()).map_err(|fault| Problem::bad_request(field, fault.to_string()))?;
+        if known.decimals().is_none() && !known.was_counted && !is_trial {
+            self.journal.set_counted(asset).await?;
+            self.lock().entry(asset).and_modify(|known| known.was_counted = true);
+        }
+        Ok((asset, quantity))
+    }
+
+    /// Writes minor units as [`Self::amount`] reads them.
+    ///
+    /// # Errors
+    /// If no node answers, or the journal cannot be read.
+    pub async fn amount_text(&self, asset: &AssetType, minor_units: impl Display) -> Result<String, Problem> {
+        let decimals = self.recent(asset).await?.decimals().unwrap_or_default();
+        Ok(format!("{} {}", with_decimals(&minor_units, decimals), self.names.book().asset_text(asset)))
+    }
+
+    /// Learns of any description that the asset of an amount has by now. Returns the asset if it has none, and has never been used.
+    /// A text that is no amount is left to [`Self::amount`].
+    pub(crate) async fn refresh(&self, text: Option<&str>) -> Result<Option<AssetType>, Problem> {
+        let Some((_, asset)) = text.and_then(|text| self.parts("amount", text).ok()) else { return Ok(None) };
+        Ok(self.is_blank(&asset).await?.then_some(asset))
+    }
+
+    /// The status of an asset at a moment after this call began.
+    pub(crate) async fn current_status(&self, asset: &AssetType) -> Result<AssetStatus, Problem> {
+        let described = self.lock().get(asset).filter(|known| known.decimals().is_some()).map(|it| it.status.clone());
+        match described {
+            Some(status) => Ok(status),
+            None => Ok(Box::pin(self.ask(asset)).await?.status),
+        }
+    }
+
+    /// Whether an asset has neither been described nor used by now.
+    pub(crate) async fn is_blank(&self, asset: &AssetType) -> Result<bool, Problem> {
+        let status = self.current_status(asset).await?;
+        Ok(status.description.is_none() && status.undescribed_use == UndescribedUse::Unused)
+    }
+
+    /// For an amount that was refused as ambiguous: what it meant before, written with a point, and up to which place in
+    /// the order it meant that, if the ledger has told it. If nobody knows of a use before the description, earlier releases read whole units.
+    pub(crate) fn earlier_meaning(&self, text: &str) -> Option<(String, Option<Sequence>)> {
+        let (number, asset) = self.parts("amount", text).ok()?;
+        let known = self.lock().get(&asset).filter(|known| known.needs_point()).cloned()?;
+        let was_whole = known.status.undescribed_use == UndescribedUse::Unknown && !known.was_counted;
+        let written = with_decimals(&number.quantity(known.decimals().filter(|_| was_whole)).ok()?, known.decimals()?);
+        Some((
+            format!("{written} {asset}"),
+            if was_whole { Some(Sequence::new(u64::MAX)) } else { known.status.described_at },
+        ))
+    }
+
+    /// The asset of an amount such as `0.00 USD`, which [`Self::amount`] refuses.
+    pub(crate) fn asset_of_zero(&self, text: &str) -> Option<AssetType> {
+        let (number, asset) = self.names.split_amount("amount", text).ok()?;
+        let is_zero = number.starts_with('0') && number.replacen('.', "", 1).bytes().all(|digit| digit == b'0');
+        self.names.asset("amount", asset).ok().filter(|_| is_zero)
+    }
+
+    fn parts(&self, field: &str, text: &str) -> Result<(DecimalAmount, AssetType), Problem> {
+        let wrong = |why: &dyn Display| Problem::bad_request(field, why.to_string());
+        let (number, asset) = self.names.split_amount(field, text)?;
+        let number: DecimalAmount = number.parse().map_err(|fault: AmountFault| wrong(&fault))?;
+        Ok((number, self.names.asset(field, asset)?))
+    }
+
+    fn lock(&self) -> MutexGuard<'_, HashMap<AssetType, KnownAsset>> {
+        self.known.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn is_recent(&self, known: &KnownAsset) -> bool {
+        known.generation == self.generation.load(Ordering::Relaxed) && known.asked_at.elapsed() < UNDESCRIBED_FOR
+    }
+
+    async fn recent(&self, asset: &AssetType) -> Result<KnownAsset, Problem> {
+        let known = self.lock().get(asset).filter(|known| known.decimals().is_some() || self.is_recent(known)).cloned();
+        match known {
+            Some(known) => Ok(known),
+            // boxed, so that the rare call does not enlarge the task of every instruction
+            None => Box::pin(self.ask(asset)).await,
+        }
+    }
+
+    /// The answer to a question that is sent after this call began. One question at a time is under way for each asset.
+    async fn ask(&self, asset: &AssetType) -> Result<KnownAsset, Problem> {
+        let questions = self.questions.of(*blake3::hash(&ledger::identifier::canonical_bytes(asset)).as_bytes());
+        questions.answer(self.query(asset)).await
+    }
+
+    async fn query(&self, asset: &AssetType) -> Result<KnownAsset, Problem> {
+        let (asked_at, generation) = (Instant::now(), self.generation.load(Ordering::Relaxed));
+        let before = self.lock().get(asset).cloned();
+        let status = self.status(asset, before.as_ref().map(|known| &known.status)).await?;
+        let was_counted = match before {
+            Some(known) => known.was_counted,
+            None => self.journal.was_counted(*asset).await?,
+        };
+        let mut all = self.lock();
+        let was_counted = was_counted || all.get(asset).is_some_and(|known| known.was_counted);
+        if all.len() >= ASSETS_MAX {
+            all.clear();
+        }
+        let known = KnownAsset { status, was_counted, asked_at, generation };
+        all.insert(*asset, known.clone());
+        Ok(known)
+    }
+
+    /// Nodes of older programs know only the description. Finding that out is slow, so it is not repeated while there is none.
+    async fn status(&self, asset: &AssetType, before: Option<&AssetStatus>) -> Result<AssetStatus, Problem> {
+        let mut status = AssetStatus::new(None, None);
+        if before == Some(&status) && self.client.description(asset, Consistency::Linearizable).await?.is_none() {
+            return Ok(status);
+        }
+        match self.client.asset_status(asset, Consistency::Linearizable).await {
+            Err(problem) if problem.kind == ProblemKind::Unsupported => {
+                status.description = self.client.description(asset, Consistency::Linearizable).await?;
+                Ok(status)
+            }
+            answer => answer,
+        }
+    }
+}

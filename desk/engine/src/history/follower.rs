@@ -1,0 +1,347 @@
+//! Follows the ledger's events into the journal, from whichever node answers.
+
+mod continuity;
+mod open_proposals;
+mod resume;
+
+use std::collections::BTreeSet;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use client::{BatchEvents, Client, Consistency, Key, LedgerMismatch};
+use flaws::{Flaw, is_planted};
+use futures::StreamExt;
+use ledger::{EventKind, Head, Party, TermsId};
+use proto::{Problem, ProblemKind};
+use tokio::sync::{Notify, watch};
+use tokio::time::{Instant, sleep, timeout};
+
+use crate::base::error::DeskFault;
+use crate::base::keyed::{Keyed, KeyedRef};
+use crate::base::pulse::Pulse;
+use crate::base::shared_read::SharedRead;
+use crate::history::assets::Assets;
+use crate::history::journal::{FollowedLedger, Journal};
+use crate::history::names::Names;
+use crate::model::record::first_position_of;
+
+pub(crate) use continuity::kept_beginning;
+use continuity::{JournalEnd, LedgerContinuity};
+use resume::Resumption;
+
+/// After this much silence, the follower asks whether its node has fallen behind.
+const IDLE_TIMEOUT: Duration = Duration::from_secs(1);
+/// The pause before it connects again.
+const RECONNECT_PAUSE: Duration = Duration::from_millis(200);
+/// Batches that one commit of the journal takes at most.
+const BATCHES_MAX: usize = 64;
+/// Progress without events is written this rarely, because it can be made again.
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
+/// How long a read waits for the journal.
+const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(10);
+/// How long a read waits that the journal can answer alone.
+const CONFIRM_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// Why the follower has left a node.
+enum Interruption {
+    Problem(Problem),
+    Fault(DeskFault),
+}
+
+impl From<Problem> for Interruption {
+    fn from(problem: Problem) -> Self {
+        match LedgerMismatch::of(&problem) {
+            Some(LedgerMismatch::OtherIncarnation) => Self::Fault(DeskFault::OtherIncarnation(problem)),
+            Some(LedgerMismatch::SeveralLedgers) => Self::Fault(DeskFault::Settings(problem.message)),
+            Some(_) | None => Self::Problem(problem),
+        }
+    }
+}
+
+fn journal_failed(problem: Problem) -> Interruption {
+    match problem.kind == ProblemKind::Overloaded {
+        // another program has locked it
+        true => Interruption::Problem(problem),
+        false => Interruption::Fault(DeskFault::Journal(problem)),
+    }
+}
+
+/// Writes the ledger's events into the journal, and tells how far it has come.
+#[derive(Debug)]
+pub struct Follower {
+    client: Client,
+    journal: Arc<Journal>,
+    names: Arc<Names>,
+    assets: Arc<Assets>,
+    pulse: Arc<Pulse>,
+    /// The last batch whose events the journal has.
+    reached: watch::Sender<u64>,
+    /// The ledger's last batch.
+    newest: SharedRead<Result<u64, Problem>>,
+    /// Whether the ledger has been found to continue the journal.
+    is_own_ledger: watch::Sender<bool>,
+    /// Whether the operator says so, for a ledger that has pruned what would tell.
+    is_vouched_for: AtomicBool,
+    /// The parties whose gaps the journal has noted.
+    recorded: watch::Sender<BTreeSet<Party>>,
+    outage: Mutex<Option<String>>,
+    /// When it last received a batch, or found that there is no new one.
+    heard_at: Mutex<Option<Instant>>,
+    /// Wakes those who wait for terms to be proposed.
+    awaited: Keyed<Notify>,
+    /// A party that is known to nobody. A stream of its events reports only progress, also on a private ledger.
+    nobody: Party,
+}
+
+impl Follower {
+    pub(crate) fn new(
+        client: &Client,
+        journal: &Arc<Journal>,
+        names: &Arc<Names>,
+        assets: &Arc<Assets>,
+        pulse: &Arc<Pulse>,
+    ) -> Arc<Self> {
+        let mut seed = [0; 32];
+        seed.chunks_mut(size_of::<u64>()).for_each(|part| part.copy_from_slice(&client.nonce().to_le_bytes()));
+        let nobody = Key::from_seed(seed);
+        client.read_for(Arc::new(nobody.clone()));
+        Arc::new(Self {
+            nobody: nobody.party(),
+            client: client.clone(),
+            journal: Arc::clone(journal),
+            names: Arc::clone(names),
+            assets: Arc::clone(assets),
+            pulse: Arc::clone(pulse),
+            reached: watch::Sender::new(0),
+            newest: SharedRead::default(),
+            is_own_ledger: watch::Sender::new(false),
+            is_vouched_for: AtomicBool::new(false),
+            recorded: watch::Sender::default(),
+            outage: Mutex::default(),
+            heard_at: Mutex::default(),
+            awaited: Keyed::default(),
+        })
+    }
+
+    /// The last batch whose events the journal has.
+    pub fn reached(&self) -> u64 {
+        *self.reached.borrow()
+    }
+
+    /// No event that the journal has yet to read has a smaller position.
+    pub(crate) fn reached_position(&self) -> u64 {
+        let gap_ends = self.journal.gaps().iter().map(|gap| gap.until.sequence).max();
+        first_position_of(self.pulse.size().max(gap_ends.unwrap_or_default()))
+    }
+
+    /// Follows [`Self::reached`].
+    pub fn watch_reached(&self) -> watch::Receiver<u64> {
+        self.reached.subscribe()
+    }
+
+    /// Whether the journal has every payment, proposal and acceptance of a party in the batches before `before_batch`, as far as it
+    /// has [reached](Self::reached) them.
+    pub fn has_all_of(&self, party: &Party, before_batch: u64) -> bool {
+        // a key that the desk has just made has no past
+        let is_recorded = self.recorded.borrow().contains(party) || (self.is_verified() && self.names.is_own(party));
+        let gaps = self.journal.gaps();
+        is_recorded && !gaps.iter().any(|gap| gap.from.batch < before_batch && gap.may_hide_reference_of(party))
+    }
+
+    /// Follows the parties whose events the journal gets, and whose gaps it has noted.
+    pub(crate) fn watch_recorded(&self) -> watch::Receiver<BTreeSet<Party>> {
+        self.recorded.subscribe()
+    }
+
+    /// A party whose streams report only progress.
+    pub(crate) const fn nobody(&self) -> Party {
+        self.nobody
+    }
+
+    /// Whether the ledger's history up to `newest` has a head; `None` if it has pruned what would tell.
+    pub(crate) async fn has_head(
+        &self,
+        head: Head,
+        is_same_life: bool,
+        newest: &Head,
+    ) -> Result<Option<bool>, Problem> {
+        let end = JournalEnd { head: Some(head), last: None, is_same_life: Some(is_same_life) };
+        Ok(match continuity::check(&self.client, &end, newest).await? {
+            LedgerContinuity::Head => Some(true),
+            // the number of a pruned batch no longer matters
+            LedgerContinuity::Transactions => Some(head.batch < kept_beginning(&self.client).await?.batch),
+            LedgerContinuity::Events | LedgerContinuity::Unchecked => None,
+            LedgerContinuity::Other => Some(false),
+        })
+    }
+
+    /// Takes the operator's word that the ledger has all events of the journal, if it has pruned what would tell.
+    pub fn vouch_for_ledger(&self) {
+        self.is_vouched_for.store(true, Ordering::Relaxed);
+    }
+
+    fn is_verified(&self) -> bool {
+        *self.is_own_ledger.borrow()
+    }
+
+    /// Waits until the journal has a batch.
+    pub(crate) async fn until_reached(&self, batch: u64) {
+        drop(self.reached.subscribe().wait_for(|reached| *reached >= batch).await);
+    }
+
+    /// Waits until the journal has everything that the ledger has acknowledged so far.
+    ///
+    /// # Errors
+    /// If no node answers, or the journal stays behind.
+    pub async fn until_current(&self) -> Result<(), Problem> {
+        if is_planted(Flaw::JournalTakenAsCurrent) {
+            return Ok(());
+        }
+        let question = async { self.client.position(Consistency::Linearizable).await.map(|head| head.batch) };
+        let newest = self.newest.answer(Box::pin(question)).await?;
+        let late = |_elapsed| Problem::new(ProblemKind::StaleRead, "the desk's journal is behind the ledger");
+        timeout(CATCH_UP_TIMEOUT, self.until_reached(newest)).await.map_err(late)
+    }
+
+    /// As [`Self::until_current`], for a read that the journal can answer alone. Returns a warning if it has to.
+    pub(crate) async fn confirm(&self) -> Option<String> {
+        let is_current = self.outage().is_none() && timeout(CONFIRM_TIMEOUT, self.until_current()).await == Ok(Ok(()));
+        (!is_current).then(|| {
+            format!(
+                "the ledger does not answer: this is as of batch {}, and may have changed or been undone by a restore since",
+                self.reached()
+            )
+        })
+    }
+
+    /// Waits until the ledger has been found to continue the journal.
+    pub(crate) async fn until_ledger_is_verified(&self) {
+        drop(self.is_own_ledger.subscribe().wait_for(|is_own| *is_own).await);
+    }
+
+    /// Is notified when the journal gets a proposal of these terms.
+    pub(crate) fn watch_proposal(&self, terms: &TermsId) -> KeyedRef<'_, Notify> {
+        self.awaited.of(*terms.as_bytes())
+    }
+
+    /// The time since it last received a batch or confirmed that the journal is current; zero before its first contact.
+    pub fn silence(&self) -> Duration {
+        self.heard_at().map(|at| at.elapsed()).unwrap_or_default()
+    }
+
+    fn heard_at(&self) -> MutexGuard<'_, Option<Instant>> {
+        self.heard_at.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Why it does not follow the ledger at the moment.
+    pub(crate) fn outage(&self) -> Option<String> {
+        self.outage.lock().unwrap_or_else(PoisonError::into_inner).clone()
+    }
+
+    /// Returns only if it cannot go on.
+    pub(crate) async fn run(&self) -> DeskFault {
+        let mut followed = match self.journal.followed().await {
+            Ok(followed) => followed,
+            Err(problem) => return DeskFault::Journal(problem),
+        };
+        loop {
+            match self.follow_one_node(&mut followed).await {
+                Ok(()) => {}
+                Err(Interruption::Fault(fault)) => return fault,
+                Err(Interruption::Problem(problem)) => {
+                    self.set_outage(Some(format!("the desk cannot follow the ledger: {problem}")));
+                    sleep(RECONNECT_PAUSE).await;
+                }
+            }
+        }
+    }
+
+    /// Returns without an error if it should connect again at once.
+    async fn follow_one_node(&self, followed: &mut FollowedLedger) -> Result<(), Interruption> {
+        let mut parties = self.names.watch_followed();
+        let wanted = parties.borrow_and_update().clone();
+        let Resumption { events, next_batch, life } = Box::pin(self.resume(followed, wanted)).await?;
+        let mut events = events.ready_chunks(BATCHES_MAX);
+        let endpoint = self.client.endpoint_in_use();
+        followed.head.iter().for_each(|head| self.pulse.record_head(head));
+        self.recorded.send_replace(followed.parties.clone());
+        if self.outage().is_some() {
+            self.assets.forget_all();
+        }
+        self.journal.set_verified(true);
+        self.reached.send_replace(next_batch - 1);
+        self.is_own_ledger.send_replace(true);
+        self.set_outage(None);
+        self.heard_at().get_or_insert_with(Instant::now);
+        let (mut written_at, mut is_behind) = (Instant::now(), false);
+        loop {
+            // the ledger has got its first incarnation, which the journal has to note
+            if self.client.ledger_in_use().and_then(|ledger| ledger.incarnation()) != life.incarnation {
+                return Ok(());
+            }
+            let received = tokio::select! {
+                // what the node has filtered for fewer parties is dropped, and asked for again
+                biased;
+                _changed = parties.changed() => return Ok(()),
+                received = timeout(IDLE_TIMEOUT, events.next()) => received,
+            };
+            let Ok(received) = received else {
+                if is_behind {
+                    return Ok(());
+                }
+                self.journal.checkpoint().await.map_err(journal_failed)?;
+                is_behind = self.client.position(Consistency::Linearizable).await?.batch > self.reached();
+                if !is_behind {
+                    *self.heard_at() = Some(Instant::now());
+                }
+                continue;
+            };
+            is_behind = false;
+            let received = received.ok_or_else(continuity::stream_ended)?;
+            let batches: Vec<BatchEvents> = received.into_iter().collect::<Result<_, _>>()?;
+            let Some(head) = batches.last().map(|last| last.head) else { continue };
+            if parties.has_changed().unwrap_or_default() {
+                return Ok(());
+            }
+            batches.iter().for_each(|batch| self.pulse.record_head(&batch.head));
+            batches.iter().for_each(|batch| self.pulse.record_settlements(batch));
+            let has_events = batches.iter().any(|batch| !batch.events.is_empty());
+            if has_events || written_at.elapsed() >= PROGRESS_INTERVAL {
+                self.record(batches).await.map_err(journal_failed)?;
+                if !has_events {
+                    self.journal.checkpoint().await.map_err(journal_failed)?;
+                }
+                written_at = Instant::now();
+            }
+            followed.head = Some(head);
+            self.reached.send_replace(head.batch);
+            *self.heard_at() = Some(Instant::now());
+            // instructions have moved to the leader, which knows of a commit some milliseconds before the others
+            if self.client.endpoint_in_use() != endpoint {
+                return Ok(());
+            }
+        }
+    }
+
+    async fn record(&self, batches: Vec<BatchEvents>) -> Result<(), Problem> {
+        let proposed = batches.iter().flat_map(|batch| &batch.events).filter(|event| event.kind == EventKind::Proposed);
+        let proposed: Vec<_> = proposed.filter_map(|event| event.terms).collect();
+        self.journal.add(batches).await?;
+        for awaited in proposed.iter().filter_map(|terms| self.awaited.if_used(terms.as_bytes())) {
+            awaited.notify_waiters();
+        }
+        Ok(())
+    }
+
+    /// Logs only when an outage begins and ends.
+    fn set_outage(&self, outage: Option<String>) {
+        let mut known = self.outage.lock().unwrap_or_else(PoisonError::into_inner);
+        match (&*known, &outage) {
+            (None, Some(outage)) => tracing::warn!("{outage}"),
+            (Some(_), None) => tracing::info!("the desk follows the ledger again"),
+            (None, None) | (Some(_), Some(_)) => {}
+        }
+        *known = outage;
+    }
+}

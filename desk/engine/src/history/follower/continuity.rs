@@ -1,0 +1,165 @@
+//! Whether the ledger continues the history that the journal has. What cannot be checked is never taken for that.
+
+use client::{Client, Consistency, Update, Watch};
+use futures::StreamExt;
+use ledger::{Head, Sequence};
+use proto::{Problem, ProblemKind};
+
+use crate::history::journal::{ClusterLife, HistoryPoint};
+use crate::model::record::SettlementRecord;
+
+/// Outputs in a page of holdings, and the pages of each party that are searched for an output of the last event.
+const PAGE_OUTPUTS: u32 = 1_000;
+const PAGES_MAX: usize = 100;
+
+/// How the ledger relates to the journal.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum LedgerContinuity {
+    /// It has the journal's head.
+    Head,
+    /// It has all transactions of that head, but its batches after the last event may have other numbers.
+    Transactions,
+    /// It has the journal's last event. What came after that may have been undone.
+    Events,
+    /// It has pruned what would tell.
+    Unchecked,
+    /// It has another history.
+    Other,
+}
+
+/// What the journal has of the ledger.
+#[derive(Debug)]
+pub(super) struct JournalEnd {
+    pub(super) head: Option<Head>,
+    pub(super) last: Option<SettlementRecord>,
+    /// Whether it has followed this very life of the cluster, if that is known.
+    pub(super) is_same_life: Option<bool>,
+}
+
+pub(super) async fn life_of(client: &Client) -> Result<ClusterLife, Problem> {
+    // fails if the nodes have another ledger than the client expects
+    let cluster = client.fetch_cluster().await?;
+    Ok(ClusterLife {
+        cluster: cluster.identity.cluster,
+        incarnation: client.ledger_in_use().and_then(|ledger| ledger.incarnation()),
+        members: cluster.members.iter().filter_map(|member| Some((member.node, member.key?))).collect(),
+    })
+}
+
+pub(super) async fn check(client: &Client, journal: &JournalEnd, newest: &Head) -> Result<LedgerContinuity, Problem> {
+    let is_same_life = journal.is_same_life == Some(true);
+    if let Some(known) = &journal.head {
+        if known.cluster != newest.cluster || known.size > newest.size {
+            return Ok(LedgerContinuity::Other);
+        }
+        // also within one life, because all disks of a cluster may have been put back
+        match has_log_of(client, known, newest).await? {
+            Some(false) => return Ok(LedgerContinuity::Other),
+            Some(true) | None if is_same_life && known.batch <= newest.batch => return Ok(LedgerContinuity::Head),
+            Some(true) if has_batch_of(client, known, newest).await? => return Ok(LedgerContinuity::Head),
+            Some(true) => return Ok(LedgerContinuity::Transactions),
+            None => {}
+        }
+    }
+    Ok(match &journal.last {
+        None if journal.head.is_none() && journal.is_same_life != Some(false) => LedgerContinuity::Head,
+        Some(_) if journal.head.is_none() && is_same_life => LedgerContinuity::Events,
+        Some(last) => match remembers(client, last).await? {
+            Some(true) => LedgerContinuity::Events,
+            _ if journal.is_same_life.is_none() && has_output_of(client, last).await? => LedgerContinuity::Events,
+            Some(false) => LedgerContinuity::Other,
+            None => LedgerContinuity::Unchecked,
+        },
+        None => LedgerContinuity::Unchecked,
+    })
+}
+
+/// Whether the ledger's log begins with that of a head; `None` if the proof is pruned.
+async fn has_log_of(client: &Client, known: &Head, newest: &Head) -> Result<Option<bool>, Problem> {
+    if known.size == Sequence::default() {
+        return Ok(Some(true));
+    }
+    match client.consistency(known.size, newest.size).await {
+        Ok(proof) => Ok(Some(proof.old_root == known.log_root)),
+        Err(pruned) if pruned.kind == ProblemKind::PositionUnavailable => Ok(None),
+        Err(problem) => Err(problem),
+    }
+}
+
+async fn has_batch_of(client: &Client, known: &Head, newest: &Head) -> Result<bool, Problem> {
+    if known.batch == 0 || known.batch >= newest.batch {
+        return Ok(known.batch == 0 || known == newest);
+    }
+    match update_of(client, known.batch).await {
+        Ok(update) => Ok(update.head == *known),
+        Err(pruned) if pruned.kind == ProblemKind::PositionUnavailable => Ok(false),
+        Err(problem) => Err(problem),
+    }
+}
+
+/// Whether the ledger's memory of references has the event, at the same place and time; `None` if it may have forgotten it.
+async fn remembers(client: &Client, record: &SettlementRecord) -> Result<Option<bool>, Problem> {
+    let Some((party, reference, given_to)) = record.references.last() else { return Ok(None) };
+    if !record.parties().into_iter().any(|party| client.can_read_for(&party)) {
+        return Ok(None);
+    }
+    let status = client.reference_status(party, reference, Consistency::Linearizable).await?;
+    let is_remembered = status.found.iter().chain(&status.ended).any(|(event, head)| {
+        (event.transaction, event.sequence, head.log_time) == (record.transaction, record.sequence(), record.time)
+    });
+    // a record from the ledger's state has no time of its own
+    let is_own_reference = *given_to == record.event && record.batch > 0;
+    let would_know = status.forgotten.is_none() && (status.found.is_none() || is_own_reference);
+    Ok((is_remembered || would_know).then_some(is_remembered))
+}
+
+/// Whether an output of the event's transaction is live, at the same place in the order. The state is never pruned.
+async fn has_output_of(client: &Client, record: &SettlementRecord) -> Result<bool, Problem> {
+    for party in record.parties().into_iter().filter(|party| client.can_read_for(party)) {
+        let mut after = None;
+        for _ in 0..PAGES_MAX {
+            let page = client.holdings(&party, after.as_ref(), PAGE_OUTPUTS, Consistency::Linearizable).await?;
+            let mut made_by = page.outputs.iter().map(|output| (output.origin.transaction, output.place.sequence));
+            if made_by.any(|made_by| made_by == (record.transaction, record.sequence())) {
+                return Ok(true);
+            }
+            after = page.next;
+            if after.is_none() {
+                break;
+            }
+        }
+    }
+    Ok(false)
+}
+
+/// Where the history begins that the ledger keeps.
+pub(crate) async fn kept_beginning(client: &Client) -> Result<HistoryPoint, Problem> {
+    let mut batch = 1;
+    loop {
+        let watch = Watch { from_batch: batch, parties: Vec::new(), with_records: true };
+        let first = match client.updates(&watch).await {
+            Ok(_all) if batch == 1 => return Ok(HistoryPoint::BEGINNING),
+            Ok(mut updates) => updates.next().await.unwrap_or_else(|| Err(stream_ended())),
+            Err(problem) => Err(problem),
+        };
+        match first {
+            // the records of a private ledger do not say where their batch begins
+            Ok(Update { head, .. }) if client.is_known_private() => return Ok(HistoryPoint::after_head(&head)),
+            Ok(Update { head, records, .. }) => {
+                let sequence = records.first().map_or(head.size, |first| first.sequence);
+                return Ok(HistoryPoint { batch: head.batch, sequence, time: head.log_time });
+            }
+            Err(Problem { earliest_batch: Some(earliest), .. }) if earliest > batch => batch = earliest,
+            Err(problem) => return Err(problem),
+        }
+    }
+}
+
+async fn update_of(client: &Client, batch: u64) -> Result<Update, Problem> {
+    let mut updates = client.updates(&Watch { from_batch: batch, ..Watch::default() }).await?;
+    updates.next().await.unwrap_or_else(|| Err(stream_ended()))
+}
+
+pub(super) fn stream_ended() -> Problem {
+    Problem::new(ProblemKind::ShuttingDown, "the node has ended the stream")
+}

@@ -1,0 +1,184 @@
+//! After a gap, takes what is open from the ledger's state, which is never pruned.
+//!
+//! The state is newer than the events that the journal has yet to read. So it is asked only about what those events will not tell.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use client::{BatchEvents, Client, Consistency, Proposal, TermsStatus};
+use ledger::view::LiveOutput;
+use ledger::{Allocation, Contract, EventKind, Head, Origin, Party, SettlementEvent, TermsId};
+use proto::Problem;
+
+use super::{Interruption, journal_failed};
+use crate::history::journal::{HistoryPoint, Journal};
+use crate::model::record::{EventTime, SettlementRecord, SettlementStatus, first_position_of};
+
+/// Adds the proposals of these parties that were made before `gap_end` and are still open, and closes those that have ended before
+/// `next_batch`, from which the journal goes on reading.
+pub(super) async fn reconcile(
+    client: &Client,
+    journal: &Journal,
+    parties: &BTreeSet<Party>,
+    gap_end: &HistoryPoint,
+    next_batch: u64,
+) -> Result<(), Interruption> {
+    let open = all_open(client, parties).await?;
+    let read_by = client.position(Consistency::Linearizable).await?.batch;
+    let (mut corrected, mut ends) = (Vec::new(), BTreeMap::new());
+    for record in journal.open_proposals().await.map_err(journal_failed)? {
+        if !record.parties().into_iter().any(|party| client.can_read_for(&party)) {
+            continue;
+        }
+        let live = record.terms.and_then(|terms| open.get(&terms));
+        if record.allocations.iter().all(|known| live.is_some_and(|live| is_locked(live, known))) {
+            continue;
+        }
+        match remembered_end(client, &record).await?.filter(|(_, head)| head.batch < next_batch) {
+            Some((event, head)) if ends_whole(&event, &record) => {
+                ends.insert(SettlementRecord::position_of(&event), BatchEvents { head, events: vec![event] });
+            }
+            Some(_) | None => corrected.extend(without_ended(client, record, gap_end, next_batch).await?),
+        }
+    }
+    journal.add_past(ends.into_values().collect()).await.map_err(journal_failed)?;
+    journal.correct(corrected, gap_end.position()).await.map_err(journal_failed)?;
+
+    let (mut corrected, mut adopted) = (Vec::new(), Vec::new());
+    for (terms, mut proposal) in open {
+        proposal.allocations.retain(|output| output.place.sequence < gap_end.sequence);
+        proposal.allocations.sort_by_key(|output| (output.place.sequence, output.place.index));
+        match journal.last_of_terms(terms).await.map_err(journal_failed)? {
+            Some(record) => corrected.extend(with_missing(record, &proposal)),
+            None => adopted.extend(record_of(client, &proposal, gap_end).await?),
+        }
+    }
+    adopted.sort_by_key(|record| (record.position, record.allocations.last().map(|(origin, _)| origin.index)));
+    journal.correct(corrected, gap_end.position()).await.map_err(journal_failed)?;
+    journal.adopt(adopted, read_by).await.map_err(journal_failed)
+}
+
+async fn all_open(client: &Client, parties: &BTreeSet<Party>) -> Result<BTreeMap<TermsId, Proposal>, Problem> {
+    let mut open = BTreeMap::new();
+    for party in parties {
+        let mut after = None;
+        loop {
+            let page = client.proposals(party, after.as_ref(), Consistency::Linearizable).await?;
+            open.extend(page.proposals.into_iter().map(|proposal| (proposal.terms.id(), proposal)));
+            after = page.next;
+            if after.is_none() {
+                break;
+            }
+        }
+    }
+    Ok(open)
+}
+
+/// The event that has ended a proposal, if the ledger remembers its reference.
+async fn remembered_end(
+    client: &Client,
+    record: &SettlementRecord,
+) -> Result<Option<(SettlementEvent, Head)>, Problem> {
+    let proposed_as = record.references.iter().rfind(|(.., kind)| *kind == EventKind::Proposed);
+    let Some((party, reference, _)) = proposed_as else { return Ok(None) };
+    let ended = client.reference_status(party, reference, Consistency::Linearizable).await?.ended;
+    Ok(ended.filter(|(event, _)| event.terms == record.terms))
+}
+
+/// Whether nothing of the record stays locked after the event.
+fn ends_whole(event: &SettlementEvent, record: &SettlementRecord) -> bool {
+    event.kind == EventKind::Settled || record.allocations.iter().all(|known| event.allocations.contains(known))
+}
+
+/// The record without the allocations whose end no coming event reports; `None` if that changes nothing.
+async fn without_ended(
+    client: &Client,
+    mut record: SettlementRecord,
+    gap_end: &HistoryPoint,
+    next_batch: u64,
+) -> Result<Option<SettlementRecord>, Problem> {
+    let Some(terms) = record.terms else { return Ok(None) };
+    // in this order, so that what ends in between is found in one of them
+    let live = client.proposal(&terms, Consistency::Linearizable).await?;
+    let (end, ended_by) = match client.terms_status(&terms, Consistency::Linearizable).await? {
+        TermsStatus::Settled(by) => (EventKind::Settled, Some(by)),
+        TermsStatus::Rejected(by) => (EventKind::Rejected, Some(by)),
+        TermsStatus::Withdrawn(by) => (EventKind::Withdrawn, Some(by)),
+        TermsStatus::Expired(Some(by)) => (EventKind::Expired, Some(by)),
+        // a proposal to which nothing is locked has the status `unknown`
+        TermsStatus::Open | TermsStatus::Expired(None) | TermsStatus::Unknown => (EventKind::Proposed, None),
+    };
+    let mut coming = Vec::new();
+    if let Some(transaction) = ended_by {
+        let status = client.transaction(&transaction, Consistency::Linearizable, true).await?;
+        if status.sequenced.as_ref().is_some_and(|(_, batch)| *batch >= next_batch) {
+            coming.extend(status.events().into_iter().filter(|event| event.terms == Some(terms)));
+        }
+    }
+    let before = record.allocations.len();
+    record.allocations.retain(|known| {
+        live.as_ref().is_some_and(|live| is_locked(live, known))
+            || coming.iter().any(|event| event.kind == EventKind::Settled || event.allocations.contains(known))
+    });
+    if record.allocations.is_empty() {
+        // a coming event is about funds that were locked later, and tells nothing of these
+        let (event, transaction) =
+            ended_by.filter(|_| coming.is_empty()).map_or((EventKind::Proposed, record.transaction), |by| (end, by));
+        record = SettlementRecord { event, transaction, batch: 0, time: gap_end.time, ..record };
+    }
+    Ok((record.allocations.len() < before).then_some(record))
+}
+
+/// The record with the allocations that were locked to its terms in a gap; `None` if that changes nothing.
+fn with_missing(mut record: SettlementRecord, proposal: &Proposal) -> Option<SettlementRecord> {
+    let locked = proposal.allocations.iter().filter_map(allocation_of);
+    let missing: Vec<_> = locked.filter(|locked| !record.allocations.contains(locked)).collect();
+    let is_changed = !missing.is_empty() && record.status() != SettlementStatus::Settled;
+    record.allocations.extend(missing);
+    is_changed.then_some(record)
+}
+
+/// The record of a proposal as of its last allocation: with the event of that, if the ledger still has it.
+async fn record_of(
+    client: &Client,
+    proposal: &Proposal,
+    gap_end: &HistoryPoint,
+) -> Result<Option<SettlementRecord>, Problem> {
+    let (terms, Some(last)) = (proposal.terms.id(), proposal.allocations.last()) else { return Ok(None) };
+    let allocations = proposal.allocations.iter().filter_map(allocation_of).collect();
+    let (transaction, fresh) = (last.origin.transaction, Consistency::AtLeast(gap_end.sequence));
+    let (event, when) = match client.referenced_proposal(&terms, fresh).await? {
+        Some((event, head)) if event.transaction == transaction => (Some(event), Some((&head).into())),
+        Some(_) | None => {
+            let status = client.transaction(&transaction, fresh, true).await?;
+            let event =
+                status.events().into_iter().find(|it| it.terms == Some(terms) && it.kind == EventKind::Proposed);
+            (event, status.sequenced.map(|(line, batch)| EventTime { batch, log_time: line.log_time }))
+        }
+    };
+    if let Some(record) = event.zip(when).and_then(|(event, when)| SettlementRecord::after(None, &event, when)) {
+        return Ok(Some(SettlementRecord { allocations, ..record }));
+    }
+    Ok(Some(SettlementRecord {
+        position: first_position_of(last.place.sequence),
+        event: EventKind::Proposed,
+        transaction,
+        batch: 0,
+        time: gap_end.time,
+        terms: Some(terms),
+        legs: proposal.terms.legs.clone(),
+        nonce: proposal.terms.nonce,
+        allocations,
+        references: Vec::new(),
+    }))
+}
+
+fn is_locked(proposal: &Proposal, (origin, _): &(Origin, Allocation)) -> bool {
+    proposal.allocations.iter().any(|output| output.origin == *origin)
+}
+
+fn allocation_of(output: &LiveOutput) -> Option<(Origin, Allocation)> {
+    match output.contract {
+        Contract::Allocation(locked) => Some((output.origin, locked)),
+        Contract::Position(_) | Contract::Grant(_) => None,
+    }
+}

@@ -1,0 +1,220 @@
+//! What the follower does before it reads from a node: checks that the ledger continues the journal, notes what the journal lacks,
+//! and reads the past of parties that were added.
+//!
+//! Every step may be repeated. The last one notes the parties and the cluster, so a crash before it loses nothing.
+
+use std::collections::BTreeSet;
+use std::sync::atomic::Ordering;
+
+use client::{BatchEvents, Consistency};
+use flaws::{Flaw, is_planted};
+use futures::StreamExt;
+use futures::stream::BoxStream;
+use ledger::{Head, Party};
+use proto::Problem;
+
+use super::continuity::{self, JournalEnd, LedgerContinuity, kept_beginning, stream_ended};
+use super::open_proposals::reconcile;
+use super::{BATCHES_MAX, Follower, Interruption, journal_failed};
+use crate::base::error::DeskFault;
+use crate::history::journal::{ClusterLife, FollowedLedger, GapCause, HistoryPoint, JournalGap};
+
+type EventBatches = BoxStream<'static, Result<BatchEvents, Problem>>;
+
+/// The events that follow those of the journal.
+pub(super) struct Resumption {
+    pub(super) events: EventBatches,
+    /// The batch with which they begin.
+    pub(super) next_batch: u64,
+    pub(super) life: ClusterLife,
+}
+
+impl Follower {
+    /// Brings the journal to where it can take the next events of these parties.
+    pub(super) async fn resume(
+        &self,
+        followed: &mut FollowedLedger,
+        mut parties: BTreeSet<Party>,
+    ) -> Result<Resumption, Interruption> {
+        let life = continuity::life_of(&self.client).await?;
+        parties.retain(|party| self.client.can_read_for(party));
+        let newest = self.client.position(Consistency::Linearizable).await?;
+        let before = self.journal.life().await.map_err(journal_failed)?;
+        let mut next = self.verified_end(followed, before.as_ref(), &life, &newest).await?;
+        for party in (&followed.parties - &parties).into_iter().filter(|party| self.names.is_followed(party)) {
+            tracing::warn!(
+                party = party.address(),
+                "not followed: the ledger is private, and the desk has no valid pass"
+            );
+            self.journal.note_lapse(party, next).await.map_err(journal_failed)?;
+        }
+        for party in &parties - &followed.parties {
+            if let Some(from) = self.journal.lapse_of(party).await.map_err(journal_failed)? {
+                self.read_lapse(party, from, next).await?;
+                followed.parties.insert(party);
+            }
+        }
+        if parties.is_empty() {
+            (followed.head, next) = (Some(newest), HistoryPoint::after_head(&newest));
+        }
+        // both streams are opened first, because pruning goes on meanwhile
+        let (events, mut kept) = self.kept_events(next.batch, &parties).await?;
+        let (next_batch, added) = (next.batch.max(kept.batch), &parties - &followed.parties);
+        let mut past = None;
+        if !self.is_verified() && !added.is_empty() && kept.batch < next_batch {
+            let (events, beginning) = self.kept_events(1, &added).await?;
+            (past, kept) = (Some(events).filter(|_| beginning.batch < next_batch), beginning);
+        } else if before.is_none() && kept == HistoryPoint::BEGINNING {
+            kept = kept_beginning(&self.client).await?;
+        }
+        let gaps = self.gaps_at(followed, &parties, &next, &kept, before.is_none()).await?;
+        for gap in &gaps {
+            tracing::warn!(from = gap.from.batch, until = gap.until.batch, cause = ?gap.cause, "the journal lacks batches");
+            self.journal.add_gap(gap.clone()).await.map_err(journal_failed)?;
+        }
+        if let Some(end) = gaps.iter().map(|gap| gap.until).max_by_key(|until| until.sequence)
+            && !is_planted(Flaw::OldProposalsUnlisted)
+        {
+            reconcile(&self.client, &self.journal, &parties, &end, next_batch).await?;
+        }
+        if let Some(past) = past {
+            let from = HistoryPoint::BEGINNING;
+            self.read_past(past, JournalGap { from, until: next, cause: GapCause::AddedPast, parties: added }).await?;
+        }
+        followed.parties = parties;
+        self.journal.set_followed(followed.clone(), life.clone()).await.map_err(journal_failed)?;
+        Ok(Resumption { events, next_batch, life })
+    }
+
+    /// The point up to which the journal's history is the ledger's. Fails if the ledger may lack an event of the journal.
+    async fn verified_end(
+        &self,
+        followed: &mut FollowedLedger,
+        before: Option<&ClusterLife>,
+        life: &ClusterLife,
+        newest: &Head,
+    ) -> Result<HistoryPoint, Interruption> {
+        let is_same_life = before.and_then(|before| before.is_same(life));
+        let last = self.journal.last_event().await.map_err(journal_failed)?;
+        let end = JournalEnd { head: followed.head, last, is_same_life };
+        let mut continuity = continuity::check(&self.client, &end, newest).await?;
+        if is_planted(Flaw::RestoreUnnoticed)
+            && matches!(continuity, LedgerContinuity::Other | LedgerContinuity::Unchecked)
+        {
+            continuity = LedgerContinuity::Events;
+        }
+        let batch = end.head.map(|head| head.batch).or(end.last.as_ref().map(|last| last.batch)).unwrap_or_default();
+        let is_vouched_for = self.is_vouched_for.load(Ordering::Relaxed) && !self.is_verified();
+        followed.head = match (continuity, &end.last) {
+            (LedgerContinuity::Head, _) => end.head,
+            (LedgerContinuity::Transactions, last) => {
+                end.head.map(|head| Head { batch: last.as_ref().map_or(0, |last| last.batch), ..head })
+            }
+            (LedgerContinuity::Events, _) => None,
+            (LedgerContinuity::Unchecked | LedgerContinuity::Other, None) if !self.is_verified() => {
+                self.journal.begin_again().await.map_err(journal_failed)?;
+                *followed = FollowedLedger::default();
+                return Ok(HistoryPoint::BEGINNING);
+            }
+            (LedgerContinuity::Unchecked, Some(_)) if is_vouched_for => None,
+            (LedgerContinuity::Unchecked, _) => return Err(Interruption::Fault(DeskFault::UncheckedLedger { batch })),
+            (LedgerContinuity::Other, _) => return Err(Interruption::Fault(DeskFault::OtherLedger { batch })),
+        };
+        let point = followed.head.as_ref().map(HistoryPoint::after_head);
+        let point = point.or(end.last.as_ref().map(HistoryPoint::after_event)).unwrap_or(HistoryPoint::BEGINNING);
+        // an earlier program has not noted the cluster
+        let is_first_start =
+            before.is_none() && matches!(continuity, LedgerContinuity::Head | LedgerContinuity::Transactions);
+        // a cluster that has just been formed may have had neither incarnation nor keys
+        let is_uninterrupted = self.is_verified() && continuity == LedgerContinuity::Head;
+        if is_same_life != Some(true) && !is_first_start && !is_uninterrupted {
+            self.journal.end_life(point.position()).await.map_err(journal_failed)?;
+        }
+        Ok(point)
+    }
+
+    /// The events of parties from a batch on. If that is pruned, they begin with the kept history, and the point says where that is.
+    async fn kept_events(&self, from: u64, parties: &BTreeSet<Party>) -> Result<(EventBatches, HistoryPoint), Problem> {
+        // no party would mean all of them
+        let watched: Vec<Party> = parties.iter().copied().chain(parties.is_empty().then_some(self.nobody)).collect();
+        let mut kept = HistoryPoint::BEGINNING;
+        loop {
+            let first = from.max(kept.batch);
+            match self.client.events_with_unattributed(first, &watched).await {
+                Err(pruned) if pruned.earliest_batch > Some(first) => kept = kept_beginning(&self.client).await?,
+                events => return Ok((events?, kept)),
+            }
+        }
+    }
+
+    /// What the journal will lack once it goes on from `next`, or from where the kept history begins.
+    async fn gaps_at(
+        &self,
+        followed: &FollowedLedger,
+        parties: &BTreeSet<Party>,
+        next: &HistoryPoint,
+        kept: &HistoryPoint,
+        is_first_start: bool,
+    ) -> Result<Vec<JournalGap>, Interruption> {
+        let gap = |cause, from: &HistoryPoint, until: &HistoryPoint, parties| JournalGap {
+            from: *from,
+            until: *until,
+            cause,
+            parties,
+        };
+        let (beginning, pruned_end) =
+            (&HistoryPoint::BEGINNING, if kept.sequence < next.sequence { kept } else { next });
+        let (old, added): (BTreeSet<Party>, BTreeSet<Party>) =
+            parties.iter().partition(|party| followed.parties.contains(party));
+        let keyless = |parties: &BTreeSet<Party>| parties.iter().filter(|it| !self.names.is_own(it)).copied().collect();
+        let cause = if next == beginning { GapCause::NewJournal } else { GapCause::Pause };
+        let mut gaps = vec![gap(cause, next, kept, parties.clone())];
+        gaps.push(match self.is_verified() {
+            // a key that the desk has just made has no past, and a party that signs elsewhere is followed from now on
+            true => gap(GapCause::AddedParty, beginning, next, keyless(&added)),
+            false if old.is_empty() => gap(GapCause::NewJournal, beginning, pruned_end, added),
+            false => gap(GapCause::AddedParty, beginning, pruned_end, added),
+        });
+        if is_first_start && self.journal.plain_positions_until().await.map_err(journal_failed)?.is_some() {
+            gaps.push(gap(GapCause::NotRecorded, beginning, next, keyless(&old)));
+            gaps.push(gap(GapCause::NotRecorded, beginning, pruned_end, &old - &keyless(&old)));
+        }
+        gaps.retain(|gap| gap.from.sequence < gap.until.sequence && !gap.parties.is_empty());
+        Ok(gaps)
+    }
+
+    /// Reads what a party has done while the desk had no pass of it.
+    async fn read_lapse(&self, party: Party, from: HistoryPoint, until: HistoryPoint) -> Result<(), Interruption> {
+        if from.sequence >= until.sequence || from.batch >= until.batch {
+            return Ok(());
+        }
+        let missed = JournalGap { from, until, cause: GapCause::AddedPast, parties: [party].into() };
+        let (events, kept) = self.kept_events(from.batch, &missed.parties).await?;
+        if kept.sequence > from.sequence {
+            let pruned = JournalGap { cause: GapCause::Pause, ..missed.clone() };
+            self.journal.add_gap(pruned).await.map_err(journal_failed)?;
+            return reconcile(&self.client, &self.journal, &missed.parties, &until, until.batch).await;
+        }
+        self.read_past(events, missed).await
+    }
+
+    /// Adds the events up to the end of `passed`. If there are any, notes that readers may have passed them.
+    async fn read_past(&self, events: EventBatches, passed: JournalGap) -> Result<(), Interruption> {
+        let (until, mut passed) = (passed.until.batch, Some(passed));
+        tracing::info!(until, "reading the past of added parties");
+        let mut events = events.ready_chunks(BATCHES_MAX);
+        loop {
+            let received = events.next().await.ok_or_else(stream_ended)?;
+            let mut batches = received.into_iter().collect::<Result<Vec<_>, _>>()?;
+            let is_last = batches.last().is_some_and(|last| last.head.batch + 1 >= until);
+            batches.retain(|batch| batch.head.batch < until && !batch.events.is_empty());
+            if let Some(passed) = passed.take_if(|_| !batches.is_empty()) {
+                self.journal.add_gap(passed).await.map_err(journal_failed)?;
+            }
+            self.journal.add_past(batches).await.map_err(journal_failed)?;
+            if is_last {
+                return Ok(());
+            }
+        }
+    }
+}

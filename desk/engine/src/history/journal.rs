@@ -1,0 +1,244 @@
+//! The journal: every event of the desk's parties, in an SQLite database that one worker reads and writes.
+
+mod adopted;
+mod alike;
+mod former;
+pub(crate) mod file;
+mod gaps;
+mod origin;
+mod proofs;
+mod lines;
+mod search;
+mod tables;
+mod zeros;
+
+use std::ops::Range;
+use std::path::Path;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+
+use client::BatchEvents;
+use ledger::{AssetType, Head, LogTime, Party, SettlementReference, TermsId, TransactionId};
+use proto::{Problem, ProblemKind};
+use rusqlite::Connection;
+use tokio::sync::watch;
+
+use crate::base::disk::DeskDisk;
+use crate::base::error::{DeskFault, disk_failed};
+use crate::base::sqlite::{Database, is_locked};
+use crate::model::record::SettlementRecord;
+
+pub(crate) use former::former_parties;
+pub use gaps::{GapCause, HistoryPoint, JournalGap};
+pub(crate) use origin::ClusterLife;
+pub(crate) use proofs::{PendingProof, ProofPass};
+pub use search::{JournalPage, JournalSearch, ReferencePart, SettlementFilter, SoughtAmount};
+pub(crate) use tables::FollowedLedger;
+use tables::{JournalTables, ReferenceState};
+
+/// The events of the followed parties. Calls are carried out in their order.
+#[derive(Debug)]
+pub struct Journal {
+    database: Database,
+    has_forgotten: Arc<AtomicBool>,
+    has_unnamed: Arc<AtomicBool>,
+    gaps: watch::Sender<Arc<Vec<JournalGap>>>,
+    /// Whether the ledger is known to continue it. Until then, it answers nothing.
+    is_verified: AtomicBool,
+    /// Whether events have been added since the last checkpoint.
+    has_grown: AtomicBool,
+    /// Counts the gaps after which proposals were taken from the ledger's state, perhaps behind what a reader has read.
+    adoptions: AtomicU64,
+}
+
+impl Journal {
+    /// With `set_aside_at`, an existing journal is renamed after that time, and a new one begins.
+    pub(crate) fn open(
+        disk: &dyn DeskDisk,
+        path: &Path,
+        set_aside_at: Option<LogTime>,
+    ) -> Result<Arc<Self>, DeskFault> {
+        let database = file::open(disk, path, set_aside_at)?;
+        let (has_forgotten, has_unnamed) = (Arc::<AtomicBool>::default(), Arc::<AtomicBool>::default());
+        let read = |connection: &Connection| {
+            for (table, has_row) in [("forgotten", &has_forgotten), ("unnamed", &has_unnamed)] {
+                has_row.store(connection.prepare(&format!("SELECT 1 FROM {table}"))?.exists([])?, Ordering::Relaxed);
+            }
+            JournalTables { connection, has_forgotten: &has_forgotten, has_unnamed: &has_unnamed }.gaps()
+        };
+        let gaps = database.run_blocking(read).map_err(|fault| DeskFault::file(path, file::explain(&fault)))?;
+        Ok(Arc::new(Self {
+            database,
+            has_forgotten,
+            has_unnamed,
+            gaps: watch::Sender::new(Arc::new(gaps)),
+            is_verified: AtomicBool::new(false),
+            has_grown: AtomicBool::new(false),
+            adoptions: AtomicU64::new(0),
+        }))
+    }
+
+    /// A page of settlements or of events.
+    ///
+    /// # Errors
+    /// If the journal cannot be read.
+    pub async fn search(&self, search: JournalSearch) -> Result<JournalPage, Problem> {
+        self.run(move |tables| tables.search(&search)).await
+    }
+
+    /// The last events of the settlement that has an event at this position, oldest first.
+    ///
+    /// # Errors
+    /// If the journal cannot be read.
+    pub async fn history_of(&self, position: u64) -> Result<Vec<SettlementRecord>, Problem> {
+        self.run(move |tables| tables.history_of(position)).await
+    }
+
+    /// The first `limit` events with these positions.
+    pub(crate) async fn events_in(
+        &self,
+        positions: Range<u64>,
+        limit: usize,
+    ) -> Result<Vec<SettlementRecord>, Problem> {
+        self.run(move |tables| tables.events_in(positions, limit)).await
+    }
+
+    /// The position of the newest event, if there is any.
+    ///
+    /// # Errors
+    /// If the journal cannot be read.
+    pub async fn last_position(&self) -> Result<Option<u64>, Problem> {
+        Ok(self.last_event().await?.map(|record| record.position))
+    }
+
+    pub(crate) async fn last_event(&self) -> Result<Option<SettlementRecord>, Problem> {
+        self.run_unverified(|tables| tables.one("SELECT record FROM events ORDER BY position DESC LIMIT 1", [])).await
+    }
+
+    pub(crate) async fn at(&self, position: u64) -> Result<Option<SettlementRecord>, Problem> {
+        self.run(move |tables| tables.at(position)).await
+    }
+
+    /// The settlement of a party's reference, as it is now. Fails if the reference was sent, and its outcome is lost.
+    pub(crate) async fn of_reference(
+        &self,
+        party: Party,
+        reference: &SettlementReference,
+    ) -> Result<Option<SettlementRecord>, Problem> {
+        let reference = reference.clone();
+        match self.run(move |tables| tables.of_reference(&party, &reference)).await? {
+            ReferenceState::Unused => Ok(None),
+            ReferenceState::Given(record) => Ok(Some(*record)),
+            ReferenceState::Forgotten(transaction) => Err(Problem::new(
+                ProblemKind::OutcomeUnknown,
+                format!(
+                    "this reference was sent in transaction {transaction}, and the ledger forgot the outcome while the desk was \
+                     down. It is never sent again: reconcile it with the counterparty"
+                ),
+            )),
+        }
+    }
+
+    /// Whether it knows nothing of any of these references.
+    pub(crate) async fn are_unused(&self, references: Vec<(Party, SettlementReference)>) -> Result<bool, Problem> {
+        self.run(move |tables| {
+            references.iter().try_fold(true, |so_far, (party, reference)| {
+                Ok(so_far && matches!(tables.of_reference(party, reference)?, ReferenceState::Unused))
+            })
+        })
+        .await
+    }
+
+    pub(crate) async fn of_terms(&self, terms: TermsId) -> Result<Option<SettlementRecord>, Problem> {
+        self.run(move |tables| tables.of_terms(&terms)).await
+    }
+
+    pub(crate) async fn users_of(&self, reference: SettlementReference) -> Result<Vec<Party>, Problem> {
+        self.run(move |tables| tables.users_of(&reference)).await
+    }
+
+    pub(crate) async fn followed(&self) -> Result<FollowedLedger, Problem> {
+        self.run_unverified(|tables| tables.followed()).await
+    }
+
+    pub(crate) fn set_verified(&self, is_verified: bool) {
+        self.is_verified.store(is_verified, Ordering::Relaxed);
+    }
+
+    /// Fails unless the ledger is known to continue the journal.
+    pub(crate) fn expect_verified(&self) -> Result<(), Problem> {
+        let unknown = || Problem::new(ProblemKind::Starting, "the ledger is not known to continue the desk's journal");
+        self.is_verified.load(Ordering::Relaxed).then_some(()).ok_or_else(unknown)
+    }
+
+    /// Adds the events of the next batches.
+    pub(crate) async fn add(&self, batches: Vec<BatchEvents>) -> Result<(), Problem> {
+        let head = batches.last().map(|last| last.head);
+        self.add_until(batches, head).await
+    }
+
+    /// Adds events of batches that the journal has passed.
+    pub(crate) async fn add_past(&self, batches: Vec<BatchEvents>) -> Result<(), Problem> {
+        self.add_until(batches, None).await
+    }
+
+    async fn add_until(&self, batches: Vec<BatchEvents>, head: Option<Head>) -> Result<(), Problem> {
+        self.has_grown.fetch_or(batches.iter().any(|batch| !batch.events.is_empty()), Ordering::Relaxed);
+        let published = self.gaps.clone();
+        let add = move |tables: &JournalTables<'_>| {
+            if tables.add(&batches, head.as_ref())? {
+                published.send_replace(Arc::new(tables.gaps()?));
+            }
+            Ok(())
+        };
+        self.run_unverified(add).await
+    }
+
+    /// Moves the last changes into the journal's own file, so that a plain copy of it has them.
+    pub(crate) async fn checkpoint(&self) -> Result<(), Problem> {
+        match self.has_grown.swap(false, Ordering::Relaxed) {
+            true => self.run_unverified(|tables| file::checkpoint(tables.connection)).await,
+            false => Ok(()),
+        }
+    }
+
+    pub(crate) async fn set_forgotten(
+        &self,
+        sent: TransactionId,
+        references: Vec<(Party, SettlementReference)>,
+    ) -> Result<(), Problem> {
+        self.run(move |tables| tables.set_forgotten(&sent, &references)).await
+    }
+
+    pub(crate) async fn was_counted(&self, asset: AssetType) -> Result<bool, Problem> {
+        self.run(move |tables| tables.was_counted(&asset)).await
+    }
+
+    pub(crate) async fn set_counted(&self, asset: AssetType) -> Result<(), Problem> {
+        self.run(move |tables| tables.set_counted(&asset)).await
+    }
+
+    /// Runs a job, after all that were given before it.
+    async fn run<T: Send + 'static>(
+        &self,
+        job: impl FnOnce(&JournalTables<'_>) -> rusqlite::Result<T> + Send + 'static,
+    ) -> Result<T, Problem> {
+        self.expect_verified()?;
+        self.run_unverified(job).await
+    }
+
+    /// The same, for those who find out whether the ledger continues the journal.
+    async fn run_unverified<T: Send + 'static>(
+        &self,
+        job: impl FnOnce(&JournalTables<'_>) -> rusqlite::Result<T> + Send + 'static,
+    ) -> Result<T, Problem> {
+        let (has_forgotten, has_unnamed) = (Arc::clone(&self.has_forgotten), Arc::clone(&self.has_unnamed));
+        let result = self.database.run(move |connection| {
+            job(&JournalTables { connection, has_forgotten: &has_forgotten, has_unnamed: &has_unnamed })
+        });
+        result.await.map_err(|gone| disk_failed("journal", gone))?.map_err(|fault| match is_locked(&fault) {
+            true => Problem::new(ProblemKind::Overloaded, format!("the desk's journal: {}", file::explain(&fault))),
+            false => disk_failed("journal", file::explain(&fault)),
+        })
+    }
+}

@@ -1,0 +1,127 @@
+//! Proposals that the journal has from the ledger's state, because it lacks their events.
+//!
+//! The state has no references. But the nonce of terms that a desk or wallet has proposed is a hash of the proposer's reference, so
+//! whoever asks with that reference supplies it.
+
+use std::sync::atomic::Ordering;
+
+use ledger::identifier::canonical_bytes;
+use ledger::{EventKind, Party, SettlementReference, Terms, TermsId};
+use proto::Problem;
+use rusqlite::{OptionalExtension, Result, params};
+
+use super::Journal;
+use super::tables::JournalTables;
+use crate::base::sqlite::{decoded, integer};
+use crate::model::record::SettlementRecord;
+
+impl Journal {
+    /// Adds open proposals whose terms the journal does not have. The ledger's state was read by this batch.
+    pub(crate) async fn adopt(&self, records: Vec<SettlementRecord>, batch: u64) -> Result<(), Problem> {
+        let write = move |tables: &JournalTables<'_>| {
+            let transaction = tables.connection.unchecked_transaction()?;
+            records.into_iter().try_for_each(|record| tables.adopt(record))?;
+            tables.execute("UPDATE origin SET adopted_at = ?", [integer(batch)])?;
+            transaction.commit()
+        };
+        self.run_unverified(write).await.map(|()| _ = self.adoptions.fetch_add(1, Ordering::Relaxed))
+    }
+
+    /// Changes when [`Self::adopt`] has run.
+    pub(crate) fn adoptions(&self) -> u64 {
+        self.adoptions.load(Ordering::Relaxed)
+    }
+
+    /// Notes what the ledger's state says of settlements. One that has ended gets an event of its own, at a free position before
+    /// `gap_end`. Of the others, the last record is replaced.
+    pub(crate) async fn correct(&self, records: Vec<SettlementRecord>, gap_end: u64) -> Result<(), Problem> {
+        let write = move |tables: &JournalTables<'_>| {
+            let (transaction, mut free) = (tables.connection.unchecked_transaction()?, gap_end.saturating_sub(1));
+            for record in records {
+                while free > record.position && tables.at(free)?.is_some() {
+                    free -= 1;
+                }
+                if record.allocations.is_empty() && free > record.position {
+                    tables.execute("UPDATE events SET status = NULL WHERE position = ?", [integer(record.position)])?;
+                    tables.adopt(SettlementRecord { position: free, ..record })?;
+                } else {
+                    let row = params![record.status().name(), canonical_bytes(&record), integer(record.position)];
+                    tables.execute("UPDATE events SET status = ?, record = ? WHERE position = ?", row)?;
+                }
+            }
+            transaction.commit()
+        };
+        self.run_unverified(write).await
+    }
+
+    /// The last records of all settlements that are open.
+    pub(crate) async fn open_proposals(&self) -> Result<Vec<SettlementRecord>, Problem> {
+        let query = "SELECT record FROM events WHERE status = 'open' ORDER BY position";
+        self.run_unverified(move |tables| tables.connection.prepare_cached(query)?.query_map([], decoded)?.collect())
+            .await
+    }
+
+    /// As [`Self::of_terms`], for the follower.
+    pub(crate) async fn last_of_terms(&self, terms: TermsId) -> Result<Option<SettlementRecord>, Problem> {
+        self.run_unverified(move |tables| tables.of_terms(&terms)).await
+    }
+}
+
+impl JournalTables<'_> {
+    fn adopt(&self, mut record: SettlementRecord) -> Result<()> {
+        // one transaction may have made several proposals, whose numbers are not known
+        while self.at(record.position)?.is_some() {
+            record.position += 1;
+        }
+        let (position, terms) = (integer(record.position), record.terms.as_ref().map(TermsId::as_bytes));
+        // its own time may be only a bound, and the column must not run backwards
+        let query = "SELECT time FROM events WHERE position < ? ORDER BY position DESC LIMIT 1";
+        let time = match record.is_from_state() {
+            true => self.connection.query_row(query, [position], |row| row.get(0)).optional()?.unwrap_or(0),
+            false => integer(record.time.unix_millis()),
+        };
+        let row = params![position, terms, record.status().name(), time, canonical_bytes(&record)];
+        self.execute("INSERT INTO events VALUES (?, ?, ?, ?, ?)", row)?;
+        for (party, reference, _) in &record.references {
+            self.add_given(party, reference, position)?;
+        }
+        for (_, locked) in record.allocations.iter().filter(|_| record.references.is_empty()) {
+            self.has_unnamed.store(true, Ordering::Relaxed);
+            let row = params![locked.payer.as_bytes(), record.nonce.to_be_bytes(), position];
+            self.execute("INSERT OR IGNORE INTO unnamed VALUES (?, ?, ?)", row)?;
+        }
+        Ok(())
+    }
+
+    /// Gives a reference to the adopted proposal that the party has made under it. Returns whether there is one.
+    pub(super) fn name_adopted(&self, party: &Party, reference: &SettlementReference) -> Result<bool> {
+        if !self.has_unnamed.load(Ordering::Relaxed) {
+            return Ok(false);
+        }
+        let nonce = Terms::referenced(Vec::new(), party, reference).nonce;
+        let key = params![party.as_bytes(), nonce.to_be_bytes()];
+        let query = "SELECT record FROM unnamed JOIN events USING (position) WHERE party = ? AND nonce = ?";
+        let Some(adopted) = self.one::<SettlementRecord>(query, key)? else { return Ok(false) };
+        let transaction = self.connection.unchecked_transaction()?;
+        for mut record in self.history_of(adopted.position)? {
+            if record.given_to(party, reference).is_none() {
+                record.references.insert(0, (*party, reference.clone(), EventKind::Proposed));
+            }
+            let row = params![canonical_bytes(&record), integer(record.position)];
+            self.execute("UPDATE events SET record = ? WHERE position = ?", row)?;
+        }
+        self.add_given(party, reference, integer(adopted.position))?;
+        self.execute("DELETE FROM unnamed WHERE party = ? AND nonce = ?", key)?;
+        transaction.commit().map(|()| true)
+    }
+
+    /// The same for all parties.
+    pub(super) fn name_all_adopted(&self, reference: &SettlementReference) -> Result<()> {
+        if !self.has_unnamed.load(Ordering::Relaxed) {
+            return Ok(());
+        }
+        let mut statement = self.connection.prepare_cached("SELECT DISTINCT party FROM unnamed")?;
+        let parties = statement.query_map([], decoded)?.collect::<Result<Vec<Party>>>()?;
+        parties.iter().try_for_each(|party| self.name_adopted(party, reference).map(drop))
+    }
+}

@@ -1,0 +1,86 @@
+//! Lets a stored reference be found by its plain form too, so that one which looks like it is not new.
+//!
+//! Such a reference has a second row in `given` or `forgotten`. So a look-up stays one query.
+
+use client::plain_text;
+use ledger::{Party, SettlementReference};
+use rusqlite::{Connection, Result, params};
+
+use super::tables::JournalTables;
+use crate::model::record::{OfferReference, SettlementRecord};
+
+impl JournalTables<'_> {
+    /// Notes that a party has given a reference to the event at this position.
+    pub(super) fn add_given(&self, party: &Party, reference: &SettlementReference, position: i64) -> Result<()> {
+        let mut insert = self.connection.prepare_cached("INSERT OR IGNORE INTO given VALUES (?, ?, ?)")?;
+        let row = params![reference.as_str(), party.as_bytes(), position];
+        if insert.execute(row)? == 0 && self.is_second_row(party, reference)? {
+            self.connection.execute("INSERT OR REPLACE INTO given VALUES (?, ?, ?)", row)?;
+        }
+        if let Some(plain) = other_form(reference.as_str()) {
+            insert.execute(params![plain, party.as_bytes(), position])?;
+        }
+        Ok(())
+    }
+
+    /// Whether the row of this reference leads to one that only looks like it, or to an offer.
+    fn is_second_row(&self, party: &Party, reference: &SettlementReference) -> Result<bool> {
+        let query = "SELECT record FROM given JOIN events USING (position) WHERE reference = ? AND party = ?";
+        let record: Option<SettlementRecord> = self.one(query, params![reference.as_str(), party.as_bytes()])?;
+        Ok(record.is_some_and(|record| match record.given_as(party, reference) {
+            Some((given, _)) => given != reference,
+            None => OfferReference::of(&record).is_some(),
+        }))
+    }
+}
+
+/// The plain form of a stored reference, if that is another text.
+pub(super) fn other_form(reference: &str) -> Option<String> {
+    Some(plain_text(reference)).filter(|plain| plain != reference && !plain.is_empty()).map(Into::into)
+}
+
+/// Adds the second rows to a journal of format 1. It may be repeated.
+pub(super) fn add_second_rows(connection: &Connection) -> Result<()> {
+    for (table, value) in [("given", "position"), ("forgotten", "sent")] {
+        let mut unusual = connection.prepare(&format!(
+            "SELECT DISTINCT reference FROM {table} WHERE reference GLOB '*[^ -~]*' OR reference GLOB '*  *'"
+        ))?;
+        let mut copy = connection.prepare(&format!(
+            "INSERT OR IGNORE INTO {table} SELECT ?, party, {value} FROM {table} WHERE reference = ?"
+        ))?;
+        // a row that is added meanwhile is plain, so it does not matter whether it is read
+        for reference in unusual.query_map([], |row| row.get::<_, String>(0))? {
+            let reference = reference?;
+            if let Some(plain) = other_form(&reference) {
+                copy.execute([plain, reference])?;
+            }
+        }
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    #![expect(clippy::unwrap_used, reason = "tests")]
+
+    use super::super::tables::TABLES_1;
+    use crate::base::disk::DeskDisk;
+    use crate::history::journal::Journal;
+
+    #[tokio::test]
+    async fn a_journal_of_format_1_is_searched_by_plain_forms() {
+        let (disk, path) = (crate::MemoryDisk::default(), std::path::Path::new("journal.sqlite"));
+        let party = client::Key::from_seed([1; 32]).party();
+        let old = format!(
+            "{TABLES_1} PRAGMA user_version = 1;
+             INSERT INTO given VALUES ('INV-2\u{a0}', x'{party}', 1), ('A  B', x'{party}', 2), ('C', x'{party}', 3);
+             INSERT INTO forgotten VALUES ('Mu\u{308}ller', x'{party}', x'{party}');"
+        );
+        disk.open_database(path).unwrap().lock().unwrap().execute_batch(&old).unwrap();
+        let journal = Journal::open(&disk, path, None).unwrap();
+        journal.set_verified(true);
+        for plain in ["INV-2", "A B", "C", "Müller"] {
+            assert_eq!(journal.users_of(plain.parse().unwrap()).await.unwrap(), [party], "{plain}");
+        }
+    }
+}

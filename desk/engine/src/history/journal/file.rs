@@ -1,0 +1,97 @@
+//! The journal's file: how it is made, opened, brought to the newest format and set aside, and what to do if that fails.
+
+use std::path::Path;
+use std::sync::PoisonError;
+use std::time::Duration;
+
+use ledger::LogTime;
+use rusqlite::{Connection, ErrorCode, ffi};
+
+use super::alike;
+use super::tables::{TABLES_1, TABLES_2};
+use crate::base::disk::{DeskDisk, LOCK_TIMEOUT};
+use crate::base::error::DeskFault;
+use crate::base::sqlite::{Database, Schema, format_of, in_transaction, is_locked, rename};
+use crate::model::record::time_text;
+
+/// Its name in the data directory.
+pub(crate) const FILE: &str = "journal.sqlite";
+
+const AFTER_DAMAGE: &str = "Put it back from a backup, or start once with --new-journal, which reads the ledger anew as far \
+                            as its history is kept";
+
+const SCHEMA: Schema = Schema { name: "journal", migrations: &[TABLES_1, TABLES_2], explain };
+
+/// Opens the journal, and makes it if there is none. With `set_aside_at`, an existing one is renamed after that time.
+pub(super) fn open(disk: &dyn DeskDisk, path: &Path, set_aside_at: Option<LogTime>) -> Result<Database, DeskFault> {
+    if let Some(now) = set_aside_at.filter(|_| disk.exists(path)) {
+        let aside = path.with_extension(format!("until-{}.sqlite", time_text(now).replace(':', "-")));
+        rename(disk, path, &aside)?;
+        tracing::warn!(file = %aside.display(), "the journal is set aside");
+    }
+    if !disk.exists(path) {
+        create(disk, path)?;
+    }
+    let (database, ()) = Database::open(disk, path, &SCHEMA, |connection, format| match format {
+        0 => {
+            let why = "it is empty or has no tables, as a copy may be that was made while the desk ran";
+            Err(rusqlite::Error::SqliteFailure(
+                ffi::Error::new(ffi::SQLITE_ERROR),
+                Some(format!("{why}. {AFTER_DAMAGE}")),
+            ))
+        }
+        1 => {
+            alike::add_second_rows(connection)?;
+            // its outbox and the positions that it has given out are of its own history
+            connection.execute("UPDATE origin SET is_outbox_own = 1, plain_until = ?", [i64::MAX]).map(drop)
+        }
+        _ => Ok(()),
+    })?;
+    database.run_blocking(checkpoint).map_err(|fault| DeskFault::file(path, explain(&fault)))?;
+    Ok(database)
+}
+
+/// Makes the tables under another name, so that a crash never leaves a journal without them.
+fn create(disk: &dyn DeskDisk, path: &Path) -> Result<(), DeskFault> {
+    let new = path.with_extension("new.sqlite");
+    let fill = || {
+        let database = disk.open_database(&new)?;
+        let connection = database.lock().unwrap_or_else(PoisonError::into_inner);
+        if format_of(&connection)? == 0 {
+            in_transaction(&connection, |connection| SCHEMA.migrate(connection, 0))?;
+        }
+        checkpoint(&connection)
+    };
+    fill().map_err(|fault| DeskFault::file(&new, fault))?;
+    // SQLite would apply the log of a deleted journal to the new one
+    rename(disk, path, &path.with_extension("deleted.sqlite"))?;
+    rename(disk, &new, path)
+}
+
+/// Moves the last changes from the write-ahead log into the file itself, as far as no other program still reads the old pages.
+pub(super) fn checkpoint(connection: &Connection) -> rusqlite::Result<()> {
+    connection.busy_timeout(Duration::ZERO)?;
+    let done = connection.query_row("PRAGMA wal_checkpoint(TRUNCATE)", [], |_counts| Ok(()));
+    connection.busy_timeout(LOCK_TIMEOUT).and(done)
+}
+
+/// A fault with what to do about it. Only damage is worth a new journal.
+pub(super) fn explain(fault: &rusqlite::Error) -> String {
+    let is_one_of = |codes: &[ErrorCode]| fault.sqlite_error_code().is_some_and(|code| codes.contains(&code));
+    let advice = if is_locked(fault) {
+        "Another program has locked it, such as `sqlite3` in a transaction: end that. The journal is not damaged"
+            .to_owned()
+    } else if is_one_of(&[ErrorCode::CannotOpen, ErrorCode::ReadOnly, ErrorCode::PermissionDenied]) {
+        "The desk's user has to be able to write to it, to the files beside it and to their folder".to_owned()
+    } else if is_one_of(&[ErrorCode::DiskFull, ErrorCode::SystemIoFailure]) {
+        "Check that its disk works and has free space".to_owned()
+    } else if is_one_of(&[ErrorCode::DatabaseCorrupt, ErrorCode::NotADatabase])
+        || matches!(fault, rusqlite::Error::FromSqlConversionFailure(..))
+        || fault.to_string().starts_with("no such ")
+    {
+        format!("It is damaged. {AFTER_DAMAGE}")
+    } else {
+        return fault.to_string();
+    };
+    format!("{fault}. {advice}")
+}

@@ -1,0 +1,22 @@
+//! The parties that a journal has followed, for a desk that does not remember their names yet.
+
+use std::collections::BTreeSet;
+use std::path::Path;
+use std::sync::PoisonError;
+
+use ledger::Party;
+use rusqlite::OptionalExtension;
+
+use crate::base::disk::DeskDisk;
+use crate::base::sqlite::decoded;
+
+/// Reads them without changing the journal, which must not be open.
+pub(crate) fn former_parties(disk: &dyn DeskDisk, path: &Path) -> rusqlite::Result<BTreeSet<Party>> {
+    if !disk.exists(path) {
+        return Ok(BTreeSet::new());
+    }
+    let database = disk.open_database(path)?;
+    let connection = database.lock().unwrap_or_else(PoisonError::into_inner);
+    let parties = connection.query_row("SELECT parties FROM followed WHERE parties IS NOT NULL", [], decoded);
+    Ok(parties.optional()?.unwrap_or_default())
+}

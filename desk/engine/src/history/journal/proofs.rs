@@ -1,0 +1,93 @@
+//! The proofs that the journal keeps, and how far they have been fetched.
+
+use client::TransactionProof;
+use ledger::identifier::canonical_bytes;
+use ledger::{Sequence, TransactionId};
+use proto::Problem;
+use rusqlite::{OptionalExtension, Result, params};
+
+use super::Journal;
+use super::tables::JournalTables;
+use crate::base::sqlite::integer;
+use crate::model::record::{SettlementRecord, first_position_of};
+
+/// The two passes over the journal's transactions. Receipts exist at once, and attestations when the provers have caught up.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum ProofPass {
+    Receipts,
+    Attestations,
+}
+
+impl ProofPass {
+    const fn column(self) -> &'static str {
+        match self {
+            Self::Receipts => "receipts",
+            Self::Attestations => "attestations",
+        }
+    }
+}
+
+/// A transaction that a pass has yet to look at.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct PendingProof {
+    pub(crate) transaction: TransactionId,
+    pub(crate) sequence: Sequence,
+    pub(crate) batch: u64,
+    /// The attestations in the proof that is kept, if one is.
+    pub(crate) attestations: Option<u16>,
+}
+
+impl Journal {
+    pub(crate) async fn proof_at(&self, sequence: Sequence) -> Result<Option<TransactionProof>, Problem> {
+        self.run(move |tables| tables.one("SELECT proof FROM proofs WHERE sequence = ?", [integer(sequence.get())]))
+            .await
+    }
+
+    /// The next transactions of a pass, at most `limit`. That of the attestations stays behind that of the receipts.
+    pub(crate) async fn pending_proofs(&self, pass: ProofPass, limit: usize) -> Result<Vec<PendingProof>, Problem> {
+        self.run(move |tables| tables.pending_proofs(pass, limit)).await
+    }
+
+    /// Keeps proofs, and moves a pass on to a transaction.
+    pub(crate) async fn keep_proofs(
+        &self,
+        pass: ProofPass,
+        proofs: Vec<TransactionProof>,
+        next: Sequence,
+    ) -> Result<(), Problem> {
+        let write = move |tables: &JournalTables<'_>| {
+            let transaction = tables.connection.unchecked_transaction()?;
+            for proof in proofs {
+                let attestations = u16::try_from(proof.attestations.len()).unwrap_or(u16::MAX);
+                let row = params![integer(proof.receipt.record.sequence.get()), attestations, canonical_bytes(&proof)];
+                tables.execute("INSERT OR REPLACE INTO proofs VALUES (?, ?, ?)", row)?;
+            }
+            let query = format!("UPDATE proved SET {} = ?", pass.column());
+            tables.execute(&query, [integer(first_position_of(next))])?;
+            transaction.commit()
+        };
+        self.run(write).await
+    }
+}
+
+impl JournalTables<'_> {
+    fn pending_proofs(&self, pass: ProofPass, limit: usize) -> Result<Vec<PendingProof>> {
+        let query = format!("SELECT {}, receipts FROM proved", pass.column());
+        let (mut from, receipts): (i64, i64) =
+            self.connection.prepare_cached(&query)?.query_row([], |row| row.try_into())?;
+        let until = if pass == ProofPass::Receipts { i64::MAX } else { receipts };
+        let mut pending = Vec::new();
+        // one look-up for each transaction, which may have hundreds of events
+        let query = "SELECT record FROM events WHERE position >= ? AND position < ? ORDER BY position LIMIT 1";
+        while pending.len() < limit
+            && let Some(record) = self.one::<SettlementRecord>(query, [from, until])?
+        {
+            let SettlementRecord { transaction, batch, .. } = record;
+            let (sequence, query) = (record.sequence(), "SELECT provers FROM proofs WHERE sequence = ?");
+            let kept = self.connection.prepare_cached(query)?.query_row([integer(sequence.get())], |row| row.get(0));
+            pending.push(PendingProof { transaction, sequence, batch, attestations: kept.optional()? });
+            from = integer(first_position_of(sequence.plus(1)));
+        }
+        Ok(pending)
+    }
+}

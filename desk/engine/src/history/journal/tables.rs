@@ -1,0 +1,258 @@
+//! The journal's tables, and how events enter them.
+
+use std::collections::BTreeSet;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use borsh::BorshDeserialize;
+use client::BatchEvents;
+use ledger::identifier::canonical_bytes;
+use ledger::{AssetType, Head, Party, SettlementEvent, SettlementReference, TermsId, TransactionId};
+use rusqlite::{Connection, OptionalExtension, Params, Result, params};
+
+use super::alike;
+use super::gaps::{GapCause, HistoryPoint, JournalGap};
+use crate::base::sqlite::{decoded, integer};
+use crate::model::record::{OfferReference, SettlementRecord, SettlementStatus};
+
+/// The tables of format 1.
+pub(super) const TABLES_1: &str = "
+    -- each event with the settlement after it; `status` is null once a later event has followed
+    CREATE TABLE events (position INTEGER PRIMARY KEY, terms BLOB, status TEXT, time INTEGER NOT NULL, record BLOB NOT NULL);
+    CREATE INDEX events_by_terms ON events (terms) WHERE terms IS NOT NULL;
+    CREATE INDEX events_by_status ON events (status) WHERE status IS NOT NULL;
+    CREATE INDEX events_by_time ON events (time);
+    -- the event to which each reference was given
+    CREATE TABLE given (reference TEXT, party BLOB, position INTEGER NOT NULL, PRIMARY KEY (reference, party)) WITHOUT ROWID;
+    -- references of transactions that were sent, and whose outcomes the ledger forgot before the desk learned them
+    CREATE TABLE forgotten (reference TEXT, party BLOB, sent BLOB NOT NULL, PRIMARY KEY (reference, party)) WITHOUT ROWID;
+    -- assets that were taken in minor units
+    CREATE TABLE counted (asset BLOB PRIMARY KEY) WITHOUT ROWID;
+    CREATE TABLE followed (one INTEGER PRIMARY KEY, head BLOB, parties BLOB);
+    INSERT INTO followed VALUES (1, NULL, NULL);
+";
+
+/// What format 2 adds to them.
+pub(super) const TABLES_2: &str = "
+    -- what the journal lacks
+    CREATE TABLE gaps (name BLOB PRIMARY KEY, gap BLOB NOT NULL) WITHOUT ROWID;
+    -- the cluster that it follows, whether the outbox was filled for it, up to where positions without a tag are of it, and
+    -- the batch by which it had last read the open proposals from the ledger's state
+    CREATE TABLE origin (
+        one INTEGER PRIMARY KEY, life BLOB, is_outbox_own INTEGER NOT NULL, plain_until INTEGER, adopted_at INTEGER);
+    INSERT INTO origin VALUES (1, NULL, 0, NULL, NULL);
+    -- the tags of the clusters that it has followed, each with the position up to which their history is the ledger's
+    CREATE TABLE lives (tag BLOB PRIMARY KEY, until INTEGER NOT NULL) WITHOUT ROWID;
+    -- proposals from the ledger's state whose references are not known
+    CREATE TABLE unnamed (party BLOB, nonce BLOB, position INTEGER NOT NULL, PRIMARY KEY (party, nonce)) WITHOUT ROWID;
+    -- the proof of each transaction; up to which position receipts and attestations have been fetched
+    CREATE TABLE proofs (sequence INTEGER PRIMARY KEY, provers INTEGER NOT NULL, proof BLOB NOT NULL);
+    CREATE TABLE proved (one INTEGER PRIMARY KEY, receipts INTEGER NOT NULL, attestations INTEGER NOT NULL);
+    INSERT INTO proved VALUES (1, 0, 0);
+    -- proposals that were withdrawn for a hold or a later date, after `count` releases; references are `NoteId`s
+    CREATE TABLE held (reference BLOB, count INTEGER, PRIMARY KEY (reference, count)) WITHOUT ROWID;
+    -- references that their party has stopped, and has not sent without a hold since
+    CREATE TABLE unreleased (reference BLOB PRIMARY KEY) WITHOUT ROWID;
+    CREATE TABLE cancelled (reference BLOB PRIMARY KEY) WITHOUT ROWID;
+    -- the message that a settlement was confirmed to, where the ledger does not say it
+    CREATE TABLE claims (
+        party BLOB, giver BLOB, reference TEXT, instruction TEXT NOT NULL, PRIMARY KEY (party, giver, reference)
+    ) WITHOUT ROWID;
+    CREATE INDEX claims_by_instruction ON claims (party, instruction);
+    -- the trade that a delivery free of payment has named: the ledger has only its own reference
+    CREATE TABLE deliveries (party BLOB, reference TEXT, trade TEXT NOT NULL, PRIMARY KEY (party, reference)) WITHOUT ROWID;
+    CREATE INDEX deliveries_by_trade ON deliveries (party, trade);
+";
+
+/// How far the journal has followed the ledger, and for whom.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct FollowedLedger {
+    pub(crate) head: Option<Head>,
+    pub(crate) parties: BTreeSet<Party>,
+}
+
+/// What the journal knows of a party's reference.
+#[derive(Debug)]
+pub(super) enum ReferenceState {
+    Unused,
+    /// The settlement as it is now.
+    Given(Box<SettlementRecord>),
+    /// It was sent in this transaction, and nobody knows the outcome any more.
+    Forgotten(TransactionId),
+}
+
+#[derive(Debug)]
+pub(super) struct JournalTables<'a> {
+    pub(super) connection: &'a Connection,
+    /// Whether the table `forgotten` has a row. It hardly ever has, so most instructions save a query.
+    pub(super) has_forgotten: &'a AtomicBool,
+    /// The same for the table `unnamed`.
+    pub(super) has_unnamed: &'a AtomicBool,
+}
+
+impl JournalTables<'_> {
+    pub(super) fn followed(&self) -> Result<FollowedLedger> {
+        let head = self.one("SELECT head FROM followed WHERE head IS NOT NULL", [])?;
+        let parties = self.one("SELECT parties FROM followed WHERE parties IS NOT NULL", [])?;
+        Ok(FollowedLedger { head, parties: parties.unwrap_or_default() })
+    }
+
+    /// Notes whose events the journal has up to this head.
+    pub(super) fn set_followed(&self, followed: &FollowedLedger) -> Result<()> {
+        let row = params![followed.head.as_ref().map(canonical_bytes), canonical_bytes(&followed.parties)];
+        self.connection.execute("UPDATE followed SET head = ?, parties = ?", row).map(drop)
+    }
+
+    /// Adds the events of batches, durably and all at once, with the head that the journal has then reached. Those that it has
+    /// already are left as they are. Returns whether it has noted a gap.
+    pub(super) fn add(&self, batches: &[BatchEvents], reached: Option<&Head>) -> Result<bool> {
+        let (transaction, mut has_new_gap) = (self.connection.unchecked_transaction()?, false);
+        for BatchEvents { head, events } in batches {
+            for event in events {
+                has_new_gap |= event.legs.is_empty() && self.note_unknown_proposal(event, head)?;
+                self.add_event(event, head)?;
+            }
+        }
+        match reached {
+            Some(head) => self.execute("UPDATE followed SET head = ?", [canonical_bytes(head)])?,
+            None => self.fetch_proofs_again(batches)?,
+        }
+        transaction.commit().map(|()| has_new_gap)
+    }
+
+    /// Lets the proofs be fetched of events that are added behind others.
+    fn fetch_proofs_again(&self, batches: &[BatchEvents]) -> Result<()> {
+        let Some(first) = batches.iter().flat_map(|batch| &batch.events).next() else { return Ok(()) };
+        let query = "UPDATE proved SET receipts = min(receipts, ?1), attestations = min(attestations, ?1)";
+        self.execute(query, [integer(SettlementRecord::position_of(first))])
+    }
+
+    /// A refund does not reveal its terms. If they are not in the journal and may have been proposed in a gap, its event is missing
+    /// too. Returns whether that is so.
+    fn note_unknown_proposal(&self, refund: &SettlementEvent, head: &Head) -> Result<bool> {
+        // those of the desk's parties that were still open when the ledger's state was read are in the journal
+        let query = "SELECT 1 FROM origin WHERE adopted_at >= ?";
+        if !self.connection.prepare_cached(query)?.exists([integer(head.batch)])?
+            || refund.terms.map(|terms| self.of_terms(&terms)).transpose()?.flatten().is_some()
+        {
+            return Ok(false);
+        }
+        // its counterparty is not known
+        let parties = self.gaps()?.into_iter().flat_map(|gap| gap.parties).collect();
+        let from = HistoryPoint { batch: head.batch, sequence: refund.sequence, time: head.log_time };
+        let until = HistoryPoint { batch: head.batch + 1, sequence: refund.sequence.plus(1), ..from };
+        self.add_gap(&JournalGap { from, until, cause: GapCause::UnknownProposal, parties }).map(|()| true)
+    }
+
+    fn add_event(&self, event: &SettlementEvent, head: &Head) -> Result<()> {
+        let before = event.terms.map(|terms| self.of_terms(&terms)).transpose()?.flatten();
+        if before.as_ref().is_some_and(|newest| newest.position >= SettlementRecord::position_of(event)) {
+            return Ok(());
+        }
+        // a ledger that has forgotten terms lets them settle again, and that is another settlement
+        let before = before.filter(|it| it.status() != SettlementStatus::Settled || event.references.is_empty());
+        let superseded = before.as_ref().map(|before| before.position);
+        let Some(record) = SettlementRecord::after(before, event, head.into()) else { return Ok(()) };
+        if let Some(superseded) = superseded {
+            self.execute("UPDATE events SET status = NULL WHERE position = ?", [integer(superseded)])?;
+        }
+        let (position, time) = (integer(record.position), integer(record.time.unix_millis()));
+        let terms = record.terms.as_ref().map(TermsId::as_bytes);
+        let row = params![position, terms, record.status().name(), time, canonical_bytes(&record)];
+        self.execute("INSERT OR IGNORE INTO events VALUES (?, ?, ?, ?, ?)", row)?;
+        for (party, reference) in &event.references {
+            self.add_given(party, reference, position)?;
+        }
+        self.note_offer(&record)
+    }
+
+    /// A seller's own reference stands for its offer while that is open, and for good once it has settled.
+    fn note_offer(&self, record: &SettlementRecord) -> Result<()> {
+        let Some((seller, own)) = OfferReference::own_of(record) else { return Ok(()) };
+        match record.status() {
+            SettlementStatus::Open => {
+                let row = params![own.as_str(), seller.as_bytes(), integer(record.position)];
+                self.execute("INSERT OR IGNORE INTO given VALUES (?, ?, ?)", row)
+            }
+            SettlementStatus::Settled => self.add_given(&seller, &own, integer(record.position)),
+            SettlementStatus::Unknown => Ok(()),
+            SettlementStatus::Rejected | SettlementStatus::Withdrawn | SettlementStatus::Expired => {
+                let ended = "DELETE FROM given WHERE reference = ? AND party = ?
+                             AND position IN (SELECT position FROM events WHERE terms = ?)";
+                let is_its_own = record.given_to(&seller, &own).is_some();
+                let row = params![own.as_str(), seller.as_bytes(), record.terms.as_ref().map(TermsId::as_bytes)];
+                if is_its_own { Ok(()) } else { self.execute(ended, row) }
+            }
+        }
+    }
+
+    pub(super) fn of_terms(&self, terms: &TermsId) -> Result<Option<SettlementRecord>> {
+        self.one("SELECT record FROM events WHERE terms = ? ORDER BY position DESC LIMIT 1", [terms.as_bytes()])
+    }
+
+    pub(super) fn of_reference(&self, party: &Party, reference: &SettlementReference) -> Result<ReferenceState> {
+        let key = params![reference.as_str(), party.as_bytes()];
+        if let Some(record) =
+            self.one("SELECT record FROM given JOIN events USING (position) WHERE reference = ? AND party = ?", key)?
+        {
+            return Ok(ReferenceState::Given(Box::new(self.newest(record)?)));
+        }
+        if self.name_adopted(party, reference)? {
+            return self.of_reference(party, reference);
+        }
+        let forgotten = self
+            .has_forgotten
+            .load(Ordering::Relaxed)
+            .then(|| self.one("SELECT sent FROM forgotten WHERE reference = ? AND party = ?", key));
+        Ok(forgotten.transpose()?.flatten().map_or(ReferenceState::Unused, ReferenceState::Forgotten))
+    }
+
+    /// The parties that have used a reference.
+    pub(super) fn users_of(&self, reference: &SettlementReference) -> Result<Vec<Party>> {
+        self.name_all_adopted(reference)?;
+        let query =
+            "SELECT party FROM given WHERE reference = ?1 UNION SELECT party FROM forgotten WHERE reference = ?1";
+        self.connection.prepare_cached(query)?.query_map([reference.as_str()], decoded)?.collect()
+    }
+
+    /// The same settlement after its last event.
+    fn newest(&self, record: SettlementRecord) -> Result<SettlementRecord> {
+        let open_terms = record.terms.filter(|_| record.status() != SettlementStatus::Settled);
+        Ok(open_terms.map(|terms| self.of_terms(&terms)).transpose()?.flatten().unwrap_or(record))
+    }
+
+    pub(super) fn set_forgotten(
+        &self,
+        sent: &TransactionId,
+        references: &[(Party, SettlementReference)],
+    ) -> Result<()> {
+        self.has_forgotten.store(true, Ordering::Relaxed);
+        let transaction = self.connection.unchecked_transaction()?;
+        for (party, reference) in references {
+            for form in [reference.to_string()].into_iter().chain(alike::other_form(reference.as_str())) {
+                let row = params![form, party.as_bytes(), sent.as_bytes()];
+                self.execute("INSERT OR IGNORE INTO forgotten VALUES (?, ?, ?)", row)?;
+            }
+        }
+        transaction.commit()
+    }
+
+    pub(super) fn was_counted(&self, asset: &AssetType) -> Result<bool> {
+        self.connection.prepare_cached("SELECT 1 FROM counted WHERE asset = ?")?.exists([canonical_bytes(asset)])
+    }
+
+    pub(super) fn set_counted(&self, asset: &AssetType) -> Result<()> {
+        self.execute("INSERT OR IGNORE INTO counted VALUES (?)", [canonical_bytes(asset)])
+    }
+
+    pub(super) fn at(&self, position: u64) -> Result<Option<SettlementRecord>> {
+        self.one("SELECT record FROM events WHERE position = ?", [integer(position)])
+    }
+
+    pub(super) fn execute(&self, statement: &str, values: impl Params) -> Result<()> {
+        self.connection.prepare_cached(statement)?.execute(values).map(drop)
+    }
+
+    pub(super) fn one<T: BorshDeserialize>(&self, query: &str, values: impl Params) -> Result<Option<T>> {
+        self.connection.prepare_cached(query)?.query_row(values, decoded).optional()
+    }
+}

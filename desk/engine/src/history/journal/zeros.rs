@@ -1,0 +1,43 @@
+//! Finds the references that differ from a number only in their leading zeros, which spreadsheets drop.
+
+use ledger::{Party, SettlementReference};
+use proto::Problem;
+use rusqlite::{Result, params};
+
+use super::Journal;
+use super::tables::JournalTables;
+use crate::model::record::SettlementRecord;
+
+/// The most digits that are tried.
+const DIGITS_MAX: usize = 24;
+
+impl Journal {
+    /// The party's settlements under this number with more or fewer zeros, each with its reference. None if it has used this one.
+    pub(crate) async fn with_other_zeros(
+        &self,
+        party: Party,
+        number: &SettlementReference,
+    ) -> std::result::Result<Vec<(String, SettlementRecord)>, Problem> {
+        let number = number.to_string();
+        self.run(move |tables| tables.with_other_zeros(&party, &number)).await
+    }
+}
+
+impl JournalTables<'_> {
+    fn with_other_zeros(&self, party: &Party, number: &str) -> Result<Vec<(String, SettlementRecord)>> {
+        // most desks have none that begins with a zero, and are done here
+        let padded = "SELECT 1 FROM given WHERE reference >= '0' AND reference < '1' LIMIT 1";
+        if !number.starts_with('0') && !self.connection.prepare_cached(padded)?.exists([])? {
+            return Ok(Vec::new());
+        }
+        let query = "SELECT record FROM given JOIN events USING (position) WHERE reference = ? AND party = ?";
+        let (digits, mut found) = (number.trim_start_matches('0'), Vec::new());
+        for reference in (digits.len()..=DIGITS_MAX).map(|width| format!("{digits:0>width$}")) {
+            match self.one(query, params![reference, party.as_bytes()])? {
+                Some(_) if reference == number => return Ok(Vec::new()),
+                record => found.extend(record.map(|record| (reference, record))),
+            }
+        }
+        Ok(found)
+    }
+}

@@ -1,0 +1,367 @@
+//! Finds the settlement of a reference: in the journal, or else on the ledger.
+
+use std::sync::Arc;
+
+use client::{Client, Consistency, ReferenceStatus, TermsStatus, visible_text};
+use futures::{StreamExt, TryStreamExt, stream};
+use ledger::{EventKind, Party, SettlementReference};
+use proto::{Problem, ProblemKind};
+
+use crate::history::follower::Follower;
+use crate::history::journal::{Journal, SettlementFilter};
+use crate::history::names::Names;
+use crate::history::warnings::Warnings;
+use crate::model::record::{EventTime, SettlementRecord, SettlementStatus};
+use crate::model::reference_forms::forms;
+use crate::model::sight::Sight;
+
+/// Parties for which the ledger is asked together.
+const LOOKUPS_MAX: usize = 16;
+
+/// The settlement of a reference.
+#[derive(Debug, Clone)]
+pub struct FoundSettlement {
+    /// Whose reference it is.
+    pub party: Party,
+    /// The settlement as it is now.
+    pub record: SettlementRecord,
+    /// Says so if the ledger could not confirm it.
+    pub warning: Option<String>,
+}
+
+/// Finds settlements.
+#[derive(Debug)]
+pub struct Lookup {
+    client: Client,
+    journal: Arc<Journal>,
+    names: Arc<Names>,
+    follower: Arc<Follower>,
+    warnings: Arc<Warnings>,
+}
+
+impl Lookup {
+    pub(crate) fn new(
+        client: &Client,
+        journal: &Arc<Journal>,
+        names: &Arc<Names>,
+        follower: &Arc<Follower>,
+        warnings: &Arc<Warnings>,
+    ) -> Arc<Self> {
+        Arc::new(Self {
+            client: client.clone(),
+            journal: Arc::clone(journal),
+            names: Arc::clone(names),
+            follower: Arc::clone(follower),
+            warnings: Arc::clone(warnings),
+        })
+    }
+
+    /// Reads the conditions of a search.
+    ///
+    /// # Errors
+    /// If one is invalid.
+    pub fn filter(
+        &self,
+        sight: &Sight,
+        party: Option<String>,
+        asset: Option<String>,
+        reference: Option<String>,
+    ) -> Result<SettlementFilter, Problem> {
+        Ok(SettlementFilter {
+            sight: sight.clone(),
+            party: party.map(|text| self.names.party("party", &text)).transpose()?,
+            asset: asset.map(|text| self.names.asset("asset", &text)).transpose()?,
+            reference: reference
+                .map(|text| forms("reference", &text).map(|forms| forms.as_written().clone()))
+                .transpose()?,
+            ..SettlementFilter::default()
+        })
+    }
+
+    /// Finds everything that the ledger had acknowledged before the call, also through another desk.
+    ///
+    /// # Errors
+    /// If there is no such settlement, several parties use the reference, or a node or the journal fails.
+    pub async fn by_reference(
+        &self,
+        sight: &Sight,
+        text: &str,
+        party: Option<String>,
+    ) -> Result<FoundSettlement, Problem> {
+        let forms = forms("reference", text)?;
+        for earlier in forms.earlier() {
+            match self.by_form(sight, earlier, party.clone()).await {
+                Err(absent) if absent.kind == ProblemKind::NotFound => {}
+                found => return found,
+            }
+        }
+        self.by_form(sight, forms.plain(), party).await
+    }
+
+    /// As [`Self::by_reference`], for a caller that needs the receipt next. The nodes sign while the leader confirms the lookup, which
+    /// saves a round trip.
+    ///
+    /// # Errors
+    /// As [`Self::by_reference`].
+    pub async fn for_receipt(
+        &self,
+        sight: &Sight,
+        text: &str,
+        party: Option<String>,
+    ) -> Result<FoundSettlement, Problem> {
+        let request_signatures = async {
+            let named = party.as_ref().and_then(|party| self.names.party("party", party).ok());
+            let (_, record) = self.given(sight, forms("reference", text).ok()?.plain(), named).await.ok()?.pop()?;
+            self.client.receipt(&record.transaction).await.ok()
+        };
+        let mut lookup = Box::pin(self.by_reference(sight, text, party.clone()));
+        // cancelling the request loses nothing: the node keeps the signatures
+        tokio::select! {
+            biased;
+            found = &mut lookup => found,
+            _signed = Box::pin(request_signatures) => lookup.await,
+        }
+    }
+
+    async fn by_form(
+        &self,
+        sight: &Sight,
+        reference: &SettlementReference,
+        party: Option<String>,
+    ) -> Result<FoundSettlement, Problem> {
+        let reference = reference.clone();
+        let named = party.map(|party| self.names.party("party", &party)).transpose()?;
+        let mut found = self.given(sight, &reference, named).await?;
+        let mut warning = None;
+        if found.iter().all(|(_, record)| record.status() != SettlementStatus::Settled) {
+            self.follower.until_current().await?;
+            found = self.given(sight, &reference, named).await?;
+        } else {
+            warning = self.follower.confirm().await;
+        }
+        let mut unchecked = Vec::new();
+        if found.is_empty() {
+            unchecked = named.map_or_else(|| self.parties_with_gaps(sight), |party| vec![party]);
+            found = self.all_on_ledger(unchecked.clone(), &reference).await?;
+            found.retain(|(_, record)| sight.shows(record));
+            unchecked.retain(|party| sight.includes(party));
+        }
+        match found.as_slice() {
+            [] => {
+                // without its pass, the ledger has not shown a party's own references
+                let mut followed = unchecked.iter().filter(|party| self.names.is_followed(party));
+                followed.try_for_each(|party| self.names.expect_readable(party))?;
+                let mut absent = Problem::not_found("settlement with the reference", visible_text(reference.as_str()));
+                for warning in self.warnings.of_unused(unchecked).await {
+                    absent.message = format!("{} is known, but {warning}", absent.message);
+                }
+                Err(absent)
+            }
+            [first, others @ ..] if others.iter().all(|(_, other)| other.position == first.1.position) => {
+                Ok(FoundSettlement { party: first.0, record: first.1.clone(), warning })
+            }
+            several => {
+                let names: Vec<String> = several.iter().map(|(party, _)| self.names.book().party_text(party)).collect();
+                Err(Problem::bad_request("party", format!("is needed: {} use this reference", names.join(" and "))))
+            }
+        }
+    }
+
+    /// The settlements to which the named party, or else any of the desk's, has given a reference.
+    async fn given(
+        &self,
+        sight: &Sight,
+        reference: &SettlementReference,
+        named: Option<Party>,
+    ) -> Result<Vec<(Party, SettlementRecord)>, Problem> {
+        let users = match named {
+            Some(party) => vec![party],
+            None => self.journal.users_of(reference.clone()).await?,
+        };
+        let mut found = Vec::new();
+        let is_own = |party: &Party| self.names.is_followed(party) && sight.includes(party);
+        for party in users.into_iter().filter(|party| named.is_some() || is_own(party)) {
+            let record = self.in_journal(party, reference).await?.filter(|record| sight.shows(record));
+            found.extend(record.map(|record| (party, record)));
+        }
+        Ok(found)
+    }
+
+    fn parties_with_gaps(&self, sight: &Sight) -> Vec<Party> {
+        let mut parties: Vec<Party> = self.names.followed_by_name().into_values().collect();
+        parties.retain(|party| sight.includes(party) && self.has_gaps(party));
+        parties
+    }
+
+    /// Whether the journal may lack a reference of the party.
+    pub(crate) fn has_gaps(&self, party: &Party) -> bool {
+        !self.follower.has_all_of(party, u64::MAX)
+    }
+
+    async fn all_on_ledger(
+        &self,
+        parties: Vec<Party>,
+        reference: &SettlementReference,
+    ) -> Result<Vec<(Party, SettlementRecord)>, Problem> {
+        let ask =
+            |party| async move { self.on_ledger(party, reference).await.map(|found| found.map(|it| (party, it))) };
+        let found: Vec<_> = stream::iter(parties).map(ask).buffered(LOOKUPS_MAX).try_collect().await?;
+        Ok(found.into_iter().flatten().collect())
+    }
+
+    /// The settlement of a party's reference, from the journal or else from the ledger.
+    pub(crate) async fn find(
+        &self,
+        party: Party,
+        reference: &SettlementReference,
+    ) -> Result<Option<SettlementRecord>, Problem> {
+        match self.in_journal(party, reference).await? {
+            Some(record) => Ok(Some(record)),
+            None => self.on_ledger(party, reference).await,
+        }
+    }
+
+    /// As [`Self::find`], with everything that the ledger had acknowledged before the call.
+    pub(crate) async fn find_now(
+        &self,
+        party: Party,
+        reference: &SettlementReference,
+    ) -> Result<Option<SettlementRecord>, Problem> {
+        self.follower.until_current().await?;
+        self.find(party, reference).await
+    }
+
+    /// As [`Self::find`], for a settlement in which `own`, a party of the desk, takes part. It finds what the journal has or would
+    /// have without its gaps, and asks no node if there are none.
+    pub(crate) async fn recall(
+        &self,
+        own: Party,
+        party: Party,
+        reference: &SettlementReference,
+    ) -> Result<Option<SettlementRecord>, Problem> {
+        let recorded = self.in_journal(party, reference).await?;
+        if recorded.is_some() || !self.has_gaps(&own) {
+            return Ok(recorded);
+        }
+        // boxed, so that the rare calls do not enlarge the task of every instruction
+        Box::pin(async {
+            // a node that has the batches of the journal has its gaps, so the leader is not asked about a new reference
+            let fresh = Consistency::AtLeast(
+                self.journal.gaps().iter().map(|gap| gap.until.sequence).max().unwrap_or_default(),
+            );
+            match self.client.find_reference(&party, reference, fresh).await? {
+                Some(_) => self.on_ledger(party, reference).await,
+                None => Ok(None),
+            }
+        })
+        .await
+    }
+
+    /// As [`Self::recall`], for several references of the desk's parties. New ones take one visit to the journal together.
+    pub(crate) async fn recall_all(
+        &self,
+        references: &[(Party, SettlementReference)],
+    ) -> Result<Vec<Option<SettlementRecord>>, Problem> {
+        if self.journal.are_unused(references.to_vec()).await? && !references.iter().any(|(by, _)| self.has_gaps(by)) {
+            return Ok(vec![None; references.len()]);
+        }
+        let mut found = Vec::new();
+        for (party, reference) in references {
+            found.push(Box::pin(self.recall(*party, *party, reference)).await?);
+        }
+        Ok(found)
+    }
+
+    /// What the journal has. If it has lost an outcome or the end of a proposal, the ledger may remember them.
+    async fn in_journal(
+        &self,
+        party: Party,
+        reference: &SettlementReference,
+    ) -> Result<Option<SettlementRecord>, Problem> {
+        match self.journal.of_reference(party, reference).await {
+            Ok(Some(record)) if record.status() == SettlementStatus::Unknown => {
+                let stored = record.given_as(&party, reference).map_or(reference, |(stored, _)| stored);
+                let status = Box::pin(self.status(party, stored)).await?;
+                Ok(Some(ended(&record, &status).unwrap_or(record)))
+            }
+            Err(lost) if lost.kind == ProblemKind::OutcomeUnknown => {
+                let status = Box::pin(self.status(party, reference)).await?;
+                if status.found.is_none() && status.forgotten.is_some() {
+                    return Err(lost);
+                }
+                Box::pin(self.record_of(&status)).await
+            }
+            recorded => recorded,
+        }
+    }
+
+    /// Asks the ledger for a reference that the journal does not have, or not yet.
+    pub(crate) async fn on_ledger(
+        &self,
+        party: Party,
+        reference: &SettlementReference,
+    ) -> Result<Option<SettlementRecord>, Problem> {
+        let status = self.status(party, reference).await?;
+        let Some((event, head)) = &status.found else { return Ok(None) };
+        if event.parties().any(|named| self.names.is_followed(&named)) {
+            self.follower.until_reached(status.ended.as_ref().map_or(head, |(_, head)| head).batch).await;
+            if let Some(record) = self.in_journal(party, reference).await? {
+                return Ok(Some(record));
+            }
+        }
+        self.record_of(&status).await
+    }
+
+    async fn status(&self, party: Party, reference: &SettlementReference) -> Result<ReferenceStatus, Problem> {
+        self.client.reference_status(&party, reference, Consistency::Linearizable).await
+    }
+
+    /// The settlement as the ledger remembers it.
+    async fn record_of(&self, status: &ReferenceStatus) -> Result<Option<SettlementRecord>, Problem> {
+        let found = status.found.as_ref().and_then(|(event, head)| SettlementRecord::after(None, event, head.into()));
+        let Some(record) = found else { return Ok(None) };
+        if let Some(ended) = ended(&record, status) {
+            return Ok(Some(ended));
+        }
+        let record = self.refresh_proposal(record).await?;
+        let Some((party, reference, _)) =
+            record.references.first().filter(|_| record.status() == SettlementStatus::Unknown)
+        else {
+            return Ok(Some(record));
+        };
+        // it has ended, and was pruned, since the ledger was first asked
+        let status = self.status(*party, reference).await?;
+        Ok(Some(ended(&record, &status).unwrap_or(record)))
+    }
+
+    /// A proposal that the journal does not follow, as the ledger shows it now. Nodes before protocol 7 have to be asked for its end.
+    async fn refresh_proposal(&self, record: SettlementRecord) -> Result<SettlementRecord, Problem> {
+        let Some(terms) = record.terms.filter(|_| record.status() == SettlementStatus::Open) else { return Ok(record) };
+        let (event, transaction) = match self.client.terms_status(&terms, Consistency::Linearizable).await? {
+            TermsStatus::Settled(by) => (EventKind::Settled, by),
+            TermsStatus::Rejected(by) => (EventKind::Rejected, by),
+            TermsStatus::Withdrawn(by) => (EventKind::Withdrawn, by),
+            TermsStatus::Expired(Some(by)) => (EventKind::Expired, by),
+            TermsStatus::Open | TermsStatus::Expired(None) => return Ok(record),
+            TermsStatus::Unknown => return Ok(unlocked(record)),
+        };
+        let record = unlocked(record);
+        let status = self.client.transaction(&transaction, Consistency::Linearizable, true).await?;
+        let when = status.sequenced.as_ref().map(|(line, batch)| EventTime { batch: *batch, log_time: line.log_time });
+        let ended =
+            status.events().into_iter().find(|ended| ended.terms == Some(terms) && ended.kind == event).zip(when);
+        let ended = ended.and_then(|(event, when)| SettlementRecord::after(Some(record.clone()), &event, when));
+        Ok(ended.unwrap_or(record))
+    }
+}
+
+/// A proposal after the event that has ended it, if the ledger names one.
+fn ended(proposal: &SettlementRecord, status: &ReferenceStatus) -> Option<SettlementRecord> {
+    let (event, head) = status.ended.as_ref().filter(|(event, _)| event.terms == proposal.terms)?;
+    SettlementRecord::after(Some(unlocked(proposal.clone())), event, head.into())
+}
+
+/// A proposal to which nothing is locked any more. Without a further event, its status is `unknown`.
+fn unlocked(proposal: SettlementRecord) -> SettlementRecord {
+    SettlementRecord { allocations: Vec::new(), ..proposal }
+}

@@ -1,0 +1,343 @@
+//! The parties that the desk knows: its own, whose keys name them, and those of the address book.
+//!
+//! Invariant: a name never changes its party silently. What a name stands for is on disk before anybody can use it.
+
+mod amount;
+mod memory;
+mod passes;
+mod review;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::io::ErrorKind;
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use client::{AddressBook, Client, NameFault, Signer, quoted_text};
+use ledger::{AssetType, Party};
+use proto::Problem;
+use tokio::sync::watch;
+
+use crate::base::disk::DeskDisk;
+use crate::base::error::{DeskFault, EngineError, disk_failed};
+use crate::base::keys::KeyService;
+use memory::{NameMemory, RememberedName};
+use review::{HOW_TO_CHANGE, NameReview, NameSources};
+pub use review::{NameWarning, WarningSubject};
+
+/// How often the address book's file is read again.
+const RELOAD_INTERVAL: Duration = Duration::from_secs(1);
+
+type Signers = BTreeMap<Party, Arc<dyn Signer>>;
+
+/// The desk's own parties with their keys, the parties that it follows, and the address book.
+#[derive(Debug)]
+pub struct Names {
+    client: Client,
+    disk: Arc<dyn DeskDisk>,
+    file: PathBuf,
+    keys: Arc<dyn KeyService>,
+    /// Locked while the book changes.
+    state: Mutex<NameState>,
+    memory_file: PathBuf,
+    book: watch::Sender<Arc<AddressBook>>,
+    warnings: watch::Sender<Vec<NameWarning>>,
+    signers: watch::Sender<Signers>,
+    /// Its own parties whose keys are missing.
+    missing: watch::Sender<BTreeSet<Party>>,
+    /// The parties whose events the journal gets: its own, and those in `followed_file`, which sign elsewhere.
+    followed: watch::Sender<BTreeSet<Party>>,
+    followed_file: PathBuf,
+    passes_file: PathBuf,
+}
+
+#[derive(Debug)]
+struct NameState {
+    /// The parties of the keys, by name.
+    keys: BTreeMap<String, Party>,
+    /// The parties in the list of followed ones.
+    elsewhere: BTreeSet<Party>,
+    memory: NameMemory,
+    is_memory_saved: bool,
+    /// The last change of each name and symbol since the start.
+    changes: Vec<NameWarning>,
+}
+
+impl Names {
+    /// `former` gives the parties that the desk had before it remembered names. It is called only for such a folder.
+    pub(crate) fn open(
+        client: &Client,
+        disk: &Arc<dyn DeskDisk>,
+        file: PathBuf,
+        folder: &Path,
+        keys: Arc<dyn KeyService>,
+        former: impl FnOnce() -> Result<BTreeSet<Party>, DeskFault>,
+    ) -> Result<Arc<Self>, DeskFault> {
+        let (followed_file, memory_file) = (folder.join("followed.txt"), folder.join("names.txt"));
+        let (signers, elsewhere) = (keys.signers()?, read_followed(&**disk, &followed_file)?);
+        let own: BTreeMap<_, _> = signers.iter().map(|(name, signer)| (name.clone(), signer.party())).collect();
+        let followed: BTreeSet<Party> = own.values().chain(&elsewhere).copied().collect();
+        let (memory, is_memory_saved) = match disk.read_text(&memory_file) {
+            Ok(text) => (text.parse().map_err(|why| DeskFault::file(&memory_file, why))?, true),
+            Err(absent) if absent.kind() == ErrorKind::NotFound => (first_memory(&own, &followed, &former()?), false),
+            Err(fault) => return Err(DeskFault::file(&memory_file, fault)),
+        };
+        let names = Self {
+            client: client.clone(),
+            passes_file: folder.join("passes.txt"),
+            disk: Arc::clone(disk),
+            state: Mutex::new(NameState { keys: own, elsewhere, memory, is_memory_saved, changes: Vec::new() }),
+            book: watch::Sender::default(),
+            warnings: watch::Sender::default(),
+            signers: watch::Sender::new(signers.into_values().map(|signer| (signer.party(), signer)).collect()),
+            missing: watch::Sender::default(),
+            followed: watch::Sender::new(followed),
+            file,
+            keys,
+            memory_file,
+            followed_file,
+        };
+        names.refresh(&mut names.lock())?;
+        names.start_reading()?;
+        // so that the journal has no gap when their keys are back
+        names.followed.send_modify(|followed| followed.extend(names.missing.borrow().iter()));
+        Ok(Arc::new(names))
+    }
+
+    fn lock(&self) -> MutexGuard<'_, NameState> {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Reads the address book, remembers what its names stand for, and then puts it in use.
+    fn refresh(&self, state: &mut NameState) -> Result<(), DeskFault> {
+        let read = |base| self.disk.read_address_book(&self.file, base);
+        let sources = NameSources { keys: &state.keys, elsewhere: &state.elsewhere, read: &read };
+        let NameReview { book, memory, changes, troubles } =
+            sources.review(&state.memory).map_err(DeskFault::Settings)?;
+        if memory != state.memory || !state.is_memory_saved {
+            let written = self.disk.write_text(&self.memory_file, &memory.to_string());
+            written.map_err(|fault| DeskFault::file(&self.memory_file, fault))?;
+        }
+        for warning in changes.iter().chain(troubles.iter().filter(|it| !self.warnings.borrow().contains(it))) {
+            tracing::warn!("{}", warning.text);
+        }
+        let own = memory.own().map(|known| known.party).chain(memory.lost.iter().copied());
+        self.missing.send_replace(own.filter(|party| !self.is_own(party)).collect());
+        (state.memory, state.is_memory_saved) = (memory, true);
+        state.changes.retain(|earlier| changes.iter().all(|change| change.subject != earlier.subject));
+        state.changes.extend(changes);
+        self.warnings.send_replace([troubles, state.changes.clone()].concat());
+        self.book.send_replace(Arc::new(book));
+        Ok(())
+    }
+
+    /// Keys that are missing or replaced, and the names and symbols that have changed their meaning since the start.
+    pub fn warnings(&self) -> Vec<NameWarning> {
+        self.warnings.borrow().clone()
+    }
+
+    /// The warning about a name, if there is one.
+    pub fn warning_of(&self, name: &str) -> Option<String> {
+        let is_about = |it: &&NameWarning| matches!(&it.subject, WarningSubject::Name(other) if AddressBook::is_same_name(other, name));
+        self.warnings.borrow().iter().find(is_about).map(|warning| warning.text.clone())
+    }
+
+    /// The address book as it is now, with the names of the keys.
+    pub fn book(&self) -> Arc<AddressBook> {
+        Arc::clone(&self.book.borrow())
+    }
+
+    /// Reads a name, an address or a key.
+    ///
+    /// # Errors
+    /// If it stands for no party. The problem names `field`.
+    pub fn party(&self, field: &str, text: &str) -> Result<Party, Problem> {
+        let why = |fault: NameFault| self.warning_of(text).unwrap_or_else(|| fault.to_string());
+        self.book().party(text).map_err(|fault| Problem::bad_request(field, why(fault)))
+    }
+
+    /// The number and the asset of an amount.
+    pub(crate) fn split_amount<'a>(&self, field: &str, text: &'a str) -> Result<(&'a str, &'a str), Problem> {
+        amount::split(&self.book(), text).map_err(|why| Problem::bad_request(field, why))
+    }
+
+    /// Reads `SYMBOL@ISSUER`, or a symbol of the address book.
+    ///
+    /// # Errors
+    /// If it stands for no asset. The problem names `field`.
+    pub fn asset(&self, field: &str, text: &str) -> Result<AssetType, Problem> {
+        self.book().asset(text).map_err(|fault| Problem::bad_request(field, fault.to_string()))
+    }
+
+    /// Whether the desk holds the party's key.
+    pub fn is_own(&self, party: &Party) -> bool {
+        self.signers.borrow().contains_key(party)
+    }
+
+    /// Whether the desk has held the party's key, and lacks it now.
+    pub fn is_key_missing(&self, party: &Party) -> bool {
+        self.missing.borrow().contains(party)
+    }
+
+    /// Also those whose keys are missing: otherwise a file of theirs would be taken for that of the only party that is left.
+    pub(crate) fn own_parties(&self) -> Vec<Party> {
+        self.signers.borrow().keys().chain(&*self.missing.borrow()).copied().collect()
+    }
+
+    /// Whether the journal gets the party's events.
+    pub fn is_followed(&self, party: &Party) -> bool {
+        self.followed.borrow().contains(party)
+    }
+
+    pub(crate) fn watch_followed(&self) -> watch::Receiver<BTreeSet<Party>> {
+        self.followed.subscribe()
+    }
+
+    /// The parties whose events the journal gets.
+    pub fn followed_by_name(&self) -> BTreeMap<String, Party> {
+        let book = self.book();
+        self.followed.borrow().iter().map(|party| (book.party_text(party), *party)).collect()
+    }
+
+    /// Lets the journal get the events of a party that signs elsewhere, from now on. Blocks on the disk.
+    ///
+    /// # Errors
+    /// If the list cannot be written.
+    pub fn follow(&self, party: Party) -> Result<(), Problem> {
+        let mut state = self.lock();
+        let failed = |fault: &dyn std::fmt::Display| disk_failed("list of followed parties", fault);
+        let mut listed = read_followed(&*self.disk, &self.followed_file).map_err(|fault| failed(&fault))?;
+        listed.insert(party);
+        let lines: Vec<String> = listed.iter().map(|party| party.address() + "\n").collect();
+        self.disk.write_text(&self.followed_file, &lines.concat()).map_err(|fault| failed(&fault))?;
+        self.followed.send_if_modified(|followed| followed.insert(party));
+        state.elsewhere = listed;
+        self.refresh(&mut state).map_err(book_failed)
+    }
+
+    pub(crate) fn signer(&self, party: &Party) -> Result<Arc<dyn Signer>, EngineError> {
+        let signer = self.signers.borrow().get(party).cloned();
+        signer.ok_or_else(|| {
+            let name = self.book().party_text(party);
+            EngineError::NoKey(self.warning_of(&name).unwrap_or_else(|| format!("no key of {name}")))
+        })
+    }
+
+    /// The desk's own party with this name. Makes a key if there is none. Blocks on the disk.
+    ///
+    /// # Errors
+    /// If the name is invalid or taken, or the key cannot be kept.
+    pub fn create(&self, name: &str) -> Result<Party, EngineError> {
+        let name = AddressBook::valid_name(name).map_err(name_error)?;
+        let mut state = self.lock();
+        if let Ok(party) = self.book().party(&name)
+            && state.keys.iter().any(|(key, of)| *of == party && AddressBook::is_same_name(key, &name))
+        {
+            return Ok(party);
+        }
+        self.refresh(&mut state).map_err(book_failed)?;
+        if let Some(why) = self.why_no_new_key(&state.memory, &name) {
+            return Err(EngineError::NameTaken(why));
+        }
+        let signer = self.keys.create(&name).map_err(|fault| match matches!(fault, DeskFault::InUse(_)) {
+            true => EngineError::NameTaken(format!(
+                "{} has got a key since this desk started, perhaps from another desk: restart this one to use it",
+                quoted_text(&name)
+            )),
+            false => disk_failed("store of keys", fault).into(),
+        })?;
+        let party = signer.party();
+        self.client.read_for(Arc::clone(&signer));
+        // the key first, so that the follower knows that the party has no past; both before anybody learns of the party
+        self.signers.send_modify(|signers| drop(signers.insert(party, signer)));
+        self.followed.send_if_modified(|followed| followed.insert(party));
+        state.keys.insert(name, party);
+        self.refresh(&mut state).map_err(book_failed)?;
+        Ok(party)
+    }
+
+    fn why_no_new_key(&self, memory: &NameMemory, name: &str) -> Option<String> {
+        let taken = |known: &RememberedName| {
+            let (name, address) = (quoted_text(&known.name), known.party.address());
+            match self.book().entry(&known.name) {
+                Some(_) => {
+                    format!("{name} already stands for {address}. If another desk has made its key, restart this one")
+                }
+                None => format!("{name} has stood for {address}. {HOW_TO_CHANGE}"),
+            }
+        };
+        let lost = || {
+            let warning = self.warnings().into_iter().find(|it| matches!(it.subject, WarningSubject::Party(_)))?;
+            Some(format!("no key is made while {}", warning.text))
+        };
+        self.warning_of(name).or_else(|| memory.of(name).map(taken)).or_else(lost)
+    }
+
+    /// Changes the address book and its file. Blocks on the disk.
+    ///
+    /// # Errors
+    /// If the change is refused, or the file cannot be used.
+    pub fn change(&self, change: impl FnOnce(&mut AddressBook) -> Result<(), NameFault>) -> Result<(), EngineError> {
+        let mut state = self.lock();
+        self.refresh(&mut state).map_err(book_failed)?;
+        let before = self.book();
+        let mut book = AddressBook::clone(&before);
+        change(&mut book).map_err(name_error)?;
+        if book != *before {
+            self.disk.write_address_book(&self.file, &book).map_err(book_failed)?;
+            self.refresh(&mut state).map_err(book_failed)?;
+        }
+        Ok(())
+    }
+
+    /// Takes over what others write to the address book. While the file is invalid, the last valid book stays in use.
+    pub(crate) async fn reload_for_ever(&self) -> ! {
+        let (mut modified, mut ticks) = (None, tokio::time::interval(RELOAD_INTERVAL));
+        loop {
+            ticks.tick().await;
+            let (disk, file) = (Arc::clone(&self.disk), self.file.clone());
+            let now = self.disk.run(move || disk.modified(&file).ok()).await.ok().flatten();
+            if now == modified {
+                continue;
+            }
+            let Ok(mut state) = self.state.try_lock() else { continue };
+            modified = now;
+            if let Err(fault) = self.refresh(&mut state) {
+                tracing::warn!(%fault, "the address book has changed, and is not used");
+            }
+        }
+    }
+}
+
+/// Remembers the keys that the desk had already, and the parties that it had and has no longer.
+fn first_memory(keys: &BTreeMap<String, Party>, present: &BTreeSet<Party>, former: &BTreeSet<Party>) -> NameMemory {
+    let mut memory = NameMemory::default();
+    for (name, party) in keys.iter().filter(|(_, party)| former.contains(party)) {
+        memory.remember(RememberedName { name: name.clone(), party: *party, is_own: true });
+    }
+    memory.lost = former - present;
+    memory
+}
+
+fn book_failed(fault: impl std::fmt::Display) -> Problem {
+    disk_failed("address book", fault)
+}
+
+/// One address a line.
+fn read_followed(disk: &dyn DeskDisk, file: &Path) -> Result<BTreeSet<Party>, DeskFault> {
+    let text = match disk.read_text(file) {
+        Err(absent) if absent.kind() == ErrorKind::NotFound => String::new(),
+        text => text.map_err(|fault| DeskFault::file(file, fault))?,
+    };
+    let addresses = text.trim_start_matches('\u{feff}').split_whitespace();
+    addresses.map(|address| address.parse().map_err(|fault| DeskFault::file(file, fault))).collect()
+}
+
+fn name_error(fault: NameFault) -> EngineError {
+    match fault {
+        NameFault::Taken(..) => EngineError::NameTaken(fault.to_string()),
+        NameFault::Syntax(_) | NameFault::Unknown(_) | NameFault::NoIssuer(_) | NameFault::Mistyped(_) => {
+            Problem::bad_request("name", fault.to_string()).into()
+        }
+    }
+}

@@ -1,0 +1,83 @@
+//! The passes with which the desk reads a private ledger for parties that sign elsewhere. They are kept in a file, one a line.
+
+use std::io::ErrorKind;
+
+use ledger::{LogTime, Party, Pass};
+use proto::Problem;
+use proto::privacy::PassRefusal;
+
+use super::Names;
+use crate::base::error::{DeskFault, disk_failed};
+
+impl Names {
+    /// Gives the client the desk's signers, and the passes that it has kept.
+    pub(super) fn start_reading(&self) -> Result<(), DeskFault> {
+        self.signers.borrow().values().for_each(|signer| self.client.read_for(signer.clone()));
+        let added = self.kept_passes()?.into_iter().try_for_each(|pass| self.client.add_pass(pass));
+        added.map_err(|fault| DeskFault::file(&self.passes_file, fault))
+    }
+
+    fn kept_passes(&self) -> Result<Vec<Pass>, DeskFault> {
+        let text = match self.disk.read_text(&self.passes_file) {
+            Err(absent) if absent.kind() == ErrorKind::NotFound => String::new(),
+            text => text.map_err(|fault| DeskFault::file(&self.passes_file, fault))?,
+        };
+        let lines = text.lines().filter(|line| !line.trim().is_empty());
+        lines.map(|line| line.parse().map_err(|fault| DeskFault::file(&self.passes_file, fault))).collect()
+    }
+
+    /// Reads for a followed party with this pass from now on, unless it has one that lasts longer. Returns when its passes end.
+    /// Blocks on the disk.
+    ///
+    /// # Errors
+    /// If the pass is invalid, its party is not followed, or it cannot be kept.
+    pub fn add_pass(&self, pass: Pass) -> Result<LogTime, Problem> {
+        let invalid = |why: &dyn std::fmt::Display| Problem::bad_request("pass", why.to_string());
+        let (party, now) = (pass.content.party, self.client.now());
+        let ledger = self.client.ledger_in_use().and_then(|ledger| Some((ledger.ledger(), ledger.incarnation()?)));
+        let (cluster, incarnation) = ledger.ok_or_else(|| invalid(&"this ledger is open, and too old for passes"))?;
+        pass.content.check(cluster, incarnation, now).map_err(|fault| invalid(&fault))?;
+        if !pass.claim().holds() {
+            return Err(invalid(&ledger::pass::PassFault::FalseSignature));
+        }
+        if !self.is_followed(&party) {
+            return Err(invalid(&"the desk does not follow its party: add that first, with `follow`"));
+        }
+        let _state = self.lock();
+        let mut kept = self.kept_passes().map_err(|fault| disk_failed("file of passes", fault))?;
+        kept.retain(|known| known.content.check(cluster, incarnation, now).is_ok());
+        let of_party = kept.extract_if(.., |known| known.content.party == party).chain([pass]);
+        let longest = of_party.max_by_key(|it| it.content.valid_until).unwrap_or(pass);
+        let lines: String = kept.iter().chain([&longest]).map(|pass| pass.to_string() + "\n").collect();
+        self.disk.write_text(&self.passes_file, &lines).map_err(|fault| disk_failed("file of passes", fault))?;
+        let was_readable = self.client.can_read_for(&party);
+        self.client.add_pass(longest).map_err(|fault| invalid(&fault))?;
+        // the follower has left the party out
+        self.followed.send_if_modified(|_| !was_readable);
+        Ok(longest.content.valid_until)
+    }
+
+    /// Refuses a party for which the desk has neither a key nor a valid pass, if the ledger is private.
+    ///
+    /// # Errors
+    /// Says how to give the desk a pass.
+    pub fn expect_readable(&self, party: &Party) -> Result<(), Problem> {
+        if self.client.can_read_for(party) {
+            return Ok(());
+        }
+        let why = format!(
+            "the ledger is private, and the desk has no valid pass of {}: the party gives one by POST /v1/passes, or on the page \
+             under Parties",
+            self.book().party_text(party)
+        );
+        // not 401, which would tell the caller to sign in again
+        Err(Problem { kind: proto::ProblemKind::Forbidden, ..PassRefusal::Needed.problem(why) })
+    }
+
+    /// The followed parties whose events the desk cannot read at the moment.
+    pub fn unreadable(&self) -> Vec<Party> {
+        let mut followed: Vec<Party> = self.followed.borrow().iter().copied().collect();
+        followed.retain(|party| !self.client.can_read_for(party));
+        followed
+    }
+}

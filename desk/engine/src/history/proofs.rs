@@ -1,0 +1,248 @@
+//! Keeps the proof of each transaction in the journal, before the ledger prunes it.
+//!
+//! It does so also while the ledger keeps everything: seconds after an operator has set a period, all that is older may be gone.
+//! It works in the background, and rests between its rounds unless history is kept for less than a day.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use client::verdict::ProofFile;
+use client::{Client, Consistency, TransactionProof};
+use futures::{StreamExt, TryStreamExt, stream};
+use ledger::description::SignedDescription;
+use ledger::{Hash, Limits, NoteId};
+use proto::{Problem, ProblemKind};
+use tokio::time::{Instant, sleep, timeout};
+
+use crate::history::follower::{Follower, kept_beginning};
+use crate::history::journal::{Journal, PendingProof, ProofPass};
+use crate::model::record::SettlementRecord;
+
+/// Transactions in one round, which ends with one commit of the journal.
+const ROUND_MAX: usize = 128;
+/// Proofs that are fetched at once.
+const FETCHES_MAX: usize = 8;
+/// The pause after a round that has found all there is. Far below the shortest history of 10 s.
+const PAUSE: Duration = Duration::from_millis(250);
+/// How often it asks for attestations while nothing is ordered.
+const ATTESTATION_INTERVAL: Duration = Duration::from_secs(1);
+/// A rest is this many times as long as the round before it, so that instructions lose little.
+const REST_FACTOR: u32 = 4;
+const REST_MAX: Duration = Duration::from_secs(2);
+
+/// The proofs of a settlement's transactions.
+#[derive(Debug, Default)]
+pub struct SettlementProofs {
+    /// Those that are at hand, oldest first. That of the last transaction is among them.
+    pub transactions: Vec<TransactionProof>,
+    /// The earlier events whose transactions were pruned before the desk had their proofs.
+    pub missed: Vec<SettlementRecord>,
+}
+
+/// Proofs of settlements: from the ledger, and from the journal once they are pruned.
+#[derive(Debug)]
+pub struct ProofKeeper {
+    client: Client,
+    journal: Arc<Journal>,
+    follower: Arc<Follower>,
+}
+
+/// What is left after a round.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Backlog {
+    None,
+    /// Attestations that do not exist yet.
+    Waiting,
+    More,
+}
+
+impl ProofKeeper {
+    pub(crate) fn new(client: &Client, journal: &Arc<Journal>, follower: &Arc<Follower>) -> Self {
+        Self { client: client.clone(), journal: Arc::clone(journal), follower: Arc::clone(follower) }
+    }
+
+    /// The proof of an event's transaction. The ledger's is preferred: it has the newest attestations and the nodes' present keys.
+    ///
+    /// # Errors
+    /// With 308, if it was pruned before the desk had it. If no node answers, and the desk does not have it.
+    pub async fn of_event(&self, record: &SettlementRecord) -> Result<TransactionProof, Problem> {
+        self.event_proof(record, true).await
+    }
+
+    async fn event_proof(&self, record: &SettlementRecord, is_attested: bool) -> Result<TransactionProof, Problem> {
+        let kept = self.journal.proof_at(record.sequence()).await?;
+        let kept = kept.filter(|proof| proof.receipt.record.transaction == record.transaction);
+        if let Some(kept) = kept.as_ref().filter(|_| self.follower.outage().is_some()) {
+            return Ok(kept.clone());
+        }
+        let (client, id) = (&self.client, &record.transaction);
+        let fetched = if is_attested { client.transaction_proof(id).await } else { client.unattested_proof(id).await };
+        fetched.or_else(|problem| match kept {
+            Some(kept) => Ok(kept),
+            None if is_pruned(&problem) => Err(Problem {
+                message: format!(
+                    "the proof of transaction {} was missed: the ledger pruned it before this desk had fetched it. Another desk or \
+                     a backup of the ledger may have it",
+                    record.transaction
+                ),
+                kind: ProblemKind::PositionUnavailable,
+                ..problem
+            }),
+            None => Err(problem),
+        })
+    }
+
+    /// The proofs of a settlement, whose events these are, oldest first.
+    ///
+    /// # Errors
+    /// As [`Self::of_event`], except that only the last event's proof must not be missed.
+    pub async fn of_settlement(&self, events: &[SettlementRecord]) -> Result<SettlementProofs, Problem> {
+        self.settlement_proofs(events, true).await
+    }
+
+    /// As [`Self::of_settlement`], without asking for attestations.
+    ///
+    /// # Errors
+    /// As [`Self::of_settlement`].
+    pub async fn receipts(&self, events: &[SettlementRecord]) -> Result<SettlementProofs, Problem> {
+        self.settlement_proofs(events, false).await
+    }
+
+    async fn settlement_proofs(
+        &self,
+        events: &[SettlementRecord],
+        is_attested: bool,
+    ) -> Result<SettlementProofs, Problem> {
+        let mut events: Vec<&SettlementRecord> = events.iter().collect();
+        events.dedup_by_key(|record| record.transaction);
+        let found = futures::future::join_all(events.iter().map(|record| self.event_proof(record, is_attested))).await;
+        let mut proofs = SettlementProofs::default();
+        for (number, (record, proof)) in (1..).zip(events.iter().zip(found)) {
+            match proof {
+                Ok(proof) => proofs.transactions.push(proof),
+                Err(missed) if is_pruned(&missed) && number < events.len() => proofs.missed.push((*record).clone()),
+                Err(problem) => return Err(problem),
+            }
+        }
+        Ok(proofs)
+    }
+
+    /// The file with the proof of a settlement, whose events these are, oldest first.
+    ///
+    /// # Errors
+    /// As [`Self::of_settlement`].
+    pub async fn file(&self, events: &[SettlementRecord]) -> Result<ProofFile, Problem> {
+        let absent = || Problem::new(ProblemKind::NotFound, "the settlement has no event");
+        let last = events.last().ok_or_else(absent)?;
+        let payment =
+            last.references.first().map(|(party, reference, _)| *NoteId::of_reference(party, reference).as_bytes());
+        let subject = last.terms.map(|terms| *terms.as_bytes()).or(payment).ok_or_else(absent)?;
+        let (proofs, descriptions) = futures::join!(self.of_settlement(events), self.descriptions(last));
+        Ok(ProofFile::collected(Hash::from_bytes(subject), proofs?.transactions, descriptions))
+    }
+
+    /// The signed descriptions of a settlement's assets. There are none while no node answers: a kept proof holds without them.
+    pub async fn descriptions(&self, record: &SettlementRecord) -> Vec<SignedDescription> {
+        if self.follower.outage().is_some() {
+            return Vec::new();
+        }
+        let found = self.client.signed_descriptions(record.legs.iter().map(|leg| leg.asset).collect()).await;
+        found
+            .inspect_err(|problem| tracing::warn!(%problem, "a proof lacks the descriptions of its assets"))
+            .unwrap_or_default()
+    }
+
+    /// Keeps the proofs that are still missing, without a rest: for a desk that is about to stop.
+    ///
+    /// # Errors
+    /// If no node answers in time, or the journal fails.
+    pub async fn keep_all(&self) -> Result<(), Problem> {
+        while self.round().await? == Backlog::More {}
+        Ok(())
+    }
+
+    pub(crate) async fn keep_for_ever(&self) -> ! {
+        let mut reached = self.follower.watch_reached();
+        loop {
+            reached.mark_unchanged();
+            let began = Instant::now();
+            match self.round().await {
+                Ok(Backlog::More) => {
+                    let rest = (began.elapsed() * REST_FACTOR).min(REST_MAX);
+                    if !self.is_history_short().await {
+                        sleep(rest).await;
+                    }
+                    continue;
+                }
+                Ok(Backlog::None) => drop(reached.changed().await),
+                Ok(Backlog::Waiting) => drop(timeout(ATTESTATION_INTERVAL, reached.changed()).await),
+                Err(problem) => tracing::debug!(%problem, "proofs cannot be fetched at the moment"),
+            }
+            sleep(PAUSE).await;
+        }
+    }
+
+    /// A period below one day also limits how long transactions may be valid.
+    async fn is_history_short(&self) -> bool {
+        let limit = self.client.fetch_cluster().await.map(|cluster| cluster.limits.validity_ms_max);
+        limit.is_ok_and(|limit| limit < Limits::V1.validity_ms_max)
+    }
+
+    async fn round(&self) -> Result<Backlog, Problem> {
+        let pending = self.journal.pending_proofs(ProofPass::Receipts, ROUND_MAX).await?;
+        self.fetch(ProofPass::Receipts, &pending, |next| next.attestations.is_none() && next.batch > 0).await?;
+        let receipts = if pending.len() == ROUND_MAX { Backlog::More } else { Backlog::None };
+        Ok(receipts.max(self.round_of_attestations().await?))
+    }
+
+    async fn round_of_attestations(&self) -> Result<Backlog, Problem> {
+        let mut pending = self.journal.pending_proofs(ProofPass::Attestations, ROUND_MAX).await?;
+        if pending.is_empty() {
+            return Ok(Backlog::None);
+        }
+        let (required, attested_batch) = match self.client.proof_status(Consistency::Local).await {
+            Ok(status) if !status.provers.is_empty() => (status.required.max(1), status.attested_batch),
+            Err(problem) if problem.kind != ProblemKind::Unsupported => return Err(problem),
+            Ok(_) | Err(_) => (0, u64::MAX),
+        };
+        let found = pending.len();
+        pending.retain(|next| next.batch <= attested_batch);
+        let is_wanted = |next: &PendingProof| next.attestations.is_some_and(|kept| kept < required);
+        self.fetch(ProofPass::Attestations, &pending, is_wanted).await?;
+        Ok(match pending.len() {
+            ROUND_MAX => Backlog::More,
+            done if done < found => Backlog::Waiting,
+            _ => Backlog::None,
+        })
+    }
+
+    /// Keeps the proofs of those transactions that are wanted and not pruned, and moves the pass beyond all of them.
+    async fn fetch(
+        &self,
+        pass: ProofPass,
+        pending: &[PendingProof],
+        is_wanted: impl Fn(&PendingProof) -> bool,
+    ) -> Result<(), Problem> {
+        let Some(last) = pending.last() else { return Ok(()) };
+        let wanted: Vec<PendingProof> = pending.iter().copied().filter(is_wanted).collect();
+        let fetches = stream::iter(wanted).map(|next| async move {
+            match self.client.transaction_proof(&next.transaction).await {
+                Err(problem) if is_pruned(&problem) => Ok(None),
+                proof => proof.map(Some),
+            }
+        });
+        let found: Vec<Option<TransactionProof>> = fetches.buffered(FETCHES_MAX).try_collect().await?;
+        let mut next = last.sequence.plus(1);
+        if found.iter().any(Option::is_none) {
+            let kept = kept_beginning(&self.client).await?;
+            tracing::warn!(?pass, before_batch = kept.batch, "the ledger has pruned proofs before the desk had them");
+            next = next.max(kept.sequence);
+        }
+        self.journal.keep_proofs(pass, found.into_iter().flatten().collect(), next).await
+    }
+}
+
+/// For a transaction that is known to have been ordered.
+fn is_pruned(problem: &Problem) -> bool {
+    matches!(problem.kind, ProblemKind::PositionUnavailable | ProblemKind::NotFound)
+}

@@ -1,0 +1,417 @@
+//! Events and pages after a position. A reader gets each event once, or is told that it cannot, why, and how to go on.
+//!
+//! ```text
+//! position ─► is it of this history? ─► the journal, up to the next gap ─► the gap: a refusal, or a notice ─► the journal …
+//! ```
+
+use std::sync::Arc;
+
+use flaws::{Flaw, is_planted};
+use ledger::LogTime;
+use proto::{Problem, ProblemKind};
+use serde::Serialize;
+use tokio::sync::watch;
+use utoipa::ToSchema;
+
+use crate::history::assets::Assets;
+use crate::history::follower::Follower;
+use crate::history::journal::{GapCause, Journal, JournalGap, JournalSearch, SettlementFilter, SoughtAmount};
+use crate::history::names::Names;
+use crate::model::position::{ReaderPosition, event_tag};
+use crate::model::record::{SettlementRecord, SettlementStatus, time_text};
+use crate::model::sight::Sight;
+
+/// Events that are read from the journal together.
+const EVENTS_PER_READ: usize = 256;
+/// The kind in [`Problem::resource`], whose name says why a position is refused.
+const RESOURCE: &str = "position";
+
+/// Which events or settlements to read.
+#[derive(Debug, Clone, Default)]
+pub struct ReadRequest {
+    /// Which settlements.
+    pub filter: SettlementFilter,
+    /// Where the reader is. Without it, events begin now, and pages with the first.
+    pub after: Option<ReaderPosition>,
+    /// Whether to go on across gaps, each of which is then reported, instead of being refused.
+    pub skip_gaps: bool,
+}
+
+/// A page of settlements, each after its last event.
+#[derive(Debug, Default)]
+pub struct ReadPage {
+    /// What was found.
+    pub records: Vec<SettlementRecord>,
+    /// Where the next page begins, if there is one.
+    pub next: Option<ReaderPosition>,
+    /// Where this page and the following ones may lack settlements.
+    pub gaps: Vec<GapView>,
+    /// Says so if the ledger could not confirm that it is current.
+    pub warning: Option<String>,
+}
+
+/// What a reader of events gets.
+#[derive(Debug)]
+pub enum ReadEvents {
+    /// The next events, at least one. [`ReaderPosition::of`] gives the position of each.
+    Events(Vec<SettlementRecord>),
+    /// Events may be missing here.
+    Gap(GapView),
+}
+
+/// A part of the ledger's history whose events this desk may lack.
+#[derive(Debug, Clone, Serialize, ToSchema)]
+#[schema(as = Gap)]
+pub struct GapView {
+    /// Why.
+    pub cause: GapCause,
+    /// The first batch of the gap.
+    pub from_batch: u64,
+    /// The first batch after it.
+    pub until_batch: u64,
+    /// Nothing in it is earlier. Absent if it begins with the ledger.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub since: Option<String>,
+    /// Nothing in it is later.
+    pub until: String,
+    /// Whose events may be missing.
+    pub parties: Vec<String>,
+    /// The position at its end.
+    pub end: String,
+}
+
+/// Reads the journal for callers.
+#[derive(Debug, Clone)]
+pub struct Reader {
+    journal: Arc<Journal>,
+    names: Arc<Names>,
+    assets: Arc<Assets>,
+    follower: Arc<Follower>,
+    started: watch::Receiver<bool>,
+}
+
+/// A reader's way through the events. It reads the journal at its own pace, so a slow one costs no memory.
+#[derive(Debug)]
+pub struct EventCursor {
+    reader: Reader,
+    beginning: ReaderPosition,
+    search: JournalSearch,
+    skip_gaps: bool,
+    /// The gaps that it has been told of, or that do not concern it.
+    reported: Vec<JournalGap>,
+}
+
+impl Reader {
+    pub(crate) fn new(
+        journal: &Arc<Journal>,
+        names: &Arc<Names>,
+        assets: &Arc<Assets>,
+        follower: &Arc<Follower>,
+        started: watch::Receiver<bool>,
+    ) -> Self {
+        let (names, assets) = (Arc::clone(names), Arc::clone(assets));
+        Self { journal: Arc::clone(journal), names, assets, follower: Arc::clone(follower), started }
+    }
+
+    /// The events after a position.
+    ///
+    /// # Errors
+    /// With 308, if the position is not of this journal's history or a gap follows it at once. If the desk is starting or behind.
+    pub async fn events(&self, request: ReadRequest) -> Result<EventCursor, Problem> {
+        let ReadRequest { filter, after, skip_gaps } = request;
+        let beginning = match after {
+            Some(position) => self.check(&filter.sight, position).await.map(|()| position)?,
+            None => self.check(&filter.sight, ReaderPosition::Start).await.and(self.now().await)?,
+        };
+        let (after, limit) = (beginning.place(), EVENTS_PER_READ);
+        let search = JournalSearch { filter, after, newest_first: false, all_events: true, limit };
+        let gaps = self.gaps_of(&search.filter.sight);
+        if let Some(gap) = gaps.iter().find(|gap| is_ahead(gap, after) && is_loss(gap) && !skip_gaps) {
+            let first = self.journal.search(JournalSearch { limit: 1, ..search.clone() }).await?;
+            if first.end.is_none_or(|first| first >= gap.from.position()) {
+                return Err(self.refusal(gap).await?);
+            }
+        }
+        let reported = gaps.into_iter().filter(|gap| is_harmless(gap, Some(beginning))).collect();
+        Ok(EventCursor { reader: self.clone(), beginning, search, skip_gaps, reported })
+    }
+
+    /// A page of at most `limit` settlements, in the order of their last events.
+    ///
+    /// # Errors
+    /// With 308, if the position is not of this journal's history, or is from before a gap of which the reader has not been told.
+    /// If the desk is starting or behind.
+    pub async fn page(&self, request: ReadRequest, newest_first: bool, limit: usize) -> Result<ReadPage, Problem> {
+        let ReadRequest { filter, after: position, skip_gaps } = request;
+        self.check(&filter.sight, position.unwrap_or(ReaderPosition::Start)).await?;
+        let (after, warning) = (position.and_then(ReaderPosition::place), self.follower.confirm().await);
+        let warning = warning.or_else(|| self.lacking_passes(&filter.sight));
+        let search = JournalSearch { filter: filter.clone(), after, newest_first, all_events: false, limit };
+        let page = self.journal.search(search).await?;
+        let is_on_the_way = |gap: &JournalGap| match newest_first {
+            true => after.is_none_or(|after| gap.from.position() < after),
+            false => is_ahead(gap, after),
+        };
+        let mut gaps = Vec::new();
+        let (all, first) = (self.gaps_of(&filter.sight), position.filter(|_| !newest_first));
+        for gap in all.iter().filter(|gap| is_on_the_way(gap) && may_hide(gap, &filter) && !is_harmless(gap, first)) {
+            let is_told = skip_gaps || matches!(position, None | Some(ReaderPosition::Page(..)));
+            if is_loss(gap) && !is_told && !newest_first {
+                return Err(self.refusal(gap).await?);
+            }
+            gaps.push(self.view(&filter.sight, gap).await?);
+        }
+        let end = match page.end.filter(|_| page.has_more) {
+            Some(end) => self.journal.at(end).await?,
+            None => None,
+        };
+        let next = end.map(|end| match all.iter().any(is_on_the_way) {
+            true => ReaderPosition::Page(end.position, event_tag(&end)),
+            false => ReaderPosition::of(&end),
+        });
+        let records = match &filter.amount {
+            Some(amount) => self.with_amount(page.records, amount).await?,
+            None => page.records,
+        };
+        Ok(ReadPage { records, next, gaps, warning })
+    }
+
+    /// Those that have the amount, and not only its digits.
+    async fn with_amount(
+        &self,
+        found: Vec<SettlementRecord>,
+        amount: &SoughtAmount,
+    ) -> Result<Vec<SettlementRecord>, Problem> {
+        let mut records = Vec::new();
+        for record in found {
+            let mut has_amount = false;
+            for leg in record.legs.iter().filter(|leg| amount.may_be(leg)) {
+                let description = self.assets.description(&leg.asset).await?;
+                has_amount |= amount.is(leg, description.map_or(0, |description| description.decimals));
+            }
+            records.extend(has_amount.then_some(record));
+        }
+        Ok(records)
+    }
+
+    /// The last events of the settlement that has an event at this position, oldest first. Never empty.
+    ///
+    /// # Errors
+    /// If the journal has no such event, or cannot be read.
+    pub async fn life_of(&self, sight: &Sight, position: ReaderPosition) -> Result<Vec<SettlementRecord>, Problem> {
+        let events = match position {
+            ReaderPosition::Plain(place) => self.journal.history_of(place).await?,
+            ReaderPosition::Event(place, _) if self.is_known(position, place).await? => {
+                self.journal.history_of(place).await?
+            }
+            ReaderPosition::Start | ReaderPosition::Event(..) | ReaderPosition::Page(..) | ReaderPosition::Mark(..) => {
+                Vec::new()
+            }
+        };
+        let absent = || Problem::not_found("settlement at the position", position.to_string());
+        Some(events).filter(|events| events.iter().any(|event| sight.shows(event))).ok_or_else(absent)
+    }
+
+    /// The gaps in which a caller may miss something. What another party's gap has of its own business, the journal has.
+    fn gaps_of(&self, sight: &Sight) -> Vec<JournalGap> {
+        let concerns = |gap: &&JournalGap| !sight.is_confined() || gap.parties.iter().any(|it| sight.includes(it));
+        self.journal.gaps().iter().filter(concerns).cloned().collect()
+    }
+
+    /// The position after everything that the journal has or lacks.
+    async fn now(&self) -> Result<ReaderPosition, Problem> {
+        let last = self.journal.last_event().await?;
+        let gaps = self.journal.gaps();
+        let ahead = gaps.iter().filter(|gap| is_ahead(gap, last.as_ref().map(|last| last.position)));
+        match ahead.max_by_key(|gap| gap.until.sequence) {
+            Some(gap) => self.end_of(gap).await,
+            None => Ok(last.as_ref().map_or(ReaderPosition::Start, ReaderPosition::of)),
+        }
+    }
+
+    /// Refuses a position that is not known to be of the journal's history.
+    async fn check(&self, sight: &Sight, position: ReaderPosition) -> Result<(), Problem> {
+        if !*self.started.borrow() {
+            return Err(Problem::new(ProblemKind::Starting, "the desk is catching up with the ledger"));
+        }
+        // 0 has always stood for the beginning
+        let Some(place) = position.place().filter(|_| position != ReaderPosition::Plain(0)) else { return Ok(()) };
+        if self.is_known(position, place).await? {
+            return Ok(());
+        }
+        // another desk may have been faster
+        self.follower.until_current().await?;
+        if self.is_known(position, place).await? {
+            return Ok(());
+        }
+        let gaps = self.gaps_of(sight);
+        let mut lacking = gaps.iter().filter(|gap| gap.cause != GapCause::AddedPast);
+        if let Some(gap) = lacking.find(|gap| (gap.from.position()..gap.until.position()).contains(&place)) {
+            let why = format!(
+                "this position cannot be checked, because this desk may lack events until batch {}: {}. Ask a desk that has them. \
+                 Or reconcile up to {}, also for a restore, and go on after {} with skip_gaps=true",
+                gap.until.batch,
+                gap.cause.words(),
+                time_text(gap.until.time),
+                self.mark(place).await?
+            );
+            return Err(Problem { earliest_batch: Some(gap.until.batch), ..unavailable("gap", why) });
+        }
+        let Some(event) = self
+            .journal
+            .at(place)
+            .await?
+            .filter(|event| matches!(position, ReaderPosition::Plain(_)) && sight.shows(event))
+        else {
+            let why = "this desk has no such position: the ledger was restored from a backup or formed anew since, or the position is \
+                       from a desk with other keys. What you have read last may be undone. Go on after the newest of your \
+                       positions that this desk takes, or after `start`, and compare your records";
+            return Err(unavailable("other-history", why.to_owned()));
+        };
+        let why = format!(
+            "this position is from an earlier version, and does not say to which history it belongs. Here it is that of \
+             transaction {} at {}. If that is the last one that you have read, go on after {}; if not, after `start`",
+            event.transaction,
+            time_text(event.time),
+            ReaderPosition::of(&event)
+        );
+        Err(unavailable("unchecked", why))
+    }
+
+    async fn is_known(&self, position: ReaderPosition, place: u64) -> Result<bool, Problem> {
+        Ok(match position {
+            ReaderPosition::Start => true,
+            _ if is_planted(Flaw::PositionOfAnyHistory) => true,
+            ReaderPosition::Event(_, tag) | ReaderPosition::Page(_, tag) => {
+                self.journal.at(place).await?.is_some_and(|event| event_tag(&event) == tag)
+            }
+            ReaderPosition::Mark(_, tag) => {
+                place < self.follower.reached_position() && self.journal.shares_history(tag, place).await?
+            }
+            ReaderPosition::Plain(_) => {
+                self.journal.plain_positions_until().await?.is_some_and(|until| place < until)
+                    && self.journal.at(place).await?.is_some()
+            }
+        })
+    }
+
+    /// Says so if settlements are missing because the desk cannot read for some parties.
+    pub fn lacking_passes(&self, sight: &Sight) -> Option<String> {
+        let (book, unreadable) = (self.names.book(), self.names.unreadable());
+        let names: Vec<String> =
+            unreadable.iter().filter(|it| sight.includes(it)).map(|it| book.party_text(it)).collect();
+        (!names.is_empty()).then(|| {
+            format!(
+                "settlements may be missing: the ledger is private, and the desk has no valid pass of {}",
+                names.join(", ")
+            )
+        })
+    }
+
+    async fn end_of(&self, gap: &JournalGap) -> Result<ReaderPosition, Problem> {
+        self.mark(gap.until.position().saturating_sub(1)).await
+    }
+
+    async fn mark(&self, place: u64) -> Result<ReaderPosition, Problem> {
+        Ok(ReaderPosition::Mark(place, self.journal.life().await?.map(|life| life.tag()).unwrap_or_default()))
+    }
+
+    async fn view(&self, sight: &Sight, gap: &JournalGap) -> Result<GapView, Problem> {
+        let (end, book) = (self.end_of(gap).await?, self.names.book());
+        Ok(GapView {
+            cause: gap.cause,
+            from_batch: gap.from.batch,
+            until_batch: gap.until.batch,
+            since: Some(gap.from.time).filter(|time| *time != LogTime::ZERO).map(time_text),
+            until: time_text(gap.until.time),
+            parties: gap
+                .parties
+                .iter()
+                .filter(|party| sight.includes(party))
+                .map(|party| book.party_text(party))
+                .collect(),
+            end: end.to_string(),
+        })
+    }
+
+    async fn refusal(&self, gap: &JournalGap) -> Result<Problem, Problem> {
+        let GapView { from_batch, until_batch, until, end, .. } = self.view(&Sight::ALL, gap).await?;
+        let why = format!(
+            "this desk may lack events from batch {from_batch} until batch {until_batch} ({until}): {}. Ask a desk that has them. Or \
+             reconcile that time, and go on after {end}, or with skip_gaps=true",
+            gap.cause.words()
+        );
+        Ok(Problem { earliest_batch: Some(until_batch), ..unavailable("gap", why) })
+    }
+}
+
+impl EventCursor {
+    /// The position with which it began. A reader that is cut off before its first event goes on from there.
+    pub const fn beginning(&self) -> ReaderPosition {
+        self.beginning
+    }
+
+    /// Waits for the next events. Cancelling it loses nothing.
+    ///
+    /// # Errors
+    /// With 308, at a gap that the reader does not skip. If the desk has stopped following this ledger, or its journal fails.
+    pub async fn next(&mut self) -> Result<ReadEvents, Problem> {
+        let (journal, mut reached) = (&self.reader.journal, self.reader.follower.watch_reached());
+        loop {
+            let mut page = journal.search(self.search.clone()).await?;
+            // after the page, because a gap is noted before the events that follow it
+            let gaps = self.reader.gaps_of(&self.search.filter.sight);
+            let gap = gaps.iter().find(|gap| is_ahead(gap, self.search.after) && !self.reported.contains(gap));
+            let reached_gap = gap.filter(|gap| !page.has_more || page.end >= Some(gap.from.position()));
+            if let Some(gap) = reached_gap {
+                page.records.retain(|record| record.position < gap.from.position());
+                page.end = page.records.last().map(|last| last.position);
+            }
+            self.search.after = page.end.or(self.search.after);
+            if !page.records.is_empty() {
+                return Ok(ReadEvents::Events(page.records));
+            }
+            match reached_gap {
+                Some(gap) if is_loss(gap) && !self.skip_gaps => return Err(self.reader.refusal(gap).await?),
+                Some(gap) => {
+                    let view = self.reader.view(&self.search.filter.sight, gap).await?;
+                    self.reported.push(gap.clone());
+                    return Ok(ReadEvents::Gap(view));
+                }
+                None if page.has_more => {}
+                None => drop(reached.changed().await),
+            }
+        }
+    }
+}
+
+/// Whether some of a gap comes after a place.
+fn is_ahead(gap: &JournalGap, after: Option<u64>) -> bool {
+    after.is_none_or(|after| after.saturating_add(1) < gap.until.position()) && !is_planted(Flaw::GapUntold)
+}
+
+/// Whether a gap is in what the desk was to deliver. The others are only reported: a party that is added has its events from then
+/// on, and most journals of earlier programs are whole.
+const fn is_loss(gap: &JournalGap) -> bool {
+    matches!(gap.cause, GapCause::NewJournal | GapCause::Pause)
+}
+
+/// Whether a reader misses nothing of a gap: the journal has its events, and the reader begins, or has begun, with the first.
+fn is_harmless(gap: &JournalGap, position: Option<ReaderPosition>) -> bool {
+    let from_first =
+        matches!(position, None | Some(ReaderPosition::Start | ReaderPosition::Plain(0) | ReaderPosition::Page(..)));
+    gap.cause == GapCause::AddedPast && from_first
+}
+
+/// Whether a list may lack something because of a gap. What is open comes from the ledger's state, but without its references.
+fn may_hide(gap: &JournalGap, filter: &SettlementFilter) -> bool {
+    let SettlementFilter { status, reference, reference_part, since, until, .. } = filter;
+    let needs_references = reference.is_some() || reference_part.is_some();
+    let is_whole = *status == Some(SettlementStatus::Open) && !needs_references && since.or(*until).is_none();
+    !is_whole && since.is_none_or(|since| since <= gap.until.time) && until.is_none_or(|until| until > gap.from.time)
+}
+
+fn unavailable(reason: &str, why: String) -> Problem {
+    let resource = Some((RESOURCE.to_owned(), reason.to_owned()));
+    Problem { resource, ..Problem::new(ProblemKind::PositionUnavailable, why) }
+}

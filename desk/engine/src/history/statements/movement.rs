@@ -1,0 +1,271 @@
+//! Turns what transactions did to a party's outputs into movements.
+//!
+//! The outputs decide how much has moved. The journal's events only explain it, and what they do not explain is a movement of its
+//! own. So the movements of a transaction add up to its effect, whatever the journal has.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use borsh::{BorshDeserialize, BorshSerialize};
+use client::Update;
+use ledger::view::LiveOutput;
+use ledger::{
+    Allocation, AssetType, Contract, EventKind, LogTime, Party, Sequence, SettlementReference, TransactionId,
+};
+use serde::Serialize;
+use utoipa::ToSchema;
+
+use super::balance::{AssetBalance, AssetBalances, MinorUnits, add_to};
+use crate::history::journal::{GapCause, JournalGap};
+use crate::model::record::SettlementRecord;
+
+/// Why a balance has changed. `swap` is one leg of a swap. A proposal's funds are locked by `lock`, and are free again after
+/// `unlock`. `transfer` is the net effect of a transaction that has no reference for it, such as a wallet's payment or issue.
+/// `unknown` is the same where the desk's journal has a gap, so that it may have had one. `gap` is the net change in batches that the
+/// ledger pruned before the desk had read them.
+// the encoding is part of the format of the movements
+#[derive(Debug, Clone, Copy, PartialEq, Eq, BorshSerialize, BorshDeserialize, Serialize, ToSchema)]
+#[serde(rename_all = "lowercase")]
+#[expect(missing_docs, reason = "comments would enter the OpenAPI document")]
+pub enum MovementKind {
+    Payment,
+    Issue,
+    Swap,
+    Lock,
+    Unlock,
+    Transfer,
+    Unknown,
+    Gap,
+}
+
+impl MovementKind {
+    /// As JSON writes it.
+    pub const fn name(self) -> &'static str {
+        match self {
+            Self::Payment => "payment",
+            Self::Issue => "issue",
+            Self::Swap => "swap",
+            Self::Lock => "lock",
+            Self::Unlock => "unlock",
+            Self::Transfer => "transfer",
+            Self::Unknown => "unknown",
+            Self::Gap => "gap",
+        }
+    }
+}
+
+/// One change of a party's balance. The encoding is part of the format of the movements.
+#[derive(Debug, Clone, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
+pub struct Movement {
+    /// Why it changed.
+    pub kind: MovementKind,
+    /// What moved.
+    pub asset: AssetType,
+    /// What is added to the balance.
+    pub change: AssetBalance,
+    /// The other party, if an event names it.
+    pub counterparty: Option<Party>,
+    /// The party's own reference.
+    pub reference: Option<SettlementReference>,
+    /// That of the counterparty.
+    pub counterparty_reference: Option<SettlementReference>,
+    /// The position of its event in the journal.
+    pub event: Option<u64>,
+}
+
+impl Movement {
+    pub(super) const fn without_event(kind: MovementKind, asset: AssetType, change: AssetBalance) -> Self {
+        Self { kind, asset, change, counterparty: None, reference: None, counterparty_reference: None, event: None }
+    }
+
+    fn explained_by(self, event: Option<&SettlementRecord>, party: &Party, leg: usize) -> Self {
+        let Some(event) = event else { return self };
+        let other = event.legs.get(leg).map(|leg| if leg.payer == *party { leg.receiver } else { leg.payer });
+        let counterparty = other.filter(|other| other != party);
+        Self {
+            counterparty,
+            reference: event.reference_of(party),
+            counterparty_reference: counterparty.and_then(|other| event.reference_of(&other)),
+            event: Some(event.position),
+            ..self
+        }
+    }
+}
+
+/// The movements of one party in one transaction, or in a gap. The encoding is part of the format of the movements.
+#[derive(Debug, Clone, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
+pub struct Posting {
+    /// The log time of its batch. Of a gap, the time at which that ends.
+    pub time: LogTime,
+    /// The transaction's place in the order. Of a gap, the first place after it.
+    pub sequence: Sequence,
+    /// The batch. Of a gap, the first one after it.
+    pub batch: u64,
+    /// `None` for a gap, and if the ledger pruned the batch just when the desk asked for it.
+    pub transaction: Option<TransactionId>,
+    /// At least one.
+    pub movements: Vec<Movement>,
+}
+
+/// What one transaction did to one party.
+#[derive(Debug, Default)]
+struct PartyEffect {
+    change: AssetBalances,
+    locked: Vec<Allocation>,
+    released: Vec<Allocation>,
+    events: Vec<SettlementRecord>,
+}
+
+#[derive(Debug)]
+struct TransactionEffect {
+    time: LogTime,
+    batch: u64,
+    id: Option<TransactionId>,
+    parties: BTreeMap<Party, PartyEffect>,
+}
+
+/// What some consecutive batches did to some parties.
+#[derive(Debug, Default)]
+pub(super) struct Effects {
+    transactions: BTreeMap<Sequence, TransactionEffect>,
+    outputs: usize,
+}
+
+impl Effects {
+    /// The number of outputs that were created or consumed.
+    pub(super) const fn outputs(&self) -> usize {
+        self.outputs
+    }
+
+    /// Adds the next update. All outputs of these parties from before `first` have been in earlier ones.
+    pub(super) fn add_update(&mut self, update: &Update, first: Sequence, parties: &BTreeSet<Party>) {
+        let is_held = |output: &LiveOutput| parties.contains(&output.contract.holder());
+        let consumed = update.consumed.iter().filter(|consumed| is_held(&consumed.output));
+        // an output that its own batch has consumed need not be listed as created
+        let created = update.created.iter().chain(consumed.clone().map(|consumed| &consumed.output));
+        let created = created.filter(|output| is_held(output) && output.place.sequence >= first);
+        let created: BTreeMap<_, _> = created.map(|output| (output.place, output)).collect();
+        let (time, batch) = (update.head.log_time, update.head.batch);
+        for output in created.into_values() {
+            let transaction = self.transaction(output.place.sequence, time, batch);
+            transaction.id = Some(output.origin.transaction);
+            transaction.parties.entry(output.contract.holder()).or_default().add(&output.contract, true);
+            self.outputs += 1;
+        }
+        for consumed in consumed {
+            let (contract, transaction) = (&consumed.output.contract, self.transaction(consumed.spender, time, batch));
+            transaction.parties.entry(contract.holder()).or_default().add(contract, false);
+            self.outputs += 1;
+        }
+    }
+
+    /// Adds an event, also for a party whose legs offset each other, so that it has no output in the transaction.
+    pub(super) fn add_event(&mut self, event: &SettlementRecord, parties: &BTreeSet<Party>) {
+        for party in event.parties().intersection(parties).filter(|_| !event.is_from_state()) {
+            let transaction = self.transaction(event.sequence(), event.time, event.batch);
+            transaction.id = Some(event.transaction);
+            transaction.parties.entry(*party).or_default().events.push(event.clone());
+        }
+    }
+
+    /// The batches with transactions that have only consumed outputs, and so have not told their ids.
+    pub(super) fn unnamed_batches(&self) -> BTreeSet<u64> {
+        self.transactions.values().filter(|effect| effect.id.is_none()).map(|effect| effect.batch).collect()
+    }
+
+    /// Takes the ids of transactions from an update with records.
+    pub(super) fn name_transactions(&mut self, update: &Update) {
+        for record in &update.records {
+            self.transactions.entry(record.sequence).and_modify(|effect| effect.id = Some(record.transaction));
+        }
+    }
+
+    /// In the ledger's order. `gaps` are those of the journal.
+    pub(super) fn into_postings(self, gaps: &[JournalGap]) -> Vec<(Party, Posting)> {
+        let mut postings = Vec::new();
+        for (sequence, TransactionEffect { time, batch, id, parties }) in self.transactions {
+            for (party, effect) in parties {
+                let hides_events = |gap: &JournalGap| {
+                    !matches!(gap.cause, GapCause::AddedPast | GapCause::UnknownProposal)
+                        && (gap.from.sequence..gap.until.sequence).contains(&sequence)
+                        && gap.parties.contains(&party)
+                };
+                let movements = effect.into_movements(&party, !gaps.iter().any(hides_events));
+                if !movements.is_empty() {
+                    postings.push((party, Posting { time, sequence, batch, transaction: id, movements }));
+                }
+            }
+        }
+        postings
+    }
+
+    fn transaction(&mut self, sequence: Sequence, time: LogTime, batch: u64) -> &mut TransactionEffect {
+        self.transactions.entry(sequence).or_insert(TransactionEffect {
+            time,
+            batch,
+            id: None,
+            parties: BTreeMap::new(),
+        })
+    }
+}
+
+impl PartyEffect {
+    fn add(&mut self, contract: &Contract, is_created: bool) {
+        let held = match contract {
+            Contract::Position(position) => AssetBalance::of_free(position.quantity.into()),
+            Contract::Allocation(allocation) => {
+                if is_created { &mut self.locked } else { &mut self.released }.push(*allocation);
+                AssetBalance::of_locked(allocation.quantity.into())
+            }
+            Contract::Grant(_) => return,
+        };
+        add_to(&mut self.change, contract.asset(), if is_created { held } else { -held });
+    }
+
+    fn into_movements(mut self, party: &Party, has_all_events: bool) -> Vec<Movement> {
+        let events = std::mem::take(&mut self.events);
+        let by_terms: BTreeMap<_, _> = events.iter().filter_map(|event| Some((event.terms?, event))).collect();
+        let of_funds = |kind, funds: &Allocation| {
+            let (units, event) = (MinorUnits::from(funds.quantity), by_terms.get(&funds.terms).copied());
+            let lock = AssetBalance { free: -units, locked: units };
+            let change = if kind == MovementKind::Lock { lock } else { -lock };
+            Movement::without_event(kind, funds.asset, change).explained_by(event, party, funds.leg.into())
+        };
+        let mut movements: Vec<Movement> =
+            self.locked.iter().map(|funds| of_funds(MovementKind::Lock, funds)).collect();
+        events.iter().for_each(|event| self.add_legs(event, party, &mut movements));
+        // without its event, nobody can tell funds that returned from funds that settled
+        let returned = self.released.iter().filter(|funds| has_all_events || by_terms.contains_key(&funds.terms));
+        movements.extend(returned.map(|funds| of_funds(MovementKind::Unlock, funds)));
+        movements.iter().for_each(|movement| add_to(&mut self.change, movement.asset, -movement.change));
+        let kind = if has_all_events { MovementKind::Transfer } else { MovementKind::Unknown };
+        movements.extend(self.change.into_iter().map(|(asset, rest)| Movement::without_event(kind, asset, rest)));
+        movements
+    }
+
+    /// What the party has delivered and received in an event. Locked funds that it has delivered are no longer `released`.
+    fn add_legs(&mut self, event: &SettlementRecord, party: &Party, movements: &mut Vec<Movement>) {
+        let kind = match event.event {
+            EventKind::Paid => MovementKind::Payment,
+            EventKind::Issued => MovementKind::Issue,
+            EventKind::Settled => MovementKind::Swap,
+            EventKind::Proposed | EventKind::Rejected | EventKind::Withdrawn | EventKind::Expired => return,
+        };
+        for (number, leg) in event.legs.iter().enumerate() {
+            let units = MinorUnits::from(leg.quantity);
+            let moved =
+                |change| Movement::without_event(kind, leg.asset, change).explained_by(Some(event), party, number);
+            if leg.payer == *party && kind != MovementKind::Issue {
+                let funds_leg =
+                    |funds: &Allocation| Some(funds.terms) == event.terms && usize::from(funds.leg) == number;
+                let funds = self.released.iter().position(funds_leg).map(|place| self.released.remove(place));
+                movements.push(moved(match funds {
+                    Some(_) => AssetBalance::of_locked(-units),
+                    None => AssetBalance::of_free(-units),
+                }));
+            }
+            if leg.receiver == *party {
+                movements.push(moved(AssetBalance::of_free(units)));
+            }
+        }
+    }
+}

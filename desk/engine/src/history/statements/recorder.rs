@@ -1,0 +1,392 @@
+//! Follows the ledger's updates into the store of movements, beside the payments and never in their way.
+//!
+//! It works in rounds. Each begins with what the store has, so a round may be ended at any moment. The parties that are in step share
+//! one stream. Beside it, those that are behind read their past, and gaps get their sums from the ledger's state.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU32, Ordering};
+use std::time::Duration;
+
+use client::{Client, Consistency, Update, Watch};
+use futures::StreamExt;
+use futures::stream::BoxStream;
+use ledger::{Head, Party};
+use proto::{Problem, ProblemKind};
+use tokio::sync::watch;
+use tokio::time::{Instant, sleep, sleep_until, timeout};
+
+use super::balance::{AssetBalance, AssetBalances, add_to};
+use super::movement::Effects;
+use super::store::{Checkpoint, Cut, MovementStore, RecordingPace, RecordingProgress};
+use crate::history::follower::{Follower, kept_beginning};
+use crate::history::holdings::Holdings;
+use crate::history::journal::{HistoryPoint, Journal};
+use crate::history::names::Names;
+
+/// Movements wait this long for their commit, unless a statement needs them. Far below the shortest history of 10 s.
+const COMMIT_INTERVAL: Duration = Duration::from_millis(500);
+/// Progress without movements is written this rarely, because it can be made again.
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
+/// Outputs that one commit takes, give or take a batch.
+const OUTPUTS_MAX: usize = 20_000;
+/// Events that are read from the journal together. Instructions wait for the journal meanwhile.
+const EVENTS_PER_READ: usize = 256;
+/// How long a node may send nothing although there are further batches. It is silent while it searches old ones, so the time doubles
+/// with each attempt that gets nothing, up to about an hour.
+const SILENCE: Duration = Duration::from_secs(2);
+const SILENCE_DOUBLINGS_MAX: u32 = 11;
+/// How long a commit waits for the journal, while the stream is not read.
+const JOURNAL_TIMEOUT: Duration = Duration::from_secs(10);
+const RETRY_PAUSE: Duration = Duration::from_millis(250);
+/// Each failure of the disk is logged.
+const DISK_RETRY_PAUSE: Duration = Duration::from_secs(5);
+
+type Updates = BoxStream<'static, Result<Update, Problem>>;
+
+/// The ledger's head before the desk took its first instruction, and the parties of that time. A key that it makes later has no past.
+#[derive(Debug)]
+pub(crate) struct RecordingStart {
+    head: Head,
+    parties: BTreeSet<Party>,
+}
+
+/// What statements can be made of.
+#[derive(Debug, Default)]
+pub(super) struct RecordedMovements {
+    /// The last batch that the store has.
+    pub(super) batch: u64,
+    /// The parties for which it has that batch, and knows all balances.
+    pub(super) parties: BTreeSet<Party>,
+    /// Why the last round has failed, until the next one makes progress.
+    pub(super) problem: Option<Problem>,
+}
+
+#[derive(Debug)]
+pub(super) struct Recorder {
+    client: Client,
+    journal: Arc<Journal>,
+    names: Arc<Names>,
+    follower: Arc<Follower>,
+    holdings: Arc<Holdings>,
+    pub(super) store: MovementStore,
+    pub(super) recorded: watch::Sender<RecordedMovements>,
+    /// The batch for which somebody has begun to wait last.
+    awaited: watch::Sender<u64>,
+    /// The streams in a row that were silent, of the parties in step and of those behind.
+    silences: [AtomicU32; 2],
+}
+
+/// The reading of one stream.
+struct Reading {
+    pace: RecordingPace,
+    parties: Arc<BTreeSet<Party>>,
+    /// The tag of the cluster's life.
+    life: u64,
+    /// Where the store is, and where the stream is.
+    stored: HistoryPoint,
+    next: HistoryPoint,
+    /// The head before `next`, and what has happened between the two points.
+    head: Option<Head>,
+    effects: Effects,
+}
+
+impl Reading {
+    fn new(pace: RecordingPace, parties: BTreeSet<Party>, life: u64, next: HistoryPoint) -> Self {
+        Self { pace, parties: Arc::new(parties), life, stored: next, next, head: None, effects: Effects::default() }
+    }
+
+    fn take(&mut self, update: &Update) -> Result<(), Problem> {
+        if update.head.batch < self.next.batch || update.head.size < self.next.sequence {
+            return Err(Problem::new(ProblemKind::DoubtfulAnswer, "an update is older than the one before it"));
+        }
+        self.effects.add_update(update, self.next.sequence, &self.parties);
+        (self.next, self.head) = (HistoryPoint::after_head(&update.head), Some(update.head));
+        Ok(())
+    }
+}
+
+impl Recorder {
+    pub(super) fn new(
+        client: &Client,
+        journal: &Arc<Journal>,
+        names: &Arc<Names>,
+        follower: &Arc<Follower>,
+        holdings: &Arc<Holdings>,
+        store: MovementStore,
+    ) -> Self {
+        Self {
+            client: client.clone(),
+            journal: Arc::clone(journal),
+            names: Arc::clone(names),
+            follower: Arc::clone(follower),
+            holdings: Arc::clone(holdings),
+            store,
+            recorded: watch::Sender::default(),
+            awaited: watch::Sender::new(0),
+            silences: Default::default(),
+        }
+    }
+
+    /// Has a batch committed as soon as it is read, and waits for that. With a party, also until its balances are known.
+    pub(super) async fn until_recorded(&self, batch: u64, party: Option<&Party>) {
+        self.awaited.send_replace(batch);
+        let has = |recorded: &RecordedMovements| {
+            recorded.batch >= batch && party.is_none_or(|party| recorded.parties.contains(party))
+        };
+        drop(self.recorded.subscribe().wait_for(has).await);
+    }
+
+    /// Waits for nodes that are down.
+    pub(super) async fn start(&self) -> RecordingStart {
+        loop {
+            match self.client.position(Consistency::Linearizable).await {
+                Ok(head) => return RecordingStart { head, parties: self.names.watch_followed().borrow().clone() },
+                // the follower reports it
+                Err(_problem) => sleep(RETRY_PAUSE).await,
+            }
+        }
+    }
+
+    pub(super) async fn record_for_ever(&self, start: RecordingStart) -> ! {
+        loop {
+            let problem = Box::pin(self.round(&start)).await.err();
+            self.recorded.send_replace(RecordedMovements { problem: problem.clone(), ..RecordedMovements::default() });
+            if let Some(problem) = problem {
+                tracing::debug!(%problem, "movements cannot be recorded at the moment");
+                sleep(if problem.kind == ProblemKind::StorageFailed { DISK_RETRY_PAUSE } else { RETRY_PAUSE }).await;
+            }
+        }
+    }
+
+    /// Returns without an error if the next round should begin at once.
+    async fn round(&self, start: &RecordingStart) -> Result<(), Problem> {
+        let (head, life) = (start.head, self.journal.life().await?.map(|life| life.tag()).unwrap_or_default());
+        self.store.run(move |tables| tables.begin(&(head, life))).await?;
+        self.forget_undone(life).await?;
+        let mut watched = self.follower.watch_recorded();
+        let wanted = watched.borrow_and_update().clone();
+        let is_new = |party: &Party| self.names.is_own(party) && !start.parties.contains(party);
+        let pastless: BTreeSet<Party> = wanted.iter().copied().filter(is_new).collect();
+        let enrol = || {
+            let (wanted, pastless) = (wanted.clone(), pastless.clone());
+            self.store.run(move |tables| tables.enrol(&wanted, &pastless))
+        };
+        let RecordingProgress { next, in_step, behind, unsummed } = enrol().await?;
+        self.recorded.send_modify(|recorded| {
+            (recorded.batch, recorded.parties) = (next.batch - 1, &in_step - &unsummed);
+        });
+        let beside = async {
+            for party in unsummed {
+                self.sum_gap(party).await?;
+            }
+            let Some((from, parties)) = behind else { return std::future::pending().await };
+            self.catch_up(Reading::new(RecordingPace::Behind, parties.clone(), life, from), next)
+                .await
+                .map(|()| parties)
+        };
+        let changed = async { drop(watched.wait_for(|parties| *parties != wanted).await) };
+        let caught_up = tokio::select! {
+            // first, because the follower notes a new party before it passes a batch of that party: so nothing is committed without it
+            biased;
+            () = changed => return Ok(()),
+            ended = Box::pin(self.follow(Reading::new(RecordingPace::InStep, in_step, life, next))) => return ended,
+            caught_up = Box::pin(beside) => caught_up?,
+        };
+        // the others wait while these read what has come meanwhile
+        match enrol().await? {
+            RecordingProgress { next, behind: Some((from, parties)), .. } if !parties.is_disjoint(&caught_up) => {
+                self.catch_up(Reading::new(RecordingPace::Behind, parties, life, from), next).await
+            }
+            RecordingProgress { .. } => Ok(()),
+        }
+    }
+
+    /// Takes back what the ledger is not known to have. A restore that has undone no event does not stop the journal.
+    async fn forget_undone(&self, life: u64) -> Result<(), Problem> {
+        let (newest, mut before) = (self.client.position(Consistency::Linearizable).await?, u64::MAX);
+        let kept = loop {
+            match self.store.run(move |tables| tables.checkpoint_before(before)).await? {
+                None => break HistoryPoint::BEGINNING,
+                Some(checkpoint @ (head, _)) if self.ledger_has(checkpoint, life, &newest).await? => {
+                    break HistoryPoint::after_head(&head);
+                }
+                Some((head, _)) => before = head.batch,
+            }
+        };
+        if before == u64::MAX {
+            return Ok(());
+        }
+        tracing::warn!(from_batch = kept.batch, "the ledger has another history: movements are read again");
+        self.store.run(move |tables| tables.rewind(kept)).await
+    }
+
+    async fn ledger_has(&self, (head, read_in): Checkpoint, life: u64, newest: &Head) -> Result<bool, Problem> {
+        match self.follower.has_head(head, read_in == life, newest).await? {
+            Some(has) => Ok(has),
+            None => self.journal.shares_history(read_in, HistoryPoint::after_head(&head).position()).await,
+        }
+    }
+
+    /// Records batches as they come.
+    async fn follow(&self, mut reading: Reading) -> Result<(), Problem> {
+        let Some(mut updates) = self.open(&mut reading, None).await? else { return Ok(()) };
+        let (mut awaited, mut committed_at, mut heard_at) = (self.awaited.subscribe(), Instant::now(), Instant::now());
+        let mut is_behind = false;
+        loop {
+            let (unstored, outputs) = (reading.stored.batch..reading.next.batch, reading.effects.outputs());
+            let due = committed_at + if outputs > 0 { COMMIT_INTERVAL } else { PROGRESS_INTERVAL };
+            let is_needed = unstored.contains(&*awaited.borrow_and_update());
+            if is_needed || outputs >= OUTPUTS_MAX || (!unstored.is_empty() && Instant::now() >= due) {
+                self.commit(&mut reading).await?;
+                self.recorded.send_modify(|recorded| (recorded.batch, recorded.problem) = (unstored.end - 1, None));
+                (committed_at, heard_at) = (Instant::now(), Instant::now());
+                continue;
+            }
+            tokio::select! {
+                // no branch loses anything if it is cancelled
+                biased;
+                update = updates.next() => {
+                    reading.take(&update.unwrap_or_else(|| Err(stream_ended()))?)?;
+                    self.silences(reading.pace).store(0, Ordering::Relaxed);
+                    (heard_at, is_behind) = (Instant::now(), false);
+                }
+                _changed = awaited.changed() => {}
+                () = sleep_until(due), if !unstored.is_empty() => {}
+                () = sleep_until(heard_at + self.patience(reading.pace)) => {
+                    if is_behind {
+                        return Err(self.silence(reading.pace));
+                    }
+                    (heard_at, is_behind) = (Instant::now(), self.follower.reached() >= reading.next.batch);
+                }
+            }
+        }
+    }
+
+    /// Records the batches before `end`.
+    async fn catch_up(&self, mut reading: Reading, end: HistoryPoint) -> Result<(), Problem> {
+        let mut updates = loop {
+            match self.open(&mut reading, Some(end)).await? {
+                Some(updates) => break updates,
+                None if reading.next.batch >= end.batch => return Ok(()),
+                None => {}
+            }
+        };
+        while reading.next.batch < end.batch {
+            let received = timeout(self.patience(reading.pace), updates.next()).await;
+            let update = received.map_err(|_elapsed| self.silence(reading.pace))?.ok_or_else(stream_ended)??;
+            self.silences(reading.pace).store(0, Ordering::Relaxed);
+            match update.head.batch < end.batch {
+                true => reading.take(&update)?,
+                false => reading.next = end,
+            }
+            if reading.effects.outputs() >= OUTPUTS_MAX || reading.next.batch >= end.batch {
+                self.commit(&mut reading).await?;
+            }
+        }
+        Ok(())
+    }
+
+    /// The updates from where a reading begins. If that is pruned, notes the gap instead, and moves the reading to its end.
+    async fn open(&self, reading: &mut Reading, end: Option<HistoryPoint>) -> Result<Option<Updates>, Problem> {
+        match self.updates(reading, reading.next.batch, false).await {
+            Err(pruned) if pruned.earliest_batch > Some(reading.next.batch) => {}
+            updates => return updates.map(Some),
+        }
+        let kept = kept_beginning(&self.client).await?;
+        let (from, until) = (reading.next, end.filter(|end| end.batch < kept.batch).unwrap_or(kept));
+        if until.batch <= from.batch {
+            return Err(Problem::new(ProblemKind::StaleRead, "the nodes differ in what they have pruned"));
+        }
+        let checkpoint = (self.client.position(Consistency::Linearizable).await?, reading.life);
+        let (pace, parties) = (reading.pace, Arc::clone(&reading.parties));
+        let noted = self.store.run(move |tables| {
+            let mut lacking = parties.iter().filter(|_| from.sequence < until.sequence);
+            lacking.try_for_each(|party| tables.add_gap(party, from, until))?;
+            tables.add_checkpoint(&checkpoint, false)?;
+            tables.advance(pace, &parties, &until)
+        });
+        noted.await?;
+        (reading.stored, reading.next) = (until, until);
+        Ok(None)
+    }
+
+    async fn updates(&self, reading: &Reading, from_batch: u64, with_records: bool) -> Result<Updates, Problem> {
+        // no party would mean all of them
+        let nobody = reading.parties.is_empty().then(|| self.follower.nobody());
+        let parties = reading.parties.iter().copied().chain(nobody).collect();
+        self.client.updates(&Watch { from_batch, parties, with_records }).await
+    }
+
+    async fn commit(&self, reading: &mut Reading) -> Result<(), Problem> {
+        let late = |_elapsed| Problem::new(ProblemKind::StaleRead, "the desk's journal is behind the ledger");
+        timeout(JOURNAL_TIMEOUT, self.follower.until_reached(reading.next.batch - 1)).await.map_err(late)?;
+        let (mut effects, mut first) = (std::mem::take(&mut reading.effects), reading.stored.position());
+        loop {
+            let events = self.journal.events_in(first..reading.next.position(), EVENTS_PER_READ).await?;
+            events.iter().for_each(|event| effects.add_event(event, &reading.parties));
+            let Some(last) = events.last().filter(|_| events.len() == EVENTS_PER_READ) else { break };
+            first = last.position + 1;
+        }
+        match self.name_transactions(reading, &mut effects).await {
+            Err(problem) if problem.kind != ProblemKind::PositionUnavailable => return Err(problem),
+            Ok(()) | Err(_) => {}
+        }
+        let (pace, parties, next) = (reading.pace, Arc::clone(&reading.parties), reading.next);
+        let (checkpoint, gaps) = (reading.head.take().zip(Some(reading.life)), self.journal.gaps());
+        let written = self.store.run(move |tables| {
+            let postings = effects.into_postings(&gaps);
+            tables.add_postings(&postings)?;
+            checkpoint.iter().try_for_each(|checkpoint| tables.add_checkpoint(checkpoint, postings.is_empty()))?;
+            tables.advance(pace, &parties, &next)
+        });
+        written.await.map(|()| reading.stored = next)
+    }
+
+    /// Records are asked for only where they are needed, because an open ledger sends those of all its parties.
+    async fn name_transactions(&self, reading: &Reading, effects: &mut Effects) -> Result<(), Problem> {
+        let batches = effects.unnamed_batches();
+        let (Some(first), Some(last)) = (batches.first(), batches.last()) else { return Ok(()) };
+        let mut updates = self.updates(reading, *first, true).await?;
+        loop {
+            let received = timeout(self.patience(reading.pace).max(JOURNAL_TIMEOUT), updates.next()).await;
+            let update = received.ok().flatten().ok_or_else(stream_ended)??;
+            effects.name_transactions(&update);
+            if update.head.batch >= *last {
+                return Ok(());
+            }
+        }
+    }
+
+    /// Finds what has moved in a party's last gap: the difference between what it holds and what is recorded.
+    async fn sum_gap(&self, party: Party) -> Result<(), Problem> {
+        let ((sums, head), mut held) = (self.holdings.sums_with_head(&party).await?, AssetBalances::new());
+        for (asset, sum) in sums {
+            add_to(&mut held, asset, AssetBalance { free: sum.free.into(), locked: sum.locked.into() });
+        }
+        self.until_recorded(head.batch, None).await;
+        self.store.run(move |tables| tables.sum_gap(&party, Cut(head.log_time, head.size), held)).await?;
+        self.recorded.send_modify(|recorded| _ = recorded.parties.insert(party));
+        Ok(())
+    }
+
+    const fn silences(&self, pace: RecordingPace) -> &AtomicU32 {
+        match pace {
+            RecordingPace::InStep => &self.silences[0],
+            RecordingPace::Behind => &self.silences[1],
+        }
+    }
+
+    fn patience(&self, pace: RecordingPace) -> Duration {
+        SILENCE * (1 << self.silences(pace).load(Ordering::Relaxed).min(SILENCE_DOUBLINGS_MAX))
+    }
+
+    fn silence(&self, pace: RecordingPace) -> Problem {
+        self.silences(pace).fetch_add(1, Ordering::Relaxed);
+        Problem::new(ProblemKind::StaleRead, "the node sends no updates")
+    }
+}
+
+fn stream_ended() -> Problem {
+    Problem::new(ProblemKind::ShuttingDown, "the node has ended the stream")
+}

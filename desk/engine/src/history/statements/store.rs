@@ -1,0 +1,358 @@
+//! The file of the movements: an SQLite database that one worker reads and writes, and its tables.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::Path;
+
+use borsh::{BorshDeserialize, BorshSerialize};
+use ledger::identifier::canonical_bytes;
+use ledger::{AssetType, Head, LogTime, Party, Sequence};
+use proto::{Problem, ProblemKind};
+use rusqlite::{Connection, OptionalExtension, Params, Result, params};
+
+use super::balance::{AssetBalance, AssetBalances, add_to};
+use super::movement::Posting;
+use crate::base::disk::DeskDisk;
+use crate::base::error::{DeskFault, disk_failed};
+use crate::base::sqlite::{Database, Schema, decoded, in_transaction, integer, is_locked, rename};
+use crate::history::journal::HistoryPoint;
+use crate::model::record::time_text;
+
+/// Its name in the data directory.
+const FILE: &str = "movements.sqlite";
+const SCHEMA: Schema =
+    Schema { name: "movements", migrations: &[TABLES], explain: |fault| format!("{fault}. {AFTER_DAMAGE}") };
+/// Of the heads without movements, one is kept for each such period, in milliseconds: a restore then costs at most an hour's reading.
+const IDLE_HEAD_PERIOD_MS: u64 = 3_600_000;
+
+const TABLES: &str = "
+    -- where recording goes on
+    CREATE TABLE progress (one INTEGER PRIMARY KEY, next BLOB NOT NULL);
+    -- `behind` is where it goes on for a party that has not come that far
+    CREATE TABLE parties (party BLOB PRIMARY KEY, behind BLOB) WITHOUT ROWID;
+    -- heads of the history that was recorded, each with the tag of its cluster's life
+    CREATE TABLE heads (batch INTEGER PRIMARY KEY, idle_period INTEGER, checkpoint BLOB NOT NULL);
+    -- the movements of a party in one transaction
+    CREATE TABLE postings (party BLOB NOT NULL, time INTEGER NOT NULL, sequence INTEGER NOT NULL, posting BLOB NOT NULL);
+    CREATE UNIQUE INDEX postings_by_party ON postings (party, time, sequence);
+    -- the sum of all postings up to a batch, under the last transaction of that batch which has changed it
+    CREATE TABLE sums (
+        party BLOB, asset BLOB, time INTEGER, sequence INTEGER, sum BLOB NOT NULL, PRIMARY KEY (party, asset, time, sequence)
+    ) WITHOUT ROWID;
+    -- what the ledger had pruned, by its first batch
+    CREATE TABLE gaps (party BLOB, batch INTEGER, gap BLOB NOT NULL, PRIMARY KEY (party, batch)) WITHOUT ROWID;
+";
+
+const AFTER_DAMAGE: &str = "If it is damaged, put it back from a backup, or move it away with the files beside it whose names \
+                            end in -wal and -shm: it is read from the ledger again, as far as history is kept";
+
+/// A head on which the store depends, and the tag of the cluster's life in which it was read.
+pub(super) type Checkpoint = (Head, u64);
+
+/// A place in the ledger's history. Times never run backwards, so both parts grow together.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct Cut(pub(super) LogTime, pub(super) Sequence);
+
+impl Cut {
+    /// Before all that has this time.
+    pub(super) const fn at(time: LogTime) -> Self {
+        Self(time, Sequence::new(0))
+    }
+
+    pub(super) const fn of(point: &HistoryPoint) -> Self {
+        Self(point.time, point.sequence)
+    }
+
+    fn key(self) -> (i64, i64) {
+        (integer(self.0.unix_millis()), integer(self.1.get()))
+    }
+}
+
+/// Batches that the ledger pruned before a party's movements in them were recorded. The encoding is part of the format.
+#[derive(Debug, Clone, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
+pub struct MovementGap {
+    /// Where it begins.
+    pub from: HistoryPoint,
+    /// Where it ends.
+    pub until: HistoryPoint,
+    /// The sum of the missing movements; `None` until the ledger's state has told it. Statements wait for that.
+    pub(super) change: Option<AssetBalances>,
+}
+
+impl MovementGap {
+    /// Whether nobody knows the balances at this moment.
+    pub(super) fn hides(&self, moment: LogTime) -> bool {
+        self.from.time < moment && moment <= self.until.time
+    }
+}
+
+/// How far the wanted parties are recorded.
+#[derive(Debug)]
+pub(super) struct RecordingProgress {
+    pub(super) next: HistoryPoint,
+    /// Those that go on at `next`.
+    pub(super) in_step: BTreeSet<Party>,
+    /// The others that are furthest behind, and where they go on.
+    pub(super) behind: Option<(HistoryPoint, BTreeSet<Party>)>,
+    /// Those in step whose last gap lacks its sum.
+    pub(super) unsummed: BTreeSet<Party>,
+}
+
+/// Whose progress a write moves.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum RecordingPace {
+    InStep,
+    Behind,
+}
+
+#[derive(Debug)]
+pub(crate) struct MovementStore {
+    database: Database,
+}
+
+impl MovementStore {
+    /// With `set_aside_at`, an existing file is renamed after that time, and a new one begins.
+    pub(crate) fn open(disk: &dyn DeskDisk, folder: &Path, set_aside_at: Option<LogTime>) -> Result<Self, DeskFault> {
+        let path = &folder.join(FILE);
+        match set_aside_at {
+            // SQLite would apply the log of a deleted file to the new one
+            _ if !disk.exists(path) => rename(disk, path, &path.with_extension("deleted.sqlite"))?,
+            Some(now) => {
+                rename(disk, path, &path.with_extension(format!("until-{}.sqlite", time_text(now).replace(':', "-"))))?;
+            }
+            None => {}
+        }
+        Database::open(disk, path, &SCHEMA, |_connection, _format| Ok(())).map(|(database, ())| Self { database })
+    }
+
+    /// Runs a job in a transaction of its own, after all that were given before it.
+    pub(super) async fn run<T: Send + 'static>(
+        &self,
+        job: impl FnOnce(&MovementTables<'_>) -> Result<T> + Send + 'static,
+    ) -> Result<T, Problem> {
+        let result = self.database.run(|connection| in_transaction(connection, |it| job(&MovementTables(it))));
+        result.await.map_err(|gone| disk_failed(FILE, gone))?.map_err(|fault| match is_locked(&fault) {
+            true => {
+                Problem::new(ProblemKind::Overloaded, format!("another program has locked the desk's {FILE}: end that"))
+            }
+            false => disk_failed(FILE, format!("{fault}. {AFTER_DAMAGE}")),
+        })
+    }
+}
+
+#[derive(Debug)]
+pub(super) struct MovementTables<'a>(&'a Connection);
+
+/// Reads.
+impl MovementTables<'_> {
+    /// What a party held before a cut that is in no gap.
+    pub(super) fn balances(&self, party: &Party, cut: Cut) -> Result<AssetBalances> {
+        let (mut balances, mut after) = (AssetBalances::new(), Vec::new());
+        let next_asset = "SELECT asset FROM sums WHERE party = ? AND asset > ? ORDER BY asset LIMIT 1";
+        while let Some(asset) = self.one::<AssetType>(next_asset, params![party.as_bytes(), after])? {
+            add_to(&mut balances, asset, self.sum(party, &asset, cut)?);
+            after = canonical_bytes(&asset);
+        }
+        let passed = self.gaps(party)?.into_iter().filter(|gap| Cut::of(&gap.until) <= cut);
+        passed.filter_map(|gap| gap.change).flatten().for_each(|(asset, change)| add_to(&mut balances, asset, change));
+        Ok(balances)
+    }
+
+    /// Hands a party's postings between two cuts to `take` in their order, until that returns false.
+    pub(super) fn postings(
+        &self,
+        party: &Party,
+        (from, to): (Cut, Cut),
+        mut take: impl FnMut(Posting) -> bool,
+    ) -> Result<()> {
+        let mut statement = self.0.prepare_cached(
+            "SELECT posting FROM postings WHERE party = ? AND (time, sequence) >= (?, ?) AND (time, sequence) < (?, ?)
+             ORDER BY time, sequence",
+        )?;
+        let (from, to) = (from.key(), to.key());
+        for posting in statement.query_map(params![party.as_bytes(), from.0, from.1, to.0, to.1], decoded)? {
+            if !take(posting?) {
+                break;
+            }
+        }
+        Ok(())
+    }
+
+    /// Oldest first.
+    pub(super) fn gaps(&self, party: &Party) -> Result<Vec<MovementGap>> {
+        let mut statement = self.0.prepare_cached("SELECT gap FROM gaps WHERE party = ? ORDER BY batch")?;
+        statement.query_map([party.as_bytes()], decoded)?.collect()
+    }
+
+    /// Whether it knows a party's balances after a batch.
+    pub(super) fn knows(&self, party: &Party, batch: u64) -> Result<bool> {
+        let query = "SELECT coalesce(behind, next) FROM parties, progress WHERE party = ?";
+        let hides =
+            |gap: &MovementGap| gap.from.batch <= batch && (gap.change.is_none() || batch + 1 < gap.until.batch);
+        Ok(self.one::<HistoryPoint>(query, [party.as_bytes()])?.is_some_and(|next| next.batch > batch)
+            && !self.gaps(party)?.iter().any(hides))
+    }
+
+    /// The newest checkpoint before a batch.
+    pub(super) fn checkpoint_before(&self, batch: u64) -> Result<Option<Checkpoint>> {
+        self.one("SELECT checkpoint FROM heads WHERE batch < ? ORDER BY batch DESC LIMIT 1", [integer(batch)])
+    }
+
+    fn sum(&self, party: &Party, asset: &AssetType, cut: Cut) -> Result<AssetBalance> {
+        let query = "SELECT sum FROM sums WHERE party = ? AND asset = ? AND (time, sequence) < (?, ?)
+                     ORDER BY time DESC, sequence DESC LIMIT 1";
+        let (time, sequence) = cut.key();
+        Ok(self.one(query, params![party.as_bytes(), canonical_bytes(asset), time, sequence])?.unwrap_or_default())
+    }
+
+    fn next(&self) -> Result<Option<HistoryPoint>> {
+        self.one("SELECT next FROM progress", [])
+    }
+
+    /// Each party, and where it goes on unless it is in step.
+    fn parties(&self) -> Result<BTreeMap<Party, Option<HistoryPoint>>> {
+        let mut parties = BTreeMap::new();
+        for party in self.0.prepare_cached("SELECT party FROM parties")?.query_map([], decoded::<Party>)? {
+            let (party, query) = (party?, "SELECT behind FROM parties WHERE party = ? AND behind IS NOT NULL");
+            parties.insert(party, self.one(query, [party.as_bytes()])?);
+        }
+        Ok(parties)
+    }
+
+    fn one<T: BorshDeserialize>(&self, query: &str, values: impl Params) -> Result<Option<T>> {
+        self.0.prepare_cached(query)?.query_row(values, decoded).optional()
+    }
+}
+
+/// Writes.
+impl MovementTables<'_> {
+    /// Lets a new store begin after a head. Parties with a past read that by themselves.
+    pub(super) fn begin(&self, checkpoint: &Checkpoint) -> Result<()> {
+        if self.next()?.is_some() {
+            return Ok(());
+        }
+        self.add_checkpoint(checkpoint, false)?;
+        self.set_next(&HistoryPoint::after_head(&checkpoint.0))
+    }
+
+    /// Notes whose movements are recorded from now on. `pastless` are keys that the desk has just made.
+    pub(super) fn enrol(&self, wanted: &BTreeSet<Party>, pastless: &BTreeSet<Party>) -> Result<RecordingProgress> {
+        let (next, known) = (self.next()?.unwrap_or(HistoryPoint::BEGINNING), self.parties()?);
+        for (party, _) in known.iter().filter(|(party, behind)| behind.is_none() && !wanted.contains(party)) {
+            self.set_behind(party, Some(&next))?;
+        }
+        let (mut in_step, mut unsummed, mut behind) = (BTreeSet::new(), BTreeSet::new(), BTreeMap::new());
+        for party in wanted {
+            let first = (!pastless.contains(party)).then_some(HistoryPoint::BEGINNING);
+            let point = known.get(party).copied().unwrap_or(first).filter(|point| point.batch < next.batch);
+            if known.get(party) != Some(&point) {
+                self.set_behind(party, point.as_ref())?;
+            }
+            if let Some(point) = point {
+                behind.entry(point.batch).or_insert((point, BTreeSet::new())).1.insert(*party);
+                continue;
+            }
+            in_step.insert(*party);
+            unsummed.extend(self.unsummed_gap(party)?.map(|_| *party));
+        }
+        Ok(RecordingProgress { next, in_step, behind: behind.into_values().next(), unsummed })
+    }
+
+    /// Adds the next postings, which are in the ledger's order.
+    pub(super) fn add_postings(&self, postings: &[(Party, Posting)]) -> Result<()> {
+        let mut changes = BTreeMap::<_, BTreeMap<u64, (Cut, AssetBalance)>>::new();
+        for (party, posting) in postings {
+            let cut = Cut(posting.time, posting.sequence);
+            let row = params![party.as_bytes(), cut.key().0, cut.key().1, canonical_bytes(posting)];
+            self.execute("INSERT INTO postings VALUES (?, ?, ?, ?)", row)?;
+            for movement in &posting.movements {
+                let batches = changes.entry((party, movement.asset)).or_default();
+                let (last, change) = batches.entry(posting.batch).or_insert((cut, AssetBalance::default()));
+                *last = cut;
+                *change += movement.change;
+            }
+        }
+        for ((party, asset), batches) in changes {
+            let mut sum = self.sum(party, &asset, Cut::at(LogTime::from_unix_millis(u64::MAX)))?;
+            for (cut, change) in batches.into_values() {
+                sum += change;
+                let (time, sequence) = cut.key();
+                let row = params![party.as_bytes(), canonical_bytes(&asset), time, sequence, canonical_bytes(&sum)];
+                self.execute("INSERT INTO sums VALUES (?, ?, ?, ?, ?)", row)?;
+            }
+        }
+        Ok(())
+    }
+
+    pub(super) fn advance(&self, pace: RecordingPace, parties: &BTreeSet<Party>, next: &HistoryPoint) -> Result<()> {
+        match pace {
+            RecordingPace::InStep => self.set_next(next),
+            RecordingPace::Behind => parties.iter().try_for_each(|party| self.set_behind(party, Some(next))),
+        }
+    }
+
+    pub(super) fn add_checkpoint(&self, checkpoint: &Checkpoint, is_idle: bool) -> Result<()> {
+        let (head, _) = checkpoint;
+        let (batch, period) =
+            (integer(head.batch), is_idle.then(|| integer(head.log_time.unix_millis() / IDLE_HEAD_PERIOD_MS)));
+        let thinning =
+            "DELETE FROM heads WHERE batch = (SELECT max(batch) FROM heads WHERE batch < ?) AND idle_period = ?";
+        self.execute(thinning, params![batch, period])?;
+        let row = params![batch, period, canonical_bytes(checkpoint)];
+        self.execute("INSERT OR REPLACE INTO heads VALUES (?, ?, ?)", row)
+    }
+
+    /// Two gaps become one while the sum of the first is not known, because only their common sum can be found.
+    pub(super) fn add_gap(&self, party: &Party, from: HistoryPoint, until: HistoryPoint) -> Result<()> {
+        let from = self.unsummed_gap(party)?.map_or(from, |earlier| earlier.from);
+        self.set_gap(party, &MovementGap { from, until, change: None })
+    }
+
+    /// Gives the party's last gap the sum that makes its balances at a cut those of the ledger.
+    pub(super) fn sum_gap(&self, party: &Party, cut: Cut, mut held: AssetBalances) -> Result<()> {
+        let Some(gap) = self.unsummed_gap(party)? else { return Ok(()) };
+        self.balances(party, cut)?.into_iter().for_each(|(asset, recorded)| add_to(&mut held, asset, -recorded));
+        self.set_gap(party, &MovementGap { change: Some(held), ..gap })
+    }
+
+    /// Forgets all after a point, because the ledger may no longer have it.
+    pub(super) fn rewind(&self, kept: HistoryPoint) -> Result<()> {
+        let earlier = |one: HistoryPoint, other: HistoryPoint| if other.batch < one.batch { other } else { one };
+        let next = self.next()?.unwrap_or(HistoryPoint::BEGINNING);
+        for (party, behind) in self.parties()? {
+            let mut point = earlier(behind.unwrap_or(next), kept);
+            if let Some(gap) = self.gaps(&party)?.into_iter().find(|gap| gap.until.batch > point.batch) {
+                point = earlier(point, gap.from);
+            }
+            let (time, sequence) = Cut::of(&point).key();
+            for table in ["postings", "sums"] {
+                let deletion = format!("DELETE FROM {table} WHERE party = ? AND (time, sequence) >= (?, ?)");
+                self.execute(&deletion, params![party.as_bytes(), time, sequence])?;
+            }
+            self.execute("DELETE FROM gaps WHERE party = ? AND batch >= ?", (party.as_bytes(), integer(point.batch)))?;
+            self.set_behind(&party, Some(&point))?;
+        }
+        self.execute("DELETE FROM heads WHERE batch >= ?", [integer(kept.batch)])?;
+        self.set_next(&earlier(next, kept))
+    }
+
+    fn unsummed_gap(&self, party: &Party) -> Result<Option<MovementGap>> {
+        Ok(self.gaps(party)?.pop().filter(|gap| gap.change.is_none()))
+    }
+
+    fn set_gap(&self, party: &Party, gap: &MovementGap) -> Result<()> {
+        let row = params![party.as_bytes(), integer(gap.from.batch), canonical_bytes(gap)];
+        self.execute("INSERT OR REPLACE INTO gaps VALUES (?, ?, ?)", row)
+    }
+
+    fn set_next(&self, next: &HistoryPoint) -> Result<()> {
+        self.execute("INSERT OR REPLACE INTO progress VALUES (1, ?)", [canonical_bytes(next)])
+    }
+
+    fn set_behind(&self, party: &Party, behind: Option<&HistoryPoint>) -> Result<()> {
+        self.execute("INSERT OR REPLACE INTO parties VALUES (?, ?)", (party.as_bytes(), behind.map(canonical_bytes)))
+    }
+
+    fn execute(&self, statement: &str, values: impl Params) -> Result<()> {
+        self.0.prepare_cached(statement)?.execute(values).map(drop)
+    }
+}

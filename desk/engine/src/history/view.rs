@@ -1,0 +1,267 @@
+//! Settlements and transactions as callers see them: with names, decimals and times of day.
+
+use std::sync::Arc;
+
+use client::strategy::Unsettled;
+use client::{Client, Shortage, quoted_text};
+use ledger::{AssetType, Body, Contract, EventKind, Intent, Leg, Note, Party, Sequence, SettlementEvent};
+use proto::Problem;
+use serde::Serialize;
+use utoipa::ToSchema;
+
+use crate::base::error::EngineError;
+use crate::history::assets::Assets;
+use crate::history::lookup::FoundSettlement;
+use crate::history::names::Names;
+use crate::history::warnings::Warnings;
+use crate::model::position::ReaderPosition;
+use crate::model::record::{OfferReference, SettlementRecord, SettlementStatus, time_text};
+
+/// A payment, an issue or a swap, after its last event.
+#[derive(Debug, Serialize, ToSchema)]
+#[schema(as = Settlement)]
+pub struct SettlementView {
+    /// The reference of the party that asked; else one of the desk's parties; else any.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    reference: Option<String>,
+    #[expect(missing_docs, reason = "comments would enter the OpenAPI document")]
+    pub status: SettlementStatus,
+    /// `payment`, `issue` or `swap`.
+    kind: &'static str,
+    legs: Vec<SettlementLegView>,
+    /// The references of all parties.
+    references: Vec<GivenReferenceView>,
+    /// The id of a swap's terms.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    terms: Option<String>,
+    /// While it is open: from when on it can no longer be accepted.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    expires_at: Option<String>,
+    /// The transaction of its last event.
+    pub transaction: String,
+    batch: u64,
+    /// The ledger's time of that event, in RFC 3339.
+    pub time: String,
+    /// The place of that event in the ledger, and the history to which it belongs. It is the same on every desk. Keep it as text.
+    pub position: String,
+    /// Why its reference may have settled before: the ledger has forgotten references that the desk's journal lacks.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    #[schema(required = false)]
+    pub warnings: Vec<String>,
+    /// True if its event was pruned before the desk had read it. Then `batch` is 0, it happened by `time`, and references may be missing.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    #[schema(required = false)]
+    from_state: bool,
+}
+
+/// One payment.
+#[derive(Debug, Serialize, ToSchema)]
+#[schema(as = Leg)]
+struct SettlementLegView {
+    /// A name, or else an address.
+    payer: String,
+    receiver: String,
+    /// As instructions take it, such as `1000.50 USD`.
+    amount: String,
+    /// `SYMBOL@ISSUER` with the issuer's key, whatever the address book says.
+    asset: String,
+    /// The amount as a whole number.
+    minor_units: String,
+}
+
+/// A party's own name for a settlement.
+#[derive(Debug, Serialize, ToSchema)]
+#[schema(as = PartyReference)]
+struct GivenReferenceView {
+    party: String,
+    reference: String,
+}
+
+/// Writes settlements and transactions for people.
+#[derive(Debug)]
+pub struct Presenter {
+    client: Client,
+    names: Arc<Names>,
+    assets: Arc<Assets>,
+    warnings: Arc<Warnings>,
+}
+
+impl Presenter {
+    pub(crate) fn new(
+        client: &Client,
+        names: &Arc<Names>,
+        assets: &Arc<Assets>,
+        warnings: &Arc<Warnings>,
+    ) -> Arc<Self> {
+        let (names, assets, warnings) = (Arc::clone(names), Arc::clone(assets), Arc::clone(warnings));
+        Arc::new(Self { client: client.clone(), names, assets, warnings })
+    }
+
+    /// The warnings about forgotten references.
+    pub fn warnings(&self) -> &Warnings {
+        &self.warnings
+    }
+
+    /// A settlement, under the reference of the party that asks if it has given one.
+    ///
+    /// # Errors
+    /// If no node answers, or the journal cannot be read.
+    pub async fn view(&self, record: &SettlementRecord, viewer: Option<Party>) -> Result<SettlementView, Problem> {
+        let (book, mut legs) = (self.names.book(), Vec::with_capacity(record.legs.len()));
+        for leg in &record.legs {
+            legs.push(SettlementLegView {
+                payer: book.party_text(&leg.payer),
+                receiver: book.party_text(&leg.receiver),
+                amount: self.assets.amount_text(&leg.asset, leg.quantity).await?,
+                asset: leg.asset.to_string(),
+                minor_units: leg.quantity.to_string(),
+            });
+        }
+        let warnings = self.warnings.of_settlement(record, viewer).await;
+        let references = record.references.iter().map(|(party, reference, _)| GivenReferenceView {
+            party: book.party_text(party),
+            reference: reference.to_string(),
+        });
+        Ok(SettlementView {
+            reference: self.nearest_reference(record, viewer).map(str::to_owned),
+            status: record.status(),
+            kind: match record.terms {
+                Some(_) if record.event != EventKind::Paid => "swap",
+                None if record.event == EventKind::Issued => "issue",
+                Some(_) | None => "payment",
+            },
+            legs,
+            references: references.collect(),
+            terms: record.terms.map(|terms| terms.to_string()),
+            expires_at: record.allocations.iter().map(|(_, locked)| locked.expires_at).min().map(time_text),
+            transaction: record.transaction.to_string(),
+            batch: record.batch,
+            time: time_text(record.time),
+            position: ReaderPosition::of(record).to_string(),
+            warnings,
+            from_state: record.is_from_state(),
+        })
+    }
+
+    /// A settlement that was looked up.
+    ///
+    /// # Errors
+    /// If no node answers, or the journal cannot be read.
+    pub async fn view_of_found(&self, found: &FoundSettlement) -> Result<SettlementView, Problem> {
+        let mut view = self.view(&found.record, Some(found.party)).await?;
+        view.warnings.extend(found.warning.clone());
+        Ok(view)
+    }
+
+    /// The reference of the party that asks; else one of the desk's parties; else any.
+    pub fn nearest_reference<'a>(&self, record: &'a SettlementRecord, viewer: Option<Party>) -> Option<&'a str> {
+        let distance = |party: &Party| (Some(*party) != viewer, !self.names.is_followed(party));
+        let own = OfferReference::of(record).filter(|_| record.status() == SettlementStatus::Settled);
+        let given = record.references.iter().map(|(party, reference, _)| (*party, reference.as_str()));
+        let nearest = own.map(|(seller, offer)| (seller, offer.own)).into_iter().chain(given);
+        nearest.min_by_key(|(party, _)| distance(party)).map(|(_, reference)| reference)
+    }
+
+    /// As [`Self::view`], for several.
+    ///
+    /// # Errors
+    /// If no node answers, or the journal cannot be read.
+    pub async fn views(
+        &self,
+        records: &[SettlementRecord],
+        viewer: Option<Party>,
+    ) -> Result<Vec<SettlementView>, Problem> {
+        let mut views = Vec::with_capacity(records.len());
+        for record in records {
+            views.push(self.view(record, viewer).await?);
+        }
+        Ok(views)
+    }
+
+    /// Payer, amount and receiver.
+    pub(crate) async fn leg_words(&self, leg: &Leg) -> Result<[String; 3], Problem> {
+        let (amount, book) = (self.assets.amount_text(&leg.asset, leg.quantity).await?, self.names.book());
+        Ok([book.party_text(&leg.payer), amount, book.party_text(&leg.receiver)])
+    }
+
+    /// The error of a request that pays these assets, with amounts as people write them.
+    pub(crate) async fn unsettled_error(&self, reason: Unsettled, paid: &[AssetType]) -> EngineError {
+        self.error_of_payer("the party", reason, paid).await
+    }
+
+    /// The same where several parties pay.
+    pub(crate) async fn error_of_payer(&self, payer: &str, reason: Unsettled, paid: &[AssetType]) -> EngineError {
+        if let (Unsettled::Shortage(Shortage::Insufficient { wanted, free, .. }), [asset]) = (&reason, paid)
+            && let (Ok(wanted), Ok(free)) =
+                (self.assets.amount_text(asset, wanted).await, self.assets.amount_text(asset, free).await)
+        {
+            return EngineError::Insufficient(format!("{payer} has to deliver {wanted}, and has {free} free"));
+        }
+        reason.into()
+    }
+
+    /// Such as `alice pays 10.00 USD to bob, and bob pays 1 BOND to alice`.
+    pub(crate) async fn legs_text(&self, legs: &[Leg], kind: EventKind) -> Result<String, Problem> {
+        let (book, mut texts) = (self.names.book(), Vec::new());
+        let verb = if kind == EventKind::Issued { "issues" } else { "pays" };
+        for Leg { payer, receiver, asset, quantity } in legs {
+            let (payer, receiver) = (book.party_text(payer), book.party_text(receiver));
+            texts.push(format!("{payer} {verb} {} to {receiver}", self.assets.amount_text(asset, quantity).await?));
+        }
+        Ok(texts.join(", and "))
+    }
+
+    /// The warnings about the references of a transaction that is yet to be signed.
+    pub async fn warnings_of(&self, body: &Body) -> Vec<String> {
+        let references = body.notes.iter().filter(|note| matches!(note, Note::Reference { .. }));
+        self.warnings.of_unused(references.map(Note::author).collect::<Vec<_>>()).await
+    }
+
+    /// What a transaction does, in sentences for the person who signs it. They are made from the transaction, not from the request.
+    ///
+    /// # Errors
+    /// If no node answers, or the journal cannot be read.
+    pub async fn words(&self, body: &Body) -> Result<Vec<String>, Problem> {
+        let (book, mut words) = (self.names.book(), Vec::new());
+        for event in SettlementEvent::of(body.id(), Sequence::default(), body) {
+            let legs = self.legs_text(&event.legs, event.kind).await?;
+            match event.kind {
+                EventKind::Paid | EventKind::Issued => words.push(format!("{legs}.")),
+                EventKind::Proposed => words.push(format!("Proposed: {legs}.")),
+                EventKind::Settled => words.push(format!("Settled: {legs}.")),
+                EventKind::Rejected => words.push(format!("Rejected: {legs}.")),
+                EventKind::Withdrawn | EventKind::Expired => {}
+            }
+            for (_, locked) in &event.allocations {
+                let (amount, owner) = (
+                    self.assets.amount_text(&locked.asset, locked.quantity).await?,
+                    book.party_text(&locked.return_to),
+                );
+                words.push(match event.kind == EventKind::Proposed {
+                    true => format!("{amount} of {owner} are locked until {}.", time_text(locked.expires_at)),
+                    false => format!("{amount} return to {owner}."),
+                });
+            }
+            for (party, reference) in &event.references {
+                words.push(format!(
+                    "The reference of {} is {}.",
+                    book.party_text(party),
+                    quoted_text(reference.as_str())
+                ));
+            }
+        }
+        for note in &body.notes {
+            if let Note::Description(described) = note {
+                let (asset, name) = (book.asset_text(&described.asset), quoted_text(described.name.as_str()));
+                words.push(format!("{asset} is called {name} and has {} decimals, for ever.", described.decimals));
+            }
+        }
+        let is_position = |input: &ledger::Input| matches!(input.contract, Contract::Position(_));
+        if matches!(&body.intent, Intent::Movements(movements) if movements.inputs.iter().any(is_position)) {
+            words.push("The rest of the positions that are spent returns as change.".to_owned());
+        }
+        let ledger = quoted_text(&self.client.cluster().await?.name);
+        words.push(format!("Valid on the ledger {ledger} until {}.", time_text(body.valid_until)));
+        Ok(words)
+    }
+}

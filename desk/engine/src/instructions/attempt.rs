@@ -1,0 +1,209 @@
+//! Tries an instruction on the ledger, and finds out what has become of that.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use client::strategy::Unsettled;
+use client::{Consistency, Outcome, SignedTransaction};
+use flaws::{Flaw, is_planted};
+use ledger::{EventKind, Rejection, Terms};
+use proto::{Problem, ProblemKind};
+use tokio::time::sleep;
+
+use super::Day;
+use super::book::{Attempt, AttemptWork};
+use super::entry::QueuedInstruction;
+use super::offer::is_locked_by;
+use super::scheduler::RETRY_PAUSE;
+use crate::base::error::{EngineError, disk_failed};
+use crate::model::record::{OfferReference, SettlementRecord};
+use crate::model::sight::Sight;
+use crate::settle::recovery::references_of;
+use crate::settle::resolver::{Commitment, ProposalName};
+
+/// The pause after an attempt has lost its funds or its offer to another transaction.
+const CONFLICT_PAUSE: Duration = Duration::from_millis(100);
+
+impl Day {
+    pub(super) async fn attempt(self: Arc<Self>, attempt: Attempt, work: AttemptWork) {
+        let result = Box::pin(self.carry_out(&work)).await;
+        if let (Err(_), AttemptWork::Accept(_, _, offer)) = (&result, &work)
+            && let Ok(Some(record)) = self.journal.of_terms(offer.terms.id()).await
+        {
+            // it may have expired, which is no event
+            self.with_book(|book| book.apply(&record));
+        }
+        Box::pin(self.conclude(attempt, result.map(|record| record.into_iter().collect()))).await;
+    }
+
+    /// Ends an attempt with the settlements that it has made or found. If its outcome is unknown, waits until it is known.
+    pub(super) async fn conclude(&self, attempt: Attempt, result: Result<Vec<SettlementRecord>, EngineError>) {
+        let error = match result {
+            Ok(records) => {
+                return self.with_book(|book| {
+                    records.iter().for_each(|record| book.apply(record));
+                    // an earlier release may have stored the reference in a form that only looks alike
+                    for entry in attempt
+                        .entries
+                        .iter()
+                        .filter(|entry| book.entries.contains_key(&entry.number))
+                        .collect::<Vec<_>>()
+                    {
+                        let used =
+                            records.iter().find(|record| record.given_to(&entry.party(), &entry.reference).is_some());
+                        used.iter().for_each(|record| book.apply_use(entry.number, record));
+                    }
+                    book.end_attempt(attempt, None);
+                });
+            }
+            Err(error) => error,
+        };
+        let mut is_forgotten = false;
+        if error.is_unknown() {
+            is_forgotten = loop {
+                match self.resolve_sent(&attempt.entries).await {
+                    Ok(is_forgotten) => break is_forgotten,
+                    Err(_problem) => sleep(RETRY_PAUSE).await,
+                }
+            };
+        }
+        // a lost outcome is found again by each attempt, so only a person can end it
+        let compared = self.compare(&attempt.entries).await;
+        is_forgotten |= compared.as_ref().is_err_and(|problem| problem.kind == ProblemKind::OutcomeUnknown);
+        // details may tell a party what its counterparty holds
+        let failure =
+            if error.is_conflict() { format!("{} {}", error.code(), error.name()) } else { error.to_string() };
+        let suspension = match is_forgotten {
+            true => Some("it was sent, and the ledger has forgotten the outcome. Ask the counterparty".to_owned()),
+            false => (is_permanent(&error) && compared == Ok(false)).then(|| format!("it has failed with {failure}")),
+        };
+        sleep(if error.is_conflict() { CONFLICT_PAUSE } else { RETRY_PAUSE }).await;
+        self.with_book(|book| {
+            for (entry, why) in attempt.entries.iter().filter_map(|entry| Some((entry, suspension.as_ref()?))) {
+                book.suspend(entry.number, why);
+            }
+            book.end_attempt(
+                attempt,
+                Some(failure.as_str()).filter(|_| !matches!(error, EngineError::Insufficient(_))),
+            );
+        });
+    }
+
+    async fn carry_out(&self, work: &AttemptWork) -> Result<Option<SettlementRecord>, EngineError> {
+        // nothing is sent for an instruction, a match or a release that a crash could undo
+        self.store.sync().await?;
+        match work {
+            AttemptWork::Commit(party, reference, commitment) => {
+                self.settler.commit_queued(party, reference, commitment).await.map(Some)
+            }
+            AttemptWork::Swap(swap) => self.settler.swap_queued(swap).await.map(Some),
+            AttemptWork::Accept(party, reference, offer) => {
+                self.settler.accept_queued(party, reference, &offer.terms, &offer.locked).await.map(Some)
+            }
+            AttemptWork::Offer(entry) => self.offer(entry).await.map(Some),
+            AttemptWork::Retract((party, terms)) => {
+                let (signer, name) = (self.names.signer(party)?, ProposalName::Terms(*terms));
+                self.proposals.cancel(&Sight::ALL, &signer, EventKind::Withdrawn, &name).await.map(Some)
+            }
+        }
+    }
+
+    async fn offer(&self, entry: &QueuedInstruction) -> Result<SettlementRecord, EngineError> {
+        let (party, mut terms) = (entry.party(), entry.terms());
+        let (used, offered) = self.on_record(entry).await?;
+        if used.is_some() {
+            return Err(EngineError::ReferenceTaken("its reference is used".to_owned()));
+        }
+        if let Some(open) = offered.as_ref().filter(|record| is_locked_by(record, &party)) {
+            return Ok(open.clone());
+        }
+        if self.lookup.has_gaps(&party)
+            && let Some(winner) = self.client.settled_by(&terms.id(), Consistency::Linearizable).await?
+        {
+            return Err(Rejection::TermsSettled { terms: terms.id(), winner }.into());
+        }
+        let first = entry.offer_before_first();
+        let last = offered.as_ref().and_then(OfferReference::of).map(|(_, last)| last);
+        let mut offer = last.filter(|last| OfferReference { number: 0, ..*last } == first).unwrap_or(first);
+        let reference = loop {
+            let reference = offer.advance()?;
+            match self.lookup.recall(party, party, &reference).await? {
+                None => break reference,
+                // another desk has just made it
+                Some(made) if is_locked_by(&made, &party) => return Ok(made),
+                Some(_ended) => {}
+            }
+        };
+        if is_planted(Flaw::OfferHasOwnTerms) {
+            terms = Terms::referenced(terms.legs, &party, &reference);
+        }
+        let end = self.gate.rules().zone.start_of(entry.last_day.plus(1));
+        let open_for = Duration::from_millis(end.unix_millis().saturating_sub(self.client.now().unix_millis()).max(1));
+        self.settler.commit_queued(&party, &reference, &Commitment::Propose(terms, open_for)).await
+    }
+
+    /// Sends the transactions of these instructions again until each has an outcome, and waits for the journal to have it. Returns
+    /// whether the ledger has forgotten one.
+    async fn resolve_sent(&self, entries: &[QueuedInstruction]) -> Result<bool, Problem> {
+        let (outbox, own) =
+            (self.outbox.clone(), entries.iter().flat_map(QueuedInstruction::references).collect::<Vec<_>>());
+        let is_own = |sent: &&SignedTransaction| {
+            references_of(sent).iter().any(|(party, given)| {
+                let seller = OfferReference::read(given.as_str()).map(|offer| offer.own);
+                own.iter().any(|(by, own)| by == party && (own == given || seller == Some(own.as_str())))
+            })
+        };
+        let kept = self.disk.run(move || outbox.kept()).await?.map_err(|fault| disk_failed("outbox", fault))?;
+        let mut is_forgotten = false;
+        for sent in kept.iter().filter(is_own) {
+            let mut outcome = self.client.submit(sent).await;
+            if let Outcome::Unknown { token, .. } = &outcome {
+                outcome = self.client.resolve(token).await;
+            }
+            match outcome {
+                Outcome::Committed { .. } | Outcome::Rejected { .. } => {}
+                Outcome::Unknown { problem, .. } if problem.kind == ProblemKind::PositionUnavailable => {
+                    is_forgotten = true
+                }
+                Outcome::Unknown { problem, .. } | Outcome::Refused { problem } => return Err(problem),
+            }
+        }
+        self.follower.until_current().await?;
+        self.read_events().await.map(|()| is_forgotten)
+    }
+
+    /// Gives the book what the journal has of these instructions. Returns whether a reference of theirs is used.
+    pub(super) async fn compare(&self, entries: &[QueuedInstruction]) -> Result<bool, Problem> {
+        let mut found = Vec::new();
+        for entry in entries {
+            found.push((entry.number, self.on_record(entry).await?));
+        }
+        self.with_book(|book| {
+            for (number, (used, offered)) in &found {
+                used.iter().chain(offered).for_each(|record| book.apply(record));
+                used.iter().for_each(|record| book.apply_use(*number, record));
+            }
+        });
+        Ok(found.iter().any(|(_, (used, _))| used.is_some()))
+    }
+}
+
+/// Whether another attempt would fail in the same way, whatever arrives.
+fn is_permanent(error: &EngineError) -> bool {
+    match error {
+        EngineError::Rejected(rejection) => {
+            !error.is_conflict() || matches!(**rejection, Rejection::TermsSettled { .. })
+        }
+        EngineError::NotSent(reason) => !error.is_conflict() && !matches!(**reason, Unsettled::TooManyOpen),
+        EngineError::NoKey(_) | EngineError::ReferenceTaken(_) => true,
+        EngineError::Problem(_)
+        | EngineError::ValidTooLong(_)
+        | EngineError::Insufficient(_)
+        | EngineError::NotProposed(_)
+        | EngineError::NameTaken(_)
+        | EngineError::ProposalEnded(_)
+        | EngineError::InstructionEnded(_)
+        | EngineError::FileUnreadable(_)
+        | EngineError::TradeMismatch(_) => false,
+    }
+}

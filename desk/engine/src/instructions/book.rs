@@ -1,0 +1,433 @@
+//! The open instructions in memory, and the state that each is in.
+//!
+//! Whatever changes an entry marks it as stale. [`Book::refresh`] then derives all that follows: its match, its place in the queues, its
+//! state. Nothing here waits.
+
+mod attempts;
+mod events;
+mod netting;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use flaws::{Flaw, is_planted};
+use ledger::{Leg, LogTime, NoteId, SettlementReference, TermsId};
+use tokio::sync::oneshot;
+
+use super::entry::{Approval, DESK, InstructionEnd, KeptState, QueuedInstruction};
+use super::funds::Need;
+use super::hold::HoldReason;
+use super::matching::{SideId, UnmatchedSides};
+use super::offer::Offer;
+use super::queues::{Queues, Rank};
+use super::steps::HistoryEvent;
+use super::sums::{Summand, Sums};
+use crate::history::names::Names;
+use crate::model::calendar::SettlementDate;
+use crate::settle::gate::SettlementGate;
+
+pub(super) use attempts::{Attempt, AttemptKind, AttemptWork};
+
+/// An instruction that has not ended, with what is not stored of it.
+#[derive(Debug)]
+pub(super) struct OpenEntry {
+    pub(super) entry: QueuedInstruction,
+    /// What it adds to the sums, with its present state.
+    pub(super) counted: Summand,
+    /// Its place in the queues, which it shares with a kept partner.
+    pub(super) rank: Option<Rank>,
+    pub(super) attempt: Option<AttemptKind>,
+    /// Why its last attempt has failed, unless for lack of funds.
+    pub(super) failure: Option<String>,
+    /// The changes that wait until nothing can settle it. No attempt begins meanwhile.
+    pub(super) stops: usize,
+    /// Whether it is among the unmatched sides.
+    is_pooled: bool,
+    /// The date on which it has to be looked at again.
+    wake_on: SettlementDate,
+    /// All terms that were offered under its reference, by whichever desk: the position of the last event, and whether they are open.
+    offered: BTreeMap<TermsId, (u64, bool)>,
+    /// Those of them that were proposed with its legs by a desk that does not keep it.
+    proposed: Option<TermsId>,
+    /// How it has settled, while an offer on other terms still has to be withdrawn.
+    settled: Option<InstructionEnd>,
+    /// They are told when it has been refreshed, or has ended.
+    waiters: Vec<oneshot::Sender<()>>,
+}
+
+impl OpenEntry {
+    /// Whether the ledger may settle it without any further step of this desk.
+    pub(super) const fn may_settle(&self) -> bool {
+        self.attempt.is_some() || self.entry.is_offered
+    }
+
+    fn open_offers(&self) -> impl Iterator<Item = TermsId> {
+        self.offered.iter().filter(|(_, (_, is_open))| *is_open).map(|(terms, _)| *terms)
+    }
+}
+
+#[derive(Debug)]
+pub(super) struct Book {
+    names: Arc<Names>,
+    gate: Arc<SettlementGate>,
+    pub(super) now: LogTime,
+    pub(super) today: SettlementDate,
+    /// Nothing is derived before the entries have been compared with the journal.
+    pub(super) is_started: bool,
+    pub(super) entries: BTreeMap<u64, OpenEntry>,
+    by_note: BTreeMap<NoteId, u64>,
+    pub(super) by_state: BTreeSet<(KeptState, u64)>,
+    by_date: BTreeSet<(SettlementDate, u64)>,
+    pub(super) unmatched: UnmatchedSides,
+    /// The open offers to the desk's parties by their positions, each with the instruction that it has matched.
+    offers: BTreeMap<u64, (Offer, Option<u64>)>,
+    offers_by_terms: BTreeMap<TermsId, u64>,
+    pub(super) queues: Queues,
+    /// The instructions whose offers have to be withdrawn.
+    to_retract: BTreeSet<u64>,
+    pub(super) attempts: usize,
+    pub(super) sums: Sums,
+    stale: BTreeSet<u64>,
+    /// What the store does not have yet.
+    changed: BTreeSet<u64>,
+    ended: Vec<QueuedInstruction>,
+}
+
+impl Book {
+    pub(super) fn new(names: &Arc<Names>, gate: &Arc<SettlementGate>) -> Self {
+        Self {
+            names: Arc::clone(names),
+            gate: Arc::clone(gate),
+            now: LogTime::ZERO,
+            today: SettlementDate::default(),
+            is_started: false,
+            entries: BTreeMap::new(),
+            by_note: BTreeMap::new(),
+            by_state: BTreeSet::new(),
+            by_date: BTreeSet::new(),
+            unmatched: UnmatchedSides::default(),
+            offers: BTreeMap::new(),
+            offers_by_terms: BTreeMap::new(),
+            queues: Queues::default(),
+            to_retract: BTreeSet::new(),
+            attempts: 0,
+            sums: Sums::default(),
+            stale: BTreeSet::new(),
+            changed: BTreeSet::new(),
+            ended: Vec::new(),
+        }
+    }
+
+    pub(super) fn set_time(&mut self, now: LogTime, today: SettlementDate) {
+        if today < self.today {
+            self.stale.extend(self.entries.keys());
+        } else if today > self.today {
+            self.stale.extend(self.by_date.range(..=(today, u64::MAX)).map(|(_, number)| number));
+        }
+        if today != self.today {
+            self.sums.forget_ended();
+        }
+        (self.now, self.today) = (now, today);
+    }
+
+    /// Adds an entry that the store has, or gets by [`Self::edit`].
+    pub(super) fn insert(&mut self, entry: QueuedInstruction) {
+        let (number, counted, wake_on) = (entry.number, Summand::of(&entry, entry.state), SettlementDate::default());
+        self.gate.references().extend(entry.notes());
+        self.by_note.extend(entry.notes().into_iter().map(|note| (note, number)));
+        self.sums.add(&counted, 1);
+        self.stale.insert(number);
+        let (rank, attempt, failure, waiters) = (None, None, None, Vec::new());
+        let (stops, is_pooled, offered, proposed, settled) = (0, false, BTreeMap::new(), None, None);
+        let open = OpenEntry {
+            entry,
+            counted,
+            rank,
+            attempt,
+            failure,
+            stops,
+            is_pooled,
+            wake_on,
+            offered,
+            proposed,
+            settled,
+            waiters,
+        };
+        self.entries.insert(number, open);
+    }
+
+    /// Changes what is stored of an open entry, and notes in its history who did what.
+    pub(super) fn edit(
+        &mut self,
+        number: u64,
+        by: &str,
+        what: impl Into<HistoryEvent>,
+        edit: impl FnOnce(&mut QueuedInstruction),
+    ) {
+        let now = self.now;
+        let Some(OpenEntry { entry, .. }) = self.touch(number) else { return };
+        edit(entry);
+        entry.note(now, by, what);
+        self.changed.insert(number);
+    }
+
+    /// For a change of what is not stored.
+    pub(super) fn touch(&mut self, number: u64) -> Option<&mut OpenEntry> {
+        self.stale.insert(number);
+        self.entries.get_mut(&number)
+    }
+
+    /// Puts it on hold until a person has looked at it.
+    pub(super) fn suspend(&mut self, number: u64, why: &str) {
+        self.place_desk_hold(number, HoldReason::Suspended(why.to_owned()));
+    }
+
+    /// Places a hold on the desk's own behalf, unless there is one.
+    pub(super) fn place_desk_hold(&mut self, number: u64, why: HoldReason) {
+        if self.entries.get(&number).is_some_and(|open| open.entry.hold.is_none()) {
+            self.edit(number, DESK, format!("put it on hold: {why}"), |entry| entry.hold = Some(why));
+        }
+    }
+
+    pub(super) fn end(&mut self, number: u64, by: &str, end: InstructionEnd) {
+        let is_settled = matches!(end, InstructionEnd::Settled { .. });
+        let partner = self.entries.get(&number).and_then(|open| open.entry.partner.clone()).filter(|_| is_settled);
+        self.unmatch(number);
+        let Some(OpenEntry { mut entry, counted, wake_on, .. }) = self.entries.remove(&number) else { return };
+        let what;
+        (entry.state, what) = match &end {
+            InstructionEnd::Settled { is_netted: false, .. } => (KeptState::Settled, "settled it"),
+            InstructionEnd::Settled { is_netted: true, .. } => (KeptState::Settled, "settled it by netting"),
+            InstructionEnd::Cancelled(_) => (KeptState::Cancelled, "cancelled it"),
+            InstructionEnd::Expired(_) => (KeptState::Expired, "let it expire"),
+        };
+        entry.note(self.now, by, what);
+        (entry.end, entry.partner, entry.is_offered) = (Some((end, self.now)), partner, false);
+        for note in entry.notes() {
+            self.by_note.remove(&note);
+            self.gate.references().remove(&note);
+        }
+        self.by_state.remove(&(counted.state, number));
+        self.by_date.remove(&(wake_on, number));
+        self.to_retract.remove(&number);
+        self.sums.add(&counted, -1);
+        self.sums.add_ended(&entry);
+        self.ended.push(entry);
+    }
+
+    /// Takes it out of the queues and the unmatched sides, and ends its match. A kept partner finds that out when it is refreshed.
+    pub(super) fn unmatch(&mut self, number: u64) {
+        self.dequeue(number);
+        self.unmatched.remove(SideId::Kept(number));
+        let Some(open) = self.touch(number) else { return };
+        open.is_pooled = false;
+        match open.entry.partner.take() {
+            Some((SideId::Kept(partner), _)) => _ = self.stale.insert(partner),
+            Some((SideId::Offer(position), _)) if self.is_match(number, SideId::Offer(position)) => {
+                self.pool_offer(position);
+            }
+            Some(_) | None => {}
+        }
+    }
+
+    /// Is told when the entry may have changed. `None` if it has ended.
+    pub(super) fn watch(&mut self, number: u64) -> Option<oneshot::Receiver<()>> {
+        let (waiters, (waiter, told)) = (&mut self.entries.get_mut(&number)?.waiters, oneshot::channel());
+        waiters.retain(|waiter| !waiter.is_closed());
+        waiters.push(waiter);
+        Some(told)
+    }
+
+    /// Derives what follows from the changes, and returns the entries that have to be stored.
+    pub(super) fn refresh(&mut self) -> Vec<QueuedInstruction> {
+        while self.is_started
+            && let Some(number) = self.stale.pop_first()
+        {
+            self.end_if_over(number);
+            self.find_match(number);
+            let members = self.members(number);
+            self.enqueue(number, &members);
+            members.into_iter().for_each(|member| self.set_state(member));
+        }
+        let changed = std::mem::take(&mut self.changed);
+        let changed = changed.iter().filter_map(|number| self.entries.get(number)).map(|open| open.entry.clone());
+        changed.chain(std::mem::take(&mut self.ended)).collect()
+    }
+
+    /// The open entries that settle together with this one, beginning with itself.
+    pub(super) fn members(&self, number: u64) -> Vec<u64> {
+        match self.entries.get(&number).map(|open| &open.entry.partner) {
+            Some(Some((id @ SideId::Kept(partner), _))) if self.is_match(number, *id) => vec![number, *partner],
+            Some(_) => vec![number],
+            None => Vec::new(),
+        }
+    }
+
+    /// What it waits for, before a match and funds.
+    pub(super) fn obstacle(&self, entry: &QueuedInstruction) -> Option<KeptState> {
+        let is_early = entry.details.date > Some(self.today) && !is_planted(Flaw::SettledBeforeDate);
+        let obstacles = [
+            (entry.approval == Approval::Awaited, KeptState::AwaitingApproval),
+            (entry.hold.is_some(), KeptState::OnHold),
+            (is_early, KeptState::NotDue),
+        ];
+        obstacles.into_iter().find_map(|(holds, state)| holds.then_some(state))
+    }
+
+    /// The counterparty's own reference for a side.
+    pub(super) fn reference_of(&self, id: SideId) -> Option<SettlementReference> {
+        match id {
+            SideId::Kept(number) => self.entries.get(&number).map(|open| open.entry.reference.clone()),
+            SideId::Offer(position) => self.offers.get(&position).map(|(offer, _)| offer.reference.clone()),
+        }
+    }
+
+    fn may_proceed(&self, open: &OpenEntry) -> bool {
+        self.obstacle(&open.entry).is_none()
+            && open.stops == 0
+            && open.entry.last_day >= self.today
+            && open.settled.is_none()
+    }
+
+    /// An offer is withdrawn also if its terms are not those of the instruction, or the buyer has proposed the trade itself.
+    fn may_stay_offered(&self, open: &OpenEntry) -> bool {
+        let terms = open.entry.terms().id();
+        let is_its = |offered| offered == open.proposed.unwrap_or(terms);
+        let is_needed = open.entry.partner.is_none() || open.proposed.is_some();
+        self.may_proceed(open) && is_needed && open.open_offers().all(is_its)
+    }
+
+    fn end_if_over(&mut self, number: u64) {
+        let unoffered = self.entries.get_mut(&number).filter(|open| !open.entry.is_offered);
+        if let Some(settled) = unoffered.and_then(|open| open.settled.take()) {
+            return self.end(number, DESK, settled);
+        }
+        let is_late = |open: &&OpenEntry| open.entry.last_day < self.today && !open.may_settle();
+        if let Some(state) = self.entries.get(&number).filter(is_late).map(|open| open.entry.state) {
+            self.end(number, DESK, InstructionEnd::Expired(state));
+        }
+    }
+
+    /// Whether the other side has this entry as its match.
+    fn is_match(&self, number: u64, other: SideId) -> bool {
+        match other {
+            SideId::Kept(other) => {
+                let partner = self.entries.get(&other).and_then(|open| open.entry.partner.as_ref());
+                partner.is_some_and(|(id, _)| *id == SideId::Kept(number))
+            }
+            SideId::Offer(position) => self.offers.get(&position).is_some_and(|(_, by)| *by == Some(number)),
+        }
+    }
+
+    fn find_match(&mut self, number: u64) {
+        let partner = self.entries.get(&number).and_then(|open| open.entry.partner.clone());
+        if let Some((_, reference)) = partner.filter(|(other, _)| !self.is_match(number, *other)) {
+            self.dequeue(number);
+            let what = format!("ended its match with {:?}, which has changed or ended", reference.as_str());
+            self.edit(number, DESK, what, |entry| entry.partner = None);
+        }
+        let Some(open) = self.entries.get_mut(&number) else { return };
+        let entry = &open.entry;
+        if open.is_pooled || entry.partner.is_some() || entry.approval == Approval::Awaited {
+            return;
+        }
+        let Some(side) = entry.side() else { return };
+        match self.unmatched.match_or_insert(SideId::Kept(number), side) {
+            Some(other) => self.pair(number, other),
+            None => open.is_pooled = true,
+        }
+    }
+
+    fn pair(&mut self, number: u64, other: SideId) {
+        self.set_partner(number, other);
+        match other {
+            SideId::Kept(other) => self.set_partner(other, SideId::Kept(number)),
+            SideId::Offer(position) => _ = self.offers.entry(position).and_modify(|(_, by)| *by = Some(number)),
+        }
+    }
+
+    fn set_partner(&mut self, number: u64, other: SideId) {
+        let Some(reference) = self.reference_of(other) else { return };
+        self.entries.entry(number).and_modify(|open| open.is_pooled = false);
+        let what = format!("matched it with {:?}", reference.as_str());
+        self.edit(number, DESK, what, |entry| entry.partner = Some((other, reference)));
+    }
+
+    fn pool_offer(&mut self, position: u64) {
+        let Some((offer, by)) = self.offers.get_mut(&position) else { return };
+        *by = None;
+        if let Some(SideId::Kept(number)) = self.unmatched.match_or_insert(SideId::Offer(position), offer.side) {
+            self.pair(number, SideId::Offer(position));
+        }
+    }
+
+    /// Lets the members wait in the queues if they wait only for funds, and else not.
+    fn enqueue(&mut self, number: u64, members: &[u64]) {
+        let open: Vec<&OpenEntry> = members.iter().filter_map(|member| self.entries.get(member)).collect();
+        let is_ready = open.iter().all(|open| self.may_proceed(open) && !open.may_settle());
+        let priority = open.iter().map(|open| open.entry.details.priority).min();
+        let rank = priority.zip(members.iter().copied().min()).filter(|_| is_ready);
+        let wanted = rank.and_then(|rank| Some((rank, self.paid_legs(number)?)));
+        let need = |leg: &Leg| Need { account: (leg.payer, leg.asset), quantity: leg.quantity.minor_units() };
+        let wanted = wanted.map(|(rank, legs)| (rank, legs.iter().map(need).collect::<Vec<_>>()));
+        if let Some((rank, needs)) = &wanted
+            && self.queues.needs(*rank) == Some(needs)
+        {
+            return;
+        }
+        members.iter().for_each(|member| self.dequeue(*member));
+        if let Some((rank, needs)) = wanted {
+            self.queues.insert(rank, needs);
+            members.iter().for_each(|member| _ = self.entries.entry(*member).and_modify(|open| open.rank = Some(rank)));
+        }
+    }
+
+    fn dequeue(&mut self, number: u64) {
+        let Some(rank) = self.entries.get(&number).and_then(|open| open.rank) else { return };
+        self.queues.remove(rank);
+        for member in self.members(number) {
+            self.entries.entry(member).and_modify(|open| open.rank = None);
+        }
+    }
+
+    fn state_of(&self, open: &OpenEntry) -> KeptState {
+        let entry = &open.entry;
+        let members = self.members(entry.number);
+        let obstacle = members.iter().find_map(|member| self.obstacle(&self.entries.get(member)?.entry));
+        match (obstacle, open.rank) {
+            _ if open.attempt.is_some() => KeptState::Settling,
+            _ if entry.is_offered && self.may_stay_offered(open) => KeptState::Unmatched,
+            _ if entry.is_offered => KeptState::Settling,
+            (Some(obstacle), _) => obstacle,
+            (None, _) if open.is_pooled && !entry.makes_offers() => KeptState::Unmatched,
+            (None, Some(rank)) if self.queues.is_lacking(rank) => KeptState::LackingFunds,
+            (None, _) => KeptState::Settling,
+        }
+    }
+
+    fn set_state(&mut self, number: u64) {
+        let Some((state, must_retract)) = self.entries.get(&number).map(|open| {
+            (self.state_of(open), open.entry.is_offered && open.attempt.is_none() && !self.may_stay_offered(open))
+        }) else {
+            return;
+        };
+        let Some(open) = self.entries.get_mut(&number) else { return };
+        if state != KeptState::Settling && state != open.entry.state {
+            open.entry.state = state;
+            if !matches!(state, KeptState::AwaitingApproval | KeptState::OnHold) {
+                open.entry.note(self.now, DESK, format!("found it {}", state.words()));
+            }
+            self.changed.insert(number);
+        }
+        let before = std::mem::replace(&mut open.counted, Summand::of(&open.entry, state));
+        self.sums.add(&before, -1);
+        self.sums.add(&open.counted, 1);
+        self.by_state.remove(&(before.state, number));
+        self.by_state.insert((state, number));
+        self.by_date.remove(&(open.wake_on, number));
+        open.wake_on = open.entry.details.date.filter(|date| *date > self.today).unwrap_or(open.entry.last_day.plus(1));
+        self.by_date.insert((open.wake_on, number));
+        _ = if must_retract { self.to_retract.insert(number) } else { self.to_retract.remove(&number) };
+        open.waiters.clear();
+    }
+}

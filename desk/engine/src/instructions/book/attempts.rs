@@ -1,0 +1,139 @@
+//! What the book hands out to be tried on the ledger, and how it takes that back.
+
+use ledger::{Leg, Party, SettlementReference, TermsId};
+
+use super::Book;
+use crate::instructions::entry::QueuedInstruction;
+use crate::instructions::funds::Need;
+use crate::instructions::matching::SideId;
+use crate::instructions::offer::Offer;
+use crate::model::instruction::FurtherReferences;
+use crate::model::request::KeptAction;
+use crate::settle::resolver::Commitment;
+use crate::settle::swap::DeskSwap;
+
+/// Attempts under way at most: enough to fill the transactions of all strategies.
+const ATTEMPTS_MAX: usize = 4_096;
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(in crate::instructions) enum AttemptKind {
+    Gross,
+    Netted,
+    Retraction,
+}
+
+/// What brings an instruction, or a matched pair, a step further.
+#[derive(Debug, Clone)]
+pub(in crate::instructions) enum AttemptWork {
+    /// A payment or an issue.
+    Commit(Party, SettlementReference, Commitment),
+    Swap(DeskSwap),
+    Offer(Box<QueuedInstruction>),
+    Accept(Party, SettlementReference, Box<Offer>),
+    /// Withdraws an offer.
+    Retract((Party, TermsId)),
+}
+
+/// Instructions that nothing else touches until [`Book::end_attempt`].
+#[derive(Debug)]
+pub(in crate::instructions) struct Attempt {
+    /// As they were when it began.
+    pub(in crate::instructions) entries: Vec<QueuedInstruction>,
+    /// What is reserved for it.
+    needs: Vec<Need>,
+}
+
+impl Book {
+    pub(in crate::instructions) fn has_work(&self) -> bool {
+        self.attempts < ATTEMPTS_MAX && (self.queues.has_changed() || !self.to_retract.is_empty())
+    }
+
+    /// Begins all attempts that are due.
+    pub(in crate::instructions) fn plan(&mut self) -> Vec<(Attempt, AttemptWork)> {
+        let mut begun = Vec::new();
+        while self.attempts < ATTEMPTS_MAX
+            && let Some(number) = self.to_retract.pop_first()
+        {
+            let Some(open) = self.entries.get(&number) else { continue };
+            let offer = (open.entry.party(), open.open_offers().next().unwrap_or_else(|| open.entry.terms().id()));
+            begun.push((
+                self.begin_attempt(&[number], Vec::new(), AttemptKind::Retraction),
+                AttemptWork::Retract(offer),
+            ));
+        }
+        let plan = self.queues.plan(ATTEMPTS_MAX.saturating_sub(self.attempts));
+        self.stale.extend(plan.lacking.iter().map(|(_, number)| number));
+        for ((_, number), needs) in plan.due {
+            let work = self.work_of(number).expect("only what can be tried is in the queues");
+            begun.push((self.begin_attempt(&self.members(number), needs, AttemptKind::Gross), work));
+        }
+        begun
+    }
+
+    /// The needs have to be reserved.
+    pub(in crate::instructions) fn begin_attempt(
+        &mut self,
+        numbers: &[u64],
+        needs: Vec<Need>,
+        kind: AttemptKind,
+    ) -> Attempt {
+        let mut entries = Vec::new();
+        for number in numbers {
+            self.dequeue(*number);
+            if let Some(open) = self.touch(*number) {
+                open.attempt = Some(kind);
+                entries.push(open.entry.clone());
+            }
+        }
+        self.attempts += 1;
+        Attempt { entries, needs }
+    }
+
+    /// Call it only when nothing that the attempt has sent can still happen, and the book knows what has.
+    pub(in crate::instructions) fn end_attempt(&mut self, attempt: Attempt, failure: Option<&str>) {
+        self.attempts -= 1;
+        attempt.needs.into_iter().for_each(|need| self.queues.funds.release(need));
+        for entry in &attempt.entries {
+            if let Some(open) = self.touch(entry.number) {
+                (open.attempt, open.failure) = (None, failure.map(str::to_owned));
+            }
+        }
+    }
+
+    /// `None` while it waits for a match.
+    pub(in crate::instructions) fn work_of(&self, number: u64) -> Option<AttemptWork> {
+        let entry = &self.entries.get(&number)?.entry;
+        let (own, deliver) = ((entry.party(), entry.reference.clone()), entry.details.deliver);
+        let swap = |first: &QueuedInstruction, second| {
+            let references = [(first.party(), first.reference.clone()), second];
+            AttemptWork::Swap(DeskSwap::new(first.terms(), references, &FurtherReferences::default()))
+        };
+        Some(match (entry.details.action, &entry.partner) {
+            (KeptAction::Pay, _) => AttemptWork::Commit(own.0, own.1, Commitment::Pay(deliver)),
+            (KeptAction::Issue, _) => AttemptWork::Commit(own.0, own.1, Commitment::Issue(deliver)),
+            (KeptAction::Swap, _) => swap(entry, entry.references().pop()?),
+            (KeptAction::Trade, Some((SideId::Kept(partner), _))) => {
+                let partner = &self.entries.get(partner)?.entry;
+                // the seller's terms, as between two desks
+                let (seller, buyer) = if entry.details.is_purchase() { (partner, entry) } else { (entry, partner) };
+                swap(seller, (buyer.party(), buyer.reference.clone()))
+            }
+            (KeptAction::Trade, Some((SideId::Offer(position), _))) => {
+                AttemptWork::Accept(own.0, own.1, Box::new(self.offers.get(position)?.0.clone()))
+            }
+            (KeptAction::Trade, None) if entry.makes_offers() => AttemptWork::Offer(Box::new(entry.clone())),
+            (KeptAction::Trade, None) => return None,
+        })
+    }
+
+    /// The legs that this desk has to fund for it.
+    pub(super) fn paid_legs(&self, number: u64) -> Option<Vec<Leg>> {
+        Some(match self.work_of(number)? {
+            AttemptWork::Commit(_, _, Commitment::Pay(leg)) => vec![leg],
+            AttemptWork::Commit(..) | AttemptWork::Retract(_) => Vec::new(),
+            AttemptWork::Swap(swap) => swap.terms.legs,
+            AttemptWork::Offer(entry) => vec![entry.details.deliver],
+            AttemptWork::Accept(_, _, offer) => vec![offer.open_leg()],
+        })
+    }
+}

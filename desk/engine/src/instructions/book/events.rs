@@ -1,0 +1,144 @@
+//! What the ledger's events do to the book. They alone say that an instruction has settled, whoever has sent the transaction.
+
+use flaws::{Flaw, is_planted};
+use ledger::{EventKind, NoteId};
+
+use super::{AttemptKind, Book};
+use crate::instructions::entry::{DESK, InstructionEnd};
+use crate::instructions::hold::HoldReason;
+use crate::instructions::matching::SideId;
+use crate::instructions::offer::{Offer, is_locked_by};
+use crate::model::position::ReaderPosition;
+use crate::model::record::{OfferReference, SettlementRecord, SettlementStatus};
+
+impl Book {
+    /// Applies an event. It may be applied twice, and one about the desk's own offer also late.
+    pub(in crate::instructions) fn apply(&mut self, record: &SettlementRecord) {
+        if record.event != EventKind::Proposed && !is_planted(Flaw::ArrivalUnnoticed) {
+            let is_refund = record.status() != SettlementStatus::Settled;
+            record.legs.iter().for_each(|leg| {
+                self.queues.funds.suspect((if is_refund { leg.payer } else { leg.receiver }, leg.asset))
+            });
+        }
+        self.apply_to_offers(record);
+        for (party, reference, _) in &record.references {
+            if let Some(number) = self.by_note.get(&NoteId::of_reference(party, reference)) {
+                self.apply_use(*number, record);
+            }
+        }
+        if let Some(number) = OfferReference::own_of(record)
+            .and_then(|(seller, own)| self.by_note.get(&NoteId::of_reference(&seller, &own)))
+        {
+            match record.status() == SettlementStatus::Settled {
+                true => self.apply_use(*number, record),
+                false => self.apply_to_seller(*number, record),
+            }
+        }
+    }
+
+    /// Applies the settlement that has used up a reference of an instruction.
+    pub(in crate::instructions) fn apply_use(&mut self, number: u64, record: &SettlementRecord) {
+        let Some(open) = self.entries.get_mut(&number) else { return };
+        if open.entry.is_offered_by(record) {
+            return self.apply_to_seller(number, record);
+        }
+        let (transaction, is_settled) = (record.transaction, record.status() == SettlementStatus::Settled);
+        // an amendment may have changed its legs since
+        let is_proposal =
+            open.entry.is_proposed_by(record) || (open.proposed.is_some() && open.proposed == record.terms);
+        if let Some(terms) = record.terms.filter(|_| is_settled || is_proposal) {
+            if open.offered.get(&terms).is_some_and(|(position, _)| record.position < *position && !is_settled) {
+                return;
+            }
+            let is_open = !is_settled && is_locked_by(record, &open.entry.party());
+            open.offered.insert(terms, (record.position, is_open));
+            open.entry.is_offered = open.open_offers().count() > 0;
+            self.stale.insert(number);
+            if is_open {
+                // it stands for an offer, so that a stop withdraws it
+                open.proposed = Some(terms);
+                return;
+            }
+        }
+        if !open.entry.has_settled_as(record) {
+            let what = if is_proposal && !is_settled { "a proposal that has ended" } else { "something else" };
+            let why = format!("its reference was used for {what}, in transaction {transaction}. Cancel it");
+            // this says more than any other hold of the desk's
+            if !open.entry.is_held_on_request() && open.entry.hold != Some(HoldReason::Suspended(why.clone())) {
+                open.entry.hold = None;
+            }
+            return self.suspend(number, &why);
+        }
+        let counterparty = open.entry.details.counterparty();
+        let theirs = OfferReference::own_of(record).into_iter();
+        let mut theirs =
+            theirs.chain(record.references.iter().map(|(party, reference, _)| (*party, reference.clone())));
+        if let Some((_, theirs)) = theirs.find(|(party, _)| *party == counterparty && open.entry.side().is_some()) {
+            let side = open.entry.partner.as_ref().map_or(SideId::Offer(record.position), |(side, _)| *side);
+            open.entry.partner = Some((side, theirs));
+        }
+        let (position, is_netted) = (ReaderPosition::of(record).to_string(), open.is_being_netted());
+        let settled = InstructionEnd::Settled { transaction, position, legs: record.legs.clone(), is_netted };
+        match open.entry.is_offered {
+            true => self.touch(number).into_iter().for_each(|open| open.settled = Some(settled.clone())),
+            false => self.end(number, DESK, settled),
+        }
+    }
+
+    /// Forgets the offers, while no instruction is open and no event is read.
+    pub(in crate::instructions) fn forget_offers(&mut self) {
+        std::mem::take(&mut self.offers)
+            .into_keys()
+            .for_each(|position| self.unmatched.remove(SideId::Offer(position)));
+        self.offers_by_terms.clear();
+    }
+
+    /// Keeps the offers to the desk's parties up to date.
+    fn apply_to_offers(&mut self, record: &SettlementRecord) {
+        let Some(terms) = record.terms else { return };
+        let known = self.offers_by_terms.get(&terms).copied();
+        let is_open = record.status() == SettlementStatus::Open;
+        let offer = is_open.then(|| Offer::of(record, self.now)).flatten();
+        let offer = offer.filter(|offer| self.names.is_own(&offer.open_leg().payer));
+        let is_same = |position| self.offers.get(&position).map(|(known, _)| known) == offer.as_ref();
+        if known.is_some_and(|position| position > record.position || is_same(position)) {
+            return;
+        }
+        if let Some(position) = known {
+            self.unmatched.remove(SideId::Offer(position));
+            self.offers_by_terms.remove(&terms);
+            self.stale.extend(self.offers.remove(&position).and_then(|(_, by)| by));
+        }
+        if let Some(offer) = offer {
+            self.offers_by_terms.insert(terms, record.position);
+            self.offers.insert(record.position, (offer, None));
+            self.pool_offer(record.position);
+        }
+    }
+
+    fn apply_to_seller(&mut self, number: u64, record: &SettlementRecord) {
+        let (Some(open), Some(terms)) = (self.touch(number), record.terms) else { return };
+        if open.offered.get(&terms).is_some_and(|(position, _)| record.position < *position) {
+            return;
+        }
+        open.offered.insert(terms, (record.position, is_locked_by(record, &open.entry.party())));
+        let is_offered = open.open_offers().count() > 0;
+        if is_offered == open.entry.is_offered {
+            return;
+        }
+        let is_own_doing = open.attempt == Some(AttemptKind::Retraction) || open.stops > 0;
+        let (what, suspension) = match record.event {
+            _ if is_offered => ("offered it on the ledger", None),
+            EventKind::Rejected => ("saw its offer end", Some("its offer was rejected")),
+            EventKind::Withdrawn if is_own_doing => ("withdrew its offer", None),
+            EventKind::Withdrawn => ("saw its offer end", Some("its offer was withdrawn")),
+            EventKind::Expired => ("saw its offer expire", None),
+            EventKind::Proposed | EventKind::Paid | EventKind::Issued | EventKind::Settled => (
+                "saw its offer end",
+                Some("its offer has ended in a gap of the journal, and may have settled. Ask the counterparty"),
+            ),
+        };
+        self.edit(number, DESK, what, |entry| entry.is_offered = is_offered);
+        suspension.into_iter().for_each(|why| self.suspend(number, why));
+    }
+}

@@ -1,0 +1,82 @@
+//! What the book shows to netting, and how it hands out the sets that netting has chosen.
+
+use std::collections::BTreeMap;
+
+use client::NettedTrade;
+use ledger::Leg;
+
+use super::{Attempt, AttemptKind, AttemptWork, Book, OpenEntry};
+use crate::instructions::entry::DESK;
+use crate::instructions::funds::{Account, Need};
+use crate::instructions::netting::{NettingAccount, NettingCandidate, NettingWindow, net_debits};
+use crate::instructions::queues::Rank;
+use crate::instructions::steps::HistoryEvent;
+use crate::settle::resolver::Commitment;
+
+impl OpenEntry {
+    /// Whether a settlement that is found now is one of netting.
+    pub(super) fn is_being_netted(&self) -> bool {
+        self.attempt.map_or_else(|| self.was_just_chosen(), |kind| kind == AttemptKind::Netted)
+    }
+
+    fn was_just_chosen(&self) -> bool {
+        self.entry.history.last().is_some_and(|step| step.what == HistoryEvent::ChosenForNetting)
+    }
+}
+
+impl Book {
+    /// The settlements that might be netted now, with their funds. `can_lend` says whether a leg's strategy can.
+    pub(in crate::instructions) fn netting_window(&mut self, can_lend: impl Fn(&Leg) -> bool) -> NettingWindow {
+        let proceeds = |rank: Rank| {
+            let legs = self.entries.get(&rank.1).map(|open| open.entry.details.legs()).unwrap_or_default();
+            legs.iter().map(|leg| (leg.receiver, leg.asset)).collect()
+        };
+        let found = self.queues.window(proceeds);
+        self.queues.note_window(&found);
+        let is_own = |leg: &Leg| leg.payer != leg.receiver && self.names.is_own(&leg.receiver) && can_lend(leg);
+        let candidates = found.ranks.iter().filter_map(|rank| self.candidate(*rank));
+        let candidates: Vec<_> = candidates.filter(|it| it.trade.is_some() && it.legs.iter().all(is_own)).collect();
+        let mut accounts = BTreeMap::<Account, NettingAccount>::new();
+        for account in candidates.iter().flat_map(|it| &it.legs).map(|leg| (leg.payer, leg.asset)) {
+            accounts.entry(account).or_insert_with(|| NettingAccount {
+                free: self.queues.funds.free(&account).unwrap_or_default(),
+                saving: self.queues.saving(&account).and_then(|(rank, left)| Some((self.candidate(rank)?, left))),
+            });
+        }
+        NettingWindow { candidates, accounts, now: self.now, is_before_gross: self.queues.holds_gross() }
+    }
+
+    fn candidate(&self, rank: Rank) -> Option<NettingCandidate> {
+        let OpenEntry { entry, .. } = self.entries.get(&rank.1).filter(|open| open.rank == Some(rank))?;
+        let (legs, trade) = match self.work_of(rank.1)? {
+            AttemptWork::Commit(_, reference, Commitment::Pay(leg)) => {
+                (vec![leg], Some(NettedTrade::payment(leg, reference)))
+            }
+            AttemptWork::Swap(swap) => (swap.terms.legs.clone(), Some(NettedTrade::swap(swap.terms, swap.references))),
+            AttemptWork::Commit(..) | AttemptWork::Offer(_) | AttemptWork::Accept(..) | AttemptWork::Retract(_) => {
+                (entry.details.legs(), None)
+            }
+        };
+        Some(NettingCandidate { rank, since: entry.history.first().map_or(self.now, |step| step.time), legs, trade })
+    }
+
+    /// Begins the attempt of a set, unless one of them has changed since the window, or the funds no longer cover them.
+    pub(in crate::instructions) fn begin_netting(&mut self, set: &[NettingCandidate]) -> Option<Attempt> {
+        let is_same =
+            |chosen: &NettingCandidate| self.candidate(chosen.rank).is_some_and(|it| it.trade == chosen.trade);
+        let needs: Vec<Need> = net_debits(set.iter());
+        let is_covered = |need: &Need| self.queues.funds.free(&need.account) >= Some(need.quantity);
+        if !set.iter().all(is_same) || !needs.iter().all(is_covered) {
+            self.queues.reseed(set.iter().map(|it| it.rank));
+            return None;
+        }
+        needs.iter().for_each(|need| self.queues.funds.reserve(*need));
+        let numbers: Vec<u64> = set.iter().flat_map(|it| self.members(it.rank.1)).collect();
+        for number in &numbers {
+            if self.entries.get(number).is_some_and(|open| !open.was_just_chosen()) {
+                self.edit(*number, DESK, HistoryEvent::ChosenForNetting, |_entry| {});
+            }
+        }
+        Some(self.begin_attempt(&numbers, needs, AttemptKind::Netted))
+    }
+}

@@ -1,0 +1,266 @@
+//! Holds, releases, approvals, amendments and cancellations.
+//!
+//! A change that stops an instruction takes effect only once nothing can settle it: its attempt has ended, and its offer is withdrawn.
+//! If it has settled by then, that is the answer.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use flaws::{Flaw, is_planted};
+use proto::{Problem, ProblemKind};
+use serde_json::json;
+use tokio::time::timeout;
+
+use super::Day;
+use super::book::Book;
+use super::entry::{Approval, InstructionDetails, InstructionEnd, QueuedInstruction};
+use super::hold::{HoldReason, HoldSource};
+use super::of_files::FileMark;
+use super::steps::HistoryEvent;
+use super::view::{KeptPreview, KeptView};
+use crate::base::error::{EngineError, outcome_unknown};
+use crate::model::caller::Caller;
+use crate::model::request::{KeptChange, KeptName};
+
+/// How long a caller waits for a change. It goes on afterwards.
+const ANSWER_TIMEOUT: Duration = Duration::from_secs(35);
+
+impl Day {
+    /// Changes a kept instruction, and answers with its state then. A change that has happened already is no error.
+    ///
+    /// # Errors
+    /// If it has ended, also just now; if the caller may not; or if it is not known in time whether it has settled.
+    pub async fn change(
+        self: &Arc<Self>,
+        caller: &Arc<dyn Caller>,
+        name: KeptName,
+        change: KeptChange,
+    ) -> Result<KeptView, EngineError> {
+        caller.record_change("kept instruction", json!({ "instruction": name, "change": change }))?;
+        caller.still_valid()?;
+        let number = self.number_of(&caller.sight(), &name).await?;
+        self.make_change(caller, number, name.version, change, None).await?;
+        self.until_examined(vec![number]).await;
+        Ok(self.view(&caller.sight(), number).await.map_err(outcome_unknown)?)
+    }
+
+    /// The same for a line of a file, which does not wait for what follows from it. A trial only checks it.
+    pub(crate) async fn change_by_file(
+        self: &Arc<Self>,
+        caller: &Arc<dyn Caller>,
+        number: u64,
+        change: &KeptChange,
+        file: FileMark,
+        is_trial: bool,
+    ) -> Result<(), EngineError> {
+        let entry = self.entry(number).await?;
+        if is_trial {
+            return self.changed(&**caller, &entry, None, change, true).await.map(drop);
+        }
+        let party = Some(self.names.book().party_text(&entry.party()));
+        let name = KeptName { reference: entry.reference.to_string(), party, version: None };
+        caller.record_change("kept instruction", json!({ "instruction": name, "change": change }))?;
+        caller.still_valid()?;
+        self.make_change(caller, number, None, change.clone(), Some(file)).await
+    }
+
+    /// Returns when the change is durable.
+    async fn make_change(
+        self: &Arc<Self>,
+        caller: &Arc<dyn Caller>,
+        number: u64,
+        version: Option<u32>,
+        change: KeptChange,
+        file: Option<FileMark>,
+    ) -> Result<(), EngineError> {
+        let (day, by) = (Arc::clone(self), Arc::clone(caller));
+        let task = seams::tasks::spawn(async move { day.change_in_turn(&*by, number, version, &change, file).await });
+        let late = || outcome_unknown("it is settling just now. If it does not settle, the change takes effect");
+        let changed = timeout(ANSWER_TIMEOUT, task).await.ok().and_then(Result::ok).ok_or_else(late)?;
+        // a refusal, too, may tell of what is not durable yet
+        self.store.sync().await.map_err(outcome_unknown)?;
+        changed
+    }
+
+    /// Says what the instruction would be after [`Self::change`], and changes nothing.
+    ///
+    /// # Errors
+    /// As [`Self::change`].
+    pub async fn preview_change(
+        &self,
+        caller: &dyn Caller,
+        name: &KeptName,
+        change: &KeptChange,
+    ) -> Result<KeptPreview, EngineError> {
+        let entry = self.entry(self.number_of(&caller.sight(), name).await?).await?;
+        let changed = self.changed(caller, &entry, name.version, change, true).await?;
+        self.preview_of(changed.as_ref().unwrap_or(&entry), changed.is_none()).await
+    }
+
+    /// Releases all that the desk has put on hold when it started from a backup or with a new journal, as far as the caller may.
+    /// Returns their number.
+    ///
+    /// # Errors
+    /// If that cannot be recorded.
+    pub async fn release_after_restore(&self, caller: &dyn Caller) -> Result<usize, Problem> {
+        caller.record_change("release after a restore", json!(null))?;
+        let released = self.with_book(|book| {
+            let is_meant = |entry: &&QueuedInstruction| {
+                matches!(entry.hold, Some(HoldReason::Backup | HoldReason::NewJournal))
+                    && may_submit(caller, entry).is_ok()
+            };
+            let numbers: Vec<u64> =
+                book.entries.values().map(|it| &it.entry).filter(is_meant).map(|it| it.number).collect();
+            numbers
+                .iter()
+                .for_each(|number| book.edit(*number, caller.name(), "released it", |entry| entry.hold = None));
+            numbers.len()
+        });
+        self.store.sync().await.map(|()| released)
+    }
+
+    async fn change_in_turn(
+        &self,
+        caller: &dyn Caller,
+        number: u64,
+        version: Option<u32>,
+        change: &KeptChange,
+        file: Option<FileMark>,
+    ) -> Result<(), EngineError> {
+        let lock = self.changes.of(*blake3::hash(&number.to_le_bytes()).as_bytes());
+        let _guard = lock.lock().await;
+        let mut before = self.entry(number).await?;
+        if before.end.is_none() && self.may_have_missed(&before) {
+            Box::pin(self.compare(&[before])).await?;
+            before = self.entry(number).await?;
+        }
+        let Some(mut after) = self.changed(caller, &before, version, change, false).await? else { return Ok(()) };
+        if file.is_some() && *change == KeptChange::Hold {
+            after.hold = Some(HoldReason::Caller(caller.name().to_owned(), HoldSource::File));
+        }
+        if let Some(file) = file.filter(|_| is_amended_beyond_priority(&before.details, &after.details)) {
+            after.file = file.id;
+            after.approval = if file.needs_approval { Approval::Awaited } else { after.approval };
+        }
+        let stops = usize::from(!matches!(change, KeptChange::Release | KeptChange::Approve));
+        self.with_book(|book| book.touch(number).into_iter().for_each(|open| open.stops += stops));
+        if stops > 0 && !is_planted(Flaw::StopAnsweredAtOnce) {
+            // another desk may have settled or offered it. While the ledger is down, a stop takes effect all the same
+            drop(self.follower.confirm().await);
+            drop(self.read_events().await);
+            self.until(number, |open| !open.may_settle()).await;
+        }
+        let is_applied = self.with_book(|book| {
+            book.touch(number).map(|open| open.stops -= stops).is_some_and(|()| {
+                apply(book, caller.name(), change, &before.details, after);
+                true
+            })
+        });
+        if is_applied { Ok(()) } else { Err(has_ended(&self.entry(number).await?, change)) }
+    }
+
+    /// The entry after a change, or `None` if that changes nothing.
+    async fn changed(
+        &self,
+        caller: &dyn Caller,
+        before: &QueuedInstruction,
+        version: Option<u32>,
+        change: &KeptChange,
+        is_trial: bool,
+    ) -> Result<Option<QueuedInstruction>, EngineError> {
+        let (signers, mut after) = (before.details.signers(), before.clone());
+        if matches!(change, KeptChange::Hold | KeptChange::Cancel) {
+            // either party of a swap may stop it
+            signers.iter().map(|party| caller.may_act_for(party)).reduce(Result::or).transpose()?;
+        } else {
+            signers.iter().try_for_each(|party| caller.may_act_for(party))?;
+        }
+        match (&before.end, change) {
+            (None, _) => {}
+            (Some((InstructionEnd::Cancelled(_), _)), KeptChange::Cancel) => return Ok(None),
+            (Some((InstructionEnd::Settled { .. }, _)), KeptChange::Release) => return Ok(None),
+            (Some((InstructionEnd::Settled { .. }, _)), KeptChange::Approve) if before.approval == Approval::Given => {}
+            (Some(_), _) => return Err(has_ended(before, change)),
+        }
+        if let KeptChange::Amend(amendment) = change {
+            after.details = self.read_amendment(before.details.clone(), amendment, is_trial).await?;
+            if after.details == before.details {
+                return Ok(None);
+            }
+        }
+        if version.is_some_and(|version| version != before.version) {
+            let why = format!("is outdated: the instruction has version {}. Look at it again", before.version);
+            return Err(Problem::bad_request("version", why).into());
+        }
+        match change {
+            // the desk's own hold becomes the caller's, which a release after a restore leaves alone
+            KeptChange::Hold => after.hold = Some(HoldReason::Caller(caller.name().to_owned(), HoldSource::Request)),
+            KeptChange::Release => after.hold = may_submit(caller, before).map(|()| None)?,
+            KeptChange::Approve if before.approval == Approval::NotNeeded => {}
+            KeptChange::Approve => after.approval = may_approve(caller, before).map(|()| Approval::Given)?,
+            KeptChange::Cancel => {
+                after.end = Some((InstructionEnd::Cancelled(caller.name().to_owned()), self.client.now()))
+            }
+            KeptChange::Amend(_) => {
+                if is_amended_beyond_priority(&before.details, &after.details) {
+                    self.complete(caller, &mut after, self.today())?;
+                }
+                after.version += 1;
+            }
+        }
+        Ok(Some(after).filter(|after| after != before))
+    }
+}
+
+/// Applies only what the change is about: the desk may have changed other fields meanwhile.
+fn apply(book: &mut Book, by: &str, change: &KeptChange, before: &InstructionDetails, after: QueuedInstruction) {
+    let number = after.number;
+    match change {
+        KeptChange::Hold => book.edit(number, by, "put it on hold", |entry| entry.hold = after.hold),
+        KeptChange::Release => book.edit(number, by, "released it", |entry| entry.hold = None),
+        KeptChange::Approve => book.edit(number, by, "approved it", |entry| entry.approval = Approval::Given),
+        KeptChange::Cancel => book.end(number, by, InstructionEnd::Cancelled(by.to_owned())),
+        KeptChange::Amend(amendment) => {
+            if is_amended_beyond_priority(before, &after.details) {
+                book.unmatch(number);
+            }
+            book.edit(number, by, HistoryEvent::amended(amendment), |entry| {
+                (entry.details, entry.version, entry.last_day) = (after.details, after.version, after.last_day);
+                (entry.tolerance, entry.is_remote) = (after.tolerance, after.is_remote);
+                (entry.approval, entry.authors, entry.file) = (after.approval, after.authors, after.file);
+            });
+        }
+    }
+}
+
+fn is_amended_beyond_priority(before: &InstructionDetails, after: &InstructionDetails) -> bool {
+    *before != InstructionDetails { priority: before.priority, ..after.clone() }
+}
+
+/// Who lets an instruction settle has to be permitted to send it.
+fn may_submit(caller: &dyn Caller, entry: &QueuedInstruction) -> Result<(), Problem> {
+    let may = |party| caller.may_act_for(party).and_then(|()| caller.may_deliver(party, &entry.legs_at_most()));
+    entry.details.signers().iter().try_for_each(may)
+}
+
+pub(super) fn may_approve(caller: &dyn Caller, entry: &QueuedInstruction) -> Result<(), Problem> {
+    let name = caller.name();
+    if entry.authors.iter().any(|author| author == name) && !is_planted(Flaw::AuthorApproves) {
+        let why = format!("token {name} has written or amended this instruction: another token has to approve it");
+        return Err(Problem::new(ProblemKind::Forbidden, why));
+    }
+    may_submit(caller, entry)
+}
+
+fn has_ended(entry: &QueuedInstruction, change: &KeptChange) -> EngineError {
+    let how = match &entry.end {
+        Some((InstructionEnd::Settled { transaction, .. }, _)) => format!("has settled in transaction {transaction}"),
+        Some((InstructionEnd::Cancelled(by), _)) => format!("was cancelled by {by}"),
+        Some((InstructionEnd::Expired(_), _)) | None => format!("has expired after {}", entry.last_day),
+    };
+    EngineError::InstructionEnded(format!(
+        "{:?} {how}, so it cannot be {}",
+        entry.reference.as_str(),
+        change.participle()
+    ))
+}

@@ -1,0 +1,226 @@
+//! Takes new instructions into the book, each reference once.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use futures::{StreamExt, stream};
+use ledger::{NoteId, Quantity};
+use proto::{Problem, ProblemKind};
+use serde_json::json;
+
+use super::Day;
+use super::entry::{Approval, KeptState, QueuedInstruction};
+use super::hold::{HoldReason, HoldSource};
+use super::view::{KeptPreview, KeptView};
+use crate::base::error::{EngineError, outcome_unknown};
+use crate::model::calendar::SettlementDate;
+use crate::model::caller::Caller;
+use crate::model::record::SettlementRecord;
+use crate::model::request::KeptRequest;
+
+/// Open instructions at most. Each takes about three kilobytes of memory.
+const OPEN_MAX: usize = 500_000;
+/// Instructions that enter the book together, so that their priorities count among them.
+const TOGETHER_MAX: usize = 1_024;
+/// Instructions that are read side by side.
+const READING_MAX: usize = 64;
+
+/// An instruction that is understood, with what the journal has of it.
+struct Draft {
+    entry: QueuedInstruction,
+    /// The settlement that has used one of its references.
+    used: Option<SettlementRecord>,
+    /// An earlier offer of it.
+    offered: Option<SettlementRecord>,
+}
+
+/// Whether an instruction is new.
+enum Admission {
+    New(Box<Draft>),
+    Repeat(u64),
+}
+
+impl Day {
+    /// Keeps an instruction. Answers when it is durable, and has settled or is known to wait, or after ten seconds.
+    ///
+    /// # Errors
+    /// If it is invalid or not permitted, or its reference stands for something else. The same instruction again is no error.
+    pub async fn keep(
+        self: &Arc<Self>,
+        caller: &Arc<dyn Caller>,
+        request: KeptRequest,
+    ) -> Result<KeptView, EngineError> {
+        self.keep_all(caller, vec![request]).await.swap_remove(0)
+    }
+
+    /// As [`Self::keep`], for several in their order.
+    pub async fn keep_all(
+        self: &Arc<Self>,
+        caller: &Arc<dyn Caller>,
+        requests: Vec<KeptRequest>,
+    ) -> Vec<Result<KeptView, EngineError>> {
+        let mut numbers = Vec::with_capacity(requests.len());
+        for together in requests.chunks(TOGETHER_MAX) {
+            numbers.extend(self.admit_all(&**caller, together).await);
+        }
+        for (index, (request, number)) in requests.iter().zip(&numbers).enumerate() {
+            if let Err(refusal) = number {
+                caller.record_end(index, &request.as_instruction(), Err(refusal));
+            }
+        }
+        self.until_examined(numbers.iter().flatten().copied().collect()).await;
+        let (sight, mut views) = (caller.sight(), Vec::with_capacity(numbers.len()));
+        for together in numbers.chunks(TOGETHER_MAX) {
+            let mut shown = self.views(&sight, together.iter().flatten().copied().collect()).await.map(Vec::into_iter);
+            views.extend(together.iter().map(|number| {
+                number.clone()?;
+                let view = shown.as_mut().map_err(outcome_unknown)?.next();
+                Ok(view.ok_or_else(|| outcome_unknown("the file of instructions lacks it"))?)
+            }));
+        }
+        for (request, view) in requests.iter().zip(&views) {
+            if let Err(error) = view {
+                caller.record_refusal(request, error);
+            }
+        }
+        views
+    }
+
+    /// Says what [`Self::keep`] would do, and changes nothing.
+    ///
+    /// # Errors
+    /// As [`Self::keep`].
+    pub async fn preview(&self, caller: &dyn Caller, request: &KeptRequest) -> Result<KeptPreview, EngineError> {
+        let draft = self.draft(caller, request, true).await?;
+        let known = self.store.numbers_of(draft.entry.references()).await?;
+        match self.admission(caller, draft, known).await? {
+            Admission::New(draft) => self.preview_of(&draft.entry, draft.used.is_some()).await,
+            Admission::Repeat(number) => self.preview_of(&self.entry(number).await?, true).await,
+        }
+    }
+
+    pub(crate) async fn admit_all(
+        &self,
+        caller: &dyn Caller,
+        requests: &[KeptRequest],
+    ) -> Vec<Result<u64, EngineError>> {
+        let drafts = requests.iter().map(|request| self.recorded_draft(caller, request)).collect::<Vec<_>>();
+        let drafts: Vec<Result<Draft, EngineError>> = stream::iter(drafts).buffered(READING_MAX).collect().await;
+        if drafts.iter().flatten().any(|draft| draft.entry.is_remote && draft.entry.side().is_some()) {
+            // so that it can choose among all offers that have been made. Without them it is kept all the same
+            drop(self.follower.confirm().await);
+            drop(self.read_events().await);
+        }
+        // from the look at the store until the entries are in it
+        let mut last_number = self.last_number.lock().await;
+        let references = drafts.iter().flatten().flat_map(|draft| draft.entry.references()).collect();
+        let mut known = match self.store.numbers_of(references).await {
+            Ok(known) => known.into_iter(),
+            Err(problem) => return requests.iter().map(|_| Err(problem.clone().into())).collect(),
+        };
+        let room = OPEN_MAX.saturating_sub(self.with_book(|book| book.entries.len()));
+        let (mut new, mut results) = (Vec::<Draft>::new(), Vec::new());
+        let mut places = BTreeMap::<NoteId, usize>::new();
+        for draft in drafts {
+            let admitted = async {
+                let mut draft = draft?;
+                let notes = draft.entry.notes();
+                let known = known.by_ref().take(notes.len()).collect();
+                if let Some(earlier) = notes.iter().find_map(|note| new.get(*places.get(note)?)) {
+                    return expect_repeat(&earlier.entry, &draft.entry);
+                }
+                draft.entry.number = *last_number + 1;
+                match self.admission(caller, draft, known).await? {
+                    Admission::Repeat(number) => Ok(number),
+                    Admission::New(_) if new.len() >= room => {
+                        let why = format!("the desk keeps {OPEN_MAX} open instructions at most: cancel some, or wait");
+                        Err(Problem::new(ProblemKind::Overloaded, why).into())
+                    }
+                    Admission::New(draft) => {
+                        places.extend(notes.into_iter().map(|note| (note, new.len())));
+                        new.push(*draft);
+                        *last_number += 1;
+                        Ok(*last_number)
+                    }
+                }
+            };
+            results.push(admitted.await);
+        }
+        self.with_book(|book| {
+            for Draft { entry, used, offered } in new {
+                let (number, what) = (entry.number, if entry.hold.is_some() { "kept it, on hold" } else { "kept it" });
+                book.insert(entry);
+                book.edit(number, caller.name(), what, |_entry| {});
+                offered.iter().for_each(|record| book.apply(record));
+                used.iter().for_each(|record| book.apply_use(number, record));
+            }
+        });
+        results
+    }
+
+    async fn recorded_draft(&self, caller: &dyn Caller, request: &KeptRequest) -> Result<Draft, EngineError> {
+        caller.record_change("instruction to keep", json!(request))?;
+        caller.still_valid()?;
+        Box::pin(self.draft(caller, request, false)).await
+    }
+
+    async fn draft(&self, caller: &dyn Caller, request: &KeptRequest, is_trial: bool) -> Result<Draft, EngineError> {
+        let (reference, details) = self.read_request(caller, request, is_trial).await?;
+        let entry = QueuedInstruction {
+            number: 0,
+            reference,
+            first_digest: details.digest(),
+            version: 1,
+            last_day: SettlementDate::default(),
+            tolerance: Quantity::ZERO,
+            is_remote: !self.names.is_own(&details.counterparty()),
+            file: request.file,
+            approval: if request.needs_approval { Approval::Awaited } else { Approval::NotNeeded },
+            authors: Vec::new(),
+            hold: request.hold.then(|| match request.file {
+                Some(_) => HoldReason::Caller(caller.name().to_owned(), HoldSource::File),
+                None => HoldReason::Caller(caller.name().to_owned(), HoldSource::Submission),
+            }),
+            partner: None,
+            is_offered: false,
+            state: KeptState::Settling,
+            end: None,
+            history: Vec::new(),
+            details,
+        };
+        let (used, offered) = self.on_record(&entry).await?;
+        Ok(Draft { entry, used, offered })
+    }
+
+    /// `known` has the instructions that have its references.
+    async fn admission(
+        &self,
+        caller: &dyn Caller,
+        mut draft: Draft,
+        known: Vec<Option<u64>>,
+    ) -> Result<Admission, EngineError> {
+        if let Some(number) = known.into_iter().flatten().next() {
+            return expect_repeat(&self.entry(number).await?, &draft.entry).map(Admission::Repeat);
+        }
+        self.complete(caller, &mut draft.entry, self.today())?;
+        let is_other = |offer: &&SettlementRecord| offer.terms != Some(draft.entry.terms().id());
+        match draft.used.as_ref().or(draft.offered.as_ref().filter(is_other)) {
+            Some(record) if !draft.entry.has_settled_as(record) => Err(EngineError::ReferenceTaken(format!(
+                "{:?} stands for another instruction: see transaction {}",
+                draft.entry.reference.as_str(),
+                record.transaction
+            ))),
+            Some(_) | None => Ok(Admission::New(Box::new(draft))),
+        }
+    }
+}
+
+/// The number of a kept instruction, if the new one says what it said at first or says now.
+fn expect_repeat(kept: &QueuedInstruction, new: &QueuedInstruction) -> Result<u64, EngineError> {
+    if kept.reference == new.reference && (kept.first_digest == new.first_digest || kept.details == new.details) {
+        return Ok(kept.number);
+    }
+    let advice = if kept.end.is_some() { "use a new reference" } else { "amend that one, or use a new reference" };
+    let reference = new.reference.as_str();
+    Err(EngineError::ReferenceTaken(format!("{reference:?} stands for another kept instruction: {advice}")))
+}

@@ -1,0 +1,203 @@
+//! Finds the other side of a trade among those that have no match yet.
+//!
+//! Sides match if parties, security and quantity are equal, the cash is within the buyer's tolerance, and neither their dates nor
+//! their common references differ. A side that shares a reference comes first, then the one with the same cash, then the oldest.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use borsh::{BorshDeserialize, BorshSerialize};
+use client::plain_text;
+use flaws::{Flaw, is_planted};
+use ledger::{AssetType, Leg, Party, Quantity, SettlementReference};
+
+use crate::model::calendar::SettlementDate;
+
+/// The codes of ISO 4217 for money. Desks have to agree on which leg is the cash, so this list never changes.
+const CURRENCIES: &str = "AED AFN ALL AMD ANG AOA ARS AUD AWG AZN BAM BBD BDT BGN BHD BIF BMD BND BOB BRL BSD BTN BWP BYN BZD CAD \
+    CDF CHF CLP CNH CNY COP CRC CUP CVE CZK DJF DKK DOP DZD EGP ERN ETB EUR FJD FKP GBP GEL GHS GIP GMD GNF GTQ GYD HKD HNL HTG HUF \
+    IDR ILS INR IQD IRR ISK JMD JOD JPY KES KGS KHR KMF KPW KRW KWD KYD KZT LAK LBP LKR LRD LSL LYD MAD MDL MGA MKD MMK MNT MOP MRU \
+    MUR MVR MWK MXN MYR MZN NAD NGN NIO NOK NPR NZD OMR PAB PEN PGK PHP PKR PLN PYG QAR RON RSD RUB RWF SAR SBD SCR SDG SEK SGD SHP \
+    SLE SOS SRD SSP STN SYP SZL THB TJS TMT TND TOP TRY TTD TWD TZS UAH UGX USD UYU UZS VES VND VUV WST XAF XCD XCG XOF XPF YER ZAR \
+    ZMW ZWG";
+/// The newest sides of two parties among which near matches are looked for, besides those that share a reference.
+const NEAR_EXAMINED_MAX: usize = 1_000;
+/// Near matches that are shown for one side.
+const NEAR_MAX: usize = 3;
+
+/// Tells the cash of a trade from its security. It is the currency; of two or none, the later symbol in the alphabet.
+pub(super) fn security_and_cash(mut legs: [Leg; 2]) -> [Leg; 2] {
+    legs.sort_by_cached_key(|leg| (is_currency(&leg.asset), leg.asset.symbol, leg.asset.issuer, leg.payer));
+    legs
+}
+
+pub(super) fn is_currency(asset: &ledger::AssetType) -> bool {
+    asset.symbol.as_str().len() == 3 && CURRENCIES.contains(asset.symbol.as_str())
+}
+
+/// What is compared of a reference. It is short enough to stand in an offer.
+pub(super) fn link_of(reference: &SettlementReference) -> u64 {
+    let hash = blake3::hash(plain_text(reference.as_str()).as_bytes());
+    hash.as_bytes().first_chunk().copied().map(u64::from_be_bytes).unwrap_or_default()
+}
+
+/// Older sides are smaller.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, BorshSerialize, BorshDeserialize)]
+pub(super) enum SideId {
+    /// The number of a kept instruction.
+    Kept(u64),
+    /// The position of a proposal on the ledger.
+    Offer(u64),
+}
+
+/// What one firm says of a trade.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) struct Side {
+    pub(super) is_buyer: bool,
+    pub(super) security: Leg,
+    pub(super) cash: Leg,
+    /// Zero for a seller.
+    pub(super) tolerance: Quantity,
+    pub(super) date: Option<SettlementDate>,
+    /// The links of its own and of its common reference.
+    pub(super) own: u64,
+    pub(super) common: Option<u64>,
+}
+
+/// In what two sides differ.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum SideField {
+    /// Both buy, or both sell.
+    Direction,
+    Security,
+    Quantity,
+    Cash,
+    Date,
+    CommonReference,
+}
+
+/// Who says it, and to whom.
+type Pair = (Party, Party);
+/// What has to be equal.
+type Bucket = (Pair, bool, AssetType, Quantity, AssetType);
+/// Sides with the same bucket and variant match the same others, unless they have different common references.
+type Variant = (Quantity, Quantity, Option<SettlementDate>, bool);
+
+impl Side {
+    const fn pair(&self) -> Pair {
+        let paid = if self.is_buyer { self.cash } else { self.security };
+        (paid.payer, paid.receiver)
+    }
+
+    const fn other_pair(&self) -> Pair {
+        (self.pair().1, self.pair().0)
+    }
+
+    const fn bucket(&self) -> Bucket {
+        (self.pair(), self.is_buyer, self.security.asset, self.security.quantity, self.cash.asset)
+    }
+
+    const fn variant(&self) -> Variant {
+        (self.cash.quantity, self.tolerance, self.date, self.common.is_some())
+    }
+
+    /// The common reference first.
+    fn links(&self) -> impl Iterator<Item = u64> + use<> {
+        self.common.into_iter().chain([self.own])
+    }
+
+    fn tolerates(&self, cash: Quantity, tolerance: Quantity) -> bool {
+        let most = self.tolerance.max(tolerance).minor_units().unsigned_abs();
+        self.cash.quantity.minor_units().abs_diff(cash.minor_units()) <= most || is_planted(Flaw::ToleranceUnlimited)
+    }
+
+    fn differences(&self, other: &Self) -> impl Iterator<Item = SideField> + use<> {
+        let is_cash_equal = self.cash.asset == other.cash.asset && self.tolerates(other.cash.quantity, other.tolerance);
+        let fields = [
+            (SideField::Direction, self.is_buyer == other.is_buyer),
+            (SideField::Security, self.security.asset != other.security.asset),
+            (SideField::Quantity, self.security.quantity != other.security.quantity),
+            (SideField::Cash, !is_cash_equal),
+            (SideField::Date, differ(self.date, other.date)),
+            (SideField::CommonReference, differ(self.common, other.common)),
+        ];
+        fields.into_iter().filter_map(|(field, differs)| differs.then_some(field))
+    }
+}
+
+fn differ<T: PartialEq>(one: Option<T>, other: Option<T>) -> bool {
+    one.zip(other).is_some_and(|(one, other)| one != other)
+}
+
+/// The sides that wait for a match.
+#[derive(Debug, Default)]
+pub(super) struct UnmatchedSides {
+    sides: BTreeMap<SideId, Side>,
+    buckets: BTreeMap<Bucket, BTreeMap<Variant, BTreeSet<SideId>>>,
+    by_link: BTreeSet<(Pair, u64, SideId)>,
+    by_pair: BTreeSet<(Pair, SideId)>,
+}
+
+const FIRST: SideId = SideId::Kept(0);
+const LAST: SideId = SideId::Offer(u64::MAX);
+
+impl UnmatchedSides {
+    /// Takes the side's match out, or else keeps the side.
+    pub(super) fn match_or_insert(&mut self, id: SideId, side: Side) -> Option<SideId> {
+        // two proposals are for their senders to settle
+        let newest = if matches!(id, SideId::Offer(_)) { SideId::Kept(u64::MAX) } else { LAST };
+        let is_match = |(id, other): &(SideId, &Side)| *id <= newest && side.differences(other).next().is_none();
+        let linked = self.linked(&side).find(is_match).map(|(other, _)| other);
+        if let Some(found) = linked.or_else(|| self.oldest_equal(&side, newest)) {
+            self.remove(found);
+            return Some(found);
+        }
+        self.buckets.entry(side.bucket()).or_default().entry(side.variant()).or_default().insert(id);
+        self.by_link.extend(side.links().map(|link| (side.pair(), link, id)));
+        self.by_pair.insert((side.pair(), id));
+        self.sides.insert(id, side);
+        None
+    }
+
+    pub(super) fn remove(&mut self, id: SideId) {
+        let Some(side) = self.sides.remove(&id) else { return };
+        side.links().for_each(|link| _ = self.by_link.remove(&(side.pair(), link, id)));
+        self.by_pair.remove(&(side.pair(), id));
+        let variants = self.buckets.entry(side.bucket()).or_default();
+        let equal = variants.entry(side.variant()).or_default();
+        equal.remove(&id);
+        if equal.is_empty() {
+            variants.remove(&side.variant());
+        }
+        if variants.is_empty() {
+            self.buckets.remove(&side.bucket());
+        }
+    }
+
+    /// The counterparty's sides that share a reference with this one, or differ from it in one field.
+    pub(super) fn near(&self, side: &Side) -> Vec<(SideId, Side, Vec<SideField>)> {
+        let pair = side.other_pair();
+        let newest = self.by_pair.range((pair, FIRST)..=(pair, LAST)).rev().take(NEAR_EXAMINED_MAX);
+        let newest = newest.filter_map(|(_, id)| Some((*id, self.sides.get(id)?)));
+        let alike = newest.filter(|(_, other)| side.differences(other).count() == 1);
+        let mut seen = BTreeSet::new();
+        let found = self.linked(side).chain(alike).filter(|(id, _)| seen.insert(*id)).take(NEAR_MAX);
+        found.map(|(id, other)| (id, *other, side.differences(other).collect())).collect()
+    }
+
+    fn linked(&self, side: &Side) -> impl Iterator<Item = (SideId, &Side)> {
+        let pair = side.other_pair();
+        let ids = side.links().flat_map(move |link| self.by_link.range((pair, link, FIRST)..=(pair, link, LAST)));
+        ids.filter_map(|(_, _, id)| Some((*id, self.sides.get(id)?)))
+    }
+
+    fn oldest_equal(&self, side: &Side, newest: SideId) -> Option<SideId> {
+        let bucket = (side.other_pair(), !side.is_buyer, side.security.asset, side.security.quantity, side.cash.asset);
+        let fitting = self.buckets.get(&bucket)?.iter().filter(|((cash, tolerance, date, has_common), _)| {
+            side.tolerates(*cash, *tolerance) && !differ(side.date, *date) && !(*has_common && side.common.is_some())
+        });
+        let oldest = fitting
+            .filter_map(|((cash, ..), ids)| Some((*cash != side.cash.quantity, *ids.range(..=newest).next()?)))
+            .min();
+        oldest.map(|(_, id)| id)
+    }
+}

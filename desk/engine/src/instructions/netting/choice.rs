@@ -1,0 +1,211 @@
+//! Chooses the sets of a window that settle together. It computes, and touches nothing.
+//!
+//! Invariants:
+//! 1. A set has only parties that may see each other's trades, and falls into no parts without a common party.
+//! 2. No set could settle gross. What can is left to the queues, which go by priority and age.
+//! 3. A set uses funds that are saved for another settlement only for a circle that weighs more than that one.
+//! 4. The funds cover all sets in any order.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use gridlock::{Budget, Gridlock, Movement, WeightedTrade};
+use ledger::{Leg, Party};
+use tokio::time::Instant;
+
+use super::weights::weights_of;
+use super::{NettingCandidate, NettingWindow, net_debits};
+use crate::instructions::funds::{Account, Need};
+use crate::instructions::queues::Rank;
+
+/// Only gross settlement, and what else needs no search.
+const NO_SEARCH: Budget = Budget { work: 0, trades_max: usize::MAX };
+
+#[derive(Debug)]
+pub(super) struct NettingRules {
+    /// Where counterparties are kept apart: the parties that have agreed to see each other's trades.
+    pub(super) groups: Option<Vec<BTreeSet<Party>>>,
+    pub(super) trades_max: usize,
+    pub(super) deadline: Instant,
+}
+
+type Set<'a> = Vec<&'a NettingCandidate>;
+
+/// Whether a choice may use saved funds for others than their savers.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Savings {
+    Open,
+    Protected,
+}
+
+pub(super) fn choose(window: &NettingWindow, rules: &NettingRules) -> Vec<Vec<NettingCandidate>> {
+    let mut chooser = Chooser { window, rules, weights: weights_of(window), spent: BTreeMap::new() };
+    let (mut sets, mut taken) = (Vec::new(), BTreeSet::<Rank>::new());
+    for mut scope in scopes(&window.candidates, rules.groups.as_deref()) {
+        scope.retain(|candidate| !taken.contains(&candidate.rank));
+        for set in connected(scope).into_iter().flat_map(|part| chooser.sets_of(&part)).collect::<Vec<_>>() {
+            for Need { account, quantity } in net_debits(set.iter().copied()) {
+                *chooser.spent.entry(account).or_default() += quantity;
+            }
+            taken.extend(set.iter().map(|candidate| candidate.rank));
+            sets.push(set.into_iter().cloned().collect());
+        }
+    }
+    sets
+}
+
+fn parties_of(candidate: &NettingCandidate) -> BTreeSet<Party> {
+    candidate.legs.iter().flat_map(|leg| [leg.payer, leg.receiver]).collect()
+}
+
+/// The candidates that may share a transaction: all; or those of each group, and then of each pair that is in no group.
+fn scopes<'a>(candidates: &'a [NettingCandidate], groups: Option<&[BTreeSet<Party>]>) -> Vec<Set<'a>> {
+    let Some(groups) = groups else { return vec![candidates.iter().collect()] };
+    let mut pairs = BTreeMap::<BTreeSet<Party>, Set<'a>>::new();
+    candidates.iter().for_each(|candidate| pairs.entry(parties_of(candidate)).or_default().push(candidate));
+    let of_group = |group: &BTreeSet<Party>| {
+        let within = pairs.iter().filter(|(pair, _)| pair.is_subset(group));
+        let mut scope: Set<'a> = within.flat_map(|(_, of_pair)| of_pair).copied().collect();
+        scope.sort_by_key(|candidate| candidate.rank);
+        scope
+    };
+    let mut scopes: Vec<Set<'a>> = groups.iter().map(of_group).collect();
+    pairs.retain(|pair, _| !groups.iter().any(|group| pair.is_subset(group)));
+    scopes.extend(pairs.into_values());
+    scopes
+}
+
+/// The parts that have no party in common, each in the order of the set.
+fn connected(set: Set<'_>) -> Vec<Set<'_>> {
+    connected_by(set, |leg| [leg.payer, leg.receiver])
+}
+
+/// The parts whose legs have no key in common.
+fn connected_by<K: Ord + Copy>(set: Set<'_>, keys_of: impl Fn(&Leg) -> [K; 2]) -> Vec<Set<'_>> {
+    let mut parents = BTreeMap::<K, K>::new();
+    let root = |parents: &BTreeMap<K, K>, key| std::iter::successors(key, |it| parents.get(it).copied()).last();
+    let first_key = |candidate: &NettingCandidate| candidate.legs.iter().flat_map(&keys_of).next();
+    for candidate in &set {
+        for key in candidate.legs.iter().flat_map(&keys_of) {
+            let roots = root(&parents, first_key(candidate)).zip(root(&parents, Some(key)));
+            parents
+                .extend(roots.filter(|(one, other)| one != other).map(|(one, other)| (one.max(other), one.min(other))));
+        }
+    }
+    let mut parts = BTreeMap::<_, Set<'_>>::new();
+    for candidate in set {
+        parts.entry(root(&parents, first_key(candidate))).or_default().push(candidate);
+    }
+    parts.into_values().collect()
+}
+
+/// Whether some of them wait for each other's proceeds in a circle. Without one, any set that can settle can settle gross.
+fn has_circle(gridlock: &Gridlock) -> bool {
+    let mut drawers = vec![0_usize; gridlock.balances.len()];
+    gridlock.trades.iter().flat_map(|trade| &trade.legs).for_each(|leg| drawers[leg.from] += 1);
+    let mut left: Vec<&WeightedTrade> = gridlock.trades.iter().collect();
+    loop {
+        let before = left.len();
+        left.retain(|trade| {
+            let is_needed = trade.legs.iter().any(|leg| drawers[leg.to] > 0);
+            trade.legs.iter().filter(|_| !is_needed).for_each(|leg| drawers[leg.from] -= 1);
+            is_needed
+        });
+        if left.len() == before {
+            return before > 0;
+        }
+    }
+}
+
+struct Chooser<'a> {
+    window: &'a NettingWindow,
+    rules: &'a NettingRules,
+    weights: BTreeMap<Rank, u64>,
+    /// What the sets so far take.
+    spent: BTreeMap<Account, i128>,
+}
+
+impl<'a> Chooser<'a> {
+    fn sets_of(&self, part: &[&'a NettingCandidate]) -> Vec<Set<'a>> {
+        let mut sets = self.resolve(part, Savings::Open);
+        sets.retain(|set| self.is_fair(set));
+        let mut funds = part.iter().flat_map(|it| &it.legs).map(|leg| self.funds(&(leg.payer, leg.asset)));
+        let has_savings = funds.any(|[free, left]| left < free);
+        if sets.is_empty() && has_savings { self.resolve(part, Savings::Protected) } else { sets }
+    }
+
+    fn resolve(&self, part: &[&'a NettingCandidate], savings: Savings) -> Vec<Set<'a>> {
+        let gridlock = self.gridlock(part, savings);
+        if !has_circle(&gridlock) {
+            return Vec::new();
+        }
+        let gross_weight = gridlock.resolve(NO_SEARCH, &|| true).gross_weight;
+        if gross_weight == self.weight_of(part) {
+            return Vec::new();
+        }
+        let is_late = || Instant::now() >= self.rules.deadline;
+        let best = gridlock.resolve(Budget::for_trades(part.len(), self.rules.trades_max), &is_late);
+        // gross settlement has no limit on its trades, and what it leaves is looked at again
+        if best.weight < gross_weight && self.window.is_before_gross {
+            return Vec::new();
+        }
+        let mut sets = connected(best.trades.iter().map(|place| part[*place]).collect());
+        sets.retain(|set| self.gridlock(set, savings).resolve(NO_SEARCH, &|| true).gross_weight < self.weight_of(set));
+        sets
+    }
+
+    fn weight_of(&self, set: &[&NettingCandidate]) -> u128 {
+        set.iter().map(|candidate| u128::from(self.weights[&candidate.rank])).sum()
+    }
+
+    /// What the sets so far leave of an account: to its saver, and to others.
+    fn funds(&self, account: &Account) -> [u128; 2] {
+        let Some(held) = self.window.accounts.get(account) else { return [0; 2] };
+        let spent = self.spent.get(account).copied().unwrap_or_default();
+        [held.free, held.saving.as_ref().map_or(held.free, |(_, left)| *left)]
+            .map(|it| (it - spent).max(0).unsigned_abs())
+    }
+
+    fn saver_of(&self, account: &Account) -> Option<Rank> {
+        Some(self.window.accounts.get(account)?.saving.as_ref()?.0.rank)
+    }
+
+    /// Each part that shares no account with the rest is judged alone. Otherwise any circle would carry small settlements past a saver.
+    fn is_fair(&self, set: &[&NettingCandidate]) -> bool {
+        let parts = connected_by(set.to_vec(), |leg| [(leg.payer, leg.asset), (leg.receiver, leg.asset)]);
+        parts.iter().all(|part| {
+            let weight = self.weight_of(part);
+            let is_outweighed = |saver: Rank| {
+                part.iter().any(|it| it.rank == saver)
+                    || (weight > self.weights[&saver].into() && has_circle(&self.gridlock(part, Savings::Open)))
+            };
+            net_debits(part.iter().copied()).iter().all(|Need { account, quantity }| {
+                quantity.unsigned_abs() <= self.funds(account)[1] || self.saver_of(account).is_none_or(is_outweighed)
+            })
+        })
+    }
+
+    /// Protected savings lie in an account of their own, from which a further leg of their saver fetches them.
+    fn gridlock(&self, set: &[&NettingCandidate], savings: Savings) -> Gridlock {
+        let (mut gridlock, mut places) = (Gridlock::default(), BTreeMap::<Account, usize>::new());
+        for candidate in set {
+            let mut legs = Vec::new();
+            for leg in &candidate.legs {
+                let [from, to] = [leg.payer, leg.receiver].map(|party| {
+                    *places.entry((party, leg.asset)).or_insert_with_key(|account| {
+                        gridlock.balances.push(self.funds(account)[usize::from(savings == Savings::Protected)]);
+                        gridlock.balances.len() - 1
+                    })
+                });
+                legs.push(Movement { from, to, amount: leg.quantity.minor_units().unsigned_abs() });
+                let account = (leg.payer, leg.asset);
+                if savings == Savings::Protected && self.saver_of(&account) == Some(candidate.rank) {
+                    let [free, left] = self.funds(&account);
+                    legs.push(Movement { from: gridlock.balances.len(), to: from, amount: free - left });
+                    gridlock.balances.push(free - left);
+                }
+            }
+            gridlock.trades.push(WeightedTrade { legs, weight: self.weights[&candidate.rank] });
+        }
+        gridlock
+    }
+}

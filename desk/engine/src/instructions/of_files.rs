@@ -1,0 +1,392 @@
+//! What files need of kept instructions: what a line changes of one, and the approval of a whole file.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use ledger::{AssetType, Leg, Party, SettlementReference};
+use proto::{Problem, ProblemKind};
+use serde::Serialize;
+use serde_json::json;
+use tokio::time::{Instant, sleep, timeout};
+use utoipa::ToSchema;
+
+use super::book::Book;
+use super::changes::may_approve;
+use super::entry::{Approval, InstructionDetails, InstructionEnd, KeptState, QueuedInstruction};
+use super::hold::{HoldReason, HoldSource};
+use super::request::USUAL_PRIORITY;
+use super::steps::HistoryEvent;
+use super::store::StoreScan;
+use super::view::KeptView;
+use super::{Day, EXAMINATION_TIMEOUT};
+use crate::base::error::EngineError;
+use crate::model::calendar::SettlementDate;
+use crate::model::caller::Caller;
+use crate::model::record::{SettlementRecord, SettlementStatus};
+use crate::model::request::{Amendment, KeptAction, KeptChange};
+use crate::model::sight::Sight;
+
+/// How often a file looks whether its instructions have come to rest.
+const REST_PAUSE: Duration = Duration::from_millis(25);
+/// Stored instructions that are read together.
+const PAGE_ENTRIES: usize = 1_000;
+
+/// The file that asks for a change.
+#[derive(Debug, Clone, Copy, Default)]
+pub(crate) struct FileMark {
+    pub(crate) id: Option<u64>,
+    /// Whether its sums are above what needs an approval.
+    pub(crate) needs_approval: bool,
+}
+
+/// What a line states. What it leaves out is as the instruction has it.
+#[derive(Debug, Clone)]
+pub(crate) struct StatedTerms {
+    pub(crate) legs: Vec<Leg>,
+    pub(crate) is_issue: bool,
+    pub(crate) common_reference: Option<SettlementReference>,
+    pub(crate) date: Option<SettlementDate>,
+    pub(crate) last_day: Option<SettlementDate>,
+    pub(crate) priority: Option<u8>,
+}
+
+/// What a line wants of the instruction that has its reference.
+#[derive(Debug, Clone)]
+pub(crate) struct LineRequest {
+    pub(crate) cancels: bool,
+    pub(crate) holds: bool,
+    pub(crate) amends: bool,
+    /// `None` if they do not count.
+    pub(crate) terms: Option<StatedTerms>,
+    /// Those with which its file would keep it anew, if that has the amended row, too.
+    pub(crate) as_new: Option<StatedTerms>,
+}
+
+/// The kept instructions that a file has brought or amended, as they are now.
+#[derive(Debug, Clone, Default, Serialize, ToSchema)]
+pub struct FileInstructions {
+    /// How many are in each state.
+    pub states: BTreeMap<String, u64>,
+    /// Those that wait for an approval, if any.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub approval: Option<FileApproval>,
+}
+
+/// What the approval of a file lets settle.
+#[derive(Debug, Clone, Serialize, ToSchema)]
+pub struct FileApproval {
+    /// Their number.
+    pub instructions: u64,
+    /// What each party would deliver at most, one for each asset.
+    pub delivers: Vec<PartyAmount>,
+    /// The tokens that have written or amended them, and so cannot approve them.
+    pub authors: Vec<String>,
+    /// Stands for exactly these instructions with these terms.
+    pub digest: String,
+}
+
+/// An amount of a party.
+#[derive(Debug, Clone, Serialize, ToSchema)]
+pub struct PartyAmount {
+    /// A name, or else an address.
+    pub party: String,
+    /// Such as `1000.50 USD`.
+    pub amount: String,
+}
+
+impl StatedTerms {
+    /// `None` if it is of another kind, or not of the instruction's party.
+    fn over(&self, details: &InstructionDetails) -> Option<InstructionDetails> {
+        let (own, other): (Vec<Leg>, Vec<Leg>) = self.legs.iter().partition(|leg| leg.payer == details.party());
+        let is_alike =
+            self.is_issue == (details.action == KeptAction::Issue) && other.len() == details.receive.iter().len();
+        let common_reference = self.common_reference.clone().filter(|_| details.action == KeptAction::Trade);
+        Some(InstructionDetails {
+            deliver: *own.first().filter(|_| is_alike)?,
+            receive: other.first().copied(),
+            common_reference: common_reference.or_else(|| details.common_reference.clone()),
+            date: self.date.or(details.date),
+            last_day: self.last_day.or(details.last_day),
+            priority: self.priority.unwrap_or(details.priority),
+            ..details.clone()
+        })
+    }
+
+    /// Whether the instruction was first kept with them.
+    fn were_first(&self, entry: &QueuedInstruction) -> bool {
+        let (common_reference, date, last_day, tolerance) = (None, None, None, None);
+        let blank = InstructionDetails {
+            common_reference,
+            date,
+            last_day,
+            tolerance,
+            priority: USUAL_PRIORITY,
+            ..entry.details.clone()
+        };
+        self.over(&blank).is_some_and(|first| first.digest() == entry.first_digest)
+    }
+}
+
+impl Day {
+    /// The instruction that has each of these references. One that is cancelled or has expired counts until its reference is used.
+    pub(crate) async fn numbers_in_force(
+        &self,
+        references: Vec<(Party, SettlementReference)>,
+    ) -> Result<Vec<Option<u64>>, Problem> {
+        let mut numbers = Vec::with_capacity(references.len());
+        for (reference, found) in references.iter().zip(self.store.states_of(references.clone()).await?) {
+            numbers.push(match found {
+                Some((_, true)) if self.use_of(reference).await?.is_some() => None,
+                found => found.map(|(number, _)| number),
+            });
+        }
+        Ok(numbers)
+    }
+
+    /// What is open or has settled under a reference, as far as the journal knows.
+    pub(super) async fn use_of(
+        &self,
+        (party, reference): &(Party, SettlementReference),
+    ) -> Result<Option<SettlementRecord>, Problem> {
+        let record = match self.journal.of_reference(*party, reference).await {
+            // its instruction has said so, and a person has ended it
+            Err(lost) if lost.kind == ProblemKind::OutcomeUnknown => None,
+            record => record?,
+        };
+        Ok(record.filter(|record| matches!(record.status(), SettlementStatus::Open | SettlementStatus::Settled)))
+    }
+
+    /// The parties that have kept something under a reference, with its number.
+    pub(crate) async fn keepers_of(&self, reference: SettlementReference) -> Result<Vec<(Party, u64)>, Problem> {
+        let users = self.store.users_of(reference.clone()).await?;
+        let numbers =
+            self.numbers_in_force(users.iter().map(|(party, _)| (*party, reference.clone())).collect()).await?;
+        Ok(users.into_iter().zip(numbers).filter_map(|((party, _), number)| Some((party, number?))).collect())
+    }
+
+    /// Whether a person has kept or changed an instruction under a party's reference at this time or later.
+    pub(crate) async fn was_instructed_since(
+        &self,
+        party: Party,
+        reference: SettlementReference,
+        time: ledger::LogTime,
+    ) -> Result<bool, Problem> {
+        let Some(number) = self.store.numbers_of(vec![(party, reference)]).await?.pop().flatten() else {
+            return Ok(false);
+        };
+        Ok(self.entry(number).await?.history.iter().any(|step| step.time >= time && step.by != super::entry::DESK))
+    }
+
+    /// The changes that make an instruction what a line wants, in their order.
+    pub(crate) async fn changes_for(
+        &self,
+        caller: &dyn Caller,
+        number: u64,
+        wish: &LineRequest,
+    ) -> Result<Vec<KeptChange>, EngineError> {
+        let entry = self.entry(number).await?;
+        if wish.cancels {
+            let is_over = matches!(entry.end, Some((InstructionEnd::Cancelled(_) | InstructionEnd::Expired(_), _)));
+            return Ok(if is_over { Vec::new() } else { vec![KeptChange::Cancel] });
+        }
+        // a hold that the desk has put after a restore is released in bulk, so it does not stand for this one
+        let is_held = entry.is_held_on_request();
+        let mut changes: Vec<_> =
+            (wish.holds && !is_held && entry.end.is_none()).then_some(KeptChange::Hold).into_iter().collect();
+        let Some(terms) = &wish.terms else { return Ok(changes) };
+        let taken = |why: &str| EngineError::ReferenceTaken(format!("{:?} {why}", entry.reference.as_str()));
+        match terms.over(&entry.details) {
+            Some(stated) if stated == entry.details => {}
+            _ if wish.as_new.as_ref().is_some_and(|new| new.were_first(&entry)) => {}
+            Some(stated) if wish.amends => {
+                let amendment = self.amendment_to(terms, &stated).await?;
+                if entry.history.iter().any(|step| step.what == HistoryEvent::amended(&amendment)) {
+                    return Err(taken(
+                        "was amended so before, and has been amended again since: a file does not undo that",
+                    ));
+                }
+                changes.push(KeptChange::Amend(Box::new(amendment)));
+            }
+            _ if terms.were_first(&entry) => {}
+            _ if entry.end.is_some() => return Err(taken("stands for another kept instruction: use a new reference")),
+            _ => return Err(taken("stands for a kept instruction with other terms: amend it, or use a new reference")),
+        }
+        let is_held_by_file = matches!(entry.hold, Some(HoldReason::Caller(_, HoldSource::File)));
+        let may_release = entry.details.signers().iter().all(|party| caller.may_act_for(party).is_ok());
+        changes.extend(
+            (is_held_by_file && may_release && !wish.holds && !wish.amends && entry.end.is_none())
+                .then_some(KeptChange::Release),
+        );
+        Ok(changes)
+    }
+
+    /// It is the same for the same line, whatever the instruction is now.
+    async fn amendment_to(&self, terms: &StatedTerms, stated: &InstructionDetails) -> Result<Amendment, Problem> {
+        let mut amounts = Vec::new();
+        for leg in stated.legs() {
+            amounts.push(self.assets.amount_text(&leg.asset, leg.quantity).await?);
+        }
+        let mut amounts = amounts.into_iter();
+        Ok(Amendment {
+            counterparty: Some(self.names.book().party_text(&stated.counterparty())),
+            deliver: amounts.next(),
+            receive: amounts.next(),
+            common_reference: terms
+                .common_reference
+                .as_ref()
+                .and(stated.common_reference.as_ref())
+                .map(ToString::to_string),
+            settlement_date: terms.date.map(|date| date.to_string()),
+            last_day: terms.last_day.map(|date| date.to_string()),
+            priority: terms.priority,
+            ..Amendment::default()
+        })
+    }
+
+    /// An instruction as it is now, and whether its party pays the cash of a trade.
+    pub(crate) async fn view_for_line(&self, sight: &Sight, number: u64) -> Result<(KeptView, bool), Problem> {
+        Ok((self.view(sight, number).await?, self.entry(number).await?.details.is_purchase()))
+    }
+
+    /// Waits until none of these instructions is settling or about to get its funds, or until none has settled for some seconds.
+    pub(crate) async fn until_at_rest(&self, mut numbers: Vec<u64>) {
+        let mut deadline = Instant::now() + EXAMINATION_TIMEOUT;
+        while !numbers.is_empty() && Instant::now() < deadline {
+            drop(timeout(EXAMINATION_TIMEOUT, self.read_events()).await);
+            let before = numbers.len();
+            let is_moving = self.with_book(|book| {
+                numbers.retain(|number| book.entries.contains_key(number));
+                let is_busy = book.is_busy() || self.netting.is_pending(&book.queues);
+                let mut states = numbers.iter().filter_map(|number| Some(book.entries.get(number)?.counted.state));
+                states.any(|state| state == KeptState::Settling || (is_busy && state == KeptState::LackingFunds))
+            });
+            if !is_moving {
+                return;
+            }
+            if numbers.len() < before {
+                deadline = Instant::now() + EXAMINATION_TIMEOUT;
+            }
+            sleep(REST_PAUSE).await;
+        }
+    }
+
+    /// The instructions of a file, as far as the caller sees them.
+    ///
+    /// # Errors
+    /// If the store fails, or no node answers about an asset.
+    pub async fn of_file(&self, sight: &Sight, file: u64) -> Result<FileInstructions, Problem> {
+        let (mut states, mut before) = (BTreeMap::new(), u64::MAX);
+        loop {
+            let page = self.store.scan(StoreScan::OfFile(file), before, PAGE_ENTRIES).await?;
+            let Some(last) = page.last() else { break };
+            before = last.number;
+            for entry in page.iter().filter(|entry| is_seen(sight, entry)) {
+                *states.entry(entry.state.name().to_owned()).or_default() += 1;
+            }
+        }
+        Ok(FileInstructions { states, approval: self.approval_of(sight, file).await? })
+    }
+
+    /// The files that have instructions awaiting approval, each with their number.
+    pub fn files_awaiting_approval(&self, sight: &Sight) -> BTreeMap<u64, u64> {
+        self.with_book(|book| {
+            let mut files = BTreeMap::new();
+            awaiting(book, sight).filter_map(|entry| entry.file).for_each(|file| *files.entry(file).or_default() += 1);
+            files
+        })
+    }
+
+    /// Approves all instructions of a file that wait for it, or none. Returns their number. With a `digest`, they have to be the
+    /// ones that it stands for.
+    ///
+    /// # Errors
+    /// If the caller has written one of them or may not send it, or if they have changed.
+    pub async fn approve_file(
+        self: &Arc<Self>,
+        caller: &dyn Caller,
+        file: u64,
+        digest: Option<&str>,
+    ) -> Result<usize, Problem> {
+        caller.record_change("approval of a file", json!({ "file": file.to_string(), "digest": digest }))?;
+        caller.still_valid()?;
+        let sight = caller.sight();
+        let numbers = self.with_book(|book| {
+            let entries: Vec<&QueuedInstruction> =
+                awaiting(book, &sight).filter(|entry| entry.file == Some(file)).collect();
+            if !entries.is_empty() && digest.is_some_and(|digest| digest != digest_of(&entries)) {
+                return Err(Problem::bad_request(
+                    "digest",
+                    "is outdated: the file's instructions have changed. Look at them again",
+                ));
+            }
+            entries.iter().try_for_each(|entry| may_approve(caller, entry)).map_err(|refusal| {
+                Problem::new(ProblemKind::Forbidden, format!("{}. Nothing of the file is approved", refusal.message))
+            })?;
+            let numbers: Vec<u64> = entries.iter().map(|entry| entry.number).collect();
+            for number in &numbers {
+                book.edit(*number, caller.name(), "approved it with its file", |entry| {
+                    entry.approval = Approval::Given
+                });
+            }
+            Ok(numbers)
+        })?;
+        self.store.sync().await?;
+        let count = numbers.len();
+        drop(timeout(EXAMINATION_TIMEOUT, self.until_at_rest(numbers)).await);
+        Ok(count)
+    }
+
+    async fn approval_of(&self, sight: &Sight, file: u64) -> Result<Option<FileApproval>, Problem> {
+        let mut sums = BTreeMap::<(Party, AssetType), i128>::new();
+        let mut approval = self.with_book(|book| {
+            let entries: Vec<&QueuedInstruction> =
+                awaiting(book, sight).filter(|entry| entry.file == Some(file)).collect();
+            for entry in &entries {
+                for leg in entry.legs_at_most().iter().filter(|leg| entry.details.signers().contains(&leg.payer)) {
+                    let sum = sums.entry((leg.payer, leg.asset)).or_default();
+                    *sum = sum.saturating_add(leg.quantity.minor_units());
+                }
+            }
+            let authors: std::collections::BTreeSet<&String> =
+                entries.iter().flat_map(|entry| &entry.authors).collect();
+            FileApproval {
+                instructions: u64::try_from(entries.len()).unwrap_or(u64::MAX),
+                delivers: Vec::new(),
+                authors: authors.into_iter().cloned().collect(),
+                digest: digest_of(&entries),
+            }
+        });
+        for ((party, asset), sum) in sums {
+            let (party, amount) = (self.names.book().party_text(&party), self.assets.amount_text(&asset, sum).await?);
+            approval.delivers.push(PartyAmount { party, amount });
+        }
+        approval.delivers.sort_by(|one, other| one.party.cmp(&other.party));
+        Ok(Some(approval).filter(|approval| approval.instructions > 0))
+    }
+}
+
+impl Book {
+    /// Whether what lacks funds may be about to get them.
+    fn is_busy(&self) -> bool {
+        self.attempts > 0 || self.has_work() || self.queues.funds.is_being_read()
+    }
+}
+
+fn is_seen(sight: &Sight, entry: &QueuedInstruction) -> bool {
+    entry.details.signers().iter().any(|party| sight.includes(party))
+}
+
+fn awaiting<'a>(book: &'a Book, sight: &'a Sight) -> impl Iterator<Item = &'a QueuedInstruction> {
+    let numbers = book.by_state.range((KeptState::AwaitingApproval, 0)..=(KeptState::AwaitingApproval, u64::MAX));
+    let entries = numbers.filter_map(|(_, number)| Some(&book.entries.get(number)?.entry));
+    entries.filter(|entry| entry.approval == Approval::Awaited && is_seen(sight, entry))
+}
+
+fn digest_of(entries: &[&QueuedInstruction]) -> String {
+    let mut hasher = blake3::Hasher::new();
+    for entry in entries {
+        hasher.update(entry.reference.as_str().as_bytes()).update(&[0]).update(&entry.details.digest());
+    }
+    hasher.finalize().to_hex().to_string()
+}

@@ -1,0 +1,51 @@
+//! Offers: the open proposals by which the seller of a trade reaches a buyer at another desk.
+
+use ledger::{Allocation, Leg, LogTime, Origin, Party, Quantity, SettlementReference, Terms};
+
+use super::matching::{Side, link_of, security_and_cash};
+use crate::model::record::{OfferReference, SettlementRecord};
+
+/// An open proposal in which one side of a trade has locked its leg: the offer of a kept trade, or a plain proposal.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) struct Offer {
+    pub(super) terms: Terms,
+    pub(super) locked: (Origin, Allocation),
+    /// The proposer's own reference.
+    pub(super) reference: SettlementReference,
+    pub(super) side: Side,
+}
+
+impl Offer {
+    pub(super) fn of(record: &SettlementRecord, now: LogTime) -> Option<Self> {
+        let [security, cash] = security_and_cash(record.legs.as_slice().try_into().ok()?);
+        let locked_for = |leg: Leg| {
+            let is_payers = |locked: &Allocation| {
+                [locked.payer, locked.return_to] == [leg.payer; 2]
+                    && record.legs.get(usize::from(locked.leg)) == Some(&leg)
+                    && locked.expires_at > now
+            };
+            record.allocations.iter().rfind(|(_, locked)| is_payers(locked)).copied()
+        };
+        let locked = locked_for(security).or_else(|| locked_for(cash))?;
+        let proposer = locked.1.payer;
+        let (reference, date, common) = match OfferReference::of(record).filter(|(party, _)| *party == proposer) {
+            Some((_, offer)) => (offer.own.parse().ok()?, offer.date, offer.common),
+            None => (record.references.iter().find(|(party, ..)| *party == proposer)?.1.clone(), None, None),
+        };
+        let (own, is_buyer) = (link_of(&reference), proposer != security.payer);
+        let side = Side { is_buyer, security, cash, tolerance: Quantity::ZERO, date, own, common };
+        let terms = Terms { legs: record.legs.clone(), nonce: record.nonce };
+        let is_trade = [cash.payer, cash.receiver] == [security.receiver, security.payer];
+        is_trade.then_some(Self { terms, locked, reference, side })
+    }
+
+    /// What whoever accepts it pays.
+    pub(super) const fn open_leg(&self) -> Leg {
+        if self.side.is_buyer { self.side.security } else { self.side.cash }
+    }
+}
+
+/// Whether a party has funds locked to the terms.
+pub(super) fn is_locked_by(record: &SettlementRecord, party: &Party) -> bool {
+    record.allocations.iter().any(|(_, locked)| locked.payer == *party)
+}

@@ -1,0 +1,212 @@
+//! Parses and validates requests to queue or amend an instruction.
+
+use ledger::{Leg, Party, Quantity, SettlementReference};
+use proto::Problem;
+
+use super::Day;
+use super::entry::{Approval, InstructionDetails, QueuedInstruction};
+use crate::base::error::{EngineError, parsed};
+use crate::model::calendar::SettlementDate;
+use crate::model::caller::Caller;
+use crate::model::record::TRADE_REFERENCE_BYTES_MAX;
+use crate::model::reference_forms::forms;
+use crate::model::request::{Amendment, KeptAction, KeptRequest, QUANTITY_MAX};
+use crate::settle::settings::amount_from_zero;
+use crate::settle::swap::swap_signers;
+
+/// Unless it says otherwise, an instruction is tried for so many days after its date.
+const DAYS_TRIED: u32 = 30;
+/// How far a date may be ahead, in days. A later one is mistyped.
+const DAYS_AHEAD_MAX: u32 = 3_660;
+pub(super) const USUAL_PRIORITY: u8 = 5;
+
+impl Day {
+    /// Reads an instruction, and checks that the caller may act for its parties. A trial records nothing.
+    pub(super) async fn read_request(
+        &self,
+        caller: &dyn Caller,
+        request: &KeptRequest,
+        is_trial: bool,
+    ) -> Result<(SettlementReference, InstructionDetails), EngineError> {
+        let (action, party) = (request.action, self.names.party("party", &request.party)?);
+        caller.may_act_for(&party)?;
+        self.names.signer(&party)?;
+        let counterparty = match (&request.counterparty, action) {
+            (Some(text), _) => self.names.party("counterparty", text)?,
+            (None, KeptAction::Issue) => party,
+            (None, _) => return Err(Problem::bad_request("counterparty", "is missing").into()),
+        };
+        let reference = self.references.own(party, &forms("reference", &request.reference)?).await?;
+        if action == KeptAction::Trade && reference.as_str().len() > TRADE_REFERENCE_BYTES_MAX {
+            let why = format!("has at most {TRADE_REFERENCE_BYTES_MAX} bytes in a trade that is kept");
+            return Err(Problem::bad_request("reference", why).into());
+        }
+        let counterparty_reference = match (&request.counterparty_reference, action) {
+            (theirs, KeptAction::Swap) => {
+                swap_signers(&self.names, caller, [party, counterparty])?;
+                let theirs = forms("counterparty_reference", theirs.as_ref().unwrap_or(&request.reference))?;
+                Some(self.references.own(counterparty, &theirs).await?)
+            }
+            (None, _) => None,
+            (Some(_), _) => {
+                let why = "is only for `swap`. A `trade` takes `common_reference`";
+                return Err(Problem::bad_request("counterparty_reference", why).into());
+            }
+        };
+        let blank = InstructionDetails {
+            action,
+            deliver: self.read_leg("deliver", &request.deliver, [party, counterparty], is_trial).await?,
+            receive: None,
+            counterparty_reference,
+            common_reference: None,
+            date: None,
+            last_day: None,
+            priority: USUAL_PRIORITY,
+            tolerance: None,
+        };
+        let KeptRequest { receive, common_reference, tolerance, settlement_date, last_day, priority, .. } =
+            request.clone();
+        let rest = Amendment {
+            receive,
+            common_reference,
+            tolerance,
+            settlement_date,
+            last_day,
+            priority,
+            ..Amendment::default()
+        };
+        Ok((reference, self.read_amendment(blank, &rest, is_trial).await?))
+    }
+
+    pub(super) async fn read_amendment(
+        &self,
+        mut details: InstructionDetails,
+        amendment: &Amendment,
+        is_trial: bool,
+    ) -> Result<InstructionDetails, Problem> {
+        let party = details.party();
+        if let Some(text) = &amendment.counterparty {
+            let other = self.names.party("counterparty", text)?;
+            if details.action == KeptAction::Swap && other != details.counterparty() {
+                return Err(Problem::bad_request("counterparty", "of a swap stays: cancel it, and keep a new one"));
+            }
+            details.deliver.receiver = other;
+            details.receive.iter_mut().for_each(|leg| leg.payer = other);
+        }
+        let (other, cash_before) = (details.counterparty(), details.deliver.asset);
+        if let Some(text) = &amendment.deliver {
+            details.deliver = self.read_leg("deliver", text, [party, other], is_trial).await?;
+        }
+        if let Some(text) = &amendment.receive {
+            details.receive = Some(self.read_leg("receive", text, [other, party], is_trial).await?);
+        }
+        if let Some(text) = &amendment.common_reference {
+            let read = |text| forms("common_reference", text).map(|forms| forms.plain().clone());
+            details.common_reference = filled(text).map(read).transpose()?;
+        }
+        let mut tolerated = details.tolerance.map(|most| (cash_before, most));
+        if let Some(text) = &amendment.tolerance {
+            tolerated = match filled(text) {
+                Some(text) => Some(amount_from_zero(&self.assets, "tolerance", text).await?),
+                None => None,
+            };
+        }
+        if tolerated.is_some_and(|(asset, _)| !details.is_purchase() || asset != details.deliver.asset) {
+            return Err(Problem::bad_request("tolerance", "is an amount of the cash that the party pays in a `trade`"));
+        }
+        details.tolerance = tolerated.map(|(_, most)| most);
+        for (field, text, date) in [
+            ("settlement_date", &amendment.settlement_date, &mut details.date),
+            ("last_day", &amendment.last_day, &mut details.last_day),
+        ] {
+            if let Some(text) = text {
+                *date = filled(text).map(|text| parsed(field, text)).transpose()?;
+            }
+        }
+        details.priority = amendment.priority.unwrap_or(details.priority);
+        self.check_form(&details).map(|()| details)
+    }
+
+    async fn read_leg(
+        &self,
+        field: &str,
+        text: &str,
+        [payer, receiver]: [Party; 2],
+        is_trial: bool,
+    ) -> Result<Leg, Problem> {
+        if self.assets.refresh(Some(text)).await?.is_some() {
+            let why =
+                "names an asset that has neither been described nor issued: check it, or let its issuer describe it";
+            return Err(Problem::bad_request(field, why));
+        }
+        let (asset, quantity) = self.assets.read(field, text, is_trial).await?;
+        match quantity <= QUANTITY_MAX {
+            true => Ok(Leg { payer, receiver, asset, quantity }),
+            false => Err(Problem::bad_request(field, "has more than 10^30 minor units, which cannot be kept")),
+        }
+    }
+
+    fn check_form(&self, details: &InstructionDetails) -> Result<(), Problem> {
+        let InstructionDetails { action, deliver, receive, date, last_day, priority, .. } = *details;
+        let (is_issue, has_two_legs) =
+            (action == KeptAction::Issue, matches!(action, KeptAction::Trade | KeptAction::Swap));
+        let is_local = receive.filter(|receive| self.names.is_own(&receive.payer));
+        let cannot_swap = is_local.is_some_and(|receive| !self.settler.can_swap([deliver.asset, receive.asset]));
+        let faults = [
+            (!is_issue && deliver.payer == deliver.receiver, "counterparty", "is the party itself"),
+            (
+                is_issue && deliver.asset.issuer != deliver.payer,
+                "deliver",
+                "is an asset that only another party can issue",
+            ),
+            (has_two_legs && receive.is_none(), "receive", "is missing. A delivery free of payment is `pay`"),
+            (!has_two_legs && receive.is_some(), "receive", "is only for `trade` and `swap`"),
+            (receive.is_some_and(|it| it.asset == deliver.asset), "receive", "is the same asset as `deliver`"),
+            (
+                action != KeptAction::Trade && details.common_reference.is_some(),
+                "common_reference",
+                "is only for `trade`",
+            ),
+            (!(1..=9).contains(&priority), "priority", "is a number from 1 to 9"),
+            (last_day.is_some_and(|last| Some(last) < date), "last_day", "is before `settlement_date`"),
+            (cannot_swap, "deliver", "cannot be swapped with the strategy `split`: use `propose` and `accept`"),
+        ];
+        let fault = faults.into_iter().find(|(is_wrong, ..)| *is_wrong);
+        fault.map_or(Ok(()), |(_, field, why)| Err(Problem::bad_request(field, why)))
+    }
+
+    /// Derives what follows from an entry's new details, and checks that the caller may ask for them today.
+    pub(super) fn complete(
+        &self,
+        caller: &dyn Caller,
+        entry: &mut QueuedInstruction,
+        today: SettlementDate,
+    ) -> Result<(), Problem> {
+        let (rules, details) = (self.gate.rules(), &entry.details);
+        for (field, date) in [("settlement_date", details.date), ("last_day", details.last_day)] {
+            if date > Some(today.plus(DAYS_AHEAD_MAX)) {
+                return Err(Problem::bad_request(field, "is more than ten years ahead"));
+            }
+        }
+        if details.last_day.is_some_and(|last| last < today) {
+            return Err(Problem::bad_request("last_day", format!("is over: today is {today} in {}", rules.zone)));
+        }
+        entry.last_day = details.last_day.unwrap_or(details.date.unwrap_or(today).max(today).plus(DAYS_TRIED));
+        let usual = rules.tolerances.get(&(details.party(), details.deliver.asset)).filter(|_| details.is_purchase());
+        entry.tolerance = details.tolerance.or(usual.copied()).unwrap_or(Quantity::ZERO);
+        entry.is_remote = !self.names.is_own(&details.counterparty());
+        let (signers, legs) = (details.signers(), entry.legs_at_most());
+        signers.iter().try_for_each(|party| caller.may_deliver(party, &legs))?;
+        if entry.approval != Approval::NotNeeded || signers.iter().any(|party| rules.needs_approval(party, &legs)) {
+            entry.approval = Approval::Awaited;
+        }
+        if !entry.authors.iter().any(|author| author == caller.name()) {
+            entry.authors.push(caller.name().to_owned());
+        }
+        Ok(())
+    }
+}
+
+fn filled(text: &str) -> Option<&str> {
+    Some(text).filter(|text| !text.trim().is_empty())
+}

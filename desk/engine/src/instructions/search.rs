@@ -1,0 +1,280 @@
+//! Finds kept instructions, and adds up the day.
+
+use client::visible_text;
+use ledger::{AssetType, LogTime, Party};
+use proto::Problem;
+use serde::{Deserialize, Serialize};
+use utoipa::{IntoParams, ToSchema};
+
+use super::Day;
+use super::entry::{KeptState, QueuedInstruction};
+use super::store::StoreScan;
+use super::sums::Sum;
+use super::view::{InstructionSnapshot, KeptView};
+use crate::base::error::{disk_failed, parsed};
+use crate::history::journal::{ReferencePart, SoughtAmount};
+use crate::model::calendar::SettlementDate;
+use crate::model::reference_forms::forms;
+use crate::model::request::KeptName;
+use crate::model::sight::Sight;
+
+/// Stored instructions that one page looks at. Then it ends, even if it is empty.
+const EXAMINED_MAX: usize = 10_000;
+const USUAL_LIMIT: usize = 100;
+const LIMIT_MAX: usize = 1_000;
+
+/// Which kept instructions to find, newest first. All conditions that are given must hold.
+#[derive(Debug, Clone, Default, Deserialize, IntoParams)]
+#[serde(deny_unknown_fields)]
+#[into_params(parameter_in = Query)]
+pub struct KeptSearch {
+    /// It is in this state.
+    #[param(inline)]
+    pub state: Option<KeptState>,
+    /// It is an instruction of this party.
+    pub party: Option<String>,
+    /// A part of any of its references, in any case.
+    pub search: Option<String>,
+    /// It delivers or receives this amount, such as `1000.50` or `1000.50 USD`.
+    pub amount: Option<String>,
+    /// It delivers or receives this asset.
+    pub asset: Option<String>,
+    /// Its settlement date, or else the day on which it was kept, is this one or later.
+    pub from: Option<String>,
+    /// That day is this one or earlier.
+    pub to: Option<String>,
+    /// `next` of the page before.
+    pub before: Option<u64>,
+    /// The most instructions in the page. The default is 100.
+    #[param(minimum = 1, maximum = 1000)]
+    pub limit: Option<usize>,
+    /// It came with this file.
+    #[serde(skip)]
+    #[param(ignore)]
+    pub file: Option<u64>,
+    /// It is open, or has ended today.
+    #[serde(skip)]
+    #[param(ignore)]
+    pub is_of_today: bool,
+}
+
+/// A page of kept instructions.
+#[derive(Debug, Clone, Serialize, ToSchema)]
+#[schema(as = KeptInstructions)]
+pub struct KeptPage {
+    /// Newest first.
+    pub instructions: Vec<KeptView>,
+    /// If the search goes on, also after an empty page: the value of `before` for that.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub next: Option<u64>,
+}
+
+/// The open instructions, and those that have ended today.
+#[derive(Debug, Clone, Serialize, ToSchema)]
+#[schema(as = Day)]
+pub struct DaySums {
+    /// Today, in the desk's time zone.
+    pub date: String,
+    /// That zone.
+    pub time_zone: String,
+    /// One for every state.
+    pub states: Vec<StateSum>,
+    /// The part of the settled ones that has settled by netting.
+    pub netted: StateSum,
+}
+
+/// The instructions in one state. Each side of a trade is one.
+#[derive(Debug, Clone, Serialize, ToSchema)]
+pub struct StateSum {
+    #[expect(missing_docs, reason = "comments would enter the OpenAPI document")]
+    pub state: KeptState,
+    /// Their number.
+    pub instructions: u64,
+    /// The trades among them that have found their other side.
+    pub matched: u64,
+    /// What their parties deliver, one amount for each asset.
+    pub amounts: Vec<String>,
+}
+
+/// A search in the ledger's terms.
+struct InstructionFilter<'a> {
+    sight: &'a Sight,
+    party: Option<Party>,
+    text: Option<ReferencePart>,
+    amount: Option<SoughtAmount>,
+    asset: Option<AssetType>,
+    days: [Option<SettlementDate>; 2],
+    file: Option<u64>,
+    ended_since: Option<LogTime>,
+}
+
+impl Day {
+    /// A kept instruction, as it is now.
+    ///
+    /// # Errors
+    /// If there is none, several parties use the reference, or the store fails.
+    pub async fn get(&self, sight: &Sight, name: &KeptName) -> Result<KeptView, Problem> {
+        self.view(sight, self.number_of(sight, name).await?).await
+    }
+
+    /// A page of kept instructions.
+    ///
+    /// # Errors
+    /// If a condition is invalid, or the store fails.
+    pub async fn list(&self, sight: &Sight, search: &KeptSearch) -> Result<KeptPage, Problem> {
+        let (filter, before) = (self.filter(sight, search)?, search.before.unwrap_or(u64::MAX));
+        let limit = Some(search.limit.unwrap_or(USUAL_LIMIT)).filter(|limit| (1..=LIMIT_MAX).contains(limit));
+        let limit = limit.ok_or_else(|| Problem::bad_request("limit", format!("is from 1 to {LIMIT_MAX}")))?;
+        let (mut numbers, mut next) = (Vec::new(), None);
+        if let Some(state) = search.state.filter(|state| !state.is_final()) {
+            self.with_book(|book| {
+                let open = book.by_state.range((state, 0)..(state, before)).rev().map(|(_, number)| number);
+                let is_found =
+                    |number: &&u64| book.entries.get(number).is_some_and(|it| self.finds(&filter, &it.entry));
+                numbers.extend(open.filter(is_found).take(limit + 1));
+            });
+        } else {
+            let scan =
+                search.file.map(StoreScan::OfFile).or(search.state.map(StoreScan::Ended)).unwrap_or(StoreScan::All);
+            let (mut examined, mut before) = (0, before);
+            while numbers.len() <= limit && examined < EXAMINED_MAX {
+                let page = self.store.scan(scan, before, LIMIT_MAX).await?;
+                let is_found = |it: &&QueuedInstruction| {
+                    search.state.is_none_or(|state| state == it.state) && self.finds(&filter, it)
+                };
+                numbers.extend(page.iter().filter(is_found).map(|entry| entry.number));
+                next = page.last().map(|last| last.number).filter(|_| page.len() == LIMIT_MAX);
+                let Some(last) = next else { break };
+                (examined, before) = (examined + page.len(), last);
+            }
+        }
+        if numbers.len() > limit {
+            numbers.truncate(limit);
+            next = numbers.last().copied();
+        }
+        if let Some(amount) = &filter.amount {
+            numbers = self.with_amount(numbers, amount).await?;
+        }
+        Ok(KeptPage { instructions: self.views(sight, numbers).await?, next })
+    }
+
+    /// The sums of the open instructions, and of those that have ended today.
+    ///
+    /// # Errors
+    /// If no node answers about an asset.
+    pub async fn sums(&self, sight: &Sight) -> Result<DaySums, Problem> {
+        let (date, (by_state, netted)) = self.with_book(|book| (book.today.to_string(), book.sums.seen_by(sight)));
+        let mut states = Vec::new();
+        for state in KeptState::ALL {
+            states.push(self.state_sum(state, by_state.get(&state).unwrap_or(&Sum::default())).await?);
+        }
+        let netted = self.state_sum(KeptState::Settled, &netted).await?;
+        Ok(DaySums { date, time_zone: self.time_zone().to_string(), states, netted })
+    }
+
+    pub(super) async fn number_of(&self, sight: &Sight, name: &KeptName) -> Result<u64, Problem> {
+        let party = name.party.as_deref().map(|party| self.names.party("party", party)).transpose()?;
+        let mut users = Vec::new();
+        for form in forms("reference", &name.reference)?.all() {
+            users.extend(self.store.users_of(form.clone()).await?);
+        }
+        users.retain(|(user, _)| sight.includes(user) && party.is_none_or(|party| party == *user));
+        match users.as_slice() {
+            [] => Err(Problem::not_found("kept instruction with the reference", visible_text(&name.reference))),
+            [(_, first), others @ ..] if others.iter().all(|(_, other)| other == first) => Ok(*first),
+            several => {
+                let names: Vec<String> = several.iter().map(|(party, _)| self.names.book().party_text(party)).collect();
+                Err(Problem::bad_request("party", format!("is needed: {} use this reference", names.join(" and "))))
+            }
+        }
+    }
+
+    pub(super) async fn entry(&self, number: u64) -> Result<QueuedInstruction, Problem> {
+        match self.with_book(|book| book.entries.get(&number).map(|open| open.entry.clone())) {
+            Some(entry) => Ok(entry),
+            None => {
+                self.store.get(number).await?.ok_or_else(|| disk_failed("file of instructions", "it lacks an entry"))
+            }
+        }
+    }
+
+    pub(super) async fn view(&self, sight: &Sight, number: u64) -> Result<KeptView, Problem> {
+        Ok(self.views(sight, vec![number]).await?.pop().expect("each number has a view"))
+    }
+
+    /// Shows nothing that a crash could undo.
+    pub(super) async fn views(&self, sight: &Sight, numbers: Vec<u64>) -> Result<Vec<KeptView>, Problem> {
+        let open: Vec<_> =
+            self.with_book(|book| numbers.iter().map(|number| InstructionSnapshot::of(book, *number)).collect());
+        self.store.sync().await?;
+        let mut views = Vec::with_capacity(numbers.len());
+        for (number, open) in numbers.into_iter().zip(open) {
+            let snapshot = match open {
+                Some(open) => open,
+                None => InstructionSnapshot::ended(self.entry(number).await?),
+            };
+            views.push(Box::pin(self.view_of(sight, snapshot)).await?);
+        }
+        Ok(views)
+    }
+
+    fn filter<'a>(&self, sight: &'a Sight, search: &KeptSearch) -> Result<InstructionFilter<'a>, Problem> {
+        let day = |field, text: &Option<String>| text.as_deref().map(|text| parsed(field, text)).transpose();
+        let asset = search.asset.as_deref().map(|text| self.names.asset("asset", text)).transpose()?;
+        Ok(InstructionFilter {
+            sight,
+            party: search.party.as_deref().map(|text| self.names.party("party", text)).transpose()?,
+            text: search.search.as_deref().map(|text| ReferencePart::read("search", text)).transpose()?,
+            amount: search
+                .amount
+                .as_deref()
+                .map(|it| SoughtAmount::read(&self.names, "amount", it, asset))
+                .transpose()?,
+            asset,
+            days: [day("from", &search.from)?, day("to", &search.to)?],
+            file: search.file,
+            ended_since: search.is_of_today.then(|| self.time_zone().start_of(self.today())),
+        })
+    }
+
+    fn finds(&self, filter: &InstructionFilter<'_>, entry: &QueuedInstruction) -> bool {
+        let (details, [from, to]) = (&entry.details, filter.days);
+        let (signers, legs) = (details.signers(), details.legs());
+        let day = || details.date.or_else(|| Some(self.time_zone().date_at(entry.history.first()?.time)));
+        let mut references = [&details.counterparty_reference, &details.common_reference]
+            .into_iter()
+            .flatten()
+            .chain([&entry.reference])
+            .chain(entry.partner.iter().map(|(_, reference)| reference));
+        signers.iter().any(|party| filter.sight.includes(party))
+            && filter.party.is_none_or(|party| signers.contains(&party))
+            && filter.file.is_none_or(|file| entry.file == Some(file))
+            && entry.end.as_ref().is_none_or(|(_, time)| Some(*time) >= filter.ended_since)
+            && filter.asset.is_none_or(|asset| legs.iter().any(|leg| leg.asset == asset))
+            && filter.amount.as_ref().is_none_or(|amount| legs.iter().any(|leg| amount.may_be(leg)))
+            && (from.is_none() || day() >= from)
+            && (to.is_none() || day() <= to)
+            && filter.text.as_ref().is_none_or(|text| references.any(|it| text.is_in(it.as_str())))
+    }
+
+    /// Those that have the amount, by the decimals of their assets.
+    async fn with_amount(&self, numbers: Vec<u64>, amount: &SoughtAmount) -> Result<Vec<u64>, Problem> {
+        let mut found = Vec::new();
+        for number in numbers {
+            for leg in self.entry(number).await?.details.legs().iter().filter(|leg| amount.may_be(leg)) {
+                let decimals = self.assets.description(&leg.asset).await?.map_or(0, |it| it.decimals);
+                found.extend(amount.is(leg, decimals).then_some(number));
+            }
+        }
+        found.dedup();
+        Ok(found)
+    }
+
+    async fn state_sum(&self, state: KeptState, sum: &Sum) -> Result<StateSum, Problem> {
+        let mut amounts = Vec::new();
+        for (asset, quantity) in &sum.amounts {
+            amounts.push(self.assets.amount_text(asset, quantity).await?);
+        }
+        Ok(StateSum { state, instructions: sum.count.unsigned_abs(), matched: sum.matched.unsigned_abs(), amounts })
+    }
+}

@@ -1,0 +1,242 @@
+//! Keeps instructions and settings in an SQLite database. Writes are committed together, and every later call sees them.
+
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, Mutex, PoisonError};
+
+use ledger::identifier::canonical_bytes;
+use ledger::{LogTime, Party, SettlementReference};
+use proto::Problem;
+use rusqlite::{Connection, OptionalExtension, Result, Row, params};
+use tokio::sync::watch;
+
+use super::entry::{KeptState, QueuedInstruction};
+use crate::base::disk::DeskDisk;
+use crate::base::error::{DeskFault, disk_failed};
+use crate::base::sqlite::{Database, Schema, decoded, integer};
+
+/// Its name in the data directory.
+pub(crate) const FILE: &str = "instructions.sqlite";
+const SCHEMA: Schema = Schema {
+    name: "instructions",
+    migrations: &[TABLES],
+    explain: |fault| format!("{fault}. If it is damaged, put it back from a backup"),
+};
+/// Makes the next start put all open instructions on hold.
+pub(crate) const MARK_AS_BACKUP: &str = "UPDATE day SET doubt = max(doubt, 1)";
+
+const TABLES: &str = "
+    -- `ended` is the time at which it became final
+    CREATE TABLE instructions (number INTEGER PRIMARY KEY, state TEXT NOT NULL, ended INTEGER, file INTEGER, entry BLOB NOT NULL);
+    CREATE INDEX instructions_by_end ON instructions (ended);
+    CREATE INDEX instructions_by_state ON instructions (state) WHERE ended IS NOT NULL;
+    CREATE INDEX instructions_by_file ON instructions (file) WHERE file IS NOT NULL;
+    CREATE TABLE given (reference TEXT, party BLOB, number INTEGER NOT NULL, PRIMARY KEY (reference, party)) WITHOUT ROWID;
+    -- `doubt` is 1 in a backup, and 2 after the journal was begun anew
+    CREATE TABLE day (one INTEGER PRIMARY KEY, settings BLOB, doubt INTEGER NOT NULL);
+    INSERT INTO day VALUES (1, NULL, 0);
+";
+
+/// Why the store may differ from what has happened.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum RestoreKind {
+    /// It lacks the changes since a backup.
+    Backup,
+    /// The ledger may lack its settlements.
+    NewJournal,
+}
+
+/// What a desk reads when it starts.
+#[derive(Debug)]
+pub(super) struct StoredDay {
+    pub(super) settings: Option<Vec<u8>>,
+    pub(super) doubt: Option<RestoreKind>,
+    pub(super) last_number: u64,
+}
+
+/// Which instructions a scan reads.
+#[derive(Debug, Clone, Copy)]
+pub(super) enum StoreScan {
+    All,
+    Open,
+    Ended(KeptState),
+    OfFile(u64),
+}
+
+#[derive(Debug)]
+pub(super) struct InstructionStore {
+    database: Database,
+    path: PathBuf,
+    unwritten: Arc<Mutex<BTreeMap<u64, QueuedInstruction>>>,
+    /// Why a write has failed. From then on, the store answers nothing.
+    failure: watch::Sender<Option<String>>,
+}
+
+impl InstructionStore {
+    pub(super) fn open(
+        disk: &dyn DeskDisk,
+        folder: &Path,
+        is_journal_new: bool,
+    ) -> Result<(Self, StoredDay), DeskFault> {
+        let path = folder.join(FILE);
+        let (database, (settings, doubt, last_number)) = Database::open(disk, &path, &SCHEMA, |connection, format| {
+            if format > 0 && is_journal_new {
+                connection.execute_batch("UPDATE day SET doubt = 2")?;
+            }
+            let query = "SELECT settings, doubt, (SELECT coalesce(max(number), 0) FROM instructions) FROM day";
+            connection.query_row(query, [], |row| <(_, i64, i64)>::try_from(row))
+        })?;
+        let doubt = (doubt > 0).then_some(if doubt == 1 { RestoreKind::Backup } else { RestoreKind::NewJournal });
+        let store = Self { database, path, unwritten: Arc::default(), failure: watch::Sender::default() };
+        Ok((store, StoredDay { settings, doubt, last_number: last_number.unsigned_abs() }))
+    }
+
+    /// Writes these entries atomically, some time later.
+    pub(super) fn write(&self, entries: Vec<QueuedInstruction>) {
+        let mut unwritten = self.unwritten.lock().unwrap_or_else(PoisonError::into_inner);
+        let needs_job = unwritten.is_empty() && !entries.is_empty();
+        unwritten.extend(entries.into_iter().map(|entry| (entry.number, entry)));
+        if !needs_job {
+            return;
+        }
+        let (unwritten, failure) = (Arc::clone(&self.unwritten), self.failure.clone());
+        drop(self.database.run(move |connection| {
+            let entries = std::mem::take(&mut *unwritten.lock().unwrap_or_else(PoisonError::into_inner));
+
+            let has_failed = failure.borrow().is_some();
+            if !has_failed && let Err(fault) = write_all(connection, entries.values()) {
+                failure.send_replace(Some(fault.to_string()));
+            }
+        }));
+    }
+
+    /// Waits until all earlier writes are durable.
+    pub(super) async fn sync(&self) -> Result<(), Problem> {
+        self.run(|_connection| Ok(())).await
+    }
+
+    /// Returns when a write has failed.
+    pub(super) async fn until_failed(&self) -> DeskFault {
+        let failure = self.failure.subscribe().wait_for(Option::is_some).await.ok().and_then(|why| why.clone());
+        let why = failure.unwrap_or_default();
+        DeskFault::file(&self.path, format!("{why}. Check that its disk works and has free space, and start again"))
+    }
+
+    /// Begins at once.
+    pub(super) fn set_settings(&self, settings: Vec<u8>) -> impl Future<Output = Result<(), Problem>> {
+        self.run(move |connection| connection.execute("UPDATE day SET settings = ?", [settings]).map(drop))
+    }
+
+    pub(super) async fn clear_doubt(&self) -> Result<(), Problem> {
+        self.run(|connection| connection.execute_batch("UPDATE day SET doubt = 0")).await
+    }
+
+    pub(super) async fn get(&self, number: u64) -> Result<Option<QueuedInstruction>, Problem> {
+        let query = "SELECT entry FROM instructions WHERE number = ?";
+        self.run(move |it| it.prepare_cached(query)?.query_row([integer(number)], decoded).optional()).await
+    }
+
+    /// The number of the instruction that has each of these references.
+    pub(super) async fn numbers_of(
+        &self,
+        references: Vec<(Party, SettlementReference)>,
+    ) -> Result<Vec<Option<u64>>, Problem> {
+        Ok(self.states_of(references).await?.into_iter().map(|found| found.map(|(number, _)| number)).collect())
+    }
+
+    /// The same, each with whether it is cancelled or has expired.
+    pub(super) async fn states_of(
+        &self,
+        references: Vec<(Party, SettlementReference)>,
+    ) -> Result<Vec<Option<(u64, bool)>>, Problem> {
+        self.run(move |connection| {
+            let mut query = connection.prepare_cached(
+                "SELECT number, state IN ('cancelled', 'expired') FROM given JOIN instructions USING (number)
+                 WHERE reference = ? AND party = ?",
+            )?;
+            let mut state_of = |(party, reference): &(Party, SettlementReference)| {
+                let key = params![reference.as_str(), party.as_bytes()];
+                query.query_row(key, |row| Ok((number_in(row)?, row.get(1)?))).optional()
+            };
+            references.iter().map(&mut state_of).collect()
+        })
+        .await
+    }
+
+    /// The parties that have kept something under a reference, with its number.
+    pub(super) async fn users_of(&self, reference: SettlementReference) -> Result<Vec<(Party, u64)>, Problem> {
+        self.run(move |connection| {
+            let mut query = connection.prepare_cached("SELECT number, party FROM given WHERE reference = ?")?;
+            query
+                .query_map([reference.as_str()], |row| Ok((Party::from_bytes(row.get(1)?), number_in(row)?)))?
+                .collect()
+        })
+        .await
+    }
+
+    /// At most `limit` entries with smaller numbers than `before`, newest first.
+    pub(super) async fn scan(
+        &self,
+        scan: StoreScan,
+        before: u64,
+        limit: usize,
+    ) -> Result<Vec<QueuedInstruction>, Problem> {
+        let condition = match scan {
+            StoreScan::All => String::new(),
+            StoreScan::Open => "AND ended IS NULL".to_owned(),
+            StoreScan::Ended(state) => format!("AND ended IS NOT NULL AND state = '{}'", state.name()),
+            StoreScan::OfFile(file) => format!("AND file = {}", file.cast_signed()),
+        };
+        let query = format!("SELECT entry FROM instructions WHERE number < ? {condition} ORDER BY number DESC");
+        self.run(move |it| it.prepare(&query)?.query_map([integer(before)], decoded)?.take(limit).collect()).await
+    }
+
+    /// Adds up the entries that have ended since a time.
+    pub(super) async fn fold_ended<T: Send + 'static>(
+        &self,
+        since: LogTime,
+        mut sum: T,
+        add: fn(&mut T, &QueuedInstruction),
+    ) -> Result<T, Problem> {
+        self.run(move |connection| {
+            let mut query = connection.prepare("SELECT entry FROM instructions WHERE ended >= ?")?;
+            for entry in query.query_map([integer(since.unix_millis())], decoded)? {
+                add(&mut sum, &entry?);
+            }
+            Ok(sum)
+        })
+        .await
+    }
+
+    fn run<T: Send + 'static>(
+        &self,
+        job: impl FnOnce(&Connection) -> Result<T> + Send + 'static,
+    ) -> impl Future<Output = Result<T, Problem>> {
+        let failure = self.failure.subscribe();
+        let result = self.database.run(move |connection| {
+            let failure = failure.borrow().clone();
+            failure.map_or_else(|| job(connection).map_err(|fault| fault.to_string()), Err)
+        });
+        let failed = |why| disk_failed("file of instructions", why);
+        async move { result.await.unwrap_or_else(|gone| Err(gone.to_string())).map_err(failed) }
+    }
+}
+
+fn write_all<'a>(connection: &Connection, entries: impl Iterator<Item = &'a QueuedInstruction>) -> Result<()> {
+    let transaction = connection.unchecked_transaction()?;
+    let mut instruction = connection.prepare_cached("INSERT OR REPLACE INTO instructions VALUES (?, ?, ?, ?, ?)")?;
+    let mut given = connection.prepare_cached("INSERT OR IGNORE INTO given VALUES (?, ?, ?)")?;
+    for entry in entries {
+        let (number, file) = (integer(entry.number), entry.file.map(u64::cast_signed));
+        let ended = entry.end.as_ref().map(|(_, time)| integer(time.unix_millis()));
+        instruction.execute(params![number, entry.state.name(), ended, file, canonical_bytes(entry)])?;
+        for (party, reference) in entry.references() {
+            given.execute(params![reference.as_str(), party.as_bytes(), number])?;
+        }
+    }
+    transaction.commit()
+}
+
+fn number_in(row: &Row<'_>) -> Result<u64> {
+    row.get(0).map(i64::unsigned_abs)
+}

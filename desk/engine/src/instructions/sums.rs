@@ -1,0 +1,87 @@
+//! The sums of a day, kept up as instructions change.
+
+use std::collections::BTreeMap;
+
+use ledger::Party;
+
+use super::entry::{InstructionEnd, KeptState, QueuedInstruction};
+use super::funds::Amounts;
+use crate::model::sight::Sight;
+
+/// A number of instructions, and what their parties deliver.
+#[derive(Debug, Clone, Default)]
+pub(super) struct Sum {
+    pub(super) count: i64,
+    /// The trades among them that have found their other side.
+    pub(super) matched: i64,
+    pub(super) amounts: Amounts,
+}
+
+impl Sum {
+    pub(super) fn add(&mut self, other: &Self, sign: i8) {
+        self.count += other.count * i64::from(sign);
+        self.matched += other.matched * i64::from(sign);
+        for (asset, quantity) in &other.amounts {
+            let sum = self.amounts.entry(*asset).or_default();
+            *sum = sum.saturating_add(quantity * i128::from(sign));
+        }
+        self.amounts.retain(|_, sum| *sum != 0);
+    }
+}
+
+/// What one instruction adds.
+#[derive(Debug, Clone)]
+pub(super) struct Summand {
+    /// Its party, and the other one of a swap.
+    parties: Vec<Party>,
+    pub(super) state: KeptState,
+    is_netted: bool,
+    sum: Sum,
+}
+
+impl Summand {
+    pub(super) fn of(entry: &QueuedInstruction, state: KeptState) -> Self {
+        let (parties, mut amounts) = (entry.details.signers(), Amounts::new());
+        let (legs, is_netted) = match &entry.end {
+            Some((InstructionEnd::Settled { legs, is_netted, .. }, _)) => (legs.clone(), *is_netted),
+            Some(_) | None => (entry.details.legs(), false),
+        };
+        for leg in legs.iter().filter(|leg| parties.contains(&leg.payer)) {
+            *amounts.entry(leg.asset).or_default() += leg.quantity.minor_units();
+        }
+        let is_matched = entry.partner.is_some() || (state == KeptState::Settled && entry.side().is_some());
+        Self { parties, state, is_netted, sum: Sum { count: 1, matched: i64::from(is_matched), amounts } }
+    }
+}
+
+/// By the parties that see them, their state, and whether they were netted.
+#[derive(Debug, Default)]
+pub(super) struct Sums(BTreeMap<(Vec<Party>, KeptState, bool), Sum>);
+
+impl Sums {
+    pub(super) fn add(&mut self, summand: &Summand, sign: i8) {
+        let key = (summand.parties.clone(), summand.state, summand.is_netted);
+        self.0.entry(key).or_default().add(&summand.sum, sign);
+    }
+
+    pub(super) fn add_ended(&mut self, entry: &QueuedInstruction) {
+        self.add(&Summand::of(entry, entry.state), 1);
+    }
+
+    /// Begins a new day.
+    pub(super) fn forget_ended(&mut self) {
+        self.0.retain(|(_, state, _), sum| !state.is_final() && sum.count > 0);
+    }
+
+    /// The sums by state, and that of the netted instructions.
+    pub(super) fn seen_by(&self, sight: &Sight) -> (BTreeMap<KeptState, Sum>, Sum) {
+        let (mut by_state, mut netted) = (BTreeMap::<_, Sum>::new(), Sum::default());
+        for ((parties, state, is_netted), sum) in &self.0 {
+            if parties.iter().any(|party| sight.includes(party)) {
+                by_state.entry(*state).or_default().add(sum, 1);
+                netted.add(sum, i8::from(*is_netted));
+            }
+        }
+        (by_state, netted)
+    }
+}

@@ -1,0 +1,366 @@
+//! Kept instructions as callers see them: with names, decimals and reasons.
+
+use ledger::{EventKind, Leg, Quantity};
+use proto::Problem;
+use serde::Serialize;
+use utoipa::ToSchema;
+
+use super::Day;
+use super::book::Book;
+use super::entry::{Approval, InstructionEnd, KeptState, QueuedInstruction};
+use super::hold::HoldReason;
+use super::matching::{Side, SideField};
+use super::queues::Shortfall;
+use super::steps::HistoryStep;
+use crate::base::error::EngineError;
+use crate::model::record::time_text;
+use crate::model::request::KeptAction;
+use crate::model::sight::Sight;
+
+/// An instruction that the desk keeps, as it is now.
+#[derive(Debug, Clone, Serialize, ToSchema)]
+#[schema(as = KeptInstruction)]
+#[expect(missing_docs, reason = "the others are those of the instruction to keep")]
+pub struct KeptView {
+    pub reference: String,
+    pub party: String,
+    pub state: KeptState,
+    /// Why it is in this state.
+    pub reason: String,
+    /// What it asks for, in one sentence.
+    pub understood: String,
+    pub action: KeptAction,
+    pub counterparty: String,
+    pub deliver: String,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub receive: Option<String>,
+    /// Of a swap, and of a trade that has matched.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub counterparty_reference: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub common_reference: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub tolerance: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub settlement_date: Option<String>,
+    pub last_day: String,
+    pub priority: u8,
+    /// Whether it has a hold of its own. A trade is also `on_hold` while its match is.
+    pub hold: bool,
+    /// Whether it is a trade that has found its other side.
+    pub matched: bool,
+    /// While it lacks funds: the parties that cannot deliver.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    #[schema(required = false)]
+    pub lacking: Vec<String>,
+    /// While it has no match: the counterparty's trades that nearly do.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    #[schema(required = false)]
+    pub near_matches: Vec<NearMatch>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub settlement: Option<KeptSettlement>,
+    /// 1, and one more for each amendment.
+    pub version: u32,
+    /// Who did what when, oldest first.
+    pub history: Vec<KeptStep>,
+    /// The file that has brought it.
+    #[serde(skip)]
+    pub file: Option<u64>,
+}
+
+/// A trade of the counterparty that nearly matches.
+#[derive(Debug, Clone, Serialize, ToSchema)]
+pub struct NearMatch {
+    /// The counterparty's reference.
+    pub reference: String,
+    /// Why it does not match.
+    pub differences: Vec<FieldDifference>,
+}
+
+/// A field in which two sides of a trade differ.
+#[derive(Debug, Clone, Serialize, ToSchema)]
+pub struct FieldDifference {
+    /// `direction`, `security`, `quantity`, `cash`, `settlement_date` or `common_reference`.
+    pub field: &'static str,
+    /// What this instruction says.
+    pub ours: String,
+    /// What the counterparty says.
+    pub theirs: String,
+}
+
+/// How a kept instruction has settled.
+#[derive(Debug, Clone, Serialize, ToSchema)]
+pub struct KeptSettlement {
+    /// Its transaction.
+    pub transaction: String,
+    /// The place of its event in the ledger.
+    pub position: String,
+    /// What the party has given. Cash is the seller's amount.
+    pub delivered: String,
+    /// Whether it has settled in a set that could not settle one by one.
+    pub netted: bool,
+}
+
+/// A step in the life of a kept instruction.
+#[derive(Debug, Clone, Serialize, ToSchema)]
+pub struct KeptStep {
+    /// In RFC 3339.
+    pub time: String,
+    /// The name of a token, or `the desk`.
+    pub by: String,
+    /// Such as `put it on hold`.
+    pub what: String,
+}
+
+/// What an instruction would be if it were kept or changed.
+#[derive(Debug, Clone, Serialize, ToSchema)]
+pub struct KeptPreview {
+    /// Always true.
+    pub dry_run: bool,
+    /// Its reference.
+    pub reference: String,
+    /// What it asks for, in one sentence.
+    pub understood: String,
+    /// When it would settle.
+    pub when: String,
+    /// Whether another token would have to approve it.
+    pub needs_approval: bool,
+    /// Whether this has been done before, so that nothing would change.
+    pub repeats: bool,
+}
+
+/// All that the book knows of an instruction at one moment.
+#[derive(Debug)]
+pub(super) struct InstructionSnapshot {
+    pub(super) entry: QueuedInstruction,
+    state: KeptState,
+    failure: Option<String>,
+    /// The date of its match.
+    partner_date: Option<String>,
+    /// Each with the reference of the payer's instruction that it waits behind.
+    shortfalls: Vec<(Shortfall, Option<String>)>,
+    near: Vec<(String, Side, Vec<SideField>)>,
+}
+
+impl InstructionSnapshot {
+    pub(super) fn ended(entry: QueuedInstruction) -> Self {
+        Self { state: entry.state, entry, failure: None, partner_date: None, shortfalls: Vec::new(), near: Vec::new() }
+    }
+
+    /// `None` if it has ended.
+    pub(super) fn of(book: &Book, number: u64) -> Option<Self> {
+        let open = book.entries.get(&number)?;
+        let members = |number| book.members(number).into_iter().filter_map(|it| Some(&book.entries.get(&it)?.entry));
+        let behind = |short: &Shortfall| {
+            let mut references = members(short.behind?.1).flat_map(QueuedInstruction::references);
+            references.find(|(party, _)| *party == short.need.account.0).map(|(_, reference)| reference.to_string())
+        };
+        let shortfalls = open.rank.map(|rank| book.queues.shortfalls(rank)).unwrap_or_default();
+        let near = open.entry.side().filter(|_| open.entry.partner.is_none()).map(|side| book.unmatched.near(&side));
+        let named = |(id, side, fields)| Some((book.reference_of(id)?.to_string(), side, fields));
+        Some(Self {
+            entry: open.entry.clone(),
+            state: open.counted.state,
+            failure: open.failure.clone(),
+            partner_date: members(number).find_map(|entry| entry.details.date).map(|date| date.to_string()),
+            shortfalls: shortfalls.into_iter().map(|short| (short, behind(&short))).collect(),
+            near: near.into_iter().flatten().filter_map(named).collect(),
+        })
+    }
+}
+
+impl Day {
+    pub(super) async fn view_of(&self, sight: &Sight, snapshot: InstructionSnapshot) -> Result<KeptView, Problem> {
+        let (book, entry, state) = (self.names.book(), &snapshot.entry, snapshot.state);
+        let (details, text) = (&entry.details, |reference: &ledger::SettlementReference| reference.to_string());
+        let mut settlement = None;
+        if let Some((InstructionEnd::Settled { transaction, position, legs, is_netted }, _)) = &entry.end {
+            let delivered = legs.iter().find(|leg| leg.payer == entry.party()).unwrap_or(&details.deliver);
+            let (transaction, position) = (transaction.to_string(), position.clone());
+            settlement = Some(KeptSettlement {
+                transaction,
+                position,
+                delivered: self.amount(delivered).await?,
+                netted: *is_netted,
+            });
+        }
+        let tolerated =
+            Some(Leg { quantity: entry.tolerance, ..details.deliver }).filter(|it| it.quantity != Quantity::ZERO);
+        let lacking = snapshot.shortfalls.iter().filter(|_| state == KeptState::LackingFunds);
+        let partner = entry.partner.as_ref().map(|(_, reference)| reference);
+        let step = |step: &HistoryStep| KeptStep {
+            time: time_text(step.time),
+            by: step.by.clone(),
+            what: step.what.to_string(),
+        };
+        Ok(KeptView {
+            reference: text(&entry.reference),
+            party: book.party_text(&entry.party()),
+            state,
+            reason: self.reason(sight, &snapshot).await? + &self.other_use(sight, entry).await?,
+            understood: self.understood(entry).await?,
+            action: details.action,
+            counterparty: book.party_text(&details.counterparty()),
+            deliver: self.amount(&details.deliver).await?,
+            receive: self.amount_if_any(details.receive).await?,
+            counterparty_reference: details.counterparty_reference.as_ref().or(partner).map(text),
+            common_reference: details.common_reference.as_ref().map(text),
+            tolerance: self.amount_if_any(tolerated).await?,
+            settlement_date: details.date.map(|date| date.to_string()),
+            last_day: entry.last_day.to_string(),
+            priority: details.priority,
+            hold: entry.hold.is_some() && !state.is_final(),
+            matched: partner.is_some() || (settlement.is_some() && details.action == KeptAction::Trade),
+            lacking: lacking.map(|(short, _)| book.party_text(&short.need.account.0)).collect(),
+            near_matches: self.near_matches(&snapshot).await?,
+            settlement,
+            version: entry.version,
+            history: entry.history.iter().map(step).collect(),
+            file: entry.file,
+        })
+    }
+
+    pub(super) async fn preview_of(
+        &self,
+        entry: &QueuedInstruction,
+        repeats: bool,
+    ) -> Result<KeptPreview, EngineError> {
+        let needs_approval = entry.approval == Approval::Awaited;
+        let counterparty = self.names.book().party_text(&entry.details.counterparty());
+        let conditions = [
+            needs_approval.then(|| "another token has approved it".to_owned()),
+            entry.hold.as_ref().map(|_| "it is released".to_owned()),
+            entry.side().filter(|_| entry.partner.is_none()).map(|_| format!("{counterparty}'s side matches it")),
+            (entry.details.action != KeptAction::Issue).then(|| "the funds are there".to_owned()),
+        ];
+        let conditions: Vec<String> = conditions.into_iter().flatten().collect();
+        let from = entry.details.date.filter(|date| *date > self.today()).map_or("now".to_owned(), |it| it.to_string());
+        let when = match &entry.end {
+            Some((InstructionEnd::Settled { .. }, _)) => "It has settled.".to_owned(),
+            Some((InstructionEnd::Cancelled(_) | InstructionEnd::Expired(_), _)) => "It will never settle.".to_owned(),
+            None if conditions.is_empty() => format!("It settles from {from} on."),
+            None => {
+                format!("It settles from {from} until {}, as soon as {}.", entry.last_day, conditions.join(" and "))
+            }
+        };
+        let (reference, understood) = (entry.reference.to_string(), self.understood(entry).await?);
+        Ok(KeptPreview { dry_run: true, reference, understood, when, needs_approval, repeats })
+    }
+
+    async fn understood(&self, entry: &QueuedInstruction) -> Result<String, Problem> {
+        let kind = if entry.details.action == KeptAction::Issue { EventKind::Issued } else { EventKind::Paid };
+        let legs = self.presenter.legs_text(&entry.details.legs(), kind).await?;
+        if entry.tolerance == Quantity::ZERO {
+            return Ok(legs);
+        }
+        let most = self.assets.amount_text(&entry.details.deliver.asset, entry.tolerance).await?;
+        Ok(format!("{legs}; the cash may differ by {most}"))
+    }
+
+    async fn reason(&self, sight: &Sight, snapshot: &InstructionSnapshot) -> Result<String, Problem> {
+        let entry = &snapshot.entry;
+        let other = self.names.book().party_text(&entry.details.counterparty());
+        Ok(match (snapshot.state, &entry.end) {
+            (_, Some((InstructionEnd::Settled { is_netted: false, .. }, _))) => "it has settled".to_owned(),
+            (_, Some((InstructionEnd::Settled { is_netted: true, .. }, _))) => "it has settled by netting".to_owned(),
+            (_, Some((InstructionEnd::Cancelled(by), _))) => format!("{by} has cancelled it"),
+            (_, Some((InstructionEnd::Expired(KeptState::Settling), _))) => {
+                format!("its last day was {}", entry.last_day)
+            }
+            (_, Some((InstructionEnd::Expired(state), _))) => {
+                format!("it was still {} at the end of {}", state.words(), entry.last_day)
+            }
+            (KeptState::AwaitingApproval, _) => {
+                format!("a token other than {} has to approve it", entry.authors.join(" and "))
+            }
+            (KeptState::OnHold, _) => {
+                entry.hold.as_ref().map_or_else(|| format!("{other} has its side on hold"), HoldReason::to_string)
+            }
+            (KeptState::NotDue, _) => format!("it is due on {}", snapshot.partner_date.as_deref().unwrap_or_default()),
+            (KeptState::Unmatched, _) if entry.is_offered => {
+                format!("it is offered on the ledger, and {other} has not accepted it yet")
+            }
+            (KeptState::Unmatched, _) if entry.is_remote => {
+                format!("{other} has not offered it yet. A seller at another desk does when it is due and can deliver")
+            }
+            (KeptState::Unmatched, _) => format!("{other} has not sent a matching side to this desk yet"),
+            (KeptState::LackingFunds, _) if !snapshot.shortfalls.is_empty() => self.lack(sight, snapshot).await?,
+            (_, None) => match &snapshot.failure {
+                Some(failure) => format!("it is tried again after {failure}"),
+                None => "it is being tried".to_owned(),
+            },
+        })
+    }
+
+    /// An instruction that has ended unsettled has not used up its references. Says what else has.
+    async fn other_use(&self, sight: &Sight, entry: &QueuedInstruction) -> Result<String, Problem> {
+        if !matches!(entry.state, KeptState::Cancelled | KeptState::Expired) {
+            return Ok(String::new());
+        }
+        for reference in entry.references().iter().filter(|(party, _)| sight.includes(party)) {
+            if let Some(record) = self.use_of(reference).await? {
+                let (status, transaction) = (record.status().name(), record.transaction);
+                return Ok(format!(
+                    ". But a settlement under its reference is {status}: see transaction {transaction}"
+                ));
+            }
+        }
+        Ok(String::new())
+    }
+
+    async fn lack(&self, sight: &Sight, snapshot: &InstructionSnapshot) -> Result<String, Problem> {
+        let mut reasons = Vec::new();
+        for (Shortfall { need, free, .. }, behind) in &snapshot.shortfalls {
+            let (party, asset) = &need.account;
+            let (name, wanted) =
+                (self.names.book().party_text(party), self.assets.amount_text(asset, need.quantity).await?);
+            let free = self.assets.amount_text(asset, free).await?;
+            reasons.push(match behind {
+                _ if !sight.includes(party) => format!("{name} cannot deliver {wanted} yet"),
+                Some(earlier) => format!("{name} has to deliver {wanted}, and its {free} are saved for {earlier:?}"),
+                None => format!("{name} has to deliver {wanted}, and has {free} free"),
+            });
+        }
+        Ok(reasons.join("; "))
+    }
+
+    async fn near_matches(&self, snapshot: &InstructionSnapshot) -> Result<Vec<NearMatch>, Problem> {
+        let (Some(own), mut near) = (snapshot.entry.side(), Vec::new()) else { return Ok(Vec::new()) };
+        for (reference, other, fields) in snapshot.near.iter().filter(|(.., fields)| !fields.is_empty()) {
+            let mut differences = Vec::new();
+            for field in fields {
+                let (name, mut ours) = self.field_of(&own, *field).await?;
+                if *field == SideField::CommonReference {
+                    ours = snapshot.entry.details.common_reference.iter().map(ToString::to_string).collect();
+                }
+                differences.push(FieldDifference { field: name, ours, theirs: self.field_of(other, *field).await?.1 });
+            }
+            near.push(NearMatch { reference: reference.clone(), differences });
+        }
+        Ok(near)
+    }
+
+    /// Its name and value.
+    async fn field_of(&self, side: &Side, field: SideField) -> Result<(&'static str, String), Problem> {
+        Ok(match field {
+            SideField::Direction => ("direction", if side.is_buyer { "buys" } else { "sells" }.to_owned()),
+            SideField::Security => ("security", self.names.book().asset_text(&side.security.asset)),
+            SideField::Quantity => ("quantity", self.amount(&side.security).await?),
+            SideField::Cash => ("cash", self.amount(&side.cash).await?),
+            SideField::Date => ("settlement_date", side.date.iter().map(ToString::to_string).collect()),
+            // only its link is known
+            SideField::CommonReference => ("common_reference", "another one".to_owned()),
+        })
+    }
+
+    async fn amount(&self, leg: &Leg) -> Result<String, Problem> {
+        self.assets.amount_text(&leg.asset, leg.quantity).await
+    }
+
+    async fn amount_if_any(&self, leg: Option<Leg>) -> Result<Option<String>, Problem> {
+        match leg {
+            Some(leg) => self.amount(&leg).await.map(Some),
+            None => Ok(None),
+        }
+    }
+}

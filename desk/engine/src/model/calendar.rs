@@ -1,0 +1,143 @@
+//! Dates, and the time zone in which a desk's days begin.
+
+use std::fmt;
+use std::str::FromStr;
+
+use borsh::{BorshDeserialize, BorshSerialize};
+use chrono::{DateTime, Datelike, NaiveDate, Timelike};
+use chrono_tz::{TZ_VARIANTS, Tz};
+use ledger::LogTime;
+
+const DAY_MS: u64 = 86_400_000;
+/// The number that chrono gives to 1 January 1970.
+const EPOCH_DAY: i32 = 719_163;
+
+/// A day of the calendar, counted from 1970.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, BorshSerialize, BorshDeserialize)]
+pub struct SettlementDate(u32);
+
+impl SettlementDate {
+    /// So many days later.
+    #[must_use]
+    pub const fn plus(self, days: u32) -> Self {
+        Self(self.0.saturating_add(days))
+    }
+
+    fn of(date: NaiveDate) -> Self {
+        Self(u32::try_from(date.num_days_from_ce() - EPOCH_DAY).unwrap_or_default())
+    }
+}
+
+impl FromStr for SettlementDate {
+    type Err = &'static str;
+
+    fn from_str(text: &str) -> Result<Self, Self::Err> {
+        let text = text.trim();
+        let date = text.parse().ok().map(Self::of).filter(|date| date.to_string() == text && text.len() == 10);
+        date.ok_or("is a date from 1970 on, written as 2027-03-31")
+    }
+}
+
+impl fmt::Display for SettlementDate {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let number = i32::try_from(self.0).ok().and_then(|days| days.checked_add(EPOCH_DAY));
+        number.and_then(NaiveDate::from_num_days_from_ce_opt).unwrap_or(NaiveDate::MAX).fmt(formatter)
+    }
+}
+
+/// A time zone of the IANA database.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct DeskTimeZone(Tz);
+
+impl Default for DeskTimeZone {
+    fn default() -> Self {
+        Self(Tz::UTC)
+    }
+}
+
+impl DeskTimeZone {
+    /// The date at this time.
+    pub fn date_at(self, time: LogTime) -> SettlementDate {
+        SettlementDate::of(self.local(time).date_naive())
+    }
+
+    /// The first moment of a date. Where clocks change at midnight, that is not 00:00.
+    pub fn start_of(self, date: SettlementDate) -> LogTime {
+        let midnight = u64::from(date.0) * DAY_MS;
+        let (mut early, mut late) = (midnight.saturating_sub(DAY_MS), midnight + DAY_MS);
+        while early < late {
+            let middle = early.midpoint(late);
+            match self.date_at(LogTime::from_unix_millis(middle)) < date {
+                true => early = middle + 1,
+                false => late = middle,
+            }
+        }
+        LogTime::from_unix_millis(early)
+    }
+
+    /// A time as the clocks of the zone show it, such as `2027-03-31 14:05:09`.
+    pub fn clock_text(self, time: LogTime) -> String {
+        let local = self.local(time);
+        format!("{} {:02}:{:02}:{:02}", local.date_naive(), local.hour(), local.minute(), local.second())
+    }
+
+    /// The moment at which the clocks of the zone show what those of UTC show at `shown`; `None` if they never do, or do twice.
+    pub fn when_clocks_show(self, shown: LogTime) -> Option<LogTime> {
+        let clock = DateTime::from_timestamp_millis(i64::try_from(shown.unix_millis()).ok()?)?.naive_utc();
+        let moment = clock.and_local_timezone(self.0).single()?.timestamp_millis();
+        Some(LogTime::from_unix_millis(u64::try_from(moment).unwrap_or_default()))
+    }
+
+    fn local(self, time: LogTime) -> DateTime<Tz> {
+        let utc = i64::try_from(time.unix_millis()).ok().and_then(DateTime::from_timestamp_millis);
+        utc.unwrap_or_default().with_timezone(&self.0)
+    }
+}
+
+impl FromStr for DeskTimeZone {
+    type Err = &'static str;
+
+    fn from_str(text: &str) -> Result<Self, Self::Err> {
+        let name = text.trim().replace(' ', "_");
+        let zone = TZ_VARIANTS.iter().find(|zone| zone.name().eq_ignore_ascii_case(&name));
+        zone.copied().map(Self).ok_or("is the name of a time zone, such as Europe/Zurich, America/New_York or UTC")
+    }
+}
+
+impl fmt::Display for DeskTimeZone {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        formatter.write_str(self.0.name())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #![expect(clippy::unwrap_used, reason = "tests")]
+
+    use super::*;
+    use crate::model::record::time_text;
+
+    #[test]
+    fn a_day_begins_by_the_clocks_of_its_zone() {
+        for (zone, date, start) in [
+            ("UTC", "2027-03-28", "2027-03-28T00:00:00.000Z"),
+            ("europe/zurich", "2027-03-28", "2027-03-27T23:00:00.000Z"),
+            ("Europe/Zurich", "2027-03-29", "2027-03-28T22:00:00.000Z"),
+            ("America/New York", "2027-01-01", "2027-01-01T05:00:00.000Z"),
+            ("Asia/Kathmandu", "2027-01-01", "2026-12-31T18:15:00.000Z"),
+            // its clocks went from 00:00 to 01:00
+            ("America/Sao_Paulo", "2017-10-15", "2017-10-15T03:00:00.000Z"),
+        ] {
+            let (zone, date): (DeskTimeZone, _) = (zone.parse().unwrap(), date.parse().unwrap());
+            assert_eq!(time_text(zone.start_of(date)), start);
+            assert_eq!(zone.date_at(zone.start_of(date)), date);
+        }
+    }
+
+    #[test]
+    fn a_date_that_could_be_misread_is_refused() {
+        for text in ["03/04/2027", "27-03-04", "2027-3-4", "2027-02-30", "1969-12-31", "+12027-01-01", "", "tomorrow"] {
+            assert!(text.parse::<SettlementDate>().is_err(), "{text}");
+        }
+    }
+}

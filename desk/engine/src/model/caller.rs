@@ -1,0 +1,80 @@
+//! Who gives instructions: what it is permitted, and how its instructions are recorded.
+
+use std::fmt::Debug;
+
+use ledger::{Leg, Party, TransactionId};
+use proto::Problem;
+
+use crate::base::error::EngineError;
+use crate::model::instruction::Instruction;
+use crate::model::request::KeptRequest;
+use crate::model::sight::Sight;
+
+/// The sender of instructions. A problem that it returns is the answer to the instruction, which then has no effect.
+#[expect(clippy::missing_errors_doc, reason = "each check says what it refuses")]
+pub trait Caller: Send + Sync + Debug + 'static {
+    /// Records an instruction before it is carried out. `index` is its place in the request, or its line in the file.
+    fn record_start(&self, index: usize, instruction: &Instruction) -> Result<(), Problem>;
+
+    /// Records that an instruction is about to be kept or changed.
+    fn record_change(&self, what: &str, to: serde_json::Value) -> Result<(), Problem>;
+
+    /// Records that an instruction was not kept, or may not have been.
+    fn record_refusal(&self, request: &KeptRequest, error: &EngineError);
+
+    /// Its name in the history of a kept instruction. An approval needs another name than the author's.
+    fn name(&self) -> &str;
+
+    /// Refuses a caller that has lost its rights since its request began.
+    fn still_valid(&self) -> Result<(), Problem>;
+
+    /// Refuses a party that the caller may not act for.
+    fn may_act_for(&self, party: &Party) -> Result<(), Problem>;
+
+    /// Whose settlements it sees, in answers and refusals too.
+    fn sight(&self) -> Sight;
+
+    /// Refuses legs in which the party pays more than the caller may deliver.
+    fn may_deliver(&self, party: &Party, legs: &[Leg]) -> Result<(), Problem>;
+
+    /// Records how an instruction has ended.
+    fn record_end(&self, index: usize, instruction: &Instruction, result: Result<TransactionId, &EngineError>);
+}
+
+/// A program that has the engine and its keys to itself. It may do everything, and nothing is recorded.
+#[derive(Debug, Clone, Copy)]
+pub struct KeyOwner;
+
+impl Caller for KeyOwner {
+    fn name(&self) -> &'static str {
+        "owner"
+    }
+
+    fn record_change(&self, _what: &str, _to: serde_json::Value) -> Result<(), Problem> {
+        Ok(())
+    }
+
+    fn record_refusal(&self, _request: &KeptRequest, _error: &EngineError) {}
+
+    fn sight(&self) -> Sight {
+        Sight::ALL
+    }
+
+    fn record_start(&self, _index: usize, _instruction: &Instruction) -> Result<(), Problem> {
+        Ok(())
+    }
+
+    fn still_valid(&self) -> Result<(), Problem> {
+        Ok(())
+    }
+
+    fn may_act_for(&self, _party: &Party) -> Result<(), Problem> {
+        Ok(())
+    }
+
+    fn may_deliver(&self, _party: &Party, _legs: &[Leg]) -> Result<(), Problem> {
+        Ok(())
+    }
+
+    fn record_end(&self, _index: usize, _instruction: &Instruction, _result: Result<TransactionId, &EngineError>) {}
+}

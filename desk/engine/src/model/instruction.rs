@@ -1,0 +1,133 @@
+//! Immediate instructions, as callers write them.
+
+use std::time::Duration;
+
+use client::ReferenceForms;
+use ledger::SettlementReference;
+use proto::Problem;
+use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
+
+use crate::base::expiry::expiry_duration;
+use crate::model::reference_forms::forms;
+
+/// How long a proposal stays open unless the instruction says so.
+const EXPIRES_IN: Duration = Duration::from_secs(3_600);
+
+/// What a party does.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Deserialize, Serialize, ToSchema)]
+#[serde(rename_all = "lowercase")]
+#[schema(as = Action)]
+#[expect(missing_docs, reason = "comments would enter the OpenAPI document")]
+pub enum InstructionAction {
+    Pay,
+    Issue,
+    Propose,
+    Accept,
+    Reject,
+    Withdraw,
+    Swap,
+}
+
+/// Something that one party wants done, or with `swap` two.
+///
+/// * `pay`: `reference`, `counterparty`, `deliver`.
+/// * `issue`: `reference`, `deliver`, and `counterparty` unless the issuer keeps it.
+/// * `swap`: `reference`, `counterparty`, `deliver`, `receive`, and perhaps `counterparty_reference`. The desk signs for both
+///   parties, and it settles in one transaction.
+/// * `propose`: `reference`, `counterparty`, `deliver`, `receive`, and perhaps `expires_in`.
+/// * `accept`: `reference`, and either `terms` or `counterparty`, `deliver` and `receive`.
+/// * `reject`: `terms`, or `counterparty` and its `reference`.
+/// * `withdraw`: `terms`, or the `reference` of the proposal.
+#[derive(Debug, Clone, PartialEq, Eq, Deserialize, Serialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+#[schema(examples(json!({
+    "action": "pay", "reference": "T-1", "party": "alice", "counterparty": "bob", "deliver": "1000.50 USD"
+})))]
+pub struct Instruction {
+    #[expect(missing_docs, reason = "comments would enter the OpenAPI document")]
+    pub action: InstructionAction,
+    /// The party that acts: a name, an address or 64 hexadecimal digits.
+    pub party: String,
+    /// The party's own name for the settlement, up to 140 bytes. It is part of the transaction, and settles once.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub reference: Option<String>,
+    /// The other party.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub counterparty: Option<String>,
+    /// What the party gives, such as `1000.50 USD` or `5 BOND@bob`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub deliver: Option<String>,
+    /// What the party gets.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub receive: Option<String>,
+    /// How long a proposal stays open, such as `90s`. The default is `1h`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub expires_in: Option<String>,
+    /// With `accept` and `swap`: the counterparty's reference, if it is not `reference`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub counterparty_reference: Option<String>,
+    /// The id of proposed terms, which stands for all their legs.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub terms: Option<String>,
+    /// What an earlier release made the `reference` of the same line of a file. If the party has used one, that counts.
+    #[serde(skip)]
+    pub earlier_references: Vec<String>,
+    /// What only a line of a file can say.
+    #[serde(skip)]
+    pub further: FurtherReferences,
+}
+
+/// What an instruction is known by, besides its reference. The default is nothing.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct FurtherReferences {
+    /// It uses up this one, too.
+    pub(crate) second: Option<SettlementReference>,
+    /// The same for the counterparty of a swap.
+    pub(crate) counterparty_second: Option<SettlementReference>,
+    /// The nonce of earlier terms that it proposes again.
+    pub(crate) terms: Option<u64>,
+}
+
+impl Instruction {
+    /// Refuses a field that the action would ignore.
+    pub(crate) fn allow_only(&self, allowed: &[&str]) -> Result<(), Problem> {
+        let fields = [
+            ("reference", &self.reference),
+            ("counterparty", &self.counterparty),
+            ("deliver", &self.deliver),
+            ("receive", &self.receive),
+            ("expires_in", &self.expires_in),
+            ("counterparty_reference", &self.counterparty_reference),
+            ("terms", &self.terms),
+        ];
+        match fields.into_iter().find(|(name, value)| value.is_some() && !allowed.contains(name)) {
+            Some((name, _)) => Err(Problem::bad_request(
+                name,
+                format!("has no meaning here: this instruction takes {}", allowed.join(", ")),
+            )),
+            None => Ok(()),
+        }
+    }
+
+    pub(crate) fn reference(&self) -> Result<ReferenceForms, Problem> {
+        let written = forms("reference", required("reference", self.reference.as_deref())?)?;
+        Ok(written.with_earlier(&self.earlier_references))
+    }
+
+    /// The reference of the proposal that it accepts, or of the other party of its swap.
+    pub(crate) fn counterparty_reference(&self) -> Result<ReferenceForms, Problem> {
+        self.counterparty_reference
+            .as_deref()
+            .map_or_else(|| self.reference(), |text| forms("counterparty_reference", text))
+    }
+
+    pub(crate) fn expires_in(&self) -> Result<Duration, Problem> {
+        let Some(text) = &self.expires_in else { return Ok(EXPIRES_IN) };
+        expiry_duration(text).map_err(|why| Problem::bad_request("expires_in", why))
+    }
+}
+
+pub(crate) fn required<'a>(field: &str, text: Option<&'a str>) -> Result<&'a str, Problem> {
+    text.ok_or_else(|| Problem::bad_request(field, "is missing"))
+}

@@ -1,0 +1,81 @@
+//! The derived reference of an offer.
+//!
+//! A proposal uses up its reference, even if it is withdrawn. So an offer has a derived one, which also tells the buyer's desk the
+//! date and the link of the common reference: `S-1 (offer 2, 2027-03-31, #9f86d081884c7d65)`. Its terms are those of the seller's own
+//! reference, and the ledger lets terms settle once.
+
+use ledger::{EventKind, Party, SettlementReference, Terms};
+use proto::Problem;
+
+use super::SettlementRecord;
+use crate::base::error::parsed;
+use crate::model::calendar::SettlementDate;
+
+/// The longest reference of a trade, in bytes. The rest is for what an offer adds.
+pub(crate) const TRADE_REFERENCE_BYTES_MAX: usize = 88;
+const MARK: &str = " (offer ";
+
+/// What the reference of an offer says.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct OfferReference<'a> {
+    /// The seller's own reference.
+    pub(crate) own: &'a str,
+    pub(crate) number: u32,
+    pub(crate) date: Option<SettlementDate>,
+    pub(crate) common: Option<u64>,
+}
+
+impl<'a> OfferReference<'a> {
+    /// Becomes the next offer, and returns its reference.
+    pub(crate) fn advance(&mut self) -> Result<SettlementReference, Problem> {
+        self.number = self.number.wrapping_add(1);
+        parsed("reference", &self.text())
+    }
+
+    pub(crate) fn text(&self) -> String {
+        let date = self.date.map(|date| format!(", {date}")).unwrap_or_default();
+        let common = self.common.map(|link| format!(", #{link:016x}")).unwrap_or_default();
+        format!("{}{MARK}{}{date}{common})", self.own, self.number)
+    }
+
+    pub(crate) fn read(text: &'a str) -> Option<Self> {
+        let (own, rest) = text.strip_suffix(')')?.rsplit_once(MARK)?;
+        let parts = || rest.split(", ");
+        let common = parts().find_map(|part| u64::from_str_radix(part.strip_prefix('#')?, 16).ok());
+        let date = parts().find_map(|part| part.parse().ok());
+        Some(Self { own, number: parts().next()?.parse().ok()?, date, common }).filter(|read| read.text() == text)
+    }
+
+    /// The last offer that has proposed a settlement, with its seller.
+    pub(crate) fn of(record: &'a SettlementRecord) -> Option<(Party, Self)> {
+        record.references.iter().rev().find_map(|(party, reference, kind)| {
+            let offer = Self::read(reference.as_str()).filter(|_| *kind == EventKind::Proposed)?;
+            let nonce = Terms::referenced(Vec::new(), party, &offer.own.parse().ok()?).nonce;
+            (nonce == record.nonce).then_some((*party, offer))
+        })
+    }
+
+    /// The seller's own reference for a settlement that it has offered.
+    pub(crate) fn own_of(record: &'a SettlementRecord) -> Option<(Party, SettlementReference)> {
+        let (seller, offer) = Self::of(record)?;
+        Some((seller, offer.own.parse().ok()?))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_reference_of_an_offer_reads_back_and_fits() {
+        let (own, date) = ("x".repeat(TRADE_REFERENCE_BYTES_MAX), "2027-03-31".parse().ok());
+        for (own, number, date, common) in
+            [("S-1", 1, None, None), ("A (offer 1)", 2, date, None), (&own, u32::MAX, date, Some(u64::MAX))]
+        {
+            let offer = OfferReference { own, number, date, common };
+            assert_eq!(OfferReference::read(&offer.text()), Some(offer));
+            assert!(offer.text().parse::<SettlementReference>().is_ok());
+        }
+        assert_eq!(OfferReference::read("S-1 (offer 1, next week)"), None);
+    }
+}

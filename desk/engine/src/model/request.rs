@@ -1,0 +1,201 @@
+//! Requests to queue or amend an instruction, as callers write them.
+
+use borsh::{BorshDeserialize, BorshSerialize};
+use ledger::Quantity;
+use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
+
+use super::instruction::{FurtherReferences, Instruction, InstructionAction};
+
+/// The most minor units of a leg, so that the sums of a day fit into 128 bits.
+pub(crate) const QUANTITY_MAX: Quantity = Quantity::new(10_i128.pow(30));
+
+/// What a kept instruction does. A `trade` is one firm's side, which waits for the other's. A `swap` is both sides.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Deserialize, Serialize, ToSchema, BorshSerialize, BorshDeserialize)]
+#[serde(rename_all = "lowercase")]
+#[expect(missing_docs, reason = "comments would enter the OpenAPI document")]
+pub enum KeptAction {
+    Pay,
+    Issue,
+    Trade,
+    Swap,
+}
+
+impl KeptAction {
+    /// As JSON writes it.
+    pub const fn name(self) -> &'static str {
+        match self {
+            Self::Pay => "pay",
+            Self::Issue => "issue",
+            Self::Trade => "trade",
+            Self::Swap => "swap",
+        }
+    }
+}
+
+/// An instruction that the desk keeps until it can settle.
+///
+/// * `pay`: `counterparty`, `deliver`.
+/// * `issue`: `deliver`, and `counterparty` unless the issuer keeps it.
+/// * `trade`: `counterparty`, `deliver`, `receive`, and perhaps `common_reference` and `tolerance`. It is one firm's side, and waits
+///   for the other's.
+/// * `swap`: `counterparty`, `deliver`, `receive`, and perhaps `counterparty_reference`. It is both sides.
+#[derive(Debug, Clone, PartialEq, Eq, Deserialize, Serialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+#[schema(as = InstructionToKeep, examples(json!({
+    "action": "trade", "reference": "K-1", "party": "alice", "counterparty": "bob", "deliver": "1000.50 USD", "receive": "5 BOND"
+})))]
+pub struct KeptRequest {
+    #[expect(missing_docs, reason = "comments would enter the OpenAPI document")]
+    pub action: KeptAction,
+    /// The party that acts: a name, an address or 64 hexadecimal digits.
+    pub party: String,
+    /// The party's own name for it: up to 140 bytes, of a trade up to 88.
+    pub reference: String,
+    /// The other party.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub counterparty: Option<String>,
+    /// What the party gives, such as `1000.50 USD`.
+    pub deliver: String,
+    /// What the party gets.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub receive: Option<String>,
+    /// With `swap`: the counterparty's reference, if it is not `reference`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub counterparty_reference: Option<String>,
+    /// With `trade`: a reference that both firms know. It decides among equal trades.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub common_reference: Option<String>,
+    /// With `trade`, for the party that pays the cash: by how much the seller's amount may differ, such as `25.00 USD`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub tolerance: Option<String>,
+    /// The first day on which it may settle, in the desk's time zone, such as `2027-03-31`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub settlement_date: Option<String>,
+    /// The last day on which it is tried. The default is 30 days after its date, or after today if that is later.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub last_day: Option<String>,
+    /// From 1, which gets funds first, to 9. The default is 5.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(minimum = 1, maximum = 9)]
+    pub priority: Option<u8>,
+    /// Whether it begins on hold.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    #[schema(required = false)]
+    pub hold: bool,
+    /// The file that brings it.
+    #[serde(skip)]
+    pub file: Option<u64>,
+    /// Whether it needs an approval whatever its amount, as a part of something larger.
+    #[serde(skip)]
+    pub needs_approval: bool,
+}
+
+impl KeptRequest {
+    /// An instruction without a counterparty and without any option.
+    pub fn new(action: KeptAction, party: String, reference: String, deliver: String) -> Self {
+        Self {
+            action,
+            party,
+            reference,
+            counterparty: None,
+            deliver,
+            receive: None,
+            counterparty_reference: None,
+            common_reference: None,
+            tolerance: None,
+            settlement_date: None,
+            last_day: None,
+            priority: None,
+            hold: false,
+            file: None,
+            needs_approval: false,
+        }
+    }
+
+    /// As its refusal is recorded.
+    pub(crate) fn as_instruction(&self) -> Instruction {
+        Instruction {
+            action: match self.action {
+                KeptAction::Pay => InstructionAction::Pay,
+                KeptAction::Issue => InstructionAction::Issue,
+                KeptAction::Trade => InstructionAction::Propose,
+                KeptAction::Swap => InstructionAction::Swap,
+            },
+            party: self.party.clone(),
+            reference: Some(self.reference.clone()),
+            counterparty: self.counterparty.clone(),
+            deliver: Some(self.deliver.clone()),
+            receive: self.receive.clone(),
+            expires_in: None,
+            counterparty_reference: self.counterparty_reference.clone(),
+            terms: None,
+            earlier_references: Vec::new(),
+            further: FurtherReferences::default(),
+        }
+    }
+}
+
+/// New values of a kept instruction, written as when it was kept. What is left out stays. An empty text removes what is optional.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Deserialize, Serialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+#[schema(examples(json!({ "priority": 1 })))]
+#[expect(missing_docs, reason = "they are those of an instruction")]
+pub struct Amendment {
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub counterparty: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub deliver: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub receive: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub common_reference: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub tolerance: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub settlement_date: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub last_day: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(minimum = 1, maximum = 9)]
+    pub priority: Option<u8>,
+}
+
+/// What is done to a kept instruction.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
+#[serde(rename_all = "lowercase")]
+pub enum KeptChange {
+    /// It does not settle until it is released.
+    Hold,
+    /// Ends a hold.
+    Release,
+    /// A second person lets it settle.
+    Approve,
+    /// Changes its details.
+    Amend(Box<Amendment>),
+    /// Ends it.
+    Cancel,
+}
+
+impl KeptChange {
+    pub(crate) const fn participle(&self) -> &'static str {
+        match self {
+            Self::Hold => "held",
+            Self::Release => "released",
+            Self::Approve => "approved",
+            Self::Amend(_) => "amended",
+            Self::Cancel => "cancelled",
+        }
+    }
+}
+
+/// Which kept instruction is meant.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize)]
+pub struct KeptName {
+    /// Its reference.
+    pub reference: String,
+    /// Whose reference that is. It is needed only if several parties use it.
+    pub party: Option<String>,
+    /// A change is refused unless the instruction has this version.
+    pub version: Option<u32>,
+}

@@ -1,0 +1,81 @@
+//! What an instruction or a line asked for, as it was written.
+
+use serde::{Deserialize, Serialize};
+use trades::{LineOrder, WrittenAmount};
+use utoipa::ToSchema;
+
+use super::instruction::Instruction;
+use super::request::KeptRequest;
+
+/// The longest text that is kept, in characters. No valid field is as long.
+const TEXT_CHARACTERS_MAX: usize = 1_000;
+
+/// The fields as they were sent. A line that could not be read has none.
+#[derive(Debug, Clone, Default, Serialize, Deserialize, ToSchema)]
+#[schema(as = SentInstruction)]
+pub struct WrittenTerms {
+    /// An action, or for a line also `trade`, `receive` or `cancel`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub action: Option<String>,
+    /// The party that acts.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub party: Option<String>,
+    /// The other party.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub counterparty: Option<String>,
+    /// What the party gives.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub deliver: Option<String>,
+    /// What the party gets.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub receive: Option<String>,
+}
+
+impl WrittenTerms {
+    pub(crate) fn of_instruction(instruction: &Instruction) -> Self {
+        Self {
+            action: Some(format!("{:?}", instruction.action).to_lowercase()),
+            party: Some(shortened(&instruction.party)),
+            counterparty: instruction.counterparty.as_deref().map(shortened),
+            deliver: instruction.deliver.as_deref().map(shortened),
+            receive: instruction.receive.as_deref().map(shortened),
+        }
+    }
+
+    pub(crate) fn of_request(request: &KeptRequest) -> Self {
+        Self {
+            action: Some(request.action.name().to_owned()),
+            party: Some(shortened(&request.party)),
+            counterparty: request.counterparty.as_deref().map(shortened),
+            deliver: Some(shortened(&request.deliver)),
+            receive: request.receive.as_deref().map(shortened),
+        }
+    }
+
+    pub(crate) fn of_line(order: &LineOrder) -> Self {
+        let (action, party, counterparty, deliver, receive) = match order {
+            LineOrder::Instruction(it) => {
+                (it.action, Some(&it.party), it.counterparty.as_ref(), it.deliver.as_ref(), it.receive.as_ref())
+            }
+            LineOrder::Trade(it) => {
+                ("trade", Some(&it.party), Some(&it.counterparty), Some(&it.deliver), Some(&it.receive))
+            }
+            LineOrder::Receipt { party, counterparty, receive } => {
+                ("receive", Some(party), Some(counterparty), None, Some(receive))
+            }
+            LineOrder::Cancellation { party } => ("cancel", party.as_ref(), None, None, None),
+        };
+        let amount = |amount: &WrittenAmount| shortened(&amount.to_string());
+        Self {
+            action: Some(action.to_owned()),
+            party: party.map(|name| shortened(name)),
+            counterparty: counterparty.map(|name| shortened(name)),
+            deliver: deliver.map(amount),
+            receive: receive.map(amount),
+        }
+    }
+}
+
+pub(crate) fn shortened(text: &str) -> String {
+    text.chars().take(TEXT_CHARACTERS_MAX).collect()
+}

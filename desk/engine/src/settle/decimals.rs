@@ -1,0 +1,261 @@
+//! Keeps the meaning of an instruction's amounts while their assets get decimals.
+//!
+//! | The asset | `1000 USD` |
+//! |---|---|
+//! | has no description | is read after a linearizable read has confirmed that. Instructions that come together share one |
+//! | has never been used either | is issued only after the ledger has recorded a use, so that no description can come first and make it whole units for others |
+//! | has got decimals since | is refused, unless it repeats what settled before |
+
+use std::sync::Arc;
+
+use client::{Client, Consistency, Prepared, Signer, UndescribedUse};
+use ledger::transaction::SeenHead;
+use ledger::{AssetType, Body, Command, Intent, Leg, Party};
+use proto::Problem;
+
+use crate::base::error::EngineError;
+use crate::base::keyed::Keyed;
+use crate::history::assets::Assets;
+use crate::history::lookup::Lookup;
+use crate::history::names::Names;
+use crate::history::view::Presenter;
+use crate::model::caller::Caller;
+use crate::model::instruction::{Instruction, InstructionAction};
+use crate::model::record::SettlementRecord;
+use crate::settle::direct::{REBUILDS_MAX, committed};
+use crate::settle::resolver::{Commitment, DeskOperation, Resolution, Resolver, is_recorded_as};
+use crate::settle::swap::swap_signers;
+
+/// What an instruction asks for.
+#[derive(Debug)]
+pub(crate) enum Reading {
+    /// It is to be carried out.
+    Resolved(Resolution),
+    /// It has settled already, before an asset of it got decimals.
+    Repeated(Resolution, Box<SettlementRecord>),
+}
+
+/// Resolves instructions by the descriptions that the ledger has at that moment.
+#[derive(Debug)]
+pub(crate) struct DecimalsGuard {
+    client: Client,
+    names: Arc<Names>,
+    assets: Arc<Assets>,
+    resolver: Arc<Resolver>,
+    lookup: Arc<Lookup>,
+    presenter: Arc<Presenter>,
+    /// One first use at a time for each issuer.
+    first_uses: Keyed<tokio::sync::Mutex<()>>,
+}
+
+impl DecimalsGuard {
+    pub(crate) fn new(
+        client: &Client,
+        names: &Arc<Names>,
+        assets: &Arc<Assets>,
+        resolver: &Arc<Resolver>,
+        lookup: &Arc<Lookup>,
+        presenter: &Arc<Presenter>,
+    ) -> Arc<Self> {
+        Arc::new(Self {
+            client: client.clone(),
+            names: Arc::clone(names),
+            assets: Arc::clone(assets),
+            resolver: Arc::clone(resolver),
+            lookup: Arc::clone(lookup),
+            presenter: Arc::clone(presenter),
+            first_uses: Keyed::default(),
+        })
+    }
+
+    pub(crate) const fn resolver(&self) -> &Arc<Resolver> {
+        &self.resolver
+    }
+
+    /// Reads an instruction that the desk is about to carry out.
+    pub(crate) async fn read(&self, caller: &dyn Caller, instruction: &Instruction) -> Result<Reading, EngineError> {
+        let blank = self.refresh(instruction).await?;
+        match (self.resolver.resolve(instruction).await, blank) {
+            (Ok(resolution), Some(blank)) => Box::pin(self.read_first(caller, instruction, resolution, blank)).await,
+            (Ok(resolution), None) => Ok(Reading::Resolved(resolution)),
+            (Err(problem), _) => Box::pin(self.read_repeat(caller, instruction, problem.into())).await,
+        }
+    }
+
+    /// Reads an instruction of a dry run, which records nothing.
+    pub(crate) async fn try_out(
+        &self,
+        caller: &dyn Caller,
+        instruction: &Instruction,
+    ) -> Result<Resolution, EngineError> {
+        self.refresh(instruction).await?;
+        match self.resolver.trial().resolve(instruction).await {
+            Ok(resolution) => Ok(resolution),
+            Err(problem) => match Box::pin(self.read_repeat(caller, instruction, problem.into())).await? {
+                Reading::Resolved(resolution) | Reading::Repeated(resolution, _) => Ok(resolution),
+            },
+        }
+    }
+
+    /// Returns an asset that the instruction delivers, if it has neither been described nor used. A swap delivers two.
+    async fn refresh(&self, instruction: &Instruction) -> Result<Option<AssetType>, Problem> {
+        let received = self.assets.refresh(instruction.receive.as_deref()).await?;
+        let delivered = self.assets.refresh(instruction.deliver.as_deref()).await?;
+        Ok(delivered.or(received.filter(|_| instruction.action == InstructionAction::Swap)))
+    }
+
+    /// An instruction that delivers an asset that has neither been described nor used.
+    async fn read_first(
+        &self,
+        caller: &dyn Caller,
+        instruction: &Instruction,
+        resolution: Resolution,
+        blank: AssetType,
+    ) -> Result<Reading, EngineError> {
+        let party = resolution.party;
+        let DeskOperation::Referenced(reference, commitment) = &resolution.operation else {
+            return Ok(Reading::Resolved(resolution));
+        };
+        let Some(leg) = delivered(commitment, &party, &blank) else { return Ok(Reading::Resolved(resolution)) };
+        self.check_rights(caller, &party, commitment)?;
+        let signer = self.names.signer(&party)?;
+        if self.lookup.find(party, reference).await?.is_some() {
+            return Ok(Reading::Resolved(resolution));
+        }
+        caller.may_deliver(&leg.payer, &[leg])?;
+        if !matches!(commitment, Commitment::Issue(_)) {
+            // a strategy might wait for funds, which an issue could bring after a description
+            let [payer, wanted, _] = self.presenter.leg_words(&leg).await?;
+            let payer = if matches!(commitment, Commitment::Swap(_)) { &payer } else { "the party" };
+            return Err(EngineError::Insufficient(format!(
+                "{payer} has to deliver {wanted}, and none has been issued"
+            )));
+        }
+        self.use_once(&signer, leg.asset).await?;
+        // a description may have come first
+        self.refresh(instruction).await?;
+        Ok(Reading::Resolved(self.resolver.resolve(instruction).await?))
+    }
+
+    pub(crate) fn names(&self) -> &Names {
+        &self.names
+    }
+
+    fn check_rights(&self, caller: &dyn Caller, party: &Party, commitment: &Commitment) -> Result<(), EngineError> {
+        if let Commitment::Swap(swap) = commitment {
+            swap_signers(&self.names, caller, swap.parties)?;
+        }
+        Ok(caller.may_act_for(party)?)
+    }
+
+    /// Lets the ledger record a use of an asset, without moving any of it: the issuer grants itself bookkeeping treatment and revokes
+    /// it, atomically.
+    async fn use_once(&self, issuer: &Arc<dyn Signer>, asset: AssetType) -> Result<(), EngineError> {
+        let lock = self.first_uses.of(*asset.issuer.as_bytes());
+        let _guard = lock.lock().await;
+        let mut rebuilds = 0;
+        while self.assets.is_blank(&asset).await? {
+            let (mut granting, mut revoking) = (self.client.begin().await?, self.client.begin().await?);
+            let granted = granting.grant(asset, asset.issuer).prepare()?;
+            granted.outputs().iter().for_each(|grant| _ = revoking.revoke(grant));
+            let mut members = Vec::new();
+            for member in client::group(vec![granted, revoking.prepare()?], &granting.context().limits)? {
+                members.push(issuer.add_signature(member).await?.finish()?);
+            }
+            let outcomes = self.client.submit_group(&members).await;
+            if rebuilds == REBUILDS_MAX || !outcomes.iter().any(client::Outcome::is_valid_for_too_long) {
+                return outcomes.into_iter().try_for_each(|outcome| committed(outcome).map(drop));
+            }
+            rebuilds += 1;
+        }
+        Ok(())
+    }
+
+    /// An instruction that was refused. If that is for a missing decimal point, it may repeat one that was carried out in minor units.
+    async fn read_repeat(
+        &self,
+        caller: &dyn Caller,
+        instruction: &Instruction,
+        refusal: EngineError,
+    ) -> Result<Reading, EngineError> {
+        let (mut earlier, mut described_at) = (instruction.clone(), Vec::new());
+        for text in [&mut earlier.deliver, &mut earlier.receive].into_iter().flatten() {
+            if let Some((meaning, place)) = self.assets.earlier_meaning(text) {
+                *text = meaning;
+                described_at.push(place);
+            }
+        }
+        let Some(described_at) = described_at.into_iter().min() else { return Err(refusal) };
+        let Ok(Resolution { party, operation: DeskOperation::Referenced(reference, commitment) }) =
+            self.resolver.trial().resolve(&earlier).await
+        else {
+            return Err(refusal);
+        };
+        self.check_rights(caller, &party, &commitment)?;
+        let Some(record) = self.lookup.find_now(party, &reference).await? else { return Err(refusal) };
+        // after the description, the same amount may have been written with a point, and this text be meant in whole units
+        let is_earlier = described_at.is_some_and(|place| record.position >> 16 <= place.get());
+        if is_earlier && is_recorded_as(&record, &party, &reference, &commitment) {
+            let operation = DeskOperation::Referenced(reference, commitment);
+            return Ok(Reading::Repeated(Resolution { party, operation }, Box::new(record)));
+        }
+        let EngineError::Problem(mut problem) = refusal else { return Err(refusal) };
+        problem.message += &format!(
+            ". Its reference is in use, and {}: {} (transaction {})",
+            record.status().name(),
+            self.presenter.legs_text(&record.legs, record.event).await?,
+            record.transaction
+        );
+        Err(EngineError::Problem(problem))
+    }
+
+    /// For an instruction that is signed elsewhere: a head at which the asset that it delivers had neither been described nor used.
+    /// The transaction names it, so that [`Self::expect_same_meaning`] can tell which descriptions its signer has not known.
+    pub(crate) async fn head_if_blank(&self, instruction: &Instruction) -> Result<Option<SeenHead>, Problem> {
+        let Some(asset) = self.refresh(instruction).await? else { return Ok(None) };
+        let head = self.client.position(Consistency::Linearizable).await?;
+        Ok(self.assets.is_blank(&asset).await?.then_some(SeenHead { size: head.size, log_root: head.log_root }))
+    }
+
+    /// Refuses a transaction that was prepared in minor units, if everybody has counted its asset in whole units since.
+    pub(crate) async fn expect_same_meaning(&self, prepared: &Prepared) -> Result<(), Problem> {
+        let Body { seen_head: Some(seen), intent, .. } = prepared.body() else { return Ok(()) };
+        let assets = match intent {
+            Intent::Movements(movements) => movements.supply.iter().map(|change| change.asset).collect(),
+            Intent::Command(Command::Transfer { asset, .. }) => vec![*asset],
+            Intent::Command(Command::Settle { .. }) => Vec::new(),
+        };
+        for asset in assets {
+            let status = self.assets.current_status(&asset).await?;
+            let has_changed = status.undescribed_use == UndescribedUse::Unused
+                && status.described_at.is_some_and(|place| place >= seen.size)
+                && status.description.is_some_and(|description| description.decimals > 0);
+            if has_changed
+                && self
+                    .client
+                    .reading_as(prepared.required_signers().to_vec())
+                    .transaction(&prepared.id(), Consistency::Linearizable, false)
+                    .await?
+                    .sequenced
+                    .is_none()
+            {
+                let why = format!(
+                    "was prepared before {} got decimals: prepare it again, with a decimal point",
+                    asset.symbol
+                );
+                return Err(Problem::bad_request("body", why));
+            }
+        }
+        Ok(())
+    }
+}
+
+/// The leg in which the desk delivers an asset, if the commitment states it.
+fn delivered(commitment: &Commitment, party: &Party, asset: &AssetType) -> Option<Leg> {
+    match commitment {
+        Commitment::Pay(leg) | Commitment::Issue(leg) => Some(*leg),
+        Commitment::Propose(terms, _) => terms.legs.iter().find(|leg| leg.payer == *party).copied(),
+        Commitment::Swap(swap) => swap.terms.legs.iter().find(|leg| leg.asset == *asset).copied(),
+        Commitment::Accept(_) => None,
+    }
+}

@@ -1,0 +1,140 @@
+//! Transactions that spend no position, and so need no strategy: issues, descriptions, rejections, withdrawals.
+
+use std::sync::Arc;
+
+use client::strategy::Outbox;
+use client::{Client, Consistency, Outcome, Signer, TransactionBuilder};
+use ledger::{AssetDescription, Body, Leg, OutcomeRecord, Rejection, SettlementEvent, SettlementReference};
+
+use crate::base::error::{EngineError, disk_failed, outcome_unknown};
+use crate::history::assets::Assets;
+use crate::history::follower::Follower;
+use crate::history::names::Names;
+use crate::model::record::EventTime;
+
+/// How often a transaction that is valid for too long is built again. Once is enough, unless a node that is behind tells the old limit.
+pub(crate) const REBUILDS_MAX: u32 = 3;
+
+/// Signs and sends single transactions, by way of the outbox.
+#[derive(Debug)]
+pub struct DirectSender {
+    client: Client,
+    outbox: Outbox,
+    names: Arc<Names>,
+    assets: Arc<Assets>,
+    follower: Arc<Follower>,
+}
+
+impl DirectSender {
+    pub(crate) fn new(
+        client: &Client,
+        outbox: &Outbox,
+        names: &Arc<Names>,
+        assets: &Arc<Assets>,
+        follower: &Arc<Follower>,
+    ) -> Arc<Self> {
+        Arc::new(Self {
+            client: client.clone(),
+            outbox: outbox.clone(),
+            names: Arc::clone(names),
+            assets: Arc::clone(assets),
+            follower: Arc::clone(follower),
+        })
+    }
+
+    /// Returns the transaction's events, once the journal has them.
+    pub(crate) async fn send(
+        &self,
+        signer: &Arc<dyn Signer>,
+        mut transaction: TransactionBuilder,
+    ) -> Result<Vec<(SettlementEvent, EventTime)>, EngineError> {
+        let mut rebuilds = 0;
+        loop {
+            let (outcome, body) = self.send_once(signer, &transaction).await?;
+            if rebuilds == REBUILDS_MAX || !outcome.is_valid_for_too_long() {
+                let (record, batch) = committed(outcome)?;
+                return Ok(events(&record, batch, &body));
+            }
+            rebuilds += 1;
+            transaction.renew(self.client.context().await?);
+        }
+    }
+
+    async fn send_once(
+        &self,
+        signer: &Arc<dyn Signer>,
+        transaction: &TransactionBuilder,
+    ) -> Result<(Outcome, Body), EngineError> {
+        let prepared = signer.add_signature(transaction.prepare()?).await?;
+        let body = prepared.body().clone();
+        let signed = prepared.finish()?;
+        self.outbox.keep(&signed).await.map_err(|fault| disk_failed("outbox", fault))?;
+        let outcome = self.client.submit(&signed).await;
+        match &outcome {
+            Outcome::Committed { batch, .. } => {
+                self.follower.until_reached(*batch).await;
+                self.outbox.drop_known(&signed.id());
+            }
+            Outcome::Rejected { .. } => self.outbox.drop_known(&signed.id()),
+            // the next process must not send what was reported as not having happened
+            Outcome::Refused { .. } => {
+                self.outbox.withdraw(&signed.id()).await.map_err(|fault| disk_failed("outbox", fault))?
+            }
+            Outcome::Unknown { .. } => {}
+        }
+        Ok((outcome, body))
+    }
+
+    pub(crate) async fn issue(
+        &self,
+        signer: &Arc<dyn Signer>,
+        leg: &Leg,
+        reference: &SettlementReference,
+    ) -> Result<(), EngineError> {
+        let mut transaction = self.client.begin().await?;
+        transaction.issue(leg.asset, leg.receiver, leg.quantity).reference(leg.payer, reference.clone());
+        self.send(signer, transaction).await.map(drop)
+    }
+
+    /// Describes an asset, unless it has this very description.
+    ///
+    /// # Errors
+    /// If it has another description, the desk lacks the issuer's key, or the transaction fails.
+    pub async fn describe(&self, wanted: &AssetDescription) -> Result<(), EngineError> {
+        let asset = wanted.asset;
+        if self.client.description(&asset, Consistency::Linearizable).await?.is_none() {
+            let (signer, mut transaction) = (self.names.signer(&asset.issuer)?, self.client.begin().await?);
+            transaction.describe(wanted.clone());
+            match self.send(&signer, transaction).await {
+                // another desk was faster
+                Err(EngineError::Rejected(rejection)) if matches!(*rejection, Rejection::NoteRepeated { .. }) => {}
+                sent => drop(sent?),
+            }
+        }
+        self.assets.expire();
+        match self.assets.description(&asset).await.map_err(outcome_unknown)? {
+            Some(known) if known != *wanted => Err(described_otherwise(&known)),
+            Some(_) | None => Ok(()),
+        }
+    }
+}
+
+pub(crate) fn described_otherwise(known: &AssetDescription) -> EngineError {
+    let AssetDescription { asset, name, decimals } = known;
+    EngineError::NameTaken(format!("{} is described as {:?} with {decimals} decimals", asset.symbol, name.as_str()))
+}
+
+/// The record and the batch of a transaction that has happened.
+pub(crate) fn committed(outcome: Outcome) -> Result<(OutcomeRecord, u64), EngineError> {
+    match outcome {
+        Outcome::Committed { record, batch } => Ok((record, batch)),
+        Outcome::Rejected { rejection, .. } => Err(rejection.into()),
+        Outcome::Refused { problem } => Err(problem.into()),
+        Outcome::Unknown { problem, .. } => Err(outcome_unknown(problem).into()),
+    }
+}
+
+pub(crate) fn events(record: &OutcomeRecord, batch: u64, body: &Body) -> Vec<(SettlementEvent, EventTime)> {
+    let time = EventTime { batch, log_time: record.log_time };
+    SettlementEvent::of(record.transaction, record.sequence, body).into_iter().map(|event| (event, time)).collect()
+}

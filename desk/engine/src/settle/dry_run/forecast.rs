@@ -1,0 +1,364 @@
+//! What the instructions of a dry run would have changed so far: references, proposals and funds.
+
+use std::collections::BTreeMap;
+use std::collections::btree_map::Entry;
+
+use client::Shortage;
+use client::strategy::Unsettled;
+use ledger::{AssetType, EventKind, Leg, Party, Quantity, SettlementReference, TermsId};
+use proto::{Problem, ProblemKind};
+
+use super::{DryRequest, DryRunView, DryRuns, LedgerFindings};
+use crate::base::error::EngineError;
+use crate::model::record::SettlementRecord;
+use crate::settle::order::Subject;
+use crate::settle::proposals::{expect_open, has_ended_by, nothing_locked};
+use crate::settle::resolver::{Commitment, DeskOperation, ProposalName, expect_recorded_as};
+use crate::settle::swap::DeskSwap;
+
+/// References and proposals that a forecast holds at most. Each takes some hundred bytes.
+const ENTRIES_MAX: usize = 200_000;
+const NEEDS_EARLIER_FUNDS: &str =
+    "it needs funds that earlier instructions of the request bring, but they run side by side: send it after them";
+
+#[derive(Debug, Default)]
+pub(super) struct Forecast {
+    /// Each with the index of its instruction.
+    references: BTreeMap<Subject, (usize, Commitment)>,
+    swaps: BTreeMap<TermsId, ForecastSwap>,
+    /// What the ledger showed free when the party first had to pay.
+    held: BTreeMap<Party, BTreeMap<AssetType, i128>>,
+    /// What parties have paid and received since.
+    moved: BTreeMap<(Party, AssetType), [i128; 2]>,
+}
+
+#[derive(Debug, Clone)]
+struct ForecastSwap {
+    legs: Vec<Leg>,
+    /// The numbers of the legs to which funds are locked, each with whether they can still settle.
+    locked: Vec<(u16, bool)>,
+    /// How it would end, and by which instruction.
+    end: Option<(EventKind, usize)>,
+}
+
+/// What one instruction would do.
+struct ForecastStep {
+    verb: &'static str,
+    kind: EventKind,
+    legs: Vec<Leg>,
+    /// The legs whose payers pay now.
+    paid: Vec<Leg>,
+    /// Who gets funds now.
+    received: Vec<(Party, Leg)>,
+    swap: Option<(TermsId, ForecastSwap)>,
+}
+
+impl Forecast {
+    /// Changes nothing if the instruction would fail.
+    pub(super) async fn add(
+        &mut self,
+        request: &DryRequest,
+        index: usize,
+        findings: LedgerFindings,
+    ) -> Result<DryRunView, EngineError> {
+        let (desk, LedgerFindings { party, operation, used, proposal }) = (&*request.desk, findings);
+        if self.references.len() + self.swaps.len() >= ENTRIES_MAX {
+            let message = format!("it was not checked: a dry run holds {ENTRIES_MAX} references and proposals");
+            return Err(Problem::new(ProblemKind::MessageTooLarge, message).into());
+        }
+        match operation {
+            DeskOperation::Referenced(reference, commitment) => {
+                if let Some((why, terms)) = self.repeated(&party, &reference, &commitment, used.as_ref())? {
+                    return Ok(view(Some(&reference), terms, why, true));
+                }
+                let step = self.commit(desk, party, index, &commitment, proposal)?;
+                request.caller.may_deliver(&party, &step.legs)?;
+                if let Commitment::Swap(swap) = &commitment {
+                    swap.check_limits(&*request.caller)?;
+                    desk.strategies.check_swaps(swap.assets())?;
+                }
+                let view = self.take(desk, party, step, Some(&reference)).await?;
+                if let Commitment::Swap(swap) = &commitment {
+                    self.references.extend(subjects_of(swap).map(|subject| (subject, (index, commitment.clone()))));
+                }
+                self.references.insert(Subject::reference(&party, reference.as_str()), (index, commitment));
+                Ok(view)
+            }
+            DeskOperation::Cancel(kind, name) => {
+                let terms = self.named(&name).map_or_else(|| terms_of_record(&proposal), Ok)?;
+                let has_ended = match self.swaps.get(&terms) {
+                    Some(swap) => swap.end.is_some_and(|(end, _)| end == kind) && swap.involves(&party),
+                    None => proposal.as_ref().is_ok_and(|record| has_ended_by(record, &party, kind)),
+                };
+                if has_ended {
+                    return Ok(view(None, Some(terms), "the proposal has ended so already".to_owned(), true));
+                }
+                let step = self.open_swap(desk, &party, terms, proposal)?.cancelled(party, terms, kind, index)?;
+                self.take(desk, party, step, None).await
+            }
+        }
+    }
+
+    /// Says what the instruction repeats, with the terms of that, if its reference is used.
+    fn repeated(
+        &self,
+        party: &Party,
+        reference: &SettlementReference,
+        commitment: &Commitment,
+        used: Option<&SettlementRecord>,
+    ) -> Result<Option<(String, Option<TermsId>)>, EngineError> {
+        if let Some(record) = used {
+            expect_recorded_as(record, party, reference, commitment)?;
+            return Ok(Some((format!("it was carried out before, and is {}", record.status().name()), record.terms)));
+        }
+        if let Commitment::Swap(swap) = commitment {
+            return self.repeated_swap(swap);
+        }
+        let Some((index, earlier)) = self.references.get(&Subject::reference(party, reference.as_str())) else {
+            return Ok(None);
+        };
+        let is_same = match (earlier, commitment) {
+            (Commitment::Pay(one), Commitment::Pay(other)) | (Commitment::Issue(one), Commitment::Issue(other)) => {
+                one == other
+            }
+            (Commitment::Propose(one, _), Commitment::Propose(other, _)) => one.legs == other.legs,
+            (Commitment::Accept(one), Commitment::Accept(other)) => one == other,
+            (Commitment::Swap(_), Commitment::Propose(..) | Commitment::Accept(_)) => {
+                terms_of(earlier) == terms_of(commitment)
+            }
+            _ => false,
+        };
+        if is_same {
+            Ok(Some((format!("it repeats instruction {index}"), terms_of(earlier))))
+        } else {
+            Err(taken(*index))
+        }
+    }
+
+    /// A swap repeats what has settled with its legs and all its references, in one step or in two.
+    fn repeated_swap(&self, swap: &DeskSwap) -> Result<Option<(String, Option<TermsId>)>, EngineError> {
+        let uses: Vec<_> = subjects_of(swap).map(|subject| self.references.get(&subject)).collect();
+        let Some((index, earlier)) = uses.iter().flatten().next() else { return Ok(None) };
+        let terms = terms_of(earlier);
+        let has_settled = terms.and_then(|terms| self.swaps.get(&terms)).is_some_and(|it| {
+            matches!(it.end, Some((EventKind::Settled, _)))
+                && it.legs.len() == swap.terms.legs.len()
+                && swap.terms.legs.iter().all(|leg| it.legs.contains(leg))
+        });
+        match has_settled && uses.iter().all(|used| used.is_some_and(|(_, other)| terms_of(other) == terms)) {
+            true => Ok(Some((format!("it repeats instruction {index}"), terms))),
+            false => Err(taken(*index)),
+        }
+    }
+
+    fn commit(
+        &self,
+        desk: &DryRuns,
+        party: Party,
+        index: usize,
+        commitment: &Commitment,
+        proposal: Result<SettlementRecord, EngineError>,
+    ) -> Result<ForecastStep, EngineError> {
+        let payment = |verb, kind, leg: &Leg, paid| ForecastStep {
+            verb,
+            kind,
+            legs: vec![*leg],
+            paid,
+            received: vec![(leg.receiver, *leg)],
+            swap: None,
+        };
+        Ok(match commitment {
+            Commitment::Pay(leg) => payment("pay", EventKind::Paid, leg, vec![*leg]),
+            Commitment::Issue(leg) => payment("issue", EventKind::Issued, leg, vec![]),
+            Commitment::Propose(terms, _) => {
+                let own = (0..).zip(&terms.legs).filter(|(_, leg)| leg.payer == party);
+                let (locked, paid) = own.map(|(number, leg)| ((number, true), *leg)).unzip();
+                let legs = terms.legs.clone();
+                let swap = Some((terms.id(), ForecastSwap { legs: legs.clone(), locked, end: None }));
+                ForecastStep { verb: "propose", kind: EventKind::Proposed, legs, paid, received: vec![], swap }
+            }
+            Commitment::Swap(swap) => {
+                let (kind, legs) = (EventKind::Settled, swap.terms.legs.clone());
+                let settled = ForecastSwap { legs: legs.clone(), locked: vec![], end: Some((kind, index)) };
+                let (paid, received) = (legs.clone(), legs.iter().map(|leg| (leg.receiver, *leg)).collect());
+                ForecastStep { verb: "swap", kind, legs, paid, received, swap: Some((swap.terms.id(), settled)) }
+            }
+            Commitment::Accept(terms) => {
+                self.open_swap(desk, &party, *terms, proposal)?.accepted(party, *terms, index)?
+            }
+        })
+    }
+
+    /// The terms of a proposal that the dry run knows better than the ledger.
+    fn named(&self, name: &ProposalName) -> Option<TermsId> {
+        match name {
+            ProposalName::Terms(terms) => Some(*terms),
+            ProposalName::Reference(party, reference) => {
+                terms_of(&self.references.get(&Subject::reference(party, reference.as_str()))?.1)
+            }
+        }
+    }
+
+    fn open_swap(
+        &self,
+        desk: &DryRuns,
+        party: &Party,
+        terms: TermsId,
+        proposal: Result<SettlementRecord, EngineError>,
+    ) -> Result<ForecastSwap, EngineError> {
+        match self.swaps.get(&terms) {
+            Some(swap) if !swap.involves(party) => {
+                Err(Problem::bad_request("party", "is no party to these terms").into())
+            }
+            Some(ForecastSwap { end: Some((_, index)), .. }) => {
+                Err(EngineError::ProposalEnded(format!("instruction {index} ends the proposal")))
+            }
+            Some(swap) => Ok(swap.clone()),
+            None => {
+                let (record, now) = (proposal?, desk.client.now());
+                expect_open(&record, party)?;
+                let locked = record.allocations.iter().map(|(_, locked)| (locked.leg, now < locked.expires_at));
+                Ok(ForecastSwap { locked: locked.collect(), legs: record.legs, end: None })
+            }
+        }
+    }
+
+    /// Takes a step, if its payers have the funds.
+    async fn take(
+        &mut self,
+        desk: &DryRuns,
+        party: Party,
+        step: ForecastStep,
+        reference: Option<&SettlementReference>,
+    ) -> Result<DryRunView, EngineError> {
+        let needs_earlier_funds = self.check_funds(desk, &step.paid).await?;
+        let (name, legs) =
+            (desk.names.book().party_text(&party), desk.presenter.legs_text(&step.legs, step.kind).await?);
+        let paid = step.paid.iter().map(|leg| (0, leg.payer, leg));
+        for (side, party, leg) in paid.chain(step.received.iter().map(|(party, leg)| (1, *party, leg))) {
+            let sum = &mut self.moved.entry((party, leg.asset)).or_default()[side];
+            *sum = sum.saturating_add(leg.quantity.minor_units());
+        }
+        let terms = step.swap.as_ref().map(|(terms, _)| *terms);
+        self.swaps.extend(step.swap);
+        let view = view(reference, terms, format!("{name} would {}: {legs}", step.verb), false);
+        Ok(
+            DryRunView {
+                warnings: Vec::from_iter(needs_earlier_funds.then(|| NEEDS_EARLIER_FUNDS.to_owned())),
+                ..view
+            },
+        )
+    }
+
+    /// Returns whether a payer can pay only with what it receives in the dry run.
+    async fn check_funds(&mut self, desk: &DryRuns, paid: &[Leg]) -> Result<bool, EngineError> {
+        let mut needs_earlier_funds = false;
+        for Leg { asset, payer, .. } in paid {
+            let party = *payer;
+            let held = match self.held.entry(party) {
+                Entry::Occupied(known) => known.into_mut(),
+                Entry::Vacant(unknown) => {
+                    let sums = desk.holdings.sums(&party).await?.into_iter();
+                    // a sum may exceed every quantity
+                    let free = sums.map(|(asset, held)| (asset, held.free.to_string().parse().unwrap_or(i128::MAX)));
+                    unknown.insert(free.collect())
+                }
+            };
+            let [spent, received] = self.moved.get(&(party, *asset)).copied().unwrap_or_default();
+            let own = held.get(asset).copied().unwrap_or(0).saturating_sub(spent);
+            let legs = paid.iter().filter(|leg| leg.asset == *asset && leg.payer == party);
+            let wanted = legs.fold(0_i128, |sum, leg| sum.saturating_add(leg.quantity.minor_units()));
+            if own.saturating_add(received) < wanted {
+                let (wanted, free) = (Quantity::new(wanted), Quantity::new(own.saturating_add(received)));
+                let shortage = Shortage::Insufficient { wanted, free, claimed: Quantity::ZERO };
+                let shortage = Unsettled::Shortage(shortage);
+                return Err(match paid.iter().all(|leg| leg.payer == party) {
+                    true => desk.presenter.unsettled_error(shortage, &[*asset]).await,
+                    false => {
+                        desk.presenter.error_of_payer(&desk.names.book().party_text(&party), shortage, &[*asset]).await
+                    }
+                });
+            }
+            needs_earlier_funds |= own < wanted;
+        }
+        Ok(needs_earlier_funds)
+    }
+}
+
+impl ForecastSwap {
+    fn involves(&self, party: &Party) -> bool {
+        self.legs.iter().any(|leg| leg.payer == *party || leg.receiver == *party)
+    }
+
+    fn accepted(self, party: Party, terms: TermsId, index: usize) -> Result<ForecastStep, EngineError> {
+        let mut paid = Vec::new();
+        for (number, leg) in (0..).zip(&self.legs).filter(|(number, _)| !self.locked.contains(&(*number, true))) {
+            if leg.payer == party {
+                paid.push(*leg);
+            } else if self.locked.contains(&(number, false)) {
+                return Err(EngineError::ProposalEnded(format!("the proposal with terms {terms} has expired")));
+            } else {
+                return Err(Unsettled::Unfunded { leg: number, payer: leg.payer }.into());
+            }
+        }
+        let (kind, received) = (EventKind::Settled, self.legs.iter().map(|leg| (leg.receiver, *leg)).collect());
+        let (legs, swap) = (self.legs.clone(), Some((terms, Self { end: Some((kind, index)), ..self })));
+        Ok(ForecastStep { verb: "accept", kind, legs, paid, received, swap })
+    }
+
+    fn cancelled(
+        self,
+        party: Party,
+        terms: TermsId,
+        kind: EventKind,
+        index: usize,
+    ) -> Result<ForecastStep, EngineError> {
+        let (mut locked, mut received) = (Vec::new(), Vec::new());
+        for (number, can_settle) in self.locked {
+            match self.legs.get(usize::from(number)).filter(|leg| kind == EventKind::Rejected || leg.payer == party) {
+                Some(leg) => received.push((leg.payer, *leg)),
+                None => locked.push((number, can_settle)),
+            }
+        }
+        if received.is_empty() {
+            return Err(nothing_locked().into());
+        }
+        let (end, verb) = (
+            locked.is_empty().then_some((kind, index)),
+            if kind == EventKind::Rejected { "reject" } else { "withdraw" },
+        );
+        let swap = Some((terms, Self { legs: self.legs.clone(), locked, end }));
+        Ok(ForecastStep { verb, kind, legs: self.legs, paid: vec![], received, swap })
+    }
+}
+
+fn terms_of(commitment: &Commitment) -> Option<TermsId> {
+    match commitment {
+        Commitment::Pay(_) | Commitment::Issue(_) => None,
+        Commitment::Propose(terms, _) => Some(terms.id()),
+        Commitment::Accept(terms) => Some(*terms),
+        Commitment::Swap(swap) => Some(swap.terms.id()),
+    }
+}
+
+fn subjects_of(swap: &DeskSwap) -> impl Iterator<Item = Subject> {
+    swap.references.iter().map(|(party, reference)| Subject::reference(party, reference.as_str()))
+}
+
+fn taken(index: usize) -> EngineError {
+    EngineError::ReferenceTaken(format!("instruction {index} uses it for something else"))
+}
+
+fn terms_of_record(proposal: &Result<SettlementRecord, EngineError>) -> Result<TermsId, EngineError> {
+    Ok(proposal.as_ref().map_err(Clone::clone)?.terms.expect("a proposal has terms"))
+}
+
+fn view(
+    reference: Option<&SettlementReference>,
+    terms: Option<TermsId>,
+    understood: String,
+    repeats: bool,
+) -> DryRunView {
+    let (reference, terms) = (reference.map(ToString::to_string), terms.map(|terms| terms.to_string()));
+    DryRunView { dry_run: true, status: "understood", reference, understood, repeats, terms, warnings: Vec::new() }
+}

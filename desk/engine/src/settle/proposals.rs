@@ -1,0 +1,271 @@
+//! Finds open proposals, to accept, reject or withdraw them.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use client::{Client, Consistency, Proposal, Signer, TransactionBuilder};
+use ledger::view::{LiveOutput, Place};
+use ledger::{Allocation, Contract, EventKind, LogTime, Origin, Party, Rejection, Sequence, Terms, TermsId};
+use proto::Problem;
+use tokio::sync::Mutex;
+use tokio::time::timeout;
+
+use crate::base::error::{EngineError, outcome_unknown};
+use crate::base::keyed::{Keyed, KeyedRef};
+use crate::history::follower::Follower;
+use crate::history::journal::Journal;
+use crate::history::lookup::Lookup;
+use crate::history::names::Names;
+use crate::history::view::Presenter;
+use crate::model::record::{SettlementRecord, SettlementStatus};
+use crate::model::sight::Sight;
+use crate::settle::direct::DirectSender;
+use crate::settle::resolver::ProposalName;
+
+/// How long an acceptance waits for its proposal, which may have been sent at the same moment.
+const PROPOSAL_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// Finds proposals, and ends them.
+#[derive(Debug)]
+pub(crate) struct Proposals {
+    client: Client,
+    journal: Arc<Journal>,
+    names: Arc<Names>,
+    follower: Arc<Follower>,
+    lookup: Arc<Lookup>,
+    direct: Arc<DirectSender>,
+    presenter: Arc<Presenter>,
+    locks: Keyed<Mutex<()>>,
+}
+
+impl Proposals {
+    pub(crate) fn new(
+        client: &Client,
+        journal: &Arc<Journal>,
+        names: &Arc<Names>,
+        follower: &Arc<Follower>,
+        lookup: &Arc<Lookup>,
+        direct: &Arc<DirectSender>,
+        presenter: &Arc<Presenter>,
+    ) -> Arc<Self> {
+        Arc::new(Self {
+            client: client.clone(),
+            journal: Arc::clone(journal),
+            names: Arc::clone(names),
+            follower: Arc::clone(follower),
+            lookup: Arc::clone(lookup),
+            direct: Arc::clone(direct),
+            presenter: Arc::clone(presenter),
+            locks: Keyed::default(),
+        })
+    }
+
+    /// Is held while this desk proposes or ends these terms.
+    pub(crate) fn lock_of(&self, terms: &TermsId) -> KeyedRef<'_, Mutex<()>> {
+        self.locks.of(*terms.as_bytes())
+    }
+
+    pub(crate) fn expiry(&self, expires_in: Duration) -> LogTime {
+        self.client.now().plus_millis(u64::try_from(expires_in.as_millis()).unwrap_or(u64::MAX))
+    }
+
+    /// The proposal that a party accepts, with one allocation for each funded leg: anybody can lock further ones.
+    pub(crate) async fn to_accept(
+        &self,
+        sight: &Sight,
+        party: &Party,
+        terms: &TermsId,
+    ) -> Result<Proposal, EngineError> {
+        let mut record = self.await_proposal(sight, party, terms).await?;
+        if record.status() != SettlementStatus::Open {
+            // funds may have been locked to the terms again
+            Box::pin(self.follower.until_current()).await?;
+            record = Box::pin(self.of_terms(sight, terms)).await?;
+        }
+        expect_open(&record, party)?;
+        let mut allocations: Vec<&(Origin, Allocation)> = record.allocations.iter().collect();
+        allocations.sort_by_key(|(_, locked)| locked.expires_at);
+        let mut latest: BTreeMap<u16, _> = allocations.into_iter().map(|locked| (locked.1.leg, locked)).collect();
+        // its own legs the party can pay directly
+        latest.retain(|_, (_, locked)| locked.payer != *party || locked.expires_at > self.client.now());
+        Ok(Proposal { terms: terms_of(&record), allocations: latest.into_values().map(output_of).collect() })
+    }
+
+    async fn await_proposal(
+        &self,
+        sight: &Sight,
+        party: &Party,
+        terms: &TermsId,
+    ) -> Result<SettlementRecord, EngineError> {
+        if self.names.is_followed(party) {
+            let awaited = self.follower.watch_proposal(terms);
+            let arrival = awaited.notified();
+            if let Some(record) = self.journal.of_terms(*terms).await?.filter(|record| sight.shows(record)) {
+                return Ok(record);
+            }
+            if timeout(PROPOSAL_TIMEOUT, arrival).await.is_err() {
+                // this desk may still be proposing them
+                drop(self.lock_of(terms).lock().await);
+            }
+        }
+        Box::pin(self.of_terms(sight, terms)).await
+    }
+
+    /// Terms from the journal, or else an open proposal from the ledger.
+    async fn of_terms(&self, sight: &Sight, terms: &TermsId) -> Result<SettlementRecord, EngineError> {
+        if let Some(record) = self.journal.of_terms(*terms).await?.filter(|record| sight.shows(record)) {
+            return Ok(record);
+        }
+        let open = self.client.proposal(terms, Consistency::Linearizable).await?;
+        let record = open.and_then(|open| record_of(&open, self.client.now())).filter(|record| sight.shows(record));
+        record.ok_or_else(|| EngineError::NotProposed(format!("no proposal with terms {terms} is open")))
+    }
+
+    pub(crate) async fn named(&self, sight: &Sight, name: &ProposalName) -> Result<SettlementRecord, EngineError> {
+        let (party, reference) = match name {
+            ProposalName::Terms(terms) => return self.of_terms(sight, terms).await,
+            ProposalName::Reference(party, reference) => (*party, reference),
+        };
+        let record = self.lookup.find(party, reference).await?;
+        let absent =
+            || format!("{} has proposed nothing as {:?}", self.names.book().party_text(&party), reference.as_str());
+        record
+            .filter(|record| record.terms.is_some() && sight.shows(record))
+            .ok_or_else(|| EngineError::NotProposed(absent()))
+    }
+
+    /// Where an acceptance has found no proposal, says what the counterparty has proposed instead.
+    pub(crate) async fn explain_mismatch(
+        &self,
+        sight: &Sight,
+        error: EngineError,
+        intended: Option<ProposalName>,
+    ) -> EngineError {
+        let Some(intended) = intended.filter(|_| matches!(error, EngineError::NotProposed(_))) else { return error };
+        let Ok(record) = self.named(sight, &intended).await else { return error };
+        if let Some(Err(ended)) = record.legs.first().map(|leg| expect_open(&record, &leg.payer)) {
+            return ended;
+        }
+        let Ok(legs) = self.presenter.legs_text(&record.legs, record.event).await else { return error };
+        EngineError::NotProposed(format!("the counterparty's proposal has other terms: {legs}"))
+    }
+
+    /// Rejects or withdraws. If the proposal has ended so already, that is the answer.
+    pub(crate) async fn cancel(
+        &self,
+        sight: &Sight,
+        signer: &Arc<dyn Signer>,
+        kind: EventKind,
+        name: &ProposalName,
+    ) -> Result<SettlementRecord, EngineError> {
+        self.follower.until_current().await?;
+        let named = self.named(sight, name).await?;
+        let (party, terms) = (signer.party(), terms_of(&named).id());
+        let lock = self.lock_of(&terms);
+        let _guard = lock.lock().await;
+        let is_done = |record: &SettlementRecord| has_ended_by(record, &party, kind);
+        let record = match self.of_terms(sight, &terms).await {
+            // it has ended before the journal began, and the ledger remembers how
+            Err(EngineError::NotProposed(_)) if named.status() != SettlementStatus::Open => named,
+            found => found?,
+        };
+        if is_done(&record) {
+            return Ok(record);
+        }
+        let transaction = cancellation(self.client.begin().await?, &party, kind, &record)?;
+        match self.direct.send(signer, transaction).await {
+            Ok(events) => {
+                let known = self.journal.of_terms(terms).await?;
+                let own =
+                    || events.first().and_then(|(event, when)| SettlementRecord::after(Some(record), event, *when));
+                Ok(known.or_else(own).ok_or_else(|| outcome_unknown("the journal lacks it"))?)
+            }
+            // somebody was faster
+            Err(error) if error.is_conflict() => {
+                self.follower.until_current().await?;
+                let record = self.of_terms(sight, &terms).await?;
+                if is_done(&record) { Ok(record) } else { expect_open(&record, &party).and(Err(error)) }
+            }
+            Err(error) => Err(error),
+        }
+    }
+}
+
+/// Adds a rejection or a withdrawal to a transaction.
+pub(crate) fn cancellation(
+    mut transaction: TransactionBuilder,
+    party: &Party,
+    kind: EventKind,
+    record: &SettlementRecord,
+) -> Result<TransactionBuilder, EngineError> {
+    expect_open(record, party)?;
+    let allocations = returned(record, party, kind);
+    if allocations.is_empty() {
+        return Err(nothing_locked().into());
+    }
+    if kind == EventKind::Rejected {
+        transaction.reject(&terms_of(record), &allocations, *party);
+    } else {
+        allocations.iter().for_each(|allocation| _ = transaction.withdraw(allocation));
+    }
+    Ok(transaction)
+}
+
+pub(crate) fn nothing_locked() -> Problem {
+    Problem::bad_request("action", "the party has locked nothing to these terms: it can reject them")
+}
+
+/// Whether the party's rejection or withdrawal has nothing left to do.
+pub(crate) fn has_ended_by(record: &SettlementRecord, party: &Party, kind: EventKind) -> bool {
+    record.event == kind && record.involves(party) && returned(record, party, kind).is_empty()
+}
+
+pub(crate) fn expect_open(record: &SettlementRecord, party: &Party) -> Result<(), EngineError> {
+    let terms = || terms_of(record).id();
+    match record.status() {
+        _ if !record.involves(party) => Err(Problem::bad_request("party", "is no party to these terms").into()),
+        SettlementStatus::Open | SettlementStatus::Unknown => Ok(record.expect_known()?),
+        SettlementStatus::Settled => Err(Rejection::TermsSettled { terms: terms(), winner: record.transaction }.into()),
+        ended @ (SettlementStatus::Rejected | SettlementStatus::Withdrawn | SettlementStatus::Expired) => {
+            Err(EngineError::ProposalEnded(format!("the proposal with terms {} is {}", terms(), ended.name())))
+        }
+    }
+}
+
+/// The allocations that a party's rejection or withdrawal returns.
+fn returned(record: &SettlementRecord, party: &Party, kind: EventKind) -> Vec<LiveOutput> {
+    let returns = |(_, locked): &&(Origin, Allocation)| kind == EventKind::Rejected || locked.payer == *party;
+    record.allocations.iter().filter(returns).map(output_of).collect()
+}
+
+fn terms_of(record: &SettlementRecord) -> Terms {
+    Terms { legs: record.legs.clone(), nonce: record.nonce }
+}
+
+/// A transaction does not name the place of its input, so that is left at 0.
+pub(crate) fn output_of((origin, locked): &(Origin, Allocation)) -> LiveOutput {
+    let contract = Contract::Allocation(*locked);
+    let place = Place { sequence: Sequence::default(), index: origin.index };
+    LiveOutput { id: origin.output_id(&contract), origin: *origin, place, contract }
+}
+
+/// A record for building on a proposal whose own event is not at hand. It is never shown.
+fn record_of(open: &Proposal, now: LogTime) -> Option<SettlementRecord> {
+    let allocation = |output: &LiveOutput| match output.contract {
+        Contract::Allocation(locked) => Some((output.origin, locked)),
+        Contract::Position(_) | Contract::Grant(_) => None,
+    };
+    Some(SettlementRecord {
+        position: 0,
+        event: EventKind::Proposed,
+        transaction: open.allocations.first()?.origin.transaction,
+        batch: 0,
+        time: now,
+        terms: Some(open.terms.id()),
+        legs: open.terms.legs.clone(),
+        nonce: open.terms.nonce,
+        allocations: open.allocations.iter().filter_map(allocation).collect(),
+        references: Vec::new(),
+    })
+}

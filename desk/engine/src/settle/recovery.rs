@@ -1,0 +1,170 @@
+//! The start of a desk: finishes the transactions that an earlier process has left in the outbox, and catches up.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use client::strategy::Outbox;
+use client::{Client, Consistency, Outcome, SignedTransaction};
+use futures::future::try_join_all;
+use ledger::transaction::ReceivedTransaction;
+use ledger::{Note, Party, SettlementReference};
+use proto::ProblemKind;
+use proto::privacy::PassRefusal;
+use tokio::time::{sleep, timeout};
+
+use crate::base::disk::DeskDisk;
+use crate::base::error::DeskFault;
+use crate::history::follower::Follower;
+use crate::history::journal::Journal;
+use crate::history::names::Names;
+use crate::settle::strategies::Strategies;
+
+/// The pause before the ledger is asked again.
+const RETRY_PAUSE: Duration = Duration::from_millis(200);
+/// After this long without an answer, the desk says what to check.
+const WARN_AFTER: Duration = Duration::from_secs(5);
+/// How often progress is logged.
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(2);
+
+/// What an engine does before it takes instructions.
+#[derive(Debug)]
+pub(crate) struct Recovery {
+    client: Client,
+    disk: Arc<dyn DeskDisk>,
+    outbox: Outbox,
+    journal: Arc<Journal>,
+    names: Arc<Names>,
+    follower: Arc<Follower>,
+    strategies: Arc<Strategies>,
+}
+
+impl Recovery {
+    pub(crate) fn new(
+        client: &Client,
+        disk: &Arc<dyn DeskDisk>,
+        outbox: &Outbox,
+        journal: &Arc<Journal>,
+        names: &Arc<Names>,
+        follower: &Arc<Follower>,
+        strategies: &Arc<Strategies>,
+    ) -> Self {
+        Self {
+            client: client.clone(),
+            disk: Arc::clone(disk),
+            outbox: outbox.clone(),
+            journal: Arc::clone(journal),
+            names: Arc::clone(names),
+            follower: Arc::clone(follower),
+            strategies: Arc::clone(strategies),
+        }
+    }
+
+    pub(crate) async fn run(&self) -> Result<(), DeskFault> {
+        // first, so that nothing is sent to another ledger than the journal's. An empty ledger needs no catching up
+        self.catch_up().await;
+        self.follower.until_ledger_is_verified().await;
+        let is_own = self.journal.is_outbox_own().await.map_err(DeskFault::Journal)?;
+        let finished = if is_own { self.finish().await? } else { self.look_up().await? };
+        self.catch_up().await;
+        for (transaction, _) in finished.iter().filter(|(_, is_forgotten)| *is_forgotten) {
+            let (id, references) = (transaction.id(), references_of(transaction));
+            tracing::warn!(transaction = %id, "the ledger has forgotten whether this transaction happened");
+            self.journal.set_forgotten(id, references).await.map_err(DeskFault::Journal)?;
+        }
+        let ids: Vec<_> = finished.iter().map(|(transaction, _)| transaction.id()).collect();
+        let withdrawn = try_join_all(ids.iter().map(|id| self.outbox.withdraw(id))).await;
+        withdrawn.map_err(|fault| DeskFault::file(&fault.path, fault.source))?;
+        if !is_own {
+            self.journal.set_outbox_own().await.map_err(DeskFault::Journal)?;
+        } else if !ids.is_empty() {
+            tracing::info!(transactions = ids.len(), "finished what an earlier process had sent");
+        }
+        self.watch_open_proposals().await
+    }
+
+    /// Brings the transactions of the outbox to an outcome. Returns them, each with whether the ledger has forgotten it.
+    async fn finish(&self) -> Result<Vec<(SignedTransaction, bool)>, DeskFault> {
+        loop {
+            let found =
+                self.outbox.recover(&self.client).await.map_err(|fault| DeskFault::file(&fault.path, fault.source))?;
+            if found.iter().all(|(_, outcome)| outcome.is_definite() || is_forgotten(outcome)) {
+                return Ok(found.into_iter().map(|(sent, outcome)| (sent, is_forgotten(&outcome))).collect());
+            }
+            sleep(RETRY_PAUSE).await;
+        }
+    }
+
+    /// The same without sending anything, for an outbox that may be of another history, or from a backup. Whoever gave these
+    /// instructions has had no answer, or one that must stay true.
+    async fn look_up(&self) -> Result<Vec<(SignedTransaction, bool)>, DeskFault> {
+        let outbox = self.outbox.clone();
+        let kept = self.disk.run(move || outbox.kept()).await.map_err(DeskFault::Journal)?;
+        let mut found = Vec::new();
+        'kept: for sent in kept.map_err(|fault| DeskFault::file(&fault.path, fault.source))? {
+            let signers =
+                ReceivedTransaction::decode(sent.bytes()).map(|received| received.into_transaction().body.signers);
+            let client = self.client.reading_as(signers.unwrap_or_default());
+            let status = loop {
+                match client.transaction(&sent.id(), Consistency::Linearizable, false).await {
+                    Ok(status) => break status,
+                    // its key is missing, so a private ledger does not tell
+                    Err(problem) if PassRefusal::of(&problem) == Some(PassRefusal::Needed) => {
+                        found.push((sent, true));
+                        continue 'kept;
+                    }
+                    // the follower reports it
+                    Err(_problem) => sleep(RETRY_PAUSE).await,
+                }
+            };
+            let is_forgotten = status.sequenced.is_none() && sent.valid_until() <= status.forgotten_until;
+            if status.sequenced.is_none() && !is_forgotten {
+                let references: Vec<_> = references_of(&sent).iter().map(|(_, given)| given.to_string()).collect();
+                tracing::warn!(transaction = %sent.id(), ?references, "not in this ledger, and not sent to it: instruct it again");
+            }
+            found.push((sent, is_forgotten));
+        }
+        Ok(found)
+    }
+
+    /// Waits until the journal has everything that the ledger has acknowledged so far.
+    async fn catch_up(&self) {
+        let newest = loop {
+            match timeout(WARN_AFTER, self.client.position(Consistency::Linearizable)).await {
+                Ok(Ok(head)) => break head.batch,
+                // the follower reports it
+                Ok(Err(_problem)) => sleep(RETRY_PAUSE).await,
+                Err(_elapsed) => tracing::warn!(
+                    "no node answers yet: the endpoints have to be gRPC ports, and a majority of the nodes has to run"
+                ),
+            }
+        };
+        while timeout(PROGRESS_INTERVAL, self.follower.until_reached(newest)).await.is_err() {
+            tracing::info!(batch = self.follower.reached(), of = newest, "reading the ledger");
+        }
+    }
+
+    /// Opens the strategies that have locked funds, because they return them after their expiry.
+    async fn watch_open_proposals(&self) -> Result<(), DeskFault> {
+        let open = self.journal.open_proposals().await.map_err(DeskFault::Journal)?;
+        for (_, locked) in open.iter().flat_map(|record| &record.allocations) {
+            let Ok(signer) = self.names.signer(&locked.return_to) else { continue };
+            while self.strategies.of(&signer, &[locked.asset]).await.is_err() {
+                sleep(RETRY_PAUSE).await;
+            }
+        }
+        Ok(())
+    }
+}
+
+fn is_forgotten(outcome: &Outcome) -> bool {
+    matches!(outcome, Outcome::Unknown { problem, .. } if problem.kind == ProblemKind::PositionUnavailable)
+}
+
+pub(crate) fn references_of(transaction: &SignedTransaction) -> Vec<(Party, SettlementReference)> {
+    let notes = ReceivedTransaction::decode(transaction.bytes()).map(|received| received.into_transaction().body.notes);
+    let reference = |note| match note {
+        Note::Reference { party, reference, .. } => Some((party, reference)),
+        Note::Description(_) => None,
+    };
+    notes.unwrap_or_default().into_iter().filter_map(reference).collect()
+}

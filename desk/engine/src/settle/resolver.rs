@@ -1,0 +1,229 @@
+//! Resolves an instruction's names and amounts into a commitment in the ledger's terms.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use ledger::{EventKind, Leg, Party, SettlementReference, Terms, TermsId};
+use proto::Problem;
+
+use super::swap::DeskSwap;
+use crate::base::error::{EngineError, parsed};
+use crate::history::assets::Assets;
+use crate::history::names::Names;
+use crate::history::references::References;
+use crate::model::instruction::{Instruction, InstructionAction, required};
+use crate::model::record::SettlementRecord;
+
+/// An instruction whose names and amounts are resolved.
+#[derive(Debug, Clone)]
+pub(crate) struct Resolution {
+    pub(crate) party: Party,
+    pub(crate) operation: DeskOperation,
+}
+
+#[derive(Debug, Clone)]
+pub(crate) enum DeskOperation {
+    /// It happens once for its reference.
+    Referenced(SettlementReference, Commitment),
+    /// It returns the funds of a proposal: [`EventKind::Rejected`] or [`EventKind::Withdrawn`].
+    Cancel(EventKind, ProposalName),
+}
+
+/// What a reference stands for.
+#[derive(Debug, Clone)]
+pub(crate) enum Commitment {
+    Pay(Leg),
+    Issue(Leg),
+    Propose(Terms, Duration),
+    Accept(TermsId),
+    Swap(Box<DeskSwap>),
+}
+
+#[derive(Debug, Clone)]
+pub(crate) enum ProposalName {
+    Terms(TermsId),
+    Reference(Party, SettlementReference),
+}
+
+/// Resolves the names and amounts of instructions.
+#[derive(Debug, Clone)]
+pub(crate) struct Resolver {
+    pub(crate) is_trial: bool,
+    names: Arc<Names>,
+    assets: Arc<Assets>,
+    references: References,
+}
+
+impl Resolver {
+    pub(crate) fn new(names: &Arc<Names>, assets: &Arc<Assets>, references: References) -> Arc<Self> {
+        Arc::new(Self { is_trial: false, names: Arc::clone(names), assets: Arc::clone(assets), references })
+    }
+
+    pub(crate) const fn references(&self) -> &References {
+        &self.references
+    }
+
+    /// The same, but it leaves no record of what it has read.
+    pub(crate) fn trial(&self) -> Self {
+        Self { is_trial: true, ..self.clone() }
+    }
+
+    pub(crate) async fn resolve(&self, instruction: &Instruction) -> Result<Resolution, Problem> {
+        let party = self.names.party("party", &instruction.party)?;
+        let operation = match instruction.action {
+            InstructionAction::Pay => {
+                instruction.allow_only(&["reference", "counterparty", "deliver"])?;
+                let (reference, receiver) =
+                    (self.reference(instruction, party).await?, self.counterparty(instruction, party)?);
+                DeskOperation::Referenced(
+                    reference,
+                    Commitment::Pay(self.leg("deliver", &instruction.deliver, party, receiver).await?),
+                )
+            }
+            InstructionAction::Issue => DeskOperation::Referenced(
+                self.reference(instruction, party).await?,
+                self.issue(instruction, party).await?,
+            ),
+            InstructionAction::Propose => {
+                instruction.allow_only(&["reference", "counterparty", "deliver", "receive", "expires_in"])?;
+                let (reference, [given, got]) =
+                    (self.reference(instruction, party).await?, self.legs(instruction, party).await?);
+                let terms = Terms::referenced(vec![given, got], &party, &reference);
+                let terms = Terms { nonce: instruction.further.terms.unwrap_or(terms.nonce), ..terms };
+                DeskOperation::Referenced(reference, Commitment::Propose(terms, instruction.expires_in()?))
+            }
+            InstructionAction::Accept => DeskOperation::Referenced(
+                self.reference(instruction, party).await?,
+                Commitment::Accept(self.accepted(instruction, party).await?),
+            ),
+            // boxed, so that it does not enlarge the task of every payment
+            InstructionAction::Swap => Box::pin(self.swap(instruction, party)).await?,
+            InstructionAction::Reject => {
+                DeskOperation::Cancel(EventKind::Rejected, self.proposal_name(instruction, party).await?)
+            }
+            InstructionAction::Withdraw => {
+                DeskOperation::Cancel(EventKind::Withdrawn, self.proposal_name(instruction, party).await?)
+            }
+        };
+        Ok(Resolution { party, operation })
+    }
+
+    async fn reference(&self, instruction: &Instruction, party: Party) -> Result<SettlementReference, Problem> {
+        let forms = instruction.reference()?;
+        if instruction.action == InstructionAction::Accept && instruction.terms.is_none() {
+            return self.references.answering([party, self.counterparty(instruction, party)?], &forms).await;
+        }
+        self.references.own(party, &forms).await
+    }
+
+    async fn issue(&self, instruction: &Instruction, party: Party) -> Result<Commitment, Problem> {
+        instruction.allow_only(&["reference", "counterparty", "deliver"])?;
+        let receiver =
+            instruction.counterparty.as_deref().map(|text| self.names.party("counterparty", text)).transpose()?;
+        let leg = self.leg("deliver", &instruction.deliver, party, receiver.unwrap_or(party)).await?;
+        if leg.asset.issuer != party {
+            let issuer = self.names.book().party_text(&leg.asset.issuer);
+            return Err(Problem::bad_request("deliver", format!("only {issuer} can issue this asset")));
+        }
+        Ok(Commitment::Issue(leg))
+    }
+
+    async fn swap(&self, instruction: &Instruction, party: Party) -> Result<DeskOperation, Problem> {
+        instruction.allow_only(&["reference", "counterparty", "deliver", "receive", "counterparty_reference"])?;
+        let (own, [given, got]) = (self.reference(instruction, party).await?, self.legs(instruction, party).await?);
+        let theirs = self.references.own(got.payer, &instruction.counterparty_reference()?).await?;
+        let terms = Terms::referenced(vec![given, got], &party, &own);
+        let swap = DeskSwap::new(terms, [(party, own.clone()), (got.payer, theirs)], &instruction.further);
+        Ok(DeskOperation::Referenced(own, Commitment::Swap(Box::new(swap))))
+    }
+
+    async fn accepted(&self, instruction: &Instruction, party: Party) -> Result<TermsId, Problem> {
+        if let Some(terms) = &instruction.terms {
+            instruction.allow_only(&["reference", "terms"])?;
+            return parsed("terms", terms);
+        }
+        instruction.allow_only(&["reference", "counterparty", "deliver", "receive", "counterparty_reference"])?;
+        let [given, got] = self.legs(instruction, party).await?;
+        let theirs = self.references.stored(got.payer, &instruction.counterparty_reference()?).await?;
+        Ok(Terms::referenced(vec![got, given], &got.payer, &theirs).id())
+    }
+
+    /// The proposal that an acceptance without `terms` is about.
+    pub(crate) async fn intended_proposal(&self, instruction: &Instruction, party: Party) -> Option<ProposalName> {
+        let (proposer, forms) =
+            (self.counterparty(instruction, party).ok()?, instruction.counterparty_reference().ok()?);
+        Some(ProposalName::Reference(proposer, self.references.known(proposer, &forms).await.ok()?))
+    }
+
+    async fn proposal_name(&self, instruction: &Instruction, party: Party) -> Result<ProposalName, Problem> {
+        if let Some(terms) = &instruction.terms {
+            instruction.allow_only(&["terms"])?;
+            return Ok(ProposalName::Terms(parsed("terms", terms)?));
+        }
+        let proposer = if instruction.action == InstructionAction::Withdraw {
+            instruction.allow_only(&["reference"]).map(|()| party)?
+        } else {
+            instruction
+                .allow_only(&["reference", "counterparty"])
+                .and_then(|()| self.counterparty(instruction, party))?
+        };
+        Ok(ProposalName::Reference(proposer, self.references.known(proposer, &instruction.reference()?).await?))
+    }
+
+    /// The leg that the party pays, and the one that it receives.
+    async fn legs(&self, instruction: &Instruction, party: Party) -> Result<[Leg; 2], Problem> {
+        let other = self.counterparty(instruction, party)?;
+        let given = self.leg("deliver", &instruction.deliver, party, other).await?;
+        Ok([given, self.leg("receive", &instruction.receive, other, party).await?])
+    }
+
+    fn counterparty(&self, instruction: &Instruction, party: Party) -> Result<Party, Problem> {
+        let other = self.names.party("counterparty", required("counterparty", instruction.counterparty.as_deref())?)?;
+        if other == party { Err(Problem::bad_request("counterparty", "is the party itself")) } else { Ok(other) }
+    }
+
+    async fn leg(&self, field: &str, text: &Option<String>, payer: Party, receiver: Party) -> Result<Leg, Problem> {
+        let (asset, quantity) = self.assets.read(field, required(field, text.as_deref())?, self.is_trial).await?;
+        Ok(Leg { payer, receiver, asset, quantity })
+    }
+}
+
+/// Refuses a commitment whose reference was given to another.
+pub(crate) fn expect_recorded_as(
+    record: &SettlementRecord,
+    party: &Party,
+    reference: &SettlementReference,
+    commitment: &Commitment,
+) -> Result<(), EngineError> {
+    if is_recorded_as(record, party, reference, commitment) {
+        return Ok(());
+    }
+    let detail = format!(
+        "{reference:?} stands for another instruction: see transaction {}",
+        record.transaction,
+        reference = reference.as_str()
+    );
+    Err(EngineError::ReferenceTaken(detail))
+}
+
+/// Whether the reference was given to this very commitment.
+pub(crate) fn is_recorded_as(
+    record: &SettlementRecord,
+    party: &Party,
+    reference: &SettlementReference,
+    commitment: &Commitment,
+) -> bool {
+    let (kind, is_same) = match commitment {
+        Commitment::Pay(leg) => (EventKind::Paid, record.legs == [*leg]),
+        Commitment::Issue(leg) => (EventKind::Issued, record.legs == [*leg]),
+        Commitment::Swap(swap) => return swap.has_settled_as(record),
+        // a swap, or a line of a file, has gone the whole way
+        Commitment::Propose(terms, _) if record.legs == terms.legs && record.event == EventKind::Settled => {
+            return record.is_made_by(party, reference)
+                || record.given_to(party, reference) == Some(EventKind::Proposed);
+        }
+        Commitment::Propose(terms, _) => (EventKind::Proposed, record.legs == terms.legs),
+        Commitment::Accept(terms) => (EventKind::Settled, record.terms == Some(*terms)),
+    };
+    is_same && record.given_to(party, reference) == Some(kind)
+}

@@ -1,0 +1,423 @@
+//! Carries out an instruction, once for its reference.
+//!
+//! ```text
+//! its turn ─► in the journal? ─no─► strategy ─► ledger ─► wait for the journal ─► the record
+//!                  └─yes─► the same instruction? ─► the record, or a refusal
+//! ```
+
+mod swaps;
+mod queued;
+mod netting;
+
+use std::mem::ManuallyDrop;
+use std::sync::Arc;
+use std::time::Duration;
+
+use client::strategy::{Kept, ReferencePair, Request};
+use client::{Client, Signer};
+use flaws::{Flaw, is_planted};
+use ledger::{AssetType, NoteId, Party, SettlementReference, Terms, TermsId};
+use proto::Problem;
+use tokio::sync::{Mutex, Semaphore};
+use tokio::task::JoinHandle;
+use tokio::time::{Instant, timeout_at};
+
+use super::resolver::expect_recorded_as;
+use crate::base::error::{EngineError, outcome_unknown};
+use crate::base::keyed::Keyed;
+use crate::base::pulse::Pulse;
+use crate::history::follower::Follower;
+use crate::history::journal::Journal;
+use crate::history::lookup::Lookup;
+use crate::history::names::Names;
+use crate::history::view::{Presenter, SettlementView};
+use crate::model::caller::Caller;
+use crate::model::instruction::{Instruction, InstructionAction};
+use crate::model::record::SettlementRecord;
+use crate::settle::decimals::{DecimalsGuard, Reading};
+use crate::settle::direct::DirectSender;
+use crate::settle::gate::SettlementGate;
+use crate::settle::order::{Subject, SubjectUse, Turn, TurnOrder};
+use crate::settle::proposals::Proposals;
+use crate::settle::resolver::{Commitment, DeskOperation, ProposalName, Resolution, Resolver};
+use crate::settle::strategies::Strategies;
+
+pub(crate) use netting::NettingFailure;
+
+/// How long a caller waits for an answer. Longer than a strategy waits for funds or for a node.
+const ANSWER_TIMEOUT: Duration = Duration::from_secs(45);
+/// Instructions under way at most; further ones wait. Each takes some kilobytes.
+const IN_FLIGHT_MAX: usize = 32_768;
+
+/// An instruction that is under way. It goes on if this is dropped.
+#[derive(Debug)]
+pub struct PendingInstruction {
+    task: JoinHandle<Result<SettlementView, EngineError>>,
+    deadline: Instant,
+}
+
+impl PendingInstruction {
+    /// Waits until the instruction is final.
+    ///
+    /// # Errors
+    /// If it has failed, or has no outcome in time.
+    pub async fn answer(self) -> Result<SettlementView, EngineError> {
+        let late = || Err(outcome_unknown("it has no outcome yet").into());
+        timeout_at(self.deadline, self.task).await.ok().and_then(Result::ok).unwrap_or_else(late)
+    }
+}
+
+/// Carries out instructions side by side, but those about one reference or proposal in the order in which they were begun.
+#[derive(Debug)]
+pub struct Settler {
+    client: Client,
+    names: Arc<Names>,
+    resolver: Arc<Resolver>,
+    decimals: Arc<DecimalsGuard>,
+    gate: Arc<SettlementGate>,
+    committer: Committer,
+    proposals: Arc<Proposals>,
+    presenter: Arc<Presenter>,
+    pulse: Arc<Pulse>,
+    permits: Arc<Semaphore>,
+    order: Arc<TurnOrder>,
+}
+
+impl Settler {
+    pub(crate) fn new(
+        client: &Client,
+        names: &Arc<Names>,
+        decimals: &Arc<DecimalsGuard>,
+        gate: &Arc<SettlementGate>,
+        committer: Committer,
+        presenter: &Arc<Presenter>,
+        pulse: &Arc<Pulse>,
+    ) -> Arc<Self> {
+        Arc::new(Self {
+            client: client.clone(),
+            names: Arc::clone(names),
+            resolver: Arc::clone(decimals.resolver()),
+            decimals: Arc::clone(decimals),
+            gate: Arc::clone(gate),
+            proposals: Arc::clone(&committer.proposals),
+            committer,
+            presenter: Arc::clone(presenter),
+            pulse: Arc::clone(pulse),
+            permits: Arc::new(Semaphore::new(IN_FLIGHT_MAX)),
+            order: Arc::default(),
+        })
+    }
+
+    /// Carries out an instruction, and waits until it is final. It goes on if the future is dropped.
+    ///
+    /// # Errors
+    /// As [`Self::begin`] and [`PendingInstruction::answer`].
+    pub async fn settle(
+        self: &Arc<Self>,
+        caller: Arc<dyn Caller>,
+        index: usize,
+        instruction: Instruction,
+    ) -> Result<SettlementView, EngineError> {
+        self.begin(caller, index, instruction).await?.answer().await
+    }
+
+    /// Begins an instruction as soon as it gets a permit. `index` is its place in the request.
+    ///
+    /// It waits for the instructions about the same reference or proposal that were begun before it. If one of these ends without
+    /// an outcome meanwhile, or has for the same `caller`, only that very instruction is carried out again: another might overtake it.
+    ///
+    /// # Errors
+    /// If too many instructions stay under way.
+    pub async fn begin(
+        self: &Arc<Self>,
+        caller: Arc<dyn Caller>,
+        index: usize,
+        instruction: Instruction,
+    ) -> Result<PendingInstruction, EngineError> {
+        let deadline = Instant::now() + ANSWER_TIMEOUT;
+        let permit = timeout_at(deadline, Arc::clone(&self.permits).acquire_owned()).await;
+        let permit = permit.map_err(|_elapsed| Problem::overloaded(Duration::from_secs(1)))?;
+        let (settler, turn) = (Arc::clone(self), self.next_turn(&instruction));
+        let task = seams::tasks::spawn(async move {
+            let _permit = permit;
+            settler.record_and_carry_out(&caller, index, &instruction, turn).await
+        });
+        Ok(PendingInstruction { task, deadline })
+    }
+
+    /// Whether the strategies of these assets can fund a swap.
+    pub(crate) fn can_swap(&self, assets: [AssetType; 2]) -> bool {
+        self.committer.strategies.check_swaps(assets).is_ok()
+    }
+
+    /// A party that cannot be read is left out: the instruction fails for it.
+    fn next_turn(&self, instruction: &Instruction) -> Turn {
+        let book = self.names.book();
+        let subject = |party: Option<&String>, reference: Option<&String>, used| {
+            let (reference, party) = (reference?, book.party(party?).ok()?);
+            Some((Subject::reference(&party, reference), used))
+        };
+        let Instruction { action, party, reference, counterparty, counterparty_reference, .. } = instruction;
+        let own = |used| subject(Some(party), reference.as_ref(), used);
+        let theirs =
+            |used| subject(counterparty.as_ref(), counterparty_reference.as_ref().or(reference.as_ref()), used);
+        let subjects = match action {
+            InstructionAction::Pay | InstructionAction::Issue | InstructionAction::Propose => {
+                [own(SubjectUse::Begins), None]
+            }
+            InstructionAction::Swap => [own(SubjectUse::Begins), theirs(SubjectUse::Begins)],
+            InstructionAction::Accept => [theirs(SubjectUse::Accepts), own(SubjectUse::Begins)],
+            InstructionAction::Reject => [theirs(SubjectUse::Cancels), None],
+            InstructionAction::Withdraw => [own(SubjectUse::Cancels), None],
+        };
+        if is_planted(Flaw::ItemsOvertake) {
+            return Arc::<TurnOrder>::default().enter([], use_of_terms(*action).is_some());
+        }
+        self.order.enter(subjects.into_iter().flatten(), use_of_terms(*action).is_some())
+    }
+
+    /// Even an instruction that is going to fail waits for the earlier ones, because later ones wait only for it.
+    async fn await_turn(
+        &self,
+        turn: &mut Turn,
+        caller: &Arc<dyn Caller>,
+        instruction: &Instruction,
+    ) -> Result<(), Problem> {
+        if let Some(used) = use_of_terms(instruction.action) {
+            turn.name_terms(Box::pin(self.terms_of(instruction)).await, used).await;
+        }
+        let Some(unknown) = turn.wait(caller).await.into_iter().find(|unknown| **unknown != *instruction) else {
+            return Ok(());
+        };
+        turn.leave_unknown(unknown, caller);
+        Err(outcome_unknown(
+            "an earlier instruction about the same settlement has no outcome yet: send that one first",
+        ))
+    }
+
+    async fn terms_of(&self, instruction: &Instruction) -> Option<TermsId> {
+        match &self.resolver.trial().resolve(instruction).await.ok()?.operation {
+            DeskOperation::Referenced(_, Commitment::Pay(_) | Commitment::Issue(_) | Commitment::Swap(_)) => None,
+            DeskOperation::Referenced(_, Commitment::Propose(terms, _)) => Some(terms.id()),
+            DeskOperation::Referenced(_, Commitment::Accept(terms))
+            | DeskOperation::Cancel(_, ProposalName::Terms(terms)) => Some(*terms),
+            DeskOperation::Cancel(_, ProposalName::Reference(party, reference)) => {
+                self.committer.journal.of_reference(*party, reference).await.ok()??.terms
+            }
+        }
+    }
+
+    async fn record_and_carry_out(
+        &self,
+        caller: &Arc<dyn Caller>,
+        index: usize,
+        instruction: &Instruction,
+        mut turn: Turn,
+    ) -> Result<SettlementView, EngineError> {
+        let (recorded, began) = (caller.record_start(index, instruction), Instant::now());
+        let due = self.await_turn(&mut turn, caller, instruction).await;
+        recorded?;
+        let result = match due {
+            Ok(()) => self.carry_out(&*self.gate.without_approval(caller), instruction).await,
+            Err(problem) => Err(problem.into()),
+        };
+        if result.as_ref().is_err_and(EngineError::is_unknown) {
+            turn.leave_unknown(Arc::new(instruction.clone()), caller);
+        }
+        drop(turn);
+        if result.is_ok() {
+            self.pulse.record_instruction(self.client.now(), began.elapsed());
+        }
+        caller.record_end(index, instruction, result.as_ref().map(|(_, record)| record.transaction));
+        let (party, record) = result?;
+        Ok(self.presenter.view(&record, Some(party)).await.map_err(outcome_unknown)?)
+    }
+
+    async fn carry_out(
+        &self,
+        caller: &dyn Caller,
+        instruction: &Instruction,
+    ) -> Result<(Party, SettlementRecord), EngineError> {
+        caller.still_valid()?;
+        let Resolution { party, operation } = match self.decimals.read(caller, instruction).await? {
+            Reading::Resolved(resolution) => self.gate.expect_not_queued(caller, &resolution).map(|()| resolution)?,
+            Reading::Repeated(resolution, record) => return Ok((resolution.party, *record)),
+        };
+        let signer = || {
+            caller.may_act_for(&party)?;
+            self.names.signer(&party)
+        };
+        let record = match operation {
+            DeskOperation::Referenced(_, Commitment::Swap(swap)) => {
+                Box::pin(self.committer.swap_once(&self.names, caller, &swap)).await?
+            }
+            DeskOperation::Referenced(reference, commitment) => {
+                let second = instruction.further.second.as_ref();
+                match self.committer.once(caller, &signer()?, reference, second, &commitment).await {
+                    Ok(record) => record,
+                    Err(error) => {
+                        let intended = Box::pin(self.resolver.intended_proposal(instruction, party)).await;
+                        return Err(Box::pin(self.proposals.explain_mismatch(&caller.sight(), error, intended)).await);
+                    }
+                }
+            }
+            DeskOperation::Cancel(kind, name) => {
+                Box::pin(self.proposals.cancel(&caller.sight(), &signer()?, kind, &name)).await?
+            }
+        };
+        Ok((party, record))
+    }
+}
+
+/// `None` for an action whose terms are never open.
+const fn use_of_terms(action: InstructionAction) -> Option<SubjectUse> {
+    match action {
+        InstructionAction::Pay | InstructionAction::Issue | InstructionAction::Swap => None,
+        InstructionAction::Propose => Some(SubjectUse::Begins),
+        InstructionAction::Accept => Some(SubjectUse::Accepts),
+        InstructionAction::Reject | InstructionAction::Withdraw => Some(SubjectUse::Cancels),
+    }
+}
+
+/// Brings a commitment onto the ledger, once for its reference.
+#[derive(Debug)]
+pub(crate) struct Committer {
+    journal: Arc<Journal>,
+    follower: Arc<Follower>,
+    lookup: Arc<Lookup>,
+    proposals: Arc<Proposals>,
+    strategies: Arc<Strategies>,
+    direct: Arc<DirectSender>,
+    presenter: Arc<Presenter>,
+    /// One instruction at a time for each reference.
+    locks: Keyed<Mutex<()>>,
+}
+
+impl Committer {
+    pub(crate) fn new(
+        journal: &Arc<Journal>,
+        follower: &Arc<Follower>,
+        lookup: &Arc<Lookup>,
+        proposals: &Arc<Proposals>,
+        strategies: &Arc<Strategies>,
+        direct: &Arc<DirectSender>,
+        presenter: &Arc<Presenter>,
+    ) -> Self {
+        Self {
+            journal: Arc::clone(journal),
+            follower: Arc::clone(follower),
+            lookup: Arc::clone(lookup),
+            proposals: Arc::clone(proposals),
+            strategies: Arc::clone(strategies),
+            direct: Arc::clone(direct),
+            presenter: Arc::clone(presenter),
+            locks: Keyed::default(),
+        }
+    }
+
+    async fn once(
+        &self,
+        caller: &dyn Caller,
+        signer: &Arc<dyn Signer>,
+        reference: SettlementReference,
+        second: Option<&SettlementReference>,
+        commitment: &Commitment,
+    ) -> Result<SettlementRecord, EngineError> {
+        let party = signer.party();
+        let lock = self.locks.of(*NoteId::of_reference(&party, &reference).as_bytes());
+        let _guard = lock.lock().await;
+        let mut known = self.lookup.recall(party, party, &reference).await?;
+        if known.is_some() {
+            // a proposal may have ended since, and a restore may have undone anything
+            Box::pin(self.follower.until_current()).await.map_err(outcome_unknown)?;
+            known = self.lookup.recall(party, party, &reference).await?;
+        }
+        let record = match known {
+            Some(record) => record,
+            None => match self.commit(caller, signer, &reference, second, commitment).await {
+                Ok(()) => self
+                    .journal
+                    .of_reference(party, &reference)
+                    .await?
+                    .ok_or_else(|| outcome_unknown("the journal lacks it"))?,
+                // another desk may have done the same, and have left no funds or no proposal for this attempt
+                Err(error) if error.is_conflict() => {
+                    Box::pin(self.lookup.on_ledger(party, &reference)).await?.ok_or(error)?
+                }
+                Err(error) => return Err(error),
+            },
+        };
+        expect_recorded_as(&record, &party, &reference, commitment)?;
+        Ok(record)
+    }
+
+    /// Returns when the journal has the commitment.
+    async fn commit(
+        &self,
+        caller: &dyn Caller,
+        signer: &Arc<dyn Signer>,
+        reference: &SettlementReference,
+        second: Option<&SettlementReference>,
+        commitment: &Commitment,
+    ) -> Result<(), EngineError> {
+        let party = signer.party();
+        match commitment {
+            Commitment::Issue(leg) => {
+                caller.may_deliver(&party, &[*leg])?;
+                Box::pin(self.direct.issue(signer, leg, reference)).await
+            }
+            Commitment::Pay(leg) => {
+                let payment = Request::pay(party, leg.receiver, leg.asset, leg.quantity, 0);
+                self.by_strategy(caller, signer, payment, reference, second).await
+            }
+            Commitment::Propose(terms, expires_in) => {
+                let lock = self.proposals.lock_of(&terms.id());
+                let _guard = lock.lock().await;
+                let proposal =
+                    Request::Propose { terms: terms.clone(), expires_at: self.proposals.expiry(*expires_in) };
+                self.by_strategy(caller, signer, proposal, reference, second).await
+            }
+            Commitment::Accept(terms) => {
+                let proposal = self.proposals.to_accept(&caller.sight(), &party, terms).await?;
+                self.by_strategy(caller, signer, Request::Settle(proposal), reference, second).await
+            }
+            Commitment::Swap(_) => unreachable!("a swap has two signers, and goes through `swap_once`"),
+        }
+    }
+
+    async fn by_strategy(
+        &self,
+        caller: &dyn Caller,
+        signer: &Arc<dyn Signer>,
+        request: Request,
+        reference: &SettlementReference,
+        second: Option<&SettlementReference>,
+    ) -> Result<(), EngineError> {
+        let (party, Terms { legs, .. }) = (signer.party(), request.terms());
+        caller.may_deliver(&party, legs)?;
+        let paid: Vec<AssetType> = legs.iter().filter(|leg| leg.payer == party).map(|leg| leg.asset).collect();
+        let settled = async {
+            let strategy = self.strategies.of(signer, &paid).await?;
+            match second {
+                Some(second) => strategy.settle_as_pair(request, ReferencePair::new(reference.clone(), second.clone())),
+                None => strategy.settle_as(request, reference.clone()),
+            }
+            .await
+        };
+        match settled.await {
+            Ok(settled) => {
+                self.until_recorded(settled.batch, settled.kept).await;
+                Ok(())
+            }
+            Err(reason) => Err(Box::pin(self.presenter.unsettled_error(reason, &paid)).await),
+        }
+    }
+
+    /// Keeps a transaction in the outbox until the journal has its batch.
+    async fn until_recorded(&self, batch: u64, kept: Kept) {
+        // not dropped if this task is aborted, so that the next process finds the transaction
+        let kept = ManuallyDrop::new(kept);
+        self.follower.until_reached(batch).await;
+        drop(ManuallyDrop::into_inner(kept));
+    }
+}

@@ -1,0 +1,46 @@
+//! Brings kept instructions onto the ledger. The rights of their callers were checked when they were kept.
+
+use client::Proposal;
+use client::strategy::Request;
+use ledger::{Allocation, Origin, Party, SettlementReference, Terms};
+
+use super::Settler;
+use crate::base::error::{EngineError, outcome_unknown};
+use crate::model::caller::KeyOwner;
+use crate::model::record::SettlementRecord;
+use crate::settle::proposals::output_of;
+use crate::settle::resolver::Commitment;
+use crate::settle::swap::DeskSwap;
+
+impl Settler {
+    pub(crate) async fn commit_queued(
+        &self,
+        party: &Party,
+        reference: &SettlementReference,
+        commitment: &Commitment,
+    ) -> Result<SettlementRecord, EngineError> {
+        self.committer.once(&KeyOwner, &self.names.signer(party)?, reference.clone(), None, commitment).await
+    }
+
+    pub(crate) async fn swap_queued(&self, swap: &DeskSwap) -> Result<SettlementRecord, EngineError> {
+        self.committer.swap_once(&self.names, &KeyOwner, swap).await
+    }
+
+    /// Accepts this very allocation. A later one to the same terms may be an offer for another date.
+    pub(crate) async fn accept_queued(
+        &self,
+        party: &Party,
+        reference: &SettlementReference,
+        terms: &Terms,
+        locked: &(Origin, Allocation),
+    ) -> Result<SettlementRecord, EngineError> {
+        let committer = &self.committer;
+        if committer.lookup.recall(*party, *party, reference).await?.is_some() {
+            return Err(EngineError::ReferenceTaken("its reference is used".to_owned()));
+        }
+        let request = Request::Settle(Proposal { terms: terms.clone(), allocations: vec![output_of(locked)] });
+        committer.by_strategy(&KeyOwner, &self.names.signer(party)?, request, reference, None).await?;
+        let recorded = committer.journal.of_reference(*party, reference).await.map_err(outcome_unknown)?;
+        Ok(recorded.ok_or_else(|| outcome_unknown("the journal lacks it"))?)
+    }
+}

@@ -1,0 +1,82 @@
+//! Brings a swap onto the ledger in one transaction, once for the references of both parties.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use client::Signer;
+use client::strategy::JointFault;
+use ledger::NoteId;
+
+use super::Committer;
+use crate::base::error::{EngineError, outcome_unknown};
+use crate::history::names::Names;
+use crate::model::caller::Caller;
+use crate::model::record::SettlementRecord;
+use crate::settle::swap::{DeskSwap, swap_signers};
+
+impl Committer {
+    pub(super) async fn swap_once(
+        &self,
+        names: &Names,
+        caller: &dyn Caller,
+        swap: &DeskSwap,
+    ) -> Result<SettlementRecord, EngineError> {
+        let signers = swap_signers(names, caller, swap.parties)?;
+        // in one order, so that the two sides of a trade cannot wait for each other
+        let ids: BTreeSet<NoteId> = swap.references.iter().map(|(by, it)| NoteId::of_reference(by, it)).collect();
+        let locks: Vec<_> = ids.iter().map(|id| self.locks.of(*id.as_bytes())).collect();
+        let mut guards = Vec::with_capacity(locks.len());
+        for lock in &locks {
+            guards.push(lock.lock().await);
+        }
+        if self.lookup.recall_all(&swap.references).await?.iter().any(Option::is_some) {
+            // a proposal may have settled since, and a restore may have undone anything
+            Box::pin(self.follower.until_current()).await.map_err(outcome_unknown)?;
+            if let Some(record) = swap.repeated(names, self.lookup.recall_all(&swap.references).await?)? {
+                return Ok(record);
+            }
+        }
+        match self.commit_swap(names, caller, &signers, swap).await {
+            Ok(()) => {
+                let recorded = self.journal.of_terms(swap.terms.id()).await.map_err(outcome_unknown)?;
+                Ok(recorded.ok_or_else(|| outcome_unknown("the journal lacks it"))?)
+            }
+            // another desk may have done the same, and have left no funds for this attempt
+            Err(error) if error.is_conflict() => Box::pin(self.swap_on_ledger(names, swap)).await?.ok_or(error),
+            Err(error) => Err(error),
+        }
+    }
+
+    /// Returns when the journal has the swap.
+    async fn commit_swap(
+        &self,
+        names: &Names,
+        caller: &dyn Caller,
+        signers: &[Arc<dyn Signer>; 2],
+        swap: &DeskSwap,
+    ) -> Result<(), EngineError> {
+        swap.check_limits(caller)?;
+        let joint = self.strategies.joint(signers, swap.assets()).await?;
+        match joint.settle(swap.terms.clone(), swap.references.clone()).await {
+            Ok(settled) => {
+                self.until_recorded(settled.batch, settled.kept).await;
+                Ok(())
+            }
+            Err(JointFault { party, reason, .. }) => {
+                let Some(leg) = swap.terms.legs.iter().find(|leg| Some(leg.payer) == party) else {
+                    return Err(reason.into());
+                };
+                let payer = names.book().party_text(&leg.payer);
+                Err(Box::pin(self.presenter.error_of_payer(&payer, reason, &[leg.asset])).await)
+            }
+        }
+    }
+
+    async fn swap_on_ledger(&self, names: &Names, swap: &DeskSwap) -> Result<Option<SettlementRecord>, EngineError> {
+        let mut used = Vec::new();
+        for (party, reference) in &swap.references {
+            used.push(self.lookup.on_ledger(*party, reference).await?);
+        }
+        swap.repeated(names, used)
+    }
+}

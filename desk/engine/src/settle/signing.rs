@@ -1,0 +1,228 @@
+//! Transactions for keys that the desk does not hold: it prepares them, and sends them once they are signed.
+//!
+//! Nothing is kept in between, so any desk can send what another has prepared.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use client::strategy::Unsettled;
+use client::{Client, Consistency, Context, Prepared, Shortage, TransactionBuilder};
+use ledger::identifier::canonical_bytes;
+use ledger::view::LiveOutput;
+use ledger::{
+    AssetDescription, AssetType, Body, Command, Contract, Leg, Party, Quantity, SettlementReference, Signature,
+};
+use proto::Problem;
+
+use crate::base::error::EngineError;
+use crate::history::assets::Assets;
+use crate::history::follower::Follower;
+use crate::history::lookup::Lookup;
+use crate::history::view::Presenter;
+use crate::model::caller::Caller;
+use crate::model::instruction::Instruction;
+use crate::model::record::{SettlementRecord, time_text};
+use crate::settle::decimals::DecimalsGuard;
+use crate::settle::direct::{committed, described_otherwise, events};
+use crate::settle::proposals::{Proposals, cancellation};
+use crate::settle::resolver::{Commitment, DeskOperation, Resolution};
+
+/// How long a prepared transaction stays valid, in milliseconds: time for a person to read and sign it.
+const VALID_MS: u64 = 15 * 60 * 1_000;
+
+/// Prepares transactions for signing elsewhere, and sends them.
+#[derive(Debug)]
+pub struct ExternalSigning {
+    client: Client,
+    assets: Arc<Assets>,
+    decimals: Arc<DecimalsGuard>,
+    follower: Arc<Follower>,
+    lookup: Arc<Lookup>,
+    proposals: Arc<Proposals>,
+    presenter: Arc<Presenter>,
+}
+
+impl ExternalSigning {
+    pub(crate) fn new(
+        client: &Client,
+        assets: &Arc<Assets>,
+        decimals: &Arc<DecimalsGuard>,
+        follower: &Arc<Follower>,
+        lookup: &Arc<Lookup>,
+        proposals: &Arc<Proposals>,
+        presenter: &Arc<Presenter>,
+    ) -> Self {
+        Self {
+            client: client.clone(),
+            assets: Arc::clone(assets),
+            decimals: Arc::clone(decimals),
+            follower: Arc::clone(follower),
+            lookup: Arc::clone(lookup),
+            proposals: Arc::clone(proposals),
+            presenter: Arc::clone(presenter),
+        }
+    }
+
+    /// The transaction of an instruction. Nothing happens yet, and nothing is reserved.
+    ///
+    /// # Errors
+    /// If the instruction is invalid or not permitted, its reference is used, or the party cannot fund it.
+    pub async fn prepare(&self, caller: &dyn Caller, instruction: &Instruction) -> Result<Prepared, EngineError> {
+        let seen_head = self.decimals.head_if_blank(instruction).await?;
+        let prepared = self.build(caller, instruction).await?;
+        if seen_head.is_none() {
+            return Ok(prepared);
+        }
+        let body = Body { seen_head, ..prepared.body().clone() };
+        Ok(Prepared::decode(&canonical_bytes(&body), &self.client.context().await?)?)
+    }
+
+    async fn build(&self, caller: &dyn Caller, instruction: &Instruction) -> Result<Prepared, EngineError> {
+        let Resolution { party, operation } = self.decimals.resolver().resolve(instruction).await?;
+        caller.may_act_for(&party)?;
+        self.decimals.names().expect_readable(&party)?;
+        let (reference, commitment) = match operation {
+            DeskOperation::Referenced(reference, commitment) => (reference, commitment),
+            DeskOperation::Cancel(kind, name) => {
+                let (record, transaction) = (self.proposals.named(&caller.sight(), &name).await?, self.begin().await?);
+                return Ok(cancellation(transaction, &party, kind, &record)?.prepare()?);
+            }
+        };
+        self.expect_unused(party, &reference).await?;
+        let mut transaction = self.begin().await?;
+        match commitment {
+            // the ledger chooses the positions, so payments that are prepared together do not compete for them
+            Commitment::Pay(Leg { receiver: to, asset, quantity, .. }) => {
+                let command = Command::Transfer { asset, from: party, to, quantity };
+                return Ok(Prepared::command_as(transaction.context(), command, Some((party, reference)))?);
+            }
+            Commitment::Swap(_) => {
+                let why = "a swap needs both keys at the desk: prepare `propose`, and for the counterparty `accept`";
+                return Err(Problem::bad_request("action", why).into());
+            }
+            Commitment::Issue(leg) => _ = transaction.issue(leg.asset, leg.receiver, leg.quantity),
+            Commitment::Propose(terms, expires_in) => {
+                self.fund(&mut transaction, &party, terms.legs.iter()).await?;
+                transaction.propose(&terms, 0, self.proposals.expiry(expires_in));
+            }
+            Commitment::Accept(terms) => {
+                let proposal = self.proposals.to_accept(&caller.sight(), &party, &terms).await?;
+                let is_funded = |leg: u16| {
+                    proposal
+                        .allocations
+                        .iter()
+                        .any(|output| matches!(output.contract, Contract::Allocation(locked) if locked.leg == leg))
+                };
+                let open: Vec<&Leg> =
+                    (0..).zip(&proposal.terms.legs).filter(|(leg, _)| !is_funded(*leg)).map(|(_, leg)| leg).collect();
+                self.fund(&mut transaction, &party, open.into_iter()).await?;
+                transaction.settle(&proposal.terms, &proposal.allocations);
+            }
+        }
+        Ok(transaction.reference(party, reference).prepare()?)
+    }
+
+    /// The transaction that describes an asset.
+    ///
+    /// # Errors
+    /// If the asset has a description, or no node answers.
+    pub async fn prepare_description(&self, description: AssetDescription) -> Result<Prepared, EngineError> {
+        match self.client.description(&description.asset, Consistency::Linearizable).await? {
+            Some(known) => Err(described_otherwise(&known)),
+            None => Ok(self.begin().await?.describe(description).prepare()?),
+        }
+    }
+
+    /// The transaction of these bytes with its signatures, which are in the order of its signers.
+    ///
+    /// # Errors
+    /// If the bytes are no valid transaction, or a signature is missing or false.
+    pub async fn signed(&self, body: &[u8], signatures: &[Signature]) -> Result<Prepared, EngineError> {
+        let mut prepared = Prepared::decode(body, &self.client.context().await?)?;
+        let signers = prepared.required_signers().to_vec();
+        if signatures.len() != signers.len() {
+            let why = format!("there are {}, and the transaction has {} signers", signatures.len(), signers.len());
+            return Err(Problem::bad_request("signatures", why).into());
+        }
+        for (signer, signature) in signers.into_iter().zip(signatures) {
+            prepared = prepared.add_signature(signer, *signature)?;
+        }
+        Ok(prepared)
+    }
+
+    /// Sends a signed transaction. Returns its batch, and the settlements as it has left them.
+    ///
+    /// # Errors
+    /// If it is rejected, or its outcome is unknown.
+    pub async fn submit(&self, prepared: Prepared) -> Result<(u64, Vec<SettlementRecord>), EngineError> {
+        let body = prepared.body().clone();
+        self.decimals.expect_same_meaning(&prepared).await?;
+        let outcome = self.client.submit(&prepared.finish()?).await;
+        if outcome.is_valid_for_too_long() {
+            let longest = Duration::from_millis(self.client.context().await?.limits.validity_ms_max);
+            return Err(EngineError::ValidTooLong(format!(
+                "the transaction is valid until {}, and the ledger now takes only those that expire within {}: prepare it again, \
+                 and sign the new body",
+                time_text(body.valid_until),
+                humantime::format_duration(longest)
+            )));
+        }
+        let (record, batch) = committed(outcome)?;
+        if body.notes.iter().any(|note| matches!(note, ledger::Note::Description(_))) {
+            self.assets.expire();
+        }
+        self.follower.until_reached(batch).await;
+        let settlements = events(&record, batch, &body).into_iter();
+        Ok((batch, settlements.filter_map(|(event, time)| SettlementRecord::after(None, &event, time)).collect()))
+    }
+
+    async fn begin(&self) -> Result<TransactionBuilder, Problem> {
+        // what is signed elsewhere cannot be built again, so the limit has to be the newest
+        self.client.fetch_cluster().await?;
+        let context = self.client.context().await?;
+        let valid_until = self.client.now().plus_millis(VALID_MS.min(context.limits.validity_ms_max / 2));
+        Ok(TransactionBuilder::new(Context { valid_until, ..context }))
+    }
+
+    async fn expect_unused(&self, party: Party, reference: &SettlementReference) -> Result<(), EngineError> {
+        let Some(record) = self.lookup.find(party, reference).await? else { return Ok(()) };
+        let (status, transaction) = (record.status().name(), record.transaction);
+        Err(EngineError::ReferenceTaken(format!(
+            "{:?} is {status}: see transaction {transaction}",
+            reference.as_str()
+        )))
+    }
+
+    /// Puts in the party's largest positions, until they cover what it pays in these legs.
+    async fn fund(
+        &self,
+        transaction: &mut TransactionBuilder,
+        party: &Party,
+        legs: impl Iterator<Item = &Leg>,
+    ) -> Result<(), EngineError> {
+        let mut needs = std::collections::BTreeMap::<AssetType, i128>::new();
+        for leg in legs.filter(|leg| leg.payer == *party) {
+            let needed = needs.entry(leg.asset).or_default();
+            *needed = needed.saturating_add(leg.quantity.minor_units());
+        }
+        let units = |output: &LiveOutput| output.contract.value().map_or(0, |(_, quantity)| quantity.minor_units());
+        let mut positions = self.client.all_holdings(party).await?;
+        positions.retain(|output| matches!(output.contract, Contract::Position(_)) && units(output) > 0);
+        positions.sort_by_key(|output| std::cmp::Reverse(units(output)));
+        for (asset, wanted) in needs {
+            let mut free = 0_i128;
+            for position in positions.iter().filter(|output| output.contract.asset() == asset) {
+                if free < wanted {
+                    transaction.spend(position);
+                    free = free.saturating_add(units(position));
+                }
+            }
+            if free < wanted {
+                let (wanted, free) = (Quantity::new(wanted), Quantity::new(free));
+                let shortage = Shortage::Insufficient { wanted, free, claimed: Quantity::ZERO };
+                return Err(self.presenter.unsettled_error(Unsettled::Shortage(shortage), &[asset]).await);
+            }
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,168 @@
+//! The contention strategies: for each party one for every asset that the settings name, and one for all its other assets.
+
+use std::collections::btree_map::Entry;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::{Arc, Mutex, PoisonError};
+
+use client::strategy::{
+    AssetScope, JointSwaps, OpenFault, Outbox, Strategy, StrategyConfig, StrategyOptions, StrategyOwner, Swapper,
+    Unsettled, open_for,
+};
+use client::{AddressBook, Client, Signer, Submitter, SubmitterOptions};
+use ledger::{AssetType, Party};
+use proto::{Problem, ProblemKind};
+use tokio::sync::OnceCell;
+
+use crate::base::error::DeskFault;
+
+/// Desks with the same key lose races to each other, which their callers should not see.
+const RETRIES_MAX: u32 = 64;
+/// Pairs of strategies that are kept ready to swap. Each has a task, and they grow with the square of the parties.
+const PAIRS_MAX: usize = 4_096;
+
+/// Which strategy pays which asset.
+#[derive(Debug, Clone)]
+pub struct StrategyChoice {
+    /// For all assets that are not named.
+    pub usual: StrategyConfig,
+    /// Assets as the address book reads them, with their strategies.
+    pub by_asset: Vec<(String, StrategyConfig)>,
+}
+
+/// A party, and an asset that the settings name. `None` stands for all others.
+type StrategyKey = (Party, Option<AssetType>);
+type OpenedStrategy = Arc<OnceCell<Arc<dyn Strategy>>>;
+
+#[derive(Debug)]
+pub(crate) struct Strategies {
+    client: Client,
+    options: StrategyOptions,
+    usual: StrategyConfig,
+    by_asset: BTreeMap<AssetType, StrategyConfig>,
+    /// Opened at their first use.
+    opened: Mutex<BTreeMap<StrategyKey, OpenedStrategy>>,
+    /// By the ascending keys of their strategies, so that swaps in both directions share transactions.
+    pairs: Mutex<BTreeMap<[StrategyKey; 2], JointSwaps>>,
+}
+
+impl Strategies {
+    pub(crate) fn new(
+        client: &Client,
+        outbox: &Outbox,
+        choice: StrategyChoice,
+        book: &AddressBook,
+    ) -> Result<Arc<Self>, DeskFault> {
+        let StrategyChoice { usual, by_asset } = choice;
+        let is_unfit = |config: &&StrategyConfig| matches!(config, StrategyConfig::Naive | StrategyConfig::Command);
+        if let Some(unfit) = by_asset.iter().map(|(_, config)| config).chain([&usual]).find(is_unfit) {
+            let why = "`naive` only shows what goes wrong, and `command` cannot propose";
+            return Err(DeskFault::Settings(format!("a desk cannot use the strategy {unfit}: {why}")));
+        }
+        let named = |(asset, config): (String, StrategyConfig)| match book.asset(&asset) {
+            Ok(asset) => Ok((asset, config)),
+            Err(fault) => Err(DeskFault::Settings(format!("the strategy of {asset}: {fault}"))),
+        };
+        let options = StrategyOptions {
+            outbox: Some(outbox.clone()),
+            submitter: Some(Submitter::start(client, SubmitterOptions::default())),
+            retries_max: RETRIES_MAX,
+            ..StrategyOptions::default()
+        };
+        let by_asset = by_asset.into_iter().map(named).collect::<Result<_, _>>()?;
+        let (opened, pairs) = (Mutex::default(), Mutex::default());
+        Ok(Arc::new(Self { client: client.clone(), options, usual, by_asset, opened, pairs }))
+    }
+
+    /// The strategy with which a party pays these assets.
+    pub(crate) async fn of(
+        &self,
+        signer: &Arc<dyn Signer>,
+        assets: &[AssetType],
+    ) -> Result<Arc<dyn Strategy>, Unsettled> {
+        let mut named = assets.iter().map(|asset| self.if_named(*asset));
+        let first = named.next().flatten();
+        if named.any(|other| other != first) {
+            return Err(Unsettled::Unsupported("pay, in one settlement, assets that have different strategies"));
+        }
+        let cell = Arc::clone(
+            self.opened.lock().unwrap_or_else(PoisonError::into_inner).entry((signer.party(), first)).or_default(),
+        );
+        cell.get_or_try_init(|| Box::pin(self.open(Arc::clone(signer), first)))
+            .await
+            .cloned()
+            .map_err(Unsettled::Refused)
+    }
+
+    /// Refuses assets whose strategy cannot fund a swap.
+    pub(crate) fn check_swaps(&self, assets: [AssetType; 2]) -> Result<(), Unsettled> {
+        let is_split = |asset| matches!(self.by_asset.get(asset).unwrap_or(&self.usual), StrategyConfig::Split { .. });
+        match assets.iter().any(is_split) {
+            true => {
+                Err(Unsettled::Unsupported("swap in one transaction, for it is `split`: use `propose` and `accept`"))
+            }
+            false => Ok(()),
+        }
+    }
+
+    /// What settles the swaps in which each of two parties pays its asset.
+    pub(crate) async fn joint(
+        &self,
+        signers: &[Arc<dyn Signer>; 2],
+        assets: [AssetType; 2],
+    ) -> Result<JointSwaps, Unsettled> {
+        let pairs = || self.pairs.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut key = [0, 1].map(|side| (signers[side].party(), self.if_named(assets[side])));
+        key.sort();
+        if let Some(known) = pairs().get(&key) {
+            return Ok(known.clone());
+        }
+        self.check_swaps(assets)?;
+        let mut swappers = Vec::new();
+        for (signer, asset) in signers.iter().zip(assets) {
+            swappers.push(Box::pin(self.of(signer, &[asset])).await?.swapper()?);
+        }
+        let mut pairs = pairs();
+        if pairs.len() >= PAIRS_MAX {
+            // each finishes what it has accepted
+            pairs.clear();
+        }
+        Ok(match pairs.entry(key) {
+            Entry::Occupied(known) => known.get().clone(),
+            Entry::Vacant(unknown) => unknown.insert(JointSwaps::open(swappers)?).clone(),
+        })
+    }
+
+    /// What lends for these parties' assets: one for each strategy, always in the same order.
+    pub(crate) async fn swappers(
+        &self,
+        accounts: Vec<(Arc<dyn Signer>, AssetType)>,
+    ) -> Result<Vec<Swapper>, Unsettled> {
+        let mut swappers = BTreeMap::<StrategyKey, Swapper>::new();
+        for (signer, asset) in accounts {
+            if let Entry::Vacant(unknown) = swappers.entry((signer.party(), self.if_named(asset))) {
+                unknown.insert(Box::pin(self.of(&signer, &[asset])).await?.swapper()?);
+            }
+        }
+        Ok(swappers.into_values().collect())
+    }
+
+    fn if_named(&self, asset: AssetType) -> Option<AssetType> {
+        Some(asset).filter(|asset| self.by_asset.contains_key(asset))
+    }
+
+    async fn open(&self, signer: Arc<dyn Signer>, asset: Option<AssetType>) -> Result<Arc<dyn Strategy>, Problem> {
+        let config = asset.and_then(|asset| self.by_asset.get(&asset)).unwrap_or(&self.usual);
+        let assets = match asset {
+            Some(asset) => AssetScope::Only(BTreeSet::from([asset])),
+            None => AssetScope::Except(self.by_asset.keys().copied().collect()),
+        };
+        open_for(&self.client, StrategyOwner { signer, assets }, config, &self.options).await.map_err(|fault| {
+            match fault {
+                OpenFault::Problem(problem) => problem,
+                OpenFault::Outbox(_) | OpenFault::NoCoSigner => {
+                    Problem::new(ProblemKind::StorageFailed, fault.to_string())
+                }
+            }
+        })
+    }
+}

@@ -1,0 +1,108 @@
+//! A swap that both parties sign in one transaction.
+//!
+//! It has the terms that its party would propose, and uses up the references that a proposal and its acceptance would. So the ledger
+//! lets a trade settle once, whichever way it is sent, and from whichever side.
+
+use std::sync::Arc;
+
+use client::Signer;
+use flaws::{Flaw, is_planted};
+use ledger::{AssetType, Party, SettlementReference, Terms};
+use proto::Problem;
+
+use crate::base::error::EngineError;
+use crate::history::names::Names;
+use crate::model::caller::Caller;
+use crate::model::instruction::FurtherReferences;
+use crate::model::record::{SettlementRecord, SettlementStatus};
+
+/// What a swap's references stand for.
+#[derive(Debug, Clone)]
+pub(crate) struct DeskSwap {
+    /// The party's leg, then the counterparty's.
+    pub(crate) terms: Terms,
+    /// The party that instructs it, then the counterparty.
+    pub(crate) parties: [Party; 2],
+    /// All that it uses up, beginning with the party's.
+    pub(crate) references: Vec<(Party, SettlementReference)>,
+}
+
+impl DeskSwap {
+    pub(crate) fn new(
+        terms: Terms,
+        [(party, own), (other, theirs)]: [(Party, SettlementReference); 2],
+        further: &FurtherReferences,
+    ) -> Self {
+        let mut references = vec![(party, own)];
+        references.extend(further.second.clone().map(|second| (party, second)));
+        if !is_planted(Flaw::SwapHasOneReference) {
+            references.push((other, theirs));
+            references.extend(further.counterparty_second.clone().map(|second| (other, second)));
+        }
+        Self { terms, parties: [party, other], references }
+    }
+
+    /// What each party delivers.
+    pub(crate) fn assets(&self) -> [AssetType; 2] {
+        [0, 1].map(|leg| self.terms.legs[leg].asset)
+    }
+
+    /// Refuses it if either party delivers more than the caller may.
+    pub(crate) fn check_limits(&self, caller: &dyn Caller) -> Result<(), EngineError> {
+        Ok(self.parties.iter().try_for_each(|party| caller.may_deliver(party, &self.terms.legs))?)
+    }
+
+    /// Whether this is the same trade under the same references. It may have settled from the other side, or in two steps.
+    pub(crate) fn has_settled_as(&self, record: &SettlementRecord) -> bool {
+        record.status() == SettlementStatus::Settled
+            && record.has_legs(&self.terms.legs)
+            && self.references.iter().all(|(party, reference)| record.given_to(party, reference).is_some())
+    }
+
+    /// The settlement that it repeats, among those that its references have, in their order. Fails if one has another.
+    pub(crate) fn repeated(
+        &self,
+        names: &Names,
+        used: Vec<Option<SettlementRecord>>,
+    ) -> Result<Option<SettlementRecord>, EngineError> {
+        let mut refusal = None;
+        for ((party, reference), record) in self.references.iter().zip(used) {
+            let Some(record) = record else { continue };
+            if self.has_settled_as(&record) {
+                return Ok(Some(record));
+            }
+            let what = match record.status() {
+                _ if !record.has_legs(&self.terms.legs) => "another instruction",
+                SettlementStatus::Unknown => return Ok(record.expect_known().map(|()| None)?),
+                SettlementStatus::Open => "an open proposal of this trade, which `accept` settles",
+                SettlementStatus::Settled => "this trade, which has settled with other references",
+                SettlementStatus::Rejected | SettlementStatus::Withdrawn | SettlementStatus::Expired => {
+                    "a proposal that has ended"
+                }
+            };
+            let (name, reference, transaction) =
+                (names.book().party_text(party), reference.as_str(), record.transaction);
+            refusal.get_or_insert(format!("{reference:?} of {name} stands for {what}: see transaction {transaction}"));
+        }
+        refusal.map_or(Ok(None), |detail| Err(EngineError::ReferenceTaken(detail)))
+    }
+}
+
+/// The keys of a swap's party and counterparty, if the caller may act for both.
+pub(crate) fn swap_signers(
+    names: &Names,
+    caller: &dyn Caller,
+    [party, other]: [Party; 2],
+) -> Result<[Arc<dyn Signer>; 2], EngineError> {
+    let advised =
+        |why: &str| format!("{why}. Both parties sign a swap: else use `propose`, and the counterparty `accept`");
+    let signer = |party| names.signer(party).map_err(|missing| EngineError::NoKey(advised(&missing.detail())));
+    caller.may_act_for(&party)?;
+    // first, because no right would help without the key
+    let signers = [signer(&party)?, signer(&other)?];
+    caller.may_act_for(&other).map_err(|refusal| Problem {
+        message: advised(&format!("{}, {}", refusal.message, names.book().party_text(&other))),
+        ..refusal
+    })?;
+    Ok(signers)
+}
