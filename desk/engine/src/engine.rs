@@ -31,6 +31,7 @@ use crate::instructions::{Day, DayDependencies, InstructionFile};
 use crate::settle::decimals::DecimalsGuard;
 use crate::settle::direct::DirectSender;
 use crate::settle::dry_run::DryRuns;
+use crate::settle::gate::SettlementGate;
 use crate::settle::proposals::Proposals;
 use crate::settle::recovery::Recovery;
 use crate::settle::resolver::Resolver;
@@ -105,10 +106,12 @@ impl Engine {
         };
         let names = Names::open(&client, &disk, address_book, &folder, keys, former)?;
         let strategies = Strategies::new(&client, &outbox, strategies, &names.book())?;
-        let day_file =
+        let (day_file, rules) =
             InstructionFile::open(&*disk, &folder, new_journal || !disk.exists(&folder.join(journal::file::FILE)))?;
         let journal = Journal::open(&*disk, &folder.join(journal::file::FILE), new_journal.then(|| client.now()))?;
 
+        let gate = Arc::<SettlementGate>::default();
+        gate.set_rules(rules);
         let pulse = Arc::new(Pulse::default());
         let (started, stopping) = (watch::Sender::new(false), CancellationToken::new());
         let assets = Assets::new(&client, &journal, &names);
@@ -121,7 +124,7 @@ impl Engine {
         let proposals = Proposals::new(&client, &journal, &names, &follower, &lookup, &direct, &presenter);
         let committer = Committer::new(&journal, &follower, &lookup, &proposals, &strategies, &direct, &presenter);
         let decimals = DecimalsGuard::new(&client, &names, &assets, &resolver, &lookup, &presenter);
-        let settler = Settler::new(&client, &names, &decimals, &day_file.gate, committer, &presenter, &pulse);
+        let settler = Settler::new(&client, &names, &decimals, &gate, committer, &presenter, &pulse);
         let spool = Spool::new(&client, &disk, folder.clone());
         let planner = Planner::new(&names, &assets, &resolver, &presenter);
         let matcher = Matcher::new(&client, Standings::new(&journal, &lookup), &follower, &names, &presenter, &settler);
@@ -133,7 +136,7 @@ impl Engine {
             names: Arc::clone(&names),
             resolver: Arc::clone(&resolver),
             decimals: Arc::clone(&decimals),
-            gate: Arc::clone(&day_file.gate),
+            gate: Arc::clone(&gate),
             follower: Arc::clone(&follower),
             lookup: Arc::clone(&lookup),
             proposals: Arc::clone(&proposals),
@@ -145,6 +148,7 @@ impl Engine {
             client: client.clone(),
             disk: Arc::clone(&disk),
             outbox: outbox.clone(),
+            gate: Arc::clone(&gate),
             journal: Arc::clone(&journal),
             names: Arc::clone(&names),
             assets: Arc::clone(&assets),
@@ -155,7 +159,7 @@ impl Engine {
             holdings: Arc::clone(&holdings),
             presenter: Arc::clone(&presenter),
         };
-        let day = Day::new(day_file, parts);
+        let day = Day::new(day_file, &parts);
         let lines = LineRunner::new(&spool, planner, matcher, &journal, &settler, &day, &stopping);
         Ok(Arc::new(Self {
             signing: ExternalSigning::new(&client, &assets, &decimals, &follower, &lookup, &proposals, &presenter),

@@ -212,3 +212,50 @@ fn the_tests_on_the_page_of_security_run_and_every_row_names_one() {
     let unproven: Vec<&str> = rows.filter(|row| !row.contains("` in `")).collect();
     assert_eq!(unproven, Vec::<&str>::new());
 }
+
+/// The code of a module and its submodules, without comments and unit tests. Each file has its depth below the module.
+fn code_of(module: &Path, depth: usize) -> Vec<(usize, String)> {
+    let source = std::fs::read_to_string(module.with_extension("rs")).unwrap();
+    let lines = source.lines().take_while(|line| *line != "#[cfg(test)]");
+    let own = lines.filter(|line| !line.trim_start().starts_with("//")).collect::<Vec<_>>().join("\n");
+    let nested = submodules(&own).into_iter().flat_map(|name| code_of(&module.join(name), depth + 1));
+    nested.chain([(depth, own.clone())]).collect()
+}
+
+/// In the order of their declarations.
+fn submodules(code: &str) -> Vec<String> {
+    code.lines().filter_map(|line| Some(line.split_once("mod ")?.1.strip_suffix(';')?.to_owned())).collect()
+}
+
+/// The imports by which a module in `directory` uses anything but itself and the modules before it. `path` is their common prefix.
+fn forward_imports(directory: &Path, path: &str, order: &[String]) -> Vec<String> {
+    let mut found = Vec::new();
+    for (place, module) in order.iter().enumerate() {
+        for (depth, code) in code_of(&directory.join(module), 1) {
+            let code = code.replace(&"super::".repeat(depth), path);
+            for rest in code.split(path).skip(1) {
+                let used: String = rest.chars().take_while(|it| it.is_alphanumeric() || *it == '_').collect();
+                found.extend((!order[..=place].contains(&used)).then(|| format!("{module} uses {path}{used}")));
+            }
+        }
+    }
+    found
+}
+
+#[test]
+fn a_module_of_the_desk_engine_imports_only_those_declared_before_it() {
+    let source = root().join("desk/engine/src");
+    let declared = |name: &str| submodules(&std::fs::read_to_string(source.join(name).with_extension("rs")).unwrap());
+    let mut layers = declared("lib");
+    assert_eq!(
+        layers,
+        ["base", "model", "history", "settle", "instructions", "files", "engine", "results", "backup"]
+    );
+    let mut found = forward_imports(&source, "crate::", &layers);
+    for layer in &layers[..5] {
+        found.extend(forward_imports(&source.join(layer), &format!("crate::{layer}::"), &declared(layer)));
+    }
+    assert_eq!(found, Vec::<String>::new());
+    layers.swap(0, 3);
+    assert!(forward_imports(&source, "crate::", &layers).contains(&"settle uses crate::base".to_owned()));
+}

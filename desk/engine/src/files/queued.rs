@@ -92,6 +92,7 @@ impl FileSession {
         let mut numbers = self
             .runner
             .day
+            .for_files()
             .numbers_in_force(names.map(|name| (name.party, name.own().clone())).collect())
             .await?
             .into_iter();
@@ -128,7 +129,7 @@ impl FileSession {
             return Ok(Vec::new());
         };
         let stated = line.written.party.as_deref().and_then(|name| self.planner.names().party("party", name).ok());
-        let mut keepers = self.runner.day.keepers_of(reference).await?;
+        let mut keepers = self.runner.day.for_files().keepers_of(reference).await?;
         keepers.retain(|(party, _)| self.caller.may_act_for(party).is_ok());
         let is_stated = stated.is_some_and(|stated| keepers.iter().any(|(party, _)| *party == stated));
         keepers.retain(|(party, _)| if is_stated { Some(*party) == stated } else { self.owners.contains(party) });
@@ -198,7 +199,7 @@ impl FileSession {
                 line.amended.original.as_ref().zip(terms.clone()).map(|(original, terms)| original.fill(terms));
             let wish = LineRequest { amends: line.kept.is_amendment, terms, as_new, ..stop.clone() };
             for number in &numbers {
-                let mut changes = day.changes_for(&*self.caller, *number, &wish).await?;
+                let mut changes = day.for_files().changes_for(&*self.caller, *number, &wish).await?;
                 changes.retain(|change| (QueuePass::of(change) == QueuePass::Stop) == is_stop);
                 for change in changes.into_iter().filter(|change| only.is_none_or(|pass| pass == QueuePass::of(change)))
                 {

@@ -4,34 +4,53 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use client::strategy::Unsettled;
-use client::{Consistency, Outcome, SignedTransaction};
+use client::{Client, Consistency};
 use flaws::{Flaw, is_planted};
 use ledger::{EventKind, Rejection, Terms};
-use proto::{Problem, ProblemKind};
+use proto::ProblemKind;
 use tokio::time::sleep;
 
-use super::Day;
 use super::book::{Attempt, AttemptWork};
 use super::entry::QueuedInstruction;
 use super::offer::is_locked_by;
-use super::scheduler::RETRY_PAUSE;
-use crate::base::error::{EngineError, disk_failed};
+use super::reconcile::Reconciler;
+use super::state::{BookStore, RETRY_PAUSE};
+use crate::base::error::EngineError;
+use crate::history::journal::Journal;
+use crate::history::lookup::Lookup;
+use crate::history::names::Names;
 use crate::model::record::{OfferReference, SettlementRecord};
 use crate::model::sight::Sight;
-use crate::settle::recovery::references_of;
+use crate::settle::gate::SettlementGate;
+use crate::settle::proposals::Proposals;
 use crate::settle::resolver::{Commitment, ProposalName};
+use crate::settle::settler::Settler;
 
 /// The pause after an attempt has lost its funds or its offer to another transaction.
 const CONFLICT_PAUSE: Duration = Duration::from_millis(100);
 
-impl Day {
+/// Submits attempts, and resolves their outcomes.
+#[derive(Debug)]
+pub(super) struct Executor {
+    pub(super) client: Client,
+    pub(super) gate: Arc<SettlementGate>,
+    pub(super) journal: Arc<Journal>,
+    pub(super) names: Arc<Names>,
+    pub(super) lookup: Arc<Lookup>,
+    pub(super) proposals: Arc<Proposals>,
+    pub(super) settler: Arc<Settler>,
+    pub(super) state: Arc<BookStore>,
+    pub(super) reconciler: Arc<Reconciler>,
+}
+
+impl Executor {
     pub(super) async fn attempt(self: Arc<Self>, attempt: Attempt, work: AttemptWork) {
         let result = Box::pin(self.carry_out(&work)).await;
         if let (Err(_), AttemptWork::Accept(_, _, offer)) = (&result, &work)
             && let Ok(Some(record)) = self.journal.of_terms(offer.terms.id()).await
         {
             // it may have expired, which is no event
-            self.with_book(|book| book.apply(&record));
+            self.state.with_book(|book| book.apply(&record));
         }
         Box::pin(self.conclude(attempt, result.map(|record| record.into_iter().collect()))).await;
     }
@@ -40,7 +59,7 @@ impl Day {
     pub(super) async fn conclude(&self, attempt: Attempt, result: Result<Vec<SettlementRecord>, EngineError>) {
         let error = match result {
             Ok(records) => {
-                return self.with_book(|book| {
+                return self.state.with_book(|book| {
                     records.iter().for_each(|record| book.apply(record));
                     // an earlier release may have stored the reference in a form that only looks alike
                     for entry in attempt
@@ -61,14 +80,14 @@ impl Day {
         let mut is_forgotten = false;
         if error.is_unknown() {
             is_forgotten = loop {
-                match self.resolve_sent(&attempt.entries).await {
+                match self.reconciler.resolve_sent(&attempt.entries).await {
                     Ok(is_forgotten) => break is_forgotten,
                     Err(_problem) => sleep(RETRY_PAUSE).await,
                 }
             };
         }
         // a lost outcome is found again by each attempt, so only a person can end it
-        let compared = self.compare(&attempt.entries).await;
+        let compared = self.reconciler.compare(&attempt.entries).await;
         is_forgotten |= compared.as_ref().is_err_and(|problem| problem.kind == ProblemKind::OutcomeUnknown);
         // details may tell a party what its counterparty holds
         let failure =
@@ -78,7 +97,7 @@ impl Day {
             false => (is_permanent(&error) && compared == Ok(false)).then(|| format!("it has failed with {failure}")),
         };
         sleep(if error.is_conflict() { CONFLICT_PAUSE } else { RETRY_PAUSE }).await;
-        self.with_book(|book| {
+        self.state.with_book(|book| {
             for (entry, why) in attempt.entries.iter().filter_map(|entry| Some((entry, suspension.as_ref()?))) {
                 book.suspend(entry.number, why);
             }
@@ -91,7 +110,7 @@ impl Day {
 
     async fn carry_out(&self, work: &AttemptWork) -> Result<Option<SettlementRecord>, EngineError> {
         // nothing is sent for an instruction, a match or a release that a crash could undo
-        self.store.sync().await?;
+        self.state.store.sync().await?;
         match work {
             AttemptWork::Commit(party, reference, commitment) => {
                 self.settler.commit_queued(party, reference, commitment).await.map(Some)
@@ -110,7 +129,7 @@ impl Day {
 
     async fn offer(&self, entry: &QueuedInstruction) -> Result<SettlementRecord, EngineError> {
         let (party, mut terms) = (entry.party(), entry.terms());
-        let (used, offered) = self.on_record(entry).await?;
+        let (used, offered) = self.reconciler.on_record(entry).await?;
         if used.is_some() {
             return Err(EngineError::ReferenceTaken("its reference is used".to_owned()));
         }
@@ -140,51 +159,6 @@ impl Day {
         let end = self.gate.rules().zone.start_of(entry.last_day.plus(1));
         let open_for = Duration::from_millis(end.unix_millis().saturating_sub(self.client.now().unix_millis()).max(1));
         self.settler.commit_queued(&party, &reference, &Commitment::Propose(terms, open_for)).await
-    }
-
-    /// Sends the transactions of these instructions again until each has an outcome, and waits for the journal to have it. Returns
-    /// whether the ledger has forgotten one.
-    async fn resolve_sent(&self, entries: &[QueuedInstruction]) -> Result<bool, Problem> {
-        let (outbox, own) =
-            (self.outbox.clone(), entries.iter().flat_map(QueuedInstruction::references).collect::<Vec<_>>());
-        let is_own = |sent: &&SignedTransaction| {
-            references_of(sent).iter().any(|(party, given)| {
-                let seller = OfferReference::read(given.as_str()).map(|offer| offer.own);
-                own.iter().any(|(by, own)| by == party && (own == given || seller == Some(own.as_str())))
-            })
-        };
-        let kept = self.disk.run(move || outbox.kept()).await?.map_err(|fault| disk_failed("outbox", fault))?;
-        let mut is_forgotten = false;
-        for sent in kept.iter().filter(is_own) {
-            let mut outcome = self.client.submit(sent).await;
-            if let Outcome::Unknown { token, .. } = &outcome {
-                outcome = self.client.resolve(token).await;
-            }
-            match outcome {
-                Outcome::Committed { .. } | Outcome::Rejected { .. } => {}
-                Outcome::Unknown { problem, .. } if problem.kind == ProblemKind::PositionUnavailable => {
-                    is_forgotten = true
-                }
-                Outcome::Unknown { problem, .. } | Outcome::Refused { problem } => return Err(problem),
-            }
-        }
-        self.follower.until_current().await?;
-        self.read_events().await.map(|()| is_forgotten)
-    }
-
-    /// Gives the book what the journal has of these instructions. Returns whether a reference of theirs is used.
-    pub(super) async fn compare(&self, entries: &[QueuedInstruction]) -> Result<bool, Problem> {
-        let mut found = Vec::new();
-        for entry in entries {
-            found.push((entry.number, self.on_record(entry).await?));
-        }
-        self.with_book(|book| {
-            for (number, (used, offered)) in &found {
-                used.iter().chain(offered).for_each(|record| book.apply(record));
-                used.iter().for_each(|record| book.apply_use(*number, record));
-            }
-        });
-        Ok(found.iter().any(|(_, (used, _))| used.is_some()))
     }
 }
 

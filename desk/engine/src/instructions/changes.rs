@@ -6,31 +6,57 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use client::Client;
 use flaws::{Flaw, is_planted};
 use proto::{Problem, ProblemKind};
 use serde_json::json;
 use tokio::time::timeout;
 
-use super::Day;
 use super::book::Book;
 use super::entry::{Approval, InstructionDetails, InstructionEnd, QueuedInstruction};
 use super::hold::{HoldReason, HoldSource};
-use super::of_files::FileMark;
+use super::reconcile::Reconciler;
+use super::request::RequestParser;
+use super::search::Queries;
+use super::state::BookStore;
+use super::view::{KeptPreview, KeptView, Renderer};
+use crate::base::keyed::Keyed;
+use crate::history::follower::Follower;
+use crate::history::names::Names;
+
 use super::steps::HistoryEvent;
-use super::view::{KeptPreview, KeptView};
 use crate::base::error::{EngineError, outcome_unknown};
 use crate::model::caller::Caller;
 use crate::model::request::{KeptChange, KeptName};
 
+/// The file that asks for a change.
+#[derive(Debug, Clone, Copy, Default)]
+pub(crate) struct FileMark {
+    pub(crate) id: Option<u64>,
+    /// Whether its sums are above what needs an approval.
+    pub(crate) needs_approval: bool,
+}
+
 /// How long a caller waits for a change. It goes on afterwards.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(35);
 
-impl Day {
-    /// Changes a kept instruction, and answers with its state then. A change that has happened already is no error.
-    ///
-    /// # Errors
-    /// If it has ended, also just now; if the caller may not; or if it is not known in time whether it has settled.
-    pub async fn change(
+/// Changes queued instructions.
+#[derive(Debug)]
+pub(super) struct Changes {
+    pub(super) client: Client,
+    pub(super) names: Arc<Names>,
+    pub(super) follower: Arc<Follower>,
+    pub(super) state: Arc<BookStore>,
+    pub(super) reconciler: Arc<Reconciler>,
+    pub(super) renderer: Arc<Renderer>,
+    pub(super) queries: Arc<Queries>,
+    pub(super) parser: Arc<RequestParser>,
+    /// One change at a time for each instruction.
+    pub(super) locks: Keyed<tokio::sync::Mutex<()>>,
+}
+
+impl Changes {
+    pub(super) async fn change(
         self: &Arc<Self>,
         caller: &Arc<dyn Caller>,
         name: KeptName,
@@ -38,14 +64,13 @@ impl Day {
     ) -> Result<KeptView, EngineError> {
         caller.record_change("kept instruction", json!({ "instruction": name, "change": change }))?;
         caller.still_valid()?;
-        let number = self.number_of(&caller.sight(), &name).await?;
+        let number = self.queries.number_of(&caller.sight(), &name).await?;
         self.make_change(caller, number, name.version, change, None).await?;
-        self.until_examined(vec![number]).await;
-        Ok(self.view(&caller.sight(), number).await.map_err(outcome_unknown)?)
+        self.state.until_examined(vec![number]).await;
+        Ok(self.queries.view(&caller.sight(), number).await.map_err(outcome_unknown)?)
     }
 
-    /// The same for a line of a file, which does not wait for what follows from it. A trial only checks it.
-    pub(crate) async fn change_by_file(
+    pub(super) async fn change_by_file(
         self: &Arc<Self>,
         caller: &Arc<dyn Caller>,
         number: u64,
@@ -53,7 +78,7 @@ impl Day {
         file: FileMark,
         is_trial: bool,
     ) -> Result<(), EngineError> {
-        let entry = self.entry(number).await?;
+        let entry = self.state.entry(number).await?;
         if is_trial {
             return self.changed(&**caller, &entry, None, change, true).await.map(drop);
         }
@@ -78,33 +103,24 @@ impl Day {
         let late = || outcome_unknown("it is settling just now. If it does not settle, the change takes effect");
         let changed = timeout(ANSWER_TIMEOUT, task).await.ok().and_then(Result::ok).ok_or_else(late)?;
         // a refusal, too, may tell of what is not durable yet
-        self.store.sync().await.map_err(outcome_unknown)?;
+        self.state.store.sync().await.map_err(outcome_unknown)?;
         changed
     }
 
-    /// Says what the instruction would be after [`Self::change`], and changes nothing.
-    ///
-    /// # Errors
-    /// As [`Self::change`].
-    pub async fn preview_change(
+    pub(super) async fn preview_change(
         &self,
         caller: &dyn Caller,
         name: &KeptName,
         change: &KeptChange,
     ) -> Result<KeptPreview, EngineError> {
-        let entry = self.entry(self.number_of(&caller.sight(), name).await?).await?;
+        let entry = self.state.entry(self.queries.number_of(&caller.sight(), name).await?).await?;
         let changed = self.changed(caller, &entry, name.version, change, true).await?;
-        self.preview_of(changed.as_ref().unwrap_or(&entry), changed.is_none()).await
+        self.renderer.preview_of(changed.as_ref().unwrap_or(&entry), changed.is_none()).await
     }
 
-    /// Releases all that the desk has put on hold when it started from a backup or with a new journal, as far as the caller may.
-    /// Returns their number.
-    ///
-    /// # Errors
-    /// If that cannot be recorded.
-    pub async fn release_after_restore(&self, caller: &dyn Caller) -> Result<usize, Problem> {
+    pub(super) async fn release_after_restore(&self, caller: &dyn Caller) -> Result<usize, Problem> {
         caller.record_change("release after a restore", json!(null))?;
-        let released = self.with_book(|book| {
+        let released = self.state.with_book(|book| {
             let is_meant = |entry: &&QueuedInstruction| {
                 matches!(entry.hold, Some(HoldReason::Backup | HoldReason::NewJournal))
                     && may_submit(caller, entry).is_ok()
@@ -116,7 +132,7 @@ impl Day {
                 .for_each(|number| book.edit(*number, caller.name(), "released it", |entry| entry.hold = None));
             numbers.len()
         });
-        self.store.sync().await.map(|()| released)
+        self.state.store.sync().await.map(|()| released)
     }
 
     async fn change_in_turn(
@@ -127,12 +143,12 @@ impl Day {
         change: &KeptChange,
         file: Option<FileMark>,
     ) -> Result<(), EngineError> {
-        let lock = self.changes.of(*blake3::hash(&number.to_le_bytes()).as_bytes());
+        let lock = self.locks.of(*blake3::hash(&number.to_le_bytes()).as_bytes());
         let _guard = lock.lock().await;
-        let mut before = self.entry(number).await?;
-        if before.end.is_none() && self.may_have_missed(&before) {
-            Box::pin(self.compare(&[before])).await?;
-            before = self.entry(number).await?;
+        let mut before = self.state.entry(number).await?;
+        if before.end.is_none() && self.reconciler.may_have_missed(&before) {
+            Box::pin(self.reconciler.compare(&[before])).await?;
+            before = self.state.entry(number).await?;
         }
         let Some(mut after) = self.changed(caller, &before, version, change, false).await? else { return Ok(()) };
         if file.is_some() && *change == KeptChange::Hold {
@@ -143,20 +159,20 @@ impl Day {
             after.approval = if file.needs_approval { Approval::Awaited } else { after.approval };
         }
         let stops = usize::from(!matches!(change, KeptChange::Release | KeptChange::Approve));
-        self.with_book(|book| book.touch(number).into_iter().for_each(|open| open.stops += stops));
+        self.state.with_book(|book| book.touch(number).into_iter().for_each(|open| open.stops += stops));
         if stops > 0 && !is_planted(Flaw::StopAnsweredAtOnce) {
             // another desk may have settled or offered it. While the ledger is down, a stop takes effect all the same
             drop(self.follower.confirm().await);
-            drop(self.read_events().await);
-            self.until(number, |open| !open.may_settle()).await;
+            drop(self.reconciler.read_events().await);
+            self.state.until(number, |open| !open.may_settle()).await;
         }
-        let is_applied = self.with_book(|book| {
+        let is_applied = self.state.with_book(|book| {
             book.touch(number).map(|open| open.stops -= stops).is_some_and(|()| {
                 apply(book, caller.name(), change, &before.details, after);
                 true
             })
         });
-        if is_applied { Ok(()) } else { Err(has_ended(&self.entry(number).await?, change)) }
+        if is_applied { Ok(()) } else { Err(has_ended(&self.state.entry(number).await?, change)) }
     }
 
     /// The entry after a change, or `None` if that changes nothing.
@@ -183,7 +199,7 @@ impl Day {
             (Some(_), _) => return Err(has_ended(before, change)),
         }
         if let KeptChange::Amend(amendment) = change {
-            after.details = self.read_amendment(before.details.clone(), amendment, is_trial).await?;
+            after.details = self.parser.read_amendment(before.details.clone(), amendment, is_trial).await?;
             if after.details == before.details {
                 return Ok(None);
             }
@@ -203,7 +219,7 @@ impl Day {
             }
             KeptChange::Amend(_) => {
                 if is_amended_beyond_priority(&before.details, &after.details) {
-                    self.complete(caller, &mut after, self.today())?;
+                    self.parser.complete(caller, &mut after, self.state.today())?;
                 }
                 after.version += 1;
             }

@@ -8,11 +8,16 @@ use ledger::{NoteId, Quantity};
 use proto::{Problem, ProblemKind};
 use serde_json::json;
 
-use super::Day;
 use super::entry::{Approval, KeptState, QueuedInstruction};
 use super::hold::{HoldReason, HoldSource};
-use super::view::{KeptPreview, KeptView};
+use super::reconcile::Reconciler;
+use super::request::RequestParser;
+use super::search::Queries;
+use super::state::BookStore;
+use super::view::{KeptPreview, KeptView, Renderer};
 use crate::base::error::{EngineError, outcome_unknown};
+use crate::history::follower::Follower;
+use crate::history::names::Names;
 use crate::model::calendar::SettlementDate;
 use crate::model::caller::Caller;
 use crate::model::record::SettlementRecord;
@@ -40,22 +45,27 @@ enum Admission {
     Repeat(u64),
 }
 
-impl Day {
-    /// Keeps an instruction. Answers when it is durable, and has settled or is known to wait, or after ten seconds.
-    ///
-    /// # Errors
-    /// If it is invalid or not permitted, or its reference stands for something else. The same instruction again is no error.
-    pub async fn keep(
-        self: &Arc<Self>,
-        caller: &Arc<dyn Caller>,
-        request: KeptRequest,
-    ) -> Result<KeptView, EngineError> {
+/// Admits new instructions.
+#[derive(Debug)]
+pub(super) struct Intake {
+    pub(super) names: Arc<Names>,
+    pub(super) follower: Arc<Follower>,
+    pub(super) state: Arc<BookStore>,
+    pub(super) reconciler: Arc<Reconciler>,
+    pub(super) renderer: Arc<Renderer>,
+    pub(super) queries: Arc<Queries>,
+    pub(super) parser: Arc<RequestParser>,
+    /// The number of the newest instruction. It is locked while new ones are admitted, and while the settings change.
+    pub(super) last_number: tokio::sync::Mutex<u64>,
+}
+
+impl Intake {
+    pub(super) async fn keep(&self, caller: &Arc<dyn Caller>, request: KeptRequest) -> Result<KeptView, EngineError> {
         self.keep_all(caller, vec![request]).await.swap_remove(0)
     }
 
-    /// As [`Self::keep`], for several in their order.
-    pub async fn keep_all(
-        self: &Arc<Self>,
+    pub(super) async fn keep_all(
+        &self,
         caller: &Arc<dyn Caller>,
         requests: Vec<KeptRequest>,
     ) -> Vec<Result<KeptView, EngineError>> {
@@ -68,10 +78,11 @@ impl Day {
                 caller.record_end(index, &request.as_instruction(), Err(refusal));
             }
         }
-        self.until_examined(numbers.iter().flatten().copied().collect()).await;
+        self.state.until_examined(numbers.iter().flatten().copied().collect()).await;
         let (sight, mut views) = (caller.sight(), Vec::with_capacity(numbers.len()));
         for together in numbers.chunks(TOGETHER_MAX) {
-            let mut shown = self.views(&sight, together.iter().flatten().copied().collect()).await.map(Vec::into_iter);
+            let mut shown =
+                self.queries.views(&sight, together.iter().flatten().copied().collect()).await.map(Vec::into_iter);
             views.extend(together.iter().map(|number| {
                 number.clone()?;
                 let view = shown.as_mut().map_err(outcome_unknown)?.next();
@@ -86,20 +97,16 @@ impl Day {
         views
     }
 
-    /// Says what [`Self::keep`] would do, and changes nothing.
-    ///
-    /// # Errors
-    /// As [`Self::keep`].
-    pub async fn preview(&self, caller: &dyn Caller, request: &KeptRequest) -> Result<KeptPreview, EngineError> {
+    pub(super) async fn preview(&self, caller: &dyn Caller, request: &KeptRequest) -> Result<KeptPreview, EngineError> {
         let draft = self.draft(caller, request, true).await?;
-        let known = self.store.numbers_of(draft.entry.references()).await?;
+        let known = self.state.store.numbers_of(draft.entry.references()).await?;
         match self.admission(caller, draft, known).await? {
-            Admission::New(draft) => self.preview_of(&draft.entry, draft.used.is_some()).await,
-            Admission::Repeat(number) => self.preview_of(&self.entry(number).await?, true).await,
+            Admission::New(draft) => self.renderer.preview_of(&draft.entry, draft.used.is_some()).await,
+            Admission::Repeat(number) => self.renderer.preview_of(&self.state.entry(number).await?, true).await,
         }
     }
 
-    pub(crate) async fn admit_all(
+    pub(super) async fn admit_all(
         &self,
         caller: &dyn Caller,
         requests: &[KeptRequest],
@@ -109,16 +116,16 @@ impl Day {
         if drafts.iter().flatten().any(|draft| draft.entry.is_remote && draft.entry.side().is_some()) {
             // so that it can choose among all offers that have been made. Without them it is kept all the same
             drop(self.follower.confirm().await);
-            drop(self.read_events().await);
+            drop(self.reconciler.read_events().await);
         }
         // from the look at the store until the entries are in it
         let mut last_number = self.last_number.lock().await;
         let references = drafts.iter().flatten().flat_map(|draft| draft.entry.references()).collect();
-        let mut known = match self.store.numbers_of(references).await {
+        let mut known = match self.state.store.numbers_of(references).await {
             Ok(known) => known.into_iter(),
             Err(problem) => return requests.iter().map(|_| Err(problem.clone().into())).collect(),
         };
-        let room = OPEN_MAX.saturating_sub(self.with_book(|book| book.entries.len()));
+        let room = OPEN_MAX.saturating_sub(self.state.with_book(|book| book.entries.len()));
         let (mut new, mut results) = (Vec::<Draft>::new(), Vec::new());
         let mut places = BTreeMap::<NoteId, usize>::new();
         for draft in drafts {
@@ -146,7 +153,7 @@ impl Day {
             };
             results.push(admitted.await);
         }
-        self.with_book(|book| {
+        self.state.with_book(|book| {
             for Draft { entry, used, offered } in new {
                 let (number, what) = (entry.number, if entry.hold.is_some() { "kept it, on hold" } else { "kept it" });
                 book.insert(entry);
@@ -165,7 +172,7 @@ impl Day {
     }
 
     async fn draft(&self, caller: &dyn Caller, request: &KeptRequest, is_trial: bool) -> Result<Draft, EngineError> {
-        let (reference, details) = self.read_request(caller, request, is_trial).await?;
+        let (reference, details) = self.parser.read_request(caller, request, is_trial).await?;
         let entry = QueuedInstruction {
             number: 0,
             reference,
@@ -188,7 +195,7 @@ impl Day {
             history: Vec::new(),
             details,
         };
-        let (used, offered) = self.on_record(&entry).await?;
+        let (used, offered) = self.reconciler.on_record(&entry).await?;
         Ok(Draft { entry, used, offered })
     }
 
@@ -200,9 +207,9 @@ impl Day {
         known: Vec<Option<u64>>,
     ) -> Result<Admission, EngineError> {
         if let Some(number) = known.into_iter().flatten().next() {
-            return expect_repeat(&self.entry(number).await?, &draft.entry).map(Admission::Repeat);
+            return expect_repeat(&self.state.entry(number).await?, &draft.entry).map(Admission::Repeat);
         }
-        self.complete(caller, &mut draft.entry, self.today())?;
+        self.parser.complete(caller, &mut draft.entry, self.state.today())?;
         let is_other = |offer: &&SettlementRecord| offer.terms != Some(draft.entry.terms().id());
         match draft.used.as_ref().or(draft.offered.as_ref().filter(is_other)) {
             Some(record) if !draft.entry.has_settled_as(record) => Err(EngineError::ReferenceTaken(format!(

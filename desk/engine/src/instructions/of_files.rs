@@ -2,43 +2,35 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::time::Duration;
 
 use ledger::{AssetType, Leg, Party, SettlementReference};
 use proto::{Problem, ProblemKind};
 use serde::Serialize;
 use serde_json::json;
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::timeout;
 use utoipa::ToSchema;
 
 use super::book::Book;
 use super::changes::may_approve;
 use super::entry::{Approval, InstructionDetails, InstructionEnd, KeptState, QueuedInstruction};
 use super::hold::{HoldReason, HoldSource};
+use super::reconcile::Reconciler;
 use super::request::USUAL_PRIORITY;
+use super::search::Queries;
+use super::state::{BookStore, EXAMINATION_TIMEOUT};
 use super::steps::HistoryEvent;
 use super::store::StoreScan;
 use super::view::KeptView;
-use super::{Day, EXAMINATION_TIMEOUT};
 use crate::base::error::EngineError;
+use crate::history::assets::Assets;
+use crate::history::names::Names;
 use crate::model::calendar::SettlementDate;
 use crate::model::caller::Caller;
-use crate::model::record::{SettlementRecord, SettlementStatus};
 use crate::model::request::{Amendment, KeptAction, KeptChange};
 use crate::model::sight::Sight;
 
-/// How often a file looks whether its instructions have come to rest.
-const REST_PAUSE: Duration = Duration::from_millis(25);
 /// Stored instructions that are read together.
 const PAGE_ENTRIES: usize = 1_000;
-
-/// The file that asks for a change.
-#[derive(Debug, Clone, Copy, Default)]
-pub(crate) struct FileMark {
-    pub(crate) id: Option<u64>,
-    /// Whether its sums are above what needs an approval.
-    pub(crate) needs_approval: bool,
-}
 
 /// What a line states. What it leaves out is as the instruction has it.
 #[derive(Debug, Clone)]
@@ -128,38 +120,35 @@ impl StatedTerms {
     }
 }
 
-impl Day {
+/// The operations of files on queued instructions.
+#[derive(Debug)]
+pub(crate) struct FileChanges {
+    pub(super) names: Arc<Names>,
+    pub(super) assets: Arc<Assets>,
+    pub(super) state: Arc<BookStore>,
+    pub(super) reconciler: Arc<Reconciler>,
+    pub(super) queries: Arc<Queries>,
+}
+
+impl FileChanges {
     /// The instruction that has each of these references. One that is cancelled or has expired counts until its reference is used.
     pub(crate) async fn numbers_in_force(
         &self,
         references: Vec<(Party, SettlementReference)>,
     ) -> Result<Vec<Option<u64>>, Problem> {
         let mut numbers = Vec::with_capacity(references.len());
-        for (reference, found) in references.iter().zip(self.store.states_of(references.clone()).await?) {
+        for (reference, found) in references.iter().zip(self.state.store.states_of(references.clone()).await?) {
             numbers.push(match found {
-                Some((_, true)) if self.use_of(reference).await?.is_some() => None,
+                Some((_, true)) if self.reconciler.use_of(reference).await?.is_some() => None,
                 found => found.map(|(number, _)| number),
             });
         }
         Ok(numbers)
     }
 
-    /// What is open or has settled under a reference, as far as the journal knows.
-    pub(super) async fn use_of(
-        &self,
-        (party, reference): &(Party, SettlementReference),
-    ) -> Result<Option<SettlementRecord>, Problem> {
-        let record = match self.journal.of_reference(*party, reference).await {
-            // its instruction has said so, and a person has ended it
-            Err(lost) if lost.kind == ProblemKind::OutcomeUnknown => None,
-            record => record?,
-        };
-        Ok(record.filter(|record| matches!(record.status(), SettlementStatus::Open | SettlementStatus::Settled)))
-    }
-
     /// The parties that have kept something under a reference, with its number.
     pub(crate) async fn keepers_of(&self, reference: SettlementReference) -> Result<Vec<(Party, u64)>, Problem> {
-        let users = self.store.users_of(reference.clone()).await?;
+        let users = self.state.store.users_of(reference.clone()).await?;
         let numbers =
             self.numbers_in_force(users.iter().map(|(party, _)| (*party, reference.clone())).collect()).await?;
         Ok(users.into_iter().zip(numbers).filter_map(|((party, _), number)| Some((party, number?))).collect())
@@ -172,10 +161,16 @@ impl Day {
         reference: SettlementReference,
         time: ledger::LogTime,
     ) -> Result<bool, Problem> {
-        let Some(number) = self.store.numbers_of(vec![(party, reference)]).await?.pop().flatten() else {
+        let Some(number) = self.state.store.numbers_of(vec![(party, reference)]).await?.pop().flatten() else {
             return Ok(false);
         };
-        Ok(self.entry(number).await?.history.iter().any(|step| step.time >= time && step.by != super::entry::DESK))
+        Ok(self
+            .state
+            .entry(number)
+            .await?
+            .history
+            .iter()
+            .any(|step| step.time >= time && step.by != super::entry::DESK))
     }
 
     /// The changes that make an instruction what a line wants, in their order.
@@ -185,7 +180,7 @@ impl Day {
         number: u64,
         wish: &LineRequest,
     ) -> Result<Vec<KeptChange>, EngineError> {
-        let entry = self.entry(number).await?;
+        let entry = self.state.entry(number).await?;
         if wish.cancels {
             let is_over = matches!(entry.end, Some((InstructionEnd::Cancelled(_) | InstructionEnd::Expired(_), _)));
             return Ok(if is_over { Vec::new() } else { vec![KeptChange::Cancel] });
@@ -246,39 +241,13 @@ impl Day {
 
     /// An instruction as it is now, and whether its party pays the cash of a trade.
     pub(crate) async fn view_for_line(&self, sight: &Sight, number: u64) -> Result<(KeptView, bool), Problem> {
-        Ok((self.view(sight, number).await?, self.entry(number).await?.details.is_purchase()))
+        Ok((self.queries.view(sight, number).await?, self.state.entry(number).await?.details.is_purchase()))
     }
 
-    /// Waits until none of these instructions is settling or about to get its funds, or until none has settled for some seconds.
-    pub(crate) async fn until_at_rest(&self, mut numbers: Vec<u64>) {
-        let mut deadline = Instant::now() + EXAMINATION_TIMEOUT;
-        while !numbers.is_empty() && Instant::now() < deadline {
-            drop(timeout(EXAMINATION_TIMEOUT, self.read_events()).await);
-            let before = numbers.len();
-            let is_moving = self.with_book(|book| {
-                numbers.retain(|number| book.entries.contains_key(number));
-                let is_busy = book.is_busy() || self.netting.is_pending(&book.queues);
-                let mut states = numbers.iter().filter_map(|number| Some(book.entries.get(number)?.counted.state));
-                states.any(|state| state == KeptState::Settling || (is_busy && state == KeptState::LackingFunds))
-            });
-            if !is_moving {
-                return;
-            }
-            if numbers.len() < before {
-                deadline = Instant::now() + EXAMINATION_TIMEOUT;
-            }
-            sleep(REST_PAUSE).await;
-        }
-    }
-
-    /// The instructions of a file, as far as the caller sees them.
-    ///
-    /// # Errors
-    /// If the store fails, or no node answers about an asset.
-    pub async fn of_file(&self, sight: &Sight, file: u64) -> Result<FileInstructions, Problem> {
+    pub(super) async fn of_file(&self, sight: &Sight, file: u64) -> Result<FileInstructions, Problem> {
         let (mut states, mut before) = (BTreeMap::new(), u64::MAX);
         loop {
-            let page = self.store.scan(StoreScan::OfFile(file), before, PAGE_ENTRIES).await?;
+            let page = self.state.store.scan(StoreScan::OfFile(file), before, PAGE_ENTRIES).await?;
             let Some(last) = page.last() else { break };
             before = last.number;
             for entry in page.iter().filter(|entry| is_seen(sight, entry)) {
@@ -288,22 +257,16 @@ impl Day {
         Ok(FileInstructions { states, approval: self.approval_of(sight, file).await? })
     }
 
-    /// The files that have instructions awaiting approval, each with their number.
-    pub fn files_awaiting_approval(&self, sight: &Sight) -> BTreeMap<u64, u64> {
-        self.with_book(|book| {
+    pub(super) fn files_awaiting_approval(&self, sight: &Sight) -> BTreeMap<u64, u64> {
+        self.state.with_book(|book| {
             let mut files = BTreeMap::new();
             awaiting(book, sight).filter_map(|entry| entry.file).for_each(|file| *files.entry(file).or_default() += 1);
             files
         })
     }
 
-    /// Approves all instructions of a file that wait for it, or none. Returns their number. With a `digest`, they have to be the
-    /// ones that it stands for.
-    ///
-    /// # Errors
-    /// If the caller has written one of them or may not send it, or if they have changed.
-    pub async fn approve_file(
-        self: &Arc<Self>,
+    pub(super) async fn approve_file(
+        &self,
         caller: &dyn Caller,
         file: u64,
         digest: Option<&str>,
@@ -311,7 +274,7 @@ impl Day {
         caller.record_change("approval of a file", json!({ "file": file.to_string(), "digest": digest }))?;
         caller.still_valid()?;
         let sight = caller.sight();
-        let numbers = self.with_book(|book| {
+        let numbers = self.state.with_book(|book| {
             let entries: Vec<&QueuedInstruction> =
                 awaiting(book, &sight).filter(|entry| entry.file == Some(file)).collect();
             if !entries.is_empty() && digest.is_some_and(|digest| digest != digest_of(&entries)) {
@@ -331,15 +294,15 @@ impl Day {
             }
             Ok(numbers)
         })?;
-        self.store.sync().await?;
+        self.state.store.sync().await?;
         let count = numbers.len();
-        drop(timeout(EXAMINATION_TIMEOUT, self.until_at_rest(numbers)).await);
+        drop(timeout(EXAMINATION_TIMEOUT, self.reconciler.until_at_rest(numbers)).await);
         Ok(count)
     }
 
     async fn approval_of(&self, sight: &Sight, file: u64) -> Result<Option<FileApproval>, Problem> {
         let mut sums = BTreeMap::<(Party, AssetType), i128>::new();
-        let mut approval = self.with_book(|book| {
+        let mut approval = self.state.with_book(|book| {
             let entries: Vec<&QueuedInstruction> =
                 awaiting(book, sight).filter(|entry| entry.file == Some(file)).collect();
             for entry in &entries {
@@ -363,13 +326,6 @@ impl Day {
         }
         approval.delivers.sort_by(|one, other| one.party.cmp(&other.party));
         Ok(Some(approval).filter(|approval| approval.instructions > 0))
-    }
-}
-
-impl Book {
-    /// Whether what lacks funds may be about to get them.
-    fn is_busy(&self) -> bool {
-        self.attempts > 0 || self.has_work() || self.queues.funds.is_being_read()
     }
 }
 

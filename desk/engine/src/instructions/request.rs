@@ -1,17 +1,23 @@
 //! Parses and validates requests to queue or amend an instruction.
 
+use std::sync::Arc;
+
 use ledger::{Leg, Party, Quantity, SettlementReference};
 use proto::Problem;
 
-use super::Day;
 use super::entry::{Approval, InstructionDetails, QueuedInstruction};
 use crate::base::error::{EngineError, parsed};
+use crate::history::assets::Assets;
+use crate::history::names::Names;
+use crate::history::references::References;
 use crate::model::calendar::SettlementDate;
 use crate::model::caller::Caller;
 use crate::model::record::TRADE_REFERENCE_BYTES_MAX;
 use crate::model::reference_forms::forms;
 use crate::model::request::{Amendment, KeptAction, KeptRequest, QUANTITY_MAX};
+use crate::settle::gate::SettlementGate;
 use crate::settle::settings::amount_from_zero;
+use crate::settle::settler::Settler;
 use crate::settle::swap::swap_signers;
 
 /// Unless it says otherwise, an instruction is tried for so many days after its date.
@@ -20,7 +26,17 @@ const DAYS_TRIED: u32 = 30;
 const DAYS_AHEAD_MAX: u32 = 3_660;
 pub(super) const USUAL_PRIORITY: u8 = 5;
 
-impl Day {
+/// Parses requests.
+#[derive(Debug)]
+pub(super) struct RequestParser {
+    pub(super) gate: Arc<SettlementGate>,
+    pub(super) names: Arc<Names>,
+    pub(super) assets: Arc<Assets>,
+    pub(super) settler: Arc<Settler>,
+    pub(super) references: References,
+}
+
+impl RequestParser {
     /// Reads an instruction, and checks that the caller may act for its parties. A trial records nothing.
     pub(super) async fn read_request(
         &self,

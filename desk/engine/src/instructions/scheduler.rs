@@ -6,13 +6,16 @@ use std::time::Duration;
 
 use flaws::{Flaw, is_planted};
 use ledger::Party;
-use proto::{Problem, ProblemKind};
+use proto::Problem;
 use tokio::time::{Instant, sleep, timeout};
 
-use super::Day;
-use super::entry::QueuedInstruction;
+use super::attempt::Executor;
 use super::funds::Amounts;
-use crate::history::journal::JournalSearch;
+use super::reconcile::Reconciler;
+use super::state::{BookStore, RETRY_PAUSE};
+use crate::history::follower::Follower;
+use crate::history::holdings::Holdings;
+use crate::history::journal::Journal;
 
 /// How often events are read while the ledger moves.
 const BUSY_PAUSE: Duration = Duration::from_millis(25);
@@ -22,16 +25,25 @@ const SWEEP_INTERVAL: Duration = Duration::from_secs(1);
 const SWEEP_PER_PARTY: Duration = Duration::from_millis(20);
 /// Events are read for so long after the last instruction has ended, because to begin again costs all open proposals.
 const LINGER: Duration = Duration::from_secs(60);
-/// Events that are read together.
-const PAGE_EVENTS: usize = 1_024;
-/// The pause after a node or the journal has failed.
-pub(super) const RETRY_PAUSE: Duration = Duration::from_secs(1);
 
-impl Day {
+/// Starts the attempts that are due.
+#[derive(Debug)]
+pub(super) struct Scheduler {
+    pub(super) journal: Arc<Journal>,
+    pub(super) follower: Arc<Follower>,
+    pub(super) holdings: Arc<Holdings>,
+    pub(super) state: Arc<BookStore>,
+    pub(super) reconciler: Arc<Reconciler>,
+    pub(super) executor: Arc<Executor>,
+}
+
+impl Scheduler {
     pub(super) async fn schedule_for_ever(self: &Arc<Self>) -> ! {
         loop {
-            while self.with_book(|book| book.entries.is_empty()) && self.events_read.lock().await.is_none() {
-                self.wake.notified().await;
+            while self.state.with_book(|book| book.entries.is_empty())
+                && self.reconciler.events_read.lock().await.is_none()
+            {
+                self.state.wake.notified().await;
             }
             if let Err(problem) = self.schedule_while_open().await {
                 tracing::warn!(%problem, "kept instructions wait for the journal");
@@ -40,24 +52,16 @@ impl Day {
         }
     }
 
-    /// Gives the book the offers that are open. Returns the position after which events are new to it.
-    async fn read_offers(&self) -> Result<Option<u64>, Problem> {
-        let position = self.journal.last_position().await?;
-        let open = self.journal.open_proposals().await?;
-        self.with_book(|book| open.iter().for_each(|record| book.apply(record)));
-        Ok(position)
-    }
-
     async fn schedule_while_open(self: &Arc<Self>) -> Result<(), Problem> {
         let mut reached = self.follower.watch_reached();
         let (mut swept_at, mut swept_batch, mut open_at) = (Instant::now(), 0, Instant::now());
         while open_at.elapsed() < LINGER {
             let batch = *reached.borrow_and_update();
-            if self.journal.adoptions() != self.adoptions_read.load(Ordering::Relaxed) {
-                Box::pin(self.read_after_gap()).await?;
+            if self.journal.adoptions() != self.reconciler.adoptions_read.load(Ordering::Relaxed) {
+                Box::pin(self.reconciler.read_after_gap()).await?;
             }
-            self.read_events().await?;
-            let (attempts, reads, has_more) = self.with_book(|book| {
+            self.reconciler.read_events().await?;
+            let (attempts, reads, has_more) = self.state.with_book(|book| {
                 let funds = &mut book.queues.funds;
                 let interval = SWEEP_INTERVAL.max(SWEEP_PER_PARTY * u32::try_from(funds.len()).unwrap_or(u32::MAX));
                 if batch != swept_batch && swept_at.elapsed() >= interval && !is_planted(Flaw::ArrivalUnnoticed) {
@@ -68,7 +72,7 @@ impl Day {
                 (book.plan(), book.queues.funds.begin_reads(), book.queues.funds.has_reads_to_begin())
             });
             for (attempt, work) in attempts {
-                drop(seams::tasks::spawn(Arc::clone(self).attempt(attempt, work)));
+                drop(seams::tasks::spawn(Arc::clone(&self.executor).attempt(attempt, work)));
             }
             reads.into_iter().for_each(|party| drop(seams::tasks::spawn(Arc::clone(self).read_funds(party))));
             let ledger_moves = async {
@@ -80,53 +84,15 @@ impl Day {
             tokio::select! {
                 // neither loses anything when it is cancelled
                 biased;
-                () = self.wake.notified() => {}
+                () = self.state.wake.notified() => {}
                 () = ledger_moves => {}
             }
         }
-        let mut position = self.events_read.lock().await;
-        if self.with_book(|book| book.entries.is_empty().then(|| book.forget_offers())).is_some() {
+        let mut position = self.reconciler.events_read.lock().await;
+        if self.state.with_book(|book| book.entries.is_empty().then(|| book.forget_offers())).is_some() {
             *position = None;
         }
         Ok(())
-    }
-
-    /// Offers that were made or have ended in a gap are no new events.
-    async fn read_after_gap(&self) -> Result<(), Problem> {
-        let adoptions = self.journal.adoptions();
-        self.read_offers().await?;
-        let offered: Vec<QueuedInstruction> = self.with_book(|book| {
-            book.entries.values().map(|open| &open.entry).filter(|entry| entry.is_offered).cloned().collect()
-        });
-        for entry in offered.chunks(1) {
-            match self.compare(entry).await {
-                // one lost outcome must not stop all other instructions
-                Err(lost) if lost.kind == ProblemKind::OutcomeUnknown => {}
-                compared => _ = compared?,
-            }
-        }
-        self.adoptions_read.store(adoptions, Ordering::Relaxed);
-        Ok(())
-    }
-
-    /// Applies the journal's new events to the book.
-    pub(super) async fn read_events(&self) -> Result<(), Problem> {
-        let mut read = self.events_read.lock().await;
-        let mut after = match *read {
-            Some(after) => after,
-            None => self.read_offers().await.inspect(|_| self.wake.notify_one())?,
-        };
-        loop {
-            *read = Some(after);
-            let search = JournalSearch { after, all_events: true, limit: PAGE_EVENTS, ..JournalSearch::default() };
-            let page = self.journal.search(search).await?;
-            self.with_book(|book| page.records.iter().for_each(|record| book.apply(record)));
-            after = page.end.or(after);
-            if !page.has_more {
-                *read = Some(after);
-                return Ok(());
-            }
-        }
     }
 
     async fn read_funds(self: Arc<Self>, party: Party) {
@@ -139,6 +105,6 @@ impl Day {
         if read.is_none() {
             sleep(RETRY_PAUSE).await;
         }
-        self.with_book(|book| book.queues.end_read(party, read, began.elapsed()));
+        self.state.with_book(|book| book.queues.end_read(party, read, began.elapsed()));
     }
 }

@@ -1,18 +1,22 @@
 //! Finds kept instructions, and adds up the day.
 
+use std::sync::Arc;
+
 use client::visible_text;
 use ledger::{AssetType, LogTime, Party};
 use proto::Problem;
 use serde::{Deserialize, Serialize};
 use utoipa::{IntoParams, ToSchema};
 
-use super::Day;
 use super::entry::{KeptState, QueuedInstruction};
+use super::state::BookStore;
 use super::store::StoreScan;
 use super::sums::Sum;
-use super::view::{InstructionSnapshot, KeptView};
-use crate::base::error::{disk_failed, parsed};
+use super::view::{InstructionSnapshot, KeptView, Renderer};
+use crate::base::error::parsed;
+use crate::history::assets::Assets;
 use crate::history::journal::{ReferencePart, SoughtAmount};
+use crate::history::names::Names;
 use crate::model::calendar::SettlementDate;
 use crate::model::reference_forms::forms;
 use crate::model::request::KeptName;
@@ -108,26 +112,27 @@ struct InstructionFilter<'a> {
     ended_since: Option<LogTime>,
 }
 
-impl Day {
-    /// A kept instruction, as it is now.
-    ///
-    /// # Errors
-    /// If there is none, several parties use the reference, or the store fails.
-    pub async fn get(&self, sight: &Sight, name: &KeptName) -> Result<KeptView, Problem> {
+/// Answers reads.
+#[derive(Debug)]
+pub(super) struct Queries {
+    pub(super) names: Arc<Names>,
+    pub(super) assets: Arc<Assets>,
+    pub(super) state: Arc<BookStore>,
+    pub(super) renderer: Arc<Renderer>,
+}
+
+impl Queries {
+    pub(super) async fn get(&self, sight: &Sight, name: &KeptName) -> Result<KeptView, Problem> {
         self.view(sight, self.number_of(sight, name).await?).await
     }
 
-    /// A page of kept instructions.
-    ///
-    /// # Errors
-    /// If a condition is invalid, or the store fails.
-    pub async fn list(&self, sight: &Sight, search: &KeptSearch) -> Result<KeptPage, Problem> {
+    pub(super) async fn list(&self, sight: &Sight, search: &KeptSearch) -> Result<KeptPage, Problem> {
         let (filter, before) = (self.filter(sight, search)?, search.before.unwrap_or(u64::MAX));
         let limit = Some(search.limit.unwrap_or(USUAL_LIMIT)).filter(|limit| (1..=LIMIT_MAX).contains(limit));
         let limit = limit.ok_or_else(|| Problem::bad_request("limit", format!("is from 1 to {LIMIT_MAX}")))?;
         let (mut numbers, mut next) = (Vec::new(), None);
         if let Some(state) = search.state.filter(|state| !state.is_final()) {
-            self.with_book(|book| {
+            self.state.with_book(|book| {
                 let open = book.by_state.range((state, 0)..(state, before)).rev().map(|(_, number)| number);
                 let is_found =
                     |number: &&u64| book.entries.get(number).is_some_and(|it| self.finds(&filter, &it.entry));
@@ -138,7 +143,7 @@ impl Day {
                 search.file.map(StoreScan::OfFile).or(search.state.map(StoreScan::Ended)).unwrap_or(StoreScan::All);
             let (mut examined, mut before) = (0, before);
             while numbers.len() <= limit && examined < EXAMINED_MAX {
-                let page = self.store.scan(scan, before, LIMIT_MAX).await?;
+                let page = self.state.store.scan(scan, before, LIMIT_MAX).await?;
                 let is_found = |it: &&QueuedInstruction| {
                     search.state.is_none_or(|state| state == it.state) && self.finds(&filter, it)
                 };
@@ -158,25 +163,22 @@ impl Day {
         Ok(KeptPage { instructions: self.views(sight, numbers).await?, next })
     }
 
-    /// The sums of the open instructions, and of those that have ended today.
-    ///
-    /// # Errors
-    /// If no node answers about an asset.
-    pub async fn sums(&self, sight: &Sight) -> Result<DaySums, Problem> {
-        let (date, (by_state, netted)) = self.with_book(|book| (book.today.to_string(), book.sums.seen_by(sight)));
+    pub(super) async fn sums(&self, sight: &Sight) -> Result<DaySums, Problem> {
+        let (date, (by_state, netted)) =
+            self.state.with_book(|book| (book.today.to_string(), book.sums.seen_by(sight)));
         let mut states = Vec::new();
         for state in KeptState::ALL {
             states.push(self.state_sum(state, by_state.get(&state).unwrap_or(&Sum::default())).await?);
         }
         let netted = self.state_sum(KeptState::Settled, &netted).await?;
-        Ok(DaySums { date, time_zone: self.time_zone().to_string(), states, netted })
+        Ok(DaySums { date, time_zone: self.state.time_zone().to_string(), states, netted })
     }
 
     pub(super) async fn number_of(&self, sight: &Sight, name: &KeptName) -> Result<u64, Problem> {
         let party = name.party.as_deref().map(|party| self.names.party("party", party)).transpose()?;
         let mut users = Vec::new();
         for form in forms("reference", &name.reference)?.all() {
-            users.extend(self.store.users_of(form.clone()).await?);
+            users.extend(self.state.store.users_of(form.clone()).await?);
         }
         users.retain(|(user, _)| sight.includes(user) && party.is_none_or(|party| party == *user));
         match users.as_slice() {
@@ -189,15 +191,6 @@ impl Day {
         }
     }
 
-    pub(super) async fn entry(&self, number: u64) -> Result<QueuedInstruction, Problem> {
-        match self.with_book(|book| book.entries.get(&number).map(|open| open.entry.clone())) {
-            Some(entry) => Ok(entry),
-            None => {
-                self.store.get(number).await?.ok_or_else(|| disk_failed("file of instructions", "it lacks an entry"))
-            }
-        }
-    }
-
     pub(super) async fn view(&self, sight: &Sight, number: u64) -> Result<KeptView, Problem> {
         Ok(self.views(sight, vec![number]).await?.pop().expect("each number has a view"))
     }
@@ -205,15 +198,15 @@ impl Day {
     /// Shows nothing that a crash could undo.
     pub(super) async fn views(&self, sight: &Sight, numbers: Vec<u64>) -> Result<Vec<KeptView>, Problem> {
         let open: Vec<_> =
-            self.with_book(|book| numbers.iter().map(|number| InstructionSnapshot::of(book, *number)).collect());
-        self.store.sync().await?;
+            self.state.with_book(|book| numbers.iter().map(|number| InstructionSnapshot::of(book, *number)).collect());
+        self.state.store.sync().await?;
         let mut views = Vec::with_capacity(numbers.len());
         for (number, open) in numbers.into_iter().zip(open) {
             let snapshot = match open {
                 Some(open) => open,
-                None => InstructionSnapshot::ended(self.entry(number).await?),
+                None => InstructionSnapshot::ended(self.state.entry(number).await?),
             };
-            views.push(Box::pin(self.view_of(sight, snapshot)).await?);
+            views.push(Box::pin(self.renderer.view_of(sight, snapshot)).await?);
         }
         Ok(views)
     }
@@ -233,14 +226,14 @@ impl Day {
             asset,
             days: [day("from", &search.from)?, day("to", &search.to)?],
             file: search.file,
-            ended_since: search.is_of_today.then(|| self.time_zone().start_of(self.today())),
+            ended_since: search.is_of_today.then(|| self.state.time_zone().start_of(self.state.today())),
         })
     }
 
     fn finds(&self, filter: &InstructionFilter<'_>, entry: &QueuedInstruction) -> bool {
         let (details, [from, to]) = (&entry.details, filter.days);
         let (signers, legs) = (details.signers(), details.legs());
-        let day = || details.date.or_else(|| Some(self.time_zone().date_at(entry.history.first()?.time)));
+        let day = || details.date.or_else(|| Some(self.state.time_zone().date_at(entry.history.first()?.time)));
         let mut references = [&details.counterparty_reference, &details.common_reference]
             .into_iter()
             .flatten()
@@ -261,7 +254,7 @@ impl Day {
     async fn with_amount(&self, numbers: Vec<u64>, amount: &SoughtAmount) -> Result<Vec<u64>, Problem> {
         let mut found = Vec::new();
         for number in numbers {
-            for leg in self.entry(number).await?.details.legs().iter().filter(|leg| amount.may_be(leg)) {
+            for leg in self.state.entry(number).await?.details.legs().iter().filter(|leg| amount.may_be(leg)) {
                 let decimals = self.assets.description(&leg.asset).await?.map_or(0, |it| it.decimals);
                 found.extend(amount.is(leg, decimals).then_some(number));
             }

@@ -1,18 +1,24 @@
 //! Kept instructions as callers see them: with names, decimals and reasons.
 
+use std::sync::Arc;
+
 use ledger::{EventKind, Leg, Quantity};
 use proto::Problem;
 use serde::Serialize;
 use utoipa::ToSchema;
 
-use super::Day;
 use super::book::Book;
 use super::entry::{Approval, InstructionEnd, KeptState, QueuedInstruction};
 use super::hold::HoldReason;
 use super::matching::{Side, SideField};
 use super::queues::Shortfall;
+use super::reconcile::Reconciler;
+use super::state::BookStore;
 use super::steps::HistoryStep;
 use crate::base::error::EngineError;
+use crate::history::assets::Assets;
+use crate::history::names::Names;
+use crate::history::view::Presenter;
 use crate::model::record::time_text;
 use crate::model::request::KeptAction;
 use crate::model::sight::Sight;
@@ -169,7 +175,17 @@ impl InstructionSnapshot {
     }
 }
 
-impl Day {
+/// Turns instructions into views.
+#[derive(Debug)]
+pub(super) struct Renderer {
+    pub(super) names: Arc<Names>,
+    pub(super) assets: Arc<Assets>,
+    pub(super) presenter: Arc<Presenter>,
+    pub(super) state: Arc<BookStore>,
+    pub(super) reconciler: Arc<Reconciler>,
+}
+
+impl Renderer {
     pub(super) async fn view_of(&self, sight: &Sight, snapshot: InstructionSnapshot) -> Result<KeptView, Problem> {
         let (book, entry, state) = (self.names.book(), &snapshot.entry, snapshot.state);
         let (details, text) = (&entry.details, |reference: &ledger::SettlementReference| reference.to_string());
@@ -234,7 +250,8 @@ impl Day {
             (entry.details.action != KeptAction::Issue).then(|| "the funds are there".to_owned()),
         ];
         let conditions: Vec<String> = conditions.into_iter().flatten().collect();
-        let from = entry.details.date.filter(|date| *date > self.today()).map_or("now".to_owned(), |it| it.to_string());
+        let from =
+            entry.details.date.filter(|date| *date > self.state.today()).map_or("now".to_owned(), |it| it.to_string());
         let when = match &entry.end {
             Some((InstructionEnd::Settled { .. }, _)) => "It has settled.".to_owned(),
             Some((InstructionEnd::Cancelled(_) | InstructionEnd::Expired(_), _)) => "It will never settle.".to_owned(),
@@ -298,7 +315,7 @@ impl Day {
             return Ok(String::new());
         }
         for reference in entry.references().iter().filter(|(party, _)| sight.includes(party)) {
-            if let Some(record) = self.use_of(reference).await? {
+            if let Some(record) = self.reconciler.use_of(reference).await? {
                 let (status, transaction) = (record.status().name(), record.transaction);
                 return Ok(format!(
                     ". But a settlement under its reference is {status}: see transaction {transaction}"

@@ -352,7 +352,7 @@ impl Results {
             // then it is among the kept instructions, which say what it waits for
             if is_seen(user)
                 && party.is_none_or(|party| party == user || view.file.is_some())
-                && self.engine.day().was_instructed_since(user, reference.plain().clone(), time).await?
+                && self.engine.day().for_files().was_instructed_since(user, reference.plain().clone(), time).await?
             {
                 return Ok(true);
             }

@@ -19,7 +19,7 @@ impl FileSession {
         changes: &[KeptChange],
         report: &mut LineReport,
     ) -> Result<bool, Problem> {
-        let (view, is_purchase) = self.runner.day.view_for_line(&self.caller.sight(), number).await?;
+        let (view, is_purchase) = self.runner.day.for_files().view_for_line(&self.caller.sight(), number).await?;
         let is_final = view.state.is_final();
         report.understood.get_or_insert_with(|| view.understood.clone());
         if view.version > 1 && !self.dry_run {
@@ -75,7 +75,7 @@ impl FileSession {
         number: u64,
         report: &mut LineReport,
     ) -> Result<(), Problem> {
-        let (view, _) = self.runner.day.view_for_line(&self.caller.sight(), number).await?;
+        let (view, _) = self.runner.day.for_files().view_for_line(&self.caller.sight(), number).await?;
         let remark = format!("the kept instruction under its reference is {}", view.state.words());
         match report.understood.is_some() {
             true => report.remark(&remark),

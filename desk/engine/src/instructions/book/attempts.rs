@@ -48,6 +48,11 @@ impl Book {
         self.attempts < ATTEMPTS_MAX && (self.queues.has_changed() || !self.to_retract.is_empty())
     }
 
+    /// Whether what lacks funds may be about to get them.
+    pub(in crate::instructions) fn is_busy(&self) -> bool {
+        self.attempts > 0 || self.has_work() || self.queues.funds.is_being_read()
+    }
+
     /// Begins all attempts that are due.
     pub(in crate::instructions) fn plan(&mut self) -> Vec<(Attempt, AttemptWork)> {
         let mut begun = Vec::new();

@@ -6,9 +6,9 @@ use client::NettedTrade;
 use ledger::Leg;
 
 use super::{Attempt, AttemptKind, AttemptWork, Book, OpenEntry};
+use crate::instructions::candidates::{NettingAccount, NettingCandidate, NettingWindow, net_debits};
 use crate::instructions::entry::DESK;
 use crate::instructions::funds::{Account, Need};
-use crate::instructions::netting::{NettingAccount, NettingCandidate, NettingWindow, net_debits};
 use crate::instructions::queues::Rank;
 use crate::instructions::steps::HistoryEvent;
 use crate::settle::resolver::Commitment;

@@ -13,7 +13,7 @@ use ledger::{Leg, Party};
 use tokio::time::Instant;
 
 use super::weights::weights_of;
-use super::{NettingCandidate, NettingWindow, net_debits};
+use crate::instructions::candidates::{NettingCandidate, NettingWindow, net_debits};
 use crate::instructions::funds::{Account, Need};
 use crate::instructions::queues::Rank;
 

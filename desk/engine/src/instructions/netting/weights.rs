@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use ledger::{AssetType, Leg};
 
-use super::{NettingCandidate, NettingWindow};
+use crate::instructions::candidates::{NettingCandidate, NettingWindow};
 use crate::instructions::matching::{is_currency, security_and_cash};
 use crate::instructions::queues::Rank;
 

@@ -4,23 +4,21 @@ use client::Consistency;
 use futures::{StreamExt, TryStreamExt, stream};
 use proto::Problem;
 
-use super::Day;
-use super::entry::{DESK, KeptState, QueuedInstruction};
-use super::hold::HoldReason;
-use super::matching::SideId;
-use super::offer::is_locked_by;
-use super::store::{RestoreKind, StoreScan};
-use super::sums::{Summand, Sums};
-use crate::model::record::{SettlementRecord, SettlementStatus};
+use super::Reconciler;
+use crate::instructions::entry::{DESK, KeptState, QueuedInstruction};
+use crate::instructions::hold::HoldReason;
+use crate::instructions::matching::SideId;
+use crate::instructions::store::{RestoreKind, StoreScan};
+use crate::instructions::sums::{Summand, Sums};
 
 /// Entries that are read from the store together.
 const PAGE_ENTRIES: usize = 4_096;
 /// Entries that are looked up side by side.
 const LOOKUPS_MAX: usize = 64;
 
-impl Day {
+impl Reconciler {
     /// Loads the book. Call it when the outbox is finished and the journal is current. It can be called again after a failure.
-    pub(super) async fn load(&self) -> Result<(), Problem> {
+    pub(in crate::instructions) async fn load(&self) -> Result<(), Problem> {
         let position = self.journal.last_position().await?;
         let mut entries = self.scan_unsettled(StoreScan::Open).await?;
         if self.doubt == Some(RestoreKind::NewJournal) {
@@ -28,14 +26,14 @@ impl Day {
         }
         let found = stream::iter(entries).map(|entry| async { Ok((self.on_record(&entry).await?, entry)) });
         let found: Vec<_> = found.buffered(LOOKUPS_MAX).try_collect().await.map_err(|problem: Problem| problem)?;
-        let since = self.gate.rules().zone.start_of(self.today());
-        let sums = self.store.fold_ended(since, Sums::default(), Sums::add_ended).await?;
+        let since = self.gate.rules().zone.start_of(self.state.today());
+        let sums = self.state.store.fold_ended(since, Sums::default(), Sums::add_ended).await?;
         let mut open = Vec::new();
         if !found.is_empty() {
             open = self.journal.open_proposals().await?;
             *self.events_read.lock().await = Some(position);
         }
-        self.with_book(|book| {
+        self.state.with_book(|book| {
             book.sums = sums;
             open.iter().for_each(|record| book.apply(record));
             let mut records = Vec::new();
@@ -68,40 +66,6 @@ impl Day {
         Ok(())
     }
 
-    /// What the journal has of an instruction: the settlement that has used one of its references, and its last offer.
-    pub(super) async fn on_record(
-        &self,
-        entry: &QueuedInstruction,
-    ) -> Result<(Option<SettlementRecord>, Option<SettlementRecord>), Problem> {
-        let mut offered = if entry.makes_offers() { self.journal.of_terms(entry.terms().id()).await? } else { None };
-        let mut used = self.lookup.recall_all(&entry.references()).await?.into_iter().flatten().next();
-        // it may have other terms, from another desk or from after a backup
-        offered = used
-            .take_if(|record| entry.is_offered_by(record))
-            .filter(|record| is_locked_by(record, &entry.party()))
-            .or(offered);
-        if used.is_none() && self.may_have_missed(entry) {
-            used = Box::pin(self.accepted_offer(entry)).await?;
-        }
-        Ok((used, offered))
-    }
-
-    /// Whether an offer of it may have settled without the journal's knowledge. That uses none of its references on the ledger.
-    pub(super) fn may_have_missed(&self, entry: &QueuedInstruction) -> bool {
-        entry.makes_offers() && self.lookup.has_gaps(&entry.party())
-    }
-
-    /// Asks for one offer after another. A private ledger tells nobody about pruned terms, but remembers each reference with its end.
-    async fn accepted_offer(&self, entry: &QueuedInstruction) -> Result<Option<SettlementRecord>, Problem> {
-        let mut offer = entry.offer_before_first();
-        loop {
-            match self.lookup.recall(entry.party(), entry.party(), &offer.advance()?).await? {
-                Some(record) if record.status() != SettlementStatus::Settled => {}
-                found => return Ok(found),
-            }
-        }
-    }
-
     /// Whether the ledger is known to lack the settlement of an instruction.
     async fn is_undone(&self, entry: &QueuedInstruction) -> Result<bool, Problem> {
         if self.on_record(entry).await?.0.is_some()
@@ -117,7 +81,7 @@ impl Day {
     async fn scan_unsettled(&self, scan: StoreScan) -> Result<Vec<QueuedInstruction>, Problem> {
         let (mut wanted, mut before) = (Vec::new(), u64::MAX);
         loop {
-            let page = self.store.scan(scan, before, PAGE_ENTRIES).await?;
+            let page = self.state.store.scan(scan, before, PAGE_ENTRIES).await?;
             let Some(last) = page.last() else { return Ok(wanted) };
             before = last.number;
             for entry in page {

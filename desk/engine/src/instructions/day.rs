@@ -1,0 +1,253 @@
+//! The entry points to queued instructions and their settings.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use ledger::{AssetType, Quantity};
+use proto::Problem;
+use tokio::time::sleep;
+
+use super::changes::{Changes, FileMark};
+use super::intake::Intake;
+use super::netting::Netter;
+use super::of_files::{FileChanges, FileInstructions};
+use super::reconcile::Reconciler;
+use super::scheduler::Scheduler;
+use super::search::{DaySums, KeptPage, KeptSearch, Queries};
+use super::state::{BookStore, RETRY_PAUSE};
+use super::view::{KeptPreview, KeptView};
+use crate::base::error::{DeskFault, EngineError};
+use crate::history::assets::Assets;
+use crate::history::names::Names;
+use crate::model::calendar::{DeskTimeZone, SettlementDate};
+use crate::model::caller::Caller;
+use crate::model::request::{KeptChange, KeptName, KeptRequest};
+use crate::model::sight::Sight;
+use crate::settle::gate::SettlementGate;
+use crate::settle::settings::DaySettings;
+
+/// Queues instructions, and settles them when it can. It only delegates to its components.
+#[derive(Debug)]
+pub struct Day {
+    pub(super) gate: Arc<SettlementGate>,
+    pub(super) names: Arc<Names>,
+    pub(super) assets: Arc<Assets>,
+    pub(super) state: Arc<BookStore>,
+    pub(super) reconciler: Arc<Reconciler>,
+    pub(super) queries: Arc<Queries>,
+    pub(super) intake: Arc<Intake>,
+    pub(super) changes: Arc<Changes>,
+    pub(super) files: Arc<FileChanges>,
+    pub(super) netter: Arc<Netter>,
+    pub(super) scheduler: Arc<Scheduler>,
+}
+
+impl Day {
+    /// The desk's time zone.
+    pub fn time_zone(&self) -> DeskTimeZone {
+        self.state.time_zone()
+    }
+
+    /// Today in that zone.
+    pub fn today(&self) -> SettlementDate {
+        self.state.today()
+    }
+
+    /// Whether any amount needs an approval.
+    pub fn has_approvals(&self) -> bool {
+        !self.gate.rules().approval_above.is_empty()
+    }
+
+    /// Whether it needs an approval to deliver so much.
+    pub fn is_above_approval(&self, asset: &AssetType, quantity: Quantity) -> bool {
+        self.gate.rules().is_above_approval(asset, quantity)
+    }
+
+    /// The settings, as far as they concern a caller.
+    ///
+    /// # Errors
+    /// If no node answers about an asset.
+    pub async fn settings(&self, sight: &Sight) -> Result<DaySettings, Problem> {
+        self.gate.rules().shown(sight, &self.names, &self.assets).await
+    }
+
+    /// Changes the settings that `change` names, and returns them all. A trial only says what they would be. Approval amounts and
+    /// tolerances count for what is kept or amended from then on.
+    ///
+    /// # Errors
+    /// If a setting is invalid, or cannot be stored.
+    pub async fn change_settings(&self, change: &DaySettings, is_trial: bool) -> Result<DaySettings, Problem> {
+        let _guard = self.intake.last_number.lock().await;
+        let rules = self.gate.rules().changed(change, &self.names, &self.assets).await?;
+        let shown = rules.shown(&Sight::ALL, &self.names, &self.assets).await?;
+        if !is_trial {
+            // in this order, because the write goes on if the caller leaves
+            let stored = self.state.store.set_settings(rules.encode());
+            self.gate.set_rules(rules);
+            if change.netting_groups.is_some() {
+                self.state.with_book(|book| book.queues.reseed_all());
+            }
+            stored.await?;
+            self.state.wake.notify_one();
+        }
+        Ok(shown)
+    }
+
+    /// Keeps an instruction. Answers when it is durable, and has settled or is known to wait, or after ten seconds.
+    ///
+    /// # Errors
+    /// If it is invalid or not permitted, or its reference stands for something else. The same instruction again is no error.
+    pub async fn keep(&self, caller: &Arc<dyn Caller>, request: KeptRequest) -> Result<KeptView, EngineError> {
+        self.intake.keep(caller, request).await
+    }
+
+    /// As [`Self::keep`], for several in their order.
+    pub async fn keep_all(
+        &self,
+        caller: &Arc<dyn Caller>,
+        requests: Vec<KeptRequest>,
+    ) -> Vec<Result<KeptView, EngineError>> {
+        self.intake.keep_all(caller, requests).await
+    }
+
+    /// Says what [`Self::keep`] would do, and changes nothing.
+    ///
+    /// # Errors
+    /// As [`Self::keep`].
+    pub async fn preview(&self, caller: &dyn Caller, request: &KeptRequest) -> Result<KeptPreview, EngineError> {
+        self.intake.preview(caller, request).await
+    }
+
+    pub(crate) async fn admit_all(
+        &self,
+        caller: &dyn Caller,
+        requests: &[KeptRequest],
+    ) -> Vec<Result<u64, EngineError>> {
+        self.intake.admit_all(caller, requests).await
+    }
+
+    /// Changes a kept instruction, and answers with its state then. A change that has happened already is no error.
+    ///
+    /// # Errors
+    /// If it has ended, also just now; if the caller may not; or if it is not known in time whether it has settled.
+    pub async fn change(
+        &self,
+        caller: &Arc<dyn Caller>,
+        name: KeptName,
+        change: KeptChange,
+    ) -> Result<KeptView, EngineError> {
+        self.changes.change(caller, name, change).await
+    }
+
+    /// The same for a line of a file, which does not wait for what follows from it. A trial only checks it.
+    pub(crate) async fn change_by_file(
+        &self,
+        caller: &Arc<dyn Caller>,
+        number: u64,
+        change: &KeptChange,
+        file: FileMark,
+        is_trial: bool,
+    ) -> Result<(), EngineError> {
+        self.changes.change_by_file(caller, number, change, file, is_trial).await
+    }
+
+    /// Says what the instruction would be after [`Self::change`], and changes nothing.
+    ///
+    /// # Errors
+    /// As [`Self::change`].
+    pub async fn preview_change(
+        &self,
+        caller: &dyn Caller,
+        name: &KeptName,
+        change: &KeptChange,
+    ) -> Result<KeptPreview, EngineError> {
+        self.changes.preview_change(caller, name, change).await
+    }
+
+    /// Releases all that the desk has put on hold when it started from a backup or with a new journal, as far as the caller may.
+    /// Returns their number.
+    ///
+    /// # Errors
+    /// If that cannot be recorded.
+    pub async fn release_after_restore(&self, caller: &dyn Caller) -> Result<usize, Problem> {
+        self.changes.release_after_restore(caller).await
+    }
+
+    /// A kept instruction, as it is now.
+    ///
+    /// # Errors
+    /// If there is none, several parties use the reference, or the store fails.
+    pub async fn get(&self, sight: &Sight, name: &KeptName) -> Result<KeptView, Problem> {
+        self.queries.get(sight, name).await
+    }
+
+    /// A page of kept instructions.
+    ///
+    /// # Errors
+    /// If a condition is invalid, or the store fails.
+    pub async fn list(&self, sight: &Sight, search: &KeptSearch) -> Result<KeptPage, Problem> {
+        self.queries.list(sight, search).await
+    }
+
+    /// The sums of the open instructions, and of those that have ended today.
+    ///
+    /// # Errors
+    /// If no node answers about an asset.
+    pub async fn sums(&self, sight: &Sight) -> Result<DaySums, Problem> {
+        self.queries.sums(sight).await
+    }
+
+    /// The instructions of a file, as far as the caller sees them.
+    ///
+    /// # Errors
+    /// If the store fails, or no node answers about an asset.
+    pub async fn of_file(&self, sight: &Sight, file: u64) -> Result<FileInstructions, Problem> {
+        self.files.of_file(sight, file).await
+    }
+
+    /// The files that have instructions awaiting approval, each with their number.
+    pub fn files_awaiting_approval(&self, sight: &Sight) -> BTreeMap<u64, u64> {
+        self.files.files_awaiting_approval(sight)
+    }
+
+    /// Approves all instructions of a file that wait for it, or none. Returns their number. With a `digest`, they have to be the
+    /// ones that it stands for.
+    ///
+    /// # Errors
+    /// If the caller has written one of them or may not send it, or if they have changed.
+    pub async fn approve_file(&self, caller: &dyn Caller, file: u64, digest: Option<&str>) -> Result<usize, Problem> {
+        self.files.approve_file(caller, file, digest).await
+    }
+
+    pub(crate) fn for_files(&self) -> &FileChanges {
+        &self.files
+    }
+
+    pub(crate) async fn until_at_rest(&self, numbers: Vec<u64>) {
+        self.reconciler.until_at_rest(numbers).await;
+    }
+
+    /// Loads the open instructions, once the outbox is finished and the journal is current. Waits for nodes that are down.
+    pub(crate) async fn start(&self) -> Result<(), DeskFault> {
+        while let Err(problem) = self.reconciler.load().await {
+            if problem.kind == proto::ProblemKind::StorageFailed {
+                return Err(DeskFault::Journal(problem));
+            }
+            tracing::warn!(%problem, "kept instructions cannot be compared with the ledger yet");
+            sleep(RETRY_PAUSE).await;
+        }
+        self.state.with_book(|book| book.is_started = true);
+        self.state.store.clear_doubt().await.map_err(DeskFault::Journal)
+    }
+
+    /// Settles what becomes possible. Returns only if the store has failed.
+    pub(crate) async fn run(&self) -> DeskFault {
+        tokio::select! {
+            // the desk stops with the fault
+            biased;
+            fault = self.state.store.until_failed() => fault,
+            never = self.scheduler.schedule_for_ever() => never,
+            never = self.netter.net_for_ever() => never,
+        }
+    }
+}

@@ -1,0 +1,71 @@
+//! The netting task's wake-ups, and its back-off after failures.
+
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use ledger::Limits;
+use tokio::sync::Notify;
+use tokio::time::Instant;
+
+use super::queues::Queues;
+use crate::base::error::EngineError;
+use crate::settle::settler::NettingFailure;
+
+/// The pause after a failed attempt doubles from the first to the longest.
+const BACKOFF_FIRST: Duration = Duration::from_millis(100);
+const BACKOFF_MAX: Duration = Duration::from_secs(30);
+/// The most trades of one set.
+pub(super) const TRADES_MAX: usize = Limits::V1.terms_max;
+
+/// What the task shares with the book and with its attempts.
+#[derive(Debug, Default)]
+pub(super) struct NettingState {
+    /// Notified while the queues have something for it.
+    pub(super) wake: Notify,
+    /// Notified while gross settlement waits for it.
+    pub(super) held: Notify,
+    backoff: Mutex<Option<Backoff>>,
+    /// Whether sets are being chosen.
+    pub(super) is_looking: AtomicBool,
+}
+
+/// What follows from the attempts that have failed since the last success.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Backoff {
+    pause: Duration,
+    pub(super) until: Instant,
+    /// Lowered if a transaction has broken a limit.
+    pub(super) trades_max: usize,
+}
+
+impl NettingState {
+    pub(super) fn notice(&self, queues: &Queues) {
+        if queues.may_net() {
+            self.wake.notify_one();
+        }
+        if queues.holds_gross() {
+            self.held.notify_one();
+        }
+    }
+
+    /// Whether it may be about to settle something.
+    pub(super) fn is_pending(&self, queues: &Queues) -> bool {
+        queues.may_net() || self.is_looking.load(Ordering::Relaxed)
+    }
+
+    pub(super) fn backoff(&self) -> MutexGuard<'_, Option<Backoff>> {
+        self.backoff.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub(super) fn note_failure(&self, trades: usize, NettingFailure { trade, error }: &NettingFailure) {
+        let mut backoff = self.backoff();
+        let pause = backoff.map_or(BACKOFF_FIRST, |before| (before.pause * 2).min(BACKOFF_MAX));
+        let is_too_large = trade.is_none()
+            && !error.is_conflict()
+            && matches!(error, EngineError::NotSent(_) | EngineError::Rejected(_));
+        let before = backoff.map_or(TRADES_MAX, |before| before.trades_max);
+        let trades_max = if is_too_large { (trades * 3 / 4).max(2) } else { before };
+        *backoff = Some(Backoff { pause, until: Instant::now() + pause, trades_max });
+    }
+}

@@ -1,0 +1,90 @@
+//! The one owner of the book and of its store.
+
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
+
+use client::Client;
+use proto::Problem;
+use tokio::sync::Notify;
+use tokio::time::timeout;
+
+use super::book::{Book, OpenEntry};
+use super::entry::{KeptState, QueuedInstruction};
+use super::netting_state::NettingState;
+use super::store::InstructionStore;
+use crate::base::error::disk_failed;
+use crate::model::calendar::{DeskTimeZone, SettlementDate};
+use crate::settle::gate::SettlementGate;
+
+/// How long an answer waits for an instruction that is settling.
+pub(super) const EXAMINATION_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// The pause after a node or the journal has failed.
+pub(super) const RETRY_PAUSE: Duration = Duration::from_secs(1);
+
+/// Owns the book and its store. Every access goes through one lock.
+#[derive(Debug)]
+pub(super) struct BookStore {
+    pub(super) client: Client,
+    pub(super) gate: Arc<SettlementGate>,
+    pub(super) store: InstructionStore,
+    pub(super) book: Mutex<Book>,
+    /// Wakes the scheduler.
+    pub(super) wake: Notify,
+    pub(super) netting: NettingState,
+}
+
+impl BookStore {
+    /// The desk's time zone.
+    pub(super) fn time_zone(&self) -> DeskTimeZone {
+        self.gate.rules().zone
+    }
+
+    /// Today in that zone.
+    pub(super) fn today(&self) -> SettlementDate {
+        self.time_zone().date_at(self.client.now())
+    }
+
+    /// Reads or changes the book, and hands what has changed to the store.
+    pub(super) fn with_book<T>(&self, work: impl FnOnce(&mut Book) -> T) -> T {
+        let (mut book, now) = (self.book.lock().unwrap_or_else(PoisonError::into_inner), self.client.now());
+        book.set_time(now, self.time_zone().date_at(now));
+        let (was_empty, mut changed) = (book.entries.is_empty(), book.refresh());
+        let result = work(&mut book);
+        changed.extend(book.refresh());
+        self.store.write(changed);
+        self.netting.notice(&book.queues);
+        if book.has_work() || (was_empty && !book.entries.is_empty()) {
+            self.wake.notify_one();
+        }
+        result
+    }
+
+    pub(super) async fn entry(&self, number: u64) -> Result<QueuedInstruction, Problem> {
+        match self.with_book(|book| book.entries.get(&number).map(|open| open.entry.clone())) {
+            Some(entry) => Ok(entry),
+            None => {
+                self.store.get(number).await?.ok_or_else(|| disk_failed("file of instructions", "it lacks an entry"))
+            }
+        }
+    }
+
+    /// Waits until an instruction has ended, or meets a condition.
+    pub(super) async fn until(&self, number: u64, is_met: impl Fn(&OpenEntry) -> bool) {
+        let watch =
+            |book: &mut Book| book.entries.get(&number).filter(|it| !is_met(it)).is_some().then(|| book.watch(number));
+        while let Some(refreshed) = self.with_book(watch).flatten() {
+            drop(refreshed.await);
+        }
+    }
+
+    /// Waits for some seconds at most until these instructions are no longer settling.
+    pub(super) async fn until_examined(&self, numbers: Vec<u64>) {
+        let examined = async {
+            for number in numbers {
+                self.until(number, |open| open.counted.state != KeptState::Settling).await;
+            }
+        };
+        drop(timeout(EXAMINATION_TIMEOUT, Box::pin(examined)).await);
+    }
+}

@@ -1,0 +1,195 @@
+//! Opens the instructions' database, and connects the components of a [`Day`].
+
+use std::path::Path;
+use std::sync::atomic::AtomicU64;
+use std::sync::{Arc, Mutex};
+
+use client::Client;
+use client::strategy::Outbox;
+use tokio::sync::Notify;
+
+use super::attempt::Executor;
+use super::book::Book;
+use super::changes::Changes;
+use super::day::Day;
+use super::intake::Intake;
+use super::netting::Netter;
+use super::netting_state::NettingState;
+use super::of_files::FileChanges;
+use super::reconcile::Reconciler;
+use super::request::RequestParser;
+use super::scheduler::Scheduler;
+use super::search::Queries;
+use super::state::BookStore;
+use super::store;
+use super::store::{InstructionStore, StoredDay};
+use super::view::Renderer;
+use crate::base::disk::DeskDisk;
+use crate::base::error::DeskFault;
+use crate::base::keyed::Keyed;
+use crate::history::assets::Assets;
+use crate::history::follower::Follower;
+use crate::history::holdings::Holdings;
+use crate::history::journal::Journal;
+use crate::history::lookup::Lookup;
+use crate::history::names::Names;
+use crate::history::references::References;
+use crate::history::view::Presenter;
+use crate::settle::gate::SettlementGate;
+use crate::settle::proposals::Proposals;
+use crate::settle::settings::DayRules;
+use crate::settle::settler::Settler;
+
+/// The file of a desk's kept instructions. It is opened before the journal, which it has to doubt if that is new.
+#[derive(Debug)]
+pub(crate) struct InstructionFile {
+    store: InstructionStore,
+    stored: StoredDay,
+}
+
+impl InstructionFile {
+    pub(crate) fn open(
+        disk: &dyn DeskDisk,
+        folder: &Path,
+        is_journal_new: bool,
+    ) -> Result<(Self, DayRules), DeskFault> {
+        let (store, stored) = InstructionStore::open(disk, folder, is_journal_new)?;
+        let rules = stored.settings.as_deref().map(DayRules::decode).transpose();
+        let rules = rules.map_err(|why| DeskFault::file(&folder.join(store::FILE), why))?.unwrap_or_default();
+        Ok((Self { store, stored }, rules))
+    }
+}
+
+/// The parts of the engine that a day uses.
+#[derive(Debug)]
+pub(crate) struct DayDependencies {
+    pub(crate) client: Client,
+    pub(crate) disk: Arc<dyn DeskDisk>,
+    pub(crate) outbox: Outbox,
+    pub(crate) gate: Arc<SettlementGate>,
+    pub(crate) journal: Arc<Journal>,
+    pub(crate) names: Arc<Names>,
+    pub(crate) assets: Arc<Assets>,
+    pub(crate) follower: Arc<Follower>,
+    pub(crate) lookup: Arc<Lookup>,
+    pub(crate) proposals: Arc<Proposals>,
+    pub(crate) settler: Arc<Settler>,
+    pub(crate) holdings: Arc<Holdings>,
+    pub(crate) presenter: Arc<Presenter>,
+}
+
+impl Day {
+    #[expect(clippy::too_many_lines, reason = "a flat list of dependencies")]
+    pub(crate) fn new(InstructionFile { store, stored }: InstructionFile, parts: &DayDependencies) -> Arc<Self> {
+        let state = Arc::new(BookStore {
+            client: parts.client.clone(),
+            gate: Arc::clone(&parts.gate),
+            store,
+            book: Mutex::new(Book::new(&parts.names, &parts.gate)),
+            wake: Notify::new(),
+            netting: NettingState::default(),
+        });
+        let reconciler = Arc::new(Reconciler {
+            client: parts.client.clone(),
+            disk: Arc::clone(&parts.disk),
+            outbox: parts.outbox.clone(),
+            gate: Arc::clone(&parts.gate),
+            journal: Arc::clone(&parts.journal),
+            follower: Arc::clone(&parts.follower),
+            lookup: Arc::clone(&parts.lookup),
+            presenter: Arc::clone(&parts.presenter),
+            state: Arc::clone(&state),
+            doubt: stored.doubt,
+            events_read: tokio::sync::Mutex::default(),
+            adoptions_read: AtomicU64::new(0),
+        });
+        let renderer = Arc::new(Renderer {
+            names: Arc::clone(&parts.names),
+            assets: Arc::clone(&parts.assets),
+            presenter: Arc::clone(&parts.presenter),
+            state: Arc::clone(&state),
+            reconciler: Arc::clone(&reconciler),
+        });
+        let queries = Arc::new(Queries {
+            names: Arc::clone(&parts.names),
+            assets: Arc::clone(&parts.assets),
+            state: Arc::clone(&state),
+            renderer: Arc::clone(&renderer),
+        });
+        let parser = Arc::new(RequestParser {
+            gate: Arc::clone(&parts.gate),
+            names: Arc::clone(&parts.names),
+            assets: Arc::clone(&parts.assets),
+            settler: Arc::clone(&parts.settler),
+            references: References::new(&parts.journal, &parts.lookup),
+        });
+        let intake = Arc::new(Intake {
+            names: Arc::clone(&parts.names),
+            follower: Arc::clone(&parts.follower),
+            state: Arc::clone(&state),
+            reconciler: Arc::clone(&reconciler),
+            renderer: Arc::clone(&renderer),
+            queries: Arc::clone(&queries),
+            parser: Arc::clone(&parser),
+            last_number: tokio::sync::Mutex::new(stored.last_number),
+        });
+        let changes = Arc::new(Changes {
+            client: parts.client.clone(),
+            names: Arc::clone(&parts.names),
+            follower: Arc::clone(&parts.follower),
+            state: Arc::clone(&state),
+            reconciler: Arc::clone(&reconciler),
+            renderer: Arc::clone(&renderer),
+            queries: Arc::clone(&queries),
+            parser: Arc::clone(&parser),
+            locks: Keyed::default(),
+        });
+        let files = Arc::new(FileChanges {
+            names: Arc::clone(&parts.names),
+            assets: Arc::clone(&parts.assets),
+            state: Arc::clone(&state),
+            reconciler: Arc::clone(&reconciler),
+            queries: Arc::clone(&queries),
+        });
+        let executor = Arc::new(Executor {
+            client: parts.client.clone(),
+            gate: Arc::clone(&parts.gate),
+            journal: Arc::clone(&parts.journal),
+            names: Arc::clone(&parts.names),
+            lookup: Arc::clone(&parts.lookup),
+            proposals: Arc::clone(&parts.proposals),
+            settler: Arc::clone(&parts.settler),
+            state: Arc::clone(&state),
+            reconciler: Arc::clone(&reconciler),
+        });
+        let netter = Arc::new(Netter {
+            client: parts.client.clone(),
+            disk: Arc::clone(&parts.disk),
+            gate: Arc::clone(&parts.gate),
+            settler: Arc::clone(&parts.settler),
+            state: Arc::clone(&state),
+            executor: Arc::clone(&executor),
+        });
+        let scheduler = Arc::new(Scheduler {
+            journal: Arc::clone(&parts.journal),
+            follower: Arc::clone(&parts.follower),
+            holdings: Arc::clone(&parts.holdings),
+            state: Arc::clone(&state),
+            reconciler: Arc::clone(&reconciler),
+            executor: Arc::clone(&executor),
+        });
+        Arc::new(Self {
+            gate: Arc::clone(&parts.gate),
+            names: Arc::clone(&parts.names),
+            assets: Arc::clone(&parts.assets),
+            state,
+            reconciler,
+            queries,
+            intake,
+            changes,
+            files,
+            netter,
+            scheduler,
+        })
+    }
+}
