@@ -325,6 +325,7 @@ impl Follower {
     }
 
     async fn record(&self, batches: Vec<BatchEvents>) -> Result<(), Problem> {
+        assert!(self.is_verified(), "the journal only gets events of the ledger that continues it");
         let proposed = batches.iter().flat_map(|batch| &batch.events).filter(|event| event.kind == EventKind::Proposed);
         let proposed: Vec<_> = proposed.filter_map(|event| event.terms).collect();
         self.journal.add(batches).await?;

@@ -129,6 +129,7 @@ impl Executor {
 
     async fn offer(&self, entry: &QueuedInstruction) -> Result<SettlementRecord, EngineError> {
         let (party, mut terms) = (entry.party(), entry.terms());
+        assert!(entry.makes_offers(), "only a seller offers, so that both sides use the same terms");
         let (used, offered) = self.reconciler.on_record(entry).await?;
         if used.is_some() {
             return Err(EngineError::ReferenceTaken("its reference is used".to_owned()));

@@ -134,7 +134,13 @@ impl Book {
     pub(super) fn insert(&mut self, entry: QueuedInstruction) {
         let (number, counted, wake_on) = (entry.number, Summand::of(&entry, entry.state), SettlementDate::default());
         self.gate.references().extend(entry.notes());
-        self.by_note.extend(entry.notes().into_iter().map(|note| (note, number)));
+        assert!(
+            entry.end.is_none() && !self.entries.contains_key(&number),
+            "an instruction enters the book once, while it is open"
+        );
+        for note in entry.notes() {
+            assert!(self.by_note.insert(note, number).is_none(), "a reference has one open instruction");
+        }
         self.sums.add(&counted, 1);
         self.stale.insert(number);
         let (rank, attempt, failure, waiters) = (None, None, None, Vec::new());
@@ -193,7 +199,12 @@ impl Book {
         let is_settled = matches!(end, InstructionEnd::Settled { .. });
         let partner = self.entries.get(&number).and_then(|open| open.entry.partner.clone()).filter(|_| is_settled);
         self.unmatch(number);
-        let Some(OpenEntry { mut entry, counted, wake_on, .. }) = self.entries.remove(&number) else { return };
+        let Some(OpenEntry { mut entry, counted, wake_on, attempt, .. }) = self.entries.remove(&number) else { return };
+        let is_in_flight = matches!(attempt, Some(AttemptKind::Gross | AttemptKind::Netted));
+        assert!(
+            is_settled || !is_in_flight || is_planted(Flaw::StopAnsweredAtOnce),
+            "an instruction in flight is never cancelled or expired"
+        );
         let what;
         (entry.state, what) = match &end {
             InstructionEnd::Settled { is_netted: false, .. } => (KeptState::Settled, "settled it"),

@@ -104,7 +104,9 @@ impl Funds {
 
     /// Ends a reservation, whether the funds were spent or not.
     pub(super) fn release(&mut self, Need { account: (party, asset), quantity }: Need) {
-        *self.parties.entry(party).or_default().reserved.entry(asset).or_default() -= quantity;
+        let reserved = self.parties.entry(party).or_default().reserved.entry(asset).or_default();
+        assert!(*reserved >= quantity, "only reserved funds are released");
+        *reserved -= quantity;
         self.urgent.insert(party);
         self.unwatch(party);
     }

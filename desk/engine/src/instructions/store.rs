@@ -227,6 +227,7 @@ fn write_all<'a>(connection: &Connection, entries: impl Iterator<Item = &'a Queu
     let mut instruction = connection.prepare_cached("INSERT OR REPLACE INTO instructions VALUES (?, ?, ?, ?, ?)")?;
     let mut given = connection.prepare_cached("INSERT OR IGNORE INTO given VALUES (?, ?, ?)")?;
     for entry in entries {
+        assert_eq!(entry.end.is_some(), entry.state.is_final(), "exactly the final states have an end");
         let (number, file) = (integer(entry.number), entry.file.map(u64::cast_signed));
         let ended = entry.end.as_ref().map(|(_, time)| integer(time.unix_millis()));
         instruction.execute(params![number, entry.state.name(), ended, file, canonical_bytes(entry)])?;

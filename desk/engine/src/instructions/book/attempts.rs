@@ -84,9 +84,11 @@ impl Book {
     ) -> Attempt {
         let mut entries = Vec::new();
         for number in numbers {
+            let is_allowed = |open| kind == AttemptKind::Retraction || self.may_proceed(open);
+            assert!(self.entries.get(number).is_none_or(is_allowed), "a stopped instruction is never submitted");
             self.dequeue(*number);
             if let Some(open) = self.touch(*number) {
-                open.attempt = Some(kind);
+                assert!(open.attempt.replace(kind).is_none(), "an instruction has one attempt at a time");
                 entries.push(open.entry.clone());
             }
         }
@@ -96,7 +98,7 @@ impl Book {
 
     /// Call it only when nothing that the attempt has sent can still happen, and the book knows what has.
     pub(in crate::instructions) fn end_attempt(&mut self, attempt: Attempt, failure: Option<&str>) {
-        self.attempts -= 1;
+        self.attempts = self.attempts.checked_sub(1).expect("every attempt that ends has begun");
         attempt.needs.into_iter().for_each(|need| self.queues.funds.release(need));
         for entry in &attempt.entries {
             if let Some(open) = self.touch(entry.number) {

@@ -69,6 +69,7 @@ impl Book {
             }
             return self.suspend(number, &why);
         }
+        assert!(is_settled, "only a settlement in the journal settles an instruction");
         let counterparty = open.entry.details.counterparty();
         let theirs = OfferReference::own_of(record).into_iter();
         let mut theirs =
