@@ -118,7 +118,7 @@ impl Upload {
         save_as: Option<String>,
     ) {
         let (engine, mut pass) = (&desk.engine, self.lock());
-        let read_with = Some((CalendarDay::at(engine.client().now().unix_millis()), engine.names().book()));
+        let read_with = Some((engine.day().time_zone().date_at(engine.day().now()).into(), engine.names().book()));
         let (options, is_repeated) = match &pass.end {
             Some(_) if asked.dry_run => (asked, false),
             Some(PassEnd::Answered { .. }) if pass.options.dry_run => {

@@ -107,6 +107,19 @@ const fn expected_detection(flaw: Flaw) -> Option<ExpectedDetection> {
         Flaw::SettledBeforeDate
         | Flaw::StopAnsweredAtOnce
         | Flaw::AuthorApproves
+        | Flaw::StopStaysLocal
+        | Flaw::ImmediateIgnoresStop
+        | Flaw::CatchUpSkipped
+        | Flaw::LeaseNotAwaited
+        | Flaw::InFlightPaymentIgnored
+        | Flaw::UnseenAmendmentApproved
+        | Flaw::AnyoneReleasesHold
+        | Flaw::TodayByLocalClock
+        | Flaw::DailyTotalIgnored
+        | Flaw::FundedLegNotReserved
+        | Flaw::SettingsNotMirrored
+        | Flaw::StopsNotRepublished
+        | Flaw::ExceptionUnreported
         | Flaw::ToleranceUnlimited
         | Flaw::OfferHasOwnTerms
         | Flaw::ArrivalUnnoticed

@@ -178,6 +178,32 @@ flaws! {
     StopAnsweredAtOnce;
     /// The author of an instruction approves it.
     AuthorApproves;
+    /// A desk records no stop on the ledger.
+    StopStaysLocal;
+    /// An immediate instruction is not checked against the stops on the ledger.
+    ImmediateIgnoresStop;
+    /// A desk checks for stops without catching up with the ledger.
+    CatchUpSkipped;
+    /// A stop is acknowledged before the other desks' read leases have expired.
+    LeaseNotAwaited;
+    /// An instruction is queued and stopped while an immediate one with its reference is in flight.
+    InFlightPaymentIgnored;
+    /// An approval without a version covers an amendment that the approver has not seen.
+    UnseenAmendmentApproved;
+    /// A party's token releases the administrator's hold.
+    AnyoneReleasesHold;
+    /// A desk takes the date from its machine's clock.
+    TodayByLocalClock;
+    /// A payment evades the daily approval threshold by being split.
+    DailyTotalIgnored;
+    /// A trade loses the funds of one leg while it waits for the other.
+    FundedLegNotReserved;
+    /// Approval thresholds are lost with the database of instructions.
+    SettingsNotMirrored;
+    /// Cancellations are not recorded again after the ledger is restored.
+    StopsNotRepublished;
+    /// A settlement despite a stop is not reported.
+    ExceptionUnreported;
     /// Trades match however much their cash differs.
     ToleranceUnlimited;
     /// Each offer of a kept trade has terms of its own, so that the trade can settle twice.

@@ -16,6 +16,7 @@ use crate::base::keys::KeyService;
 use crate::base::pulse::Pulse;
 use crate::files::{Files, LineRunner, Matcher, Planner, Spool, Standings};
 use crate::history::assets::Assets;
+use crate::history::calendar::Calendar;
 use crate::history::follower::Follower;
 use crate::history::holdings::Holdings;
 use crate::history::journal::{self, Journal, former_parties};
@@ -110,15 +111,16 @@ impl Engine {
             InstructionFile::open(&*disk, &folder, new_journal || !disk.exists(&folder.join(journal::file::FILE)))?;
         let journal = Journal::open(&*disk, &folder.join(journal::file::FILE), new_journal.then(|| client.now()))?;
 
-        let gate = Arc::<SettlementGate>::default();
-        gate.set_rules(rules);
         let pulse = Arc::new(Pulse::default());
         let (started, stopping) = (watch::Sender::new(false), CancellationToken::new());
+        let calendar = Calendar::new(&client, &pulse, rules.days.clone());
         let assets = Assets::new(&client, &journal, &names);
         let follower = Follower::new(&client, &journal, &names, &assets, &pulse);
         let warnings = Warnings::new(&client, &names, &follower);
         let presenter = Presenter::new(&client, &names, &assets, &warnings);
         let lookup = Lookup::new(&client, &journal, &names, &follower, &warnings);
+        let gate = Arc::<SettlementGate>::default();
+        gate.set_rules(rules);
         let resolver = Resolver::new(&names, &assets, References::new(&journal, &lookup));
         let direct = DirectSender::new(&client, &outbox, &names, &assets, &follower);
         let proposals = Proposals::new(&client, &journal, &names, &follower, &lookup, &direct, &presenter);
@@ -148,6 +150,7 @@ impl Engine {
             client: client.clone(),
             disk: Arc::clone(&disk),
             outbox: outbox.clone(),
+            calendar: Arc::clone(&calendar),
             gate: Arc::clone(&gate),
             journal: Arc::clone(&journal),
             names: Arc::clone(&names),
@@ -163,11 +166,11 @@ impl Engine {
         let lines = LineRunner::new(&spool, planner, matcher, &journal, &settler, &day, &stopping);
         Ok(Arc::new(Self {
             signing: ExternalSigning::new(&client, &assets, &decimals, &follower, &lookup, &proposals, &presenter),
-            files: Files::new(&client, &spool, &folder, &follower, &warnings, &holdings, lines),
+            files: Files::new(&spool, &folder, &follower, &warnings, &holdings, lines),
             recovery: Recovery::new(&client, &disk, &outbox, &journal, &names, &follower, &strategies),
             reader: Reader::new(&journal, &names, &assets, &follower, started.subscribe()),
             proofs: ProofKeeper::new(&client, &journal, &follower),
-            statements: Statements::new(&client, &journal, &names, &follower, &holdings, movements),
+            statements: Statements::new(&client, &journal, &names, &follower, &holdings, &calendar, movements),
             started,
             client,
             journal,

@@ -27,14 +27,14 @@ mod report;
 use std::path::Path;
 use std::sync::Arc;
 
-use client::{AddressBook, Client};
+use client::AddressBook;
 use futures::StreamExt;
 use futures::stream::BoxStream;
 use ledger::Party;
 use proto::Problem;
 use trades::{
-    CalendarDay, DateOrder, DecimalMark, FileMapping, FileQuestions, FileReview, KnownNames, NamedMapping,
-    ReadingOptions, ReviewFault, TableReading, UnreadableFile,
+    DateOrder, DecimalMark, FileMapping, FileQuestions, FileReview, KnownNames, NamedMapping, ReadingOptions,
+    ReviewFault, TableReading, UnreadableFile,
 };
 
 use crate::base::disk::DeskDisk;
@@ -182,7 +182,6 @@ impl std::fmt::Debug for FileRun {
 /// Carries out files of trades.
 #[derive(Debug)]
 pub struct Files {
-    client: Client,
     disk: Arc<dyn DeskDisk>,
     names: Arc<Names>,
     follower: Arc<Follower>,
@@ -195,7 +194,6 @@ pub struct Files {
 
 impl Files {
     pub(crate) fn new(
-        client: &Client,
         spool: &Arc<Spool>,
         folder: &Path,
         follower: &Arc<Follower>,
@@ -204,7 +202,6 @@ impl Files {
         lines: Arc<LineRunner>,
     ) -> Self {
         Self {
-            client: client.clone(),
             disk: Arc::clone(spool.disk()),
             spool: Arc::clone(spool),
             mappings: Mappings::new(spool.disk(), folder.join("mappings.toml")),
@@ -249,8 +246,12 @@ impl Files {
     ) -> Result<ReviewedFile, FileFault> {
         let FileOptions { dry_run, keep, id, with_sums, party, decimal_mark, date_order, answers, mapping } = options;
         let wishes = FileWishes { dry_run, with_sums, keep, id };
-        let (today, owners) =
-            (CalendarDay::at(self.client.now().unix_millis()), self.owners(caller, party.as_deref())?);
+        let (calendar, owners) = (self.lines.day.calendar(), self.owners(caller, party.as_deref())?);
+        if !dry_run {
+            calendar.calibrate().await?;
+        }
+        calendar.refresh().await?;
+        let (zone, today) = (calendar.zone(), calendar.today().into());
         let names: Arc<dyn KnownNames> = Arc::new(BookNames(self.names.book()));
         let mut reading = ReadingOptions {
             decimal_mark,
@@ -258,6 +259,7 @@ impl Files {
             answers,
             names: Some(names),
             is_kept: keep,
+            zone: Some(Arc::new(zone)),
             ..ReadingOptions::new(today, owners)
         };
         let owners = reading.owners.iter().filter_map(|name| self.names.party("party", name).ok()).collect();
@@ -290,7 +292,7 @@ impl Files {
         let of_unused = self.warnings.of_unused(parties).await;
         let answer = FileAnswer::new(&self.disk, &review, &file)?;
         let (batch, sight) = (self.follower.reached(), caller.sight());
-        let sender = FileSender { caller, owners, dry_run, keep, id, began: self.client.now() };
+        let sender = FileSender { caller, owners, dry_run, keep, id, began: self.lines.day.calendar().estimate() };
         let (reports, needs_approval) = self.lines.begin(sender, LineSource { review: review.clone(), file }).await?;
         let course = FileCourse { is_dry_run: dry_run, is_kept: keep || needs_approval, batch };
         let mut reading = review.reading().cloned().map(Box::new);

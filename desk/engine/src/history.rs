@@ -4,6 +4,7 @@ pub(crate) mod names;
 pub(crate) mod journal;
 pub(crate) mod assets;
 pub(crate) mod follower;
+pub(crate) mod calendar;
 pub(crate) mod warnings;
 pub(crate) mod lookup;
 pub(crate) mod references;

@@ -87,6 +87,7 @@ pub use settle::direct::DirectSender;
 pub use settle::dry_run::{DryRun, DryRunView, DryRuns, PendingCheck};
 pub use settle::settings::CashTolerance;
 pub use settle::settings::DaySettings;
+pub use settle::settings::NettingRate;
 pub use settle::settler::{PendingInstruction, Settler};
 pub use settle::signing::ExternalSigning;
 pub use settle::strategies::StrategyChoice;

@@ -1,6 +1,7 @@
 //! Data types and pure functions. Nothing here does I/O.
 
 pub(crate) mod calendar;
+pub(crate) mod marker;
 pub(crate) mod record;
 pub(crate) mod position;
 pub(crate) mod sight;

@@ -54,7 +54,7 @@ pub(super) async fn download(
             for remark in &remarks {
                 table.row(["", "", "", "remark"].into_iter().chain([""; 9]).chain([remark.as_str()]).map(Text));
             }
-            let stem = format!("blotter {}", date_text(desk, desk.engine.client().now()));
+            let stem = format!("blotter {}", date_text(desk, desk.engine.day().now()));
             return Ok(attachment(CsvWriter::MEDIA_TYPE, &stem, "csv", table.finish()));
         }
     }

@@ -1,7 +1,7 @@
 //! The settings of the day, for administrators. A list is written with one item a line.
 
 use axum::response::{IntoResponse, Redirect, Response};
-use desk_engine::{CashTolerance, DaySettings};
+use desk_engine::{CashTolerance, DaySettings, NettingRate};
 use maud::html;
 use proto::Problem;
 use rest::{HttpFailure, QueryParameters};
@@ -13,9 +13,18 @@ use super::review::Review;
 use super::visit::{Visit, with_screen_timeout};
 use crate::tokens::TokenRight;
 
-pub(super) const FIELDS: &[&str] = &["time_zone", "approval_above", "tolerances", "netting_groups"];
+pub(super) const FIELDS: &[&str] = &[
+    "time_zone",
+    "approval_above",
+    "tolerances",
+    "netting_groups",
+    "netting_rates",
+    "daily_approval_above",
+    "closed_weekdays",
+    "holidays",
+];
 /// For each field, its title and what it does.
-const TEXTS: [(&str, &str); 4] = [
+const TEXTS: [(&str, &str); FIELDS.len()] = [
     ("Time zone", "Where the desk's days begin, such as Europe/Zurich."),
     (
         "Approval amounts",
@@ -29,9 +38,16 @@ const TEXTS: [(&str, &str); 4] = [
         "Netting groups",
         "On a private ledger, parties that agree to see each other's trades. One group a line, such as alice; bob; carol.",
     ),
+    (
+        "Netting rates",
+        "The value of one unit, by which netting compares assets. One a line, such as JPY = 0.0067.",
+    ),
+    ("Daily approval amounts", "A party's deliveries above this in one day need an approval. One a line."),
+    ("Closed weekdays", "No queued instruction settles on these. One a line, such as Saturday."),
+    ("Holidays", "No queued instruction settles on these. One a line, such as 2027-12-25."),
 ];
 /// No name has these signs.
-const TOLERANCE_SIGN: char = '=';
+const VALUE_SIGN: char = '=';
 const GROUP_SIGN: char = ';';
 
 /// The parameters replace the present values, so that a review can lead back.
@@ -65,7 +81,7 @@ pub(super) async fn send(visit: Visit, values: FormValues) -> Result<Response, H
     })
 }
 
-async fn present(visit: &Visit) -> Result<[Vec<String>; 4], HttpFailure> {
+async fn present(visit: &Visit) -> Result<[Vec<String>; FIELDS.len()], HttpFailure> {
     Ok(lines(visit.desk.engine.day().settings(&visit.sight()).await?))
 }
 
@@ -100,13 +116,22 @@ async fn ask(visit: &Visit, values: &FormValues) -> Result<Response, HttpFailure
 }
 
 /// In the order of [`FIELDS`].
-fn lines(settings: DaySettings) -> [Vec<String>; 4] {
-    let tolerance = |CashTolerance { party, amount }| format!("{party} {TOLERANCE_SIGN} {amount}");
+fn lines(settings: DaySettings) -> [Vec<String>; FIELDS.len()] {
+    let tolerance = |CashTolerance { party, amount }| format!("{party} {VALUE_SIGN} {amount}");
     [
         settings.time_zone.into_iter().collect(),
         settings.approval_above.unwrap_or_default(),
         settings.tolerances.into_iter().flatten().map(tolerance).collect(),
         settings.netting_groups.into_iter().flatten().map(|group| group.join(&format!("{GROUP_SIGN} "))).collect(),
+        settings
+            .netting_rates
+            .into_iter()
+            .flatten()
+            .map(|it| format!("{} {VALUE_SIGN} {}", it.asset, it.rate))
+            .collect(),
+        settings.daily_approval_above.unwrap_or_default(),
+        settings.closed_weekdays.unwrap_or_default(),
+        settings.holidays.unwrap_or_default(),
     ]
 }
 
@@ -116,11 +141,19 @@ fn change(values: &FormValues) -> Result<DaySettings, Problem> {
         text.split(sign).map(str::trim).filter(|item| !item.is_empty()).map(str::to_owned).collect()
     };
     let lines = |name| values.has(name).then(|| items(values.get(name).unwrap_or_default(), '\n'));
-    let tolerance = |line: &String| match <[String; 2]>::try_from(items(line, TOLERANCE_SIGN)) {
+    let tolerance = |line: &String| match <[String; 2]>::try_from(items(line, VALUE_SIGN)) {
         Ok([party, amount]) => Ok(CashTolerance { party, amount }),
         Err(_) => Err(Problem::bad_request("tolerances", format!("write {line:?} as a party, = and an amount"))),
     };
+    let rate = |line: &String| match <[String; 2]>::try_from(items(line, VALUE_SIGN)) {
+        Ok([asset, rate]) => Ok(NettingRate { asset, rate }),
+        Err(_) => Err(Problem::bad_request("netting_rates", format!("write {line:?} as an asset, = and a number"))),
+    };
     Ok(DaySettings {
+        netting_rates: lines("netting_rates").map(|lines| lines.iter().map(rate).collect()).transpose()?,
+        daily_approval_above: lines("daily_approval_above"),
+        closed_weekdays: lines("closed_weekdays"),
+        holidays: lines("holidays"),
         time_zone: values.has("time_zone").then(|| values.required("time_zone").map(str::to_owned)).transpose()?,
         approval_above: lines("approval_above"),
         tolerances: lines("tolerances").map(|lines| lines.iter().map(tolerance).collect()).transpose()?,

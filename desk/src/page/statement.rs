@@ -72,7 +72,7 @@ async fn render(visit: Visit, mut asked: FormValues) -> Result<Screen, HttpFailu
     }
     if asked.get("from").is_none() {
         let last = asked.get("to").and_then(|to| to.get(.."2027-03-31".len())).map(str::to_owned);
-        asked = asked.with("from", &last.unwrap_or_else(|| date_text(desk, desk.engine.client().now())));
+        asked = asked.with("from", &last.unwrap_or_else(|| date_text(desk, desk.engine.day().now())));
     }
     if let Ok(party) = desk.engine.names().party("party", asked.required("party")?) {
         visit.by.token.may_see(&party)?;

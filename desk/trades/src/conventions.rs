@@ -15,11 +15,19 @@ use crate::number;
 /// How many parties a question offers.
 const OWNERS_OFFERED_MAX: usize = 20;
 
+/// The time zone in which timestamps become business dates.
+pub trait BusinessZone: std::fmt::Debug + Send + Sync {
+    /// The date at this time.
+    fn day_at(&self, unix_millis: u64) -> CalendarDay;
+}
+
 /// What the reader of a file knows beforehand.
 #[derive(Debug, Clone)]
 pub struct ReadingOptions {
     /// Later settlement dates are not due.
     pub today: CalendarDay,
+    /// The zone of `today`. `None` is UTC.
+    pub zone: Option<Arc<dyn BusinessZone>>,
     /// `None` leaves it to the file.
     pub decimal_mark: Option<DecimalMark>,
     /// `None` leaves it to the file.
@@ -46,6 +54,7 @@ impl ReadingOptions {
         let (answers, saved) = (FileMapping::default(), Vec::new());
         Self {
             today,
+            zone: None,
             decimal_mark: None,
             date_order: None,
             owners,
@@ -283,6 +292,7 @@ impl Convention {
 #[derive(Debug, Clone)]
 pub(crate) struct Conventions {
     pub(crate) today: CalendarDay,
+    zone: Option<Arc<dyn BusinessZone>>,
     pub(crate) is_kept: bool,
     decimal_mark: Convention,
     date_order: Convention,
@@ -296,12 +306,18 @@ impl Conventions {
         let order = options.date_order.map(|order| usize::from(order == DateOrder::MonthFirst));
         Self {
             today: options.today,
+            zone: options.zone,
             is_kept: options.is_kept,
             decimal_mark: Convention::new("decimal_mark", ["point", "comma"], mark),
             date_order: Convention::new("date_order", ["dmy", "mdy"], order),
             owners: options.owners,
             first_without_party: None,
         }
+    }
+
+    /// The business date of a timestamp.
+    pub(crate) fn day_at(&self, unix_millis: u64) -> CalendarDay {
+        self.zone.as_ref().map_or_else(|| CalendarDay::at(unix_millis), |zone| zone.day_at(unix_millis))
     }
 
     /// What `given` does not state comes from a saved mapping, and counts only as long as the file does not contradict it.

@@ -33,7 +33,7 @@ mod statement;
 mod fault;
 
 pub use answer::AnswerWriter;
-pub use conventions::{DateOrder, DecimalMark, FileQuestion, QuestionReading, ReadingOptions};
+pub use conventions::{BusinessZone, DateOrder, DecimalMark, FileQuestion, QuestionReading, ReadingOptions};
 pub use csv_writer::{CsvCell, CsvWriter};
 pub use date::CalendarDay;
 pub use fault::{LineFault, UnreadableFile};

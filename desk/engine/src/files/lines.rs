@@ -209,6 +209,7 @@ impl FileSession {
 
     /// Before any line is carried out, notes what those say that may concern others.
     async fn survey(&self, mut lines: FileLines<SpoolReader>) -> Result<(), Problem> {
+        let zone = self.runner.day.time_zone();
         let compared =
             [(SettlementStatus::Open, self.traits.has_messages), (SettlementStatus::Settled, self.traits.has_receipts)];
         for (status, _) in compared.into_iter().filter(|(_, is_needed)| *is_needed) {
@@ -216,7 +217,8 @@ impl FileSession {
                 SettlementFilter { sight: self.caller.sight(), status: Some(status), ..SettlementFilter::default() };
             let search = JournalSearch { filter, newest_first: true, limit: COMPARED_MAX, ..JournalSearch::default() };
             let found = self.runner.journal.search(search).await?.records;
-            self.with_index(move |index| found.iter().try_for_each(|record| index.note_settlement(record))).await?;
+            self.with_index(move |index| found.iter().try_for_each(|record| index.note_settlement(record, zone)))
+                .await?;
         }
         loop {
             let (read, mut planned);

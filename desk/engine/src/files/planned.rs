@@ -85,7 +85,7 @@ impl PlannedLine {
 impl FileSession {
     pub(super) async fn planned(&self, line: FileLine) -> PlannedLine {
         let FileLine { number, reference, earlier_references, due, order, mut message, kept } = line;
-        let has_come = matches!(due, LineDue::At(instant) if LogTime::from_unix_millis(instant) <= self.began);
+        let has_come = matches!(due, LineDue::At(instant) if self.has_come(LogTime::from_unix_millis(instant)).await);
         let written = order.as_ref().map(WrittenTerms::of_line).unwrap_or_default();
         let planned = async {
             let order: LineOrder = order.map_err(|fault| Problem::bad_request(fault.field, fault.reason))?;
@@ -121,6 +121,12 @@ impl FileSession {
             may_be_stopped: false,
             may_be_delivered: false,
         }
+    }
+
+    /// Whether the ledger's time has reached an instant that had passed when the file began.
+    pub(super) async fn has_come(&self, instant: LogTime) -> bool {
+        let calendar = self.runner.day.calendar();
+        instant <= self.began && calendar.advance_to(instant).await.is_ok() && instant <= calendar.ledger_time()
     }
 
     /// A message speaks for one party.

@@ -9,7 +9,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use client::{BatchEvents, Client, Consistency, Key, LedgerMismatch};
+use client::{BatchEvents, Client, Consistency, LedgerMismatch};
 use flaws::{Flaw, is_planted};
 use futures::StreamExt;
 use ledger::{EventKind, Head, Party, TermsId};
@@ -24,6 +24,7 @@ use crate::base::shared_read::SharedRead;
 use crate::history::assets::Assets;
 use crate::history::journal::{FollowedLedger, Journal};
 use crate::history::names::Names;
+use crate::model::marker::single_use_key;
 use crate::model::record::first_position_of;
 
 pub(crate) use continuity::kept_beginning;
@@ -102,9 +103,7 @@ impl Follower {
         assets: &Arc<Assets>,
         pulse: &Arc<Pulse>,
     ) -> Arc<Self> {
-        let mut seed = [0; 32];
-        seed.chunks_mut(size_of::<u64>()).for_each(|part| part.copy_from_slice(&client.nonce().to_le_bytes()));
-        let nobody = Key::from_seed(seed);
+        let nobody = single_use_key(client);
         client.read_for(Arc::new(nobody.clone()));
         Arc::new(Self {
             nobody: nobody.party(),

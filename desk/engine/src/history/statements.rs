@@ -28,6 +28,7 @@ use ledger::{LogTime, Party, SignedHead};
 use proto::{Problem, ProblemKind};
 use tokio::time::{sleep, timeout};
 
+use super::calendar::Calendar;
 use crate::history::follower::Follower;
 use crate::history::holdings::Holdings;
 use crate::history::journal::Journal;
@@ -191,6 +192,7 @@ pub struct Statements {
     journal: Arc<Journal>,
     names: Arc<Names>,
     follower: Arc<Follower>,
+    calendar: Arc<Calendar>,
     recorder: Recorder,
 }
 
@@ -201,6 +203,7 @@ impl Statements {
         names: &Arc<Names>,
         follower: &Arc<Follower>,
         holdings: &Arc<Holdings>,
+        calendar: &Arc<Calendar>,
         store: MovementStore,
     ) -> Self {
         Self {
@@ -208,6 +211,7 @@ impl Statements {
             journal: Arc::clone(journal),
             names: Arc::clone(names),
             follower: Arc::clone(follower),
+            calendar: Arc::clone(calendar),
             recorder: Recorder::new(client, journal, names, follower, holdings, store),
         }
     }
@@ -223,9 +227,15 @@ impl Statements {
         if from.zip(to).is_some_and(|(from, to)| to < from) {
             return Err(Problem::bad_request("to", "is before `from`"));
         }
+        if let Some(to) = to.filter(|to| *to > self.calendar.ledger_time()) {
+            // a period that is over becomes final. If that fails, the statement says that it is not
+            drop(self.calendar.calibrate().await);
+            drop(self.calendar.advance_to(to).await);
+        }
+        drop(self.calendar.refresh().await);
         let head = self.signed_head().await?;
         self.until_recorded(head.head.batch, &party).await?;
-        let now = self.client.now().max(head.head.log_time.plus_millis(1));
+        let now = self.calendar.timestamp().max(head.head.log_time.plus_millis(1));
         let to = to.map_or(now, |to| to.min(now));
         let from = from.unwrap_or(LogTime::ZERO).min(to);
         let (opening, postings, closing, gaps) = Default::default();

@@ -16,12 +16,12 @@ use super::offer::is_locked_by;
 use super::reconcile::Reconciler;
 use super::state::{BookStore, RETRY_PAUSE};
 use crate::base::error::EngineError;
+use crate::history::calendar::Calendar;
 use crate::history::journal::Journal;
 use crate::history::lookup::Lookup;
 use crate::history::names::Names;
 use crate::model::record::{OfferReference, SettlementRecord};
 use crate::model::sight::Sight;
-use crate::settle::gate::SettlementGate;
 use crate::settle::proposals::Proposals;
 use crate::settle::resolver::{Commitment, ProposalName};
 use crate::settle::settler::Settler;
@@ -33,7 +33,7 @@ const CONFLICT_PAUSE: Duration = Duration::from_millis(100);
 #[derive(Debug)]
 pub(super) struct Executor {
     pub(super) client: Client,
-    pub(super) gate: Arc<SettlementGate>,
+    pub(super) calendar: Arc<Calendar>,
     pub(super) journal: Arc<Journal>,
     pub(super) names: Arc<Names>,
     pub(super) lookup: Arc<Lookup>,
@@ -157,7 +157,7 @@ impl Executor {
         if is_planted(Flaw::OfferHasOwnTerms) {
             terms = Terms::referenced(terms.legs, &party, &reference);
         }
-        let end = self.gate.rules().zone.start_of(entry.last_day.plus(1));
+        let end = self.calendar.zone().start_of(entry.last_day.plus(1));
         let open_for = Duration::from_millis(end.unix_millis().saturating_sub(self.client.now().unix_millis()).max(1));
         self.settler.commit_queued(&party, &reference, &Commitment::Propose(terms, open_for)).await
     }

@@ -72,6 +72,8 @@ pub(super) struct Book {
     gate: Arc<SettlementGate>,
     pub(super) now: LogTime,
     pub(super) today: SettlementDate,
+    /// Today, or the next business day if the desk is closed.
+    business_day: SettlementDate,
     /// Nothing is derived before the entries have been compared with the journal.
     pub(super) is_started: bool,
     pub(super) entries: BTreeMap<u64, OpenEntry>,
@@ -100,6 +102,7 @@ impl Book {
             gate: Arc::clone(gate),
             now: LogTime::ZERO,
             today: SettlementDate::default(),
+            business_day: SettlementDate::default(),
             is_started: false,
             entries: BTreeMap::new(),
             by_note: BTreeMap::new(),
@@ -118,8 +121,8 @@ impl Book {
         }
     }
 
-    pub(super) fn set_time(&mut self, now: LogTime, today: SettlementDate) {
-        if today < self.today {
+    pub(super) fn set_time(&mut self, now: LogTime, today: SettlementDate, business_day: SettlementDate) {
+        if today < self.today || (business_day > today) != self.is_closed() {
             self.stale.extend(self.entries.keys());
         } else if today > self.today {
             self.stale.extend(self.by_date.range(..=(today, u64::MAX)).map(|(_, number)| number));
@@ -127,7 +130,17 @@ impl Book {
         if today != self.today {
             self.sums.forget_ended();
         }
-        (self.now, self.today) = (now, today);
+        (self.now, self.today, self.business_day) = (now, today, business_day);
+    }
+
+    fn is_closed(&self) -> bool {
+        self.business_day > self.today
+    }
+
+    /// The next date on which an open instruction falls due or expires.
+    pub(super) fn next_date(&self) -> Option<SettlementDate> {
+        let dated = self.by_date.range((self.today.plus(1), 0)..).next()?.0;
+        Some(if self.is_closed() { dated.min(self.business_day) } else { dated })
     }
 
     /// Adds an entry that the store has, or gets by [`Self::edit`].
@@ -280,7 +293,7 @@ impl Book {
         let obstacles = [
             (entry.approval == Approval::Awaited, KeptState::AwaitingApproval),
             (entry.hold.is_some(), KeptState::OnHold),
-            (is_early, KeptState::NotDue),
+            (is_early || self.is_closed(), KeptState::NotDue),
         ];
         obstacles.into_iter().find_map(|(holds, state)| holds.then_some(state))
     }

@@ -6,7 +6,6 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use client::Client;
 use flaws::{Flaw, is_planted};
 use proto::{Problem, ProblemKind};
 use serde_json::json;
@@ -21,6 +20,7 @@ use super::search::Queries;
 use super::state::BookStore;
 use super::view::{KeptPreview, KeptView, Renderer};
 use crate::base::keyed::Keyed;
+use crate::history::calendar::Calendar;
 use crate::history::follower::Follower;
 use crate::history::names::Names;
 
@@ -43,7 +43,7 @@ const ANSWER_TIMEOUT: Duration = Duration::from_secs(35);
 /// Changes queued instructions.
 #[derive(Debug)]
 pub(super) struct Changes {
-    pub(super) client: Client,
+    pub(super) calendar: Arc<Calendar>,
     pub(super) names: Arc<Names>,
     pub(super) follower: Arc<Follower>,
     pub(super) state: Arc<BookStore>,
@@ -199,6 +199,9 @@ impl Changes {
             (Some(_), _) => return Err(has_ended(before, change)),
         }
         if let KeptChange::Amend(amendment) = change {
+            // if the ledger is unreachable, its last known date counts
+            drop(self.calendar.refresh().await);
+
             after.details = self.parser.read_amendment(before.details.clone(), amendment, is_trial).await?;
             if after.details == before.details {
                 return Ok(None);
@@ -215,11 +218,11 @@ impl Changes {
             KeptChange::Approve if before.approval == Approval::NotNeeded => {}
             KeptChange::Approve => after.approval = may_approve(caller, before).map(|()| Approval::Given)?,
             KeptChange::Cancel => {
-                after.end = Some((InstructionEnd::Cancelled(caller.name().to_owned()), self.client.now()))
+                after.end = Some((InstructionEnd::Cancelled(caller.name().to_owned()), self.calendar.timestamp()))
             }
             KeptChange::Amend(_) => {
                 if is_amended_beyond_priority(&before.details, &after.details) {
-                    self.parser.complete(caller, &mut after, self.state.today())?;
+                    self.parser.complete(caller, &mut after, self.calendar.today())?;
                 }
                 after.version += 1;
             }

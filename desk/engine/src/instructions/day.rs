@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use ledger::{AssetType, Quantity};
+use ledger::{AssetType, LogTime, Quantity};
 use proto::Problem;
 use tokio::time::sleep;
 
@@ -18,6 +18,7 @@ use super::state::{BookStore, RETRY_PAUSE};
 use super::view::{KeptPreview, KeptView};
 use crate::base::error::{DeskFault, EngineError};
 use crate::history::assets::Assets;
+use crate::history::calendar::Calendar;
 use crate::history::names::Names;
 use crate::model::calendar::{DeskTimeZone, SettlementDate};
 use crate::model::caller::Caller;
@@ -29,6 +30,7 @@ use crate::settle::settings::DaySettings;
 /// Queues instructions, and settles them when it can. It only delegates to its components.
 #[derive(Debug)]
 pub struct Day {
+    pub(super) calendar: Arc<Calendar>,
     pub(super) gate: Arc<SettlementGate>,
     pub(super) names: Arc<Names>,
     pub(super) assets: Arc<Assets>,
@@ -45,12 +47,21 @@ pub struct Day {
 impl Day {
     /// The desk's time zone.
     pub fn time_zone(&self) -> DeskTimeZone {
-        self.state.time_zone()
+        self.calendar.zone()
     }
 
-    /// Today in that zone.
+    pub(crate) fn calendar(&self) -> &Calendar {
+        &self.calendar
+    }
+
+    /// The time of day, corrected if the local clock is known to differ from the ledger's.
+    pub fn now(&self) -> LogTime {
+        self.calendar.timestamp()
+    }
+
+    /// The date of the ledger's time in that zone.
     pub fn today(&self) -> SettlementDate {
-        self.state.today()
+        self.calendar.today()
     }
 
     /// Whether any amount needs an approval.
@@ -83,8 +94,9 @@ impl Day {
         if !is_trial {
             // in this order, because the write goes on if the caller leaves
             let stored = self.state.store.set_settings(rules.encode());
+            self.calendar.set_days(rules.days.clone());
             self.gate.set_rules(rules);
-            if change.netting_groups.is_some() {
+            if change.netting_groups.is_some() || change.netting_rates.is_some() {
                 self.state.with_book(|book| book.queues.reseed_all());
             }
             stored.await?;
@@ -247,6 +259,7 @@ impl Day {
             biased;
             fault = self.state.store.until_failed() => fault,
             never = self.scheduler.schedule_for_ever() => never,
+            never = self.scheduler.watch_dates() => never,
             never = self.netter.net_for_ever() => never,
         }
     }

@@ -16,6 +16,7 @@ use super::search::Queries;
 use super::state::BookStore;
 use super::view::{KeptPreview, KeptView, Renderer};
 use crate::base::error::{EngineError, outcome_unknown};
+use crate::history::calendar::Calendar;
 use crate::history::follower::Follower;
 use crate::history::names::Names;
 use crate::model::calendar::SettlementDate;
@@ -48,6 +49,7 @@ enum Admission {
 /// Admits new instructions.
 #[derive(Debug)]
 pub(super) struct Intake {
+    pub(super) calendar: Arc<Calendar>,
     pub(super) names: Arc<Names>,
     pub(super) follower: Arc<Follower>,
     pub(super) state: Arc<BookStore>,
@@ -98,6 +100,7 @@ impl Intake {
     }
 
     pub(super) async fn preview(&self, caller: &dyn Caller, request: &KeptRequest) -> Result<KeptPreview, EngineError> {
+        drop(self.calendar.refresh().await);
         let draft = self.draft(caller, request, true).await?;
         let known = self.state.store.numbers_of(draft.entry.references()).await?;
         match self.admission(caller, draft, known).await? {
@@ -111,6 +114,8 @@ impl Intake {
         caller: &dyn Caller,
         requests: &[KeptRequest],
     ) -> Vec<Result<u64, EngineError>> {
+        // if the ledger is unreachable, its last known date counts
+        drop(self.calendar.refresh().await);
         let drafts = requests.iter().map(|request| self.recorded_draft(caller, request)).collect::<Vec<_>>();
         let drafts: Vec<Result<Draft, EngineError>> = stream::iter(drafts).buffered(READING_MAX).collect().await;
         if drafts.iter().flatten().any(|draft| draft.entry.is_remote && draft.entry.side().is_some()) {
@@ -209,7 +214,7 @@ impl Intake {
         if let Some(number) = known.into_iter().flatten().next() {
             return expect_repeat(&self.state.entry(number).await?, &draft.entry).map(Admission::Repeat);
         }
-        self.parser.complete(caller, &mut draft.entry, self.state.today())?;
+        self.parser.complete(caller, &mut draft.entry, self.calendar.today())?;
         let is_other = |offer: &&SettlementRecord| offer.terms != Some(draft.entry.terms().id());
         match draft.used.as_ref().or(draft.offered.as_ref().filter(is_other)) {
             Some(record) if !draft.entry.has_settled_as(record) => Err(EngineError::ReferenceTaken(format!(

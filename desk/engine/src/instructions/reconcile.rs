@@ -16,12 +16,12 @@ use super::state::{BookStore, EXAMINATION_TIMEOUT};
 use super::store::RestoreKind;
 use crate::base::disk::DeskDisk;
 use crate::base::error::disk_failed;
+use crate::history::calendar::Calendar;
 use crate::history::follower::Follower;
 use crate::history::journal::{Journal, JournalSearch};
 use crate::history::lookup::Lookup;
 use crate::history::view::Presenter;
 use crate::model::record::{OfferReference, SettlementRecord, SettlementStatus};
-use crate::settle::gate::SettlementGate;
 use crate::settle::recovery::references_of;
 
 mod start;
@@ -38,7 +38,7 @@ pub(super) struct Reconciler {
     pub(super) client: Client,
     pub(super) disk: Arc<dyn DeskDisk>,
     pub(super) outbox: Outbox,
-    pub(super) gate: Arc<SettlementGate>,
+    pub(super) calendar: Arc<Calendar>,
     pub(super) journal: Arc<Journal>,
     pub(super) follower: Arc<Follower>,
     pub(super) lookup: Arc<Lookup>,

@@ -205,9 +205,16 @@ impl RequestParser {
             }
         }
         if details.last_day.is_some_and(|last| last < today) {
-            return Err(Problem::bad_request("last_day", format!("is over: today is {today} in {}", rules.zone)));
+            return Err(Problem::bad_request("last_day", format!("is over: today is {today} in {}", rules.days.zone)));
         }
-        entry.last_day = details.last_day.unwrap_or(details.date.unwrap_or(today).max(today).plus(DAYS_TRIED));
+        let first_day = rules.days.on_or_after(details.date.unwrap_or(today).max(today));
+        entry.last_day = details.last_day.unwrap_or(first_day.plus(DAYS_TRIED));
+        if entry.last_day < first_day {
+            return Err(Problem::bad_request(
+                "last_day",
+                format!("is before the first business day, {first_day}: give that or a later date"),
+            ));
+        }
         let usual = rules.tolerances.get(&(details.party(), details.deliver.asset)).filter(|_| details.is_purchase());
         entry.tolerance = details.tolerance.or(usual.copied()).unwrap_or(Quantity::ZERO);
         entry.is_remote = !self.names.is_own(&details.counterparty());

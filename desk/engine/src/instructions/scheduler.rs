@@ -13,6 +13,7 @@ use super::attempt::Executor;
 use super::funds::Amounts;
 use super::reconcile::Reconciler;
 use super::state::{BookStore, RETRY_PAUSE};
+use crate::history::calendar::Calendar;
 use crate::history::follower::Follower;
 use crate::history::holdings::Holdings;
 use crate::history::journal::Journal;
@@ -29,6 +30,7 @@ const LINGER: Duration = Duration::from_secs(60);
 /// Starts the attempts that are due.
 #[derive(Debug)]
 pub(super) struct Scheduler {
+    pub(super) calendar: Arc<Calendar>,
     pub(super) journal: Arc<Journal>,
     pub(super) follower: Arc<Follower>,
     pub(super) holdings: Arc<Holdings>,
@@ -49,6 +51,18 @@ impl Scheduler {
                 tracing::warn!(%problem, "kept instructions wait for the journal");
                 sleep(RETRY_PAUSE).await;
             }
+        }
+    }
+
+    /// Advances an idle ledger's time when an open instruction's date seems to have come.
+    pub(super) async fn watch_dates(&self) -> ! {
+        loop {
+            sleep(SWEEP_INTERVAL).await;
+            let Some(date) = self.state.with_book(|book| book.next_date()) else { continue };
+            // a failure is retried in the next round
+            drop(self.calendar.calibrate().await);
+            drop(self.calendar.advance_to(self.calendar.zone().start_of(date)).await);
+            self.state.with_book(|_book| {});
         }
     }
 

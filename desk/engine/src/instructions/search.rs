@@ -15,6 +15,7 @@ use super::sums::Sum;
 use super::view::{InstructionSnapshot, KeptView, Renderer};
 use crate::base::error::parsed;
 use crate::history::assets::Assets;
+use crate::history::calendar::Calendar;
 use crate::history::journal::{ReferencePart, SoughtAmount};
 use crate::history::names::Names;
 use crate::model::calendar::SettlementDate;
@@ -115,6 +116,7 @@ struct InstructionFilter<'a> {
 /// Answers reads.
 #[derive(Debug)]
 pub(super) struct Queries {
+    pub(super) calendar: Arc<Calendar>,
     pub(super) names: Arc<Names>,
     pub(super) assets: Arc<Assets>,
     pub(super) state: Arc<BookStore>,
@@ -164,6 +166,8 @@ impl Queries {
     }
 
     pub(super) async fn sums(&self, sight: &Sight) -> Result<DaySums, Problem> {
+        // if the ledger is unreachable, its last known date counts
+        drop(self.calendar.refresh().await);
         let (date, (by_state, netted)) =
             self.state.with_book(|book| (book.today.to_string(), book.sums.seen_by(sight)));
         let mut states = Vec::new();
@@ -171,7 +175,7 @@ impl Queries {
             states.push(self.state_sum(state, by_state.get(&state).unwrap_or(&Sum::default())).await?);
         }
         let netted = self.state_sum(KeptState::Settled, &netted).await?;
-        Ok(DaySums { date, time_zone: self.state.time_zone().to_string(), states, netted })
+        Ok(DaySums { date, time_zone: self.calendar.zone().to_string(), states, netted })
     }
 
     pub(super) async fn number_of(&self, sight: &Sight, name: &KeptName) -> Result<u64, Problem> {
@@ -226,14 +230,14 @@ impl Queries {
             asset,
             days: [day("from", &search.from)?, day("to", &search.to)?],
             file: search.file,
-            ended_since: search.is_of_today.then(|| self.state.time_zone().start_of(self.state.today())),
+            ended_since: search.is_of_today.then(|| self.calendar.zone().start_of(self.calendar.today())),
         })
     }
 
     fn finds(&self, filter: &InstructionFilter<'_>, entry: &QueuedInstruction) -> bool {
         let (details, [from, to]) = (&entry.details, filter.days);
         let (signers, legs) = (details.signers(), details.legs());
-        let day = || details.date.or_else(|| Some(self.state.time_zone().date_at(entry.history.first()?.time)));
+        let day = || details.date.or_else(|| Some(self.calendar.zone().date_at(entry.history.first()?.time)));
         let mut references = [&details.counterparty_reference, &details.common_reference]
             .into_iter()
             .flatten()

@@ -3,7 +3,6 @@
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
-use client::Client;
 use proto::Problem;
 use tokio::sync::Notify;
 use tokio::time::timeout;
@@ -13,8 +12,7 @@ use super::entry::{KeptState, QueuedInstruction};
 use super::netting_state::NettingState;
 use super::store::InstructionStore;
 use crate::base::error::disk_failed;
-use crate::model::calendar::{DeskTimeZone, SettlementDate};
-use crate::settle::gate::SettlementGate;
+use crate::history::calendar::Calendar;
 
 /// How long an answer waits for an instruction that is settling.
 pub(super) const EXAMINATION_TIMEOUT: Duration = Duration::from_secs(10);
@@ -25,8 +23,7 @@ pub(super) const RETRY_PAUSE: Duration = Duration::from_secs(1);
 /// Owns the book and its store. Every access goes through one lock.
 #[derive(Debug)]
 pub(super) struct BookStore {
-    pub(super) client: Client,
-    pub(super) gate: Arc<SettlementGate>,
+    pub(super) calendar: Arc<Calendar>,
     pub(super) store: InstructionStore,
     pub(super) book: Mutex<Book>,
     /// Wakes the scheduler.
@@ -35,20 +32,11 @@ pub(super) struct BookStore {
 }
 
 impl BookStore {
-    /// The desk's time zone.
-    pub(super) fn time_zone(&self) -> DeskTimeZone {
-        self.gate.rules().zone
-    }
-
-    /// Today in that zone.
-    pub(super) fn today(&self) -> SettlementDate {
-        self.time_zone().date_at(self.client.now())
-    }
-
     /// Reads or changes the book, and hands what has changed to the store.
     pub(super) fn with_book<T>(&self, work: impl FnOnce(&mut Book) -> T) -> T {
-        let (mut book, now) = (self.book.lock().unwrap_or_else(PoisonError::into_inner), self.client.now());
-        book.set_time(now, self.time_zone().date_at(now));
+        let (mut book, now) = (self.book.lock().unwrap_or_else(PoisonError::into_inner), self.calendar.timestamp());
+        let today = self.calendar.today();
+        book.set_time(now, today, self.calendar.days().on_or_after(today));
         let (was_empty, mut changed) = (book.entries.is_empty(), book.refresh());
         let result = work(&mut book);
         changed.extend(book.refresh());

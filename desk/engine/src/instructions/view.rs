@@ -13,12 +13,13 @@ use super::hold::HoldReason;
 use super::matching::{Side, SideField};
 use super::queues::Shortfall;
 use super::reconcile::Reconciler;
-use super::state::BookStore;
 use super::steps::HistoryStep;
 use crate::base::error::EngineError;
 use crate::history::assets::Assets;
+use crate::history::calendar::Calendar;
 use crate::history::names::Names;
 use crate::history::view::Presenter;
+use crate::model::calendar::SettlementDate;
 use crate::model::record::time_text;
 use crate::model::request::KeptAction;
 use crate::model::sight::Sight;
@@ -142,7 +143,7 @@ pub(super) struct InstructionSnapshot {
     state: KeptState,
     failure: Option<String>,
     /// The date of its match.
-    partner_date: Option<String>,
+    partner_date: Option<SettlementDate>,
     /// Each with the reference of the payer's instruction that it waits behind.
     shortfalls: Vec<(Shortfall, Option<String>)>,
     near: Vec<(String, Side, Vec<SideField>)>,
@@ -168,7 +169,7 @@ impl InstructionSnapshot {
             entry: open.entry.clone(),
             state: open.counted.state,
             failure: open.failure.clone(),
-            partner_date: members(number).find_map(|entry| entry.details.date).map(|date| date.to_string()),
+            partner_date: members(number).find_map(|entry| entry.details.date),
             shortfalls: shortfalls.into_iter().map(|short| (short, behind(&short))).collect(),
             near: near.into_iter().flatten().filter_map(named).collect(),
         })
@@ -178,10 +179,10 @@ impl InstructionSnapshot {
 /// Turns instructions into views.
 #[derive(Debug)]
 pub(super) struct Renderer {
+    pub(super) calendar: Arc<Calendar>,
     pub(super) names: Arc<Names>,
     pub(super) assets: Arc<Assets>,
     pub(super) presenter: Arc<Presenter>,
-    pub(super) state: Arc<BookStore>,
     pub(super) reconciler: Arc<Reconciler>,
 }
 
@@ -250,8 +251,9 @@ impl Renderer {
             (entry.details.action != KeptAction::Issue).then(|| "the funds are there".to_owned()),
         ];
         let conditions: Vec<String> = conditions.into_iter().flatten().collect();
-        let from =
-            entry.details.date.filter(|date| *date > self.state.today()).map_or("now".to_owned(), |it| it.to_string());
+        let from = Some(self.calendar.first_business_day(entry.details.date))
+            .filter(|date| *date > self.calendar.today())
+            .map_or("now".to_owned(), |it| it.to_string());
         let when = match &entry.end {
             Some((InstructionEnd::Settled { .. }, _)) => "It has settled.".to_owned(),
             Some((InstructionEnd::Cancelled(_) | InstructionEnd::Expired(_), _)) => "It will never settle.".to_owned(),
@@ -293,7 +295,10 @@ impl Renderer {
             (KeptState::OnHold, _) => {
                 entry.hold.as_ref().map_or_else(|| format!("{other} has its side on hold"), HoldReason::to_string)
             }
-            (KeptState::NotDue, _) => format!("it is due on {}", snapshot.partner_date.as_deref().unwrap_or_default()),
+            (KeptState::NotDue, _) => match self.calendar.first_business_day(snapshot.partner_date) {
+                day if Some(day) == snapshot.partner_date => format!("it is due on {day}"),
+                day => format!("it is due on the next business day, {day}"),
+            },
             (KeptState::Unmatched, _) if entry.is_offered => {
                 format!("it is offered on the ledger, and {other} has not accepted it yet")
             }

@@ -28,6 +28,7 @@ use crate::base::disk::DeskDisk;
 use crate::base::error::DeskFault;
 use crate::base::keyed::Keyed;
 use crate::history::assets::Assets;
+use crate::history::calendar::Calendar;
 use crate::history::follower::Follower;
 use crate::history::holdings::Holdings;
 use crate::history::journal::Journal;
@@ -66,6 +67,7 @@ pub(crate) struct DayDependencies {
     pub(crate) client: Client,
     pub(crate) disk: Arc<dyn DeskDisk>,
     pub(crate) outbox: Outbox,
+    pub(crate) calendar: Arc<Calendar>,
     pub(crate) gate: Arc<SettlementGate>,
     pub(crate) journal: Arc<Journal>,
     pub(crate) names: Arc<Names>,
@@ -82,8 +84,7 @@ impl Day {
     #[expect(clippy::too_many_lines, reason = "a flat list of dependencies")]
     pub(crate) fn new(InstructionFile { store, stored }: InstructionFile, parts: &DayDependencies) -> Arc<Self> {
         let state = Arc::new(BookStore {
-            client: parts.client.clone(),
-            gate: Arc::clone(&parts.gate),
+            calendar: Arc::clone(&parts.calendar),
             store,
             book: Mutex::new(Book::new(&parts.names, &parts.gate)),
             wake: Notify::new(),
@@ -93,7 +94,7 @@ impl Day {
             client: parts.client.clone(),
             disk: Arc::clone(&parts.disk),
             outbox: parts.outbox.clone(),
-            gate: Arc::clone(&parts.gate),
+            calendar: Arc::clone(&parts.calendar),
             journal: Arc::clone(&parts.journal),
             follower: Arc::clone(&parts.follower),
             lookup: Arc::clone(&parts.lookup),
@@ -104,13 +105,14 @@ impl Day {
             adoptions_read: AtomicU64::new(0),
         });
         let renderer = Arc::new(Renderer {
+            calendar: Arc::clone(&parts.calendar),
             names: Arc::clone(&parts.names),
             assets: Arc::clone(&parts.assets),
             presenter: Arc::clone(&parts.presenter),
-            state: Arc::clone(&state),
             reconciler: Arc::clone(&reconciler),
         });
         let queries = Arc::new(Queries {
+            calendar: Arc::clone(&parts.calendar),
             names: Arc::clone(&parts.names),
             assets: Arc::clone(&parts.assets),
             state: Arc::clone(&state),
@@ -124,6 +126,7 @@ impl Day {
             references: References::new(&parts.journal, &parts.lookup),
         });
         let intake = Arc::new(Intake {
+            calendar: Arc::clone(&parts.calendar),
             names: Arc::clone(&parts.names),
             follower: Arc::clone(&parts.follower),
             state: Arc::clone(&state),
@@ -134,7 +137,7 @@ impl Day {
             last_number: tokio::sync::Mutex::new(stored.last_number),
         });
         let changes = Arc::new(Changes {
-            client: parts.client.clone(),
+            calendar: Arc::clone(&parts.calendar),
             names: Arc::clone(&parts.names),
             follower: Arc::clone(&parts.follower),
             state: Arc::clone(&state),
@@ -153,7 +156,7 @@ impl Day {
         });
         let executor = Arc::new(Executor {
             client: parts.client.clone(),
-            gate: Arc::clone(&parts.gate),
+            calendar: Arc::clone(&parts.calendar),
             journal: Arc::clone(&parts.journal),
             names: Arc::clone(&parts.names),
             lookup: Arc::clone(&parts.lookup),
@@ -171,6 +174,7 @@ impl Day {
             executor: Arc::clone(&executor),
         });
         let scheduler = Arc::new(Scheduler {
+            calendar: Arc::clone(&parts.calendar),
             journal: Arc::clone(&parts.journal),
             follower: Arc::clone(&parts.follower),
             holdings: Arc::clone(&parts.holdings),
@@ -179,6 +183,7 @@ impl Day {
             executor: Arc::clone(&executor),
         });
         Arc::new(Self {
+            calendar: Arc::clone(&parts.calendar),
             gate: Arc::clone(&parts.gate),
             names: Arc::clone(&parts.names),
             assets: Arc::clone(&parts.assets),

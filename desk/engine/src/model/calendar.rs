@@ -1,12 +1,16 @@
 //! Dates, and the time zone in which a desk's days begin.
 
+use std::collections::BTreeSet;
 use std::fmt;
 use std::str::FromStr;
+use std::sync::{LazyLock, OnceLock};
 
 use borsh::{BorshDeserialize, BorshSerialize};
-use chrono::{DateTime, Datelike, NaiveDate, Timelike};
-use chrono_tz::{TZ_VARIANTS, Tz};
+use chrono::{DateTime, Datelike, NaiveDate, NaiveDateTime, Timelike, Weekday};
+use jiff::Timestamp;
+use jiff::tz::TimeZone;
 use ledger::LogTime;
+use trades::CalendarDay;
 
 const DAY_MS: u64 = 86_400_000;
 /// The number that chrono gives to 1 January 1970.
@@ -21,6 +25,11 @@ impl SettlementDate {
     #[must_use]
     pub const fn plus(self, days: u32) -> Self {
         Self(self.0.saturating_add(days))
+    }
+
+    /// From 0 for Monday to 6 for Sunday.
+    const fn weekday(self) -> u32 {
+        (self.0 % 7 + Weekday::Thu.num_days_from_monday()) % 7
     }
 
     fn of(date: NaiveDate) -> Self {
@@ -45,20 +54,44 @@ impl fmt::Display for SettlementDate {
     }
 }
 
+/// Every zone of the bundled database, parsed on first use.
+static ZONES: LazyLock<Vec<(String, OnceLock<Option<TimeZone>>)>> =
+    LazyLock::new(|| jiff::tz::db().available().map(|name| (name.to_string(), OnceLock::new())).collect());
+static UTC: TimeZone = TimeZone::UTC;
+
+/// When a desk's days begin, and on which of them it settles queued instructions.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub(crate) struct BusinessDays {
+    pub(crate) zone: DeskTimeZone,
+    /// From 0 for Monday. Never all seven.
+    pub(crate) closed_weekdays: BTreeSet<u32>,
+    pub(crate) holidays: BTreeSet<SettlementDate>,
+}
+
+impl BusinessDays {
+    /// This date if it is a business day, or else the next one.
+    pub(crate) fn on_or_after(&self, mut date: SettlementDate) -> SettlementDate {
+        while self.closed_weekdays.contains(&date.weekday()) || self.holidays.contains(&date) {
+            date = date.plus(1);
+        }
+        date
+    }
+}
+
 /// A time zone of the IANA database.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct DeskTimeZone(Tz);
+pub struct DeskTimeZone(&'static TimeZone);
 
 impl Default for DeskTimeZone {
     fn default() -> Self {
-        Self(Tz::UTC)
+        Self(&UTC)
     }
 }
 
 impl DeskTimeZone {
     /// The date at this time.
     pub fn date_at(self, time: LogTime) -> SettlementDate {
-        SettlementDate::of(self.local(time).date_naive())
+        SettlementDate::of(self.local(time).date())
     }
 
     /// The first moment of a date. Where clocks change at midnight, that is not 00:00.
@@ -78,20 +111,37 @@ impl DeskTimeZone {
     /// A time as the clocks of the zone show it, such as `2027-03-31 14:05:09`.
     pub fn clock_text(self, time: LogTime) -> String {
         let local = self.local(time);
-        format!("{} {:02}:{:02}:{:02}", local.date_naive(), local.hour(), local.minute(), local.second())
+        format!("{} {:02}:{:02}:{:02}", local.date(), local.hour(), local.minute(), local.second())
     }
 
     /// The moment at which the clocks of the zone show what those of UTC show at `shown`; `None` if they never do, or do twice.
     pub fn when_clocks_show(self, shown: LogTime) -> Option<LogTime> {
-        let clock = DateTime::from_timestamp_millis(i64::try_from(shown.unix_millis()).ok()?)?.naive_utc();
-        let moment = clock.and_local_timezone(self.0).single()?.timestamp_millis();
+        let clock = UTC.to_datetime(timestamp(shown)?);
+        let moment = self.0.to_ambiguous_timestamp(clock).unambiguous().ok()?.as_millisecond();
         Some(LogTime::from_unix_millis(u64::try_from(moment).unwrap_or_default()))
     }
 
-    fn local(self, time: LogTime) -> DateTime<Tz> {
-        let utc = i64::try_from(time.unix_millis()).ok().and_then(DateTime::from_timestamp_millis);
-        utc.unwrap_or_default().with_timezone(&self.0)
+    fn local(self, time: LogTime) -> NaiveDateTime {
+        let offset = self.0.to_offset(timestamp(time).unwrap_or(Timestamp::MAX)).seconds();
+        let shown = i64::try_from(time.unix_millis()).unwrap_or(i64::MAX).saturating_add(i64::from(offset) * 1_000);
+        DateTime::from_timestamp_millis(shown).unwrap_or_default().naive_utc()
     }
+}
+
+impl From<SettlementDate> for CalendarDay {
+    fn from(date: SettlementDate) -> Self {
+        Self::at(u64::from(date.0) * DAY_MS)
+    }
+}
+
+impl trades::BusinessZone for DeskTimeZone {
+    fn day_at(&self, unix_millis: u64) -> CalendarDay {
+        self.date_at(LogTime::from_unix_millis(unix_millis)).into()
+    }
+}
+
+fn timestamp(time: LogTime) -> Option<Timestamp> {
+    Timestamp::from_millisecond(i64::try_from(time.unix_millis()).ok()?).ok()
 }
 
 impl FromStr for DeskTimeZone {
@@ -99,14 +149,17 @@ impl FromStr for DeskTimeZone {
 
     fn from_str(text: &str) -> Result<Self, Self::Err> {
         let name = text.trim().replace(' ', "_");
-        let zone = TZ_VARIANTS.iter().find(|zone| zone.name().eq_ignore_ascii_case(&name));
-        zone.copied().map(Self).ok_or("is the name of a time zone, such as Europe/Zurich, America/New_York or UTC")
+        let found = ZONES.iter().find(|(known, _)| known.eq_ignore_ascii_case(&name));
+        found
+            .and_then(|(name, zone)| zone.get_or_init(|| TimeZone::get(name).ok()).as_ref())
+            .map(Self)
+            .ok_or("is the name of a time zone, such as Europe/Zurich, America/New_York or UTC")
     }
 }
 
 impl fmt::Display for DeskTimeZone {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        formatter.write_str(self.0.name())
+        formatter.write_str(self.0.iana_name().unwrap_or("UTC"))
     }
 }
 
@@ -125,6 +178,8 @@ mod tests {
             ("Europe/Zurich", "2027-03-29", "2027-03-28T22:00:00.000Z"),
             ("America/New York", "2027-01-01", "2027-01-01T05:00:00.000Z"),
             ("Asia/Kathmandu", "2027-01-01", "2026-12-31T18:15:00.000Z"),
+            // Paraguay has stayed at -03:00 since 2024
+            ("America/Asuncion", "2027-07-01", "2027-07-01T03:00:00.000Z"),
             // its clocks went from 00:00 to 01:00
             ("America/Sao_Paulo", "2017-10-15", "2017-10-15T03:00:00.000Z"),
         ] {

@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use borsh::BorshDeserialize;
+use client::quoted_text;
 use ledger::identifier::canonical_bytes;
 use ledger::{AssetType, Leg, Party, Quantity};
 use proto::Problem;
@@ -12,10 +13,11 @@ use utoipa::ToSchema;
 use crate::base::error::parsed;
 use crate::history::assets::Assets;
 use crate::history::names::Names;
-use crate::model::calendar::DeskTimeZone;
+use crate::model::calendar::BusinessDays;
 use crate::model::request::QUANTITY_MAX;
 use crate::model::sight::Sight;
 
+const WEEKDAYS: [&str; 7] = ["Monday", "Tuesday", "Wednesday", "Thursday", "Friday", "Saturday", "Sunday"];
 /// Items of one list at most.
 const ITEMS_MAX: usize = 10_000;
 
@@ -32,6 +34,24 @@ pub struct DaySettings {
     pub tolerances: Option<Vec<CashTolerance>>,
     /// Parties that agree to see each other's trades, so that these can be netted on a private ledger.
     pub netting_groups: Option<Vec<Vec<String>>>,
+    /// Amounts such as `5000000.00 USD`. An instruction that takes a party's deliveries of one day above that needs an approval.
+    pub daily_approval_above: Option<Vec<String>>,
+    /// Weekdays on which no queued instruction settles, such as `Saturday`.
+    pub closed_weekdays: Option<Vec<String>>,
+    /// Dates on which no queued instruction settles, such as `2027-12-25`.
+    pub holidays: Option<Vec<String>>,
+    /// The value of one whole unit of each asset, by which netting compares amounts. The default is 1.
+    pub netting_rates: Option<Vec<NettingRate>>,
+}
+
+/// The value of one whole unit of an asset, in a base currency of your choice.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct NettingRate {
+    /// Such as `JPY`.
+    pub asset: String,
+    /// A positive decimal number, such as `0.0067`.
+    pub rate: String,
 }
 
 /// By how much the cash that a party pays may differ from its instruction.
@@ -46,7 +66,12 @@ pub struct CashTolerance {
 
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct DayRules {
-    pub(crate) zone: DeskTimeZone,
+    /// Counts the changes, so that the newer of two stored copies is known.
+    pub(crate) revision: u64,
+    pub(crate) days: BusinessDays,
+    pub(crate) daily_approval_above: BTreeMap<AssetType, Quantity>,
+    /// As they were written.
+    pub(crate) netting_rates: BTreeMap<AssetType, String>,
     pub(crate) approval_above: BTreeMap<AssetType, Quantity>,
     pub(crate) tolerances: BTreeMap<(Party, AssetType), Quantity>,
     pub(crate) netting_groups: Vec<BTreeSet<Party>>,
@@ -54,13 +79,26 @@ pub(crate) struct DayRules {
 
 impl DayRules {
     pub(crate) fn encode(&self) -> Vec<u8> {
-        canonical_bytes(&(self.zone.to_string(), &self.approval_above, &self.tolerances, &self.netting_groups))
+        let BusinessDays { zone, closed_weekdays, holidays } = &self.days;
+        let format_1 = (zone.to_string(), &self.approval_above, &self.tolerances, &self.netting_groups);
+        canonical_bytes(&(
+            format_1,
+            self.revision,
+            &self.daily_approval_above,
+            closed_weekdays,
+            holidays,
+            &self.netting_rates,
+        ))
     }
 
-    pub(crate) fn decode(bytes: &[u8]) -> Result<Self, String> {
+    pub(crate) fn decode(mut bytes: &[u8]) -> Result<Self, String> {
         let (zone, approval_above, tolerances, netting_groups): (String, _, _, _) =
-            BorshDeserialize::try_from_slice(bytes).map_err(|fault| fault.to_string())?;
-        Ok(Self { zone: zone.parse()?, approval_above, tolerances, netting_groups })
+            BorshDeserialize::deserialize(&mut bytes).map_err(|fault| fault.to_string())?;
+        let added = (!bytes.is_empty()).then(|| BorshDeserialize::try_from_slice(bytes)).transpose();
+        let (revision, daily_approval_above, closed_weekdays, holidays, netting_rates) =
+            added.map_err(|fault| fault.to_string())?.unwrap_or_default();
+        let days = BusinessDays { zone: zone.parse()?, closed_weekdays, holidays };
+        Ok(Self { revision, days, daily_approval_above, netting_rates, approval_above, tolerances, netting_groups })
     }
 
     pub(crate) fn is_above_approval(&self, asset: &AssetType, quantity: Quantity) -> bool {
@@ -72,15 +110,29 @@ impl DayRules {
     }
 
     pub(crate) async fn changed(&self, change: &DaySettings, names: &Names, assets: &Assets) -> Result<Self, Problem> {
-        let mut rules = self.clone();
-        if let Some(zone) = &change.time_zone {
-            rules.zone = parsed("time_zone", zone)?;
-        }
-        if let Some(amounts) = bounded("approval_above", change.approval_above.as_deref())? {
-            rules.approval_above.clear();
+        let mut rules =
+            Self { revision: self.revision + 1, days: changed_days(self.days.clone(), change)?, ..self.clone() };
+        for (field, amounts, thresholds) in [
+            ("approval_above", &change.approval_above, &mut rules.approval_above),
+            ("daily_approval_above", &change.daily_approval_above, &mut rules.daily_approval_above),
+        ] {
+            let Some(amounts) = bounded(field, amounts.as_deref())? else { continue };
+            thresholds.clear();
             for text in amounts {
-                let (asset, most) = amount_from_zero(assets, "approval_above", text).await?;
-                expect_first("approval_above", text, rules.approval_above.insert(asset, most))?;
+                let (asset, most) = amount_from_zero(assets, field, text).await?;
+                expect_first(field, text, thresholds.insert(asset, most))?;
+            }
+        }
+        if let Some(rates) = bounded("netting_rates", change.netting_rates.as_deref())? {
+            rules.netting_rates.clear();
+            for NettingRate { asset, rate } in rates {
+                if !rate.trim().parse().is_ok_and(|rate: f64| (1e-18..=1e18).contains(&rate)) {
+                    let why =
+                        format!("has an invalid rate for {asset}: write a number from 1e-18 to 1e18, such as 0.0067");
+                    return Err(Problem::bad_request("netting_rates", why));
+                }
+                let before = rules.netting_rates.insert(names.asset("netting_rates", asset)?, rate.trim().to_owned());
+                expect_first("netting_rates", asset, before)?;
             }
         }
         if let Some(tolerances) = bounded("tolerances", change.tolerances.as_deref())? {
@@ -110,13 +162,49 @@ impl DayRules {
         }
         let groups = self.netting_groups.iter().filter(|group| group.iter().any(|party| sight.includes(party)));
         let groups = groups.map(|group| group.iter().map(|party| book.party_text(party)).collect());
+        let mut daily_approval_above = Vec::new();
+        for (asset, most) in &self.daily_approval_above {
+            daily_approval_above.push(assets.amount_text(asset, most).await?);
+        }
+        let closed = (0..).zip(WEEKDAYS).filter(|(number, _)| self.days.closed_weekdays.contains(number));
+        let rates = self
+            .netting_rates
+            .iter()
+            .map(|(asset, rate)| NettingRate { asset: book.asset_text(asset), rate: rate.clone() });
         Ok(DaySettings {
-            time_zone: Some(self.zone.to_string()),
+            time_zone: Some(self.days.zone.to_string()),
+            daily_approval_above: Some(daily_approval_above),
+            closed_weekdays: Some(closed.map(|(_, name)| name.to_owned()).collect()),
+            holidays: Some(self.days.holidays.iter().map(ToString::to_string).collect()),
+            netting_rates: Some(rates.collect()),
             approval_above: Some(approval_above),
             tolerances: Some(tolerances),
             netting_groups: Some(groups.collect()),
         })
     }
+}
+
+fn changed_days(mut days: BusinessDays, change: &DaySettings) -> Result<BusinessDays, Problem> {
+    if let Some(zone) = &change.time_zone {
+        days.zone = parsed("time_zone", zone)?;
+    }
+    if let Some(names) = bounded("closed_weekdays", change.closed_weekdays.as_deref())? {
+        let number = |name: &String| {
+            let unknown = || format!("has {}, which is not a weekday: write Saturday or Sat", quoted_text(name));
+            let weekday = name.trim().parse::<chrono::Weekday>().ok();
+            weekday
+                .map(|it| it.num_days_from_monday())
+                .ok_or_else(|| Problem::bad_request("closed_weekdays", unknown()))
+        };
+        days.closed_weekdays = names.iter().map(number).collect::<Result<_, _>>()?;
+    }
+    if days.closed_weekdays.len() == WEEKDAYS.len() {
+        return Err(Problem::bad_request("closed_weekdays", "closes every day: leave at least one open"));
+    }
+    if let Some(dates) = bounded("holidays", change.holidays.as_deref())? {
+        days.holidays = dates.iter().map(|date| parsed("holidays", date)).collect::<Result<_, _>>()?;
+    }
+    Ok(days)
 }
 
 fn bounded<'a, T>(field: &str, items: Option<&'a [T]>) -> Result<Option<&'a [T]>, Problem> {
@@ -126,7 +214,7 @@ fn bounded<'a, T>(field: &str, items: Option<&'a [T]>) -> Result<Option<&'a [T]>
     }
 }
 
-fn expect_first(field: &str, text: &str, before: Option<Quantity>) -> Result<(), Problem> {
+fn expect_first<T>(field: &str, text: &str, before: Option<T>) -> Result<(), Problem> {
     before.map_or(Ok(()), |_| Err(Problem::bad_request(field, format!("has a second amount of one asset: {text}"))))
 }
 

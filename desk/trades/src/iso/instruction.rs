@@ -52,7 +52,7 @@ impl IsoMessage {
     }
 
     fn instruction(&self, conventions: &mut Conventions) -> FileLine {
-        let (due, order) = (self.due(conventions.today), self.order(conventions));
+        let (due, order) = (self.due(conventions), self.order(conventions));
         let order = match (self.fault.clone().map_or(Ok(()), Err), order) {
             (Err(unknown), Err(other)) if other.field != unknown.field => {
                 Err(LineFault { reason: format!("{}. Also, {other}", unknown.reason), ..unknown })
@@ -60,7 +60,7 @@ impl IsoMessage {
             (understood, order) => understood.and(order).and_then(|order| due.clone().map(|_| order)),
         };
         let (date, instant) =
-            self.date("TradDtls/SttlmDt/Dt").map_or((None, None), |(day, instant)| (Some(day), instant));
+            self.date("TradDtls/SttlmDt/Dt", conventions).map_or((None, None), |(day, instant)| (Some(day), instant));
         let keys = self.first("TxId").map(|instruction| MessageKeys {
             instruction: instruction.to_owned(),
             has_common_id: self.first(COMMON_ID).is_some(),
@@ -185,9 +185,9 @@ impl IsoMessage {
         }
     }
 
-    fn due(&self, today: CalendarDay) -> Result<LineDue, LineFault> {
-        let (day, instant) = self.date("TradDtls/SttlmDt/Dt")?;
-        if self.has("SttlmAmt/ValDt") && self.date("SttlmAmt/ValDt")?.0 != day {
+    fn due(&self, conventions: &Conventions) -> Result<LineDue, LineFault> {
+        let (day, instant) = self.date("TradDtls/SttlmDt/Dt", conventions)?;
+        if self.has("SttlmAmt/ValDt") && self.date("SttlmAmt/ValDt", conventions)?.0 != day {
             return Err(LineFault::new(
                 "SttlmAmt/ValDt",
                 "is not the settlement date, and cash moves with the securities",
@@ -201,18 +201,19 @@ impl IsoMessage {
             }
         }
         Ok(match instant {
-            Some(instant) if day >= today => LineDue::At(instant),
-            None if day > today => LineDue::On(day),
+            Some(instant) if day >= conventions.today => LineDue::At(instant),
+            None if day > conventions.today => LineDue::On(day),
             Some(_) | None => LineDue::Now,
         })
     }
 
     /// The day below an element, and the instant if it is a time with a zone.
-    fn date(&self, around: &str) -> Result<(CalendarDay, Option<u64>), LineFault> {
+    fn date(&self, around: &str, conventions: &Conventions) -> Result<(CalendarDay, Option<u64>), LineFault> {
         let time = format!("{around}/DtTm");
         let path = if self.has(&time) { time } else { format!("{around}/Dt") };
         let text = self.required(&path)?;
-        date::of_xml(text).ok_or_else(|| LineFault::new(&path, format!("{} is no date", quoted(text))))
+        let date = date::of_xml(text).map(|(day, instant)| (instant.map_or(day, |it| conventions.day_at(it)), instant));
+        date.ok_or_else(|| LineFault::new(&path, format!("{} is no date", quoted(text))))
     }
 
     fn securities(&self) -> Result<WrittenAmount, LineFault> {

@@ -1,5 +1,6 @@
 //! The time and the zone after a date.
 
+use crate::conventions::Conventions;
 use crate::date::CalendarDay;
 use crate::line::LineDue;
 
@@ -29,12 +30,13 @@ const MILLIS_PER_DAY: i64 = 86_400_000;
 const UNKNOWN: &str = "has a time or zone that is not understood: write it as 2027-04-03T16:00:00+02:00";
 
 /// When a cell with this day is due. A time with a zone is an instant, and one without is only its day.
-pub(super) fn due(text: &str, day: CalendarDay, today: CalendarDay) -> Result<LineDue, &'static str> {
+pub(super) fn due(text: &str, day: CalendarDay, conventions: &Conventions) -> Result<LineDue, &'static str> {
+    let today = conventions.today;
     let on = |day| if day > today { LineDue::On(day) } else { LineDue::Now };
     match of(text, day) {
         Ok(None) => Ok(on(day)),
-        Ok(Some(instant)) if CalendarDay::at(instant) == today => Ok(LineDue::At(instant)),
-        Ok(Some(instant)) => Ok(on(CalendarDay::at(instant))),
+        Ok(Some(instant)) if conventions.day_at(instant) == today => Ok(LineDue::At(instant)),
+        Ok(Some(instant)) => Ok(on(conventions.day_at(instant))),
         // no zone is a day away from UTC
         Err(_) if (day.start_millis() - today.start_millis()).abs() > MILLIS_PER_DAY => Ok(on(day)),
         Err(why) => Err(why),

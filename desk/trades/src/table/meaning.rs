@@ -97,7 +97,7 @@ impl<'a> RowReader<'a> {
     fn due(&mut self) -> Result<LineDue, LineFault> {
         let Some(value) = self.cell(SettlementDate) else { return Ok(LineDue::Now) };
         let day = self.conventions.date(value)?;
-        instant::due(value.text, day, self.conventions.today).map_err(|why| value.fault(why))
+        instant::due(value.text, day, self.conventions).map_err(|why| value.fault(why))
     }
 
     fn read_kept(&mut self, kept: &mut KeptTerms) -> Result<(), LineFault> {
@@ -110,6 +110,7 @@ impl<'a> RowReader<'a> {
             .any(|it| self.amends(it.text));
         if let Some(value) = self.cell(LastDay) {
             let day = self.conventions.date(value)?;
+            let day = instant::of(value.text, day).ok().flatten().map_or(day, |it| self.conventions.day_at(it));
             if day < self.conventions.today && !is_kept {
                 return Err(value.fault("has passed"));
             }

@@ -122,6 +122,7 @@ async fn prepare(clerks: &Clerks, zone: &str, is_private: bool) -> Option<()> {
             approval_above: Some(vec![APPROVAL_ABOVE.to_string()]),
             tolerances: Some(vec![CashTolerance { party: party.name().to_owned(), amount: tolerated.to_string() }]),
             netting_groups: (is_private && clerks.may_net_all).then(|| vec![group.clone()]),
+            ..DaySettings::default()
         };
         desk.ask(|engine| async move { engine.day().change_settings(&settings, false).await }).await?.ok()?;
     }

@@ -14,6 +14,7 @@ use super::matching::difference;
 use super::standing::{LineName, references_of};
 use crate::files::planned::PlannedLine;
 use crate::files::repeats::{FileIndex, OtherLines, ReferenceUse, content_of, hash_of, integer};
+use crate::model::calendar::DeskTimeZone;
 use crate::model::record::{SettlementRecord, SettlementStatus};
 
 pub(in crate::files) const TABLES: &str = "
@@ -93,12 +94,12 @@ impl FileIndex {
     }
 
     /// Notes an open proposal, or a payment.
-    pub(in crate::files) fn note_settlement(&self, record: &SettlementRecord) -> Result<()> {
+    pub(in crate::files) fn note_settlement(&self, record: &SettlementRecord, zone: DeskTimeZone) -> Result<()> {
         for leg in &record.legs {
             let Some(reference) = references_of(record, &leg.payer).next() else { continue };
             let moves = hash_of(&record.legs, "");
             if record.event == EventKind::Paid {
-                let day = CalendarDay::at(record.time.unix_millis()).to_string();
+                let day = zone.date_at(record.time).to_string();
                 self.execute("INSERT INTO paid VALUES (?, ?, ?)", params![moves, day, reference.as_str()])?;
             } else if record.status() == SettlementStatus::Open {
                 let trade = plain_text(reference.as_str().split(" (part ").next().unwrap_or_default());

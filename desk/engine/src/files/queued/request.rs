@@ -130,8 +130,10 @@ impl FileSession {
             );
         }
         let zone = self.runner.day.time_zone();
-        let is_within_day = |instant: LogTime| instant > self.began && instant != zone.start_of(zone.date_at(instant));
-        if line.kept.instant.map(LogTime::from_unix_millis).is_some_and(is_within_day) {
+        if let Some(instant) = line.kept.instant.map(LogTime::from_unix_millis)
+            && instant != zone.start_of(zone.date_at(instant))
+            && !self.has_come(instant).await
+        {
             let why = format!(
                 "has a time to come, and what is kept settles from the start of its day in {zone}: give only the date"
             );

@@ -26,7 +26,11 @@ impl Reconciler {
         }
         let found = stream::iter(entries).map(|entry| async { Ok((self.on_record(&entry).await?, entry)) });
         let found: Vec<_> = found.buffered(LOOKUPS_MAX).try_collect().await.map_err(|problem: Problem| problem)?;
-        let since = self.gate.rules().zone.start_of(self.state.today());
+        if !found.is_empty() {
+            // the scheduler tries again
+            drop(self.calendar.refresh().await);
+        }
+        let since = self.calendar.zone().start_of(self.calendar.today());
         let sums = self.state.store.fold_ended(since, Sums::default(), Sums::add_ended).await?;
         let mut open = Vec::new();
         if !found.is_empty() {

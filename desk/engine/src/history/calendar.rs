@@ -1,0 +1,170 @@
+//! The desk's one calendar: the ledger's time in the desk's time zone.
+//!
+//! Invariant: a date is decided by a log time that the ledger has reported. The local clock only decides when to ask.
+//!
+//! An idle ledger's time stands still. The desk advances it on demand with a transaction that has already expired. The ledger orders
+//! and rejects that in a new batch, whose time is subject to the nodes' clock guards.
+
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
+
+use client::{Client, Consistency, Context, Outcome, TransactionBuilder};
+use flaws::{Flaw, is_planted};
+use ledger::LogTime;
+use proto::{Problem, ProblemKind};
+use tokio::sync::watch;
+use tokio::time::{Instant, timeout};
+
+use crate::base::error::EngineError;
+use crate::base::pulse::Pulse;
+use crate::model::calendar::{BusinessDays, DeskTimeZone, SettlementDate};
+use crate::model::marker::{add_marker, marker_reference, single_use_key};
+
+/// A larger difference between two clocks is a wrong clock, not drift.
+const JUMP_MS: u64 = 60_000;
+/// A local clock that is this close to the last batch's time needs no calibration.
+const AGREEMENT_MS: u64 = 5_000;
+/// How long a caller waits for the ledger's time to advance.
+const ADVANCE_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// A comparison of the local clock with the ledger's.
+#[derive(Debug, Clone, Copy)]
+struct Calibration {
+    at: Instant,
+    local: LogTime,
+    /// Added to the local clock, it gives the ledger's.
+    offset_ms: i64,
+}
+
+/// Tells the business date.
+#[derive(Debug)]
+pub(crate) struct Calendar {
+    client: Client,
+    pulse: Arc<Pulse>,
+    days: watch::Sender<Arc<BusinessDays>>,
+    /// The latest log time seen, in milliseconds.
+    latest: AtomicU64,
+    calibration: Mutex<Option<Calibration>>,
+    /// One request to the ledger at a time.
+    advancing: tokio::sync::Mutex<()>,
+}
+
+impl Calendar {
+    pub(crate) fn new(client: &Client, pulse: &Arc<Pulse>, days: BusinessDays) -> Arc<Self> {
+        let (latest, calibration, advancing) = Default::default();
+        let days = watch::Sender::new(Arc::new(days));
+        Arc::new(Self { client: client.clone(), pulse: Arc::clone(pulse), days, latest, calibration, advancing })
+    }
+
+    pub(crate) fn days(&self) -> Arc<BusinessDays> {
+        Arc::clone(&self.days.borrow())
+    }
+
+    pub(crate) fn set_days(&self, days: BusinessDays) {
+        self.days.send_replace(Arc::new(days));
+    }
+
+    pub(crate) fn zone(&self) -> DeskTimeZone {
+        self.days.borrow().zone
+    }
+
+    /// The latest time that the ledger is known to have reached. It never runs backwards.
+    pub(crate) fn ledger_time(&self) -> LogTime {
+        self.observe(self.pulse.head().map_or(LogTime::ZERO, |head| head.log_time))
+    }
+
+    /// The date of [`Self::ledger_time`].
+    pub(crate) fn today(&self) -> SettlementDate {
+        self.zone().date_at(if is_planted(Flaw::TodayByLocalClock) { self.client.now() } else { self.ledger_time() })
+    }
+
+    /// The first day on which an instruction with this settlement date can still settle.
+    pub(crate) fn first_business_day(&self, date: Option<SettlementDate>) -> SettlementDate {
+        self.days().on_or_after(date.unwrap_or_default().max(self.today()))
+    }
+
+    /// Brings [`Self::today`] up to date on an idle ledger. That usually costs nothing.
+    pub(crate) async fn refresh(&self) -> Result<(), Problem> {
+        let expected = self.zone().date_at(self.estimate());
+        if expected > self.today() { self.advance_to(self.zone().start_of(expected)).await } else { Ok(()) }
+    }
+
+    /// The time for histories: the local clock, corrected if it is known to be wrong.
+    pub(crate) fn timestamp(&self) -> LogTime {
+        let (local, estimate) = (self.client.now(), self.estimate());
+        if local.unix_millis().abs_diff(estimate.unix_millis()) > JUMP_MS { estimate } else { local }
+    }
+
+    /// Makes the ledger's time reach `time`, if that seems to have passed. Check [`Self::ledger_time`] afterwards.
+    pub(crate) async fn advance_to(&self, time: LogTime) -> Result<(), Problem> {
+        self.advance_if(|| self.ledger_time() < time && time <= self.estimate()).await
+    }
+
+    /// Compares the clocks after a start or a jump. Otherwise a slow local clock would never ask for the next day.
+    pub(crate) async fn calibrate(&self) -> Result<(), Problem> {
+        self.advance_if(|| self.offset_ms().is_none()).await
+    }
+
+    /// What the nodes' clocks probably show.
+    pub(crate) fn estimate(&self) -> LogTime {
+        let corrected = self.client.now().unix_millis().saturating_add_signed(self.offset_ms().unwrap_or_default());
+        LogTime::from_unix_millis(corrected).max(self.ledger_time())
+    }
+
+    /// `None` if the local clock has not been compared with the ledger's, or has jumped since.
+    fn offset_ms(&self) -> Option<i64> {
+        let (local, mut known) = (self.client.now(), self.calibration.lock().unwrap_or_else(PoisonError::into_inner));
+        known.take_if(|it| {
+            it.local.plus_millis(millis(it.at.elapsed())).unix_millis().abs_diff(local.unix_millis()) > JUMP_MS
+        });
+        if known.is_none() && local.unix_millis().abs_diff(self.ledger_time().unix_millis()) <= AGREEMENT_MS {
+            *known = Some(Calibration { at: Instant::now(), local, offset_ms: 0 });
+        }
+        known.map(|it| it.offset_ms)
+    }
+
+    fn observe(&self, time: LogTime) -> LogTime {
+        LogTime::from_unix_millis(self.latest.fetch_max(time.unix_millis(), Ordering::Relaxed)).max(time)
+    }
+
+    async fn advance_if(&self, is_needed: impl Fn() -> bool + Sync) -> Result<(), Problem> {
+        if !is_needed() {
+            return Ok(());
+        }
+        let advance = async {
+            let _guard = self.advancing.lock().await;
+            if is_needed() {
+                self.observe(self.client.position(Consistency::Linearizable).await?.log_time);
+            }
+            if is_needed() { self.make_batch().await } else { Ok(()) }
+        };
+        let why = "the ledger does not report its time: check that a majority of its nodes is running, and retry";
+        let answered = timeout(ADVANCE_TIMEOUT, Box::pin(advance)).await.ok().and_then(Result::ok);
+        answered.ok_or_else(|| Problem::new(ProblemKind::Unreachable, why))
+    }
+
+    async fn make_batch(&self) -> Result<(), EngineError> {
+        let context = Context { valid_until: self.ledger_time().plus_millis(1), ..self.client.context().await? };
+        let ([one, other], mut transaction) =
+            ([(); 2].map(|()| single_use_key(&self.client)), TransactionBuilder::new(context));
+        add_marker(&mut transaction, [one.party(), other.party()], 0, vec![marker_reference(&[])]);
+        let (signed, sent_at) = (transaction.prepare()?.sign(&one)?.sign(&other)?.finish()?, Instant::now());
+        let time = match self.client.submit(&signed).await {
+            Outcome::Committed { record, .. } | Outcome::Rejected { record: Some(record), .. } => record.log_time,
+            Outcome::Rejected { rejection, .. } => return Err(rejection.into()),
+            Outcome::Refused { problem } | Outcome::Unknown { problem, .. } => return Err(problem.into()),
+        };
+        self.observe(time);
+        // an upper bound, so that the desk asks too early rather than too late
+        let (ledger, local) = (time.plus_millis(millis(sent_at.elapsed())), self.client.now());
+        let offset_ms = ledger.unix_millis().wrapping_sub(local.unix_millis()).cast_signed();
+        *self.calibration.lock().unwrap_or_else(PoisonError::into_inner) =
+            Some(Calibration { at: Instant::now(), local, offset_ms });
+        Ok(())
+    }
+}
+
+fn millis(duration: Duration) -> u64 {
+    u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
+}
