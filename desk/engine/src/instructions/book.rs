@@ -89,6 +89,8 @@ pub(super) struct Book {
     to_retract: BTreeSet<u64>,
     pub(super) attempts: usize,
     pub(super) sums: Sums,
+    /// Of the events that were applied.
+    newest_position: u64,
     stale: BTreeSet<u64>,
     /// What the store does not have yet.
     changed: BTreeSet<u64>,
@@ -114,6 +116,7 @@ impl Book {
             queues: Queues::default(),
             to_retract: BTreeSet::new(),
             attempts: 0,
+            newest_position: 0,
             sums: Sums::default(),
             stale: BTreeSet::new(),
             changed: BTreeSet::new(),

@@ -130,6 +130,11 @@ impl Funds {
         self.reads > 0 || self.has_reads_to_begin()
     }
 
+    /// Whether every known arrival has been read.
+    pub(super) fn are_current(&self) -> bool {
+        self.reads == 0 && self.urgent.is_empty() && self.stale.is_empty()
+    }
+
     /// The parties to read now.
     pub(super) fn begin_reads(&mut self) -> Vec<Party> {
         let now = Instant::now();

@@ -9,21 +9,25 @@
 mod weights;
 mod choice;
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use client::Client;
-use ledger::{Leg, Rejection};
+use ledger::{AssetType, Leg, Rejection};
+use proto::Problem;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
+use weights::UnitValue;
 
 use super::attempt::Executor;
-use super::book::Attempt;
-use super::candidates::NettingCandidate;
+use super::book::{Attempt, Book};
+use super::candidates::{NettingCandidate, NettingWindow};
 use super::netting_state::TRADES_MAX;
 use super::state::BookStore;
 use crate::base::disk::DeskDisk;
 use crate::base::error::{EngineError, outcome_unknown};
+use crate::history::assets::Assets;
 use crate::settle::gate::SettlementGate;
 use crate::settle::settler::{NettingFailure, Settler};
 
@@ -33,8 +37,11 @@ use choice::NettingRules;
 const CHOICE_TIMEOUT: Duration = Duration::from_secs(4);
 /// The pause before a look, in which related changes arrive.
 const GATHER_PAUSE: Duration = Duration::from_millis(10);
-/// How long gross settlement is held for funds that have not been read, and how often they are looked for.
+/// How long gross settlement is held for funds that have not been read.
 const FUNDS_TIMEOUT: Duration = Duration::from_secs(1);
+/// A request's funds are taken to be complete after this long without an arrival: if the desk is idle, and if it is not.
+const FUNDING_QUIET: [Duration; 2] = [Duration::from_millis(30), Duration::from_millis(400)];
+/// How often the funds are checked meanwhile.
 const FUNDS_PAUSE: Duration = Duration::from_millis(2);
 /// The pause after a look that has found nothing is this many times as long as the look.
 const PAUSE_FACTOR: u32 = 3;
@@ -44,6 +51,7 @@ pub(super) struct Netter {
     pub(super) client: Client,
     pub(super) disk: Arc<dyn DeskDisk>,
     pub(super) gate: Arc<SettlementGate>,
+    pub(super) assets: Arc<Assets>,
     pub(super) settler: Arc<Settler>,
     pub(super) state: Arc<BookStore>,
     pub(super) executor: Arc<Executor>,
@@ -63,6 +71,9 @@ impl Netter {
             let attempts: Vec<Option<Attempt>> = self.state.with_book(|book| {
                 // a hold that has begun meanwhile is for settlements that this look has not seen
                 if is_held {
+                    if sets.is_empty() && book.queues.funded_at().is_some() {
+                        book.queues.ignore_funding_until(Instant::now() + began.elapsed() * PAUSE_FACTOR);
+                    }
                     book.queues.release_gross();
                 }
                 sets.iter().map(|set| book.begin_netting(set)).collect()
@@ -103,14 +114,19 @@ impl Netter {
     /// Also returns whether gross settlement was held for it.
     async fn choose_sets(&self) -> (bool, Vec<Vec<NettingCandidate>>) {
         let funds_are_read = async {
-            while self.state.with_book(|book| book.queues.holds_gross() && !book.queues.are_arrivals_examined()) {
+            while self.state.with_book(|book| book.queues.holds_gross() && !self.are_funds_known(book)) {
                 sleep(FUNDS_PAUSE).await;
             }
         };
         drop(timeout(FUNDS_TIMEOUT, funds_are_read).await);
         let can_lend = |leg: &Leg| self.settler.can_swap([leg.asset; 2]);
         let window = self.state.with_book(|book| book.netting_window(can_lend));
+        let Ok(units) = self.unit_values(&window).await else {
+            self.state.with_book(|book| book.queues.reseed(window.candidates.iter().map(|it| it.rank)));
+            return (window.is_before_gross, Vec::new());
+        };
         let rules = NettingRules {
+            units,
             groups: self.client.separates_counterparties().then(|| self.gate.rules().netting_groups.clone()),
             trades_max: self.state.netting.backoff().map_or(TRADES_MAX, |backoff| backoff.trades_max),
             deadline: Instant::now() + CHOICE_TIMEOUT,
@@ -119,6 +135,27 @@ impl Netter {
             window.is_before_gross,
             self.disk.run(move || choice::choose(&window, &rules)).await.unwrap_or_default(),
         )
+    }
+
+    fn are_funds_known(&self, book: &Book) -> bool {
+        let quiet = FUNDING_QUIET[usize::from(book.attempts > 0 || self.settler.is_busy())];
+        book.queues.are_arrivals_examined()
+            && book.queues.funded_at().is_none_or(|last| last.elapsed() >= quiet && book.queues.funds.are_current())
+    }
+
+    async fn unit_values(&self, window: &NettingWindow) -> Result<BTreeMap<AssetType, UnitValue>, Problem> {
+        let savers = window.accounts.values().filter_map(|account| Some(&account.saving.as_ref()?.0));
+        let assets: BTreeSet<AssetType> =
+            window.candidates.iter().chain(savers).flat_map(|it| &it.legs).map(|leg| leg.asset).collect();
+        let (rules, mut units) = (self.gate.rules(), BTreeMap::new());
+        for asset in assets {
+            let decimals = self.assets.description(&asset).await?.map_or(0, |it| it.decimals);
+            units.insert(
+                asset,
+                UnitValue { decimals, rate: rules.netting_rates.get(&asset).and_then(|it| it.parse().ok()) },
+            );
+        }
+        Ok(units)
     }
 
     async fn attempt_netted(self: Arc<Self>, attempt: Attempt, set: Vec<NettingCandidate>) {

@@ -4,6 +4,9 @@
 //! pass with what the account held when the saver began to wait, but what arrives afterwards is saved. So small ones cannot starve a
 //! large one.
 //!
+//! A trade whose first leg is funded keeps exactly that amount *earmarked* while it waits for its second leg. Earmarks bind only later
+//! ranks, so they cannot deadlock.
+//!
 //! A settlement stands only in the queues that it has not been examined in, or lacks funds in. So planning costs what can move.
 
 mod netting;
@@ -21,6 +24,9 @@ use netting::NettingSeeds;
 
 /// The smallest settlements that may pass a saver in one plan. More follow when they have ended.
 const PASSING_MAX: usize = 1_024;
+
+/// Earmarks in one account at most, because every check of its funds adds them up. The best ranks have them.
+const EARMARKS_MAX: usize = 256;
 
 /// The priority, and the number of the older instruction. The smallest goes first.
 pub(super) type Rank = (u8, u64);
@@ -46,6 +52,7 @@ pub(super) struct Queues {
     pub(super) funds: Funds,
     waiting: BTreeMap<Rank, Waiting>,
     queues: BTreeMap<Party, BTreeMap<AssetType, AccountQueue>>,
+    earmarks: BTreeMap<Account, BTreeMap<Rank, i128>>,
     /// The accounts in which something may have become possible.
     changed: BTreeSet<Account>,
     /// Those that wait, and whose funds have not been read since they came.
@@ -95,6 +102,7 @@ impl Queues {
         self.seeds.lacking.remove(&(rank.1, rank));
         for need in self.waiting.remove(&rank).map(|waiting| waiting.needs).unwrap_or_default() {
             self.leave(rank, &need);
+            self.remove_earmark(rank, need.account);
             self.changed.insert(need.account);
             self.funds.unwatch(need.account.0);
         }
@@ -113,6 +121,7 @@ impl Queues {
         let shortfall = |need: &Need| {
             let free = self.funds.free(&need.account).unwrap_or_default();
             let first = self.queue(&need.account).and_then(|queue| queue.by_rank.first().copied());
+            let first = first.into_iter().chain(self.first_earmark(&need.account)).min();
             Shortfall { need: *need, free, behind: first.filter(|_| free >= need.quantity) }
         };
         lacking.map(shortfall).collect()
@@ -156,7 +165,10 @@ impl Queues {
             if !needs.is_empty() && lacking.is_empty() {
                 plan.due.push((rank, self.take(rank)));
             } else {
-                paid.iter().for_each(|need| self.leave(rank, need));
+                for need in &paid {
+                    self.earmark(rank, need);
+                    self.leave(rank, need);
+                }
                 lacking.iter().for_each(|need| self.wait_in(rank, need));
             }
             let Some(queue) = self.queue(&account).filter(|_| !is_passing) else { continue };
@@ -191,11 +203,41 @@ impl Queues {
 
     /// What a settlement of this rank may take from an account.
     pub(super) fn usable(&self, account: &Account, rank: Rank) -> i128 {
-        let free = self.funds.free(account).unwrap_or_default();
+        let free = self.unmarked(account, rank);
         let is_ahead = |queue: &&AccountQueue| queue.by_rank.first().is_some_and(|first| *first < rank);
         match self.queue(account).filter(is_ahead).filter(|_| !is_planted(Flaw::LargeOnesStarve)) {
             Some(queue) => queue.saver.map_or(0, |(_, left)| left.min(free)),
             None => free,
+        }
+    }
+
+    /// What is free in an account, less the earmarks of earlier ranks.
+    fn unmarked(&self, account: &Account, rank: Rank) -> i128 {
+        let earlier = self.earmarks.get(account).into_iter().flat_map(|earmarks| earmarks.range(..rank));
+        (self.funds.free(account).unwrap_or_default() - earlier.map(|(_, quantity)| quantity).sum::<i128>()).max(0)
+    }
+
+    fn first_earmark(&self, account: &Account) -> Option<Rank> {
+        self.earmarks.get(account)?.keys().next().copied()
+    }
+
+    /// Keeps the funds for which a settlement has waited at the front of a queue.
+    fn earmark(&mut self, rank: Rank, need: &Need) {
+        let is_first = self.queue(&need.account).is_some_and(|queue| queue.by_rank.first() == Some(&rank));
+        if is_first && self.is_lacking(rank) && !is_planted(Flaw::FundedLegNotReserved) {
+            let earmarks = self.earmarks.entry(need.account).or_default();
+            earmarks.insert(rank, need.quantity);
+            if earmarks.len() > EARMARKS_MAX {
+                earmarks.pop_last();
+            }
+        }
+    }
+
+    fn remove_earmark(&mut self, rank: Rank, account: Account) {
+        let Some(earmarks) = self.earmarks.get_mut(&account) else { return };
+        self.seeds.funded.extend(earmarks.remove(&rank).map(|_| account));
+        if earmarks.is_empty() {
+            self.earmarks.remove(&account);
         }
     }
 
@@ -227,7 +269,7 @@ impl Queues {
     /// The first in a queue becomes its saver, once the funds have been read for it. What was saved before stays so.
     fn wait_in(&mut self, rank: Rank, need: &Need) {
         let is_read = self.waiting.get(&rank).is_some_and(|it| self.funds.is_newer(&need.account.0, it.since));
-        let free = self.funds.free(&need.account).unwrap_or_default();
+        let free = self.unmarked(&need.account, rank);
         let queue = self.join(rank, need);
         if is_read && queue.by_rank.first() == Some(&rank) {
             queue.saver = Some((rank, queue.saver.map_or(free, |(_, left)| left)));

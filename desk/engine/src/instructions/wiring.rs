@@ -169,6 +169,7 @@ impl Day {
             client: parts.client.clone(),
             disk: Arc::clone(&parts.disk),
             gate: Arc::clone(&parts.gate),
+            assets: Arc::clone(&parts.assets),
             settler: Arc::clone(&parts.settler),
             state: Arc::clone(&state),
             executor: Arc::clone(&executor),

@@ -145,6 +145,11 @@ impl Settler {
         Ok(PendingInstruction { task, deadline })
     }
 
+    /// Whether any immediate instruction is in flight.
+    pub(crate) fn is_busy(&self) -> bool {
+        self.permits.available_permits() < IN_FLIGHT_MAX
+    }
+
     /// Whether the strategies of these assets can fund a swap.
     pub(crate) fn can_swap(&self, assets: [AssetType; 2]) -> bool {
         self.committer.strategies.check_swaps(assets).is_ok()

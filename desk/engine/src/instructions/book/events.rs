@@ -4,7 +4,7 @@ use flaws::{Flaw, is_planted};
 use ledger::{EventKind, NoteId};
 
 use super::{AttemptKind, Book};
-use crate::instructions::entry::{DESK, InstructionEnd};
+use crate::instructions::entry::{DESK, InstructionEnd, KeptState};
 use crate::instructions::hold::HoldReason;
 use crate::instructions::matching::SideId;
 use crate::instructions::offer::{Offer, is_locked_by};
@@ -20,6 +20,7 @@ impl Book {
                 self.queues.funds.suspect((if is_refund { leg.payer } else { leg.receiver }, leg.asset))
             });
         }
+        self.note_funding(record);
         self.apply_to_offers(record);
         for (party, reference, _) in &record.references {
             if let Some(number) = self.by_note.get(&NoteId::of_reference(party, reference)) {
@@ -92,6 +93,18 @@ impl Book {
             .into_keys()
             .for_each(|position| self.unmatched.remove(SideId::Offer(position)));
         self.offers_by_terms.clear();
+    }
+
+    /// Tells the queues of a new payment or issue that has not waited for funds itself.
+    fn note_funding(&mut self, record: &SettlementRecord) {
+        let is_new = record.position > self.newest_position;
+        self.newest_position = self.newest_position.max(record.position);
+        let (Some(leg), None, true) = (record.legs.first(), record.terms, is_new) else { return };
+        let mut own =
+            record.references.iter().filter_map(|(by, it, _)| self.by_note.get(&NoteId::of_reference(by, it)));
+        if !own.any(|number| self.entries.get(number).is_some_and(|open| open.entry.state == KeptState::LackingFunds)) {
+            self.queues.note_funding(&(leg.receiver, leg.asset));
+        }
     }
 
     /// Keeps the offers to the desk's parties up to date.

@@ -5,14 +5,15 @@
 //! 2. No set could settle gross. What can is left to the queues, which go by priority and age.
 //! 3. A set uses funds that are saved for another settlement only for a circle that weighs more than that one.
 //! 4. The funds cover all sets in any order.
+//! 5. A candidate has no influence on those with which it shares no funds, nor on any if nothing could fund it.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use gridlock::{Budget, Gridlock, Movement, WeightedTrade};
-use ledger::{Leg, Party};
+use ledger::{AssetType, Leg, Party};
 use tokio::time::Instant;
 
-use super::weights::weights_of;
+use super::weights::{UnitValue, Weights};
 use crate::instructions::candidates::{NettingCandidate, NettingWindow, net_debits};
 use crate::instructions::funds::{Account, Need};
 use crate::instructions::queues::Rank;
@@ -20,8 +21,12 @@ use crate::instructions::queues::Rank;
 /// Only gross settlement, and what else needs no search.
 const NO_SEARCH: Budget = Budget { work: 0, trades_max: usize::MAX };
 
+/// The solver's tolerances hide a weight that is so many times smaller than another.
+const TIER_RATIO: u64 = 1 << 16;
+
 #[derive(Debug)]
 pub(super) struct NettingRules {
+    pub(super) units: BTreeMap<AssetType, UnitValue>,
     /// Where counterparties are kept apart: the parties that have agreed to see each other's trades.
     pub(super) groups: Option<Vec<BTreeSet<Party>>>,
     pub(super) trades_max: usize,
@@ -38,19 +43,34 @@ enum Savings {
 }
 
 pub(super) fn choose(window: &NettingWindow, rules: &NettingRules) -> Vec<Vec<NettingCandidate>> {
-    let mut chooser = Chooser { window, rules, weights: weights_of(window), spent: BTreeMap::new() };
+    let weights = Weights::among(&[], &rules.units, window.now);
+    let mut chooser = Chooser { window, rules, weights, spent: BTreeMap::new() };
     let (mut sets, mut taken) = (Vec::new(), BTreeSet::<Rank>::new());
     for mut scope in scopes(&window.candidates, rules.groups.as_deref()) {
         scope.retain(|candidate| !taken.contains(&candidate.rank));
-        for set in connected(scope).into_iter().flat_map(|part| chooser.sets_of(&part)).collect::<Vec<_>>() {
-            for Need { account, quantity } in net_debits(set.iter().copied()) {
-                *chooser.spent.entry(account).or_default() += quantity;
+        let mut parts = competing(chooser.fundable(scope));
+        while let Some(part) = parts.pop() {
+            let (chosen, lighter) = chooser.choose_heaviest(part);
+            for set in chosen {
+                for Need { account, quantity } in net_debits(set.iter().copied()) {
+                    *chooser.spent.entry(account).or_default() += quantity;
+                }
+                taken.extend(set.iter().map(|candidate| candidate.rank));
+                sets.push(set.into_iter().cloned().collect());
             }
-            taken.extend(set.iter().map(|candidate| candidate.rank));
-            sets.push(set.into_iter().cloned().collect());
+            parts.extend(competing(lighter));
         }
     }
     sets
+}
+
+/// The parts that have no account in common from which any candidate pays.
+fn competing(set: Set<'_>) -> Vec<Set<'_>> {
+    let paying: BTreeSet<Account> = set.iter().flat_map(|it| &it.legs).map(|leg| (leg.payer, leg.asset)).collect();
+    connected_by(set, |leg| {
+        let (from, to) = ((leg.payer, leg.asset), (leg.receiver, leg.asset));
+        [from, if paying.contains(&to) { to } else { from }]
+    })
 }
 
 fn parties_of(candidate: &NettingCandidate) -> BTreeSet<Party> {
@@ -119,12 +139,45 @@ fn has_circle(gridlock: &Gridlock) -> bool {
 struct Chooser<'a> {
     window: &'a NettingWindow,
     rules: &'a NettingRules,
-    weights: BTreeMap<Rank, u64>,
+    /// Those of the part that is being resolved.
+    weights: Weights<'a>,
     /// What the sets so far take.
     spent: BTreeMap<Account, i128>,
 }
 
 impl<'a> Chooser<'a> {
+    /// Drops the candidates that pay more than their account could hold if all others settled.
+    fn fundable(&self, mut set: Set<'a>) -> Set<'a> {
+        loop {
+            let (before, mut incoming) = (set.len(), BTreeMap::<Account, u128>::new());
+            let units = |leg: &Leg| leg.quantity.minor_units().unsigned_abs();
+            set.iter()
+                .flat_map(|it| &it.legs)
+                .for_each(|leg| *incoming.entry((leg.receiver, leg.asset)).or_default() += units(leg));
+            let most = |account| self.funds(&account)[0] + incoming.get(&account).copied().unwrap_or_default();
+            set.retain(|it| it.legs.iter().all(|leg| units(leg) <= most((leg.payer, leg.asset))));
+            if set.len() == before {
+                return set;
+            }
+        }
+    }
+
+    /// Chooses among a part. If far heavier candidates all settle by themselves, also returns the others, to be weighed without them.
+    fn choose_heaviest(&mut self, part: Set<'a>) -> (Vec<Set<'a>>, Set<'a>) {
+        self.weights = Weights::among(&part, &self.rules.units, self.window.now);
+        let heaviest = part.iter().map(|it| self.weights.of(it)).max().unwrap_or_default();
+        let (heavy, light): (Set<'a>, Set<'a>) =
+            part.iter().partition(|it| self.weights.of(it) > heaviest / TIER_RATIO);
+        let is_covered = |need: &Need| need.quantity.unsigned_abs() <= self.funds(&need.account)[0];
+        if !light.is_empty() && net_debits(heavy.iter().copied()).iter().all(is_covered) {
+            let sets = self.sets_of(&heavy);
+            if sets.iter().map(Vec::len).sum::<usize>() == heavy.len() {
+                return (sets, light);
+            }
+        }
+        (self.sets_of(&part), Vec::new())
+    }
+
     fn sets_of(&self, part: &[&'a NettingCandidate]) -> Vec<Set<'a>> {
         let mut sets = self.resolve(part, Savings::Open);
         sets.retain(|set| self.is_fair(set));
@@ -154,7 +207,7 @@ impl<'a> Chooser<'a> {
     }
 
     fn weight_of(&self, set: &[&NettingCandidate]) -> u128 {
-        set.iter().map(|candidate| u128::from(self.weights[&candidate.rank])).sum()
+        set.iter().map(|candidate| u128::from(self.weights.of(candidate))).sum()
     }
 
     /// What the sets so far leave of an account: to its saver, and to others.
@@ -165,8 +218,8 @@ impl<'a> Chooser<'a> {
             .map(|it| (it - spent).max(0).unsigned_abs())
     }
 
-    fn saver_of(&self, account: &Account) -> Option<Rank> {
-        Some(self.window.accounts.get(account)?.saving.as_ref()?.0.rank)
+    fn saver_of(&self, account: &Account) -> Option<&NettingCandidate> {
+        Some(&self.window.accounts.get(account)?.saving.as_ref()?.0)
     }
 
     /// Each part that shares no account with the rest is judged alone. Otherwise any circle would carry small settlements past a saver.
@@ -174,9 +227,9 @@ impl<'a> Chooser<'a> {
         let parts = connected_by(set.to_vec(), |leg| [(leg.payer, leg.asset), (leg.receiver, leg.asset)]);
         parts.iter().all(|part| {
             let weight = self.weight_of(part);
-            let is_outweighed = |saver: Rank| {
-                part.iter().any(|it| it.rank == saver)
-                    || (weight > self.weights[&saver].into() && has_circle(&self.gridlock(part, Savings::Open)))
+            let is_outweighed = |saver: &NettingCandidate| {
+                part.iter().any(|it| it.rank == saver.rank)
+                    || (weight > self.weights.of(saver).into() && has_circle(&self.gridlock(part, Savings::Open)))
             };
             net_debits(part.iter().copied()).iter().all(|Need { account, quantity }| {
                 quantity.unsigned_abs() <= self.funds(account)[1] || self.saver_of(account).is_none_or(is_outweighed)
@@ -198,13 +251,14 @@ impl<'a> Chooser<'a> {
                 });
                 legs.push(Movement { from, to, amount: leg.quantity.minor_units().unsigned_abs() });
                 let account = (leg.payer, leg.asset);
-                if savings == Savings::Protected && self.saver_of(&account) == Some(candidate.rank) {
+                if savings == Savings::Protected && self.saver_of(&account).is_some_and(|it| it.rank == candidate.rank)
+                {
                     let [free, left] = self.funds(&account);
                     legs.push(Movement { from: gridlock.balances.len(), to: from, amount: free - left });
                     gridlock.balances.push(free - left);
                 }
             }
-            gridlock.trades.push(WeightedTrade { legs, weight: self.weights[&candidate.rank] });
+            gridlock.trades.push(WeightedTrade { legs, weight: self.weights.of(candidate) });
         }
         gridlock
     }

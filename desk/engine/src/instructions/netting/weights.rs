@@ -2,49 +2,78 @@
 
 use std::collections::BTreeMap;
 
-use ledger::{AssetType, Leg};
+use ledger::{AssetType, Leg, LogTime};
+use num_traits::ToPrimitive;
 
-use crate::instructions::candidates::{NettingCandidate, NettingWindow};
+use crate::instructions::candidates::NettingCandidate;
 use crate::instructions::matching::{is_currency, security_and_cash};
-use crate::instructions::queues::Rank;
 
 /// Each day of waiting adds the value once more, for so many days at most.
 const DAY_SECONDS: u64 = 86_400;
 const AGE_DAYS_MAX: u64 = 30;
 /// Each step of priority doubles the weight.
 const LAST_PRIORITY: u8 = 9;
-/// Values are scaled down to so many bits, so that a weight fits into 64.
-const VALUE_BITS: u32 = 32;
+/// The solver's weight of the heaviest candidate is below 2 to this power, so that it is exact as a float.
+const WEIGHT_BITS: f64 = 52.0;
 
-const _: () = assert!(VALUE_BITS + 9 + ((AGE_DAYS_MAX + 1) * DAY_SECONDS).ilog2() < u64::BITS);
+/// What an asset's quantities are worth.
+#[derive(Debug, Clone, Copy, Default)]
+pub(super) struct UnitValue {
+    pub(super) decimals: u8,
+    /// The value of one whole unit, if the settings state it.
+    pub(super) rate: Option<f64>,
+}
 
-/// The weights of the candidates and of the savers. None is zero.
-pub(super) fn weights_of(window: &NettingWindow) -> BTreeMap<Rank, u64> {
-    let savers = window.accounts.values().filter_map(|account| Some(&account.saving.as_ref()?.0));
-    let all: Vec<&NettingCandidate> = window.candidates.iter().chain(savers).collect();
-    let units = |leg: &Leg| leg.quantity.minor_units().unsigned_abs();
-    // of the first trade in each security: its quantity and its cash
-    let mut prices = BTreeMap::<AssetType, (u128, u128)>::new();
-    for [security, cash] in all.iter().filter_map(|it| Some(security_and_cash(it.legs.as_slice().try_into().ok()?))) {
-        if !is_currency(&security.asset) {
-            prices.entry(security.asset).or_insert((units(&security), units(&cash)));
+/// Weighs candidates that compete with each other.
+pub(super) struct Weights<'a> {
+    units: &'a BTreeMap<AssetType, UnitValue>,
+    now: LogTime,
+    /// The value of a minor unit of each security without a rate, from the first trade in it.
+    prices: BTreeMap<AssetType, f64>,
+    /// The exponent of the factor that turns weights into integers.
+    scale: f64,
+}
+
+impl<'a> Weights<'a> {
+    /// Only the candidates of `part` set prices and the scale.
+    pub(super) fn among(part: &[&NettingCandidate], units: &'a BTreeMap<AssetType, UnitValue>, now: LogTime) -> Self {
+        let mut weights = Self { units, now, prices: BTreeMap::new(), scale: 0.0 };
+        for [security, cash] in
+            part.iter().filter_map(|it| Some(security_and_cash(it.legs.as_slice().try_into().ok()?)))
+        {
+            if !is_currency(&security.asset) && units.get(&security.asset).is_none_or(|unit| unit.rate.is_none()) {
+                let price = weights.nominal(&cash) / minor_units(&security);
+                weights.prices.entry(security.asset).or_insert(price);
+            }
         }
+        let heaviest = part.iter().map(|it| weights.exact(it)).fold(f64::MIN_POSITIVE, f64::max);
+        Self { scale: WEIGHT_BITS - heaviest.log2().ceil(), ..weights }
     }
-    let value_of = |candidate: &&NettingCandidate| match *candidate.legs.as_slice() {
-        [one, other] => units(&security_and_cash([one, other])[1]),
-        [free] => match prices.get(&free.asset) {
-            Some((quantity, cash)) => units(&free).saturating_mul(*cash) / (*quantity).max(1),
-            None => units(&free),
-        },
-        _ => 0,
-    };
-    let values: Vec<u128> = all.iter().map(value_of).collect();
-    let bits = values.iter().max().map_or(0, |most| u128::BITS - most.leading_zeros());
-    let weight = |(candidate, value): (&&NettingCandidate, &u128)| {
-        let value = u64::try_from(value >> bits.saturating_sub(VALUE_BITS)).unwrap_or_default().max(1);
-        let waited = window.now.unix_millis().saturating_sub(candidate.since.unix_millis()) / 1_000;
+
+    /// The weight for the solver. It is never zero, and saturates for a heavier candidate from outside the part.
+    pub(super) fn of(&self, candidate: &NettingCandidate) -> u64 {
+        (self.exact(candidate) * self.scale.exp2()).to_u64().unwrap_or(u64::MAX).max(1)
+    }
+
+    fn exact(&self, candidate: &NettingCandidate) -> f64 {
+        let value = match *candidate.legs.as_slice() {
+            [one, other] => self.nominal(&security_and_cash([one, other])[1]),
+            [free] => {
+                self.prices.get(&free.asset).map_or_else(|| self.nominal(&free), |price| price * minor_units(&free))
+            }
+            _ => 0.0,
+        };
+        let waited = self.now.unix_millis().saturating_sub(candidate.since.unix_millis()) / 1_000;
         let age = DAY_SECONDS + waited.min(AGE_DAYS_MAX * DAY_SECONDS);
-        (candidate.rank, (value * age) << LAST_PRIORITY.saturating_sub(candidate.rank.0))
-    };
-    all.iter().zip(&values).map(weight).collect()
+        value * (age << LAST_PRIORITY.saturating_sub(candidate.rank.0)).to_f64().unwrap_or_default()
+    }
+
+    fn nominal(&self, leg: &Leg) -> f64 {
+        let UnitValue { decimals, rate } = self.units.get(&leg.asset).copied().unwrap_or_default();
+        minor_units(leg) * rate.unwrap_or(1.0) / 10_f64.powi(decimals.into())
+    }
+}
+
+fn minor_units(leg: &Leg) -> f64 {
+    leg.quantity.minor_units().to_f64().unwrap_or_default()
 }

@@ -1,11 +1,14 @@
 //! What netting has to look at in the queues, and when gross settlement waits for it.
 //!
-//! Funds that one settlement has taken are lost to a better set. So when many become ready together, netting looks first.
+//! Funds that one settlement has taken are lost to a better set. So netting looks first when many become ready
+//! together, and when new funds arrive for waiting ones.
 //!
 //! A window begins with what has changed, and follows the proceeds of each settlement to those that lack them. So its cost does not
 //! grow with what waits.
 
 use std::collections::{BTreeSet, VecDeque};
+
+use tokio::time::Instant;
 
 use super::{LAST_RANK, Queues, Rank};
 use crate::instructions::funds::Account;
@@ -18,6 +21,8 @@ const SEEDS_MAX: usize = 256;
 const FOLLOWED_MAX: usize = 16;
 /// Netting looks first if so many settlements have come since the last plan.
 const TOGETHER_MIN: usize = 16;
+/// With fewer unfunded settlements, gross settlement cannot take the funds of a circle.
+const COMPETING_MIN: usize = 3;
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 enum GrossTurn {
@@ -40,6 +45,10 @@ pub(super) struct NettingSeeds {
     /// Whether funds have been read since the last plan.
     pub(super) has_read: bool,
     turn: GrossTurn,
+    /// When new funds last arrived during this hold.
+    funded_at: Option<Instant>,
+    /// Until then, new funds do not hold gross settlement.
+    funding_ignored_until: Option<Instant>,
     /// Where the last window has ended in the longest queue.
     cursor: Rank,
 }
@@ -80,8 +89,26 @@ impl Queues {
 
     pub(in crate::instructions) fn release_gross(&mut self) {
         if self.holds_gross() {
-            self.seeds.turn = GrossTurn::Owed;
+            (self.seeds.turn, self.seeds.funded_at) = (GrossTurn::Owed, None);
         }
+    }
+
+    /// Holds gross settlement because funds have arrived from outside the queues. More of the same request may follow.
+    pub(in crate::instructions) fn note_funding(&mut self, account: &Account) {
+        let (now, unfunded) = (Instant::now(), self.waiting.len() - self.unexamined.len());
+        if unfunded >= COMPETING_MIN && self.queue(account).is_some() && self.seeds.funding_ignored_until <= Some(now) {
+            self.hold_gross();
+            self.seeds.funded_at = self.holds_gross().then_some(now);
+        }
+    }
+
+    pub(in crate::instructions) const fn funded_at(&self) -> Option<Instant> {
+        self.seeds.funded_at
+    }
+
+    /// Keeps a stream of payments from delaying gross settlement again and again for nothing.
+    pub(in crate::instructions) const fn ignore_funding_until(&mut self, time: Instant) {
+        self.seeds.funding_ignored_until = Some(time);
     }
 
     /// Whether netting has something new to look at.
@@ -107,7 +134,8 @@ impl Queues {
 
     /// The saver of an account, and what is left to others.
     pub(in crate::instructions) fn saving(&self, account: &Account) -> Option<(Rank, i128)> {
-        Some((self.queue(account)?.saver?.0, self.usable(account, LAST_RANK)))
+        let saver = self.queue(account).and_then(|queue| Some(queue.saver?.0));
+        Some((saver.into_iter().chain(self.first_earmark(account)).min()?, self.usable(account, LAST_RANK)))
     }
 
     /// The settlements that lack funds; while gross settlement is held, also those that may not. `proceeds` are the accounts that a
