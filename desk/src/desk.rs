@@ -68,6 +68,7 @@ impl Desk {
         // first, because it creates and locks the folder
         let engine = Engine::open(client, options)?;
         let tokens = Arc::new(Tokens::open(tokens, &token_file)?);
+        engine.day().set_token_levels(tokens.all().iter().map(|it| (it.name.clone(), it.hold_level())).collect());
         if tokens.all().iter().any(|token| token.is_confined) {
             engine.client().separate_counterparties();
         }

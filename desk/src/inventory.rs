@@ -17,7 +17,11 @@ use crate::tokens::TOKENS_FILE;
 
 /// Each file, its name for `--accept-lost`, and the consequence of its loss.
 const FILES: [(&str, &str, &str); 2] = [
-    (INSTRUCTIONS_FILE, "instructions", "Queued instructions, holds and approval amounts are then gone"),
+    (
+        INSTRUCTIONS_FILE,
+        "instructions",
+        "Queued instructions are then gone, and so are approval thresholds unless settings.copy is there",
+    ),
     (TOKENS_FILE, "tokens", "Only the administrator's token is then valid"),
 ];
 /// A key's entry is `key PARTY NAME`.

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use desk_engine::{Caller, EngineError, Instruction, KeptRequest, ResultOwner, Results, Sight};
+use desk_engine::{Caller, EngineError, HoldLevel, Instruction, KeptRequest, ResultOwner, Results, Sight};
 use ledger::{Leg, Party, TransactionId};
 use proto::Problem;
 
@@ -70,6 +70,10 @@ impl Caller for Principal {
 
     fn name(&self) -> &str {
         &self.token.name
+    }
+
+    fn hold_level(&self) -> HoldLevel {
+        self.token.hold_level()
     }
 
     fn still_valid(&self) -> Result<(), Problem> {

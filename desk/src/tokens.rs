@@ -7,7 +7,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::{fs, io};
 
 use client::AddressBook;
-use desk_engine::{DeskFault, Sight, disk_failed};
+use desk_engine::{DeskFault, HoldLevel, Sight, disk_failed};
 use ledger::{AssetType, Leg, Party, Quantity};
 use proto::problem::codes::NAME_TAKEN;
 use proto::{Problem, ProblemKind};
@@ -78,6 +78,14 @@ impl AccessToken {
             left.extend(rest.map(|rest| (*asset, rest)));
         }
         Ok(())
+    }
+
+    pub(crate) fn hold_level(&self) -> HoldLevel {
+        match &self.parties {
+            _ if self.rights.contains(&TokenRight::Administer) => HoldLevel::Administrator,
+            None => HoldLevel::Desk,
+            Some(_) => HoldLevel::Party,
+        }
     }
 
     fn require(&self, permitted: bool, why: impl FnOnce() -> String) -> Result<(), Problem> {

@@ -29,6 +29,8 @@ use crate::history::statements::{MovementStore, Statements};
 use crate::history::view::Presenter;
 use crate::history::warnings::Warnings;
 use crate::instructions::{Day, DayDependencies, InstructionFile};
+use crate::settle::control_log::ControlLog;
+use crate::settle::daily_totals::DailyTotals;
 use crate::settle::decimals::DecimalsGuard;
 use crate::settle::direct::DirectSender;
 use crate::settle::dry_run::DryRuns;
@@ -108,7 +110,7 @@ impl Engine {
         let names = Names::open(&client, &disk, address_book, &folder, keys, former)?;
         let strategies = Strategies::new(&client, &outbox, strategies, &names.book())?;
         let (day_file, rules) =
-            InstructionFile::open(&*disk, &folder, new_journal || !disk.exists(&folder.join(journal::file::FILE)))?;
+            InstructionFile::open(&disk, &folder, new_journal || !disk.exists(&folder.join(journal::file::FILE)))?;
         let journal = Journal::open(&*disk, &folder.join(journal::file::FILE), new_journal.then(|| client.now()))?;
 
         let pulse = Arc::new(Pulse::default());
@@ -119,8 +121,8 @@ impl Engine {
         let warnings = Warnings::new(&client, &names, &follower);
         let presenter = Presenter::new(&client, &names, &assets, &warnings);
         let lookup = Lookup::new(&client, &journal, &names, &follower, &warnings);
-        let gate = Arc::<SettlementGate>::default();
-        gate.set_rules(rules);
+        let controls = ControlLog::new(&client, &names, &journal, &follower, &lookup, &calendar);
+        let gate = SettlementGate::new(rules, &controls, &lookup, DailyTotals::new(&journal, &calendar));
         let resolver = Resolver::new(&names, &assets, References::new(&journal, &lookup));
         let direct = DirectSender::new(&client, &outbox, &names, &assets, &follower);
         let proposals = Proposals::new(&client, &journal, &names, &follower, &lookup, &direct, &presenter);
@@ -150,6 +152,7 @@ impl Engine {
             client: client.clone(),
             disk: Arc::clone(&disk),
             outbox: outbox.clone(),
+            controls,
             calendar: Arc::clone(&calendar),
             gate: Arc::clone(&gate),
             journal: Arc::clone(&journal),

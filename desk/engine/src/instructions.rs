@@ -10,12 +10,14 @@
 //! 2. Only the journal says that an instruction has settled.
 //! 3. An instruction is held, amended, cancelled or expires only while no transaction and no offer of it can settle.
 //! 4. All attempts of an instruction use up the same reference, or propose the same terms. So the ledger lets one of them settle.
+//! 5. An instruction is submitted only when the ledger has all changes of its controls, and no desk has stopped it.
 
 mod hold;
 mod steps;
 mod codec;
 mod matching;
 mod entry;
+mod settings_copy;
 pub(crate) mod store;
 mod offer;
 mod funds;
@@ -26,6 +28,8 @@ mod book;
 mod netting_state;
 mod state;
 mod reconcile;
+mod publisher;
+mod exceptions;
 mod view;
 mod search;
 mod request;
@@ -42,6 +46,7 @@ pub(crate) use changes::FileMark;
 pub use day::Day;
 pub use entry::KeptState;
 pub use of_files::{FileApproval, FileInstructions, PartyAmount};
+pub(crate) use publisher::UNSHARED;
 pub(crate) use wiring::{DayDependencies, InstructionFile};
 
 pub(crate) use of_files::{LineRequest, StatedTerms};

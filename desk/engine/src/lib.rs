@@ -13,6 +13,7 @@
 //! 3. A transaction leaves the outbox only when the journal has it on disk, or when it can no longer happen.
 //! 4. No instruction is carried out before its [`Caller`] has recorded it.
 //! 5. The journal answers only while the ledger is known to continue it, and knows what it lacks.
+//! 6. No desk submits a reference whose hold, cancellation or missing approval any desk with its keys has acknowledged as shared.
 //!
 //! The outside world enters through seams, so that the same code runs in a simulator: the network, calendar time and randomness
 //! through the [`client::Client`], keys through a [`KeyService`], files and blocking work through a [`DeskDisk`], tasks through
@@ -69,6 +70,7 @@ pub use instructions::{
 pub use model::calendar::DeskTimeZone;
 pub use model::calendar::SettlementDate;
 pub use model::caller::{Caller, KeyOwner};
+pub use model::control::HoldLevel;
 pub use model::instruction::{FurtherReferences, Instruction, InstructionAction};
 pub use model::position::ReaderPosition;
 pub use model::record::{SettlementRecord, SettlementStatus, time_text};

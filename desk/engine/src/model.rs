@@ -2,6 +2,7 @@
 
 pub(crate) mod calendar;
 pub(crate) mod marker;
+pub(crate) mod control;
 pub(crate) mod record;
 pub(crate) mod position;
 pub(crate) mod sight;

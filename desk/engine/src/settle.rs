@@ -8,6 +8,8 @@ pub(crate) mod direct;
 pub(crate) mod proposals;
 pub(crate) mod decimals;
 pub(crate) mod settings;
+pub(crate) mod control_log;
+pub(crate) mod daily_totals;
 pub(crate) mod gate;
 pub(crate) mod settler;
 pub(crate) mod signing;

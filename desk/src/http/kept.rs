@@ -151,7 +151,13 @@ pub(super) async fn list_instructions(
     MaySee(by): MaySee,
     QueryParameters(search): QueryParameters<KeptSearch>,
 ) -> Answered<KeptPage> {
-    Ok(Json(desk.engine.day().list(&by.token.sight(), &search).await?))
+    let day = desk.engine.day();
+    if search.exception.is_some() && search.before.is_none() {
+        day.find_exceptions().await?;
+    }
+    let page = day.list(&by.token.sight(), &search).await?;
+    day.note_seen(&*by, &page.instructions);
+    Ok(Json(page))
 }
 
 /// Get a kept instruction
@@ -164,7 +170,9 @@ pub(super) async fn get_instruction(
     PathParameter(reference): PathParameter,
     QueryParameters(OwnerQuery { party }): QueryParameters<OwnerQuery>,
 ) -> Answered<KeptView> {
-    Ok(Json(desk.engine.day().get(&by.token.sight(), &KeptName { reference, party, version: None }).await?))
+    let view = desk.engine.day().get(&by.token.sight(), &KeptName { reference, party, version: None }).await?;
+    desk.engine.day().note_seen(&*by, std::slice::from_ref(&view));
+    Ok(Json(view))
 }
 
 macro_rules! changes {
@@ -189,10 +197,13 @@ changes! {
     /// If it is settling just then, the answer waits. If it has settled, that is 423 InstructionEnded.
     hold_instruction "/v1/instructions/{reference}/hold" => Hold;
     /// Release a kept instruction from its hold
+    ///
+    /// It lifts one hold: the highest that the token may. The hold of an administrator needs an administrator.
     release_instruction "/v1/instructions/{reference}/release" => Release;
     /// Approve a kept instruction
     ///
     /// It needs another token than those that have written or amended it. Give the `version` that you have seen.
+    /// Without it, an amended instruction is approved only if the token has read it since the amendment.
     approve_instruction "/v1/instructions/{reference}/approve" => Approve;
     /// Cancel a kept instruction
     ///

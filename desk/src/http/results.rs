@@ -184,6 +184,9 @@ pub(super) async fn get_file(
     let file = desk.results.file(&by.token.sight(), known_id("file", &id)?).await?;
     let page = desk.results.lines(&file, line_status(asked.status.as_deref())?, after, limit).await?;
     let instructions = kept_of(&desk, &by.token.sight(), &file, after).await?;
+    if let Some(approval) = instructions.as_ref().and_then(|it| it.approval.as_ref()) {
+        desk.engine.day().note_file_seen(&*by, known_id("file", &id)?, approval);
+    }
     Ok(Json(FileResults {
         file,
         instructions,

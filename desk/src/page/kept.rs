@@ -217,7 +217,8 @@ pub(super) async fn actions(visit: &Visit, view: &KeptView, buttons: &[KeptButto
 
 /// `None` if it would be refused.
 async fn would_change(visit: &Visit, view: &KeptView, change: &KeptChange) -> Option<bool> {
-    let name = KeptName { reference: view.reference.clone(), party: Some(view.party.clone()), version: None };
+    let name =
+        KeptName { reference: view.reference.clone(), party: Some(view.party.clone()), version: Some(view.version) };
     let preview = Box::pin(visit.desk.engine.day().preview_change(&*visit.by, &name, change)).await;
     preview.ok().map(|preview| !preview.repeats)
 }

@@ -15,7 +15,8 @@ use super::parts::{problem, written};
 use super::visit::Visit;
 use crate::tokens::TokenRight;
 
-pub(super) const PARAMETERS: &[&str] = &["search", "amount", "asset", "party", "state", "from", "to", "before"];
+pub(super) const PARAMETERS: &[&str] =
+    &["search", "amount", "asset", "party", "state", "from", "to", "exception", "before"];
 const ROWS: usize = 30;
 
 pub(super) async fn show(
@@ -63,6 +64,7 @@ async fn find(visit: &Visit, asked: &FormValues) -> Result<KeptPage, Problem> {
         from: owned("from"),
         to: owned("to"),
         before: asked.get("before").map(|before| parsed("before", before)).transpose()?,
+        exception: asked.get("exception").map(|text| parsed("exception", text)).transpose()?,
         limit: Some(ROWS),
         ..KeptSearch::default()
     };
@@ -122,7 +124,7 @@ fn rows(page: &KeptPage, asked: &FormValues) -> Markup {
 }
 
 fn is_plainly_settled(view: &KeptView) -> bool {
-    view.settlement.as_ref().is_some_and(|settlement| !settlement.netted)
+    view.exception.is_none() && view.settlement.as_ref().is_some_and(|settlement| !settlement.netted)
 }
 
 /// Each with its reason, and with what the visitor can do about it.

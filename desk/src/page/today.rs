@@ -48,7 +48,7 @@ async fn render(visit: Visit) -> Result<Screen, HttpFailure> {
     let open = SettlementFilter { status: Some(SettlementStatus::Open), ..all.clone() };
     let (open, latest) =
         (blotter::newest(desk, open, None, ROWS).await?, blotter::newest(desk, all, None, ROWS).await?);
-    let mut exceptions = Vec::new();
+    let mut exceptions = Vec::from_iter(settled_despite_stop(&visit).await);
     for (state, title) in NEED_A_PERSON {
         if let Ok(count @ 1..) = day.as_ref().map(|day| count_of(day, state)) {
             exceptions.push(waiting(&visit, state, title, count).await?);
@@ -92,6 +92,20 @@ async fn render(visit: Visit) -> Result<Screen, HttpFailure> {
         }
     };
     Ok(Screen::new("Today", body).under("/").live(true))
+}
+
+async fn settled_despite_stop(visit: &Visit) -> Option<Markup> {
+    let search = KeptSearch { exception: Some(true), limit: Some(ROWS), ..KeptSearch::default() };
+    let page = with_part_timeout(visit.desk.engine.day().list(&visit.sight(), &search))
+        .await
+        .ok()
+        .filter(|page| !page.instructions.is_empty())?;
+    Some(html! {
+        section #exceptions .card {
+            .heading { h2 { "Settled despite a stop" } a href="/instructions?exception=true" { "Show all" } }
+            (kept_list::exceptions(visit, &page.instructions).await)
+        }
+    })
 }
 
 fn count_of(day: &DaySums, state: KeptState) -> u64 {

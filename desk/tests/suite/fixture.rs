@@ -181,3 +181,13 @@ pub(crate) fn with_desk(test: impl AsyncFnOnce(TestDesk, &LocalLedger, &Path)) {
     let (ledger, folder) = (LocalLedger::new("desk"), tempfile::tempdir().unwrap());
     run_process(async { test(TestDesk::funded(&ledger, folder.path()).await, &ledger, folder.path()).await });
 }
+
+/// Pays Bob so many of Alice's cents without a desk, so that no stop applies.
+pub(crate) async fn pay_by_wallet(ledger: &LocalLedger, folder: &Path, reference: &str, cents: i128) {
+    let [alice, bob] =
+        ["alice", "bob"].map(|name| client::Key::load(&folder.join(format!("keys/{name}.key"))).unwrap());
+    let asset = ledger::AssetType { issuer: alice.party(), symbol: "USD".parse().unwrap() };
+    let account =
+        client::Account::open(&ledger.client(), alice).await.unwrap().with_reference(reference.parse().unwrap());
+    assert!(account.transfer(bob.party(), asset, ledger::Quantity::new(cents)).await.unwrap().is_committed());
+}

@@ -4,6 +4,7 @@ use client::testkit::LocalLedger;
 use desk_engine::{DeskLocations, back_up};
 use serde_json::{Value, json};
 
+use crate::fixture::pay_by_wallet;
 use crate::fixture::{TestDesk, changed, options, pay, run_process, swap, texts, with_desk};
 
 impl TestDesk {
@@ -28,11 +29,11 @@ impl TestDesk {
         }
     }
 
-    async fn fund(&self, reference: &str, amount: &str) {
+    pub(crate) async fn fund(&self, reference: &str, amount: &str) {
         self.settle(json!({ "action": "issue", "reference": reference, "party": "alice", "deliver": amount })).await;
     }
 
-    async fn other_token(&self, token: Value) -> Self {
+    pub(crate) async fn other_token(&self, token: Value) -> Self {
         self.as_token(&self.post_ok("tokens", token).await["secret"])
     }
 
@@ -48,7 +49,7 @@ const WEST: &str = "Etc/GMT+12";
 const EAST: &str = "Etc/GMT-14";
 
 /// A payment out of Bob's dollars, of which he has none at first.
-fn from_bob(reference: &str, amount: &str) -> Value {
+pub(crate) fn from_bob(reference: &str, amount: &str) -> Value {
     changed(&pay(reference, amount), json!({ "party": "bob", "counterparty": "alice" }))
 }
 
@@ -249,8 +250,10 @@ fn instructions_outlive_a_crash_and_a_backup_revives_none_that_was_cancelled() {
     run_process(async {
         let desk = TestDesk::open(&ledger, folder, "copy").await;
         desk.settle(pay("second", "30 USD")).await;
-        assert_eq!(texts(&desk.get("instructions").await["instructions"], "/state"), ["on_hold", "on_hold", "settled"]);
-        desk.change("is-cancelled/cancel").await;
+        assert_eq!(
+            texts(&desk.get("instructions").await["instructions"], "/state"),
+            ["on_hold", "cancelled", "settled"]
+        );
         let released = crate::fixture::answer(desk.send("POST", "day/release", &[], ()).await).await;
         assert_eq!(released, json!({ "released": 1 }));
         desk.until_state("waits", "settled").await;
@@ -275,12 +278,11 @@ fn a_settlement_that_another_ledger_lacks_is_put_on_hold() {
 }
 
 #[test]
-fn what_another_desk_has_just_settled_cannot_be_cancelled() {
+fn what_a_wallet_has_just_settled_cannot_be_cancelled() {
     with_desk(async |desk, ledger, folder| {
-        let other = TestDesk::open(ledger, folder, "second").await;
         for reference in ["P-1", "P-2", "P-3", "P-4"] {
             desk.keep(changed(&pay(reference, "1 USD"), json!({ "hold": true }))).await;
-            other.settle(pay(reference, "1 USD")).await;
+            pay_by_wallet(ledger, folder, reference, 100).await;
             assert_eq!(desk.change(&format!("{reference}/cancel")).await["code"], 423);
         }
     });

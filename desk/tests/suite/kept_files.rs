@@ -4,6 +4,7 @@ use client::testkit::LocalLedger;
 use serde_json::{Value, json};
 
 use crate::files::{firm, reports, results, text};
+use crate::fixture::pay_by_wallet;
 use crate::fixture::{TestDesk, answer, changed, pay, run_process, texts, with_desk};
 use crate::messages::{dated, with_market};
 use crate::page;
@@ -321,6 +322,7 @@ fn a_file_whose_sums_are_large_waits_for_another_token() {
             400
         );
         assert_eq!(desk.free("alice").await, ["900.00 USD"]);
+        second.get(&format!("files/{id}")).await;
         assert_eq!(approve(&second, &id, "").await["approved"], 2);
         assert_eq!(approve(&second, &id, "").await["approved"], 0);
         assert_eq!(results(&desk, "", &split).await, ["settled"; 3]);
@@ -438,6 +440,10 @@ fn a_stop_withdraws_what_another_desk_has_proposed_under_the_reference() {
                 let (second, before) = (firm(ledger, folder, party).await, desk.free(party).await);
                 codes(&desk, held).await;
                 let plain = if party == "firma" { SELLER } else { BUYER };
+                if party == "firma" {
+                    assert_eq!(results(&second, "", &dated(plain)).await, ["419"]);
+                    desk.change(&format!("{reference}/release")).await;
+                }
                 assert_eq!(results(&second, "", &dated(plain)).await, ["open"]);
                 assert_eq!(desk.change(&format!("{reference}/{change}")).await["state"], state);
                 assert_eq!(desk.free(party).await, before);
@@ -456,15 +462,13 @@ fn a_stop_withdraws_what_another_desk_has_proposed_under_the_reference() {
 
 #[test]
 fn a_cancelled_instruction_does_not_hide_a_later_payment_under_its_reference() {
-    with_desk(async |desk, _, _| {
+    with_desk(async |desk, ledger, folder| {
         results(&desk, KEEP, &payments(&[("A", "3.00", "on hold")])).await;
         assert_eq!(desk.change("A/cancel").await["reason"], "admin has cancelled it");
+        pay_by_wallet(ledger, folder, "A", 300).await;
         let transaction = desk.settle(pay("A", "3.00 USD")).await["transaction"].clone();
         let reason = desk.change("A/cancel").await["reason"].to_string();
-        assert!(
-            reason.contains(&format!("is settled: see transaction {}", transaction.as_str().unwrap())),
-            "{reason}"
-        );
+        assert!(reason.contains(&format!("settled in transaction {}", transaction.as_str().unwrap())), "{reason}");
         for query in [KEEP, ""] {
             assert_eq!(results(&desk, query, &payments(&[("A", "3.00", "")])).await, ["settled"]);
             assert_eq!(results(&desk, query, &payments(&[("A", "3.00", "cancelled")])).await, ["419"]);

@@ -32,5 +32,8 @@ mod search;
 mod signing;
 mod statements;
 mod stored;
+mod stops;
+mod calendar;
+mod fairness;
 mod swaps;
 mod trust;

@@ -158,8 +158,7 @@ fn a_sellers_reference_has_one_offer_at_all_desks_and_after_a_backup() {
         let restored = desk_of(&ledger, folder, "bob", "copy").await;
         assert_eq!(restored.change("S-1/cancel").await["state"], "cancelled");
         assert_eq!(restored.free("bob").await, ["50 BOND"]);
-        // nothing has used it
-        restored.settle(sell("S-1", json!({ "action": "pay", "receive": null }))).await;
+        assert_eq!(restored.refusal(sell("S-1", json!({ "action": "pay", "receive": null }))).await, 419);
     });
 }
 

@@ -49,10 +49,12 @@ fn today_shows_what_needs_a_person_with_reason_and_action_and_then_the_sums() {
             desk.post_ok("instructions", instruction).await;
         }
         let second = sign_in(&desk, json!({ "name": "second", "rights": ["see", "settle"] })).await;
-        let awaited = ["Awaiting approval 1", "Large", "other than admin", "Approve…", "On hold 1", "Held", "Release…"];
+        let awaited =
+            ["Awaiting approval 1", "Large", "other than admin", "Approve…", "On hold 1", "Held", "hold.Cancel…"];
         let unmatched = ["Unmatched 2", "Theirs", "alice’s Ours", "cash100.00 USD100.50 USD", "Amend…"];
         let rest = ["Lacking funds 1", "Poor", "has 999.00 USD free", "1 of 6 settled today", "Delivered1.00 USD"];
         in_order(&read(&second, "/").await, &[&awaited[..], &unmatched, &rest].concat());
+        assert!(read(&desk, "/").await.contains("Release…"), "the hold is the administrator's");
         // the author cannot approve, and a reader can do nothing
         assert!(!read(&desk, "/").await.contains("Approve…"));
         let reader = sign_in(&desk, json!({ "name": "reader", "rights": ["see"] })).await;

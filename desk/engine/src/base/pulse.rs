@@ -5,7 +5,7 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use client::BatchEvents;
-use ledger::{EventKind, Head, LogTime, Sequence};
+use ledger::{EventKind, Head, LogTime, Sequence, SettlementEvent};
 
 /// Seconds that are kept.
 pub const PULSE_SECONDS: u64 = 120;
@@ -47,12 +47,12 @@ impl Pulse {
         all.at(head.log_time).transactions += head.size.get().saturating_sub(before);
     }
 
-    pub(crate) fn record_settlements(&self, batch: &BatchEvents) {
+    pub(crate) fn record_settlements(&self, batch: &BatchEvents, counts: impl Fn(&SettlementEvent) -> bool) {
         let mut all = self.lock();
         if batch.head.batch <= all.counted_batch {
             return;
         }
-        let kinds = batch.events.iter().map(|event| event.kind);
+        let kinds = batch.events.iter().filter(|event| counts(event)).map(|event| event.kind);
         let count =
             kinds.filter(|kind| matches!(kind, EventKind::Paid | EventKind::Issued | EventKind::Settled)).count();
         let count = u64::try_from(count).unwrap_or(u64::MAX);

@@ -24,7 +24,7 @@ use crate::base::shared_read::SharedRead;
 use crate::history::assets::Assets;
 use crate::history::journal::{FollowedLedger, Journal};
 use crate::history::names::Names;
-use crate::model::marker::single_use_key;
+use crate::model::marker::{is_marker, single_use_key};
 use crate::model::record::first_position_of;
 
 pub(crate) use continuity::kept_beginning;
@@ -304,7 +304,7 @@ impl Follower {
                 return Ok(());
             }
             batches.iter().for_each(|batch| self.pulse.record_head(&batch.head));
-            batches.iter().for_each(|batch| self.pulse.record_settlements(batch));
+            batches.iter().for_each(|batch| self.pulse.record_settlements(batch, |it| !is_marker(&it.legs)));
             let has_events = batches.iter().any(|batch| !batch.events.is_empty());
             if has_events || written_at.elapsed() >= PROGRESS_INTERVAL {
                 self.record(batches).await.map_err(journal_failed)?;

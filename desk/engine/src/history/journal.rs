@@ -8,6 +8,7 @@ mod gaps;
 mod origin;
 mod proofs;
 mod lines;
+mod markers;
 mod search;
 mod tables;
 mod zeros;
@@ -19,6 +20,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use client::BatchEvents;
 use ledger::{AssetType, Head, LogTime, Party, SettlementReference, TermsId, TransactionId};
+use markers::MarkerIndex;
 use proto::{Problem, ProblemKind};
 use rusqlite::Connection;
 use tokio::sync::watch;
@@ -49,6 +51,7 @@ pub struct Journal {
     has_grown: AtomicBool,
     /// Counts the gaps after which proposals were taken from the ledger's state, perhaps behind what a reader has read.
     adoptions: AtomicU64,
+    markers: MarkerIndex,
 }
 
 impl Journal {
@@ -68,6 +71,9 @@ impl Journal {
         };
         let gaps = database.run_blocking(read).map_err(|fault| DeskFault::file(path, file::explain(&fault)))?;
         Ok(Arc::new(Self {
+            markers: database
+                .run_blocking(MarkerIndex::load)
+                .map_err(|fault| DeskFault::file(path, file::explain(&fault)))?,
             database,
             has_forgotten,
             has_unnamed,
@@ -161,6 +167,10 @@ impl Journal {
         self.run_unverified(|tables| tables.followed()).await
     }
 
+    pub(crate) const fn markers(&self) -> &MarkerIndex {
+        &self.markers
+    }
+
     pub(crate) fn set_verified(&self, is_verified: bool) {
         self.is_verified.store(is_verified, Ordering::Relaxed);
     }
@@ -184,6 +194,7 @@ impl Journal {
 
     async fn add_until(&self, batches: Vec<BatchEvents>, head: Option<Head>) -> Result<(), Problem> {
         self.has_grown.fetch_or(batches.iter().any(|batch| !batch.events.is_empty()), Ordering::Relaxed);
+        batches.iter().flat_map(|batch| &batch.events).for_each(|event| self.markers.add(event));
         let published = self.gaps.clone();
         let add = move |tables: &JournalTables<'_>| {
             if tables.add(&batches, head.as_ref())? {

@@ -7,8 +7,8 @@ use client::strategy::Unsettled;
 use client::{Client, Consistency};
 use flaws::{Flaw, is_planted};
 use ledger::{EventKind, Rejection, Terms};
-use proto::ProblemKind;
-use tokio::time::sleep;
+use proto::{Problem, ProblemKind};
+use tokio::time::{sleep, timeout};
 
 use super::book::{Attempt, AttemptWork};
 use super::entry::QueuedInstruction;
@@ -22,10 +22,13 @@ use crate::history::lookup::Lookup;
 use crate::history::names::Names;
 use crate::model::record::{OfferReference, SettlementRecord};
 use crate::model::sight::Sight;
+use crate::settle::control_log::ControlLog;
 use crate::settle::proposals::Proposals;
 use crate::settle::resolver::{Commitment, ProposalName};
 use crate::settle::settler::Settler;
 
+/// How long an attempt waits to catch up. A stop waits for the attempt meanwhile.
+const CONFIRM_TIMEOUT: Duration = Duration::from_secs(5);
 /// The pause after an attempt has lost its funds or its offer to another transaction.
 const CONFLICT_PAUSE: Duration = Duration::from_millis(100);
 
@@ -34,6 +37,7 @@ const CONFLICT_PAUSE: Duration = Duration::from_millis(100);
 pub(super) struct Executor {
     pub(super) client: Client,
     pub(super) calendar: Arc<Calendar>,
+    pub(super) controls: Arc<ControlLog>,
     pub(super) journal: Arc<Journal>,
     pub(super) names: Arc<Names>,
     pub(super) lookup: Arc<Lookup>,
@@ -45,7 +49,7 @@ pub(super) struct Executor {
 
 impl Executor {
     pub(super) async fn attempt(self: Arc<Self>, attempt: Attempt, work: AttemptWork) {
-        let result = Box::pin(self.carry_out(&work)).await;
+        let result = Box::pin(self.carry_out(&attempt, &work)).await;
         if let (Err(_), AttemptWork::Accept(_, _, offer)) = (&result, &work)
             && let Ok(Some(record)) = self.journal.of_terms(offer.terms.id()).await
         {
@@ -80,7 +84,11 @@ impl Executor {
         let mut is_forgotten = false;
         if error.is_unknown() {
             is_forgotten = loop {
-                match self.reconciler.resolve_sent(&attempt.entries).await {
+                match self
+                    .reconciler
+                    .resolve_sent(attempt.entries.iter().flat_map(QueuedInstruction::references).collect())
+                    .await
+                {
                     Ok(is_forgotten) => break is_forgotten,
                     Err(_problem) => sleep(RETRY_PAUSE).await,
                 }
@@ -108,9 +116,30 @@ impl Executor {
         });
     }
 
-    async fn carry_out(&self, work: &AttemptWork) -> Result<Option<SettlementRecord>, EngineError> {
+    /// The last check before an attempt is submitted: no desk has stopped it, and its date still holds.
+    pub(super) async fn confirm(&self, attempt: &Attempt) -> Result<(), EngineError> {
         // nothing is sent for an instruction, a match or a release that a crash could undo
         self.state.store.sync().await?;
+        let read = async {
+            self.controls.catch_up().await?;
+            self.calendar.calibrate().await?;
+            self.calendar.refresh().await?;
+            self.reconciler.read_controls(&attempt.entries).await
+        };
+        let silent = |_elapsed| Problem::new(ProblemKind::Unreachable, "the ledger does not respond");
+        timeout(CONFIRM_TIMEOUT, Box::pin(read)).await.map_err(silent)??;
+        let may_submit = self.state.with_book(|book| {
+            attempt.entries.iter().all(|it| book.entries.get(&it.number).is_some_and(|open| book.may_submit(open)))
+        });
+        // like a lack of funds, this only returns it to the book
+        if may_submit { Ok(()) } else { Err(EngineError::Insufficient("it was stopped".to_owned())) }
+    }
+
+    async fn carry_out(&self, attempt: &Attempt, work: &AttemptWork) -> Result<Option<SettlementRecord>, EngineError> {
+        match matches!(work, AttemptWork::Retract(_)) {
+            true => self.state.store.sync().await?,
+            false => self.confirm(attempt).await?,
+        }
         match work {
             AttemptWork::Commit(party, reference, commitment) => {
                 self.settler.commit_queued(party, reference, commitment).await.map(Some)

@@ -4,6 +4,7 @@
 //! state. Nothing here waits.
 
 mod attempts;
+mod controls;
 mod events;
 mod netting;
 
@@ -14,7 +15,7 @@ use flaws::{Flaw, is_planted};
 use ledger::{Leg, LogTime, NoteId, SettlementReference, TermsId};
 use tokio::sync::oneshot;
 
-use super::entry::{Approval, DESK, InstructionEnd, KeptState, QueuedInstruction};
+use super::entry::{DESK, InstructionEnd, KeptState, QueuedInstruction};
 use super::funds::Need;
 use super::hold::HoldReason;
 use super::matching::{SideId, UnmatchedSides};
@@ -24,7 +25,8 @@ use super::steps::HistoryEvent;
 use super::sums::{Summand, Sums};
 use crate::history::names::Names;
 use crate::model::calendar::SettlementDate;
-use crate::settle::gate::SettlementGate;
+use crate::model::control::{Approval, Stop};
+use crate::settle::gate::{Cancellation, SettlementGate};
 
 pub(super) use attempts::{Attempt, AttemptKind, AttemptWork};
 
@@ -77,7 +79,7 @@ pub(super) struct Book {
     /// Nothing is derived before the entries have been compared with the journal.
     pub(super) is_started: bool,
     pub(super) entries: BTreeMap<u64, OpenEntry>,
-    by_note: BTreeMap<NoteId, u64>,
+    pub(super) by_note: BTreeMap<NoteId, u64>,
     pub(super) by_state: BTreeSet<(KeptState, u64)>,
     by_date: BTreeSet<(SettlementDate, u64)>,
     pub(super) unmatched: UnmatchedSides,
@@ -87,6 +89,10 @@ pub(super) struct Book {
     pub(super) queues: Queues,
     /// The instructions whose offers have to be withdrawn.
     to_retract: BTreeSet<u64>,
+    /// Those with controls that have to be compared with the ledger, or written to it.
+    pub(super) to_publish: BTreeSet<u64>,
+    /// Set when there is new work for the publisher.
+    pub(super) wakes_publisher: bool,
     pub(super) attempts: usize,
     pub(super) sums: Sums,
     /// Of the events that were applied.
@@ -115,6 +121,8 @@ impl Book {
             offers_by_terms: BTreeMap::new(),
             queues: Queues::default(),
             to_retract: BTreeSet::new(),
+            to_publish: BTreeSet::new(),
+            wakes_publisher: false,
             attempts: 0,
             newest_position: 0,
             sums: Sums::default(),
@@ -149,7 +157,7 @@ impl Book {
     /// Adds an entry that the store has, or gets by [`Self::edit`].
     pub(super) fn insert(&mut self, entry: QueuedInstruction) {
         let (number, counted, wake_on) = (entry.number, Summand::of(&entry, entry.state), SettlementDate::default());
-        self.gate.references().extend(entry.notes());
+        self.gate.references().queued.extend(entry.notes());
         assert!(
             entry.end.is_none() && !self.entries.contains_key(&number),
             "an instruction enters the book once, while it is open"
@@ -206,7 +214,7 @@ impl Book {
 
     /// Places a hold on the desk's own behalf, unless there is one.
     pub(super) fn place_desk_hold(&mut self, number: u64, why: HoldReason) {
-        if self.entries.get(&number).is_some_and(|open| open.entry.hold.is_none()) {
+        if self.entries.get(&number).is_some_and(|open| open.entry.holds().is_empty()) {
             self.edit(number, DESK, format!("put it on hold: {why}"), |entry| entry.hold = Some(why));
         }
     }
@@ -228,11 +236,19 @@ impl Book {
             InstructionEnd::Cancelled(_) => (KeptState::Cancelled, "cancelled it"),
             InstructionEnd::Expired(_) => (KeptState::Expired, "let it expire"),
         };
+        if entry.state == KeptState::Cancelled {
+            // before the references stop being queued, so that the gate is never open
+            for (party, reference) in entry.references() {
+                self.add_cancellation(Cancellation { party, reference, by: by.to_owned() });
+            }
+        }
+        self.to_publish.remove(&number);
         entry.note(self.now, by, what);
         (entry.end, entry.partner, entry.is_offered) = (Some((end, self.now)), partner, false);
         for note in entry.notes() {
             self.by_note.remove(&note);
-            self.gate.references().remove(&note);
+            self.gate.totals.release(note, false);
+            self.gate.references().queued.remove(&note);
         }
         self.by_state.remove(&(counted.state, number));
         self.by_date.remove(&(wake_on, number));
@@ -293,9 +309,10 @@ impl Book {
     /// What it waits for, before a match and funds.
     pub(super) fn obstacle(&self, entry: &QueuedInstruction) -> Option<KeptState> {
         let is_early = entry.details.date > Some(self.today) && !is_planted(Flaw::SettledBeforeDate);
+        let stop = entry.stop();
         let obstacles = [
-            (entry.approval == Approval::Awaited, KeptState::AwaitingApproval),
-            (entry.hold.is_some(), KeptState::OnHold),
+            (entry.approval == Approval::Awaited && stop != Some(Stop::OtherTerms), KeptState::AwaitingApproval),
+            (entry.hold.is_some() || stop.is_some(), KeptState::OnHold),
             (is_early || self.is_closed(), KeptState::NotDue),
         ];
         obstacles.into_iter().find_map(|(holds, state)| holds.then_some(state))
@@ -316,6 +333,11 @@ impl Book {
             && open.settled.is_none()
     }
 
+    /// A release or an approval counts only once the ledger has it: another desk may have placed a stop first.
+    pub(super) fn may_submit(&self, open: &OpenEntry) -> bool {
+        self.may_proceed(open) && !open.entry.is_pending()
+    }
+
     /// An offer is withdrawn also if its terms are not those of the instruction, or the buyer has proposed the trade itself.
     fn may_stay_offered(&self, open: &OpenEntry) -> bool {
         let terms = open.entry.terms().id();
@@ -328,6 +350,10 @@ impl Book {
         let unoffered = self.entries.get_mut(&number).filter(|open| !open.entry.is_offered);
         if let Some(settled) = unoffered.and_then(|open| open.settled.take()) {
             return self.end(number, DESK, settled);
+        }
+        let idle = self.entries.get(&number).filter(|open| !open.may_settle());
+        if let Some(by) = idle.and_then(|open| open.entry.control().cancelled_by) {
+            return self.end(number, &by, InstructionEnd::Cancelled(by.clone()));
         }
         let is_late = |open: &&OpenEntry| open.entry.last_day < self.today && !open.may_settle();
         if let Some(state) = self.entries.get(&number).filter(is_late).map(|open| open.entry.state) {
@@ -391,7 +417,7 @@ impl Book {
     /// Lets the members wait in the queues if they wait only for funds, and else not.
     fn enqueue(&mut self, number: u64, members: &[u64]) {
         let open: Vec<&OpenEntry> = members.iter().filter_map(|member| self.entries.get(member)).collect();
-        let is_ready = open.iter().all(|open| self.may_proceed(open) && !open.may_settle());
+        let is_ready = open.iter().all(|open| self.may_submit(open) && !open.may_settle());
         let priority = open.iter().map(|open| open.entry.details.priority).min();
         let rank = priority.zip(members.iter().copied().min()).filter(|_| is_ready);
         let wanted = rank.and_then(|rank| Some((rank, self.paid_legs(number)?)));
@@ -455,6 +481,7 @@ impl Book {
         open.wake_on = open.entry.details.date.filter(|date| *date > self.today).unwrap_or(open.entry.last_day.plus(1));
         self.by_date.insert((open.wake_on, number));
         _ = if must_retract { self.to_retract.insert(number) } else { self.to_retract.remove(&number) };
+        self.wakes_publisher |= open.entry.is_pending() && self.to_publish.insert(number);
         open.waiters.clear();
     }
 }

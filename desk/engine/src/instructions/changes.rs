@@ -12,17 +12,20 @@ use serde_json::json;
 use tokio::time::timeout;
 
 use super::book::Book;
-use super::entry::{Approval, InstructionDetails, InstructionEnd, QueuedInstruction};
-use super::hold::{HoldReason, HoldSource};
+use super::entry::{InstructionDetails, InstructionEnd, KeptState, QueuedInstruction};
+use super::hold::HoldReason;
 use super::reconcile::Reconciler;
 use super::request::RequestParser;
 use super::search::Queries;
 use super::state::BookStore;
-use super::view::{KeptPreview, KeptView, Renderer};
+use super::view::{KeptPreview, KeptView, OTHER_TERMS, Renderer};
 use crate::base::keyed::Keyed;
 use crate::history::calendar::Calendar;
 use crate::history::follower::Follower;
 use crate::history::names::Names;
+use crate::instructions::entry::Actor;
+use crate::model::control::{Approval, HoldLevel, HoldSource, Stop};
+use crate::settle::gate::SettlementGate;
 
 use super::steps::HistoryEvent;
 use crate::base::error::{EngineError, outcome_unknown};
@@ -37,6 +40,8 @@ pub(crate) struct FileMark {
     pub(crate) needs_approval: bool,
 }
 
+/// How long a change waits for what the journal's gaps hide.
+const READ_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long a caller waits for a change. It goes on afterwards.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(35);
 
@@ -44,6 +49,7 @@ const ANSWER_TIMEOUT: Duration = Duration::from_secs(35);
 #[derive(Debug)]
 pub(super) struct Changes {
     pub(super) calendar: Arc<Calendar>,
+    pub(super) gate: Arc<SettlementGate>,
     pub(super) names: Arc<Names>,
     pub(super) follower: Arc<Follower>,
     pub(super) state: Arc<BookStore>,
@@ -67,7 +73,7 @@ impl Changes {
         let number = self.queries.number_of(&caller.sight(), &name).await?;
         self.make_change(caller, number, name.version, change, None).await?;
         self.state.until_examined(vec![number]).await;
-        Ok(self.queries.view(&caller.sight(), number).await.map_err(outcome_unknown)?)
+        Ok(self.queries.acknowledge(&caller.sight(), vec![number]).await.map_err(outcome_unknown)?.swap_remove(0))
     }
 
     pub(super) async fn change_by_file(
@@ -80,7 +86,7 @@ impl Changes {
     ) -> Result<(), EngineError> {
         let entry = self.state.entry(number).await?;
         if is_trial {
-            return self.changed(&**caller, &entry, None, change, true).await.map(drop);
+            return self.changed(&**caller, &entry, None, change, HoldSource::File, true).await.map(drop);
         }
         let party = Some(self.names.book().party_text(&entry.party()));
         let name = KeptName { reference: entry.reference.to_string(), party, version: None };
@@ -114,7 +120,7 @@ impl Changes {
         change: &KeptChange,
     ) -> Result<KeptPreview, EngineError> {
         let entry = self.state.entry(self.queries.number_of(&caller.sight(), name).await?).await?;
-        let changed = self.changed(caller, &entry, name.version, change, true).await?;
+        let changed = self.changed(caller, &entry, name.version, change, HoldSource::Request, true).await?;
         self.renderer.preview_of(changed.as_ref().unwrap_or(&entry), changed.is_none()).await
     }
 
@@ -150,29 +156,91 @@ impl Changes {
             Box::pin(self.reconciler.compare(&[before])).await?;
             before = self.state.entry(number).await?;
         }
-        let Some(mut after) = self.changed(caller, &before, version, change, false).await? else { return Ok(()) };
-        if file.is_some() && *change == KeptChange::Hold {
-            after.hold = Some(HoldReason::Caller(caller.name().to_owned(), HoldSource::File));
+        let actor = Actor::of(caller, if file.is_some() { HoldSource::File } else { HoldSource::Request });
+        let stops = usize::from(!matches!(change, KeptChange::Release | KeptChange::Approve));
+        // a first stop catches up later, so that nothing starts meanwhile
+        let mut is_current = None;
+        if before.end.is_none() && (stops == 0 || before.stop().is_some()) {
+            is_current = Some(self.catch_up(before).await);
+            before = self.state.entry(number).await?;
         }
+        let changed = self.changed(caller, &before, version, change, actor.source, false).await?;
+        // another desk may have released it, so a repeated hold is a new one
+        let renewed = (*change == KeptChange::Hold && is_current == Some(false)).then(|| before.clone());
+        let Some(mut after) = changed.or(renewed) else { return Ok(()) };
         if let Some(file) = file.filter(|_| is_amended_beyond_priority(&before.details, &after.details)) {
             after.file = file.id;
             after.approval = if file.needs_approval { Approval::Awaited } else { after.approval };
         }
-        let stops = usize::from(!matches!(change, KeptChange::Release | KeptChange::Approve));
         self.state.with_book(|book| book.touch(number).into_iter().for_each(|open| open.stops += stops));
         if stops > 0 && !is_planted(Flaw::StopAnsweredAtOnce) {
             // another desk may have settled or offered it. While the ledger is down, a stop takes effect all the same
-            drop(self.follower.confirm().await);
-            drop(self.reconciler.read_events().await);
+            if is_current.is_none() {
+                self.catch_up(before.clone()).await;
+            }
             self.state.until(number, |open| !open.may_settle()).await;
         }
         let is_applied = self.state.with_book(|book| {
             book.touch(number).map(|open| open.stops -= stops).is_some_and(|()| {
-                apply(book, caller.name(), change, &before.details, after);
+                self.apply(book, actor, change, &before.details, after);
                 true
             })
         });
-        if is_applied { Ok(()) } else { Err(has_ended(&self.state.entry(number).await?, change)) }
+        if is_applied {
+            return Ok(());
+        }
+        match self.state.entry(number).await? {
+            ended if ended.state == KeptState::Cancelled && *change == KeptChange::Cancel => Ok(()),
+            ended => Err(has_ended(&ended, change)),
+        }
+    }
+
+    /// Learns what other desks have done to an instruction. Returns false if the ledger does not respond.
+    async fn catch_up(&self, entry: QueuedInstruction) -> bool {
+        let is_current = self.follower.confirm().await.is_none();
+        let read = async {
+            self.reconciler.read_events().await?;
+            self.reconciler.compare(&[entry]).await
+        };
+        matches!(timeout(READ_TIMEOUT, Box::pin(read)).await, Ok(Ok(_))) && is_current
+    }
+
+    /// Applies only what the change is about: the desk may have changed other fields meanwhile.
+    fn apply(
+        &self,
+        book: &mut Book,
+        actor: Actor<'_>,
+        change: &KeptChange,
+        before: &InstructionDetails,
+        after: QueuedInstruction,
+    ) {
+        let (number, by, now) = (after.number, actor.name, book.now);
+        match change {
+            KeptChange::Hold => book.edit(number, by, "put it on hold", |entry| {
+                entry.place_hold(actor, now);
+                entry.controls.replicas.iter_mut().for_each(|replica| replica.add_revision(now));
+            }),
+            KeptChange::Release => book.edit(number, by, "released it", |entry| entry.release(actor, now)),
+            KeptChange::Approve => book.edit(number, by, "approved it", |entry| entry.approve(now)),
+            KeptChange::Cancel => book.end(number, by, InstructionEnd::Cancelled(by.to_owned())),
+            KeptChange::Amend(amendment) => {
+                let has_new_terms = is_amended_beyond_priority(before, &after.details);
+                if has_new_terms {
+                    book.unmatch(number);
+                }
+                book.edit(number, by, HistoryEvent::amended(amendment), |entry| {
+                    (entry.details, entry.version) = (after.details, after.version);
+                    if has_new_terms {
+                        (entry.tolerance, entry.is_remote, entry.last_day) =
+                            (after.tolerance, after.is_remote, after.last_day);
+                        (entry.approval, entry.file) = (after.approval, after.file);
+                        entry.authors.extend((!entry.authors.iter().any(|author| author == by)).then(|| by.to_owned()));
+                        self.parser.apply_daily_threshold(entry, false);
+                        entry.bind_amended_terms(after.file.filter(|_| actor.source == HoldSource::File), now);
+                    }
+                });
+            }
+        }
     }
 
     /// The entry after a change, or `None` if that changes nothing.
@@ -182,6 +250,7 @@ impl Changes {
         before: &QueuedInstruction,
         version: Option<u32>,
         change: &KeptChange,
+        source: HoldSource,
         is_trial: bool,
     ) -> Result<Option<QueuedInstruction>, EngineError> {
         let (signers, mut after) = (before.details.signers(), before.clone());
@@ -201,6 +270,7 @@ impl Changes {
         if let KeptChange::Amend(amendment) = change {
             // if the ledger is unreachable, its last known date counts
             drop(self.calendar.refresh().await);
+            self.gate.totals.refresh(&self.gate.rules()).await?;
 
             after.details = self.parser.read_amendment(before.details.clone(), amendment, is_trial).await?;
             if after.details == before.details {
@@ -211,15 +281,27 @@ impl Changes {
             let why = format!("is outdated: the instruction has version {}. Look at it again", before.version);
             return Err(Problem::bad_request("version", why).into());
         }
+        let (actor, now) = (Actor::of(caller, source), self.calendar.timestamp());
         match change {
-            // the desk's own hold becomes the caller's, which a release after a restore leaves alone
-            KeptChange::Hold => after.hold = Some(HoldReason::Caller(caller.name().to_owned(), HoldSource::Request)),
-            KeptChange::Release => after.hold = may_submit(caller, before).map(|()| None)?,
-            KeptChange::Approve if before.approval == Approval::NotNeeded => {}
-            KeptChange::Approve => after.approval = may_approve(caller, before).map(|()| Approval::Given)?,
-            KeptChange::Cancel => {
-                after.end = Some((InstructionEnd::Cancelled(caller.name().to_owned()), self.calendar.timestamp()))
+            KeptChange::Release | KeptChange::Approve if before.stop() == Some(Stop::OtherTerms) => {
+                return Err(EngineError::ReferenceTaken(OTHER_TERMS.to_owned()));
             }
+            KeptChange::Hold => after.place_hold(actor, now),
+            KeptChange::Release => {
+                may_submit(caller, before).and_then(|()| may_release(actor, before))?;
+                after.release(actor, now);
+            }
+            KeptChange::Approve if before.approval == Approval::NotNeeded => {}
+            KeptChange::Approve => {
+                may_approve(caller, before)?;
+                if version.is_none() && before.has_unseen_amendment(actor.name, None) {
+                    return Err(unseen_amendment("version", before).into());
+                }
+                if before.approval == Approval::Awaited {
+                    after.approve(now);
+                }
+            }
+            KeptChange::Cancel => after.end = Some((InstructionEnd::Cancelled(caller.name().to_owned()), now)),
             KeptChange::Amend(_) => {
                 if is_amended_beyond_priority(&before.details, &after.details) {
                     self.parser.complete(caller, &mut after, self.calendar.today())?;
@@ -231,27 +313,6 @@ impl Changes {
     }
 }
 
-/// Applies only what the change is about: the desk may have changed other fields meanwhile.
-fn apply(book: &mut Book, by: &str, change: &KeptChange, before: &InstructionDetails, after: QueuedInstruction) {
-    let number = after.number;
-    match change {
-        KeptChange::Hold => book.edit(number, by, "put it on hold", |entry| entry.hold = after.hold),
-        KeptChange::Release => book.edit(number, by, "released it", |entry| entry.hold = None),
-        KeptChange::Approve => book.edit(number, by, "approved it", |entry| entry.approval = Approval::Given),
-        KeptChange::Cancel => book.end(number, by, InstructionEnd::Cancelled(by.to_owned())),
-        KeptChange::Amend(amendment) => {
-            if is_amended_beyond_priority(before, &after.details) {
-                book.unmatch(number);
-            }
-            book.edit(number, by, HistoryEvent::amended(amendment), |entry| {
-                (entry.details, entry.version, entry.last_day) = (after.details, after.version, after.last_day);
-                (entry.tolerance, entry.is_remote) = (after.tolerance, after.is_remote);
-                (entry.approval, entry.authors, entry.file) = (after.approval, after.authors, after.file);
-            });
-        }
-    }
-}
-
 fn is_amended_beyond_priority(before: &InstructionDetails, after: &InstructionDetails) -> bool {
     *before != InstructionDetails { priority: before.priority, ..after.clone() }
 }
@@ -260,6 +321,25 @@ fn is_amended_beyond_priority(before: &InstructionDetails, after: &InstructionDe
 fn may_submit(caller: &dyn Caller, entry: &QueuedInstruction) -> Result<(), Problem> {
     let may = |party| caller.may_act_for(party).and_then(|()| caller.may_deliver(party, &entry.legs_at_most()));
     entry.details.signers().iter().try_for_each(may)
+}
+
+fn may_release(actor: Actor<'_>, entry: &QueuedInstruction) -> Result<(), Problem> {
+    let Some((level, hold)) = entry.control().holds.pop_first().filter(|_| entry.releasable(actor).is_empty()) else {
+        return Ok(());
+    };
+    let needed = if level == HoldLevel::Administrator { "the right `administer`" } else { "access to all parties" };
+    Err(Problem::new(
+        ProblemKind::Forbidden,
+        format!("{} has placed this hold: only a token with {needed} can release it", hold.by),
+    ))
+}
+
+pub(super) fn unseen_amendment(field: &str, entry: &QueuedInstruction) -> Problem {
+    let reference = entry.reference.as_str();
+    Problem::bad_request(
+        field,
+        format!("is needed: {reference:?} was amended, and this token has not read it since. Read it, then approve it"),
+    )
 }
 
 pub(super) fn may_approve(caller: &dyn Caller, entry: &QueuedInstruction) -> Result<(), Problem> {

@@ -7,8 +7,9 @@ use std::io::{self, Read, Write};
 
 use borsh::{BorshDeserialize, BorshSerialize};
 
-use super::hold::{HoldReason, HoldSource};
+use super::hold::HoldReason;
 use super::steps::HistoryEvent;
+use crate::model::control::HoldSource;
 
 const AFTER_BACKUP: &str = "the desk has started from a backup, which lacks the holds, amendments and cancellations since. \
     Repeat those, then release it, or all such with POST /v1/day/release";

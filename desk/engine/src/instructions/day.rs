@@ -8,9 +8,11 @@ use proto::Problem;
 use tokio::time::sleep;
 
 use super::changes::{Changes, FileMark};
+use super::exceptions::Auditor;
 use super::intake::Intake;
 use super::netting::Netter;
-use super::of_files::{FileChanges, FileInstructions};
+use super::of_files::{FileApproval, FileChanges, FileInstructions};
+use super::publisher::Publisher;
 use super::reconcile::Reconciler;
 use super::scheduler::Scheduler;
 use super::search::{DaySums, KeptPage, KeptSearch, Queries};
@@ -19,11 +21,14 @@ use super::view::{KeptPreview, KeptView};
 use crate::base::error::{DeskFault, EngineError};
 use crate::history::assets::Assets;
 use crate::history::calendar::Calendar;
+use crate::history::follower::Follower;
 use crate::history::names::Names;
 use crate::model::calendar::{DeskTimeZone, SettlementDate};
 use crate::model::caller::Caller;
+use crate::model::control::HoldLevel;
 use crate::model::request::{KeptChange, KeptName, KeptRequest};
 use crate::model::sight::Sight;
+use crate::settle::control_log::ControlLog;
 use crate::settle::gate::SettlementGate;
 use crate::settle::settings::DaySettings;
 
@@ -31,11 +36,15 @@ use crate::settle::settings::DaySettings;
 #[derive(Debug)]
 pub struct Day {
     pub(super) calendar: Arc<Calendar>,
+    pub(super) controls: Arc<ControlLog>,
     pub(super) gate: Arc<SettlementGate>,
     pub(super) names: Arc<Names>,
     pub(super) assets: Arc<Assets>,
+    pub(super) follower: Arc<Follower>,
     pub(super) state: Arc<BookStore>,
     pub(super) reconciler: Arc<Reconciler>,
+    pub(super) publisher: Arc<Publisher>,
+    pub(super) auditor: Arc<Auditor>,
     pub(super) queries: Arc<Queries>,
     pub(super) intake: Arc<Intake>,
     pub(super) changes: Arc<Changes>,
@@ -98,6 +107,9 @@ impl Day {
             self.gate.set_rules(rules);
             if change.netting_groups.is_some() || change.netting_rates.is_some() {
                 self.state.with_book(|book| book.queues.reseed_all());
+            }
+            if change.daily_approval_above.is_some() {
+                self.state.with_book(|book| book.reserve_deliveries());
             }
             stored.await?;
             self.state.wake.notify_one();
@@ -231,6 +243,33 @@ impl Day {
         self.files.approve_file(caller, file, digest).await
     }
 
+    /// Records that a caller was shown these instructions, so that it can approve them without naming their versions.
+    pub fn note_seen(&self, caller: &dyn Caller, views: &[KeptView]) {
+        self.state
+            .with_book(|book| views.iter().for_each(|view| book.note_seen(caller.name(), view.number, view.version)));
+    }
+
+    /// The same for the instructions of a file's approval.
+    pub fn note_file_seen(&self, caller: &dyn Caller, file: u64, approval: &FileApproval) {
+        self.files.note_file_seen(caller, file, &approval.digest);
+    }
+
+    /// Brings the exceptions up to date now. Otherwise that happens in the background.
+    ///
+    /// # Errors
+    /// If the store or the journal fails.
+    pub async fn find_exceptions(&self) -> Result<(), Problem> {
+        drop(self.follower.confirm().await);
+        self.reconciler.read_events().await?;
+        self.auditor.sweep().await
+    }
+
+    /// Names the owners of the holds that format 1 has stored. Call it before the engine runs. An unknown token's hold becomes the
+    /// administrators'.
+    pub fn set_token_levels(&self, levels: BTreeMap<String, HoldLevel>) {
+        drop(self.reconciler.token_levels.set(levels));
+    }
+
     pub(crate) fn for_files(&self) -> &FileChanges {
         &self.files
     }
@@ -260,6 +299,9 @@ impl Day {
             fault = self.state.store.until_failed() => fault,
             never = self.scheduler.schedule_for_ever() => never,
             never = self.scheduler.watch_dates() => never,
+            never = self.publisher.publish_for_ever() => never,
+            never = self.controls.renew_for_ever() => never,
+            never = self.auditor.sweep_for_ever() => never,
             never = self.netter.net_for_ever() => never,
         }
     }

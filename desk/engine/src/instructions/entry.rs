@@ -1,5 +1,7 @@
 //! A kept instruction as it is stored. The encodings are part of the store's format.
 
+mod controls;
+
 use borsh::{BorshDeserialize, BorshSerialize};
 use flaws::{Flaw, is_planted};
 use ledger::{EventKind, Leg, LogTime, NoteId, Party, Quantity, SettlementReference, Terms, TransactionId};
@@ -10,8 +12,12 @@ use super::hold::HoldReason;
 use super::matching::{Side, SideId, link_of, security_and_cash};
 use super::steps::{HistoryEvent, HistoryStep};
 use crate::model::calendar::SettlementDate;
+use crate::model::control::Approval;
 use crate::model::record::{OfferReference, SettlementRecord, SettlementStatus};
 use crate::model::request::KeptAction;
+use crate::settle::daily_totals::Delivery;
+
+pub(super) use controls::{Actor, InstructionControls};
 
 /// The steps of a history that are kept: the first, and the newest.
 const HISTORY_MAX: usize = 200;
@@ -132,13 +138,6 @@ impl InstructionDetails {
     }
 }
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
-pub(super) enum Approval {
-    NotNeeded,
-    Awaited,
-    Given,
-}
-
 /// How an instruction has ended.
 #[derive(Debug, Clone, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 pub(super) enum InstructionEnd {
@@ -175,7 +174,7 @@ pub(super) struct QueuedInstruction {
     pub(super) approval: Approval,
     /// The tokens that have written or amended it.
     pub(super) authors: Vec<String>,
-    /// Why it is on hold.
+    /// The desk's own hold. Those of tokens are among the controls.
     pub(super) hold: Option<HoldReason>,
     /// The side that it has matched, with the counterparty's reference.
     pub(super) partner: Option<(SideId, SettlementReference)>,
@@ -186,6 +185,9 @@ pub(super) struct QueuedInstruction {
     /// With the time at which the desk has learned of it.
     pub(super) end: Option<(InstructionEnd, LogTime)>,
     pub(super) history: Vec<HistoryStep>,
+    /// Format 2 stores them after the other fields.
+    #[borsh(skip)]
+    pub(super) controls: InstructionControls,
 }
 
 impl QueuedInstruction {
@@ -229,11 +231,6 @@ impl QueuedInstruction {
             && record.has_legs(&self.details.legs())
     }
 
-    /// Whether a token has asked for its hold, and not the desk.
-    pub(super) fn is_held_on_request(&self) -> bool {
-        matches!(self.hold, Some(HoldReason::Caller(..)))
-    }
-
     /// The offers with one date and one common reference are numbered from 1 without a hole, so that the ledger can be asked for all.
     pub(super) fn offer_before_first(&self) -> OfferReference<'_> {
         let (date, common) = (self.details.date, self.details.common_reference.as_ref().map(link_of));
@@ -261,6 +258,15 @@ impl QueuedInstruction {
         let deliver =
             Leg { quantity: quantity.checked_add(self.tolerance).unwrap_or(quantity), ..self.details.deliver };
         [deliver].into_iter().chain(self.details.receive).collect()
+    }
+
+    /// The most that each of its signers delivers.
+    pub(super) fn deliveries(&self) -> impl Iterator<Item = Delivery> {
+        self.notes().into_iter().zip(self.legs_at_most()).map(|(note, leg)| Delivery {
+            reference: Some(note),
+            leg,
+            date: self.details.date,
+        })
     }
 
     /// Whether a settlement under its reference is the one that it asks for.

@@ -2,23 +2,12 @@
 
 use std::fmt;
 
-use borsh::{BorshDeserialize, BorshSerialize};
-
-/// How a token asked for a hold.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
-pub(crate) enum HoldSource {
-    /// By a hold request.
-    Request,
-    /// By submitting the instruction on hold.
-    Submission,
-    /// By a line of a file. A later file releases only this kind.
-    File,
-}
+use crate::model::control::HoldSource;
 
 /// Who placed a hold, and therefore what releases it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum HoldReason {
-    /// The token with this name asked for it.
+    /// The token with this name asked for it. Format 2 stores such a hold with the controls.
     Caller(String, HoldSource),
     /// The desk started from a backup.
     Backup,
@@ -35,7 +24,7 @@ impl fmt::Display for HoldReason {
             Self::Caller(by, HoldSource::Submission) => write!(out, "{by} has kept it on hold"),
             Self::Caller(by, HoldSource::File) => write!(out, "a file of {by} has put it on hold"),
             Self::Backup => out.write_str(
-                "the desk has started from a backup, which lacks the holds, amendments and cancellations since. \
+                "the desk has started from a backup, which may be missing stops that never reached the ledger. \
                  Repeat those, then release it, or all such with POST /v1/day/release",
             ),
             Self::NewJournal => out.write_str(

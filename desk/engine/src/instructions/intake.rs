@@ -2,14 +2,15 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::time::Duration;
 
 use futures::{StreamExt, stream};
 use ledger::{NoteId, Quantity};
 use proto::{Problem, ProblemKind};
 use serde_json::json;
+use tokio::time::timeout;
 
-use super::entry::{Approval, KeptState, QueuedInstruction};
-use super::hold::{HoldReason, HoldSource};
+use super::entry::{KeptState, QueuedInstruction};
 use super::reconcile::Reconciler;
 use super::request::RequestParser;
 use super::search::Queries;
@@ -19,15 +20,21 @@ use crate::base::error::{EngineError, outcome_unknown};
 use crate::history::calendar::Calendar;
 use crate::history::follower::Follower;
 use crate::history::names::Names;
+use crate::instructions::entry::{Actor, InstructionControls};
 use crate::model::calendar::SettlementDate;
 use crate::model::caller::Caller;
+use crate::model::control::{Approval, ControlChain, HoldSource};
 use crate::model::record::SettlementRecord;
 use crate::model::request::KeptRequest;
+use crate::settle::control_log::ControlLog;
+use crate::settle::gate::{ReferenceGuard, SettlementGate};
 
 /// Open instructions at most. Each takes about three kilobytes of memory.
 const OPEN_MAX: usize = 500_000;
 /// Instructions that enter the book together, so that their priorities count among them.
 const TOGETHER_MAX: usize = 1_024;
+/// Every attempt catches up again, so a request does not wait longer for that.
+const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(1);
 /// Instructions that are read side by side.
 const READING_MAX: usize = 64;
 
@@ -38,6 +45,10 @@ struct Draft {
     used: Option<SettlementRecord>,
     /// An earlier offer of it.
     offered: Option<SettlementRecord>,
+    chains: Vec<ControlChain>,
+    hold: Option<HoldSource>,
+    /// Held until the instruction is in the book.
+    _claim: Option<ReferenceGuard>,
 }
 
 /// Whether an instruction is new.
@@ -50,6 +61,8 @@ enum Admission {
 #[derive(Debug)]
 pub(super) struct Intake {
     pub(super) calendar: Arc<Calendar>,
+    pub(super) controls: Arc<ControlLog>,
+    pub(super) gate: Arc<SettlementGate>,
     pub(super) names: Arc<Names>,
     pub(super) follower: Arc<Follower>,
     pub(super) state: Arc<BookStore>,
@@ -83,8 +96,11 @@ impl Intake {
         self.state.until_examined(numbers.iter().flatten().copied().collect()).await;
         let (sight, mut views) = (caller.sight(), Vec::with_capacity(numbers.len()));
         for together in numbers.chunks(TOGETHER_MAX) {
-            let mut shown =
-                self.queries.views(&sight, together.iter().flatten().copied().collect()).await.map(Vec::into_iter);
+            let mut shown = self
+                .queries
+                .acknowledge(&sight, together.iter().flatten().copied().collect())
+                .await
+                .map(Vec::into_iter);
             views.extend(together.iter().map(|number| {
                 number.clone()?;
                 let view = shown.as_mut().map_err(outcome_unknown)?.next();
@@ -100,11 +116,15 @@ impl Intake {
     }
 
     pub(super) async fn preview(&self, caller: &dyn Caller, request: &KeptRequest) -> Result<KeptPreview, EngineError> {
-        drop(self.calendar.refresh().await);
+        self.catch_up().await?;
         let draft = self.draft(caller, request, true).await?;
         let known = self.state.store.numbers_of(draft.entry.references()).await?;
         match self.admission(caller, draft, known).await? {
-            Admission::New(draft) => self.renderer.preview_of(&draft.entry, draft.used.is_some()).await,
+            Admission::New(mut draft) => {
+                self.add_controls(caller, &mut draft, true);
+                draft.entry.merge_controls(&draft.chains, self.calendar.timestamp());
+                self.renderer.preview_of(&draft.entry, draft.used.is_some()).await
+            }
             Admission::Repeat(number) => self.renderer.preview_of(&self.state.entry(number).await?, true).await,
         }
     }
@@ -114,8 +134,9 @@ impl Intake {
         caller: &dyn Caller,
         requests: &[KeptRequest],
     ) -> Vec<Result<u64, EngineError>> {
-        // if the ledger is unreachable, its last known date counts
-        drop(self.calendar.refresh().await);
+        if let Err(problem) = self.catch_up().await {
+            return requests.iter().map(|_| Err(problem.clone().into())).collect();
+        }
         let drafts = requests.iter().map(|request| self.recorded_draft(caller, request)).collect::<Vec<_>>();
         let drafts: Vec<Result<Draft, EngineError>> = stream::iter(drafts).buffered(READING_MAX).collect().await;
         if drafts.iter().flatten().any(|draft| draft.entry.is_remote && draft.entry.side().is_some()) {
@@ -159,10 +180,16 @@ impl Intake {
             results.push(admitted.await);
         }
         self.state.with_book(|book| {
-            for Draft { entry, used, offered } in new {
-                let (number, what) = (entry.number, if entry.hold.is_some() { "kept it, on hold" } else { "kept it" });
+            for mut draft in new {
+                self.add_controls(caller, &mut draft, false);
+                let Draft { entry, used, offered, chains, hold, .. } = draft;
+                let (number, what) = (entry.number, if hold.is_some() { "kept it, on hold" } else { "kept it" });
                 book.insert(entry);
                 book.edit(number, caller.name(), what, |_entry| {});
+                book.merge_controls(number, &chains);
+                // a release may have passed since the markers were read
+                book.wakes_publisher |=
+                    chains.iter().any(|it| !it.revisions.is_empty()) && book.to_publish.insert(number);
                 offered.iter().for_each(|record| book.apply(record));
                 used.iter().for_each(|record| book.apply_use(number, record));
             }
@@ -189,10 +216,8 @@ impl Intake {
             file: request.file,
             approval: if request.needs_approval { Approval::Awaited } else { Approval::NotNeeded },
             authors: Vec::new(),
-            hold: request.hold.then(|| match request.file {
-                Some(_) => HoldReason::Caller(caller.name().to_owned(), HoldSource::File),
-                None => HoldReason::Caller(caller.name().to_owned(), HoldSource::Submission),
-            }),
+            hold: None,
+            controls: InstructionControls::default(),
             partner: None,
             is_offered: false,
             state: KeptState::Settling,
@@ -200,8 +225,34 @@ impl Intake {
             history: Vec::new(),
             details,
         };
+        let claim = if is_trial { None } else { Some(self.reconciler.claim(entry.references()).await?) };
         let (used, offered) = self.reconciler.on_record(&entry).await?;
-        Ok(Draft { entry, used, offered })
+        let chains = self.reconciler.chains_of(&entry).await?;
+        let hold =
+            request.hold.then_some(if request.file.is_some() { HoldSource::File } else { HoldSource::Submission });
+        Ok(Draft { entry, used, offered, chains, hold, _claim: claim })
+    }
+
+    /// Gives a new instruction the stops that it asks for or needs. One that has settled already gets none.
+    fn add_controls(&self, caller: &dyn Caller, Draft { entry, used, hold, .. }: &mut Draft, is_trial: bool) {
+        if used.is_some() {
+            return;
+        }
+        let now = self.calendar.timestamp();
+        self.parser.apply_daily_threshold(entry, is_trial);
+        entry.bind_first_terms(now);
+        hold.iter().for_each(|source| entry.place_hold(Actor::of(caller, *source), now));
+        let cancelled = entry.notes().iter().find_map(|it| self.gate.references().cancelled.get(it).cloned());
+        cancelled.iter().for_each(|it| entry.cancel(&it.by, now));
+    }
+
+    /// Brings the journal, the date and the daily totals up to date. If the ledger is unreachable, what is known counts.
+    async fn catch_up(&self) -> Result<(), Problem> {
+        if self.follower.outage().is_none() {
+            drop(timeout(CATCH_UP_TIMEOUT, self.controls.catch_up()).await);
+            drop(self.calendar.refresh().await);
+        }
+        self.gate.totals.refresh(&self.gate.rules()).await
     }
 
     /// `known` has the instructions that have its references.

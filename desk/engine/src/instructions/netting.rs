@@ -160,11 +160,10 @@ impl Netter {
 
     async fn attempt_netted(self: Arc<Self>, attempt: Attempt, set: Vec<NettingCandidate>) {
         let trades = set.iter().filter_map(|candidate| candidate.trade.clone()).collect();
-        // nothing is sent for an instruction, a match or a release that a crash could undo
-        let result = match self.state.store.sync().await {
-            Ok(()) => Box::pin(self.settler.net_queued(trades)).await,
-            Err(problem) => Err(NettingFailure { trade: None, error: problem.into() }),
-        };
+        if let Err(error) = self.executor.confirm(&attempt).await {
+            return Box::pin(self.executor.conclude(attempt, Err(error))).await;
+        }
+        let result = Box::pin(self.settler.net_queued(trades)).await;
         match &result {
             Ok(_) => *self.state.netting.backoff() = None,
             Err(failure) => {

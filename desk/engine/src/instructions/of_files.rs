@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use ledger::{AssetType, Leg, Party, SettlementReference};
+use ledger::{AssetType, Leg, NoteId, Party, SettlementReference};
 use proto::{Problem, ProblemKind};
 use serde::Serialize;
 use serde_json::json;
@@ -11,9 +11,9 @@ use tokio::time::timeout;
 use utoipa::ToSchema;
 
 use super::book::Book;
-use super::changes::may_approve;
-use super::entry::{Approval, InstructionDetails, InstructionEnd, KeptState, QueuedInstruction};
-use super::hold::{HoldReason, HoldSource};
+use super::changes::{may_approve, unseen_amendment};
+use super::entry::{InstructionDetails, InstructionEnd, KeptState, QueuedInstruction};
+use super::publisher::Publisher;
 use super::reconcile::Reconciler;
 use super::request::USUAL_PRIORITY;
 use super::search::Queries;
@@ -24,10 +24,13 @@ use super::view::KeptView;
 use crate::base::error::EngineError;
 use crate::history::assets::Assets;
 use crate::history::names::Names;
+use crate::instructions::entry::Actor;
 use crate::model::calendar::SettlementDate;
 use crate::model::caller::Caller;
+use crate::model::control::{Approval, HoldSource};
 use crate::model::request::{Amendment, KeptAction, KeptChange};
 use crate::model::sight::Sight;
+use crate::settle::gate::{Cancellation, ReferenceGuard};
 
 /// Stored instructions that are read together.
 const PAGE_ENTRIES: usize = 1_000;
@@ -127,6 +130,7 @@ pub(crate) struct FileChanges {
     pub(super) assets: Arc<Assets>,
     pub(super) state: Arc<BookStore>,
     pub(super) reconciler: Arc<Reconciler>,
+    pub(super) publisher: Arc<Publisher>,
     pub(super) queries: Arc<Queries>,
 }
 
@@ -186,7 +190,7 @@ impl FileChanges {
             return Ok(if is_over { Vec::new() } else { vec![KeptChange::Cancel] });
         }
         // a hold that the desk has put after a restore is released in bulk, so it does not stand for this one
-        let is_held = entry.is_held_on_request();
+        let is_held = entry.control().holds.contains_key(&caller.hold_level());
         let mut changes: Vec<_> =
             (wish.holds && !is_held && entry.end.is_none()).then_some(KeptChange::Hold).into_iter().collect();
         let Some(terms) = &wish.terms else { return Ok(changes) };
@@ -207,7 +211,7 @@ impl FileChanges {
             _ if entry.end.is_some() => return Err(taken("stands for another kept instruction: use a new reference")),
             _ => return Err(taken("stands for a kept instruction with other terms: amend it, or use a new reference")),
         }
-        let is_held_by_file = matches!(entry.hold, Some(HoldReason::Caller(_, HoldSource::File)));
+        let is_held_by_file = !entry.releasable(Actor::of(caller, HoldSource::File)).is_empty();
         let may_release = entry.details.signers().iter().all(|party| caller.may_act_for(party).is_ok());
         changes.extend(
             (is_held_by_file && may_release && !wish.holds && !wish.amends && entry.end.is_none())
@@ -241,7 +245,10 @@ impl FileChanges {
 
     /// An instruction as it is now, and whether its party pays the cash of a trade.
     pub(crate) async fn view_for_line(&self, sight: &Sight, number: u64) -> Result<(KeptView, bool), Problem> {
-        Ok((self.queries.view(sight, number).await?, self.state.entry(number).await?.details.is_purchase()))
+        Ok((
+            self.queries.acknowledge(sight, vec![number]).await?.swap_remove(0),
+            self.state.entry(number).await?.details.is_purchase(),
+        ))
     }
 
     pub(super) async fn of_file(&self, sight: &Sight, file: u64) -> Result<FileInstructions, Problem> {
@@ -286,11 +293,15 @@ impl FileChanges {
             entries.iter().try_for_each(|entry| may_approve(caller, entry)).map_err(|refusal| {
                 Problem::new(ProblemKind::Forbidden, format!("{}. Nothing of the file is approved", refusal.message))
             })?;
+            if let Some(unseen) =
+                entries.iter().find(|it| digest.is_none() && it.has_unseen_amendment(caller.name(), Some(file)))
+            {
+                return Err(unseen_amendment("digest", unseen));
+            }
+            let now = book.now;
             let numbers: Vec<u64> = entries.iter().map(|entry| entry.number).collect();
             for number in &numbers {
-                book.edit(*number, caller.name(), "approved it with its file", |entry| {
-                    entry.approval = Approval::Given
-                });
+                book.edit(*number, caller.name(), "approved it with its file", |entry| entry.approve(now));
             }
             Ok(numbers)
         })?;
@@ -298,6 +309,39 @@ impl FileChanges {
         let count = numbers.len();
         drop(timeout(EXAMINATION_TIMEOUT, self.reconciler.until_at_rest(numbers)).await);
         Ok(count)
+    }
+
+    pub(super) fn note_file_seen(&self, caller: &dyn Caller, file: u64, digest: &str) {
+        let sight = caller.sight();
+        self.state.with_book(|book| {
+            let entries: Vec<&QueuedInstruction> =
+                awaiting(book, &sight).filter(|entry| entry.file == Some(file)).collect();
+            if digest == digest_of(&entries) {
+                let seen: Vec<_> = entries.iter().map(|entry| (entry.number, entry.version)).collect();
+                seen.into_iter().for_each(|(number, version)| book.note_seen(caller.name(), number, version));
+            }
+        });
+    }
+
+    /// See [`Reconciler::claim`].
+    pub(crate) async fn claim_reference(
+        &self,
+        party: Party,
+        reference: &SettlementReference,
+    ) -> Result<ReferenceGuard, Problem> {
+        self.reconciler.claim(vec![(party, reference.clone())]).await
+    }
+
+    /// Cancels a reference that has no queued instruction here, at all desks. Returns when that is durable at this one.
+    pub(crate) async fn cancel_reference(&self, cancellation: Cancellation) -> Result<(), Problem> {
+        let stored = self.state.store.add_cancellation(cancellation.clone());
+        self.state.with_book(|book| book.add_cancellation(cancellation));
+        stored.await
+    }
+
+    /// See [`Publisher::until_shared`].
+    pub(crate) async fn until_cancelled_everywhere(&self, references: &[NoteId]) -> bool {
+        self.publisher.until_shared(references).await
     }
 
     async fn approval_of(&self, sight: &Sight, file: u64) -> Result<Option<FileApproval>, Problem> {

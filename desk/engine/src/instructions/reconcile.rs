@@ -1,12 +1,13 @@
 //! Applies what the journal and the ledger know to the book.
 
-use std::sync::Arc;
+use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use client::strategy::Outbox;
 use client::{Client, Outcome, SignedTransaction};
-use ledger::{Party, SettlementReference};
+use ledger::{NoteId, Party, SettlementReference};
 use proto::{Problem, ProblemKind};
 use tokio::time::{Instant, sleep, timeout};
 
@@ -15,17 +16,23 @@ use super::offer::is_locked_by;
 use super::state::{BookStore, EXAMINATION_TIMEOUT};
 use super::store::RestoreKind;
 use crate::base::disk::DeskDisk;
-use crate::base::error::disk_failed;
+use crate::base::error::{disk_failed, outcome_unknown};
 use crate::history::calendar::Calendar;
 use crate::history::follower::Follower;
-use crate::history::journal::{Journal, JournalSearch};
+use crate::history::journal::Journal;
 use crate::history::lookup::Lookup;
 use crate::history::view::Presenter;
+use crate::model::control::{ControlChain, HoldLevel};
+use crate::model::marker::is_marker;
 use crate::model::record::{OfferReference, SettlementRecord, SettlementStatus};
+use crate::settle::control_log::ControlLog;
+use crate::settle::gate::{ReferenceGuard, SettlementGate};
 use crate::settle::recovery::references_of;
 
 mod start;
 
+/// How long an immediate instruction with the same reference is waited for.
+const CLAIM_TIMEOUT: Duration = Duration::from_secs(5);
 /// Events that are read together.
 const PAGE_EVENTS: usize = 1_024;
 
@@ -39,6 +46,8 @@ pub(super) struct Reconciler {
     pub(super) disk: Arc<dyn DeskDisk>,
     pub(super) outbox: Outbox,
     pub(super) calendar: Arc<Calendar>,
+    pub(super) controls: Arc<ControlLog>,
+    pub(super) gate: Arc<SettlementGate>,
     pub(super) journal: Arc<Journal>,
     pub(super) follower: Arc<Follower>,
     pub(super) lookup: Arc<Lookup>,
@@ -49,6 +58,8 @@ pub(super) struct Reconciler {
     pub(super) events_read: tokio::sync::Mutex<Option<Option<u64>>>,
     /// The adoptions of the journal that the book has seen.
     pub(super) adoptions_read: AtomicU64,
+    /// The level of each token, which format 1 did not store with its holds.
+    pub(super) token_levels: OnceLock<BTreeMap<String, HoldLevel>>,
 }
 
 impl Reconciler {
@@ -61,15 +72,61 @@ impl Reconciler {
         };
         loop {
             *read = Some(after);
-            let search = JournalSearch { after, all_events: true, limit: PAGE_EVENTS, ..JournalSearch::default() };
-            let page = self.journal.search(search).await?;
-            self.state.with_book(|book| page.records.iter().for_each(|record| book.apply(record)));
-            after = page.end.or(after);
-            if !page.has_more {
+            let page = self.journal.events_in(after.map_or(0, |last| last + 1)..u64::MAX, PAGE_EVENTS).await?;
+            // first, so that a settlement after a release is not taken for an exception
+            Box::pin(self.read_markers(&page)).await?;
+            self.state
+                .with_book(|book| page.iter().filter(|it| !is_marker(&it.legs)).for_each(|record| book.apply(record)));
+            after = page.last().map(|last| last.position).or(after);
+            if page.len() < PAGE_EVENTS {
                 *read = Some(after);
                 return Ok(());
             }
         }
+    }
+
+    async fn read_markers(&self, events: &[SettlementRecord]) -> Result<(), Problem> {
+        for marker in events.iter().filter(|record| is_marker(&record.legs)) {
+            let Some(subject) = self.controls.subject_of(marker).await? else { continue };
+            let entry = self.state.with_book(|book| Some(book.entries.get(book.by_note.get(&subject)?)?.entry.clone()));
+            self.read_controls(entry.as_slice()).await?;
+        }
+        Ok(())
+    }
+
+    /// The markers of each of an instruction's references.
+    pub(super) async fn chains_of(&self, entry: &QueuedInstruction) -> Result<Vec<ControlChain>, Problem> {
+        let mut chains = Vec::new();
+        for (party, subject) in entry.details.signers().into_iter().zip(entry.notes()) {
+            chains.push(self.controls.read(party, subject).await?);
+        }
+        Ok(chains)
+    }
+
+    /// Gives the book the markers of these instructions.
+    pub(super) async fn read_controls(&self, entries: &[QueuedInstruction]) -> Result<(), Problem> {
+        for entry in entries {
+            let chains = self.chains_of(entry).await?;
+            if chains.iter().any(|chain| !chain.revisions.is_empty()) {
+                self.state.with_book(|book| book.merge_controls(entry.number, &chains));
+            }
+        }
+        Ok(())
+    }
+
+    /// Keeps immediate instructions off these references, once the earlier ones have an outcome that the journal knows.
+    pub(super) async fn claim(&self, references: Vec<(Party, SettlementReference)>) -> Result<ReferenceGuard, Problem> {
+        let notes: Vec<NoteId> = references.iter().map(|(party, it)| NoteId::of_reference(party, it)).collect();
+        let claim = async {
+            let guard = self.gate.claim(notes.clone()).await;
+            if notes.iter().any(|note| self.gate.references().unresolved.contains(note)) {
+                Box::pin(self.resolve_sent(references)).await.ok().filter(|is_forgotten| !is_forgotten)?;
+                notes.iter().for_each(|note| _ = self.gate.references().unresolved.remove(note));
+            }
+            Some(guard)
+        };
+        let why = "an immediate instruction with this reference is in flight and may still settle, so nothing was queued or stopped";
+        timeout(CLAIM_TIMEOUT, claim).await.ok().flatten().ok_or_else(|| outcome_unknown(why))
     }
 
     /// Offers that were made or have ended in a gap are no new events.
@@ -77,6 +134,9 @@ impl Reconciler {
         let adoptions = self.journal.adoptions();
         self.read_offers().await?;
         let offered: Vec<QueuedInstruction> = self.state.with_book(|book| {
+            // the gap may hide markers
+            book.to_publish.extend(book.entries.keys());
+            book.wakes_publisher = true;
             book.entries.values().map(|open| &open.entry).filter(|entry| entry.is_offered).cloned().collect()
         });
         for entry in offered.chunks(1) {
@@ -96,6 +156,7 @@ impl Reconciler {
         for entry in entries {
             found.push((entry.number, self.on_record(entry).await?));
         }
+        self.read_controls(entries).await?;
         self.state.with_book(|book| {
             for (number, (used, offered)) in &found {
                 used.iter().chain(offered).for_each(|record| book.apply(record));
@@ -105,11 +166,10 @@ impl Reconciler {
         Ok(found.iter().any(|(_, (used, _))| used.is_some()))
     }
 
-    /// Sends the transactions of these instructions again until each has an outcome, and waits for the journal to have it. Returns
+    /// Sends the transactions with these references again until each has an outcome, and waits for the journal to have it. Returns
     /// whether the ledger has forgotten one.
-    pub(super) async fn resolve_sent(&self, entries: &[QueuedInstruction]) -> Result<bool, Problem> {
-        let (outbox, own) =
-            (self.outbox.clone(), entries.iter().flat_map(QueuedInstruction::references).collect::<Vec<_>>());
+    pub(super) async fn resolve_sent(&self, own: Vec<(Party, SettlementReference)>) -> Result<bool, Problem> {
+        let outbox = self.outbox.clone();
         let is_own = |sent: &&SignedTransaction| {
             references_of(sent).iter().any(|(party, given)| {
                 let seller = OfferReference::read(given.as_str()).map(|offer| offer.own);

@@ -5,16 +5,18 @@ use std::sync::Arc;
 use ledger::{Leg, Party, Quantity, SettlementReference};
 use proto::Problem;
 
-use super::entry::{Approval, InstructionDetails, QueuedInstruction};
+use super::entry::{InstructionDetails, QueuedInstruction};
 use crate::base::error::{EngineError, parsed};
 use crate::history::assets::Assets;
 use crate::history::names::Names;
 use crate::history::references::References;
 use crate::model::calendar::SettlementDate;
 use crate::model::caller::Caller;
+use crate::model::control::Approval;
 use crate::model::record::TRADE_REFERENCE_BYTES_MAX;
 use crate::model::reference_forms::forms;
 use crate::model::request::{Amendment, KeptAction, KeptRequest, QUANTITY_MAX};
+use crate::settle::daily_totals::Delivery;
 use crate::settle::gate::SettlementGate;
 use crate::settle::settings::amount_from_zero;
 use crate::settle::settler::Settler;
@@ -189,6 +191,20 @@ impl RequestParser {
         ];
         let fault = faults.into_iter().find(|(is_wrong, ..)| *is_wrong);
         fault.map_or(Ok(()), |(_, field, why)| Err(Problem::bad_request(field, why)))
+    }
+
+    /// Counts an instruction towards the daily totals, unless this is a trial. It needs an approval if one is then above its threshold.
+    pub(super) fn apply_daily_threshold(&self, entry: &mut QueuedInstruction, is_trial: bool) {
+        let rules = self.gate.rules();
+        for delivery in entry.deliveries().collect::<Vec<_>>() {
+            if self
+                .gate
+                .totals
+                .reserve(&rules, Delivery { reference: delivery.reference.filter(|_| !is_trial), ..delivery })
+            {
+                entry.approval = Approval::Awaited;
+            }
+        }
     }
 
     /// Derives what follows from an entry's new details, and checks that the caller may ask for them today.

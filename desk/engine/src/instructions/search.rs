@@ -3,12 +3,14 @@
 use std::sync::Arc;
 
 use client::visible_text;
-use ledger::{AssetType, LogTime, Party};
+use ledger::{AssetType, LogTime, NoteId, Party};
 use proto::Problem;
 use serde::{Deserialize, Serialize};
 use utoipa::{IntoParams, ToSchema};
 
 use super::entry::{KeptState, QueuedInstruction};
+use super::exceptions::Auditor;
+use super::publisher::Publisher;
 use super::state::BookStore;
 use super::store::StoreScan;
 use super::sums::Sum;
@@ -22,6 +24,7 @@ use crate::model::calendar::SettlementDate;
 use crate::model::reference_forms::forms;
 use crate::model::request::KeptName;
 use crate::model::sight::Sight;
+use crate::settle::control_log::ControlLog;
 
 /// Stored instructions that one page looks at. Then it ends, even if it is empty.
 const EXAMINED_MAX: usize = 10_000;
@@ -48,6 +51,8 @@ pub struct KeptSearch {
     pub from: Option<String>,
     /// That day is this one or earlier.
     pub to: Option<String>,
+    /// Its reference has, or has not, settled despite a stop or a missing approval.
+    pub exception: Option<bool>,
     /// `next` of the page before.
     pub before: Option<u64>,
     /// The most instructions in the page. The default is 100.
@@ -111,15 +116,19 @@ struct InstructionFilter<'a> {
     days: [Option<SettlementDate>; 2],
     file: Option<u64>,
     ended_since: Option<LogTime>,
+    exception: Option<bool>,
 }
 
 /// Answers reads.
 #[derive(Debug)]
 pub(super) struct Queries {
     pub(super) calendar: Arc<Calendar>,
+    pub(super) controls: Arc<ControlLog>,
     pub(super) names: Arc<Names>,
     pub(super) assets: Arc<Assets>,
     pub(super) state: Arc<BookStore>,
+    pub(super) publisher: Arc<Publisher>,
+    pub(super) auditor: Arc<Auditor>,
     pub(super) renderer: Arc<Renderer>,
 }
 
@@ -143,6 +152,7 @@ impl Queries {
         } else {
             let scan =
                 search.file.map(StoreScan::OfFile).or(search.state.map(StoreScan::Ended)).unwrap_or(StoreScan::All);
+            let scan = if search.exception == Some(true) { StoreScan::Exceptions } else { scan };
             let (mut examined, mut before) = (0, before);
             while numbers.len() <= limit && examined < EXAMINED_MAX {
                 let page = self.state.store.scan(scan, before, LIMIT_MAX).await?;
@@ -199,6 +209,22 @@ impl Queries {
         Ok(self.views(sight, vec![number]).await?.pop().expect("each number has a view"))
     }
 
+    /// The views that acknowledge a request. Each stop in them binds all desks, or else says that it does not.
+    pub(super) async fn acknowledge(&self, sight: &Sight, numbers: Vec<u64>) -> Result<Vec<KeptView>, Problem> {
+        let views = self.views(sight, numbers.clone()).await?;
+        let bound: Vec<NoteId> = views.iter().flat_map(|view| &view.bound).copied().collect();
+        if bound.is_empty() {
+            return Ok(views);
+        }
+        let is_shared = Box::pin(self.publisher.until_shared(&bound)).await;
+        let views = self.views(sight, numbers).await?;
+        if !is_shared {
+            // some may have been published at the last moment
+            self.controls.until_leases_expire().await;
+        }
+        Ok(views)
+    }
+
     /// Shows nothing that a crash could undo.
     pub(super) async fn views(&self, sight: &Sight, numbers: Vec<u64>) -> Result<Vec<KeptView>, Problem> {
         let open: Vec<_> =
@@ -208,7 +234,7 @@ impl Queries {
         for (number, open) in numbers.into_iter().zip(open) {
             let snapshot = match open {
                 Some(open) => open,
-                None => InstructionSnapshot::ended(self.state.entry(number).await?),
+                None => InstructionSnapshot::ended(self.auditor.checked(self.state.entry(number).await?).await?),
             };
             views.push(Box::pin(self.renderer.view_of(sight, snapshot)).await?);
         }
@@ -230,6 +256,7 @@ impl Queries {
             asset,
             days: [day("from", &search.from)?, day("to", &search.to)?],
             file: search.file,
+            exception: search.exception,
             ended_since: search.is_of_today.then(|| self.calendar.zone().start_of(self.calendar.today())),
         })
     }
@@ -245,6 +272,7 @@ impl Queries {
             .chain(entry.partner.iter().map(|(_, reference)| reference));
         signers.iter().any(|party| filter.sight.includes(party))
             && filter.party.is_none_or(|party| signers.contains(&party))
+            && filter.exception.is_none_or(|wanted| wanted == entry.controls.exception.is_some())
             && filter.file.is_none_or(|file| entry.file == Some(file))
             && entry.end.as_ref().is_none_or(|(_, time)| Some(*time) >= filter.ended_since)
             && filter.asset.is_none_or(|asset| legs.iter().any(|leg| leg.asset == asset))

@@ -29,6 +29,7 @@ pub(super) struct BookStore {
     /// Wakes the scheduler.
     pub(super) wake: Notify,
     pub(super) netting: NettingState,
+    pub(super) wake_publisher: Notify,
 }
 
 impl BookStore {
@@ -42,6 +43,9 @@ impl BookStore {
         changed.extend(book.refresh());
         self.store.write(changed);
         self.netting.notice(&book.queues);
+        if std::mem::take(&mut book.wakes_publisher) {
+            self.wake_publisher.notify_one();
+        }
         if book.has_work() || (was_empty && !book.entries.is_empty()) {
             self.wake.notify_one();
         }

@@ -4,28 +4,34 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, PoisonError};
 
+use borsh::BorshDeserialize;
+use flaws::{Flaw, is_planted};
 use ledger::identifier::canonical_bytes;
 use ledger::{LogTime, Party, SettlementReference};
 use proto::Problem;
+use rusqlite::types::FromSqlError;
 use rusqlite::{Connection, OptionalExtension, Result, Row, params};
 use tokio::sync::watch;
 
-use super::entry::{KeptState, QueuedInstruction};
+use super::entry::{InstructionEnd, KeptState, QueuedInstruction};
+use super::settings_copy::SettingsCopy;
 use crate::base::disk::DeskDisk;
 use crate::base::error::{DeskFault, disk_failed};
-use crate::base::sqlite::{Database, Schema, decoded, integer};
+use crate::base::sqlite::{Database, Schema, in_transaction, integer};
+use crate::settle::gate::Cancellation;
+use crate::settle::settings::DayRules;
 
 /// Its name in the data directory.
 pub(crate) const FILE: &str = "instructions.sqlite";
 const SCHEMA: Schema = Schema {
     name: "instructions",
-    migrations: &[TABLES],
+    migrations: &[TABLES_1, TABLES_2],
     explain: |fault| format!("{fault}. If it is damaged, put it back from a backup"),
 };
 /// Makes the next start put all open instructions on hold.
 pub(crate) const MARK_AS_BACKUP: &str = "UPDATE day SET doubt = max(doubt, 1)";
 
-const TABLES: &str = "
+const TABLES_1: &str = "
     -- `ended` is the time at which it became final
     CREATE TABLE instructions (number INTEGER PRIMARY KEY, state TEXT NOT NULL, ended INTEGER, file INTEGER, entry BLOB NOT NULL);
     CREATE INDEX instructions_by_end ON instructions (ended);
@@ -36,6 +42,20 @@ const TABLES: &str = "
     CREATE TABLE day (one INTEGER PRIMARY KEY, settings BLOB, doubt INTEGER NOT NULL);
     INSERT INTO day VALUES (1, NULL, 0);
 ";
+
+/// In format 2, an entry ends with its controls. Open entries of format 1 get them when they are loaded.
+const TABLES_2: &str = "
+    ALTER TABLE instructions ADD COLUMN is_exception INTEGER NOT NULL DEFAULT 0;
+    CREATE INDEX exceptions ON instructions (is_exception) WHERE is_exception = 1;
+    -- `is_pending` is 1 until the ledger is known to have the cancellation
+    CREATE TABLE cancellations (
+        reference TEXT, party BLOB, token TEXT NOT NULL, is_pending INTEGER NOT NULL, PRIMARY KEY (reference, party)
+    ) WITHOUT ROWID;
+    CREATE INDEX pending_cancellations ON cancellations (is_pending) WHERE is_pending = 1;
+    INSERT INTO cancellations
+        SELECT reference, party, 'a token', 1 FROM given JOIN instructions USING (number) WHERE state = 'cancelled';
+";
+const ADD_CANCELLATION: &str = "INSERT OR IGNORE INTO cancellations VALUES (?, ?, ?, 1)";
 
 /// Why the store may differ from what has happened.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -49,7 +69,7 @@ pub(super) enum RestoreKind {
 /// What a desk reads when it starts.
 #[derive(Debug)]
 pub(super) struct StoredDay {
-    pub(super) settings: Option<Vec<u8>>,
+    pub(super) rules: DayRules,
     pub(super) doubt: Option<RestoreKind>,
     pub(super) last_number: u64,
 }
@@ -61,12 +81,14 @@ pub(super) enum StoreScan {
     Open,
     Ended(KeptState),
     OfFile(u64),
+    Exceptions,
 }
 
 #[derive(Debug)]
 pub(super) struct InstructionStore {
     database: Database,
     path: PathBuf,
+    settings_copy: SettingsCopy,
     unwritten: Arc<Mutex<BTreeMap<u64, QueuedInstruction>>>,
     /// Why a write has failed. From then on, the store answers nothing.
     failure: watch::Sender<Option<String>>,
@@ -74,21 +96,39 @@ pub(super) struct InstructionStore {
 
 impl InstructionStore {
     pub(super) fn open(
-        disk: &dyn DeskDisk,
+        disk: &Arc<dyn DeskDisk>,
         folder: &Path,
         is_journal_new: bool,
     ) -> Result<(Self, StoredDay), DeskFault> {
         let path = folder.join(FILE);
-        let (database, (settings, doubt, last_number)) = Database::open(disk, &path, &SCHEMA, |connection, format| {
-            if format > 0 && is_journal_new {
-                connection.execute_batch("UPDATE day SET doubt = 2")?;
-            }
-            let query = "SELECT settings, doubt, (SELECT coalesce(max(number), 0) FROM instructions) FROM day";
-            connection.query_row(query, [], |row| <(_, i64, i64)>::try_from(row))
-        })?;
+        let (database, (settings, doubt, last_number)) =
+            Database::open(&**disk, &path, &SCHEMA, |connection, format| {
+                if format > 0 && is_journal_new {
+                    connection.execute_batch("UPDATE day SET doubt = 2")?;
+                    // the ledger may have lost their markers
+                    connection
+                        .execute("UPDATE cancellations SET is_pending = ?", [!is_planted(Flaw::StopsNotRepublished)])?;
+                }
+                let query = "SELECT settings, doubt, (SELECT coalesce(max(number), 0) FROM instructions) FROM day";
+                connection.query_row(query, [], |row| <(Option<Vec<u8>>, i64, i64)>::try_from(row))
+            })?;
         let doubt = (doubt > 0).then_some(if doubt == 1 { RestoreKind::Backup } else { RestoreKind::NewJournal });
-        let store = Self { database, path, unwritten: Arc::default(), failure: watch::Sender::default() };
-        Ok((store, StoredDay { settings, doubt, last_number: last_number.unsigned_abs() }))
+        let stored =
+            settings.as_deref().map(DayRules::decode).transpose().map_err(|why| DeskFault::file(&path, why))?;
+        let settings_copy = SettingsCopy::new(disk, folder);
+        let rules = settings_copy.reconcile(stored.clone())?;
+        if let Some(rules) = rules.as_ref().filter(|_| rules != stored) {
+            tracing::warn!("the settings in {FILE} were missing or outdated, and are restored from their copy");
+            database
+                .run_blocking(|it| write_settings(it, &rules.encode()))
+                .map_err(|fault| DeskFault::file(&path, fault))?;
+        }
+        let store =
+            Self { database, settings_copy, path, unwritten: Arc::default(), failure: watch::Sender::default() };
+        Ok((
+            store,
+            StoredDay { rules: rules.unwrap_or_default(), doubt, last_number: last_number.unsigned_abs() },
+        ))
     }
 
     /// Writes these entries atomically, some time later.
@@ -124,7 +164,41 @@ impl InstructionStore {
 
     /// Begins at once.
     pub(super) fn set_settings(&self, settings: Vec<u8>) -> impl Future<Output = Result<(), Problem>> {
-        self.run(move |connection| connection.execute("UPDATE day SET settings = ?", [settings]).map(drop))
+        let copy = self.settings_copy.clone();
+        let written = self.run(move |connection| write_settings(connection, &settings).map(|()| copy.write(&settings)));
+        async { written.await?.map_err(|fault| disk_failed("copy of the settings", fault)) }
+    }
+
+    /// Cancels a reference that has no queued instruction. Begins at once.
+    pub(super) fn add_cancellation(
+        &self,
+        Cancellation { party, reference, by }: Cancellation,
+    ) -> impl Future<Output = Result<(), Problem>> {
+        self.run(move |it| it.execute(ADD_CANCELLATION, params![reference.as_str(), party.as_bytes(), by]).map(drop))
+    }
+
+    pub(super) async fn pending_cancellations(&self) -> Result<Vec<Cancellation>, Problem> {
+        let read = |row: &Row<'_>| {
+            let reference = row.get::<_, String>(0)?.parse().map_err(|fault| FromSqlError::Other(Box::new(fault)))?;
+            Ok(Cancellation { reference, party: Party::from_bytes(row.get(1)?), by: row.get(2)? })
+        };
+        self.run(move |it| {
+            it.prepare("SELECT reference, party, token FROM cancellations WHERE is_pending = 1")?
+                .query_map([], read)?
+                .collect()
+        })
+        .await
+    }
+
+    pub(super) async fn set_published(&self, cancellations: Vec<Cancellation>) -> Result<(), Problem> {
+        let update = move |connection: &Connection| {
+            let mut update = connection
+                .prepare_cached("UPDATE cancellations SET is_pending = 0 WHERE reference = ? AND party = ?")?;
+            cancellations
+                .iter()
+                .try_for_each(|it| update.execute(params![it.reference.as_str(), it.party.as_bytes()]).map(drop))
+        };
+        self.run(|connection| in_transaction(connection, update)).await
     }
 
     pub(super) async fn clear_doubt(&self) -> Result<(), Problem> {
@@ -133,7 +207,7 @@ impl InstructionStore {
 
     pub(super) async fn get(&self, number: u64) -> Result<Option<QueuedInstruction>, Problem> {
         let query = "SELECT entry FROM instructions WHERE number = ?";
-        self.run(move |it| it.prepare_cached(query)?.query_row([integer(number)], decoded).optional()).await
+        self.run(move |it| it.prepare_cached(query)?.query_row([integer(number)], entry_in).optional()).await
     }
 
     /// The number of the instruction that has each of these references.
@@ -182,13 +256,14 @@ impl InstructionStore {
         limit: usize,
     ) -> Result<Vec<QueuedInstruction>, Problem> {
         let condition = match scan {
+            StoreScan::Exceptions => "AND is_exception = 1".to_owned(),
             StoreScan::All => String::new(),
             StoreScan::Open => "AND ended IS NULL".to_owned(),
             StoreScan::Ended(state) => format!("AND ended IS NOT NULL AND state = '{}'", state.name()),
             StoreScan::OfFile(file) => format!("AND file = {}", file.cast_signed()),
         };
         let query = format!("SELECT entry FROM instructions WHERE number < ? {condition} ORDER BY number DESC");
-        self.run(move |it| it.prepare(&query)?.query_map([integer(before)], decoded)?.take(limit).collect()).await
+        self.run(move |it| it.prepare(&query)?.query_map([integer(before)], entry_in)?.take(limit).collect()).await
     }
 
     /// Adds up the entries that have ended since a time.
@@ -200,7 +275,7 @@ impl InstructionStore {
     ) -> Result<T, Problem> {
         self.run(move |connection| {
             let mut query = connection.prepare("SELECT entry FROM instructions WHERE ended >= ?")?;
-            for entry in query.query_map([integer(since.unix_millis())], decoded)? {
+            for entry in query.query_map([integer(since.unix_millis())], entry_in)? {
                 add(&mut sum, &entry?);
             }
             Ok(sum)
@@ -224,18 +299,39 @@ impl InstructionStore {
 
 fn write_all<'a>(connection: &Connection, entries: impl Iterator<Item = &'a QueuedInstruction>) -> Result<()> {
     let transaction = connection.unchecked_transaction()?;
-    let mut instruction = connection.prepare_cached("INSERT OR REPLACE INTO instructions VALUES (?, ?, ?, ?, ?)")?;
+    let mut instruction = connection.prepare_cached("INSERT OR REPLACE INTO instructions VALUES (?, ?, ?, ?, ?, ?)")?;
     let mut given = connection.prepare_cached("INSERT OR IGNORE INTO given VALUES (?, ?, ?)")?;
     for entry in entries {
         assert_eq!(entry.end.is_some(), entry.state.is_final(), "exactly the final states have an end");
         let (number, file) = (integer(entry.number), entry.file.map(u64::cast_signed));
         let ended = entry.end.as_ref().map(|(_, time)| integer(time.unix_millis()));
-        instruction.execute(params![number, entry.state.name(), ended, file, canonical_bytes(entry)])?;
+        let (bytes, is_exception) = (canonical_bytes(&(entry, &entry.controls)), entry.controls.exception.is_some());
+        instruction.execute(params![number, entry.state.name(), ended, file, bytes, is_exception])?;
         for (party, reference) in entry.references() {
             given.execute(params![reference.as_str(), party.as_bytes(), number])?;
+            if let Some((InstructionEnd::Cancelled(by), _)) = &entry.end {
+                connection.prepare_cached(ADD_CANCELLATION)?.execute(params![
+                    reference.as_str(),
+                    party.as_bytes(),
+                    by
+                ])?;
+            }
         }
     }
     transaction.commit()
+}
+
+fn write_settings(connection: &Connection, settings: &[u8]) -> Result<()> {
+    connection.execute("UPDATE day SET settings = ?", [settings]).map(drop)
+}
+
+fn entry_in(row: &Row<'_>) -> Result<QueuedInstruction> {
+    let (mut bytes, corrupt) = (row.get_ref(0)?.as_blob()?, |fault| FromSqlError::Other(Box::new(fault)));
+    let mut entry = QueuedInstruction::deserialize(&mut bytes).map_err(corrupt)?;
+    if !bytes.is_empty() {
+        entry.controls = BorshDeserialize::try_from_slice(bytes).map_err(corrupt)?;
+    }
+    Ok(entry)
 }
 
 fn number_in(row: &Row<'_>) -> Result<u64> {

@@ -2,15 +2,16 @@
 
 use std::sync::Arc;
 
-use ledger::{EventKind, Leg, Quantity};
+use ledger::{EventKind, Leg, NoteId, Quantity};
 use proto::Problem;
 use serde::Serialize;
 use utoipa::ToSchema;
 
 use super::book::Book;
-use super::entry::{Approval, InstructionEnd, KeptState, QueuedInstruction};
+use super::entry::{InstructionEnd, KeptState, QueuedInstruction};
 use super::hold::HoldReason;
 use super::matching::{Side, SideField};
+use super::publisher::UNSHARED;
 use super::queues::Shortfall;
 use super::reconcile::Reconciler;
 use super::steps::HistoryStep;
@@ -20,9 +21,14 @@ use crate::history::calendar::Calendar;
 use crate::history::names::Names;
 use crate::history::view::Presenter;
 use crate::model::calendar::SettlementDate;
+use crate::model::control::{Approval, Stop};
 use crate::model::record::time_text;
 use crate::model::request::KeptAction;
 use crate::model::sight::Sight;
+use crate::settle::gate::SettlementGate;
+
+pub(super) const OTHER_TERMS: &str = "its reference has other terms at another desk, or was amended after this desk's data was copied. \
+    Amend it to those terms, or cancel it at all desks by cancelling it here";
 
 /// An instruction that the desk keeps, as it is now.
 #[derive(Debug, Clone, Serialize, ToSchema)]
@@ -66,6 +72,13 @@ pub struct KeptView {
     pub near_matches: Vec<NearMatch>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub settlement: Option<KeptSettlement>,
+    /// True while its last hold, release, approval, amendment or cancellation is not on the ledger. Other desks do not know it yet.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    #[schema(required = false)]
+    pub local_only: bool,
+    /// Says so if its reference has settled despite a stop or a missing approval.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub exception: Option<String>,
     /// 1, and one more for each amendment.
     pub version: u32,
     /// Who did what when, oldest first.
@@ -73,6 +86,11 @@ pub struct KeptView {
     /// The file that has brought it.
     #[serde(skip)]
     pub file: Option<u64>,
+    #[serde(skip)]
+    pub(super) number: u64,
+    /// The references that its stop or amendment binds at other desks.
+    #[serde(skip)]
+    pub(super) bound: Vec<NoteId>,
 }
 
 /// A trade of the counterparty that nearly matches.
@@ -180,6 +198,7 @@ impl InstructionSnapshot {
 #[derive(Debug)]
 pub(super) struct Renderer {
     pub(super) calendar: Arc<Calendar>,
+    pub(super) gate: Arc<SettlementGate>,
     pub(super) names: Arc<Names>,
     pub(super) assets: Arc<Assets>,
     pub(super) presenter: Arc<Presenter>,
@@ -210,11 +229,20 @@ impl Renderer {
             by: step.by.clone(),
             what: step.what.to_string(),
         };
+        let is_bound = state == KeptState::Cancelled || entry.stop().is_some() || entry.controls.amendment.is_some();
+        let bound = if is_bound { entry.notes() } else { Vec::new() };
+        let local_only = (entry.is_pending() && !state.is_final())
+            || bound.iter().any(|it| self.gate.references().cancelled.contains_key(it));
+        let reason = self.reason(sight, &snapshot).await? + &self.other_use(sight, entry).await?;
         Ok(KeptView {
+            number: entry.number,
+            bound,
+            local_only,
+            exception: entry.controls.exception.clone(),
             reference: text(&entry.reference),
             party: book.party_text(&entry.party()),
             state,
-            reason: self.reason(sight, &snapshot).await? + &self.other_use(sight, entry).await?,
+            reason: if local_only { format!("{reason}. {UNSHARED}") } else { reason },
             understood: self.understood(entry).await?,
             action: details.action,
             counterparty: book.party_text(&details.counterparty()),
@@ -226,7 +254,7 @@ impl Renderer {
             settlement_date: details.date.map(|date| date.to_string()),
             last_day: entry.last_day.to_string(),
             priority: details.priority,
-            hold: entry.hold.is_some() && !state.is_final(),
+            hold: (!entry.holds().is_empty() || entry.stop() == Some(Stop::OtherTerms)) && !state.is_final(),
             matched: partner.is_some() || (settlement.is_some() && details.action == KeptAction::Trade),
             lacking: lacking.map(|(short, _)| book.party_text(&short.need.account.0)).collect(),
             near_matches: self.near_matches(&snapshot).await?,
@@ -246,7 +274,8 @@ impl Renderer {
         let counterparty = self.names.book().party_text(&entry.details.counterparty());
         let conditions = [
             needs_approval.then(|| "another token has approved it".to_owned()),
-            entry.hold.as_ref().map(|_| "it is released".to_owned()),
+            entry.holds().first().map(|_| "it is released".to_owned()),
+            (entry.stop() == Some(Stop::OtherTerms)).then(|| "it is amended as at the other desk".to_owned()),
             entry.side().filter(|_| entry.partner.is_none()).map(|_| format!("{counterparty}'s side matches it")),
             (entry.details.action != KeptAction::Issue).then(|| "the funds are there".to_owned()),
         ];
@@ -257,6 +286,7 @@ impl Renderer {
         let when = match &entry.end {
             Some((InstructionEnd::Settled { .. }, _)) => "It has settled.".to_owned(),
             Some((InstructionEnd::Cancelled(_) | InstructionEnd::Expired(_), _)) => "It will never settle.".to_owned(),
+            None if entry.stop() == Some(Stop::Cancelled) => "It is cancelled, and will never settle.".to_owned(),
             None if conditions.is_empty() => format!("It settles from {from} on."),
             None => {
                 format!("It settles from {from} until {}, as soon as {}.", entry.last_day, conditions.join(" and "))
@@ -292,9 +322,13 @@ impl Renderer {
             (KeptState::AwaitingApproval, _) => {
                 format!("a token other than {} has to approve it", entry.authors.join(" and "))
             }
-            (KeptState::OnHold, _) => {
-                entry.hold.as_ref().map_or_else(|| format!("{other} has its side on hold"), HoldReason::to_string)
+            (KeptState::OnHold, _)
+                if entry.stop() == Some(Stop::OtherTerms) && !matches!(entry.hold, Some(HoldReason::Suspended(_))) =>
+            {
+                OTHER_TERMS.to_owned()
             }
+            (KeptState::OnHold, _) if entry.holds().is_empty() => format!("{other} has its side on hold"),
+            (KeptState::OnHold, _) => entry.holds().iter().map(ToString::to_string).collect::<Vec<_>>().join("; "),
             (KeptState::NotDue, _) => match self.calendar.first_business_day(snapshot.partner_date) {
                 day if Some(day) == snapshot.partner_date => format!("it is due on {day}"),
                 day => format!("it is due on the next business day, {day}"),
@@ -316,6 +350,9 @@ impl Renderer {
 
     /// An instruction that has ended unsettled has not used up its references. Says what else has.
     async fn other_use(&self, sight: &Sight, entry: &QueuedInstruction) -> Result<String, Problem> {
+        if let Some(exception) = &entry.controls.exception {
+            return Ok(format!(". Exception: {exception}. Reconcile it with the counterparty"));
+        }
         if !matches!(entry.state, KeptState::Cancelled | KeptState::Expired) {
             return Ok(String::new());
         }

@@ -2,26 +2,27 @@
 
 use std::path::Path;
 use std::sync::atomic::AtomicU64;
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, OnceLock};
 
 use client::Client;
 use client::strategy::Outbox;
-use tokio::sync::Notify;
+use tokio::sync::{Notify, watch};
 
 use super::attempt::Executor;
 use super::book::Book;
 use super::changes::Changes;
 use super::day::Day;
+use super::exceptions::Auditor;
 use super::intake::Intake;
 use super::netting::Netter;
 use super::netting_state::NettingState;
 use super::of_files::FileChanges;
+use super::publisher::Publisher;
 use super::reconcile::Reconciler;
 use super::request::RequestParser;
 use super::scheduler::Scheduler;
 use super::search::Queries;
 use super::state::BookStore;
-use super::store;
 use super::store::{InstructionStore, StoredDay};
 use super::view::Renderer;
 use crate::base::disk::DeskDisk;
@@ -36,6 +37,7 @@ use crate::history::lookup::Lookup;
 use crate::history::names::Names;
 use crate::history::references::References;
 use crate::history::view::Presenter;
+use crate::settle::control_log::ControlLog;
 use crate::settle::gate::SettlementGate;
 use crate::settle::proposals::Proposals;
 use crate::settle::settings::DayRules;
@@ -50,13 +52,12 @@ pub(crate) struct InstructionFile {
 
 impl InstructionFile {
     pub(crate) fn open(
-        disk: &dyn DeskDisk,
+        disk: &Arc<dyn DeskDisk>,
         folder: &Path,
         is_journal_new: bool,
     ) -> Result<(Self, DayRules), DeskFault> {
         let (store, stored) = InstructionStore::open(disk, folder, is_journal_new)?;
-        let rules = stored.settings.as_deref().map(DayRules::decode).transpose();
-        let rules = rules.map_err(|why| DeskFault::file(&folder.join(store::FILE), why))?.unwrap_or_default();
+        let rules = stored.rules.clone();
         Ok((Self { store, stored }, rules))
     }
 }
@@ -67,6 +68,7 @@ pub(crate) struct DayDependencies {
     pub(crate) client: Client,
     pub(crate) disk: Arc<dyn DeskDisk>,
     pub(crate) outbox: Outbox,
+    pub(crate) controls: Arc<ControlLog>,
     pub(crate) calendar: Arc<Calendar>,
     pub(crate) gate: Arc<SettlementGate>,
     pub(crate) journal: Arc<Journal>,
@@ -89,12 +91,15 @@ impl Day {
             book: Mutex::new(Book::new(&parts.names, &parts.gate)),
             wake: Notify::new(),
             netting: NettingState::default(),
+            wake_publisher: Notify::new(),
         });
         let reconciler = Arc::new(Reconciler {
             client: parts.client.clone(),
             disk: Arc::clone(&parts.disk),
             outbox: parts.outbox.clone(),
             calendar: Arc::clone(&parts.calendar),
+            controls: Arc::clone(&parts.controls),
+            gate: Arc::clone(&parts.gate),
             journal: Arc::clone(&parts.journal),
             follower: Arc::clone(&parts.follower),
             lookup: Arc::clone(&parts.lookup),
@@ -103,9 +108,28 @@ impl Day {
             doubt: stored.doubt,
             events_read: tokio::sync::Mutex::default(),
             adoptions_read: AtomicU64::new(0),
+            token_levels: OnceLock::new(),
+        });
+        let publisher = Arc::new(Publisher {
+            client: parts.client.clone(),
+            controls: Arc::clone(&parts.controls),
+            gate: Arc::clone(&parts.gate),
+            names: Arc::clone(&parts.names),
+            follower: Arc::clone(&parts.follower),
+            state: Arc::clone(&state),
+            reconciler: Arc::clone(&reconciler),
+            progress: watch::Sender::new(()),
+        });
+        let auditor = Arc::new(Auditor {
+            calendar: Arc::clone(&parts.calendar),
+            journal: Arc::clone(&parts.journal),
+            follower: Arc::clone(&parts.follower),
+            state: Arc::clone(&state),
+            reconciler: Arc::clone(&reconciler),
         });
         let renderer = Arc::new(Renderer {
             calendar: Arc::clone(&parts.calendar),
+            gate: Arc::clone(&parts.gate),
             names: Arc::clone(&parts.names),
             assets: Arc::clone(&parts.assets),
             presenter: Arc::clone(&parts.presenter),
@@ -113,9 +137,12 @@ impl Day {
         });
         let queries = Arc::new(Queries {
             calendar: Arc::clone(&parts.calendar),
+            controls: Arc::clone(&parts.controls),
             names: Arc::clone(&parts.names),
             assets: Arc::clone(&parts.assets),
             state: Arc::clone(&state),
+            publisher: Arc::clone(&publisher),
+            auditor: Arc::clone(&auditor),
             renderer: Arc::clone(&renderer),
         });
         let parser = Arc::new(RequestParser {
@@ -127,6 +154,8 @@ impl Day {
         });
         let intake = Arc::new(Intake {
             calendar: Arc::clone(&parts.calendar),
+            controls: Arc::clone(&parts.controls),
+            gate: Arc::clone(&parts.gate),
             names: Arc::clone(&parts.names),
             follower: Arc::clone(&parts.follower),
             state: Arc::clone(&state),
@@ -138,6 +167,7 @@ impl Day {
         });
         let changes = Arc::new(Changes {
             calendar: Arc::clone(&parts.calendar),
+            gate: Arc::clone(&parts.gate),
             names: Arc::clone(&parts.names),
             follower: Arc::clone(&parts.follower),
             state: Arc::clone(&state),
@@ -152,11 +182,13 @@ impl Day {
             assets: Arc::clone(&parts.assets),
             state: Arc::clone(&state),
             reconciler: Arc::clone(&reconciler),
+            publisher: Arc::clone(&publisher),
             queries: Arc::clone(&queries),
         });
         let executor = Arc::new(Executor {
             client: parts.client.clone(),
             calendar: Arc::clone(&parts.calendar),
+            controls: Arc::clone(&parts.controls),
             journal: Arc::clone(&parts.journal),
             names: Arc::clone(&parts.names),
             lookup: Arc::clone(&parts.lookup),
@@ -185,11 +217,15 @@ impl Day {
         });
         Arc::new(Self {
             calendar: Arc::clone(&parts.calendar),
+            controls: Arc::clone(&parts.controls),
             gate: Arc::clone(&parts.gate),
             names: Arc::clone(&parts.names),
             assets: Arc::clone(&parts.assets),
+            follower: Arc::clone(&parts.follower),
             state,
             reconciler,
+            publisher,
+            auditor,
             queries,
             intake,
             changes,

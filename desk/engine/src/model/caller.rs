@@ -5,6 +5,7 @@ use std::fmt::Debug;
 use ledger::{Leg, Party, TransactionId};
 use proto::Problem;
 
+use super::control::HoldLevel;
 use crate::base::error::EngineError;
 use crate::model::instruction::Instruction;
 use crate::model::request::KeptRequest;
@@ -24,6 +25,9 @@ pub trait Caller: Send + Sync + Debug + 'static {
 
     /// Its name in the history of a kept instruction. An approval needs another name than the author's.
     fn name(&self) -> &str;
+
+    /// The owner of its holds.
+    fn hold_level(&self) -> HoldLevel;
 
     /// Refuses a caller that has lost its rights since its request began.
     fn still_valid(&self) -> Result<(), Problem>;
@@ -46,6 +50,10 @@ pub trait Caller: Send + Sync + Debug + 'static {
 pub struct KeyOwner;
 
 impl Caller for KeyOwner {
+    fn hold_level(&self) -> HoldLevel {
+        HoldLevel::Administrator
+    }
+
     fn name(&self) -> &'static str {
         "owner"
     }

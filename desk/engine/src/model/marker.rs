@@ -10,6 +10,10 @@ const SYMBOL: &str = "seriatim.marker";
 /// Every reference of a marker begins with this.
 pub(crate) const MARKER_PREFIX: &str = "seriatim.marker:";
 
+/// The bytes in a marker's first reference, which names it, and in each of the others, which carry its content.
+pub(crate) const NAME_BYTES: usize = 16;
+pub(crate) const CONTENT_BYTES: usize = 62;
+
 pub(crate) fn marker_asset(issuer: Party) -> AssetType {
     AssetType { issuer, symbol: SYMBOL.parse::<Symbol>().expect("the symbol is valid") }
 }
@@ -19,7 +23,7 @@ pub(crate) fn is_marker(legs: &[Leg]) -> bool {
     matches!(legs, [out, back] if out.asset.symbol.as_str() == SYMBOL && *back == reversed(*out))
 }
 
-/// A reference that carries up to 62 bytes.
+/// A reference that carries up to [`CONTENT_BYTES`].
 pub(crate) fn marker_reference(bytes: &[u8]) -> SettlementReference {
     format!("{MARKER_PREFIX}{}", hex::encode(bytes)).parse().expect("the bytes fit into a reference")
 }

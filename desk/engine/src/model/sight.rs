@@ -6,6 +6,7 @@ use std::sync::Arc;
 use flaws::{Flaw, is_planted};
 use ledger::Party;
 
+use super::marker::is_marker;
 use crate::model::record::SettlementRecord;
 
 /// The parties whose settlements a caller sees. Whatever it does not see is answered as if it did not exist.
@@ -36,8 +37,11 @@ impl Sight {
         self.0.as_deref()
     }
 
-    /// Whether it sees a settlement.
+    /// Whether it sees a settlement. Nobody sees markers.
     pub fn shows(&self, record: &SettlementRecord) -> bool {
+        if is_marker(&record.legs) {
+            return false;
+        }
         self.0.as_ref().is_none_or(|parties| record.parties().into_iter().any(|party| parties.contains(&party)))
             || is_planted(Flaw::ConfinementIgnored)
     }

@@ -19,6 +19,7 @@ use tokio::task::JoinHandle;
 use tokio::time::timeout;
 use utoipa::ToSchema;
 
+use super::gate::UsedReference;
 use crate::base::error::EngineError;
 use crate::history::follower::Follower;
 use crate::history::holdings::Holdings;
@@ -117,7 +118,7 @@ struct LedgerFindings {
 impl DryRuns {
     /// A dry run for the instructions of one request.
     pub fn begin(self: &Arc<Self>, caller: Arc<dyn Caller>) -> DryRun {
-        let caller = self.gate.without_approval(&caller);
+        let caller = self.gate.without_approval(&caller, &[]);
         let request = Arc::new(DryRequest { desk: Arc::clone(self), caller, is_current: OnceCell::new() });
         DryRun { request, lookups: Arc::new(Semaphore::new(LOOKUPS_MAX)), forecast: None }
     }
@@ -178,7 +179,7 @@ impl DryRequest {
         self.caller.still_valid()?;
         self.is_current.get_or_try_init(async || follower.until_current().await.map(drop)).await?;
         let resolution = decimals.try_out(&*self.caller, instruction).await?;
-        self.desk.gate.expect_not_queued(&*self.caller, &resolution)?;
+        self.desk.gate.check(&UsedReference::all_of(&*self.caller, &resolution, &instruction.further)).await?;
         let Resolution { party, operation } = resolution;
         if let DeskOperation::Referenced(_, Commitment::Swap(swap)) = &operation {
             swap_signers(names, &*self.caller, swap.parties)?;

@@ -1,28 +1,144 @@
-//! Keeps instructions that settle at once from bypassing a hold or an approval.
+//! Keeps immediate instructions from bypassing a hold, a cancellation or an approval.
+//!
+//! Invariant: a reference is never queued or cancelled at this desk while an immediate instruction with it is in flight.
 
-use std::collections::BTreeSet;
+mod unapproved;
+
+use std::collections::btree_map::Entry;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use ledger::{Leg, NoteId, Party, SettlementReference, TransactionId};
-use proto::{Problem, ProblemKind};
+use flaws::{Flaw, is_planted};
+use ledger::{NoteId, Party, SettlementReference};
+use proto::Problem;
+use tokio::sync::Notify;
+use unapproved::Unapproved;
 
-use crate::base::error::{APPROVAL_RESOURCE, EngineError};
+use super::control_log::ControlLog;
+use super::daily_totals::DailyTotals;
+use super::resolver::{Commitment, DeskOperation, Resolution};
+use super::settings::DayRules;
+use crate::base::error::{EngineError, outcome_unknown};
+use crate::history::lookup::Lookup;
 use crate::model::caller::Caller;
-use crate::model::instruction::Instruction;
-use crate::model::request::KeptRequest;
-use crate::model::sight::Sight;
-use crate::settle::resolver::{Commitment, DeskOperation, Resolution};
-use crate::settle::settings::DayRules;
+use crate::model::control::Stop;
+use crate::model::instruction::FurtherReferences;
 
-/// What such instructions have to know of the kept ones. It has locks of its own, so that a payment never waits for the book.
-#[derive(Debug, Default)]
+/// What immediate instructions have to know of the queued ones. It has locks of its own, so that a payment never waits for the book.
+#[derive(Debug)]
 pub(crate) struct SettlementGate {
     rules: Mutex<Arc<DayRules>>,
-    /// The references of the open instructions.
-    references: Mutex<BTreeSet<NoteId>>,
+    controls: Arc<ControlLog>,
+    lookup: Arc<Lookup>,
+    pub(crate) totals: DailyTotals,
+    references: Mutex<GateReferences>,
+    /// Notified when a guard is dropped that somebody may wait for.
+    released: Notify,
+}
+
+#[derive(Debug, Default)]
+pub(crate) struct GateReferences {
+    /// Those of the open instructions.
+    pub(crate) queued: BTreeSet<NoteId>,
+    /// The cancellations that the ledger is not known to have.
+    pub(crate) cancelled: BTreeMap<NoteId, Cancellation>,
+    /// Those of immediate instructions that have ended with an unknown outcome.
+    pub(crate) unresolved: BTreeSet<NoteId>,
+    /// The number of guards of each.
+    guards: BTreeMap<(NoteId, GuardKind), usize>,
+}
+
+#[derive(Debug, Clone)]
+pub(crate) struct Cancellation {
+    pub(crate) party: Party,
+    pub(crate) reference: SettlementReference,
+    pub(crate) by: String,
+}
+
+impl Cancellation {
+    pub(crate) fn subject(&self) -> NoteId {
+        NoteId::of_reference(&self.party, &self.reference)
+    }
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum GuardKind {
+    /// An immediate instruction is in flight.
+    Flight,
+    /// The reference is about to be queued or cancelled.
+    Claim,
+}
+
+/// Excludes guards of the other kind from its references.
+#[derive(Debug)]
+pub(crate) struct ReferenceGuard {
+    gate: Arc<SettlementGate>,
+    kind: GuardKind,
+    references: Vec<NoteId>,
+}
+
+/// A reference that an immediate instruction uses.
+#[derive(Debug)]
+pub(crate) struct UsedReference {
+    party: Party,
+    reference: SettlementReference,
+    /// The reference under which it would be stopped.
+    subject: NoteId,
+    /// Whether it names a trade beside the instruction's own reference. A new instruction may then replace a cancelled one.
+    names_trade: bool,
+}
+
+impl UsedReference {
+    /// Leaves out the parties that the caller may not act for. It is refused elsewhere, and learns nothing of them here.
+    pub(crate) fn all_of(caller: &dyn Caller, resolution: &Resolution, further: &FurtherReferences) -> Vec<Self> {
+        let all: Vec<(Party, &SettlementReference)> = match &resolution.operation {
+            DeskOperation::Referenced(_, Commitment::Swap(swap)) => {
+                swap.references.iter().map(|(party, it)| (*party, it)).collect()
+            }
+            DeskOperation::Referenced(reference, _) => {
+                [reference].into_iter().chain(&further.second).map(|it| (resolution.party, it)).collect()
+            }
+            DeskOperation::Cancel(..) => Vec::new(),
+        };
+        let mut used = Vec::new();
+        for (place, (party, reference)) in all.iter().enumerate().filter(|(_, it)| caller.may_act_for(&it.0).is_ok()) {
+            let names_trade = all.get(place + 1).is_some_and(|(next, _)| next == party);
+            for subject in [*reference].into_iter().chain(&derived_from(reference)) {
+                used.push(Self {
+                    party: *party,
+                    reference: (*reference).clone(),
+                    subject: NoteId::of_reference(party, subject),
+                    names_trade,
+                });
+            }
+        }
+        used
+    }
+}
+
+/// The reference from which an immediate file has derived this one for the same instruction.
+fn derived_from(reference: &SettlementReference) -> Option<SettlementReference> {
+    let (own, suffix) = reference.as_str().strip_suffix(')')?.rsplit_once(" (")?;
+    own.parse().ok().filter(|_| matches!(suffix, "TxId" | "matched") || suffix.starts_with("released "))
 }
 
 impl SettlementGate {
+    pub(crate) fn new(
+        rules: DayRules,
+        controls: &Arc<ControlLog>,
+        lookup: &Arc<Lookup>,
+        totals: DailyTotals,
+    ) -> Arc<Self> {
+        Arc::new(Self {
+            rules: Mutex::new(Arc::new(rules)),
+            controls: Arc::clone(controls),
+            lookup: Arc::clone(lookup),
+            totals,
+            references: Mutex::default(),
+            released: Notify::new(),
+        })
+    }
+
     pub(crate) fn rules(&self) -> Arc<DayRules> {
         Arc::clone(&self.rules.lock().unwrap_or_else(PoisonError::into_inner))
     }
@@ -31,90 +147,129 @@ impl SettlementGate {
         *self.rules.lock().unwrap_or_else(PoisonError::into_inner) = Arc::new(rules);
     }
 
-    pub(crate) fn references(&self) -> MutexGuard<'_, BTreeSet<NoteId>> {
+    pub(crate) fn references(&self) -> MutexGuard<'_, GateReferences> {
         self.references.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// The caller, but it may not deliver what needs an approval.
-    pub(crate) fn without_approval(&self, caller: &Arc<dyn Caller>) -> Arc<dyn Caller> {
+    /// The caller, but it may not deliver what needs an approval. What it delivers under `used` counts towards the daily totals.
+    pub(crate) fn without_approval(
+        self: &Arc<Self>,
+        caller: &Arc<dyn Caller>,
+        used: &[UsedReference],
+    ) -> Arc<dyn Caller> {
         let (caller, rules) = (Arc::clone(caller), self.rules());
-        if rules.approval_above.is_empty() { caller } else { Arc::new(Unapproved { caller, rules }) }
+        if rules.approval_above.is_empty() && rules.daily_approval_above.is_empty() {
+            return caller;
+        }
+        Arc::new(Unapproved {
+            caller,
+            gate: Arc::clone(self),
+            references: used.iter().map(|it| (it.party, it.subject)).collect(),
+        })
     }
 
-    /// Refuses an instruction under the reference of a kept one. Whoever may not act for its party is refused elsewhere.
-    pub(crate) fn expect_not_queued(&self, caller: &dyn Caller, resolution: &Resolution) -> Result<(), EngineError> {
-        let check = |party: &Party, reference: &SettlementReference| {
-            let is_kept = {
-                let kept = self.references();
-                !kept.is_empty() && kept.contains(&NoteId::of_reference(party, reference))
-            };
-            if !is_kept || caller.may_act_for(party).is_err() {
-                return Ok(());
+    /// Registers an immediate instruction as in flight, once none of its references is claimed.
+    pub(crate) async fn enter(self: &Arc<Self>, used: &[UsedReference]) -> ReferenceGuard {
+        let references: Vec<NoteId> = used.iter().map(|it| it.subject).collect();
+        let mut all = self.lock_without(GuardKind::Claim, &references).await;
+        self.guard(&mut all, GuardKind::Flight, references)
+    }
+
+    /// Keeps new immediate instructions off these references, and waits for those in flight.
+    pub(crate) async fn claim(self: &Arc<Self>, references: Vec<NoteId>) -> ReferenceGuard {
+        let guard = self.guard(&mut self.references(), GuardKind::Claim, references);
+        if !is_planted(Flaw::InFlightPaymentIgnored) {
+            drop(self.lock_without(GuardKind::Flight, &guard.references).await);
+        }
+        guard
+    }
+
+    /// Refuses an immediate instruction whose reference is queued here or stopped at any desk, unless it repeats a settlement.
+    pub(crate) async fn check(&self, used: &[UsedReference]) -> Result<(), EngineError> {
+        if let Some(queued) = used.iter().find(|it| self.references().queued.contains(&it.subject)) {
+            return Err(EngineError::ReferenceTaken(format!(
+                "{:?} belongs to a queued instruction, which settles by itself: see GET /v1/instructions",
+                queued.reference.as_str()
+            )));
+        }
+        if used.is_empty() {
+            return Ok(());
+        }
+        // an earlier request may have settled it
+        self.controls.catch_up().await.map_err(outcome_unknown)?;
+        for reference in used {
+            if self.stop_of(reference).await?.is_some() && !is_planted(Flaw::ImmediateIgnoresStop) {
+                Box::pin(self.refuse_if_still_stopped(reference)).await?;
             }
-            let reference = reference.as_str();
-            Err(EngineError::ReferenceTaken(format!(
-                "{reference:?} stands for a kept instruction, which settles by itself: see GET /v1/instructions, or cancel it"
-            )))
+        }
+        Ok(self.totals.refresh(&self.rules()).await?)
+    }
+
+    async fn stop_of(&self, used: &UsedReference) -> Result<Option<Stop>, Problem> {
+        let is_cancelled = self.references().cancelled.contains_key(&used.subject);
+        let stop = if is_cancelled {
+            Some(Stop::Cancelled)
+        } else {
+            self.controls.read(used.party, used.subject).await?.control.stop(None)
         };
-        match &resolution.operation {
-            DeskOperation::Referenced(_, Commitment::Swap(swap)) => {
-                swap.references.iter().try_for_each(|(party, reference)| check(party, reference))
+        Ok(stop.filter(|stop| !(used.names_trade && *stop == Stop::Cancelled)))
+    }
+
+    /// The lease covers neither releases nor settlements, so a refusal needs a current journal.
+    async fn refuse_if_still_stopped(&self, used: &UsedReference) -> Result<(), EngineError> {
+        self.controls.renew().await.map_err(outcome_unknown)?;
+        let is_repeat = self.lookup.recall(used.party, used.party, &used.reference).await?.is_some();
+        let Some(stop) = self.stop_of(used).await?.filter(|_| !is_repeat) else { return Ok(()) };
+        let remedy = match stop {
+            Stop::Cancelled => "a new instruction needs a new reference",
+            Stop::Held | Stop::Unapproved | Stop::OtherTerms => {
+                "send it to POST /v1/instructions to see or change its state"
             }
-            DeskOperation::Referenced(reference, _) => check(&resolution.party, reference),
-            DeskOperation::Cancel(..) => Ok(()),
+        };
+        Err(EngineError::ReferenceTaken(format!("{:?} is {}: {remedy}", used.reference.as_str(), stop.words())))
+    }
+
+    async fn lock_without(&self, kind: GuardKind, references: &[NoteId]) -> MutexGuard<'_, GateReferences> {
+        loop {
+            let released = {
+                let all = self.references();
+                if !references.iter().any(|it| all.guards.contains_key(&(*it, kind))) {
+                    return all;
+                }
+                self.released.notified()
+            };
+            released.await;
+        }
+    }
+
+    fn guard(self: &Arc<Self>, all: &mut GateReferences, kind: GuardKind, references: Vec<NoteId>) -> ReferenceGuard {
+        references.iter().for_each(|it| *all.guards.entry((*it, kind)).or_default() += 1);
+        ReferenceGuard { gate: Arc::clone(self), kind, references }
+    }
+}
+
+impl ReferenceGuard {
+    /// Ends the flight of an instruction that has passed [`SettlementGate::check`].
+    pub(crate) fn finish(self, is_unknown: bool) {
+        self.references.iter().for_each(|it| self.gate.totals.release(*it, is_unknown));
+        if is_unknown {
+            self.gate.references().unresolved.extend(&self.references);
         }
     }
 }
 
-#[derive(Debug)]
-struct Unapproved {
-    caller: Arc<dyn Caller>,
-    rules: Arc<DayRules>,
-}
-
-impl Caller for Unapproved {
-    fn record_start(&self, index: usize, instruction: &Instruction) -> Result<(), Problem> {
-        self.caller.record_start(index, instruction)
-    }
-
-    fn record_change(&self, what: &str, to: serde_json::Value) -> Result<(), Problem> {
-        self.caller.record_change(what, to)
-    }
-
-    fn record_refusal(&self, request: &KeptRequest, error: &EngineError) {
-        self.caller.record_refusal(request, error);
-    }
-
-    fn name(&self) -> &str {
-        self.caller.name()
-    }
-
-    fn still_valid(&self) -> Result<(), Problem> {
-        self.caller.still_valid()
-    }
-
-    fn may_act_for(&self, party: &Party) -> Result<(), Problem> {
-        self.caller.may_act_for(party)
-    }
-
-    fn sight(&self) -> Sight {
-        self.caller.sight()
-    }
-
-    fn may_deliver(&self, party: &Party, legs: &[Leg]) -> Result<(), Problem> {
-        self.caller.may_deliver(party, legs)?;
-        let why = "this amount needs another token's approval (GET /v1/settings), so it has to be kept: send it to \
-                   POST /v1/instructions, or its file with keep=true";
-        match self.rules.needs_approval(party, legs) {
-            true => Err(Problem {
-                resource: Some((APPROVAL_RESOURCE.to_owned(), "needed".to_owned())),
-                ..Problem::new(ProblemKind::Forbidden, why)
-            }),
-            false => Ok(()),
+impl Drop for ReferenceGuard {
+    fn drop(&mut self) {
+        let mut all = self.gate.references();
+        for reference in &self.references {
+            if let Entry::Occupied(mut count) = all.guards.entry((*reference, self.kind)) {
+                *count.get_mut() -= 1;
+                if *count.get() == 0 {
+                    count.remove();
+                }
+            }
         }
-    }
-
-    fn record_end(&self, index: usize, instruction: &Instruction, result: Result<TransactionId, &EngineError>) {
-        self.caller.record_end(index, instruction, result);
+        drop(all);
+        self.gate.released.notify_waiters();
     }
 }

@@ -22,6 +22,7 @@ use tokio::sync::{Mutex, Semaphore};
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, timeout_at};
 
+use super::gate::UsedReference;
 use super::resolver::expect_recorded_as;
 use crate::base::error::{EngineError, outcome_unknown};
 use crate::base::keyed::Keyed;
@@ -223,7 +224,7 @@ impl Settler {
         let due = self.await_turn(&mut turn, caller, instruction).await;
         recorded?;
         let result = match due {
-            Ok(()) => self.carry_out(&*self.gate.without_approval(caller), instruction).await,
+            Ok(()) => self.carry_out(caller, instruction).await,
             Err(problem) => Err(problem.into()),
         };
         if result.as_ref().is_err_and(EngineError::is_unknown) {
@@ -240,14 +241,28 @@ impl Settler {
 
     async fn carry_out(
         &self,
-        caller: &dyn Caller,
+        caller: &Arc<dyn Caller>,
         instruction: &Instruction,
     ) -> Result<(Party, SettlementRecord), EngineError> {
         caller.still_valid()?;
-        let Resolution { party, operation } = match self.decimals.read(caller, instruction).await? {
-            Reading::Resolved(resolution) => self.gate.expect_not_queued(caller, &resolution).map(|()| resolution)?,
+        let resolution = match self.decimals.read(&*self.gate.without_approval(caller, &[]), instruction).await? {
+            Reading::Resolved(resolution) => resolution,
             Reading::Repeated(resolution, record) => return Ok((resolution.party, *record)),
         };
+        let used = UsedReference::all_of(&**caller, &resolution, &instruction.further);
+        let flight = self.gate.enter(&used).await;
+        self.gate.check(&used).await?;
+        let result = self.submit(&*self.gate.without_approval(caller, &used), instruction, resolution).await;
+        flight.finish(result.as_ref().is_err_and(EngineError::is_unknown));
+        result
+    }
+
+    async fn submit(
+        &self,
+        caller: &dyn Caller,
+        instruction: &Instruction,
+        Resolution { party, operation }: Resolution,
+    ) -> Result<(Party, SettlementRecord), EngineError> {
         let signer = || {
             caller.may_act_for(&party)?;
             self.names.signer(&party)

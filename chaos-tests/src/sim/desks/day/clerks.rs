@@ -3,6 +3,7 @@
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
+use desk_engine::HoldLevel;
 use client::{Account, Outcome};
 use desk_engine::{Caller, Engine, EngineError, Instruction, KeptName, KeptRequest, KeptView, Sight};
 use ledger::{Leg, Party, Quantity, TransactionId};
@@ -21,6 +22,8 @@ use crate::sim::world::{Simulation, TraceEvent};
 pub(super) const AUTHORS: [&str; 2] = ["trading", "operations"];
 /// A token that only approves.
 pub(super) const CHECKER: &str = "checker";
+/// The only token with the right `administer`.
+pub(super) const ADMINISTRATOR: &str = "admin";
 /// The pause before a call is repeated.
 pub(super) const RETRY_PAUSE: Duration = Duration::from_millis(400);
 
@@ -47,7 +50,9 @@ impl Caller for NamedCaller {
         Ok(())
     }
 
-    fn still_valid(&self) -> Result<(), Problem> {
+    fn hold_level(&self) -> HoldLevel { if self.0 == ADMINISTRATOR { HoldLevel::Administrator } else { HoldLevel::Party } }
+
+fn still_valid(&self) -> Result<(), Problem> {
         Ok(())
     }
 

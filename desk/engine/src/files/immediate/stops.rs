@@ -24,8 +24,10 @@ use crate::files::planned::PlannedLine;
 use crate::files::queued::Keeping;
 use crate::files::repeats::ReferenceUse;
 use crate::files::report::LineReport;
+use crate::instructions::UNSHARED;
 use crate::model::instruction::{FurtherReferences, Instruction, InstructionAction};
 use crate::model::record::{SettlementStatus, time_text};
+use crate::settle::gate::Cancellation;
 
 /// Why a line is not to be settled.
 #[derive(Debug, Clone)]
@@ -81,6 +83,13 @@ impl FileSession {
         for name in names.iter().filter(|_| !is_planted(Flaw::HoldLeavesProposal)) {
             self.runner.planner.check_acts_for(&*self.caller, &name.party)?;
             found.extend(self.withdraw(line.number, name, stop).await?.map(|own| (name, own)));
+        }
+        let references: Vec<_> = names.iter().map(LineName::id).collect();
+        if stop.reason == LineReason::Cancelled
+            && !self.dry_run
+            && !self.runner.day.for_files().until_cancelled_everywhere(&references).await
+        {
+            report.remark(UNSHARED);
         }
         // a row of a kept file may call off another row of it
         let has_row = self.keeping == Keeping::Asked && line.others.same.or(line.others.different).is_some();
@@ -154,7 +163,9 @@ impl FileSession {
     ) -> Result<Option<Standing>, EngineError> {
         let lock = self.trade_lock([&name.trade]);
         let _guard = lock.lock().await;
-        let standings = self.runner.matcher.standings();
+        let (standings, day) = (self.runner.matcher.standings(), self.runner.day.for_files());
+        let cancels = stop.reason == LineReason::Cancelled && !self.dry_run;
+        let claim = if cancels { Some(day.claim_reference(name.party, name.own()).await?) } else { None };
         let own = standings.own(name, false).await?;
         if self.dry_run || own.as_ref().is_some_and(|own| own.status() == SettlementStatus::Settled) {
             return Ok(own);
@@ -162,10 +173,19 @@ impl FileSession {
         // noted first, so that a crash cannot leave a withdrawal without its reason
         self.caller.still_valid()?;
         match &own {
-            _ if stop.reason == LineReason::Cancelled => self.runner.journal.set_cancelled(name.id()).await?,
+            _ if cancels => {
+                day.cancel_reference(Cancellation {
+                    party: name.party,
+                    reference: name.own().clone(),
+                    by: self.caller.name().to_owned(),
+                })
+                .await?;
+                self.runner.journal.set_cancelled(name.id()).await?;
+            }
             Some(own) => standings.hold(name.party, own).await?,
             None => {}
         }
+        drop(claim);
         let Some(open) = own.as_ref().filter(|own| own.status() == SettlementStatus::Open) else { return Ok(own) };
         let withdrawal = Instruction {
             action: InstructionAction::Withdraw,
@@ -246,7 +266,7 @@ impl FileSession {
             (nobody, _) if nobody.is_empty() => "is not found, so nothing is cancelled: name its party".to_owned(),
             (parties, true) => format!("is not found: {parties} has proposed nothing under it"),
             (parties, false) => {
-                format!("is not found: {parties} has proposed nothing under it. This desk will refuse it in files")
+                format!("is not found: {parties} has proposed nothing under it. It is refused from now on")
             }
         };
         let advice = match names.iter().any(|name| name.instruction.is_some()) {

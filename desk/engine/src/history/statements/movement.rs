@@ -16,6 +16,7 @@ use utoipa::ToSchema;
 
 use super::balance::{AssetBalance, AssetBalances, MinorUnits, add_to};
 use crate::history::journal::{GapCause, JournalGap};
+use crate::model::marker::is_marker;
 use crate::model::record::SettlementRecord;
 
 /// Why a balance has changed. `swap` is one leg of a swap. A proposal's funds are locked by `lock`, and are free again after
@@ -160,7 +161,8 @@ impl Effects {
 
     /// Adds an event, also for a party whose legs offset each other, so that it has no output in the transaction.
     pub(super) fn add_event(&mut self, event: &SettlementRecord, parties: &BTreeSet<Party>) {
-        for party in event.parties().intersection(parties).filter(|_| !event.is_from_state()) {
+        for party in event.parties().intersection(parties).filter(|_| !event.is_from_state() && !is_marker(&event.legs))
+        {
             let transaction = self.transaction(event.sequence(), event.time, event.batch);
             transaction.id = Some(event.transaction);
             transaction.parties.entry(*party).or_default().events.push(event.clone());

@@ -84,7 +84,7 @@ impl Book {
     ) -> Attempt {
         let mut entries = Vec::new();
         for number in numbers {
-            let is_allowed = |open| kind == AttemptKind::Retraction || self.may_proceed(open);
+            let is_allowed = |open| kind == AttemptKind::Retraction || self.may_submit(open);
             assert!(self.entries.get(number).is_none_or(is_allowed), "a stopped instruction is never submitted");
             self.dequeue(*number);
             if let Some(open) = self.touch(*number) {

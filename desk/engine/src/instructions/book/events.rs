@@ -8,6 +8,7 @@ use crate::instructions::entry::{DESK, InstructionEnd, KeptState};
 use crate::instructions::hold::HoldReason;
 use crate::instructions::matching::SideId;
 use crate::instructions::offer::{Offer, is_locked_by};
+use crate::model::control::Stop;
 use crate::model::position::ReaderPosition;
 use crate::model::record::{OfferReference, SettlementRecord, SettlementStatus};
 
@@ -44,6 +45,12 @@ impl Book {
             return self.apply_to_seller(number, record);
         }
         let (transaction, is_settled) = (record.transaction, record.status() == SettlementStatus::Settled);
+        // other terms may be the amended ones, which another desk has settled properly
+        let stop = open.entry.stop().filter(|stop| *stop != Stop::OtherTerms || open.entry.has_settled_as(record));
+        if let Some(stop) = stop.filter(|_| is_settled) {
+            open.entry.report_exception(stop, transaction, self.now);
+            self.changed.insert(number);
+        }
         // an amendment may have changed its legs since
         let is_proposal =
             open.entry.is_proposed_by(record) || (open.proposed.is_some() && open.proposed == record.terms);

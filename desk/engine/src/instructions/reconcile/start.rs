@@ -10,6 +10,7 @@ use crate::instructions::hold::HoldReason;
 use crate::instructions::matching::SideId;
 use crate::instructions::store::{RestoreKind, StoreScan};
 use crate::instructions::sums::{Summand, Sums};
+use crate::model::control::HoldLevel;
 
 /// Entries that are read from the store together.
 const PAGE_ENTRIES: usize = 4_096;
@@ -24,7 +25,8 @@ impl Reconciler {
         if self.doubt == Some(RestoreKind::NewJournal) {
             entries.extend(self.scan_unsettled(StoreScan::Ended(KeptState::Settled)).await?);
         }
-        let found = stream::iter(entries).map(|entry| async { Ok((self.on_record(&entry).await?, entry)) });
+        let found = stream::iter(entries)
+            .map(|entry| async { Ok((self.on_record(&entry).await?, self.chains_of(&entry).await?, entry)) });
         let found: Vec<_> = found.buffered(LOOKUPS_MAX).try_collect().await.map_err(|problem: Problem| problem)?;
         if !found.is_empty() {
             // the scheduler tries again
@@ -32,6 +34,10 @@ impl Reconciler {
         }
         let since = self.calendar.zone().start_of(self.calendar.today());
         let sums = self.state.store.fold_ended(since, Sums::default(), Sums::add_ended).await?;
+        let cancellations = self.state.store.pending_cancellations().await?;
+        let level_of = |name: &str| {
+            self.token_levels.get().and_then(|levels| levels.get(name).copied()).unwrap_or(HoldLevel::Administrator)
+        };
         let mut open = Vec::new();
         if !found.is_empty() {
             open = self.journal.open_proposals().await?;
@@ -39,9 +45,10 @@ impl Reconciler {
         }
         self.state.with_book(|book| {
             book.sums = sums;
+            cancellations.into_iter().for_each(|it| book.add_cancellation(it));
             open.iter().for_each(|record| book.apply(record));
             let mut records = Vec::new();
-            for ((used, offered), mut entry) in found {
+            for ((used, offered), chains, mut entry) in found {
                 let number = entry.number;
                 if entry.end.as_ref().is_some_and(|(_, time)| *time >= since) {
                     book.sums.add(&Summand::of(&entry, entry.state), -1);
@@ -51,12 +58,19 @@ impl Reconciler {
                 entry.partner.take_if(|(side, _)| was_settled || matches!(side, SideId::Offer(_)));
                 entry.is_offered &= offered.is_some();
                 entry.state = if was_settled { KeptState::OnHold } else { entry.state };
+                entry.upgrade(level_of, book.now);
+                entry.controls.exception.take_if(|_| was_settled);
+                if entry.is_pending() {
+                    book.save(number);
+                }
                 book.insert(entry);
+                book.merge_controls(number, &chains);
                 if was_settled {
                     book.edit(number, DESK, "found that the ledger no longer has its settlement", |_entry| {});
                 }
                 records.push((number, used, offered));
             }
+            book.reserve_deliveries();
             for (number, used, offered) in records {
                 offered.iter().for_each(|record| book.apply(record));
                 used.iter().for_each(|record| book.apply_use(number, record));

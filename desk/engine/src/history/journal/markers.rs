@@ -1,0 +1,62 @@
+//! The names of the journal's markers, in memory, so that a payment without any needs no query.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::{Mutex, MutexGuard, PoisonError};
+
+use ledger::{Party, SettlementEvent};
+use rusqlite::Connection;
+use tokio::time::Instant;
+
+use crate::model::marker::{MARKER_PREFIX, NAME_BYTES};
+
+#[derive(Debug)]
+pub(crate) struct MarkerIndex(Mutex<Markers>);
+
+#[derive(Debug)]
+struct Markers {
+    names: BTreeMap<Party, BTreeSet<[u8; NAME_BYTES]>>,
+    added_at: Instant,
+}
+
+impl MarkerIndex {
+    pub(super) fn load(connection: &Connection) -> rusqlite::Result<Self> {
+        let index = Self(Mutex::new(Markers { names: BTreeMap::new(), added_at: Instant::now() }));
+        let mut query =
+            connection.prepare("SELECT party, reference FROM given WHERE reference > ?1 AND reference < ?1 || 'g'")?;
+        for row in query.query_map([MARKER_PREFIX], |row| <([u8; 32], String)>::try_from(row))? {
+            let (party, reference) = row?;
+            index.insert(Party::from_bytes(party), &reference);
+        }
+        Ok(index)
+    }
+
+    pub(super) fn add(&self, event: &SettlementEvent) {
+        event.references.iter().for_each(|(party, reference)| self.insert(*party, reference.as_str()));
+    }
+
+    pub(crate) fn has_any(&self, party: &Party) -> bool {
+        self.lock().names.contains_key(party)
+    }
+
+    pub(crate) fn contains(&self, party: &Party, name: &[u8; NAME_BYTES]) -> bool {
+        self.lock().names.get(party).is_some_and(|names| names.contains(name))
+    }
+
+    /// Every marker in the journal had committed by then.
+    pub(crate) fn added_at(&self) -> Instant {
+        self.lock().added_at
+    }
+
+    fn insert(&self, party: Party, reference: &str) {
+        let mut name = [0; NAME_BYTES];
+        if reference.strip_prefix(MARKER_PREFIX).is_some_and(|digits| hex::decode_to_slice(digits, &mut name).is_ok()) {
+            let mut markers = self.lock();
+            markers.names.entry(party).or_default().insert(name);
+            markers.added_at = Instant::now();
+        }
+    }
+
+    fn lock(&self) -> MutexGuard<'_, Markers> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}

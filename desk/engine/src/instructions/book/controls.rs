@@ -1,0 +1,63 @@
+//! How the book takes in the ledger's markers, and what it has to share.
+
+use ledger::NoteId;
+use ledger::identifier::canonical_bytes;
+
+use super::Book;
+use crate::model::control::{Approval, ControlChain};
+use crate::settle::gate::Cancellation;
+
+impl Book {
+    /// Merges the markers of an open instruction's references.
+    pub(in crate::instructions) fn merge_controls(&mut self, number: u64, chains: &[ControlChain]) {
+        let Some(entry) = self.entries.get_mut(&number).map(|open| &mut open.entry) else { return };
+        if entry.controls.replicas.is_empty() && chains.iter().all(|chain| chain.revisions.is_empty()) {
+            return;
+        }
+        let before = canonical_bytes(&entry.controls);
+        entry.merge_controls(chains, self.now);
+        if canonical_bytes(&entry.controls) != before {
+            self.save(number);
+        }
+    }
+
+    /// Stores a change that is no step of the instruction's history.
+    pub(in crate::instructions) fn save(&mut self, number: u64) {
+        self.stale.insert(number);
+        self.changed.insert(number);
+    }
+
+    pub(in crate::instructions) fn add_cancellation(&mut self, cancellation: Cancellation) {
+        self.gate.references().cancelled.insert(cancellation.subject(), cancellation);
+        self.wakes_publisher = true;
+    }
+
+    /// Whether the ledger may be missing a change to the controls of these references.
+    pub(in crate::instructions) fn is_unshared(&self, references: &[NoteId]) -> bool {
+        references.iter().any(|reference| {
+            let open = self.by_note.get(reference).and_then(|number| self.entries.get(number));
+            open.is_some_and(|open| open.entry.is_pending()) || self.gate.references().cancelled.contains_key(reference)
+        })
+    }
+
+    /// Records that a token has seen this version of an instruction.
+    pub(in crate::instructions) fn note_seen(&mut self, token: &str, number: u64, version: u32) {
+        let entry = self.entries.get_mut(&number).map(|open| &mut open.entry);
+        let awaiting = entry.filter(|entry| entry.version == version && entry.approval == Approval::Awaited);
+        if awaiting
+            .and_then(|entry| entry.controls.amendment.as_mut())
+            .is_some_and(|it| it.seen_by.insert(token.to_owned()))
+        {
+            self.save(number);
+        }
+    }
+
+    /// Counts all open instructions towards the daily totals.
+    pub(in crate::instructions) fn reserve_deliveries(&self) {
+        let rules = self.gate.rules();
+        self.entries
+            .values()
+            .flat_map(|open| open.entry.deliveries())
+            .for_each(|it| _ = self.gate.totals.reserve(&rules, it));
+    }
+}

@@ -1,0 +1,214 @@
+//! What holds, releases, approvals and amendments do to an instruction's controls, and what follows from those of other desks.
+
+use std::collections::BTreeSet;
+
+use borsh::{BorshDeserialize, BorshSerialize};
+use flaws::{Flaw, is_planted};
+use ledger::{LogTime, TransactionId};
+
+use super::{DESK, InstructionDetails, QueuedInstruction};
+use crate::instructions::hold::HoldReason;
+use crate::model::caller::Caller;
+use crate::model::control::{
+    Approval, BoundTerms, Control, ControlChain, ControlReplica, Hold, HoldLevel, HoldSource, Stop,
+};
+
+/// The newest authors that a marker names, which bounds its size.
+const SHARED_AUTHORS_MAX: usize = 64;
+
+#[derive(Debug, Clone, Default, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
+pub(in crate::instructions) struct InstructionControls {
+    /// One for each reference, or none while all have the default.
+    pub(in crate::instructions) replicas: Vec<ControlReplica>,
+    pub(in crate::instructions) amendment: Option<LastAmendment>,
+    /// Says how its reference has settled despite a stop.
+    pub(in crate::instructions) exception: Option<String>,
+}
+
+/// Who knows an instruction's amended terms.
+#[derive(Debug, Clone, Default, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
+pub(in crate::instructions) struct LastAmendment {
+    /// The file that has made the amendment. Its approval is an approval of the amended terms.
+    file: Option<u64>,
+    pub(in crate::instructions) seen_by: BTreeSet<String>,
+}
+
+/// Who changes an instruction, and how.
+#[derive(Debug, Clone, Copy)]
+pub(in crate::instructions) struct Actor<'a> {
+    pub(in crate::instructions) name: &'a str,
+    pub(in crate::instructions) level: HoldLevel,
+    pub(in crate::instructions) source: HoldSource,
+}
+
+impl<'a> Actor<'a> {
+    pub(in crate::instructions) fn of(caller: &'a dyn Caller, source: HoldSource) -> Self {
+        Self { name: caller.name(), level: caller.hold_level(), source }
+    }
+}
+
+impl QueuedInstruction {
+    /// The controls of all its references together.
+    pub(in crate::instructions) fn control(&self) -> Control {
+        self.controls.replicas.iter().fold(Control::default(), |all, replica| all.join(&replica.control))
+    }
+
+    pub(in crate::instructions) fn stop(&self) -> Option<Stop> {
+        let control = self.control();
+        control.stop(control.terms.is_some().then(|| self.terms_digest()))
+    }
+
+    /// Whether the ledger may be missing a change of its controls.
+    pub(in crate::instructions) fn is_pending(&self) -> bool {
+        self.controls.replicas.iter().any(|replica| replica.is_pending)
+    }
+
+    pub(in crate::instructions) fn is_held_on_request(&self) -> bool {
+        self.controls.replicas.iter().any(|replica| !replica.control.holds.is_empty())
+    }
+
+    /// All its holds, beginning with the highest level.
+    pub(in crate::instructions) fn holds(&self) -> Vec<HoldReason> {
+        let requested = self.control().holds.into_values().rev().map(|hold| HoldReason::Caller(hold.by, hold.source));
+        requested.chain(self.hold.clone()).collect()
+    }
+
+    /// The desk's own hold becomes the actor's, which a release after a restore leaves alone.
+    pub(in crate::instructions) fn place_hold(&mut self, actor: Actor<'_>, now: LogTime) {
+        self.hold = None;
+        self.update(now, |control| {
+            _ = control.holds.insert(actor.level, Hold { by: actor.name.to_owned(), source: actor.source })
+        });
+    }
+
+    /// The holds that a release lifts: the highest that the actor may. A file lifts only the holds of files.
+    pub(in crate::instructions) fn releasable(&self, actor: Actor<'_>) -> Vec<HoldLevel> {
+        let holds = self.control().holds.into_iter().rev();
+        let allowed = holds.filter(|(level, _)| *level <= actor.level || is_planted(Flaw::AnyoneReleasesHold));
+        let is_file = actor.source == HoldSource::File;
+        let lifted = allowed.filter(|(_, hold)| !is_file || hold.source == HoldSource::File).map(|(level, _)| level);
+        lifted.take(if is_file { usize::MAX } else { 1 }).collect()
+    }
+
+    pub(in crate::instructions) fn release(&mut self, actor: Actor<'_>, now: LogTime) {
+        let lifted = self.releasable(actor);
+        self.hold.take_if(|_| actor.source != HoldSource::File);
+        if !lifted.is_empty() {
+            self.update(now, |control| control.holds.retain(|level, _| !lifted.contains(level)));
+        }
+    }
+
+    pub(in crate::instructions) fn cancel(&mut self, by: &str, now: LogTime) {
+        self.update(now, |control| control.cancelled_by = Some(by.to_owned()));
+    }
+
+    pub(in crate::instructions) fn approve(&mut self, now: LogTime) {
+        let digest = self.terms_digest();
+        self.update(now, |control| {
+            control.terms.iter_mut().filter(|it| it.digest == digest).for_each(|it| it.approval = Approval::Given)
+        });
+        self.adopt_approval();
+    }
+
+    /// Whether an approval without a version would cover terms that the approver has not seen.
+    pub(in crate::instructions) fn has_unseen_amendment(&self, approver: &str, file: Option<u64>) -> bool {
+        let is_unseen = |it: &LastAmendment| !it.seen_by.contains(approver) && (file.is_none() || it.file != file);
+        self.approval == Approval::Awaited
+            && self.controls.amendment.as_ref().is_some_and(is_unseen)
+            && !is_planted(Flaw::UnseenAmendmentApproved)
+    }
+
+    /// Binds a new instruction's references to its terms, if those need an approval.
+    pub(in crate::instructions) fn bind_first_terms(&mut self, now: LogTime) {
+        if self.approval != Approval::NotNeeded {
+            self.bind_terms(0, now);
+        }
+    }
+
+    /// Binds its references to its amended terms. If another desk has made the same amendment, that one's approval counts.
+    pub(in crate::instructions) fn bind_amended_terms(&mut self, file: Option<u64>, now: LogTime) {
+        let bound = self.control().terms;
+        if bound.as_ref().is_some_and(|bound| bound.approval != Approval::NotNeeded) {
+            self.approval = Approval::Awaited;
+        }
+        self.controls.amendment = Some(LastAmendment { file, seen_by: BTreeSet::new() });
+        self.bind_terms(
+            bound.map_or(1, |bound| bound.amendments + u32::from(bound.digest != self.terms_digest())),
+            now,
+        );
+    }
+
+    /// Gives an instruction of format 1 its controls. It changes no other.
+    pub(in crate::instructions) fn upgrade(&mut self, level_of: impl Fn(&str) -> HoldLevel, now: LogTime) {
+        if !self.controls.replicas.is_empty() {
+            return;
+        }
+        if let Some(HoldReason::Caller(name, source)) = &self.hold.clone() {
+            self.place_hold(Actor { name, level: level_of(name), source: *source }, now);
+        }
+        let mut with_priorities = (1..=9).map(|priority| InstructionDetails { priority, ..self.details.clone() });
+        if self.version > 1 && !with_priorities.any(|details| details.digest() == self.first_digest) {
+            self.bind_amended_terms(None, now);
+        } else {
+            self.bind_first_terms(now);
+        }
+    }
+
+    /// Merges the ledger's markers of its references, and adds what is new to its history.
+    pub(in crate::instructions) fn merge_controls(&mut self, chains: &[ControlChain], now: LogTime) {
+        let before = self.control();
+        self.controls.replicas.resize_with(chains.len(), ControlReplica::default);
+        self.controls.replicas.iter_mut().zip(chains).for_each(|(replica, chain)| replica.merge(chain, now));
+        self.adopt_approval();
+        if self.control() != before {
+            let state = self.stop().map_or("released or approved", Stop::words);
+            self.note(now, DESK, format!("learned from the ledger that it is {state}"));
+        }
+    }
+
+    /// Records that its reference has settled although it was stopped.
+    pub(in crate::instructions) fn report_exception(&mut self, stop: Stop, transaction: TransactionId, now: LogTime) {
+        if self.controls.exception.is_none() && !is_planted(Flaw::ExceptionUnreported) {
+            let what = format!("its reference settled in transaction {transaction} although it was {}", stop.words());
+            tracing::warn!(reference = self.reference.as_str(), "a queued instruction is an exception: {what}");
+            self.note(now, DESK, format!("found that {what}"));
+            self.controls.exception = Some(what);
+        }
+    }
+
+    fn terms_digest(&self) -> [u8; 32] {
+        InstructionDetails { priority: 0, ..self.details.clone() }.digest()
+    }
+
+    fn bind_terms(&mut self, amendments: u32, now: LogTime) {
+        let authors = self.authors[self.authors.len().saturating_sub(SHARED_AUTHORS_MAX)..].to_vec();
+        let terms = BoundTerms { amendments, digest: self.terms_digest(), approval: self.approval, authors };
+        let own = Control { terms: Some(terms), ..Control::default() };
+        self.update(now, |control| *control = control.clone().join(&own));
+        self.adopt_approval();
+    }
+
+    fn adopt_approval(&mut self) {
+        let Some(mut bound) = self.control().terms else { return };
+        bound.authors.retain(|author| !self.authors.contains(author));
+        self.authors.extend(bound.authors);
+        if bound.digest == self.terms_digest() {
+            self.approval = bound.approval;
+        }
+        if bound.amendments > 0 {
+            self.controls.amendment.get_or_insert_default();
+        }
+    }
+
+    fn update(&mut self, now: LogTime, change: impl Fn(&mut Control)) {
+        let count = self.references().len();
+        self.controls.replicas.resize_with(count, ControlReplica::default);
+        for replica in &mut self.controls.replicas {
+            let before = replica.control.clone();
+            change(&mut replica.control);
+            if replica.control != before {
+                replica.add_revision(now);
+            }
+        }
+    }
+}

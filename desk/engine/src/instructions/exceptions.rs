@@ -1,0 +1,85 @@
+//! Finds cancelled instructions that have settled anyway, through a wallet or an older desk. The book does that for open ones.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use proto::Problem;
+use tokio::time::{Instant, sleep};
+
+use super::entry::{InstructionEnd, KeptState, QueuedInstruction};
+use super::hold::HoldReason;
+use super::reconcile::Reconciler;
+use super::state::BookStore;
+use super::store::StoreScan;
+use crate::history::calendar::Calendar;
+use crate::history::follower::Follower;
+use crate::history::journal::Journal;
+use crate::model::control::Stop;
+use crate::model::record::SettlementStatus;
+
+/// Instructions that are compared with the journal together. Payments wait for the journal meanwhile.
+const PAGE_ENTRIES: usize = 256;
+/// The pause after a sweep is so many times as long as the sweep, and at least [`PAUSE_MIN`].
+const PAUSE_FACTOR: u32 = 100;
+const PAUSE_MIN: Duration = Duration::from_secs(2);
+
+/// Finds cancelled instructions whose references have settled.
+#[derive(Debug)]
+pub(super) struct Auditor {
+    pub(super) calendar: Arc<Calendar>,
+    pub(super) journal: Arc<Journal>,
+    pub(super) follower: Arc<Follower>,
+    pub(super) state: Arc<BookStore>,
+    pub(super) reconciler: Arc<Reconciler>,
+}
+
+impl Auditor {
+    pub(super) async fn sweep_for_ever(&self) -> ! {
+        let mut reached = self.follower.watch_reached();
+        loop {
+            let began = Instant::now();
+            if let Err(problem) = self.sweep().await {
+                tracing::warn!(%problem, "cancelled instructions cannot be compared with the journal");
+            }
+            sleep(PAUSE_MIN.max(began.elapsed() * PAUSE_FACTOR)).await;
+            drop(reached.changed().await);
+        }
+    }
+
+    /// Checks all cancelled instructions.
+    pub(super) async fn sweep(&self) -> Result<(), Problem> {
+        let mut before = u64::MAX;
+        loop {
+            let mut page = self.state.store.scan(StoreScan::Ended(KeptState::Cancelled), before, PAGE_ENTRIES).await?;
+            let Some(last) = page.last() else { return Ok(()) };
+            before = last.number;
+            page.retain(|entry| entry.controls.exception.is_none());
+            if !self.journal.are_unused(page.iter().flat_map(QueuedInstruction::references).collect()).await? {
+                for entry in page {
+                    self.checked(entry).await?;
+                }
+            }
+        }
+    }
+
+    /// An instruction that has ended, with its exception if it has one by now.
+    pub(super) async fn checked(&self, mut entry: QueuedInstruction) -> Result<QueuedInstruction, Problem> {
+        let stop = match &entry.end {
+            Some((InstructionEnd::Cancelled(_), _)) => Some(Stop::Cancelled),
+            Some((InstructionEnd::Expired(_), _)) => entry.stop().filter(|stop| *stop != Stop::OtherTerms),
+            Some((InstructionEnd::Settled { .. }, _)) | None => None,
+        };
+        let Some(stop) = stop.filter(|_| entry.controls.exception.is_none()) else { return Ok(entry) };
+        for reference in entry.references() {
+            let Some(record) = self.reconciler.use_of(&reference).await? else { continue };
+            // the desk itself asks to cancel an instruction whose reference was used for something else
+            let was_known = matches!(entry.hold, Some(HoldReason::Suspended(_))) && !entry.has_settled_as(&record);
+            let is_visible = entry.details.signers().iter().all(|party| record.involves(party));
+            if record.status() == SettlementStatus::Settled && is_visible && !was_known {
+                entry.report_exception(stop, record.transaction, self.calendar.timestamp());
+                self.state.store.write(vec![entry.clone()]);
+            }
+        }
+        Ok(entry)
+    }
+}

@@ -1,0 +1,181 @@
+//! Writes this desk's holds, releases, approvals, amendments and cancellations to the ledger.
+//!
+//! A round reads each pending reference's markers, merges them, and appends the next one. A change stays pending, durably, until a
+//! later read finds it. So a crash, a lost response and a race with another desk all just cause another round.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use client::Client;
+use flaws::{Flaw, is_planted};
+use futures::{StreamExt, stream};
+use ledger::{NoteId, Party};
+use proto::Problem;
+use tokio::sync::watch;
+use tokio::time::{Instant, sleep, timeout};
+
+use super::entry::QueuedInstruction;
+use super::reconcile::Reconciler;
+use super::state::{BookStore, RETRY_PAUSE};
+use crate::base::error::EngineError;
+use crate::history::follower::Follower;
+use crate::history::names::Names;
+use crate::model::control::{Control, ControlChain, ControlReplica};
+use crate::settle::control_log::{ControlLog, MarkerContent};
+use crate::settle::gate::{Cancellation, SettlementGate};
+
+/// Instructions, and cancellations, in one round.
+const ROUND_MAX: usize = 1_024;
+/// Of those, so many are read together.
+const READS_MAX: usize = 64;
+/// How long a response waits for the next round, and for all rounds. Then it says that the change is only local.
+const ROUND_TIMEOUT: Duration = Duration::from_secs(3);
+const SHARING_TIMEOUT: Duration = Duration::from_secs(20);
+/// The longest pause after another desk has taken a marker's number.
+const CONFLICT_PAUSE_MS: u64 = 100;
+
+/// Added to a response whose change is only local.
+pub(crate) const UNSHARED: &str =
+    "Other desks do not know this yet: it is not recorded on the ledger. This desk keeps trying";
+
+/// A marker to append, with its party and the number of earlier ones.
+type NewMarker = (Party, usize, MarkerContent);
+
+/// Records local stops on the ledger.
+#[derive(Debug)]
+pub(super) struct Publisher {
+    pub(super) client: Client,
+    pub(super) controls: Arc<ControlLog>,
+    pub(super) gate: Arc<SettlementGate>,
+    pub(super) names: Arc<Names>,
+    pub(super) follower: Arc<Follower>,
+    pub(super) state: Arc<BookStore>,
+    pub(super) reconciler: Arc<Reconciler>,
+    /// Changes when markers are confirmed.
+    pub(super) progress: watch::Sender<()>,
+}
+
+impl Publisher {
+    pub(super) async fn publish_for_ever(&self) -> ! {
+        loop {
+            // without its key, a party's changes stay pending
+            let entries: Vec<QueuedInstruction> = self.state.with_book(|book| {
+                let pending = book.to_publish.iter().filter_map(|number| Some(&book.entries.get(number)?.entry));
+                pending
+                    .filter(|it| it.details.signers().iter().all(|party| self.names.is_own(party)))
+                    .take(ROUND_MAX)
+                    .cloned()
+                    .collect()
+            });
+            let cancellations: Vec<Cancellation> = self
+                .gate
+                .references()
+                .cancelled
+                .values()
+                .filter(|it| self.names.is_own(&it.party))
+                .take(ROUND_MAX)
+                .cloned()
+                .collect();
+            if entries.is_empty() && cancellations.is_empty() {
+                self.state.wake_publisher.notified().await;
+                continue;
+            }
+            match Box::pin(self.round(&entries, cancellations)).await {
+                Ok(()) => {}
+                Err(error) if error.is_conflict() => {
+                    sleep(Duration::from_millis(self.client.nonce() % CONFLICT_PAUSE_MS)).await
+                }
+                Err(error) => {
+                    tracing::warn!(%error, "stops cannot be recorded on the ledger yet, so other desks do not know them");
+                    sleep(RETRY_PAUSE).await;
+                }
+            }
+        }
+    }
+
+    /// Waits until the stops of these references bind all desks. Returns false if they do not in time.
+    pub(super) async fn until_shared(&self, references: &[NoteId]) -> bool {
+        let (mut progress, deadline) = (self.progress.subscribe(), Instant::now() + SHARING_TIMEOUT);
+        let is_unshared = || self.state.with_book(|book| book.is_unshared(references));
+        while is_unshared() && self.follower.outage().is_none() && Instant::now() < deadline {
+            if timeout(ROUND_TIMEOUT, progress.changed()).await.is_err() {
+                break;
+            }
+        }
+        let is_shared = !is_unshared();
+        if is_shared {
+            self.controls.until_leases_expire().await;
+        }
+        is_shared
+    }
+
+    async fn round(&self, entries: &[QueuedInstruction], cancellations: Vec<Cancellation>) -> Result<(), EngineError> {
+        if !entries.is_empty() {
+            // from here on, the book learns of new markers by their events
+            self.reconciler.read_events().await?;
+        }
+        let reads: Vec<_> = entries.iter().map(|entry| self.markers_of(entry)).collect();
+        let mut found: Vec<_> = stream::iter(reads).buffered(READS_MAX).collect().await;
+        let reads: Vec<_> = cancellations.iter().map(|it| self.marker_of(it)).collect();
+        let of_cancellations: Vec<_> = stream::iter(reads).buffered(READS_MAX).collect().await;
+        let published =
+            cancellations.into_iter().zip(&of_cancellations).filter(|(_, new)| new.as_ref().is_ok_and(Vec::is_empty));
+        // this also makes the revisions durable before they are sent
+        self.state.store.set_published(published.map(|(it, _)| it).collect()).await?;
+        found.extend(of_cancellations);
+        if found.iter().flatten().any(Vec::is_empty) {
+            self.progress.send_replace(());
+        }
+
+        // a cancellation comes last, and replaces another marker of its subject
+        let mut by_party = BTreeMap::<Party, BTreeMap<NoteId, _>>::new();
+        for (party, number, content) in found.iter().flatten().flatten() {
+            by_party.entry(*party).or_default().insert(content.subject, (*number, content.clone()));
+        }
+        // one party's failure must not delay another's stops
+        let appended = futures::future::join_all(
+            by_party.into_iter().map(|(party, markers)| self.controls.append(party, markers.into_values().collect())),
+        )
+        .await;
+        found.into_iter().try_for_each(|read| read.map(drop))?;
+        appended.into_iter().collect()
+    }
+
+    async fn markers_of(&self, entry: &QueuedInstruction) -> Result<Vec<NewMarker>, Problem> {
+        let chains = self.reconciler.chains_of(entry).await?;
+        Ok(self.state.with_book(|book| {
+            book.merge_controls(entry.number, &chains);
+            let replicas = book.entries.get(&entry.number).into_iter().flat_map(|open| &open.entry.controls.replicas);
+            let subjects = entry.details.signers().into_iter().zip(entry.notes()).zip(&chains);
+            let marker = |(replica, ((party, subject), chain)): (&ControlReplica, (_, &ControlChain))| {
+                let revision = replica.revision().filter(|_| replica.is_pending)?;
+                Some((
+                    party,
+                    chain.revisions.len(),
+                    MarkerContent { subject, revision, control: replica.control.clone() },
+                ))
+            };
+            let markers: Vec<NewMarker> = replicas.zip(subjects).filter_map(marker).collect();
+            if markers.is_empty() {
+                book.to_publish.remove(&entry.number);
+            }
+            markers
+        }))
+    }
+
+    async fn marker_of(&self, cancellation: &Cancellation) -> Result<Vec<NewMarker>, Problem> {
+        let (party, subject) = (cancellation.party, cancellation.subject());
+        let chain = self.controls.read(party, subject).await?;
+        if chain.control.cancelled_by.is_some() || is_planted(Flaw::StopStaysLocal) {
+            self.gate.references().cancelled.remove(&subject);
+            return Ok(Vec::new());
+        }
+        let control = Control { cancelled_by: Some(cancellation.by.clone()), ..Control::default() };
+        Ok(vec![(
+            party,
+            chain.revisions.len(),
+            MarkerContent { subject, revision: self.client.nonce(), control },
+        )])
+    }
+}

@@ -1,0 +1,231 @@
+//! The controls of a party's reference: its holds, its approval, its amended terms and its cancellation.
+//!
+//! Desks share them through a numbered chain of markers on the ledger. Each marker has the whole state, and the ledger accepts each
+//! number once. The encodings are part of the marker's format and of the store's.
+//!
+//! Invariant: a stop is lifted only by a desk that knew of it. Concurrent changes merge so that the stops of both remain.
+
+use std::collections::BTreeMap;
+
+use borsh::{BorshDeserialize, BorshSerialize};
+use ledger::LogTime;
+use ledger::identifier::canonical_bytes;
+
+/// Who owns a hold. A caller can release the holds of its own level and of lower ones.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, BorshSerialize, BorshDeserialize)]
+pub enum HoldLevel {
+    /// Tokens that act only for some parties.
+    Party,
+    /// Tokens that act for all parties.
+    Desk,
+    /// Tokens with the right `administer`.
+    Administrator,
+}
+
+/// How a token asked for a hold.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
+pub(crate) enum HoldSource {
+    /// By a hold request.
+    Request,
+    /// By submitting the instruction on hold.
+    Submission,
+    /// By a line of a file. A later file releases only this kind.
+    File,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
+pub(crate) struct Hold {
+    pub(crate) by: String,
+    pub(crate) source: HoldSource,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, BorshSerialize, BorshDeserialize)]
+pub(crate) enum Approval {
+    NotNeeded,
+    Awaited,
+    Given,
+}
+
+/// The only terms on which a reference may settle, once it has been amended or needs an approval.
+#[derive(Debug, Clone, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
+pub(crate) struct BoundTerms {
+    /// The number of amendments at all desks.
+    pub(crate) amendments: u32,
+    pub(crate) digest: [u8; 32],
+    pub(crate) approval: Approval,
+    /// The tokens that cannot approve them.
+    pub(crate) authors: Vec<String>,
+}
+
+#[derive(Debug, Clone, Default, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
+pub(crate) struct Control {
+    pub(crate) cancelled_by: Option<String>,
+    pub(crate) holds: BTreeMap<HoldLevel, Hold>,
+    pub(crate) terms: Option<BoundTerms>,
+}
+
+/// Why a reference must not settle.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Stop {
+    Cancelled,
+    OtherTerms,
+    Unapproved,
+    Held,
+}
+
+impl Stop {
+    /// Completes "it is" or "it was".
+    pub(crate) const fn words(self) -> &'static str {
+        match self {
+            Self::Cancelled => "cancelled",
+            Self::OtherTerms => "queued with amended or approved terms",
+            Self::Unapproved => "awaiting approval",
+            Self::Held => "on hold",
+        }
+    }
+}
+
+impl Control {
+    /// What stops an instruction whose terms have this digest. An immediate instruction has none.
+    pub(crate) fn stop(&self, digest: Option<[u8; 32]>) -> Option<Stop> {
+        let terms = self.terms.as_ref();
+        let is_other = terms.is_some_and(|terms| Some(terms.digest) != digest);
+        let stops = [
+            (self.cancelled_by.is_some(), Stop::Cancelled),
+            (is_other && digest.is_some(), Stop::OtherTerms),
+            (terms.is_some_and(|terms| terms.approval == Approval::Awaited), Stop::Unapproved),
+            (!self.holds.is_empty(), Stop::Held),
+            (is_other, Stop::OtherTerms),
+        ];
+        stops.into_iter().find_map(|(applies, stop)| applies.then_some(stop))
+    }
+
+    /// Merges a concurrent state. The later amendment wins, and `self` wins ties.
+    pub(crate) fn join(mut self, other: &Self) -> Self {
+        self.cancelled_by = self.cancelled_by.or_else(|| other.cancelled_by.clone());
+        for (level, hold) in &other.holds {
+            let kept = self.holds.entry(*level).or_insert_with(|| hold.clone());
+            if kept.source == HoldSource::File && hold.source != HoldSource::File {
+                kept.clone_from(hold);
+            }
+        }
+        self.terms = match (self.terms, other.terms.clone()) {
+            (Some(own), Some(other)) => {
+                let (mut later, earlier) = if other.amendments > own.amendments { (other, own) } else { (own, other) };
+                if later.digest == earlier.digest {
+                    // an approval does not outlast an amendment, even one that was undone
+                    let most = if later.amendments == earlier.amendments { Approval::Given } else { Approval::Awaited };
+                    later.approval = later.approval.max(earlier.approval.min(most));
+                }
+                Some(later)
+            }
+            (own, other) => own.or(other),
+        };
+        self
+    }
+}
+
+/// The markers of one reference.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct ControlChain {
+    /// The revision of each marker, ending with the newest.
+    pub(crate) revisions: Vec<u64>,
+    /// The newest marker's position on the ledger, and its content.
+    pub(crate) position: u64,
+    pub(crate) control: Control,
+}
+
+/// One desk's copy of a reference's controls.
+#[derive(Debug, Clone, Default, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
+pub(crate) struct ControlReplica {
+    pub(crate) control: Control,
+    /// The last revision seen on the ledger, and the local ones since. Any of those may have been published.
+    revisions: Vec<u64>,
+    /// Whether the ledger is not known to have the last revision.
+    pub(crate) is_pending: bool,
+    /// Of the newest marker that this process has merged. It is not stored, because a restore reuses positions.
+    #[borsh(skip)]
+    position: u64,
+}
+
+impl ControlReplica {
+    pub(crate) fn revision(&self) -> Option<u64> {
+        self.revisions.last().copied()
+    }
+
+    /// Records that `control` has changed locally.
+    pub(crate) fn add_revision(&mut self, now: LogTime) {
+        let hash = blake3::hash(&canonical_bytes(&(&self.revisions, now, &self.control)));
+        self.revisions.extend(hash.as_bytes().first_chunk().copied().map(u64::from_le_bytes));
+        self.is_pending = true;
+    }
+
+    /// Merges what the ledger has. A read that a newer one has overtaken is ignored.
+    pub(crate) fn merge(&mut self, chain: &ControlChain, now: LogTime) {
+        if chain.position < self.position {
+            return;
+        }
+        self.position = chain.position;
+        let Some(newest) = chain.revisions.last().copied() else {
+            self.is_pending = !self.revisions.is_empty();
+            return;
+        };
+        if let Some(known) = self.revisions.iter().position(|revision| *revision == newest) {
+            self.revisions.drain(..known);
+            self.is_pending = self.revisions.len() > 1;
+            return;
+        }
+        let is_superseded = self.revision().is_none_or(|own| chain.revisions.contains(&own));
+        self.control = if is_superseded { chain.control.clone() } else { chain.control.clone().join(&self.control) };
+        (self.revisions, self.is_pending) = (vec![newest], false);
+        if self.control != chain.control {
+            self.add_revision(now);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Runs steps such as `a:hold` on two desks. Returns whether both end on hold.
+    fn ends_on_hold(steps: &str) -> bool {
+        let (mut desks, mut chain) = (<[ControlReplica; 2]>::default(), ControlChain::default());
+        for (time, step) in (0..).zip(steps.split(' ').chain(["a:sync", "b:sync", "a:sync"])) {
+            let (first, now) = (desks[0].clone(), LogTime::from_unix_millis(time));
+            let desk = &mut desks[usize::from(step.starts_with('b'))];
+            match &step[2..] {
+                "copy" => *desk = first,
+                "sync" => {
+                    desk.merge(&chain, now);
+                    if desk.is_pending {
+                        chain.revisions.extend(desk.revision());
+                        (chain.position, chain.control) = (time, desk.control.clone());
+                    }
+                }
+                change => {
+                    let hold = (HoldLevel::Party, Hold { by: String::new(), source: HoldSource::Request });
+                    desk.control.holds = (change == "hold").then_some(hold).into_iter().collect();
+                    desk.add_revision(now);
+                }
+            }
+        }
+        assert_eq!(desks[0].control, desks[1].control, "{steps}");
+        !chain.control.holds.is_empty()
+    }
+
+    #[test]
+    fn a_release_lifts_only_the_holds_that_its_desk_knew() {
+        for (steps, is_held) in [
+            ("a:hold a:sync b:sync b:release", false),
+            // before the desk has learned that its marker committed
+            ("a:hold a:sync a:release", false),
+            ("a:hold b:copy a:sync a:release", false),
+            ("a:hold a:sync b:sync b:release a:hold", true),
+            ("a:hold a:sync b:sync a:release b:hold", true),
+            ("a:hold a:sync a:release b:copy a:sync a:hold", true),
+        ] {
+            assert_eq!(ends_on_hold(steps), is_held, "{steps}");
+        }
+    }
+}

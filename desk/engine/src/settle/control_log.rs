@@ -1,0 +1,209 @@
+//! Reads and writes the markers by which desks with the same keys share their stops (decision 0020).
+//!
+//! Invariant: an attempt that begins after a stop was acknowledged sees its marker. A desk submits only if its journal was current
+//! less than [`LEASE`] ago, and a stop is acknowledged only when its marker is that old. So a payment needs no extra round trip.
+
+mod key;
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use client::{Client, Context, TransactionBuilder};
+use flaws::{Flaw, is_planted};
+use key::MarkerKey;
+use ledger::{NoteId, Party};
+use proto::{Problem, ProblemKind};
+use tokio::sync::{Notify, OnceCell};
+use tokio::time::{Instant, sleep, sleep_until};
+
+use super::direct::committed;
+use crate::base::error::EngineError;
+use crate::history::calendar::Calendar;
+use crate::history::follower::Follower;
+use crate::history::journal::Journal;
+use crate::history::lookup::Lookup;
+use crate::history::names::Names;
+use crate::model::control::{Control, ControlChain, Hold, HoldLevel, HoldSource};
+use crate::model::marker::{add_marker, is_marker, marker_reference, single_use_key};
+use crate::model::record::SettlementRecord;
+
+pub(crate) use key::MarkerContent;
+
+/// Covers two linearizable reads at 70 ms between sites. All versions of the desk must agree on it.
+const LEASE: Duration = Duration::from_millis(380);
+/// Allows for monotonic clocks that run at different rates.
+const LEASE_MARGIN: Duration = Duration::from_millis(20);
+const RENEWAL_INTERVAL: Duration = Duration::from_millis(150);
+/// The lease is renewed this often after its last use: for about a minute.
+const IDLE_RENEWALS: u32 = 400;
+/// References in one transaction, give or take a marker's. That is about half of the limits on bytes and terms.
+const REFERENCES_MAX: usize = 384;
+
+#[derive(Debug)]
+pub(crate) struct ControlLog {
+    client: Client,
+    names: Arc<Names>,
+    journal: Arc<Journal>,
+    follower: Arc<Follower>,
+    lookup: Arc<Lookup>,
+    calendar: Arc<Calendar>,
+    keys: Mutex<BTreeMap<Party, Arc<OnceCell<MarkerKey>>>>,
+    /// The journal has everything that was acknowledged before this instant.
+    current_at: Mutex<Option<Instant>>,
+    lease_used: Notify,
+}
+
+impl ControlLog {
+    pub(crate) fn new(
+        client: &Client,
+        names: &Arc<Names>,
+        journal: &Arc<Journal>,
+        follower: &Arc<Follower>,
+        lookup: &Arc<Lookup>,
+        calendar: &Arc<Calendar>,
+    ) -> Arc<Self> {
+        Arc::new(Self {
+            client: client.clone(),
+            names: Arc::clone(names),
+            journal: Arc::clone(journal),
+            follower: Arc::clone(follower),
+            lookup: Arc::clone(lookup),
+            calendar: Arc::clone(calendar),
+            keys: Mutex::default(),
+            current_at: Mutex::default(),
+            lease_used: Notify::new(),
+        })
+    }
+
+    /// Waits until the journal has every stop that any desk has acknowledged.
+    pub(crate) async fn catch_up(&self) -> Result<(), Problem> {
+        self.lease_used.notify_one();
+        let has_lease = self.current_at().is_some_and(|at| at.elapsed() < LEASE);
+        if has_lease || is_planted(Flaw::CatchUpSkipped) { Ok(()) } else { Box::pin(self.renew()).await }
+    }
+
+    /// Waits until the journal has every marker that has committed.
+    pub(crate) async fn renew(&self) -> Result<(), Problem> {
+        let began = Instant::now();
+        self.follower.until_current().await?;
+        let mut current_at = self.current_at();
+        *current_at = current_at.max(Some(began));
+        Ok(())
+    }
+
+    /// Keeps the lease valid while the desk is in use.
+    pub(crate) async fn renew_for_ever(&self) -> ! {
+        loop {
+            self.lease_used.notified().await;
+            for _ in 0..IDLE_RENEWALS {
+                // after a failure, each attempt catches up by itself
+                drop(futures::future::join(self.renew(), sleep(RENEWAL_INTERVAL)).await);
+            }
+        }
+    }
+
+    /// Waits until the markers in the journal bind all other desks.
+    pub(crate) async fn until_leases_expire(&self) {
+        if !is_planted(Flaw::LeaseNotAwaited) {
+            sleep_until(self.journal.markers().added_at() + LEASE + LEASE_MARGIN).await;
+        }
+    }
+
+    /// The markers about one of a party's references, as far as the journal has come. The ledger fills its gaps.
+    pub(crate) async fn read(&self, party: Party, subject: NoteId) -> Result<ControlChain, Problem> {
+        let (mut chain, has_gaps) = (ControlChain::default(), self.lookup.has_gaps(&party));
+        if !(has_gaps || self.journal.markers().has_any(&party)) || !self.names.is_own(&party) {
+            return Ok(chain);
+        }
+        let key = self.key(party).await?;
+        for name in (0..).map(|number| key.name(&subject, number)) {
+            if !has_gaps && !self.journal.markers().contains(&party, &name) {
+                break;
+            }
+            let Some(record) = Box::pin(self.lookup.recall(party, party, &marker_reference(&name))).await? else {
+                break;
+            };
+            let content = key
+                .open(record.nonce, record.references.iter().map(|(_, it, _)| it))
+                .unwrap_or_else(|| unreadable(subject, record.position));
+            if record.position < chain.position {
+                // the ledger pruned an earlier number, which was then used again
+                chain.revisions.insert(0, content.revision);
+            } else {
+                chain.revisions.push(content.revision);
+                (chain.position, chain.control) = (record.position, content.control);
+            }
+        }
+        Ok(chain)
+    }
+
+    /// The reference that an event is about, if it is a marker of one of the desk's parties.
+    pub(crate) async fn subject_of(&self, record: &SettlementRecord) -> Result<Option<NoteId>, Problem> {
+        let party = record.references.first().map(|(party, ..)| *party);
+        let Some(party) = party.filter(|party| is_marker(&record.legs) && self.names.is_own(party)) else {
+            return Ok(None);
+        };
+        Ok(self
+            .key(party)
+            .await?
+            .open(record.nonce, record.references.iter().map(|(_, it, _)| it))
+            .map(|it| it.subject))
+    }
+
+    /// Appends markers of one party, each after the given number of earlier ones. Returns when the journal has them.
+    ///
+    /// They bypass the outbox: the store keeps them pending, and a late copy finds its number taken.
+    pub(crate) async fn append(&self, party: Party, markers: Vec<(usize, MarkerContent)>) -> Result<(), EngineError> {
+        let (key, signer, other) = (self.key(party).await?, self.names.signer(&party)?, single_use_key(&self.client));
+        // a wrong local clock must not keep a stop off the ledger
+        self.calendar.calibrate().await?;
+        let context = self.client.context().await?;
+        let validity_ms = context.valid_until.unix_millis().saturating_sub(self.client.now().unix_millis());
+        let context = Context { valid_until: self.calendar.estimate().plus_millis(validity_ms), ..context };
+        let (mut markers, mut signed) = (markers.into_iter().peekable(), Vec::new());
+        while markers.peek().is_some() {
+            let (mut transaction, mut count) = (TransactionBuilder::new(context), 0);
+            while let Some((number, content)) = markers.next_if(|_| count < REFERENCES_MAX) {
+                let nonce = self.client.nonce();
+                let references = key.seal(u64::try_from(number).unwrap_or(u64::MAX), nonce, &content);
+                count += references.len();
+                add_marker(&mut transaction, [party, other.party()], nonce, references);
+            }
+            signed.push(signer.add_signature(transaction.prepare()?.sign(&other)?).await?.finish()?);
+        }
+        for outcome in futures::future::join_all(signed.iter().map(|it| self.client.submit(it))).await {
+            self.follower.until_reached(committed(outcome)?.1).await;
+        }
+        Ok(())
+    }
+
+    async fn key(&self, party: Party) -> Result<MarkerKey, Problem> {
+        let cell = Arc::clone(self.keys.lock().unwrap_or_else(PoisonError::into_inner).entry(party).or_default());
+        let derive =
+            || Box::pin(async { MarkerKey::derive(&*self.names.signer(&party)?, self.client.context().await?).await });
+        cell.get_or_try_init(derive).await.copied().map_err(|error: EngineError| {
+            if let EngineError::Problem(problem) = error {
+                return *problem;
+            }
+            Problem::new(
+                ProblemKind::Internal,
+                format!("the party's stops cannot be read ({error}): check its key service"),
+            )
+        })
+    }
+
+    fn current_at(&self) -> MutexGuard<'_, Option<Instant>> {
+        self.current_at.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+/// A marker in an unknown format counts as a hold that only an administrator can release.
+fn unreadable(subject: NoteId, revision: u64) -> MarkerContent {
+    let hold = Hold { by: "a desk of a newer version".to_owned(), source: HoldSource::Request };
+    MarkerContent {
+        subject,
+        revision,
+        control: Control { holds: [(HoldLevel::Administrator, hold)].into(), ..Control::default() },
+    }
+}

@@ -1,0 +1,129 @@
+//! The secret with which a party's desks name and encrypt its markers, and format 1 of their content.
+
+use borsh::{BorshDeserialize, BorshSerialize};
+use client::{Context, Signer, TransactionBuilder};
+use ledger::identifier::canonical_bytes;
+use ledger::{LogTime, NoteId, SettlementReference};
+
+use crate::base::error::EngineError;
+use crate::model::control::Control;
+use crate::model::marker::{CONTENT_BYTES, MARKER_PREFIX, NAME_BYTES, marker_asset, marker_reference};
+
+const FORMAT: u8 = 1;
+/// Content is padded to a multiple of this, so that its length says little about its kind.
+const BLOCK_BYTES: usize = 2 * CONTENT_BYTES;
+
+/// The content of a marker.
+#[derive(Debug, Clone, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
+pub(crate) struct MarkerContent {
+    /// The reference that it is about.
+    pub(crate) subject: NoteId,
+    pub(crate) revision: u64,
+    pub(crate) control: Control,
+}
+
+#[derive(Clone, Copy)]
+pub(super) struct MarkerKey([u8; 32]);
+
+impl std::fmt::Debug for MarkerKey {
+    fn fmt(&self, out: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        out.write_str("MarkerKey")
+    }
+}
+
+impl MarkerKey {
+    /// Derives it from the party's signature of a fixed transaction, which has always been expired and is never sent.
+    pub(super) async fn derive(signer: &dyn Signer, context: Context) -> Result<Self, EngineError> {
+        let (party, mut transaction) =
+            (signer.party(), TransactionBuilder::new(Context { valid_until: LogTime::ZERO, nonce: 0, ..context }));
+        let prepared = transaction.grant(marker_asset(party), party).prepare()?;
+        let first = signer.add_signature(prepared.clone()).await?.finish()?;
+        let second = signer.add_signature(prepared).await?.finish()?;
+        let material: &[u8] = if first.bytes() == second.bytes() {
+            first.bytes()
+        } else {
+            tracing::warn!(
+                party = party.address(),
+                "the key service randomises signatures, so whoever sees this party's markers can read them"
+            );
+            party.as_bytes()
+        };
+        Ok(Self(blake3::derive_key("seriatim desk marker key 1", material)))
+    }
+
+    /// The name of a subject's marker, counted from 0. Without the key, names cannot be predicted or linked.
+    pub(super) fn name(&self, subject: &NoteId, number: u64) -> [u8; NAME_BYTES] {
+        let mut name = [0; NAME_BYTES];
+        blake3::Hasher::new_keyed(&self.0)
+            .update(b"name")
+            .update(subject.as_bytes())
+            .update(&number.to_le_bytes())
+            .finalize_xof()
+            .fill(&mut name);
+        name
+    }
+
+    /// The references of a marker whose terms have this random nonce.
+    pub(super) fn seal(&self, number: u64, nonce: u64, content: &MarkerContent) -> Vec<SettlementReference> {
+        let (name, mut bytes) =
+            (marker_reference(&self.name(&content.subject, number)), canonical_bytes(&(FORMAT, content)));
+        bytes.resize(bytes.len().next_multiple_of(BLOCK_BYTES), 0);
+        self.apply_keystream(&name, nonce, &mut bytes);
+        [name].into_iter().chain(bytes.chunks(CONTENT_BYTES).map(marker_reference)).collect()
+    }
+
+    /// `None` if the content has another format. The party's signature on the ledger authenticates it.
+    pub(super) fn open<'a>(
+        &self,
+        nonce: u64,
+        mut references: impl Iterator<Item = &'a SettlementReference>,
+    ) -> Option<MarkerContent> {
+        let name = references.next()?;
+        let digits = references.map(|it| it.as_str().strip_prefix(MARKER_PREFIX)).collect::<Option<String>>()?;
+        let mut bytes = hex::decode(digits).ok()?;
+        self.apply_keystream(name, nonce, &mut bytes);
+        MarkerContent::deserialize(&mut bytes.strip_prefix(&[FORMAT])?).ok()
+    }
+
+    fn apply_keystream(&self, name: &SettlementReference, nonce: u64, bytes: &mut [u8]) {
+        let mut keystream = vec![0; bytes.len()];
+        blake3::Hasher::new_keyed(&self.0)
+            .update(b"data")
+            .update(&canonical_bytes(&(name, nonce)))
+            .finalize_xof()
+            .fill(&mut keystream);
+        bytes.iter_mut().zip(keystream).for_each(|(byte, key)| *byte ^= key);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #![expect(clippy::unwrap_used, reason = "tests")]
+
+    use client::Key;
+    use client::testkit::LocalLedger;
+
+    use super::*;
+    use crate::model::control::{Approval, BoundTerms, Hold, HoldLevel, HoldSource};
+
+    /// Desks of different versions have to find and read each other's markers.
+    #[tokio::test]
+    async fn keys_names_and_content_never_change() {
+        let context = LocalLedger::new("desk").client().context().await.unwrap();
+        let key = MarkerKey::derive(&Key::from_seed([1; 32]), context).await.unwrap();
+        let control = Control {
+            cancelled_by: Some("a".to_owned()),
+            holds: [(HoldLevel::Desk, Hold { by: "b".to_owned(), source: HoldSource::File })].into(),
+            terms: Some(BoundTerms {
+                amendments: 2,
+                digest: [3; 32],
+                approval: Approval::Awaited,
+                authors: vec!["c".to_owned()],
+            }),
+        };
+        let content = MarkerContent { subject: NoteId::from_bytes([4; 32]), revision: 5, control };
+        let sealed = key.seal(6, 7, &content);
+        assert_eq!(key.open(7, sealed.iter()), Some(content));
+        assert_eq!(blake3::hash(&canonical_bytes(&sealed)).to_string(), "b3fdd3ed12110001237775786cf0ded2d2429961d96e39cae600982f5f04c349");
+    }
+}

@@ -1,0 +1,173 @@
+//! What each party delivers on a business date, for the daily approval threshold.
+//!
+//! A total is what the journal shows for today, from any desk, plus the instructions that are queued or in flight at this one.
+//!
+//! Invariant: a delivery is always counted. Its reservation lasts until the journal has been read past its end.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use flaws::{Flaw, is_planted};
+use ledger::{AssetType, Leg, LogTime, NoteId, Party, TermsId};
+use proto::Problem;
+
+use super::settings::DayRules;
+use crate::base::shared_read::SharedRead;
+use crate::history::calendar::Calendar;
+use crate::history::journal::{Journal, JournalSearch, SettlementFilter};
+use crate::model::calendar::SettlementDate;
+use crate::model::record::{OfferReference, SettlementRecord, SettlementStatus};
+use crate::model::request::QUANTITY_MAX;
+
+/// Events that are read together.
+const PAGE_EVENTS: usize = 1_024;
+
+type Account = (Party, AssetType);
+
+/// A delivery that has not settled yet.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Delivery {
+    /// The payer's reference. `None` if the delivery is only checked.
+    pub(crate) reference: Option<NoteId>,
+    pub(crate) leg: Leg,
+    pub(crate) date: Option<SettlementDate>,
+}
+
+#[derive(Debug)]
+pub(crate) struct DailyTotals {
+    journal: Arc<Journal>,
+    calendar: Arc<Calendar>,
+    refreshing: SharedRead<Result<(), Problem>>,
+    totals: Mutex<Totals>,
+}
+
+#[derive(Debug, Default)]
+struct Totals {
+    /// The start of the day, and the position of the last event that is counted.
+    since: Option<LogTime>,
+    after: Option<u64>,
+    delivered: BTreeMap<Account, i128>,
+    /// The open proposals in `delivered`, with their payers.
+    proposed: BTreeSet<(TermsId, Party)>,
+    reserved: BTreeMap<NoteId, (Account, SettlementDate, i128)>,
+    reserved_sums: BTreeMap<(Account, SettlementDate), i128>,
+    /// The reservations that have ended, each with the number of refreshes before that. `None` lasts until the next day.
+    ended: BTreeMap<NoteId, Option<u64>>,
+    refreshes: u64,
+}
+
+impl DailyTotals {
+    pub(crate) fn new(journal: &Arc<Journal>, calendar: &Arc<Calendar>) -> Self {
+        Self {
+            journal: Arc::clone(journal),
+            calendar: Arc::clone(calendar),
+            refreshing: SharedRead::default(),
+            totals: Mutex::default(),
+        }
+    }
+
+    /// Counts the journal's new events, if there is any threshold.
+    pub(crate) async fn refresh(&self, rules: &DayRules) -> Result<(), Problem> {
+        if rules.daily_approval_above.is_empty() {
+            Ok(())
+        } else {
+            Box::pin(self.refreshing.answer(self.read_events())).await
+        }
+    }
+
+    /// Reserves a delivery in place of an earlier one with its reference. Returns whether its day's total is then above the threshold.
+    pub(crate) fn reserve(&self, rules: &DayRules, Delivery { reference, leg, date }: Delivery) -> bool {
+        let (account, units, mut totals) =
+            ((leg.payer, leg.asset), leg.quantity.min(QUANTITY_MAX).minor_units(), self.lock());
+        reference.iter().for_each(|reference| totals.remove(reference));
+        let Some(threshold) = rules.daily_approval_above.get(&leg.asset) else { return false };
+        let day = self.calendar.first_business_day(date);
+        let dated = totals.reserved_sums.range((account, SettlementDate::default())..=(account, day));
+        let reserved: i128 = dated
+            .filter(|((_, date), _)| self.calendar.first_business_day(Some(*date)) == day)
+            .map(|(_, sum)| sum)
+            .sum();
+        let delivered = totals.delivered.get(&account).filter(|_| day == self.calendar.first_business_day(None));
+        let total = (reserved + delivered.copied().unwrap_or_default()).saturating_add(leg.quantity.minor_units());
+        if let Some(reference) = reference {
+            let date = date.unwrap_or_default();
+            totals.reserved.insert(reference, (account, date, units));
+            *totals.reserved_sums.entry((account, date)).or_default() += units;
+        }
+        total > threshold.minor_units() && !is_planted(Flaw::DailyTotalIgnored)
+    }
+
+    /// Ends a reservation. If its outcome is unknown, it counts for the rest of the day.
+    pub(crate) fn release(&self, reference: NoteId, is_unknown: bool) {
+        let totals = &mut *self.lock();
+        if totals.reserved.contains_key(&reference) {
+            totals.ended.insert(reference, (!is_unknown).then_some(totals.refreshes));
+        }
+    }
+
+    async fn read_events(&self) -> Result<(), Problem> {
+        // if the ledger is unreachable, its last known date counts
+        drop(self.calendar.refresh().await);
+        let since = Some(self.calendar.zone().start_of(self.calendar.today()));
+        let refresh = self.lock().begin_refresh(since);
+        loop {
+            let (filter, after) = (SettlementFilter { since, ..SettlementFilter::default() }, self.lock().after);
+            let page = self
+                .journal
+                .search(JournalSearch { filter, after, all_events: true, limit: PAGE_EVENTS, newest_first: false })
+                .await?;
+            let mut totals = self.lock();
+            page.records.iter().for_each(|record| totals.count(record));
+            totals.after = page.end.or(after);
+            if !page.has_more {
+                let ended = totals.ended.iter().filter(|(_, before)| before.is_some_and(|before| before < refresh));
+                let ended: Vec<NoteId> = ended.map(|(reference, _)| *reference).collect();
+                ended.iter().for_each(|reference| totals.remove(reference));
+                return Ok(());
+            }
+        }
+    }
+
+    fn lock(&self) -> MutexGuard<'_, Totals> {
+        self.totals.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl Totals {
+    fn begin_refresh(&mut self, since: Option<LogTime>) -> u64 {
+        if self.since != since {
+            (self.since, self.after, self.delivered, self.proposed) = (since, None, BTreeMap::new(), BTreeSet::new());
+            self.ended.values_mut().for_each(|before| *before = Some(0));
+        }
+        self.refreshes += 1;
+        self.refreshes
+    }
+
+    /// A proposal counts from when its funds are locked. An offer's instruction has a reservation instead.
+    fn count(&mut self, record: &SettlementRecord) {
+        let (is_settled, seller) = (record.status() == SettlementStatus::Settled, OfferReference::own_of(record));
+        for payer in record.legs.iter().map(|leg| leg.payer).collect::<BTreeSet<Party>>() {
+            let was_counted = record.terms.is_some_and(|terms| self.proposed.remove(&(terms, payer)));
+            let is_locked = seller.is_none() && record.allocations.iter().any(|(_, locked)| locked.payer == payer);
+            self.proposed.extend(record.terms.filter(|_| is_locked).map(|terms| (terms, payer)));
+            let sign = i128::from(is_settled || is_locked) - i128::from(was_counted);
+            for leg in record.legs.iter().filter(|leg| leg.payer == payer) {
+                *self.delivered.entry((payer, leg.asset)).or_default() +=
+                    sign * leg.quantity.min(QUANTITY_MAX).minor_units();
+            }
+        }
+        let references = record.references.iter().map(|(party, reference, _)| (party, reference));
+        for (party, reference) in
+            references.chain(seller.iter().filter(|_| is_settled).map(|(party, own)| (party, own)))
+        {
+            self.remove(&NoteId::of_reference(party, reference));
+        }
+    }
+
+    fn remove(&mut self, reference: &NoteId) {
+        let Some((account, date, units)) = self.reserved.remove(reference) else { return };
+        self.ended.remove(reference);
+        let left = self.reserved_sums.remove(&(account, date)).unwrap_or_default() - units;
+        self.reserved_sums.extend((left > 0).then_some(((account, date), left)));
+    }
+}

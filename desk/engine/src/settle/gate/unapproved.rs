@@ -1,0 +1,81 @@
+//! A caller without a second person: it may not deliver what needs an approval.
+
+use std::sync::Arc;
+
+use ledger::{Leg, NoteId, Party, TransactionId};
+use proto::{Problem, ProblemKind};
+
+use super::SettlementGate;
+use crate::base::error::{APPROVAL_RESOURCE, EngineError};
+use crate::model::caller::Caller;
+use crate::model::control::HoldLevel;
+use crate::model::instruction::Instruction;
+use crate::model::request::KeptRequest;
+use crate::model::sight::Sight;
+use crate::settle::daily_totals::Delivery;
+
+#[derive(Debug)]
+pub(super) struct Unapproved {
+    pub(super) caller: Arc<dyn Caller>,
+    pub(super) gate: Arc<SettlementGate>,
+    /// Under these, deliveries are added to the daily totals.
+    pub(super) references: Vec<(Party, NoteId)>,
+}
+
+impl Caller for Unapproved {
+    fn record_start(&self, index: usize, instruction: &Instruction) -> Result<(), Problem> {
+        self.caller.record_start(index, instruction)
+    }
+
+    fn record_change(&self, what: &str, to: serde_json::Value) -> Result<(), Problem> {
+        self.caller.record_change(what, to)
+    }
+
+    fn record_refusal(&self, request: &KeptRequest, error: &EngineError) {
+        self.caller.record_refusal(request, error);
+    }
+
+    fn name(&self) -> &str {
+        self.caller.name()
+    }
+
+    fn hold_level(&self) -> HoldLevel {
+        self.caller.hold_level()
+    }
+
+    fn still_valid(&self) -> Result<(), Problem> {
+        self.caller.still_valid()
+    }
+
+    fn may_act_for(&self, party: &Party) -> Result<(), Problem> {
+        self.caller.may_act_for(party)
+    }
+
+    fn sight(&self) -> Sight {
+        self.caller.sight()
+    }
+
+    fn may_deliver(&self, party: &Party, legs: &[Leg]) -> Result<(), Problem> {
+        self.caller.may_deliver(party, legs)?;
+        let (rules, reference) =
+            (self.gate.rules(), self.references.iter().find(|(by, _)| by == party).map(|(_, it)| *it));
+        let mut paid = legs.iter().filter(|leg| leg.payer == *party);
+        let what = if rules.needs_approval(party, legs) {
+            "this amount"
+        } else if paid.any(|leg| self.gate.totals.reserve(&rules, Delivery { reference, leg: *leg, date: None })) {
+            "this amount takes the party's total for today above the daily threshold and"
+        } else {
+            return Ok(());
+        };
+        let why = format!(
+            "{what} needs another token's approval (GET /v1/settings), so it has to be queued: send it to \
+             POST /v1/instructions, or its file with keep=true"
+        );
+        let resource = Some((APPROVAL_RESOURCE.to_owned(), "needed".to_owned()));
+        Err(Problem { resource, ..Problem::new(ProblemKind::Forbidden, why) })
+    }
+
+    fn record_end(&self, index: usize, instruction: &Instruction, result: Result<TransactionId, &EngineError>) {
+        self.caller.record_end(index, instruction, result);
+    }
+}

@@ -1,0 +1,63 @@
+//! Business dates: the ledger's time in the desk's zone, with closed days.
+
+use std::time::Duration;
+
+use desk_engine::SettlementDate;
+use serde_json::json;
+
+use crate::files::text;
+use crate::fixture::{TestDesk, changed, pay, with_desk};
+
+const DAY: Duration = Duration::from_secs(86_400);
+
+async fn today(desk: &TestDesk) -> SettlementDate {
+    desk.get("day").await["date"].as_str().unwrap().parse().unwrap()
+}
+
+#[test]
+fn an_idle_ledger_advances_once_for_a_statement_of_a_past_day() {
+    with_desk(async |desk, ledger, _| {
+        let (path, size) = (format!("parties/alice/statement?to={}", today(&desk).await), ledger.size());
+        assert_eq!((&desk.get(&path).await["is_final"], ledger.size()), (&json!(false), size));
+        ledger.clock().advance(DAY);
+        for _ in 0..2 {
+            assert_eq!((&desk.get(&path).await["is_final"], ledger.size()), (&json!(true), size + 1));
+        }
+    });
+}
+
+#[test]
+fn a_queued_instruction_waits_for_a_business_day() {
+    with_desk(async |desk, ledger, _| {
+        assert_eq!(today(&desk).await.to_string(), "2026-01-01", "a Thursday");
+        let settings = desk
+            .post_ok("settings", json!({ "closed_weekdays": ["sun", " Saturday"], "holidays": ["2026-01-05"] }))
+            .await;
+        assert_eq!(settings["closed_weekdays"], json!(["Saturday", "Sunday"]));
+        let dated = changed(&pay("P-1", "10 USD"), json!({ "settlement_date": "2026-01-03" }));
+        assert_eq!(
+            desk.post("instructions", changed(&dated, json!({ "last_day": "2026-01-05" }))).await["status"],
+            400
+        );
+        assert_eq!(desk.keep(dated).await["reason"], "it is due on the next business day, 2026-01-06");
+        ledger.clock().advance(4 * DAY);
+        assert_eq!(desk.keep(pay("P-2", "10 USD")).await["state"], "not_due");
+        assert_eq!(desk.get("instructions/P-1").await["state"], "not_due");
+        ledger.clock().advance(DAY);
+        for reference in ["P-1", "P-2"] {
+            desk.until_state(reference, "settled").await;
+        }
+    });
+}
+
+#[test]
+fn a_file_has_the_dates_of_the_desks_zone() {
+    with_desk(async |desk, _, _| {
+        desk.post_ok("settings", json!({ "time_zone": "Etc/GMT+12" })).await;
+        let file = "reference,payer,payee,amount,currency,settlement date\nP-1,alice,bob,1,USD,2025-12-31\n\
+                    P-2,alice,bob,2,USD,2026-01-01\nP-3,alice,bob,4,USD,2026-01-03T03:00:00Z\n";
+        let answer = text(&desk, "", &[], file).await;
+        assert!(answer.contains("again on 2026-01-01") && answer.contains("again on 2026-01-02"), "{answer}");
+        assert_eq!(desk.free("alice").await, ["999.00 USD"]);
+    });
+}

@@ -1,0 +1,144 @@
+//! Holds, cancellations and approvals across desks with the same keys. The day simulation adds copies, restores and races.
+
+use serde_json::{Value, json};
+
+use crate::files::text;
+use crate::fixture::{TestDesk, changed, pay, propose, swap, texts, with_desk};
+use crate::kept::from_bob;
+
+fn held(reference: &str) -> Value {
+    changed(&pay(reference, "10 USD"), json!({ "hold": true }))
+}
+
+async fn member(desk: &TestDesk, name: &str) -> TestDesk {
+    desk.other_token(json!({ "name": name, "rights": ["see", "settle"], "parties": ["alice"] })).await
+}
+
+#[test]
+fn a_stop_binds_every_route_of_a_second_desk_and_stays_out_of_sight() {
+    with_desk(async |desk, ledger, directory| {
+        let before =
+            (desk.get("settlements").await, desk.get("parties/alice/statement").await, desk.free("alice").await);
+        desk.keep(json!([held("HELD"), held("CANCELLED"), changed(&swap("SWAP"), json!({ "hold": true }))])).await;
+        assert_eq!(desk.change("CANCELLED/cancel").await["reason"], "admin has cancelled it");
+        text(&desk, "", &[], "reference,payer,payee,amount,currency,status\nROW,alice,bob,10,USD,cancelled\n").await;
+
+        let other = TestDesk::open(ledger, directory, "second").await;
+        for instruction in [
+            pay("HELD", "10 USD"),
+            pay("CANCELLED", "11 USD"),
+            pay("ROW", "10 USD"),
+            propose("SWAP"),
+            from_bob("SWAP", "1 BOND"),
+        ] {
+            assert_eq!(other.post("settlements?dry_run=true", instruction.clone()).await["code"], 419);
+            assert_eq!(other.refusal(instruction).await, 419);
+        }
+        assert_eq!(other.keep(pay("HELD", "10 USD")).await["reason"], "admin has kept it on hold");
+        assert_eq!(other.keep(pay("CANCELLED", "10 USD")).await["state"], "cancelled");
+        assert_eq!(
+            other.get("settlements").await["settlements"].as_array().unwrap(),
+            before.0["settlements"].as_array().unwrap()
+        );
+        assert_eq!(other.get("parties/alice/statement").await["movements"], before.1["movements"]);
+        assert_eq!(other.free("alice").await, before.2);
+
+        other.change("HELD/release").await;
+        assert_eq!(desk.until_state("HELD", "settled").await["exception"], Value::Null);
+    });
+}
+
+#[test]
+fn a_stop_without_the_ledger_says_so_and_a_settlement_despite_it_is_an_exception() {
+    with_desk(async |desk, ledger, directory| {
+        desk.keep(json!([pay("P-1", "2000 USD"), pay("P-2", "2000 USD"), pay("P-3", "2000 USD")])).await;
+        let other = TestDesk::open(ledger, directory, "second").await;
+        desk.node.stop();
+        for stopped in
+            futures::future::join_all(["P-1/cancel", "P-2/hold", "P-3/cancel"].map(|it| desk.change(it))).await
+        {
+            assert_eq!(stopped["local_only"], true);
+            assert!(stopped["reason"].as_str().unwrap().contains("Other desks do not know"), "{stopped}");
+        }
+        other.fund("MORE", "6000 USD").await;
+        other.settle(json!([pay("P-1", "2000 USD"), pay("P-2", "2000 USD")])).await;
+        desk.node.start();
+        desk.until_state("P-2", "settled").await;
+        while desk.change("P-3/cancel").await["local_only"] == true {}
+        assert_eq!(other.refusal(pay("P-3", "2000 USD")).await, 419);
+
+        let found = &desk.get("instructions?exception=true").await["instructions"];
+        assert_eq!(texts(found, "/reference"), ["P-2", "P-1"]);
+        for (view, words) in [(&found[0], "although it was on hold"), (&found[1], "although it was cancelled")] {
+            assert!(
+                ["reason", "history", "exception"].iter().all(|field| view[field].to_string().contains(words)),
+                "{view}"
+            );
+        }
+    });
+}
+
+#[test]
+fn each_hold_has_an_owner() {
+    with_desk(async |desk, _, _| {
+        let (first, second) = (member(&desk, "first").await, member(&desk, "second").await);
+        first.keep(held("P-1")).await;
+        desk.change("P-1/hold").await;
+        assert_eq!(second.change("P-1/release").await["reason"], "admin has put it on hold");
+        assert_eq!(second.change("P-1/release").await["status"], 403);
+        first.change("P-1/hold").await;
+        assert_eq!(desk.change("P-1/release").await["reason"], "first has put it on hold");
+        assert_eq!(desk.change("P-1/release").await["state"], "settled");
+
+        let row = |status| format!("reference,payer,payee,amount,currency,status\nP-2,alice,bob,10,USD,{status}\n");
+        text(&desk, "keep=true", &[], &row("hold")).await;
+        text(&first, "keep=true", &[], &row("new")).await;
+        assert_eq!(desk.get("instructions/P-2").await["state"], "on_hold");
+    });
+}
+
+#[test]
+fn an_approval_without_a_version_covers_only_what_the_approver_has_read() {
+    with_desk(async |desk, _, _| {
+        desk.post_ok("settings", json!({ "approval_above": ["5.00 USD"] })).await;
+        let approver = member(&desk, "approver").await;
+        text(
+            &desk,
+            "keep=true",
+            &[],
+            "reference,payer,payee,amount,currency\nP-1,alice,bob,10,USD\nP-2,alice,bob,10,USD\n",
+        )
+        .await;
+        let file = format!("files/{}", desk.get("files").await["files"][0]["id"].as_str().unwrap());
+        desk.post_ok("instructions/P-2/amend", json!({ "priority": 1 })).await;
+        assert_eq!(approver.change("P-2/approve").await["state"], "settled");
+        for amount in ["20 USD", "30 USD"] {
+            approver.get("instructions").await;
+            desk.post_ok("instructions/P-1/amend", json!({ "deliver": amount })).await;
+            assert_eq!(approver.change("P-1/approve").await["status"], 400);
+            assert_eq!(approver.post(&format!("{file}/approve"), json!(null)).await["status"], 400);
+        }
+        approver.get(&file).await;
+        assert_eq!(approver.post(&format!("{file}/approve"), json!(null)).await["approved"], 1);
+    });
+}
+
+#[test]
+fn the_daily_threshold_counts_settled_proposed_and_queued_deliveries_for_one_day() {
+    with_desk(async |desk, ledger, _| {
+        let day = std::time::Duration::from_secs(86_400);
+        ledger.clock().advance(day);
+        desk.post_ok("settings", json!({ "daily_approval_above": ["200.00 USD"] })).await;
+        desk.settle(propose("T-1")).await;
+        desk.keep(held("P-1")).await;
+        assert_eq!(desk.refusal(pay("P-2", "89.51 USD")).await, proto::ProblemKind::Forbidden.code());
+        for _repeat in 0..2 {
+            desk.settle(pay("P-2", "89.50 USD")).await;
+        }
+        assert_eq!(desk.keep(pay("P-3", "0.01 USD")).await["state"], "awaiting_approval");
+        desk.change("P-1/cancel").await;
+        assert_eq!(desk.keep(pay("P-4", "9.99 USD")).await["state"], "settled");
+        ledger.clock().advance(day);
+        desk.settle(pay("P-5", "199.99 USD")).await;
+    });
+}
