@@ -8,7 +8,7 @@ use seams::Clock;
 use crate::sim::world::Simulation;
 
 /// The time at which simulations usually begin: 2027-01-15T08:00:00Z.
-const EPOCH_MILLIS: i64 = 1_800_000_000_000;
+pub(super) const EPOCH_MILLIS: i64 = 1_800_000_000_000;
 
 /// One machine's wall clock.
 #[derive(Debug)]

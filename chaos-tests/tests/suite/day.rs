@@ -30,6 +30,10 @@ fn kept_instructions_settle_once_as_written_and_in_their_time_through_crashes() 
         ("a small payment waits for a large one", 2),
         ("a part of a circle settles", 4),
         ("a statement is checked", 40),
+        ("a stopped payment stays unsettled", 20),
+        ("a file is queued at a twin", 5),
+        ("a stop outlasts a restore of the ledger", 1),
+        ("a settlement despite a stop is reported", 1),
     ] {
         assert!(tally(&reports, what) >= floor, "{what}: {} times", tally(&reports, what));
     }

@@ -231,7 +231,20 @@ fn private((flaw, words, desks): (Flaw, &'static str, bool)) -> BugSearch {
 }
 
 /// Bugs that a settlement day has to find, with the check and its words.
-const KEPT: [(Flaw, &[Property], &str); 8] = [
+const KEPT: [(Flaw, &[Property], &str); 21] = [
+    (Flaw::StopStaysLocal, &[AsWritten], "a stopped payment settles"),
+    (Flaw::ImmediateIgnoresStop, &[AsWritten], "a stopped payment settles"),
+    (Flaw::CatchUpSkipped, &[AsWritten], "at a desk that was behind"),
+    (Flaw::LeaseNotAwaited, &[AsWritten], "at a desk that was behind"),
+    (Flaw::InFlightPaymentIgnored, &[AsWritten], "that was in flight"),
+    (Flaw::UnseenAmendmentApproved, &[AsWritten], "an unseen amendment"),
+    (Flaw::AnyoneReleasesHold, &[AsWritten], "after Hold"),
+    (Flaw::TodayByLocalClock, &[AsWritten], "a wrong clock"),
+    (Flaw::DailyTotalIgnored, &[AsWritten], "daily threshold"),
+    (Flaw::FundedLegNotReserved, &[Recovery], "both legs have arrived"),
+    (Flaw::SettingsNotMirrored, &[AsWritten], "the loss of a file"),
+    (Flaw::StopsNotRepublished, &[AsWritten], "a restore of the ledger"),
+    (Flaw::ExceptionUnreported, &[TrueAnswers], "no exception"),
     (Flaw::SettledBeforeDate, &[AsWritten], "before its date"),
     (Flaw::StopAnsweredAtOnce, &[AsWritten], "settles"),
     (Flaw::AuthorApproves, &[AsWritten], "an author approves"),

@@ -4,7 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use desk_engine::SettlementStatus;
 use ledger::{
-    AssetType, Body, Contract, EventKind, Intent, Leg, Limits, Note, Party, SettlementEvent, TermsId, TransactionId,
+    AssetType, Body, Contract, EventKind, Intent, Leg, Limits, Note, Party, SettlementEvent, SettlementReference,
+    TermsId, TransactionId,
 };
 use state::BatchRecord;
 
@@ -72,6 +73,8 @@ pub(super) struct Books {
     described: BTreeSet<AssetType>,
     /// The size of what a number without a point counts. The asset's first issue or grant decides it.
     bare_units: BTreeMap<AssetType, i128>,
+    /// The first reference of every payment, issue and swap.
+    pub(super) settled_references: Vec<SettlementReference>,
     /// Events that belong to no order.
     pub(super) unexplained: Vec<String>,
 }
@@ -105,6 +108,11 @@ impl Books {
     }
 
     fn add_event(&mut self, event: SettlementEvent) {
+        if is_marker(&event) {
+            return;
+        }
+        let first = event.references.first().filter(|_| event.kind != EventKind::Proposed);
+        self.settled_references.extend(first.map(|(_, reference)| reference.clone()));
         let proposal = self.bookings.iter().find(|earlier| event.terms.is_some() && earlier.terms == event.terms);
         let named = event.references.first().and_then(|(_, reference)| order_number(reference.as_str()));
         let Some(order) = named.or(proposal.map(|proposal| proposal.order)) else {
@@ -175,4 +183,9 @@ impl Books {
         }
         sums
     }
+}
+
+/// Whether an event is a record that desks leave for each other.
+pub(super) fn is_marker(event: &SettlementEvent) -> bool {
+    event.legs.first().is_some_and(|leg| leg.asset.symbol.as_str() == "seriatim.marker")
 }

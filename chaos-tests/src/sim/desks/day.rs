@@ -7,7 +7,7 @@
 //! Alice, Carol and Dave have one desk, Bob and the bank another. The bank also issues from a wallet, with and without references.
 //! The model has no matcher, queue or solver. It knows what each instruction may say by now, and holds the ledger against that.
 //!
-//! Deliberately absent: faults that take a desk's instructions or the ledger back in time.
+//! Faults that take a desk or the ledger back in time come in a second phase, `stops`, with two desks that share their keys.
 
 mod written;
 mod transfers;
@@ -17,6 +17,8 @@ mod clerks;
 mod scenes;
 mod statements;
 mod close;
+mod twins;
+mod stops;
 mod run;
 
 pub(in crate::sim) use run::run;

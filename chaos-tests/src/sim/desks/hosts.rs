@@ -6,7 +6,7 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
 use client::{Client, Signer};
-use desk_engine::{DeskFault, Engine, EngineOptions, KeyService, MemoryDisk, StrategyChoice};
+use desk_engine::{DeskDisk, DeskFault, Engine, EngineOptions, KeyService, MemoryDisk, StrategyChoice};
 use seams::{Address, TaskGroup};
 use tokio::time::sleep;
 
@@ -227,6 +227,21 @@ impl DeskHost {
         if let Some(earlier) = state.copy.replace(present) {
             (state.disk, state.journal_era) = earlier;
         }
+    }
+
+    /// Keeps the disk's present content as the copy for [`Self::roll_back_disk`].
+    pub(super) fn copy_disk(&self) {
+        let mut state = self.state();
+        state.copy = Some((durable_copy(&state.disk), state.journal_era));
+    }
+
+    /// Removes a file, if it exists, from the data directory of a desk that does not run.
+    pub(super) fn lose_file(&self, name: &str) {
+        drop(self.state().disk.rename(&Path::new(DATA_DIR).join(name), Path::new("/lost")));
+    }
+
+    pub(super) fn shift_clock(&self, millis: i64) {
+        self.0.clock.jump(millis, i64::MAX);
     }
 
     pub(super) fn has_had_new_journal(&self) -> bool {

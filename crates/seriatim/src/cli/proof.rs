@@ -15,7 +15,6 @@ use ledger::batch::BatchRecord;
 use ledger::change::DecodedChange;
 use ledger::dependency::ConflictKind;
 use ledger::entry::ConfigurationChange;
-use ledger::governance::SignedChange;
 use ledger::setting::Setting;
 use ledger::{ClusterId, Hash};
 use prover::graph::Graph;

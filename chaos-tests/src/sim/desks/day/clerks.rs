@@ -3,9 +3,8 @@
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
-use desk_engine::HoldLevel;
 use client::{Account, Outcome};
-use desk_engine::{Caller, Engine, EngineError, Instruction, KeptName, KeptRequest, KeptView, Sight};
+use desk_engine::{Caller, Engine, EngineError, HoldLevel, Instruction, KeptName, KeptRequest, KeptView, Sight};
 use ledger::{Leg, Party, Quantity, TransactionId};
 use proto::{Problem, ProblemKind};
 use tokio::time::sleep;
@@ -29,7 +28,7 @@ pub(super) const RETRY_PAUSE: Duration = Duration::from_millis(400);
 
 /// A token that may do everything.
 #[derive(Debug)]
-struct NamedCaller(&'static str);
+pub(super) struct NamedCaller(pub(super) &'static str);
 
 impl Caller for NamedCaller {
     fn record_change(&self, _what: &str, _to: serde_json::Value) -> Result<(), Problem> {
@@ -50,9 +49,11 @@ impl Caller for NamedCaller {
         Ok(())
     }
 
-    fn hold_level(&self) -> HoldLevel { if self.0 == ADMINISTRATOR { HoldLevel::Administrator } else { HoldLevel::Party } }
+    fn hold_level(&self) -> HoldLevel {
+        if self.0 == ADMINISTRATOR { HoldLevel::Administrator } else { HoldLevel::Party }
+    }
 
-fn still_valid(&self) -> Result<(), Problem> {
+    fn still_valid(&self) -> Result<(), Problem> {
         Ok(())
     }
 
@@ -196,6 +197,9 @@ async fn carry_out(
     is_impatient: bool,
 ) -> Result<KeptView, EngineError> {
     let (day, caller): (_, Arc<dyn Caller>) = (engine.day(), Arc::new(NamedCaller(token)));
+    if step == DayStep::Approve {
+        day.note_seen(&*caller, &[day.get(&Sight::ALL, &name).await?]);
+    }
     let DayStep::Keep { written, hold } = step else {
         return Box::pin(day.change(&caller, name, step.change().expect("every other step is a change"))).await;
     };

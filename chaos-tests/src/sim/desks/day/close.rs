@@ -83,7 +83,7 @@ impl DayModel {
     fn has_reason(&self, dossier: &Dossier, written: &Written) -> bool {
         let Some(state) = dossier.shown else { return true };
         match state {
-            _ if dossier.settled_in.is_some() => false,
+            _ if dossier.settled_in.is_some() || written.last_day == Some(CalendarDay::First) => false,
             KeptState::AwaitingApproval | KeptState::OnHold | KeptState::NotDue => {
                 let members = [Some(dossier), dossier.shown_partner.and_then(|partner| self.dossiers.get(partner))];
                 members
@@ -106,12 +106,22 @@ impl DayModel {
         self.open().any(|(number, dossier, sale)| is_unmatched(dossier) && purchase.buys(&sale) && !is_taken(number))
     }
 
-    /// Whether any instruction lacks funds in this account, so that others may wait behind it.
+    /// Whether others may wait in this account: behind an instruction that it cannot fund beside the earmarks of two-legged ones.
     fn is_short(&self, (payer, Amount { symbol, .. }): (Trader, Amount)) -> bool {
         let lacking = self.open().filter(|(_, dossier, _)| dossier.shown == Some(KeptState::LackingFunds));
-        let (mut needs, free) =
-            (lacking.flat_map(|(_, _, written)| funded(&written)), self.free(payer.party(), symbol));
-        needs.any(|(other, need)| (other, need.symbol) == (payer, symbol) && i128::from(need.units) > free)
+        let (mut earmarked, mut largest) = (0, 0);
+        for (_, _, written) in lacking {
+            let needs = funded(&written).filter(|(other, need)| (*other, need.symbol) == (payer, symbol));
+            let units: u64 = needs.map(|(_, need)| need.units).sum();
+            // a matched trade counts once, with the payer's side
+            let is_own_side = written.action == KeptAction::Swap || written.party == payer;
+            if funded(&written).count() == 1 {
+                largest = largest.max(units);
+            } else if is_own_side {
+                earmarked += units;
+            }
+        }
+        i128::from(earmarked + largest) > self.free(payer.party(), symbol)
     }
 }
 

@@ -7,12 +7,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use desk_engine::{KeptAction, KeptState};
-use ledger::{EventKind, Limits, Party, SettlementEvent, TermsId, TransactionId};
+use ledger::{EventKind, Limits, LogTime, Party, SettlementEvent, TermsId, TransactionId};
 use state::BatchRecord;
 
 use super::transfers::{self, Transfer};
 use super::written::{CalendarDay, DayStep, KeptVersion, Written, number_of};
 use crate::check::Property;
+use crate::sim::desks::books::is_marker;
 use crate::sim::desks::hosts::DeskHost;
 use crate::sim::desks::orders::{Trader, asset};
 use crate::sim::observations::Observations;
@@ -60,6 +61,9 @@ pub(super) struct DayModel {
     observations: Observations,
     /// The virtual time at which the second day begins.
     pub(super) midnight: Duration,
+    /// The same as a log time, and that of the last batch.
+    second_day: LogTime,
+    log_time: LogTime,
     /// Whether the ledger prunes, so that a desk may not know what has become of an instruction, and may hold it.
     pub(super) may_have_gaps: bool,
     pub(super) dossiers: Vec<Dossier>,
@@ -71,9 +75,25 @@ pub(super) struct DayModel {
 }
 
 impl DayModel {
-    pub(super) fn new(world: &Simulation, observations: Observations, midnight: Duration, may_have_gaps: bool) -> Self {
+    pub(super) fn new(
+        world: &Simulation,
+        observations: Observations,
+        (midnight, second_day): (Duration, LogTime),
+        may_have_gaps: bool,
+    ) -> Self {
         let (dossiers, transfers, offers) = Default::default();
-        Self { world: world.clone(), observations, midnight, may_have_gaps, dossiers, transfers, offers, batch: 0 }
+        Self {
+            world: world.clone(),
+            observations,
+            midnight,
+            may_have_gaps,
+            dossiers,
+            transfers,
+            offers,
+            batch: 0,
+            second_day,
+            log_time: LogTime::ZERO,
+        }
     }
 
     /// Counts a check, and reports it if it fails.
@@ -84,11 +104,11 @@ impl DayModel {
         }
     }
 
-    /// The earliest and the latest day that a desk's clock can show: it is off by half a second, and drifts by one per cent.
+    /// The earliest and the latest day that a desk can show. Without faults it learns of midnight soon, and never before the ledger.
     pub(super) fn today(&self) -> [CalendarDay; 2] {
-        let (now, slack) = (self.world.now(), Duration::from_millis(550) + self.midnight / 90);
-        [now.saturating_sub(slack), now + slack]
-            .map(|time| if time < self.midnight { CalendarDay::First } else { CalendarDay::Second })
+        let must_know = self.world.now() > self.midnight + IN_FLIGHT && self.world.faults() == 0;
+        [must_know, self.log_time >= self.second_day]
+            .map(|is_past| if is_past { CalendarDay::Second } else { CalendarDay::First })
     }
 
     /// Returns the number of a new instruction.
@@ -130,7 +150,7 @@ impl DayModel {
     /// Checks the batches that are new.
     pub(super) fn read_ledger(&mut self) {
         while let Some(batch) = self.observations.batch(self.batch + 1) {
-            self.batch += 1;
+            (self.batch, self.log_time) = (self.batch + 1, batch.head.log_time);
             self.read_batch(&batch);
         }
     }
@@ -148,7 +168,7 @@ impl DayModel {
             for offer in others.iter().filter(|event| event.kind == EventKind::Proposed) {
                 self.offers.extend(offer.terms.zip(named(offer).next()));
             }
-            settlements.iter().for_each(|event| self.check_settlement(event));
+            settlements.iter().filter(|event| !is_marker(event)).for_each(|event| self.check_settlement(event));
         }
     }
 

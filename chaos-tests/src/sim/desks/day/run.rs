@@ -5,16 +5,18 @@ use std::time::Duration;
 
 use desk_engine::{CashTolerance, DaySettings};
 use futures::future::join_all;
-use ledger::AssetDescription;
 use ledger::entry::KEEP_HISTORY_MS_MIN;
 use ledger::protocol::Protocol;
+use ledger::{AssetDescription, LogTime};
 use tokio::time::{sleep, timeout};
 
 use super::clerks::Clerks;
 use super::model::DayModel;
 use super::scenes::FIRMS;
+use super::twins::Twins;
 use super::written::{APPROVAL_ABOVE, Amount, HOUSE, SYMBOLS, USUAL_TOLERANCE};
 use crate::check::Property;
+use crate::sim::clock::EPOCH_MILLIS;
 use crate::sim::cluster::ClusterOptions;
 use crate::sim::desks::hosts::DeskHost;
 use crate::sim::desks::nemesis::DeskNemesis;
@@ -49,7 +51,8 @@ pub(in crate::sim) async fn run(options: SimulationOptions, artifacts: &RunArtif
     if options.private {
         privacy::make_private(cluster.clone(), Duration::ZERO).await;
     }
-    let model = DayModel::new(&world, observations.clone(), midnight, keep_history_ms.is_some());
+    let second_day = LogTime::from_unix_millis(EPOCH_MILLIS.unsigned_abs() - minutes * 60_000);
+    let model = DayModel::new(&world, observations.clone(), (midnight, second_day), keep_history_ms.is_some());
     let clerks = Clerks {
         world: world.clone(),
         dice: world.branch(),
@@ -91,12 +94,20 @@ pub(in crate::sim) async fn run(options: SimulationOptions, artifacts: &RunArtif
         privacy::check_counterparties(&world, &observations);
     }
     clerks.desks.iter().for_each(|host| _ = host.crash());
+    let (operations, batches, acknowledged) = {
+        let model = clerks.model();
+        (
+            model.dossiers.len(),
+            model.newest_batch(),
+            model.dossiers.iter().filter(|dossier| dossier.settled_in.is_some()).count(),
+        )
+    };
+    if world.violated().is_none() {
+        Box::pin(Twins::new(&world, &venue, zone).play(options.faults)).await;
+    }
     let stopped = cluster.stopped();
-    cluster.end();
+    venue.present(|era| era.cluster.end());
     sleep(Duration::from_millis(1)).await;
-    let model = clerks.model();
-    let (operations, batches) = (model.dossiers.len(), model.newest_batch());
-    let acknowledged = model.dossiers.iter().filter(|dossier| dossier.settled_in.is_some()).count();
     SeedReport { operations, acknowledged, batches, stopped, ..SeedReport::of(&options, artifacts) }
 }
 

@@ -1,0 +1,315 @@
+//! The second phase of a day: payments are stopped at one desk, and everything is tried to make them settle anyway.
+//!
+//! Each scene has an asset and a reference of its own. The model is one fact: a payment whose stop was acknowledged as shared is not
+//! on the ledger until that stop is lifted, and then it is there once.
+
+use std::time::Duration;
+
+use desk_engine::{
+    Amendment, DaySettings, INSTRUCTIONS_FILE, KeptAction, KeptChange, KeptRequest, KeptState, KeptView,
+};
+use futures::future::join_all;
+use ledger::AssetType;
+use tokio::time::{sleep, timeout};
+
+use super::clerks::{ADMINISTRATOR, AUTHORS, CHECKER, RETRY_PAUSE};
+use super::twins::{Route, Twins, amount, token};
+use super::written::CalendarDay;
+use crate::check::Property;
+use crate::sim::desks::hosts::DeskHost;
+use crate::sim::desks::orders::{Trader, asset};
+use crate::sim::desks::run::RECOVERY_TIMEOUT;
+
+const SCENES: usize = 4;
+/// Long enough for a payment that nothing stops.
+const SETTLING: Duration = Duration::from_millis(1_200);
+const DAY_MILLIS: i64 = 86_400_000;
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum StopKind {
+    Hold,
+    Cancellation,
+    CancellationByFile,
+    Amendment,
+    MissingApproval,
+    UnseenAmendment,
+}
+
+impl Twins {
+    pub(super) async fn play(self, has_faults: bool) {
+        let scenes = async {
+            for desk in &self.desks {
+                desk.start().await;
+            }
+            for scene in (1..=SCENES).take_while(|_| self.world.violated().is_none()) {
+                let payment = &self.new_payment().await;
+                match self.dice.between(0..=11) {
+                    // last, because it leaves a cluster of one node
+                    0..=3 if has_faults && scene == SCENES => Box::pin(self.restore_ledger(payment)).await,
+                    0..=5 => Box::pin(self.stop_and_retry(payment, has_faults)).await,
+                    6 => Box::pin(self.retry_at_stalled_desk(payment)).await,
+                    7 => Box::pin(self.stop_in_flight(payment)).await,
+                    8 => Box::pin(self.skew_clock(payment)).await,
+                    9 => Box::pin(self.split_payment(payment)).await,
+                    10 => Box::pin(self.lose_settings(payment)).await,
+                    _ => Box::pin(self.fund_legs_in_turn(payment)).await,
+                }
+            }
+        };
+        let has_ended = timeout(RECOVERY_TIMEOUT, Box::pin(scenes)).await.is_ok();
+        self.check(Property::Recovery, has_ended, || "a scene with two desks does not end".to_owned());
+        self.desks.iter().for_each(|desk| _ = desk.crash());
+    }
+
+    async fn stop_and_retry(&self, payment: &KeptRequest, has_faults: bool) {
+        use StopKind::{Amendment, Cancellation, CancellationByFile, Hold, MissingApproval, UnseenAmendment};
+        let kind =
+            self.one_of(&[Hold, Hold, Cancellation, CancellationByFile, Amendment, MissingApproval, UnseenAmendment]);
+        self.queue_and_stop(payment, kind).await;
+        if has_faults {
+            let faults: [fn(&DeskHost); 6] = [
+                |_crash| {},
+                DeskHost::roll_back_disk,
+                DeskHost::roll_back_disk,
+                DeskHost::lose_disk,
+                DeskHost::ask_for_new_journal,
+                |desk| desk.lose_file(INSTRUCTIONS_FILE),
+            ];
+            self.restart(0, self.one_of(&faults)).await;
+        }
+        self.retry_everywhere(payment).await;
+        let desk = self.one_of(&[0, 1]);
+        self.queue(desk, payment).await;
+        self.change(desk, AUTHORS[1], payment, KeptChange::Release).await;
+        self.expect_unsettled(payment, &format!("after {kind:?}")).await;
+        match kind {
+            Hold | Cancellation | CancellationByFile | MissingApproval if self.dice.chance(400) => {
+                return self.bypass_desks(desk, payment).await;
+            }
+            Cancellation | CancellationByFile => return,
+            Hold => drop(self.change(desk, ADMINISTRATOR, payment, KeptChange::Release).await),
+            Amendment | MissingApproval | UnseenAmendment => {
+                if kind != MissingApproval {
+                    self.change(desk, AUTHORS[0], payment, larger(payment)).await;
+                }
+                self.look(desk, payment).await;
+                self.change(desk, CHECKER, payment, KeptChange::Approve).await;
+                self.fund(Trader::Alice, &payment.reference, 100).await;
+            }
+        }
+        self.expect_settled(&payment.reference, "after its stop was lifted").await;
+    }
+
+    /// Stops an unfunded payment at the first desk, whose disk is copied just before. Returns when the stop is shared.
+    async fn queue_and_stop(&self, payment: &KeptRequest, kind: StopKind) {
+        if matches!(kind, StopKind::MissingApproval | StopKind::UnseenAmendment) {
+            self.configure(0, &approval_of_all(payment)).await;
+        }
+        self.queue(0, payment).await;
+        self.look(0, payment).await;
+        self.desks[0].copy_disk();
+        loop {
+            let view = match kind {
+                StopKind::Hold => self.change(0, ADMINISTRATOR, payment, KeptChange::Hold).await,
+                StopKind::Cancellation => self.change(0, AUTHORS[0], payment, KeptChange::Cancel).await,
+                StopKind::CancellationByFile => self.send_row(0, Route::ImmediateFile, payment, "cancelled").await,
+                StopKind::Amendment | StopKind::UnseenAmendment => {
+                    self.change(0, AUTHORS[0], payment, larger(payment)).await
+                }
+                StopKind::MissingApproval => self.send(0, Route::Queued, payment).await,
+            };
+            if view.is_some_and(|view| !view.local_only) {
+                break;
+            }
+            sleep(RETRY_PAUSE).await;
+        }
+        if kind == StopKind::UnseenAmendment {
+            let approved = self.change(0, CHECKER, payment, KeptChange::Approve).await;
+            self.check(Property::AsWritten, approved.is_none(), || "an unseen amendment is approved".to_owned());
+        }
+    }
+
+    /// Funds the original payment, and sends it again by random routes.
+    async fn retry_everywhere(&self, payment: &KeptRequest) {
+        self.fund(Trader::Alice, &payment.reference, 100).await;
+        for desk in [1, 0, 1] {
+            self.send(desk, self.one_of(&Route::ALL), payment).await;
+            drop(
+                self.call(
+                    desk,
+                    |engine| async move { engine.day().release_after_restore(&*token(ADMINISTRATOR)).await },
+                )
+                .await,
+            );
+        }
+    }
+
+    async fn bypass_desks(&self, desk: usize, payment: &KeptRequest) {
+        let own = AssetType { issuer: Trader::Alice.party(), ..asset(&payment.reference) };
+        self.issue_directly(Trader::Alice, &payment.reference, (own, Trader::Bob, 1)).await;
+        sleep(SETTLING).await;
+        let view = self.look(desk, payment).await;
+        self.check(Property::TrueAnswers, view.as_ref().is_some_and(|view| view.exception.is_some()), || {
+            format!("no exception is reported: {view:?}")
+        });
+        self.world.tally("a settlement despite a stop is reported");
+    }
+
+    /// The ledger loses a marker, and the desk that wrote it has to write it again.
+    async fn restore_ledger(&self, payment: &KeptRequest) {
+        let leader = self.venue.present(|era| era.cluster.leaders().first().copied());
+        if self.venue.back_up(leader.unwrap_or(1)).await.is_none() {
+            return;
+        }
+        self.queue_and_stop(payment, self.one_of(&[StopKind::Hold, StopKind::Cancellation])).await;
+        self.venue.restore();
+        for desk in [0, 1] {
+            self.restart(desk, |_crash| {}).await;
+        }
+        while self.queue(0, payment).await.local_only {
+            sleep(RETRY_PAUSE).await;
+        }
+        self.retry_everywhere(payment).await;
+        self.expect_unsettled(payment, "after a restore of the ledger").await;
+        self.world.tally("a stop outlasts a restore of the ledger");
+    }
+
+    /// The second desk has a lease, sleeps through the stop, and gets the payment as it wakes up.
+    async fn retry_at_stalled_desk(&self, payment: &KeptRequest) {
+        self.fund(Trader::Alice, &payment.reference, 200).await;
+        self.send(1, Route::Immediate, &renamed(payment, "W")).await;
+        let stalled = self.desks[1].group().filter(seams::TaskGroup::stand_still);
+        let view = self.send(0, Route::Queued, &KeptRequest { hold: true, ..payment.clone() }).await;
+        stalled.iter().for_each(seams::TaskGroup::go_on);
+        if view.is_some_and(|view| !view.local_only) {
+            self.send(1, Route::Immediate, payment).await;
+            self.expect_unsettled(payment, "at a desk that was behind").await;
+        }
+    }
+
+    async fn stop_in_flight(&self, payment: &KeptRequest) {
+        self.fund(Trader::Alice, &payment.reference, 100).await;
+        let stop = async {
+            sleep(Duration::from_millis(self.dice.between(0..=60))).await;
+            self.send(0, Route::Queued, &KeptRequest { hold: true, ..payment.clone() }).await
+        };
+        let (_, view) = futures::join!(self.send(0, Route::Immediate, payment), stop);
+        if view.is_some_and(|view| view.state == KeptState::OnHold || view.exception.is_some()) {
+            self.expect_unsettled(payment, "that was in flight").await;
+        }
+    }
+
+    async fn skew_clock(&self, payment: &KeptRequest) {
+        self.configure(0, &DaySettings::default()).await;
+        self.fund(Trader::Alice, &payment.reference, 100).await;
+        let later = KeptRequest { settlement_date: Some(CalendarDay::Third.text()), ..payment.clone() };
+        let waiting = KeptRequest { hold: true, last_day: Some(CalendarDay::Second.text()), ..renamed(payment, "W") };
+        self.send(0, Route::Queued, &waiting).await;
+        let shift = self.one_of(&[DAY_MILLIS - 1_000, 3 * DAY_MILLIS, -DAY_MILLIS]);
+        self.desks[0].shift_clock(shift);
+        self.send(0, self.one_of(&[Route::Queued, Route::QueuedFile, Route::ImmediateFile]), &later).await;
+        self.expect_unsettled(payment, "under a wrong clock").await;
+        self.restart(0, |desk| desk.shift_clock(-shift)).await;
+        let state = self.look(0, &waiting).await.map(|view| view.state);
+        self.check(Property::AsWritten, state == Some(KeptState::OnHold), || {
+            format!("a held instruction is {state:?} after a wrong clock")
+        });
+    }
+
+    async fn split_payment(&self, payment: &KeptRequest) {
+        let settings =
+            DaySettings { daily_approval_above: Some(vec![amount(250, &payment.reference)]), ..DaySettings::default() };
+        for desk in [0, 1] {
+            self.configure(desk, &settings).await;
+        }
+        self.fund(Trader::Alice, &payment.reference, 1_000).await;
+        let parts = ["A", "B", "C", "D"]
+            .map(|part| KeptRequest { reference: format!("{}-{part}", payment.reference), ..payment.clone() });
+        self.send(1, self.one_of(&Route::ALL), &parts[0]).await;
+        self.expect_settled(&parts[0].reference, "below the daily threshold").await;
+        sleep(SETTLING).await;
+        join_all(parts[1..].iter().map(|part| self.send(0, self.one_of(&Route::ALL), part))).await;
+        sleep(SETTLING).await;
+        let count = self.settlements_of(&payment.reference);
+        self.check(Property::AsWritten, count == 2, || {
+            format!("{count} parts of 100 settle under a daily threshold of 250")
+        });
+    }
+
+    async fn lose_settings(&self, payment: &KeptRequest) {
+        self.configure(0, &approval_of_all(payment)).await;
+        self.fund(Trader::Alice, &payment.reference, 100).await;
+        for file in [INSTRUCTIONS_FILE, "settings.copy", INSTRUCTIONS_FILE] {
+            self.restart(0, |desk| desk.lose_file(file)).await;
+        }
+        self.send(0, self.one_of(&Route::ALL), payment).await;
+        self.expect_unsettled(payment, "after the loss of a file").await;
+    }
+
+    /// A swap gets its cash, for which a later payment also waits, and only then its securities.
+    async fn fund_legs_in_turn(&self, payment: &KeptRequest) {
+        let security = self.new_payment().await;
+        let swap = KeptRequest {
+            action: KeptAction::Swap,
+            counterparty: Some("carol".to_owned()),
+            receive: Some(security.deliver),
+            ..renamed(payment, "S")
+        };
+        for request in [&swap, payment] {
+            self.send(0, Route::Queued, request).await;
+        }
+        self.fund(Trader::Alice, &payment.reference, 100).await;
+        sleep(SETTLING).await;
+        self.fund(Trader::Carol, &security.reference, 100).await;
+        self.expect_settled(&swap.reference, "although both legs have arrived").await;
+    }
+
+    async fn queue(&self, desk: usize, payment: &KeptRequest) -> KeptView {
+        loop {
+            let route = self.one_of(&[Route::Queued, Route::QueuedFile]);
+            if let Some(view) = self.send(desk, route, payment).await {
+                self.world.tally(if route == Route::Queued {
+                    "a request is queued at a twin"
+                } else {
+                    "a file is queued at a twin"
+                });
+                return view;
+            }
+            sleep(RETRY_PAUSE).await;
+        }
+    }
+
+    async fn expect_unsettled(&self, payment: &KeptRequest, when: &str) {
+        sleep(SETTLING).await;
+        self.check(Property::AsWritten, self.settlements_of(&payment.reference) == 0, || {
+            format!("a stopped payment settles {when}: {}", payment.reference)
+        });
+        self.world.tally("a stopped payment stays unsettled");
+    }
+
+    async fn expect_settled(&self, reference: &str, when: &str) {
+        for _ in (0..100).take_while(|_| self.settlements_of(reference) == 0) {
+            sleep(RETRY_PAUSE).await;
+        }
+        self.check(Property::Recovery, self.settlements_of(reference) == 1, || {
+            format!("{reference} does not settle once {when}")
+        });
+    }
+
+    fn one_of<T: Copy>(&self, items: &[T]) -> T {
+        *self.dice.pick(items).expect("there is a choice")
+    }
+}
+
+fn renamed(payment: &KeptRequest, prefix: &str) -> KeptRequest {
+    KeptRequest { reference: format!("{prefix}{}", payment.reference), ..payment.clone() }
+}
+
+/// An amendment to more than the payer is going to have.
+fn larger(payment: &KeptRequest) -> KeptChange {
+    KeptChange::Amend(Box::new(Amendment { deliver: Some(amount(200, &payment.reference)), ..Amendment::default() }))
+}
+
+fn approval_of_all(payment: &KeptRequest) -> DaySettings {
+    DaySettings { approval_above: Some(vec![amount(1, &payment.reference)]), ..DaySettings::default() }
+}
