@@ -80,7 +80,7 @@ fn a_stop_without_the_ledger_says_so_and_a_settlement_despite_it_is_an_exception
 
 #[test]
 fn each_hold_has_an_owner() {
-    with_desk(async |desk, _, _| {
+    with_desk(async |desk, ledger, directory| {
         let (first, second) = (member(&desk, "first").await, member(&desk, "second").await);
         first.keep(held("P-1")).await;
         desk.change("P-1/hold").await;
@@ -94,6 +94,11 @@ fn each_hold_has_an_owner() {
         text(&desk, "keep=true", &[], &row("hold")).await;
         text(&first, "keep=true", &[], &row("new")).await;
         assert_eq!(desk.get("instructions/P-2").await["state"], "on_hold");
+        let other = TestDesk::open(ledger, directory, "second").await;
+        for state in ["on_hold", "settled"] {
+            text(&other, "keep=true", &[], &row("new")).await;
+            assert_eq!(other.get("instructions/P-2").await["state"], state);
+        }
     });
 }
 

@@ -184,6 +184,7 @@ impl FileSession {
         numbers.dedup();
         // a line stops its instruction whatever else it says
         let stop = LineRequest {
+            file: self.mark.id,
             cancels: line.is_cancelled(),
             holds: line.is_held(),
             amends: false,

@@ -49,6 +49,7 @@ pub(crate) struct StatedTerms {
 /// What a line wants of the instruction that has its reference.
 #[derive(Debug, Clone)]
 pub(crate) struct LineRequest {
+    pub(crate) file: Option<u64>,
     pub(crate) cancels: bool,
     pub(crate) holds: bool,
     pub(crate) amends: bool,
@@ -211,7 +212,9 @@ impl FileChanges {
             _ if entry.end.is_some() => return Err(taken("stands for another kept instruction: use a new reference")),
             _ => return Err(taken("stands for a kept instruction with other terms: amend it, or use a new reference")),
         }
-        let is_held_by_file = !entry.releasable(Actor::of(caller, HoldSource::File)).is_empty();
+        // a file that has just brought the instruction may be a replay from before another desk's hold
+        let is_first_file = wish.file.is_some() && wish.file == entry.file;
+        let is_held_by_file = !is_first_file && !entry.releasable(Actor::of(caller, HoldSource::File)).is_empty();
         let may_release = entry.details.signers().iter().all(|party| caller.may_act_for(party).is_ok());
         changes.extend(
             (is_held_by_file && may_release && !wish.holds && !wish.amends && entry.end.is_none())

@@ -124,6 +124,9 @@ mod tests {
         let content = MarkerContent { subject: NoteId::from_bytes([4; 32]), revision: 5, control };
         let sealed = key.seal(6, 7, &content);
         assert_eq!(key.open(7, sealed.iter()), Some(content));
-        assert_eq!(blake3::hash(&canonical_bytes(&sealed)).to_string(), "b3fdd3ed12110001237775786cf0ded2d2429961d96e39cae600982f5f04c349");
+        assert_eq!(
+            blake3::hash(&canonical_bytes(&sealed)).to_string(),
+            "b3fdd3ed12110001237775786cf0ded2d2429961d96e39cae600982f5f04c349"
+        );
     }
 }
