@@ -79,6 +79,18 @@ fn a_stop_without_the_ledger_says_so_and_a_settlement_despite_it_is_an_exception
 }
 
 #[test]
+fn a_release_covers_only_the_terms_that_were_released() {
+    with_desk(async |desk, ledger, directory| {
+        desk.keep(changed(&held("P-1"), json!({ "deliver": "2000 USD" }))).await;
+        let other = TestDesk::open(ledger, directory, "second").await;
+        other.keep(pay("P-1", "500 USD")).await;
+        assert_eq!(desk.change("P-1/release").await["local_only"], Value::Null);
+        assert_eq!(other.change("P-1/release").await["code"], 419);
+        assert_eq!(other.free("alice").await, ["1000.00 USD"]);
+    });
+}
+
+#[test]
 fn each_hold_has_an_owner() {
     with_desk(async |desk, ledger, directory| {
         let (first, second) = (member(&desk, "first").await, member(&desk, "second").await);

@@ -28,7 +28,7 @@ use crate::model::sight::Sight;
 use crate::settle::gate::SettlementGate;
 
 pub(super) const OTHER_TERMS: &str = "its reference has other terms at another desk, or was amended after this desk's data was copied. \
-    Amend it to those terms, or cancel it at all desks by cancelling it here";
+    Look them up at the other desk and amend it to match, or cancel it at all desks by cancelling it here";
 
 /// An instruction that the desk keeps, as it is now.
 #[derive(Debug, Clone, Serialize, ToSchema)]
@@ -229,7 +229,10 @@ impl Renderer {
             by: step.by.clone(),
             what: step.what.to_string(),
         };
-        let is_bound = state == KeptState::Cancelled || entry.stop().is_some() || entry.controls.amendment.is_some();
+        let is_bound = state == KeptState::Cancelled
+            || entry.stop().is_some()
+            || entry.controls.amendment.is_some()
+            || (entry.is_pending() && !state.is_final());
         let bound = if is_bound { entry.notes() } else { Vec::new() };
         let local_only = (entry.is_pending() && !state.is_final())
             || bound.iter().any(|it| self.gate.references().cancelled.contains_key(it));

@@ -46,7 +46,7 @@ pub(crate) enum Approval {
     Given,
 }
 
-/// The only terms on which a reference may settle, once it has been amended or needs an approval.
+/// The only terms on which a reference may settle, once it has been amended or released, or needs an approval.
 #[derive(Debug, Clone, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 pub(crate) struct BoundTerms {
     /// The number of amendments at all desks.
@@ -78,7 +78,7 @@ impl Stop {
     pub(crate) const fn words(self) -> &'static str {
         match self {
             Self::Cancelled => "cancelled",
-            Self::OtherTerms => "queued with amended or approved terms",
+            Self::OtherTerms => "queued with amended, released or approved terms",
             Self::Unapproved => "awaiting approval",
             Self::Held => "on hold",
         }

@@ -223,7 +223,7 @@ impl SettlementGate {
         let remedy = match stop {
             Stop::Cancelled => "a new instruction needs a new reference",
             Stop::Held | Stop::Unapproved | Stop::OtherTerms => {
-                "send it to POST /v1/instructions to see or change its state"
+                "send it to POST /v1/instructions at a desk to see or change its state"
             }
         };
         Err(EngineError::ReferenceTaken(format!("{:?} is {}: {remedy}", used.reference.as_str(), stop.words())))

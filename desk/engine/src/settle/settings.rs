@@ -190,7 +190,9 @@ fn changed_days(mut days: BusinessDays, change: &DaySettings) -> Result<Business
     }
     if let Some(names) = bounded("closed_weekdays", change.closed_weekdays.as_deref())? {
         let number = |name: &String| {
-            let unknown = || format!("has {}, which is not a weekday: write Saturday or Sat", quoted_text(name));
+            let unknown = || {
+                format!("has {}, which is not a weekday: use English names, such as Mon or Monday", quoted_text(name))
+            };
             let weekday = name.trim().parse::<chrono::Weekday>().ok();
             weekday
                 .map(|it| it.num_days_from_monday())
@@ -202,7 +204,10 @@ fn changed_days(mut days: BusinessDays, change: &DaySettings) -> Result<Business
         return Err(Problem::bad_request("closed_weekdays", "closes every day: leave at least one open"));
     }
     if let Some(dates) = bounded("holidays", change.holidays.as_deref())? {
-        days.holidays = dates.iter().map(|date| parsed("holidays", date)).collect::<Result<_, _>>()?;
+        let invalid =
+            |date, why| Problem::bad_request("holidays", format!("has {}, but each holiday {why}", quoted_text(date)));
+        days.holidays =
+            dates.iter().map(|date| date.parse().map_err(|why| invalid(date, why))).collect::<Result<_, _>>()?;
     }
     Ok(days)
 }
@@ -215,7 +220,7 @@ fn bounded<'a, T>(field: &str, items: Option<&'a [T]>) -> Result<Option<&'a [T]>
 }
 
 fn expect_first<T>(field: &str, text: &str, before: Option<T>) -> Result<(), Problem> {
-    before.map_or(Ok(()), |_| Err(Problem::bad_request(field, format!("has a second amount of one asset: {text}"))))
+    before.map_or(Ok(()), |_| Err(Problem::bad_request(field, format!("names an asset twice: {text}"))))
 }
 
 /// Reads an amount that may be zero, which an instruction's may not.

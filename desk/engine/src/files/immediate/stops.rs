@@ -266,7 +266,9 @@ impl FileSession {
             (nobody, _) if nobody.is_empty() => "is not found, so nothing is cancelled: name its party".to_owned(),
             (parties, true) => format!("is not found: {parties} has proposed nothing under it"),
             (parties, false) => {
-                format!("is not found: {parties} has proposed nothing under it. It is refused from now on")
+                format!(
+                    "is not found: {parties} has proposed nothing under it. It is refused from now on, and cancelled if another desk has queued it"
+                )
             }
         };
         let advice = match names.iter().any(|name| name.instruction.is_some()) {

@@ -23,7 +23,12 @@ impl FileSession {
         let is_final = view.state.is_final();
         report.understood.get_or_insert_with(|| view.understood.clone());
         if view.version > 1 && !self.dry_run {
-            report.remark(&format!("as amended: {}", view.understood));
+            let is_as_stated = report.understood.as_ref() == Some(&view.understood);
+            report.remark(&if is_as_stated {
+                "as amended".to_owned()
+            } else {
+                format!("as amended: {}", view.understood)
+            });
         }
         match status_of(view.state) {
             None if self.dry_run => {

@@ -95,6 +95,10 @@ impl QueuedInstruction {
         self.hold.take_if(|_| actor.source != HoldSource::File);
         if !lifted.is_empty() {
             self.update(now, |control| control.holds.retain(|level, _| !lifted.contains(level)));
+            // another desk may have queued the reference with terms that the actor has not seen
+            if self.control().terms.is_none() {
+                self.bind_terms(0, now);
+            }
         }
     }
 
@@ -161,7 +165,9 @@ impl QueuedInstruction {
         self.controls.replicas.iter_mut().zip(chains).for_each(|(replica, chain)| replica.merge(chain, now));
         self.adopt_approval();
         if self.control() != before {
-            let state = self.stop().map_or("released or approved", Stop::words);
+            let lifted =
+                if before.holds.is_empty() && self.approval == Approval::Given { "approved" } else { "released" };
+            let state = self.stop().map_or(lifted, Stop::words);
             self.note(now, DESK, format!("learned from the ledger that it is {state}"));
         }
     }
