@@ -85,6 +85,14 @@ long_faults() { SERIATIM_CHAOS_SECONDS=240 ./test seriatim-lab real_processes; }
 
 fuzz_targets() { scripts/fuzz.sh; }
 
+# The number formats of many locales, saved by LibreOffice as xlsx, xls and ods.
+spreadsheets() {
+    export SERIATIM_FORMATS="$target_dir/formats"
+    mkdir -p "$SERIATIM_FORMATS"
+    /usr/bin/python3 desk/trades/tests/workbooks/formats.py "$SERIATIM_FORMATS" --all
+    ./test trades formats::
+}
+
 browser() {
     prepare --quick
     build_quickly seriatim

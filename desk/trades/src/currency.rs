@@ -1,7 +1,12 @@
 //! Signs and other ways to write a currency.
 
+use std::collections::BTreeMap;
+use std::sync::LazyLock;
+
 /// Signs that stand for one currency.
-const SIGNS: [(&str, &str); 24] = [
+const SIGNS: [(&str, &str); 26] = [
+    ("￡", "GBP"),
+    ("￦", "KRW"),
     ("€", "EUR"),
     ("£", "GBP"),
     ("₹", "INR"),
@@ -28,12 +33,13 @@ const SIGNS: [(&str, &str); 24] = [
     ("R$", "BRL"),
 ];
 /// Signs that several currencies share.
-const SHARED_SIGNS: [(&str, &str); 6] = [
+const SHARED_SIGNS: [(&str, &str); 7] = [
     (
         "$",
         "USD USDC USDT CAD AUD NZD SGD HKD TWD BMD BSD BBD BZD BND FJD GYD JMD KYD LRD NAD SBD SRD TTD XCD MXN ARS CLP COP UYU",
     ),
     ("¥", "JPY CNY CNH"),
+    ("￥", "JPY CNY CNH"),
     ("kr", "DKK SEK NOK ISK"),
     ("kr.", "DKK SEK NOK ISK"),
     ("Fr.", "CHF"),
@@ -52,11 +58,26 @@ const HUNDREDTHS: [(&str, &str); 10] = [
     ("ILa", "ILS"),
     ("ILA", "ILS"),
 ];
+/// A currency, and its local names without dots, in lower case. Unlike a sign, such a name may also be an asset's symbol.
+const LOCAL_NAMES: &str = "\
+    AED دإ dh dhs; ALL lek lekë; AMD ֏; ARS ar$; AUD dollars; AZN ₼; BAM km; BDT ৳ tk; BGN лв; BHD دب bd; BOB bs; BYN br; CAD can$ $ca dollars; \
+    CHF fr sfr franken; CNH 元 rmb; CNY 元 rmb cn¥ yuan; CRC ₡; CZK kč; DKK kr dkr; DOP rd$; DZD دج; EGP جم e£; EUR euro euros; GBP pounds; \
+    GEL ₾ ლ; GHS ₵ gh₵; GTQ q; HUF ft; IDR rp; ILS nis; INR rs ₨ रु; IQD دع; ISK kr; JMD j$; JOD دا jd; JPY 円 jp¥ yen; KES ksh; KRW 원; KWD دك kd; \
+    KZT ₸ тг; LAK ₭; LKR rs ₨ රු; MAD دم dh; MDL lei; MKD ден; MNT ₮; MOP mop$; MUR rs ₨; MYR rm; NOK kr nkr; NPR rs ₨ रु; OMR رع; PAB b/; PEN s/; \
+    PKR rs ₨; PLN zł zl; PYG ₲ gs; QAR رق qr; RON lei; RSD рсд дин din; RUB руб р; SAR رس ﷼ sr; SEK kr skr; THB บาท; TND دت; TRY tl; TTD tt$; \
+    TWD nt$ 元; TZS tsh; UAH грн; UGX ush; USD $us u$s dollars; UYU $u; VES bs; VND đ; XAF fcfa; XOF cfa; ZAR r";
+/// A currency whose sign is shared, and its locales as format codes name them.
+const LOCALES: &str = "\
+    USD 409 en-US 540A; CAD 1009 en-CA C0C fr-CA; AUD C09 en-AU; NZD 1409 en-NZ; SGD 1004 4809 en-SG; MXN 80A es-MX; ARS 2C0A; CLP 340A; COP 240A; \
+    UYU 380A; JPY 411 ja-JP; CNY 804 zh-CN; DKK 406 da-DK; NOK 414 814 nb-NO; SEK 41D sv-SE; ISK 40F; CHF 807 100C 810; INR 439 4009; PKR 420; ZAR 1C09 436";
 const CODES: &str =
     "USD EUR GBP JPY CHF CAD AUD NZD SEK NOK DKK PLN CZK HUF CNY CNH HKD SGD INR KRW BRL MXN ZAR ILS AED SAR";
 
 pub(crate) const fn is_sign(character: char) -> bool {
-    matches!(character, '$' | '¢' | '£' | '¥' | '฿' | '\u{20a0}'..='\u{20bf}')
+    matches!(
+        character,
+        '$' | '¢' | '£' | '¥' | '฿' | '৳' | '֏' | '﷼' | '￡' | '￥' | '￦' | '\u{20a0}'..='\u{20bf}'
+    )
 }
 
 /// The currency of a sign that has only one. Other names stay as they are.
@@ -84,6 +105,34 @@ pub(crate) fn agrees(name: &str, asset: &str) -> bool {
     match SHARED_SIGNS.iter().find(|(sign, _)| *sign == name) {
         Some((_, codes)) => codes.split(' ').any(|code| code == symbol(asset)),
         None if name.contains('@') && asset.contains('@') => name.to_lowercase() == asset.to_lowercase(),
-        None => symbol(of_sign(name)) == symbol(asset),
+        None => symbol(of_sign(name)) == symbol(asset) || of_local_name(name).contains(&symbol(asset).as_str()),
     }
+}
+
+/// The currencies that are written so in their countries.
+pub(crate) fn of_local_name(name: &str) -> Vec<&'static str> {
+    static CURRENCIES: LazyLock<BTreeMap<&str, Vec<&str>>> = LazyLock::new(|| {
+        let mut all = BTreeMap::<_, Vec<_>>::new();
+        entries(LOCAL_NAMES).for_each(|(code, name)| all.entry(name).or_default().push(code));
+        all
+    });
+    CURRENCIES.get(name.replace('.', "").to_lowercase().as_str()).cloned().unwrap_or_default()
+}
+
+pub(crate) fn of_locale(locale: &str) -> Option<&'static str> {
+    entries(LOCALES).find(|(_, name)| name.eq_ignore_ascii_case(locale.trim_start_matches('0'))).map(|(code, _)| code)
+}
+
+/// Whether any table here has this code, sign or name.
+pub(crate) fn is_currency(name: &str) -> bool {
+    is_well_known(name)
+        || of_sign(name) != name
+        || is_shared_sign(name)
+        || !of_local_name(name).is_empty()
+        || entries(LOCAL_NAMES).any(|(code, _)| code == name)
+}
+
+fn entries(table: &'static str) -> impl Iterator<Item = (&'static str, &'static str)> {
+    let rows = table.split("; ").filter_map(|row| row.split_once(' '));
+    rows.flat_map(|(code, names)| names.split(' ').map(move |name| (code, name)))
 }

@@ -44,3 +44,10 @@ pub(crate) fn quoted(value: &str) -> String {
         value.chars().take(QUOTED_CHARACTERS_MAX).map(|character| if character.is_control() { ' ' } else { character });
     format!("\"{}\"", shown.collect::<String>())
 }
+
+/// A name such as `AB12`. Columns count from 0, and rows from 1.
+pub(crate) fn cell_name(column: u64, row: u64) -> String {
+    let places = std::iter::successors(Some(column), |rest| (rest / 26).checked_sub(1));
+    let letters = places.filter_map(|place| ('A'..='Z').nth(usize::try_from(place % 26).ok()?));
+    letters.fold(row.to_string(), |name, letter| format!("{letter}{name}"))
+}

@@ -55,7 +55,8 @@ pub(crate) fn damage(text: &str) -> Option<&'static str> {
             "is in scientific notation, so a spreadsheet may have dropped digits: format the column as text, and enter it again",
         );
     }
-    let is_error = text.starts_with('#') && (text.ends_with(['!', '?', '#']) || matches!(text, "#N/A" | "#NV"));
+    let is_error = text.strip_prefix('#').is_some_and(|name| !name.starts_with(|it: char| it.is_ascii_digit()))
+        && (text.ends_with(['!', '?', '#']) || matches!(text, "#N/A" | "#NV"));
     is_error.then_some("is a spreadsheet's error, not a value")
 }
 
@@ -72,7 +73,8 @@ fn split_at_issuer(text: &str) -> Option<(&str, &str)> {
 
 /// Separates a number from the asset, currency sign or percent sign before or after it.
 pub(crate) fn split_unit(text: &str) -> (&str, Option<&str>) {
-    if let Some((number, asset)) = split_at_issuer(text) {
+    let at_display = || text.find(" [").filter(|_| text.ends_with(']')).map(|at| text.split_at(at));
+    if let Some((number, asset)) = split_at_issuer(text).or_else(at_display) {
         return (number.trim(), Some(asset.trim()));
     }
     let is_sign = |sign: char| currency::is_sign(sign) || sign == '%';

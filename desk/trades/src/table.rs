@@ -10,6 +10,7 @@ mod cells;
 mod status;
 mod instant;
 mod amounts;
+mod units;
 mod meaning;
 mod survey;
 mod totals;

@@ -7,6 +7,8 @@
 //! Deliberately absent: computing formulas. A cell has the value that was saved with it.
 
 mod format;
+mod numbers;
+mod styles;
 mod sheets;
 mod archive;
 mod xlsx;

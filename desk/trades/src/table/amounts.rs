@@ -47,7 +47,7 @@ impl<'a> RowReader<'a> {
             let Some(value) = self.located(heading).filter(|value| !is_nothing(value.text)) else { continue };
             let (charge, unit) = self.number(heading, value)?;
             if [unit, heading.unit.as_deref()].into_iter().flatten().any(|unit| !currency::agrees(unit, &cash.asset)) {
-                return Err(value.fault(&format!("is not in {}", cash.asset)));
+                return Err(self.cell_fault(heading, value, &format!("is not in {}", cash.asset)));
             }
             let is_added = match (heading.form, layout.shape()) {
                 (ValueForm::Charge, RowShape::Trades) if layout.names_both_sides() => {
@@ -106,14 +106,18 @@ impl<'a> RowReader<'a> {
             return Err(value.fault(damage));
         }
         // the Swiss write 5.- for 5.00
-        let with_zeros = [".-", ".–", ",-", ",–"]
+        let with_zeros = [".--", ",--", ".-", ".–", ",-", ",–"]
             .iter()
             .find_map(|end| Some(format!("{}{}00", value.text.strip_suffix(end)?, &end[..1])));
         let (text, unit) = number::split_unit(value.text);
+        if let Some(shown) = unit.and_then(|unit| unit.strip_prefix('[')?.strip_suffix(']')) {
+            return Err(self.unknown_format(heading, value, shown));
+        }
         if unit.is_some_and(|unit| {
             unit.len() > 1
                 && !unit.contains(currency::is_sign)
                 && is_debit(unit).is_some()
+                && !currency::is_currency(unit)
                 && self.identity(unit).is_none()
         }) {
             return Err(value.fault("is a debit or a credit: write it without, the other columns give the direction"));
@@ -148,19 +152,18 @@ impl<'a> RowReader<'a> {
             is_settled(heading) && !is_settled(other) && self.layout.headings.get(&Currency).is_some_and(is_settled)
         };
         let others = self.layout.all(Currency).filter(|other| column == Some(Currency) && !is_sure(other));
+        let stated = in_column.map(|asset| asset.text).or(units[1]).map(currency::of_sign);
+        let units =
+            [units[0].map(|unit| self.asset_of_unit(heading, value, unit, stated)).transpose()?.flatten(), units[1]];
         let all = in_column.map(|asset| asset.text).into_iter().chain(units.into_iter().flatten());
         let all = all.chain(others.filter_map(|other| self.row.value(other.index))).map(currency::of_sign);
         let in_whole_units = |name| match currency::of_hundredths(name) {
             Some(whole) if heading.form == ValueForm::Hundredths => Ok(whole),
             // an asset may be called GBX
             Some(_) if name != name.to_ascii_uppercase() || self.identity(name).is_none() => {
-                let answer = self.layout.naming(heading.index, "price_in_hundredths");
-                let answer =
-                    if heading.column == Price { format!(", or answer columns={answer}") } else { String::new() };
-                Err(value.fault(&format!(
-                    "is in {name}, which means hundredths: give it in whole units of the currency{answer}"
-                )))
+                Err(self.in_hundredths(heading, value, name))
             }
+
             Some(_) | None => Ok(name),
         };
         let all: Vec<&str> = all.map(in_whole_units).collect::<Result<_, _>>()?;
@@ -172,7 +175,7 @@ impl<'a> RowReader<'a> {
         };
         let asset = all.iter().find(|name| name.contains('@') && currency::agrees(name, asset)).unwrap_or(asset);
         match all.iter().find(|name| !currency::agrees(name, asset)) {
-            Some(other) => Err(value.fault(&format!("is given both in {other} and in {asset}"))),
+            Some(other) => Err(self.cell_fault(heading, value, &format!("is given both in {other} and in {asset}"))),
             None => Ok((*asset).to_owned()),
         }
     }
@@ -203,7 +206,7 @@ impl<'a> RowReader<'a> {
         }
     }
 
-    fn identity(&self, asset: &str) -> Option<String> {
+    pub(super) fn identity(&self, asset: &str) -> Option<String> {
         self.layout.names.as_ref()?.asset(asset)
     }
 }

@@ -2,9 +2,10 @@
 
 use std::io::{Read, Seek};
 
-use super::columns::TableColumn::SettlementDate;
+use super::columns::TableColumn::{Currency, SettlementDate};
 use super::layout::TableLayout;
 use super::rows::{TableRow, TableRows};
+use crate::currency;
 use crate::fault::UnreadableFile;
 use crate::mapping::{HiddenRows, NumberCells};
 use crate::text::{TextForm, TextReader};
@@ -21,14 +22,30 @@ impl TableLayout {
         if row.is_hidden && row.line > self.header_line && self.mapping.hidden_rows == Some(HiddenRows::Skip) {
             (row.cells, row.kinds) = (Vec::new(), Vec::new());
         }
+        let names_currency = self.value(&row, Currency).is_some()
+            || self.read.iter().filter_map(|it| it.unit.as_deref()).any(currency::is_well_known);
         for (index, (cell, kind)) in row.cells.iter_mut().zip(&mut row.kinds).enumerate() {
-            let Some(CellKind::Number { shown, label }) = kind else { continue };
             let column = self.read.iter().find(|heading| heading.index == index).map(|heading| heading.column);
-            if column.is_some_and(|column| column.has_numbers()) {
+            let has_numbers = column.is_some_and(|column| column.has_numbers());
+            // a reference stays the stored text, under which it may have settled before
+            if let Some(CellKind::FormattedText { shown }) = kind
+                && has_numbers
+                && row.line > self.header_line
+            {
+                cell.clone_from(shown);
+            }
+            let Some(CellKind::Number { shown, label, local_currency }) = kind else { continue };
+            if has_numbers {
                 // without an answer, the survey still has to see it
                 if let Some((NumberCells::Shown, Some(shown))) = self.mapping.number_cells.map(|it| (it, shown.take()))
                 {
                     *cell = shown;
+                }
+                if let Some((code, (digits, sign))) = local_currency.as_deref().zip(cell.split_once(' '))
+                    && !names_currency
+                    && currency::agrees(sign, code)
+                {
+                    *cell = format!("{digits} {code}");
                 }
             } else if let Some(label) = label.take().filter(|_| !cell.contains('.') && column != Some(SettlementDate)) {
                 (*cell, *kind) = (label, None);

@@ -248,7 +248,11 @@ impl RowFacts<'_> {
 
     /// A whole number without a unit is taken for a code, and a percentage for a rate.
     fn figure_doubt(&self, figure: &Figure<'_>) -> Option<Doubt> {
-        let is_asset = |unit: &str| currency::is_shared_sign(unit) || self.is_symbol(unit);
+        let is_asset = |unit: &str| {
+            currency::is_currency(unit)
+                || (unit.starts_with('[') && unit.contains(currency::is_sign))
+                || self.is_symbol(unit)
+        };
         let is_money = figure.unit.map_or(figure.has_decimals || figure.is_negative, is_asset);
         if !is_money || self.amounts.is_empty() || figure.is(Decimal::ZERO) {
             return None;

@@ -36,6 +36,14 @@ impl XmlAttributes<'_> {
         Some(unescape(str::from_utf8(&found.value).ok()?).ok()?.into_owned())
     }
 
+    /// Whether an attribute of this name, in any namespace, has this value.
+    pub(super) fn has(&self, name: &str, value: &str) -> bool {
+        let mut all = self.0.attributes();
+        all.with_checks(false)
+            .flatten()
+            .any(|it| it.key.local_name().as_ref() == name.as_bytes() && *it.value == *value.as_bytes())
+    }
+
     pub(super) fn is_set(&self, name: &str) -> bool {
         matches!(self.get(name).as_deref(), Some("1" | "true"))
     }

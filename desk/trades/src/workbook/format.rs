@@ -1,214 +1,260 @@
-//! From a binary number and its format to exact decimals, dates and names.
+//! Number format codes such as `#,##0.00 "EUR"` (ECMA-376, part 1, section 18.8.31). The styles of an ods are translated into them.
+//!
+//! Invariant: every character that a format displays is a digit, known punctuation, or part of the unit. None is dropped.
 
-use std::collections::BTreeMap;
+use std::cmp::Ordering;
 
-use chrono::{Days, NaiveDate};
+use crate::currency;
 
-use super::sheets::{CellKind, SheetCell};
-use super::{damaged, too_large};
-use crate::decimal::Decimal;
-use crate::fault::UnreadableFile;
+/// Excel allows 255. A translated style has more quotation marks.
+pub(super) const CODE_BYTES_MAX: usize = 1_024;
+const DASHES: [char; 4] = ['-', '–', '—', '='];
 
-/// A spreadsheet keeps 15 digits, so from here on a whole number may have lost some.
-const EXACT_MAX: f64 = 1e15;
-/// As in Excel.
-const CODE_CHARACTERS_MAX: usize = 255;
-/// Excel has at most 65,490 styles, and some 250 formats of numbers.
-const STYLES_MAX: usize = 65_536;
-const FORMATS_MAX: usize = 4_096;
-const SECONDS_PER_DAY: u64 = 86_400;
+/// The sections of a code, of which a value selects one.
+#[derive(Debug, Clone)]
+pub(super) struct NumberFormat(Vec<FormatSection>);
 
-/// The day from which a workbook counts.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum DateSystem {
-    From1900,
-    From1904,
-}
-
-/// The formats of numbers, by the style of a cell.
-#[derive(Default)]
-pub(super) struct CellStyles {
-    formats: BTreeMap<u32, NumberFormat>,
-    styles: Vec<u32>,
-}
-
-impl CellStyles {
-    pub(super) fn add_format(&mut self, id: u32, code: &str) -> Result<(), UnreadableFile> {
-        self.formats.insert(id, NumberFormat::parse(code));
-        self.check_size()
-    }
-
-    pub(super) fn add_style(&mut self, format: u32) -> Result<(), UnreadableFile> {
-        self.formats.entry(format).or_insert_with(|| NumberFormat::built_in(format));
-        self.styles.push(format);
-        self.check_size()
-    }
-
-    pub(super) fn cell(&self, style: usize, value: f64, system: DateSystem) -> Result<SheetCell, UnreadableFile> {
-        match self.styles.get(style).and_then(|format| self.formats.get(format)) {
-            Some(format) => Ok(format.cell(value, system)),
-            None if style == 0 => Ok(NumberFormat::default().cell(value, system)),
-            None => Err(damaged("the style of a cell is missing")),
-        }
-    }
-
-    fn check_size(&self) -> Result<(), UnreadableFile> {
-        match self.formats.len() > FORMATS_MAX || self.styles.len() > STYLES_MAX {
-            true => Err(too_large("it has too many styles")),
-            false => Ok(()),
-        }
-    }
-}
-
-/// What a format such as `#,##0.00 "EUR"` does to a positive number.
 #[derive(Debug, Clone, Default)]
-struct NumberFormat {
-    is_date: bool,
-    is_percentage: bool,
+pub(super) struct FormatSection {
+    /// The results of comparing a value with the bound that select this section.
+    condition: Option<(Vec<Ordering>, f64)>,
+    pub(super) is_date: bool,
+    is_for_text: bool,
+    pub(super) is_percentage: bool,
     /// `None` shows all.
-    decimals: Option<u32>,
+    pub(super) decimals: Option<u32>,
     /// Each comma after the digits divides by a thousand.
-    thousands: u32,
-    /// The digits before the point, with the text around and between them; `None` is a place for a digit, `Some` text.
+    pub(super) thousands: u32,
+    /// The currency of the locale that the code gives for its currency sign.
+    pub(super) local_currency: Option<&'static str>,
+    /// The digits before the point (`None`), with the text around and between them.
     pattern: Vec<Option<char>>,
     /// How many digits are shown at least.
     zeros: usize,
-    /// Whether it has groups, decimals, an exponent or conditions.
-    depends_on_country: bool,
+    has_groups: bool,
+    has_point: bool,
+    /// Whether it has an exponent or a fraction.
+    is_notation: bool,
+}
+
+/// What a section displays beside the digits.
+#[derive(Debug)]
+pub(super) struct FormatUnit {
+    /// One word or sign, or empty.
+    pub(super) name: String,
+    /// Whether dashes stand for zero decimals, as in `300.--`.
+    pub(super) has_dashes: bool,
 }
 
 impl NumberFormat {
-    /// One that Excel knows by its number.
-    fn built_in(id: u32) -> Self {
+    /// A format that Excel knows by its number.
+    pub(super) fn built_in(id: u32) -> Self {
         Self::parse(match id {
-            1 => "0",
-            2 => "0.00",
-            3 | 5 | 6 | 37 | 38 | 41 | 42 => "#,##0",
-            4 | 7 | 8 | 39 | 40 | 43 | 44 => "#,##0.00",
-            9 => "0%",
-            10 => "0.00%",
+            1 | 59 => "0",
+            2 | 60 => "0.00",
+            3 | 5 | 6 | 37 | 38 | 41 | 42 | 61 => "#,##0",
+            4 | 7 | 8 | 39 | 40 | 43 | 44 | 62 => "#,##0.00",
+            9 | 67 => "0%",
+            10 | 68 => "0.00%",
             11..=13 | 48 => "0.00E+00",
-            14..=22 | 27..=36 | 45..=47 | 50..=58 => "yyyy",
+            14..=22 | 27..=36 | 45..=47 | 50..=58 | 71..=81 => "yyyy",
             _ => "General",
         })
     }
 
-    fn parse(code: &str) -> Self {
-        let code: String = code.chars().take(CODE_CHARACTERS_MAX).collect();
-        let code = code.replace("General", "@").replace("GENERAL", "@").replace("general", "@");
-        let (mut format, mut characters) = (Self::default(), code.chars());
-        let (mut is_fraction, mut shows_all) = (false, false);
-        while let Some(character) = characters.next() {
-            match character {
-                ';' => break,
-                '"' => format.pattern.extend(characters.by_ref().take_while(|it| *it != '"').map(Some)),
-                '\\' => format.pattern.extend(characters.next().map(Some)),
-                '_' | '*' => drop(characters.next()),
-                '[' => {
-                    let inner: String = characters.by_ref().take_while(|it| *it != ']').collect();
-                    let currency = inner.strip_prefix('$').and_then(|rest| rest.split('-').next());
-                    format.pattern.extend(currency.unwrap_or_default().chars().map(Some));
-                    format.depends_on_country |= inner.starts_with(['<', '>', '=']);
-                }
-                '0' | '#' | '?' if is_fraction => format.decimals = format.decimals.map(|decimals| decimals + 1),
-                '0' | '#' | '?' => {
-                    format.zeros += usize::from(character == '0');
-                    (format.decimals, format.thousands) = (Some(0), 0);
-                    format.pattern.push(None);
-                }
-                '@' => format.pattern.push(None),
-                '.' => (is_fraction, format.decimals, format.depends_on_country) = (true, Some(0), true),
-                ',' => (format.thousands, format.depends_on_country) = (format.thousands + 1, true),
-                '%' => (format.is_percentage, format.depends_on_country) = (true, true),
-                'E' | 'e' | '/' => (shows_all, format.depends_on_country) = (true, true),
-                'd' | 'm' | 'y' | 'h' | 's' | 'D' | 'M' | 'Y' | 'H' | 'S' => format.is_date = true,
-                other => format.pattern.push(Some(other)),
+    pub(super) fn parse(code: &str) -> Self {
+        let mut rest = match code.len() {
+            0 => "General",
+            1..=CODE_BYTES_MAX => code,
+            _ => "\"a format that is too long\"",
+        };
+        let mut sections = Vec::new();
+        loop {
+            let mut section = FormatSection::default();
+            while !rest.is_empty() && !rest.starts_with(';') {
+                rest = section.take(rest);
             }
+            section.is_date &= section.has_only_date_places();
+            sections.push(section);
+            let Some(next) = rest.strip_prefix(';').filter(|_| sections.len() < 4) else { return Self(sections) };
+            rest = next;
         }
-        if shows_all {
-            (format.decimals, format.pattern) = (None, Vec::new());
-        }
-        format
     }
 
-    fn cell(&self, value: f64, system: DateSystem) -> SheetCell {
-        if self.is_date {
-            return date_text(value, system).map_or_else(|| SheetCell::text("#NO DATE!"), |it| SheetCell::date(&it));
-        }
-        let Some(stored) = exact(value, self.is_percentage) else { return inexact(value) };
-        let shown =
-            self.decimals.and_then(|decimals| stored.shifted(-3 * i64::from(self.thousands))?.rounded(decimals));
-        let text: String = self.pattern.iter().flatten().collect();
-        let unit = text.trim_matches(|it: char| it.is_whitespace() || matches!(it, '(' | ')' | '+'));
-        let label = (!self.depends_on_country && shown.is_none_or(|shown| shown == stored) && value >= 0.0)
-            .then(|| self.label(&stored.to_string()));
-        let unit = if self.is_percentage { "%" } else { unit };
-        number_cell(value, stored, shown.zip(self.decimals), unit, label)
+    /// The section that displays a value. Without conditions, the sections are for positive, negative and zero values.
+    pub(super) fn section(&self, value: f64) -> &FormatSection {
+        let applies = |(index, section): &(usize, &FormatSection)| match (&section.condition, index, self.0.len()) {
+            (Some((results, bound)), ..) => value.partial_cmp(bound).is_some_and(|it| results.contains(&it)),
+            (None, 0, 2) => value >= 0.0,
+            (None, 0, 3..) => value > 0.0,
+            (None, 1, 3..) => value < 0.0,
+            (None, ..) => true,
+        };
+        self.0.iter().enumerate().find(applies).map_or(&self.0[0], |(_, section)| section)
+    }
+
+    /// How a text is displayed, if the format adds anything to it.
+    pub(super) fn around_text(&self, text: &str) -> Option<String> {
+        let section = self.0.last().filter(|it| it.is_for_text && !text.is_empty())?;
+        section.pattern.iter().flatten().any(|it| !it.is_whitespace()).then(|| section.filled(text))
+    }
+
+    /// Whether it accounts for all letters and currency signs of a displayed number.
+    pub(super) fn explains(&self, value: f64, displayed: &str) -> bool {
+        let section = self.section(value);
+        let mut signs = displayed.chars().filter(|it| it.is_alphabetic() || currency::is_sign(*it));
+        signs.all(|sign| section.pattern.contains(&Some(sign)) || (sign == 'E' && section.decimals.is_none()))
+    }
+}
+
+impl FormatSection {
+    /// `None` if the text is more than one unit, or makes the digits read as another number.
+    pub(super) fn unit(&self) -> Option<FormatUnit> {
+        let first = self.pattern.iter().position(Option::is_none)?;
+        let last = self.pattern.iter().rposition(Option::is_none)?;
+        let [before, after] = [&self.pattern[..first], &self.pattern[last..]]
+            .map(|text| text.iter().flatten().filter(|it| !is_direction_mark(**it)).collect::<String>());
+        let after_mark = after
+            .strip_prefix(['.', ',', '/', ':', '٫'])
+            .or((self.has_point && self.decimals == Some(0)).then_some(&after));
+        let after_dashes = after_mark.filter(|it| it.starts_with(DASHES)).map(|it| it.trim_start_matches(DASHES));
+
+        let words = [&before, after_dashes.unwrap_or(&after)].into_iter().flat_map(str::split_whitespace);
+        let words = words
+            .map(|word| word.strip_prefix('(').and_then(|it| it.strip_suffix(')')).unwrap_or(word).trim_matches('+'));
+        let name = match words.filter(|word| !word.is_empty()).collect::<Vec<_>>()[..] {
+            [] => String::new(),
+            [word] => is_unit(word).then(|| word.to_owned())?,
+            [sign, code] if is_unit(code) && currency::agrees(sign, code) => code.to_owned(),
+            [code, sign] if is_unit(code) && currency::agrees(sign, code) => code.to_owned(),
+            [country, sign] if currency::is_currency(&format!("{country}{sign}")) => format!("{country}{sign}"),
+            // the name of an issuer may have spaces
+            [asset, ..] if asset.contains('@') && before.trim().is_empty() => after.trim().to_owned(),
+            _ => return None,
+        };
+        self.has_only_separators(&self.pattern[first..=last])
+            .then_some(FormatUnit { name, has_dashes: after_dashes.is_some() })
+    }
+
+    /// What a number is as a name. `None` if that depends on the country.
+    pub(super) fn label(&self, digits: &str) -> Option<String> {
+        let is_local =
+            self.has_point || self.is_percentage || self.is_notation || (self.has_groups && digits.len() > 3);
+        (!is_local).then(|| if self.pattern.contains(&None) { self.filled(digits) } else { digits.to_owned() })
+    }
+
+    /// The words that it displays instead of any digits, such as `cancelled`.
+    pub(super) fn replacement(&self) -> Option<String> {
+        self.pattern.iter().copied().collect::<Option<String>>().filter(|text| text.contains(char::is_alphabetic))
     }
 
     /// Fills the places from the right. The first one takes all digits that are left.
-    fn label(&self, digits: &str) -> String {
+    pub(super) fn filled(&self, digits: &str) -> String {
         let mut digits: Vec<char> = format!("{digits:0>width$}", width = self.zeros).chars().collect();
-        let Some(first) = self.pattern.iter().position(Option::is_none) else { return digits.into_iter().collect() };
-        let mut reversed = Vec::new();
+        let (first, mut reversed) = (self.pattern.iter().position(Option::is_none), Vec::new());
         for (index, place) in self.pattern.iter().enumerate().rev() {
             match place {
                 Some(character) => reversed.push(*character),
-                None if index == first => reversed.extend(digits.drain(..).rev()),
+                None if Some(index) == first => reversed.extend(digits.drain(..).rev()),
                 None => reversed.extend(digits.pop()),
             }
         }
         reversed.into_iter().rev().collect()
     }
+
+    /// Whether all text between the digits separates groups: of three digits, or of two as in India.
+    fn has_only_separators(&self, digits: &[Option<char>]) -> bool {
+        let mut places = 0;
+        digits.iter().rev().all(|part| {
+            places += usize::from(part.is_none());
+            let ends_group = places >= 3 && (places % 3 == 0 || places % 2 == 1);
+            match part {
+                None => true,
+                Some(' ' | '\u{a0}') if self.is_notation => true,
+                // after a forced zero, it is a decimal mark
+                Some('.' | ',') => ends_group && self.zeros <= places,
+                Some(other) => ends_group && (other.is_whitespace() || matches!(other, '\'' | '’' | '`' | '´' | '٬')),
+            }
+        })
+    }
+
+    /// A date has digits only for fractions of a second.
+    fn has_only_date_places(&self) -> bool {
+        self.zeros == 0 && self.pattern.iter().filter(|it| it.is_none()).count() <= usize::from(self.has_point)
+    }
+
+    /// Reads the first token of a code, and returns the rest.
+    fn take<'a>(&mut self, code: &'a str) -> &'a str {
+        const PLACES: [char; 3] = ['0', '#', '?'];
+        if let Some((_, rest)) = code.split_at_checked(7).filter(|(word, _)| word.eq_ignore_ascii_case("General")) {
+            self.pattern.push(None);
+            return rest;
+        }
+        let mut characters = code.chars();
+        let (Some(first), rest) = (characters.next(), characters.as_str()) else { return code };
+        let follows_digit = self.pattern.last() == Some(&None);
+        match first {
+            '"' => self.pattern.extend(characters.by_ref().take_while(|it| *it != '"').map(Some)),
+            // LibreOffice escapes the Arabic decimal mark
+            '\\' if rest.starts_with('٫') => {}
+            '\\' => self.pattern.extend(characters.next().map(Some)),
+            '_' | '*' => drop(characters.next()),
+            '[' => self.take_bracket(&characters.by_ref().take_while(|it| *it != ']').collect::<String>()),
+            '0' | '#' | '?' if self.has_point => self.decimals = self.decimals.map(|decimals| decimals + 1),
+            '0' | '#' | '?' => {
+                self.zeros += usize::from(first == '0');
+                (self.decimals, self.thousands) = (Some(0), 0);
+                self.pattern.push(None);
+            }
+            '@' => {
+                self.is_for_text = true;
+                self.pattern.push(None);
+            }
+            '.' | '٫' if !self.has_point && (follows_digit || rest.starts_with(PLACES)) => {
+                self.pattern.extend((!follows_digit).then_some(None));
+                (self.has_point, self.decimals) = (true, Some(0));
+            }
+            ',' if follows_digit => (self.thousands, self.has_groups) = (self.thousands + 1, true),
+            'E' | 'e' | '/' if follows_digit && rest.trim_start_matches(['+', '-']).starts_with(is_place) => {
+                (self.decimals, self.is_notation) = (None, true);
+                return rest.trim_start_matches(['+', '-']).trim_start_matches(is_place);
+            }
+            other => {
+                self.is_percentage |= other == '%';
+                self.is_date |= "dmyhs".contains(other.to_ascii_lowercase());
+                self.pattern.push(Some(other));
+            }
+        }
+        characters.as_str()
+    }
+
+    /// Reads `[$€-407]`, `[>=100]` or `[h]`. Colours and numeral systems change no value.
+    fn take_bracket(&mut self, inner: &str) {
+        let bound = inner.trim_start_matches(['<', '>', '=']);
+        if let Some(currency) = inner.strip_prefix('$') {
+            let (sign, locale) = currency.split_once('-').unwrap_or((currency, ""));
+            self.pattern.extend(sign.chars().map(Some));
+            self.local_currency = currency::of_locale(locale).filter(|_| !sign.is_empty()).or(self.local_currency);
+        } else if bound.len() < inner.len() {
+            let results = [('<', Ordering::Less), ('=', Ordering::Equal), ('>', Ordering::Greater)];
+            let results = results.into_iter().filter(|(sign, _)| inner.contains(*sign)).map(|(_, result)| result);
+            self.condition = bound.trim().parse().ok().map(|bound| (results.collect(), bound));
+            // a condition that cannot be read is reported like unknown text
+            self.pattern.extend(inner.chars().filter(|_| self.condition.is_none()).map(Some));
+        } else {
+            self.is_date |= inner.chars().all(|letter| "hms".contains(letter.to_ascii_lowercase()));
+        }
+    }
 }
 
-/// The decimal number that was meant, without its sign. What binary arithmetic has added beyond the 15th digit is dropped.
-pub(super) fn exact(value: f64, is_percentage: bool) -> Option<Decimal> {
-    let value = Some(value.abs()).filter(|value| *value < EXACT_MAX)?;
-    let with_digits = |digits: usize| format!("{value:.*e}", digits - 1).parse::<f64>().ok();
-    // noise is followed by no digit of its own, so two digits fewer give the same
-    let meant = with_digits(15).filter(|rounded| Some(*rounded) == with_digits(13)).unwrap_or(value);
-    Decimal::parse(&meant.to_string())?.shifted(if is_percentage { 2 } else { 0 })
+const fn is_place(character: char) -> bool {
+    matches!(character, '0'..='9' | '#' | '?')
 }
 
-/// As a spreadsheet writes it into CSV, where it is refused by name.
-pub(super) fn inexact(value: f64) -> SheetCell {
-    let text = format!("{value:.14E}");
-    SheetCell::text(if text.contains("E-") { text } else { text.replace('E', "E+") })
+const fn is_direction_mark(character: char) -> bool {
+    matches!(character, '\u{200e}' | '\u{200f}' | '\u{61c}' | '\u{202a}'..='\u{202e}')
 }
 
-/// `shown` has the number of decimals that the sheet shows.
-pub(super) fn number_cell(
-    value: f64,
-    stored: Decimal,
-    shown: Option<(Decimal, u32)>,
-    unit: &str,
-    label: Option<String>,
-) -> SheetCell {
-    let (shown, decimals) = shown.unzip();
-    let written = |number: Decimal| {
-        // as in CSV, a point that is shown says that these are no minor units
-        let sign = if value < 0.0 { "-" } else { "" };
-        format!("{sign}{} {unit}", number.with_decimals(decimals.unwrap_or(0))).trim_end().to_owned()
-    };
-    // a difference of two large numbers has its noise in earlier digits
-    let is_noise = |shown: &Decimal| {
-        let distance = shown.distance(stored);
-        distance.and_then(|it| it.shifted(9)).is_some_and(|it| it <= stored && it <= Decimal::whole(10))
-    };
-    let stored = shown.filter(is_noise).unwrap_or(stored);
-    let shown = shown.filter(|shown| *shown != stored).map(written);
-    SheetCell { text: written(stored), kind: Some(CellKind::Number { shown, label }) }
-}
-
-fn date_text(days: f64, system: DateSystem) -> Option<String> {
-    let seconds: u64 = format!("{:.0}", days * 86_400.0).parse().ok()?;
-    let (days, time) = (seconds / SECONDS_PER_DAY, seconds % SECONDS_PER_DAY);
-    let time = format!("{:02}:{:02}:{:02}", time / 3_600, time / 60 % 60, time % 60);
-    let start = match system {
-        // Excel counts a 29 February 1900
-        DateSystem::From1900 => NaiveDate::from_ymd_opt(1899, 12, 30),
-        DateSystem::From1904 => NaiveDate::from_ymd_opt(1904, 1, 1),
-    };
-    Some(if days == 0 { time } else { format!("{}T{time}", start?.checked_add_days(Days::new(days))?) })
+fn is_unit(word: &str) -> bool {
+    word.starts_with(|first: char| first.is_alphabetic() || currency::is_sign(first) || first == '%')
 }

@@ -1,16 +1,20 @@
 //! OpenDocument spreadsheets. A cell has its value, and also the text that the sheet shows.
 
-use std::collections::BTreeSet;
+mod styles;
+
+use std::collections::{BTreeMap, BTreeSet};
 use std::io::{Read, Seek};
 
 use super::archive::XmlItem::{Close, Open, Text};
 use super::archive::{WorkbookArchive, XmlAttributes, XmlItem, append};
-use super::format::{exact, inexact, number_cell};
-use super::sheets::{NO_VALUE, ROW_BYTES_MAX, SheetCell, SheetWriter, check_sheet_count};
+use super::format::NumberFormat;
+use super::numbers::{DateSystem, exact, number_cell};
+use super::sheets::{COLUMNS_MAX, NO_VALUE, ROW_BYTES_MAX, SheetCell, SheetWriter, check_sheet_count};
 use super::{damaged, encrypted};
 use crate::decimal::Decimal;
 use crate::fault::UnreadableFile;
 use crate::number;
+use styles::{OdsStyles, format_of_display, style_name};
 
 pub(super) fn unpack<R: Read + Seek>(
     archive: &mut WorkbookArchive<R>,
@@ -22,11 +26,18 @@ pub(super) fn unpack<R: Read + Seek>(
     };
     archive.walk("META-INF/manifest.xml", refuse_encryption)?;
     let mut content = OdsContent::default();
+    if archive.has("styles.xml") {
+        archive.walk("styles.xml", |item| content.styles.take(&item))?;
+    }
     archive.walk("content.xml", |item| content.take(item, writer))
 }
 
 #[derive(Default)]
 struct OdsContent {
+    styles: OdsStyles,
+    /// The default cell style of the columns before each key, and of this row.
+    column_styles: BTreeMap<u64, Option<String>>,
+    row_style: Option<String>,
     style: String,
     hiding_styles: BTreeSet<String>,
     /// How many comments and drawings are open. Their text is not that of a cell.
@@ -43,7 +54,9 @@ struct OdsCell {
     kind: Option<String>,
     value: Option<String>,
     currency: Option<String>,
+    style: Option<String>,
     has_formula: bool,
+    is_error: bool,
     shown: String,
     paragraphs: usize,
     in_paragraph: bool,
@@ -51,6 +64,7 @@ struct OdsCell {
 
 impl OdsContent {
     fn take(&mut self, item: XmlItem<'_>, writer: &mut SheetWriter<'_>) -> Result<(), UnreadableFile> {
+        self.styles.take(&item)?;
         match item {
             Open(b"annotation" | b"frame" | b"shapes" | b"custom-shape" | b"tracked-changes", _) => self.asides += 1,
             Close(b"annotation" | b"frame" | b"shapes" | b"custom-shape" | b"tracked-changes") => self.asides -= 1,
@@ -63,10 +77,20 @@ impl OdsContent {
             Open(b"table", it) => {
                 let is_hidden = it.get("style-name").is_some_and(|style| self.hiding_styles.contains(&style));
                 writer.begin_sheet(&it.get("name").unwrap_or_default(), is_hidden)?;
-                self.row = 0;
+                (self.row, self.column_styles) = (0, BTreeMap::new());
+            }
+            Open(b"table-column", it) => {
+                let start = self.column_styles.last_key_value().map_or(0, |(end, _)| *end);
+                if start < COLUMNS_MAX {
+                    self.column_styles.insert(
+                        start + repeats(&it, "number-columns-repeated")?,
+                        style_name(&it, "default-cell-style-name"),
+                    );
+                }
             }
             Open(b"table-row", it) => {
                 (self.rows, self.column) = (repeats(&it, "number-rows-repeated")?, 0);
+                self.row_style = style_name(&it, "default-cell-style-name");
                 self.is_hidden = it.get("visibility").is_some_and(|visibility| visibility != "visible");
             }
             Close(b"table-row") => {
@@ -81,9 +105,14 @@ impl OdsContent {
                 let cell = self.cell.take().ok_or_else(|| damaged("a cell is inside another one"))?;
                 let columns = self.column..self.column + cell.columns;
                 self.column = columns.end;
-                let cell = cell.finish()?;
-                if !cell.text.is_empty() {
-                    columns.into_iter().try_for_each(|column| writer.cell(column, &cell))?;
+                for column in columns {
+                    let of_column = || self.column_styles.range(column + 1..).next()?.1.as_deref();
+                    let style = cell.style.as_deref().or(self.row_style.as_deref()).or_else(of_column);
+                    let cell = cell.finish(style.and_then(|style| self.styles.format(style)))?;
+                    if cell.text.is_empty() {
+                        break;
+                    }
+                    writer.cell(column, &cell)?;
                 }
             }
             other @ (Open(..) | Text(_) | Close(_)) => self.cell.as_mut().map_or(Ok(()), |cell| cell.take(other))?,
@@ -94,10 +123,18 @@ impl OdsContent {
 
 impl OdsCell {
     fn new(cell: &XmlAttributes<'_>) -> Result<Self, UnreadableFile> {
+        let kind = cell.get("value-type");
+        let value = match kind.as_deref() {
+            Some("float" | "percentage" | "currency") => cell.get("value"),
+            other => other.and_then(|kind| cell.get(&format!("{kind}-value"))),
+        };
         Ok(Self {
             columns: repeats(cell, "number-columns-repeated")?,
-            kind: cell.get("value-type"),
-            value: ["value", "date-value", "boolean-value", "string-value"].into_iter().find_map(|name| cell.get(name)),
+            kind,
+            value,
+            style: style_name(cell, "style-name"),
+            is_error: cell.has("value-type", "error"),
+
             currency: cell.get("currency"),
             has_formula: cell.get("formula").is_some(),
             shown: String::new(),
@@ -127,35 +164,43 @@ impl OdsCell {
         }
     }
 
-    fn finish(self) -> Result<SheetCell, UnreadableFile> {
-        let is_error = self.shown.starts_with("Err:") || (self.shown.starts_with('#') && !self.shown.ends_with('#'));
+    fn finish(&self, format: Option<&NumberFormat>) -> Result<SheetCell, UnreadableFile> {
+        // older programs save an error as the number 0, with the error as its text
+        let looks_like_error = self.shown.starts_with("Err:")
+            || (self.shown.starts_with('#') && !self.shown.ends_with('#') && number::damage(&self.shown).is_some());
+        let is_error =
+            self.is_error || (self.has_formula && looks_like_error && self.value.as_ref() != Some(&self.shown));
         Ok(match (self.kind.as_deref(), &self.value) {
-            _ if self.has_formula && is_error => SheetCell::text(format!("#{}!", self.shown.trim_matches(['#', '!']))),
-            (Some("float" | "percentage" | "currency"), Some(value)) => self.number(value.parse().map_err(damaged)?),
+            _ if is_error => SheetCell::error(&self.shown),
+            (Some("float" | "percentage" | "currency"), Some(value)) => {
+                self.number(value.parse().map_err(damaged)?, format)
+            }
             (Some("date"), Some(value)) => SheetCell::date(value),
-            (Some("boolean"), Some(value)) => SheetCell::boolean(value != "false"),
+            (Some("boolean"), Some(value)) => SheetCell::boolean(!matches!(value.as_str(), "false" | "0")),
             (Some("string"), Some(value)) if self.shown.is_empty() => SheetCell::text(value),
             (kind, _) if self.has_formula && self.paragraphs == 0 && kind != Some("string") => {
                 SheetCell::text(NO_VALUE)
             }
-            _ => SheetCell::text(self.shown),
+            _ => SheetCell::text(&self.shown),
         })
     }
 
-    fn number(&self, value: f64) -> SheetCell {
+    fn number(&self, value: f64, format: Option<&NumberFormat>) -> SheetCell {
+        let cell = |format: &NumberFormat| number_cell(value, format, DateSystem::From1900, self.currency.as_deref());
         let is_percentage = self.kind.as_deref() == Some("percentage");
-        let Some(stored) = exact(value, is_percentage) else { return inexact(value) };
-        let (digits, unit) = number::split_unit(self.shown.trim().trim_start_matches('-'));
-        let reading = |mark| {
-            let text = number::with_mark(digits, mark)?;
-            Some((Decimal::parse(&text)?, u32::try_from(text.split_once('.').map_or(0, |(_, rest)| rest.len())).ok()?))
-        };
-        let shown = ['.', ','].into_iter().filter_map(reading).min_by_key(|(reading, _)| reading.distance(stored));
-        let unit =
-            if is_percentage { Some("%") } else { self.currency.as_deref().or(unit.filter(|_| shown.is_some())) };
-        let label = if self.shown.is_empty() { stored.to_string() } else { self.shown.clone() };
-        let is_plain = !label.contains(['.', ',', '#']) && shown.is_none_or(|(shown, _)| shown == stored);
-        number_cell(value, stored, shown, unit.unwrap_or_default(), is_plain.then_some(label))
+        match format
+            .filter(|it| it.explains(value, &self.shown) && it.section(value.abs()).is_percentage == is_percentage)
+        {
+            Some(format) => cell(format),
+            None => {
+                let displayed = if value < 0.0 { self.shown.replacen('-', "", 1) } else { self.shown.clone() };
+                cell(&format_of_display(
+                    &displayed,
+                    exact(value, is_percentage).unwrap_or(Decimal::ZERO),
+                    is_percentage,
+                ))
+            }
+        }
     }
 }
 

@@ -6,9 +6,10 @@ use std::ops::Range;
 use super::{MIB, damaged, too_large};
 use crate::fault::{UnreadableFile, quoted};
 
-/// Begins a number, and separates its three forms.
+/// Begins a number, and separates its forms.
 const NUMBER: char = '\u{1}';
 const DATE: char = '\u{2}';
+const FORMATTED_TEXT: char = '\u{4}';
 /// Begins a row that is hidden or filtered out.
 pub(crate) const HIDDEN_ROW: char = '\u{3}';
 pub(super) const SHEETS_MAX: usize = 256;
@@ -40,16 +41,21 @@ pub(crate) struct MergedCells {
     pub(crate) column: u64,
 }
 
-/// What a cell of a workbook is, if it is no text.
+/// What a cell of a workbook is, unless it is plain text.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum CellKind {
-    /// Its text has a decimal point, no groups, and perhaps a unit.
+    /// Its text has a decimal point, no groups, and perhaps a unit. If its format is not understood, the displayed text
+    /// takes the place of the unit, in square brackets.
     Number {
         /// The same for the number that the sheet shows, if that is another one.
         shown: Option<String>,
         /// What the cell is as a name, such as `T-0012`; `None` if that depends on the country.
         label: Option<String>,
+        /// The currency that a sign such as `$` stands for in the format's locale.
+        local_currency: Option<String>,
     },
+    /// A text to which its format adds more.
+    FormattedText { shown: String },
     /// Its text is in ISO 8601.
     Date,
 }
@@ -65,6 +71,11 @@ impl SheetCell {
         Self { text: text.into(), kind: None }
     }
 
+    /// Has a form that is never taken for a value.
+    pub(super) fn error(name: &str) -> Self {
+        Self::text(if crate::number::damage(name).is_some() { name.to_owned() } else { format!("#ERROR {name}!") })
+    }
+
     pub(super) fn boolean(is_true: bool) -> Self {
         Self::text(if is_true { "TRUE" } else { "FALSE" })
     }
@@ -75,14 +86,18 @@ impl SheetCell {
     }
 
     fn marked(&self) -> String {
-        let plain = |text: &str| text.replace([NUMBER, DATE, HIDDEN_ROW], "\u{fffd}");
+        let plain = |text: &str| text.replace([NUMBER, DATE, FORMATTED_TEXT, HIDDEN_ROW], "\u{fffd}");
         let text = plain(&self.text);
         match &self.kind {
             None => text,
             Some(CellKind::Date) => format!("{DATE}{text}"),
-            Some(CellKind::Number { shown, label }) => {
-                let [shown, label] = [shown, label].map(|form| plain(form.as_deref().unwrap_or_default()));
-                format!("{NUMBER}{text}{NUMBER}{shown}{NUMBER}{label}")
+            Some(CellKind::FormattedText { shown }) => {
+                format!("{FORMATTED_TEXT}{text}{FORMATTED_TEXT}{}", plain(shown))
+            }
+            Some(CellKind::Number { shown, label, local_currency }) => {
+                let [shown, label, currency] =
+                    [shown, label, local_currency].map(|form| plain(form.as_deref().unwrap_or_default()));
+                format!("{NUMBER}{text}{NUMBER}{shown}{NUMBER}{label}{NUMBER}{currency}")
             }
         }
     }
@@ -94,10 +109,15 @@ pub(crate) fn take_kind(cell: &mut String) -> Option<CellKind> {
         cell.remove(0);
         return Some(CellKind::Date);
     }
+    if let Some((text, shown)) = cell.strip_prefix(FORMATTED_TEXT).and_then(|rest| rest.split_once(FORMATTED_TEXT)) {
+        let shown = shown.to_owned();
+        *cell = text.to_owned();
+        return Some(CellKind::FormattedText { shown });
+    }
     let mut forms = cell.strip_prefix(NUMBER)?.split(NUMBER).map(|form| (!form.is_empty()).then(|| form.to_owned()));
-    let (text, shown, label) = (forms.next()??, forms.next()?, forms.next()?);
+    let (text, shown, label, local_currency) = (forms.next()??, forms.next()?, forms.next()?, forms.next()?);
     *cell = text;
-    Some(CellKind::Number { shown, label })
+    Some(CellKind::Number { shown, label, local_currency })
 }
 
 /// Takes sheets, rows and cells in their order. Rows and columns count from 0.

@@ -5,8 +5,9 @@ use std::io::{Read, Seek};
 
 use cfb::CompoundFile;
 
-use super::format::{CellStyles, DateSystem};
+use super::numbers::DateSystem;
 use super::sheets::{NO_VALUE, SheetCell, SheetWriter, check_sheet_count};
+use super::styles::CellStyles;
 use super::{MIB, damaged, encrypted, refused, too_large};
 use crate::fault::UnreadableFile;
 
@@ -194,7 +195,7 @@ impl XlsBook {
 }
 
 enum XlsValue {
-    Number { style: u16, value: f64 },
+    Number(f64),
     Shared(usize),
     Text(Box<str>),
     EmptyResult,
@@ -202,8 +203,8 @@ enum XlsValue {
 
 #[derive(Default)]
 struct XlsSheet {
-    /// By row and column.
-    cells: BTreeMap<(u16, u16), XlsValue>,
+    /// The style and the value, by row and column.
+    cells: BTreeMap<(u16, u16), (u16, XlsValue)>,
     hidden_rows: BTreeSet<u16>,
     /// The first and the last row, and the first column.
     merged: Vec<[u16; 3]>,
@@ -243,23 +244,23 @@ impl XlsSheet {
                     self.merged.push([top, bottom, left]);
                 }
             }
-            FORMULA_TEXT => drop(self.cells.insert(self.last_formula, XlsValue::Text(record.text()?.into()))),
+            FORMULA_TEXT => {
+                let text = XlsValue::Text(record.text()?.into());
+                self.cells.entry(self.last_formula).and_modify(|(_, value)| *value = text);
+            }
             SHORT_NUMBERS => {
                 let (row, first) = (record.u16()?, record.u16()?);
                 for column in (first..=u16::MAX).take(record.data.len() / 6) {
-                    self.cells.insert(
-                        (row, column),
-                        XlsValue::Number { style: record.u16()?, value: record.short_number()? },
-                    );
+                    self.cells.insert((row, column), (record.u16()?, XlsValue::Number(record.short_number()?)));
                 }
             }
             NUMBER | SHORT_NUMBER | SHARED_TEXT | TEXT | RICH_TEXT | BOOLEAN_OR_ERROR | FORMULA => {
                 let (place, style) = ((record.u16()?, record.u16()?), record.u16()?);
                 let has_empty_text =
                     record.data.get(16..).is_some_and(|code| code.windows(2).any(|it| it == EMPTY_TEXT));
-                let value = value(kind, style, record)?;
+                let value = value(kind, record)?;
                 self.is_computed |= kind == FORMULA && (has_empty_text || !matches!(value, XlsValue::EmptyResult));
-                self.cells.insert(place, value);
+                self.cells.insert(place, (style, value));
                 self.last_formula = place;
             }
             _ => {}
@@ -273,13 +274,14 @@ impl XlsSheet {
             writer.merged(u64::from(top)..u64::from(bottom) + 1, u64::from(left));
         }
         let mut cells = self.cells.into_iter().peekable();
-        while let Some(((row, column), value)) = cells.next() {
+        while let Some(((row, column), (style, value))) = cells.next() {
             let cell = match value {
-                XlsValue::Number { style, value } => book.styles.cell(usize::from(style), value, system)?,
-                XlsValue::Shared(index) => {
-                    SheetCell::text(&**book.texts.get(index).ok_or_else(|| damaged("the text of a cell is missing"))?)
-                }
-                XlsValue::Text(text) => SheetCell::text(text),
+                XlsValue::Number(value) => book.styles.cell(usize::from(style), value, system)?,
+                XlsValue::Shared(index) => book.styles.text_cell(
+                    usize::from(style),
+                    book.texts.get(index).ok_or_else(|| damaged("the text of a cell is missing"))?,
+                ),
+                XlsValue::Text(text) => book.styles.text_cell(usize::from(style), &text),
                 XlsValue::EmptyResult => SheetCell::text(if self.is_computed { "" } else { NO_VALUE }),
             };
             writer.cell(u64::from(column), &cell)?;
@@ -291,7 +293,7 @@ impl XlsSheet {
     }
 }
 
-fn value(kind: u16, style: u16, mut record: XlsRecord<'_>) -> Result<XlsValue, UnreadableFile> {
+fn value(kind: u16, mut record: XlsRecord<'_>) -> Result<XlsValue, UnreadableFile> {
     let flag = |[value, is_error]: [u8; 2]| match (is_error, value) {
         (0, 0) => "FALSE",
         (0, _) => "TRUE",
@@ -302,7 +304,7 @@ fn value(kind: u16, style: u16, mut record: XlsRecord<'_>) -> Result<XlsValue, U
         _ => "#VALUE!",
     };
     Ok(match kind {
-        SHORT_NUMBER => XlsValue::Number { style, value: record.short_number()? },
+        SHORT_NUMBER => XlsValue::Number(record.short_number()?),
         SHARED_TEXT => XlsValue::Shared(record.index()?),
         TEXT | RICH_TEXT => XlsValue::Text(record.text()?.into()),
         BOOLEAN_OR_ERROR => XlsValue::Text(flag(record.bytes()?).into()),
@@ -311,7 +313,7 @@ fn value(kind: u16, style: u16, mut record: XlsRecord<'_>) -> Result<XlsValue, U
             [3, .., 0xFF, 0xFF] => XlsValue::EmptyResult,
             // a text follows in a record of its own
             [.., 0xFF, 0xFF] => XlsValue::Text(NO_VALUE.into()),
-            bytes => XlsValue::Number { style, value: f64::from_le_bytes(bytes) },
+            bytes => XlsValue::Number(f64::from_le_bytes(bytes)),
         },
     })
 }

@@ -5,10 +5,11 @@ use std::io::{Read, Seek};
 
 use super::archive::XmlItem::{Close, Open, Text};
 use super::archive::{WorkbookArchive, XmlItem, append};
-use super::format::{CellStyles, DateSystem};
+use super::numbers::DateSystem;
 use super::sheets::{NO_VALUE, SheetCell, SheetWriter, check_sheet_count};
+use super::styles::CellStyles;
 use super::{damaged, too_large};
-use crate::fault::UnreadableFile;
+use crate::fault::{UnreadableFile, cell_name};
 
 /// The texts that cells share stay in memory. In bytes: a million of them may have some 50 each.
 pub(super) const SHARED_BYTES_MAX: usize = 64 * 1024 * 1024;
@@ -151,6 +152,9 @@ struct XlsxPlace {
     style: usize,
     has_formula: bool,
     text: CellText,
+    /// The contents of `v` and of `is`. The cell's type says which one counts.
+    value: Option<String>,
+    inline: Option<String>,
 }
 
 struct XlsxSheet<'a> {
@@ -187,6 +191,15 @@ impl XlsxSheet<'_> {
                     writer.merged(u64::from(top.saturating_sub(1))..u64::from(bottom), column);
                 }
             }
+            Close(name @ (b"v" | b"is")) => {
+                let slot = if name == b"v" { &mut place.value } else { &mut place.inline };
+                if slot.replace(std::mem::take(&mut place.text).finish()).is_some() {
+                    return Err(damaged(format!(
+                        "cell {} has more than one value",
+                        cell_name(place.column, place.row + 1)
+                    )));
+                }
+            }
             Open(b"f", _) => place.has_formula = true,
             Close(b"c") => {
                 let cell = self.cell()?;
@@ -199,20 +212,23 @@ impl XlsxSheet<'_> {
     }
 
     fn cell(&mut self) -> Result<SheetCell, UnreadableFile> {
-        let text = self.place.text.finish();
-        Ok(match self.place.kind.as_deref() {
+        let (kind, text) = match (self.place.kind.as_deref(), self.place.value.take(), self.place.inline.take()) {
+            (Some("inlineStr"), _, Some(text)) | (None | Some("str"), None, Some(text)) => (Some("str"), text),
+            (_, None, Some(_)) => return Ok(SheetCell::error("INLINE TEXT IN A CELL OF ANOTHER TYPE")),
+            (kind, value, _) => (kind, value.unwrap_or_default()),
+        };
+        Ok(match kind {
             _ if self.place.has_formula && !self.is_computed && text.trim() == "0" => SheetCell::text(NO_VALUE),
-            Some("str" | "inlineStr") => SheetCell::text(text),
+            Some("str" | "inlineStr") => self.styles.text_cell(self.place.style, &text),
             _ if text.trim().is_empty() => SheetCell::text(if self.place.has_formula { NO_VALUE } else { "" }),
             Some("s") => {
                 let shared = text.trim().parse().ok().and_then(|index| self.strings.get(index));
-                SheetCell::text(shared.ok_or_else(|| damaged("the text of a cell is missing"))?)
+                self.styles.text_cell(self.place.style, shared.ok_or_else(|| damaged("the text of a cell is missing"))?)
             }
             Some("b") => SheetCell::boolean(!matches!(text.trim(), "0" | "false")),
             Some("d") => SheetCell::date(&text),
-            Some("e") => {
-                SheetCell::text(if crate::number::damage(&text).is_some() { text } else { format!("#{text}!") })
-            }
+            Some("e") => SheetCell::error(&text),
+
             Some("n") | None => {
                 self.styles.cell(self.place.style, text.trim().parse().map_err(damaged)?, self.system)?
             }

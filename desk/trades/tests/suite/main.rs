@@ -10,6 +10,7 @@ mod doubts;
 mod titles;
 mod encodings;
 mod workbooks;
+mod formats;
 mod iso;
 mod schema;
 mod answers;

@@ -51,11 +51,11 @@ pub(crate) fn xlsx_rows(csv: &str) -> String {
     csv.lines().map(|row| format!("<row>{}</row>", row.split(';').map(cell).collect::<String>())).collect()
 }
 
-fn one_sheet(rows: &str) -> Vec<u8> {
+pub(crate) fn one_sheet(rows: &str) -> Vec<u8> {
     xlsx(&[("", rows)], "", CompressionMethod::Deflated)
 }
 
-fn ods(rows: &str) -> Vec<u8> {
+pub(crate) fn ods(rows: &str) -> Vec<u8> {
     let content = format!(r#"<document><table name="S">{rows}</table></document>"#);
     zipped(&[("META-INF/manifest.xml", "<manifest/>"), ("content.xml", &content)], CompressionMethod::Deflated)
 }

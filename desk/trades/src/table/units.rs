@@ -1,0 +1,77 @@
+//! What the word or sign beside a number means.
+
+use super::columns::{ColumnHeading, ValueForm};
+use super::meaning::RowReader;
+use crate::conventions::LocatedValue;
+use crate::currency;
+use crate::fault::{LineFault, cell_name, quoted};
+
+/// Words that count securities one by one. Lots and contracts have a size, so they are not among them.
+const COUNTING_WORDS: &str = "share shares share(s) sh shs shrs unit units pc pcs piece pieces bonds st stk stck stück aktien anteile \
+    actions titres parts acciones títulos azioni pz ações stuks aandelen aktier szt ks db шт 株 股 주";
+const CENTS: &str = "¢ c ct cts cent cents";
+
+impl RowReader<'_> {
+    /// The asset that a cell's unit names. `None` if it only confirms `stated`, the asset of the row's other cells or its heading.
+    pub(super) fn asset_of_unit<'u>(
+        &self,
+        heading: &ColumnHeading,
+        value: LocatedValue<'_>,
+        unit: &'u str,
+        stated: Option<&str>,
+    ) -> Result<Option<&'u str>, LineFault> {
+        if stated.is_some_and(|asset| currency::agrees(unit, asset)) {
+            // an issuer or hundredths add to it
+            return Ok(Some(unit).filter(|_| currency::of_local_name(unit).is_empty()));
+        }
+        if self.identity(unit).is_some() || unit.contains('@') {
+            return Ok(Some(unit));
+        }
+        let word = unit.trim_end_matches('.').to_lowercase();
+        let is_among = |words: &str| words.split(' ').any(|it| it == word);
+        let symbol = stated.and_then(|asset| asset.split('@').next());
+        match currency::of_local_name(unit)[..] {
+            _ if matches!(unit, "p" | "pence") => Ok(Some("GBp")),
+            _ if is_among(CENTS) && heading.form == ValueForm::Hundredths => Ok(None),
+            _ if is_among(CENTS) => Err(self.in_hundredths(heading, value, unit)),
+            _ if is_among(COUNTING_WORDS) && symbol.is_some_and(|it| !currency::is_well_known(it)) => Ok(None),
+            // in a text, it may be the mistyped symbol of an asset
+            _ if !self.row.is_number(heading.index) => Ok(Some(unit)),
+            [code] if word.len() > 1 || stated.is_some() => Ok(Some(code)),
+            _ if currency::is_currency(unit) || (stated.is_none() && unit.len() > 2 && unit == unit.to_uppercase()) => {
+                Ok(Some(unit))
+            }
+            _ => Err(self.unknown_format(heading, value, unit)),
+        }
+    }
+
+    pub(super) fn unknown_format(&self, heading: &ColumnHeading, value: LocatedValue<'_>, shown: &str) -> LineFault {
+        let why = format!(
+            "has a number format that shows {}, which is not understood as a unit: enter the full number, and format it plainly or with its currency",
+            quoted(shown)
+        );
+        self.cell_fault(heading, LocatedValue { text: value.text.split(' ').next().unwrap_or_default(), ..value }, &why)
+    }
+
+    pub(super) fn in_hundredths(&self, heading: &ColumnHeading, value: LocatedValue<'_>, unit: &str) -> LineFault {
+        let answer = self.layout.naming(heading.index, "price_in_hundredths");
+        let answer = if heading.column == super::columns::TableColumn::Price {
+            format!(", or answer columns={answer}")
+        } else {
+            String::new()
+        };
+        self.cell_fault(
+            heading,
+            value,
+            &format!("is in {unit}, which means hundredths: give it in whole units of the currency{answer}"),
+        )
+    }
+
+    /// A fault that names the cell, if the file is a workbook.
+    pub(super) fn cell_fault(&self, heading: &ColumnHeading, value: LocatedValue<'_>, why: &str) -> LineFault {
+        match u64::try_from(heading.index).ok().filter(|_| !self.row.kinds.is_empty()) {
+            Some(column) => value.fault(&format!("in cell {} {why}", cell_name(column, self.row.line))),
+            None => value.fault(why),
+        }
+    }
+}

@@ -1,0 +1,165 @@
+//! Translates the data styles of an ods (OpenDocument 1.3, part 3, section 16.29) into format codes.
+
+use std::collections::BTreeMap;
+
+use crate::decimal::Decimal;
+use crate::fault::UnreadableFile;
+use crate::number;
+use crate::workbook::archive::XmlItem::{Close, Open, Text};
+use crate::workbook::archive::{XmlAttributes, XmlItem};
+use crate::workbook::format::{CODE_BYTES_MAX, NumberFormat};
+use crate::workbook::styles::check_style_count;
+use crate::workbook::too_large;
+
+/// These bound the memory of the styles, and the time to look one up.
+const NAME_BYTES_MAX: usize = 256;
+const PLACES_MAX: usize = 64;
+const PARENTS_MAX: usize = 16;
+
+#[derive(Default)]
+pub(super) struct OdsStyles {
+    /// The data style and the parent of each cell style.
+    of_cells: BTreeMap<String, (Option<String>, Option<String>)>,
+    /// The code of each data style. One that refers to an unknown style is left out.
+    formats: BTreeMap<String, (String, NumberFormat)>,
+    open: Option<DataStyle>,
+}
+
+/// A data style that is being read.
+#[derive(Default)]
+struct DataStyle {
+    name: Option<String>,
+    is_percentage: bool,
+    /// The sections with conditions, which come before its own.
+    conditional: String,
+    code: String,
+    /// Where in `code` the next text goes, while an element with text is open.
+    text_at: Option<usize>,
+    /// Where in `code` each place for a whole digit begins, from the right.
+    places: Vec<usize>,
+}
+
+impl OdsStyles {
+    pub(super) fn take(&mut self, item: &XmlItem<'_>) -> Result<(), UnreadableFile> {
+        match (item, &mut self.open) {
+            (Open(b"style", it), _) if it.has("family", "table-cell") => {
+                let links = (style_name(it, "data-style-name"), style_name(it, "parent-style-name"));
+                self.of_cells.extend(style_name(it, "name").map(|name| (name, links)));
+            }
+            (Open(kind @ (b"number-style" | b"currency-style" | b"percentage-style" | b"text-style"), it), open) => {
+                *open = Some(DataStyle {
+                    name: style_name(it, "name"),
+                    is_percentage: kind == b"percentage-style",
+                    ..DataStyle::default()
+                });
+            }
+            (Close(b"number-style" | b"currency-style" | b"percentage-style" | b"text-style"), Some(style)) => {
+                let format = NumberFormat::parse(&format!("{}{}\"\"", style.conditional, style.code));
+                self.formats.extend(self.open.take().and_then(|style| Some((style.name?, (style.code, format)))));
+            }
+            (Open(b"map", it), Some(style)) => {
+                match it.get("apply-style-name").and_then(|name| self.formats.get(&name)) {
+                    Some((code, _)) => {
+                        let condition =
+                            it.get("condition").unwrap_or_default().replace("value()", "").replace("!=", "<>");
+                        style.conditional += &format!("[{}]{code};", condition.trim());
+                    }
+                    None => style.name = None,
+                }
+            }
+            (_, Some(style)) => style.take(item)?,
+            (_, None) => return Ok(()),
+        }
+        if self.open.as_ref().is_some_and(|style| style.conditional.len() + style.code.len() > 4 * CODE_BYTES_MAX) {
+            return Err(too_large("a number format is too long"));
+        }
+        // each section of a format is a style here
+        check_style_count(self.of_cells.len(), self.formats.len() / 4)
+    }
+
+    pub(super) fn format(&self, cell_style: &str) -> Option<&NumberFormat> {
+        let styles =
+            std::iter::successors(self.of_cells.get(cell_style), |(_, parent)| self.of_cells.get(parent.as_ref()?));
+        let name = styles.take(PARENTS_MAX).find_map(|(data_style, _)| data_style.as_ref())?;
+        self.formats.get(name).map(|(_, format)| format)
+    }
+}
+
+impl DataStyle {
+    fn take(&mut self, item: &XmlItem<'_>) -> Result<(), UnreadableFile> {
+        match item {
+            Open(b"number", it) => self.take_number(it)?,
+            Open(b"scientific-number" | b"fraction", _) => self.code += "0E+0",
+            Open(b"text-content", _) => self.code.push('@'),
+            Open(b"text" | b"currency-symbol", _) => self.text_at = Some(self.code.len()),
+            Open(b"embedded-text", it) => {
+                let place = it.get("position").and_then(|text| text.parse::<usize>().ok()?.checked_sub(1));
+                self.text_at = Some(place.and_then(|place| self.places.get(place).copied()).unwrap_or(self.code.len()));
+            }
+            Text(text) => {
+                let Some(at) = self.text_at else { return Ok(()) };
+                let text = escaped(text, self.is_percentage);
+                self.code.insert_str(at, &text);
+                self.places
+                    .iter_mut()
+                    .chain(&mut self.text_at)
+                    .filter(|it| **it >= at)
+                    .for_each(|it| *it += text.len());
+            }
+            Open(..) | Close(_) => self.text_at = None,
+        }
+        Ok(())
+    }
+
+    fn take_number(&mut self, number: &XmlAttributes<'_>) -> Result<(), UnreadableFile> {
+        /// More than a spreadsheet keeps, so that any embedded text is between two places.
+        const WHOLE_PLACES: usize = 20;
+        let count =
+            |name| number.number(name).map(|it| it.map(|it| usize::try_from(it).unwrap_or(PLACES_MAX).min(PLACES_MAX)));
+        let zeros = count("min-integer-digits")?.unwrap_or(0);
+        match count("decimal-places")?.or((zeros > 1).then_some(0)) {
+            None => self.code += "General",
+            Some(decimals) => {
+                self.code += if number.is_set("grouping") { "#," } else { "" };
+                let places = format!("{:#>WHOLE_PLACES$}", "0".repeat(zeros));
+                self.places = (self.code.len()..self.code.len() + places.len()).rev().collect();
+                self.code += &places;
+                match number.get("decimal-replacement").filter(|text| !text.trim().is_empty()) {
+                    Some(dashes) => self.code += &format!(".{}", escaped(&dashes, false)),
+                    None if decimals > 0 => self.code += &format!(".{}", "0".repeat(decimals)),
+                    None => {}
+                }
+            }
+        }
+        // a factor that is no power of 1,000 leaves digits, which are reported as unknown text
+        let factor = number.get("display-factor").unwrap_or_default().replace("000", ",");
+        self.code += &factor.strip_prefix('1').unwrap_or(&factor).replace('0', "\\0");
+        Ok(())
+    }
+}
+
+/// The format of a cell whose style does not explain its displayed text, for example because of conditional formatting.
+pub(super) fn format_of_display(displayed: &str, stored: Decimal, is_percentage: bool) -> NumberFormat {
+    if displayed.trim_matches('#').is_empty() || number::damage(displayed).is_some() {
+        return NumberFormat::parse(if is_percentage { "General%" } else { "General" });
+    }
+    let rest = displayed.trim_start_matches(|it: char| !it.is_ascii_digit());
+    let digits = rest.trim_end_matches(|it: char| !it.is_ascii_digit());
+    let (before, after) = (&displayed[..displayed.len() - rest.len()], &rest[digits.len()..]);
+    let places = |mark| {
+        let text = number::with_mark(digits, mark)?;
+        let decimals = text.split_once('.').map_or(0, |(_, fraction)| fraction.len());
+        let is_match = Decimal::parse(&text)? == stored.rounded(u32::try_from(decimals).ok()?)?;
+        is_match.then(|| text.replace(|it: char| it.is_ascii_digit(), "0"))
+    };
+    let places = ['.', ','].into_iter().find_map(places).unwrap_or_else(|| escaped(digits, false));
+    NumberFormat::parse(&(escaped(before, is_percentage) + &places + &escaped(after, is_percentage)))
+}
+
+pub(super) fn style_name(element: &XmlAttributes<'_>, attribute: &str) -> Option<String> {
+    element.get(attribute).filter(|name| name.len() <= NAME_BYTES_MAX)
+}
+
+fn escaped(text: &str, is_percentage: bool) -> String {
+    text.chars().flat_map(|it| (it != '%' || !is_percentage).then_some('\\').into_iter().chain([it])).collect()
+}

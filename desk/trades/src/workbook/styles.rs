@@ -1,0 +1,49 @@
+//! The number formats of an xlsx or xls, by the style of a cell.
+
+use std::collections::BTreeMap;
+
+use super::format::NumberFormat;
+use super::numbers::{DateSystem, number_cell};
+use super::sheets::{CellKind, SheetCell};
+use super::{damaged, too_large};
+use crate::fault::UnreadableFile;
+
+/// Excel has at most 65,490 styles, and some 250 formats of numbers.
+const STYLES_MAX: usize = 65_536;
+const FORMATS_MAX: usize = 4_096;
+
+#[derive(Default)]
+pub(super) struct CellStyles {
+    formats: BTreeMap<u32, NumberFormat>,
+    styles: Vec<u32>,
+}
+
+impl CellStyles {
+    pub(super) fn add_format(&mut self, id: u32, code: &str) -> Result<(), UnreadableFile> {
+        self.formats.insert(id, NumberFormat::parse(code));
+        check_style_count(self.styles.len(), self.formats.len())
+    }
+
+    pub(super) fn add_style(&mut self, format: u32) -> Result<(), UnreadableFile> {
+        self.formats.entry(format).or_insert_with(|| NumberFormat::built_in(format));
+        self.styles.push(format);
+        check_style_count(self.styles.len(), self.formats.len())
+    }
+
+    pub(super) fn cell(&self, style: usize, value: f64, system: DateSystem) -> Result<SheetCell, UnreadableFile> {
+        match self.styles.get(style).and_then(|format| self.formats.get(format)) {
+            Some(format) => Ok(number_cell(value, format, system, None)),
+            None if style == 0 => Ok(number_cell(value, &NumberFormat::built_in(0), system, None)),
+            None => Err(damaged("the style of a cell is missing")),
+        }
+    }
+
+    pub(super) fn text_cell(&self, style: usize, text: &str) -> SheetCell {
+        let shown = self.styles.get(style).and_then(|format| self.formats.get(format)?.around_text(text));
+        SheetCell { text: text.to_owned(), kind: shown.map(|shown| CellKind::FormattedText { shown }) }
+    }
+}
+
+pub(super) fn check_style_count(styles: usize, formats: usize) -> Result<(), UnreadableFile> {
+    if styles > STYLES_MAX || formats > FORMATS_MAX { Err(too_large("it has too many styles")) } else { Ok(()) }
+}
