@@ -1,5 +1,7 @@
 //! Statements as callers get them: with names and decimals, as JSON or as a file.
 
+mod pages;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
@@ -7,19 +9,22 @@ use axum::http::header;
 use axum::response::{IntoResponse, Response};
 use client::{AddressBook, with_decimals};
 use desk_engine::{
-    AssetBalance, MinorUnits, Movement, MovementGap, MovementKind, Posting, Sight, Statement, StatementRequest,
-    time_text,
+    AssetBalance, DeskTimeZone, MinorUnits, Movement, MovementGap, MovementKind, Posting, Sight, Statement,
+    StatementRequest, time_text,
 };
 use ledger::identifier::canonical_bytes;
 use ledger::{AssetType, LogTime};
 use proto::Problem;
 use rest::HttpFailure;
 use serde::{Deserialize, Serialize};
-use trades::{CsvWriter, WrittenAccount, WrittenBalance, WrittenHead, WrittenMovement, WrittenStatement};
+use trades::{
+    CsvWriter, StatementPage, WrittenAccount, WrittenBalance, WrittenHead, WrittenMovement, WrittenStatement,
+    XLSX_MEDIA_TYPE,
+};
 use utoipa::ToSchema;
 
 use crate::desk::Desk;
-use crate::moments::date_text;
+pub(crate) use pages::PageToken;
 
 /// The form of a statement. `semt.002` has the closing balances, and `semt.017` the movements.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Deserialize, ToSchema)]
@@ -32,6 +37,19 @@ pub(crate) enum StatementFormat {
     Holdings,
     #[serde(rename = "semt.017")]
     Postings,
+    Xlsx,
+}
+
+impl StatementFormat {
+    pub(crate) const fn name(self) -> &'static str {
+        match self {
+            Self::Json => "json",
+            Self::Csv => "csv",
+            Self::Xlsx => "xlsx",
+            Self::Holdings => "semt.002",
+            Self::Postings => "semt.017",
+        }
+    }
 }
 
 /// What a party held at two moments, and all that has moved between them. Opening plus movements is closing.
@@ -98,6 +116,12 @@ struct FundsView {
 struct MovementView {
     kind: MovementKind,
     time: String,
+    /// The business date, in the desk's time zone.
+    date: String,
+    /// True if its transaction offsets it against other settlements. A running balance can be negative within that transaction.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    #[schema(required = false)]
+    netted: bool,
     /// `SYMBOL@ISSUER` with the issuer's key.
     asset: String,
     change: FundsView,
@@ -137,10 +161,15 @@ pub(crate) struct NamedStatement {
     /// The decimals and the name of each.
     units: BTreeMap<AssetType, (u8, String)>,
     book: Arc<AddressBook>,
+    zone: DeskTimeZone,
+    /// The transactions that have netted movements.
+    netted: BTreeSet<ledger::Sequence>,
+    limit: Option<usize>,
 }
 
 impl NamedStatement {
     pub(crate) async fn make(desk: &Desk, sight: &Sight, request: StatementRequest) -> Result<Self, Problem> {
+        let (limit, zone) = (request.limit, desk.engine.day().time_zone());
         let (statement, book) = (desk.engine.statements().statement(sight, request).await?, desk.engine.names().book());
         let moved = statement.movements().map(|(_, movement)| movement.asset);
         let assets: BTreeSet<AssetType> = statement.opening.keys().copied().chain(moved).collect();
@@ -151,25 +180,50 @@ impl NamedStatement {
         }
         let mut assets: Vec<AssetType> = assets.into_iter().collect();
         assets.sort_by_key(|asset| &units[asset].1);
-        Ok(Self { statement, assets, units, book })
+        let netted = statement.postings.iter().filter(|it| it.is_netted()).map(|it| it.sequence).collect();
+        Ok(Self { statement, assets, units, book, zone, netted, limit })
     }
 
-    /// The statement in a format. A long one takes too long for the runtime.
-    pub(crate) async fn answer(self, desk: &Arc<Desk>, format: StatementFormat) -> Result<Response, HttpFailure> {
-        let write = move |desk: &Desk| {
-            let (xml, too_long) =
-                ("application/xml", |fault: trades::TooManyDigits| Problem::bad_request("format", fault.to_string()));
-            let (media, extension, content) = match format {
-                StatementFormat::Json => return Ok(axum::Json(self.view()).into_response()),
-                StatementFormat::Csv => (CsvWriter::MEDIA_TYPE, "csv", self.written().csv()),
-                StatementFormat::Holdings => (xml, "semt.002.xml", self.written().holdings_report().map_err(too_long)?),
-                StatementFormat::Postings => (xml, "semt.017.xml", self.written().postings_report().map_err(too_long)?),
-            };
-            let last = LogTime::from_unix_millis(self.statement.to.unix_millis().saturating_sub(1));
-            let stem = format!("statement {} {}", self.book.party_text(&self.statement.party), date_text(desk, last));
-            Ok(attachment(media, &stem, extension, content))
+    /// The statement in a format, with a link to its next page. A long one takes too long for the runtime.
+    pub(crate) async fn answer(
+        self,
+        desk: &Arc<Desk>,
+        format: StatementFormat,
+        page: Option<PageToken>,
+    ) -> Result<Response, HttpFailure> {
+        let page = page.unwrap_or_else(|| PageToken::first(&self.statement, format));
+        let Statement { party, to, period_end, has_more, .. } = &self.statement;
+        let link = self.limit.filter(|_| *has_more).map(|limit| {
+            let (from, to, next) =
+                (time_text(*to), time_text(*period_end), PageToken { number: page.number + 1, ..page.clone() });
+            let query = format!("format={}&from={from}&to={to}&limit={limit}&page={next}", format.name());
+            [(header::LINK, format!("</v1/parties/{}/statement?{query}>; rel=\"next\"", party.address()))]
+        });
+        desk.blocking(move |_| Ok((link, self.response(format, page)?).into_response())).await
+    }
+
+    fn response(&self, format: StatementFormat, page: PageToken) -> Result<Response, Problem> {
+        fn unwritable(fault: impl ToString) -> Problem {
+            Problem::bad_request("format", fault.to_string())
+        }
+        let (xml, written) = ("application/xml", || self.written(format, page));
+        let (media, extension, content) = match format {
+            StatementFormat::Json => return Ok(axum::Json(self.view()).into_response()),
+            StatementFormat::Csv => (CsvWriter::MEDIA_TYPE, "csv", written().csv().into_bytes()),
+            StatementFormat::Xlsx => (XLSX_MEDIA_TYPE, "xlsx", written().xlsx().map_err(unwritable)?),
+            StatementFormat::Holdings => (xml, "semt.002.xml", written().holdings_report().map_err(unwritable)?.into()),
+            StatementFormat::Postings => (xml, "semt.017.xml", written().postings_report().map_err(unwritable)?.into()),
         };
-        desk.blocking(write).await
+        let stem = format!(
+            "statement {} {}",
+            self.book.party_text(&self.statement.party),
+            self.zone.date_at(last_before(self.statement.to))
+        );
+        Ok(attachment(media, &stem, extension, content))
+    }
+
+    pub(crate) fn is_netted(&self, posting: &Posting) -> bool {
+        self.netted.contains(&posting.sequence)
     }
 
     /// What a reader has to know beyond the figures.
@@ -187,7 +241,9 @@ impl NamedStatement {
             )
         };
         let next = has_more.then(|| format!("This is a part. The next one begins at {}.", time_text(*to)));
-        gaps.iter().map(of_gap).chain(next).collect()
+        let netting =
+            "Netted rows of one transaction settled together. The running balance between them can be negative.";
+        gaps.iter().map(of_gap).chain((!self.netted.is_empty()).then(|| netting.to_owned())).chain(next).collect()
     }
 
     pub(crate) fn number(&self, asset: &AssetType, units: MinorUnits) -> String {
@@ -225,6 +281,8 @@ impl NamedStatement {
         };
         let movement = |(posting, movement): (&Posting, &Movement)| MovementView {
             kind: movement.kind,
+            date: self.zone.date_at(posting.time).to_string(),
+            netted: self.is_netted(posting),
             time: time_text(posting.time),
             asset: movement.asset.to_string(),
             change: funds(&movement.asset, movement.change),
@@ -255,7 +313,7 @@ impl NamedStatement {
         }
     }
 
-    fn written(&self) -> WrittenStatement {
+    fn written(&self, format: StatementFormat, page: PageToken) -> WrittenStatement {
         let (Statement { party, from, to, has_more, .. }, mut lines) = (&self.statement, self.by_asset());
         let account = |asset: &AssetType| {
             let [opening, closing] = self.ends(asset).map(|held| self.written_balance(asset, held));
@@ -269,14 +327,26 @@ impl NamedStatement {
                 closing,
             }
         };
+        let span = |from: LogTime, to| [from.min(last_before(to)), last_before(to)];
+        let period = span(page.start, self.statement.period_end).map(|time| self.zone.offset_text(time));
+        let mut references =
+            self.statement.movements().flat_map(|(_, it)| it.reference.iter().chain(&it.counterparty_reference));
+        let may_be_converted = format == StatementFormat::Csv
+            && references.any(|it| it.as_str().starts_with(|first: char| first.is_ascii_digit()));
+        let warning = may_be_converted.then(|| {
+            "A spreadsheet may convert references to numbers or dates. Import them as text or use the xlsx format."
+                .to_owned()
+        });
         WrittenStatement {
+            dates: span(*from, *to).map(|time| self.zone.date_at(time).to_string()),
+            page: StatementPage { id: page.id, number: page.number, period },
             party: self.book.party_text(party),
             address: party.address(),
             from: time_text(*from),
             to: time_text(*to),
             head: self.written_head(),
             accounts: self.assets.iter().map(account).collect(),
-            remarks: self.remarks(),
+            remarks: self.remarks().into_iter().chain(warning).collect(),
             has_more: *has_more,
         }
     }
@@ -306,6 +376,8 @@ impl NamedStatement {
         });
         WrittenMovement {
             kind: moved.kind.name(),
+            local_time: self.zone.offset_text(posting.time),
+            is_netted: self.is_netted(posting),
             time: time_text(posting.time),
             change: self.written_balance(&moved.asset, moved.change),
             balance: self.number(&moved.asset, total),
@@ -320,8 +392,13 @@ impl NamedStatement {
     }
 }
 
+/// A period ends before `end`, so this is its last millisecond.
+const fn last_before(end: LogTime) -> LogTime {
+    LogTime::from_unix_millis(end.unix_millis().saturating_sub(1))
+}
+
 /// A download, under a name that is safe in a header and in a shell.
-pub(crate) fn attachment(media_type: &str, stem: &str, extension: &str, content: String) -> Response {
+pub(crate) fn attachment(media_type: &str, stem: &str, extension: &str, content: impl IntoResponse) -> Response {
     let stem = stem.replace(|character: char| !character.is_ascii_alphanumeric(), "-");
     let disposition = format!("attachment; filename=\"{stem}.{extension}\"");
     ([(header::CONTENT_TYPE, media_type), (header::CONTENT_DISPOSITION, &disposition)], content).into_response()

@@ -14,6 +14,7 @@ mod spool;
 mod mappings;
 mod plan;
 mod planned;
+mod cancellations;
 mod repeats;
 mod amendments;
 
@@ -290,7 +291,7 @@ impl Files {
         let parties: Vec<_> =
             self.names.own_parties().into_iter().filter(|it| caller.may_act_for(it).is_ok()).collect();
         let of_unused = self.warnings.of_unused(parties).await;
-        let answer = FileAnswer::new(&self.disk, &review, &file)?;
+        let answer = FileAnswer::new(&self.disk, &review, &file, self.lines.day.time_zone())?;
         let (batch, sight) = (self.follower.reached(), caller.sight());
         let sender = FileSender { caller, owners, dry_run, keep, id, began: self.lines.day.calendar().estimate() };
         let (reports, needs_approval) = self.lines.begin(sender, LineSource { review: review.clone(), file }).await?;

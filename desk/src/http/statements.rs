@@ -32,6 +32,8 @@ pub(super) struct StatementQuery {
     /// than 100,000 is refused.
     #[param(minimum = 1, maximum = 100_000)]
     limit: Option<usize>,
+    /// Continues a statement under its id, with the next page number. The `Link` header of the previous page has the whole URL.
+    page: Option<String>,
     /// Whether to shorten a period that begins or ends in a gap, instead of getting error 308.
     #[serde(default)]
     skip_gaps: bool,
@@ -43,7 +45,8 @@ pub(super) struct StatementQuery {
 #[utoipa::path(get, path = "/v1/parties/{party}/statement", tag = "settlements",
     params(("party" = String, Path, example = "alice"), StatementQuery),
     responses((status = 200, description = "The statement",
-        content((StatementView = "application/json"), (String = "text/csv"), (String = "application/xml")))))]
+        content((StatementView = "application/json"), (String = "text/csv"), (String = "application/xml"),
+            (String = "application/vnd.openxmlformats-officedocument.spreadsheetml.sheet")))))]
 pub(super) async fn get_statement(
     State(desk): DeskState,
     MaySee(by): MaySee,
@@ -64,6 +67,8 @@ pub(super) async fn get_statement(
     if asked.limit.is_some_and(|limit| !(1..=LIMIT_MAX).contains(&limit)) {
         return Err(Problem::bad_request("limit", format!("is a number from 1 to {LIMIT_MAX}")).into());
     }
+    let page =
+        asked.page.map(|text| text.parse().map_err(|why: String| Problem::bad_request("page", why))).transpose()?;
     let request = match at.is_some() || format == StatementFormat::Holdings {
         true => StatementRequest::at(party, at.or(to)),
         false => StatementRequest {
@@ -72,5 +77,5 @@ pub(super) async fn get_statement(
             ..StatementRequest::between(party, from, to)
         },
     };
-    NamedStatement::make(&desk, &by.token.sight(), request).await?.answer(&desk, format).await
+    NamedStatement::make(&desk, &by.token.sight(), request).await?.answer(&desk, format, page).await
 }

@@ -23,7 +23,8 @@ pub(super) const DOWNLOAD_PARAMETERS: &[&str] = &["party", "from", "to", "format
 const ROWS: usize = 500;
 /// Assets on one screen. Anybody can send a party new ones.
 const ASSETS_MAX: usize = 50;
-const FORMATS: [(&str, &str, StatementFormat); 3] = [
+const FORMATS: [(&str, &str, StatementFormat); 4] = [
+    ("xlsx", "Excel", StatementFormat::Xlsx),
     ("csv", "CSV", StatementFormat::Csv),
     ("semt.002", "Holdings (semt.002)", StatementFormat::Holdings),
     ("semt.017", "Transactions (semt.017)", StatementFormat::Postings),
@@ -41,12 +42,12 @@ pub(super) async fn download(
     QueryParameters(asked): QueryParameters<FormValues>,
 ) -> Result<Response, HttpFailure> {
     let format = FORMATS.into_iter().find(|(name, ..)| asked.get("format") == Some(name));
-    let (.., format) = format.ok_or_else(|| Problem::bad_request("format", "is csv, semt.002 or semt.017"))?;
+    let (.., format) = format.ok_or_else(|| Problem::bad_request("format", "is xlsx, csv, semt.002 or semt.017"))?;
     let request = match request(&visit, &asked)? {
         StatementRequest { party, to, .. } if format == StatementFormat::Holdings => StatementRequest::at(party, to),
         request => request,
     };
-    NamedStatement::make(&visit.desk, &visit.sight(), request).await?.answer(&visit.desk, format).await
+    NamedStatement::make(&visit.desk, &visit.sight(), request).await?.answer(&visit.desk, format, None).await
 }
 
 fn request(visit: &Visit, asked: &FormValues) -> Result<StatementRequest, Problem> {
@@ -161,7 +162,7 @@ fn account(
                             td { (moment(posting.time)) }
                             @let is_lock = moved.change.total() == MinorUnits::ZERO;
                             td {
-                                (cause(desk, moved))
+                                (cause(desk, moved)) @if made.is_netted(posting) { " (netted)" }
                                 @if is_lock { ": " (figure(moved.change.locked.max(moved.change.free))) }
                             }
                             td { (reference(posting, moved)) }

@@ -4,8 +4,7 @@ use client::testkit::LocalLedger;
 use serde_json::{Value, json};
 
 use crate::files::{firm, reports, results, text};
-use crate::fixture::pay_by_wallet;
-use crate::fixture::{TestDesk, answer, changed, pay, run_process, texts, with_desk};
+use crate::fixture::{TestDesk, answer, changed, pay, pay_by_wallet, run_process, texts, with_desk};
 use crate::messages::{dated, with_market};
 use crate::page;
 use crate::results::screen;
@@ -194,13 +193,12 @@ fn a_message_holds_releases_and_cancels_its_instruction() {
             codes(&desk, &format!("<Messages>{}{}</Messages>", large(SELLER), large(BUYER))).await,
             ["matched LACK", "matched CLAC"]
         );
-        let cancellation =
-            |id: &str| CANCELLED.lines().find(|line| line.contains("sese.020")).unwrap().replace("CN-1", id);
+        let cancellation = |id: &str| crate::messages::cancellation(id, "firma");
         assert_eq!(codes(&desk, &cancellation("LHS-1")).await, ["CANI"]);
         assert_eq!(codes(&desk, &large(SELLER)).await, ["CANI"]);
         assert_eq!(codes(&desk, &large(BUYER)).await, ["CMIS"]);
         let late = text(&desk, KEEP, &[], &cancellation("HS-1")).await;
-        assert!(late.contains("<Rjctd>") && late.contains("cannot be cancelled"), "{late}");
+        assert!(late.contains("<Id>DSET</Id>") && late.contains("cannot be cancelled"), "{late}");
     });
 }
 

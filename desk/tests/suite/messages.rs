@@ -50,7 +50,8 @@ pub(crate) fn dated(file: &str) -> String {
 async fn codes(desk: &TestDesk, file: &str) -> Vec<String> {
     let answer = text(desk, "party=alice", &[], &dated(file)).await;
     let codes = |message: &str| match message.contains("<SctiesSttlmTxConf>") {
-        true => "settled".to_owned(),
+        true if message.contains(&format!("<ISIN>{ISIN}<")) => "settled".to_owned(),
+        true => message.to_owned(),
         false => message.split("<Cd><Cd>").skip(1).map(|rest| &rest[..4]).collect::<Vec<_>>().join(" "),
     };
     answer.split("<Document ").skip(1).map(codes).collect()
@@ -66,7 +67,7 @@ fn free_of_payment(message: &str) -> String {
     lines.collect::<String>().replace("APMT", "FREE")
 }
 
-fn cancellation(instruction: &str, party: &str) -> String {
+pub(crate) fn cancellation(instruction: &str, party: &str) -> String {
     let owner =
         format!("</AcctOwnrTxId><AcctOwnr><Id><PrtryId><Id>{party}</Id><Issr>TEST</Issr></PrtryId></Id></AcctOwnr>");
     let message = CANCELLED.lines().find(|line| line.contains("sese.020")).unwrap();
@@ -293,7 +294,8 @@ fn a_cancellation_stops_its_instruction_before_and_after_it() {
         assert_eq!((securities(&desk, "bob").await, securities(&desk, "firma").await), (100, 100));
         // another instruction replaces it, and is then beyond cancelling
         assert_eq!(codes(&desk, &SELLER.replace("HS-1", "HS-3")).await, ["settled"]);
-        assert_eq!(codes(&desk, &cancellation("HS-3", "firma")).await, ["REFE"]);
+        let late = text(&desk, "", &[], &cancellation("HS-3", "firma")).await;
+        assert!(late.contains("<Id>DSET</Id>") && !late.contains("Rjctd"), "{late}");
     });
 }
 
@@ -356,5 +358,58 @@ fn a_message_that_names_two_parties_or_securities_for_one_is_refused() {
             assert!(problem["code"] == 307 && problem.to_string().contains(field), "{problem}");
         }
         assert_eq!(codes(&desk, &SELLER.replace("<SttlmAmt>", &creditor("firma"))).await, ["CMIS"]);
+    });
+}
+
+#[test]
+fn a_cancellation_reaches_only_the_instruction_that_it_describes() {
+    for (query, path, field, waiting) in
+        [("", "settlements/HOLD-1", "status", "open"), ("keep=true", "instructions/HS-1", "state", "unmatched")]
+    {
+        with_market(async |desk, _, _| {
+            text(&desk, query, &[], &dated(SELLER)).await;
+            let unowned = CANCELLED.lines().find(|line| line.contains("sese.020")).unwrap().replace("CN-1", "HS-1");
+            let own = cancellation("HS-1", "firma");
+            let with = |more: &str| own.replace("</SfkpgAcct>", &format!("</SfkpgAcct>{more}"));
+            let details = |units| {
+                with(&format!(
+                    "<TxDtls><FinInstrmId><ISIN>{ISIN}</ISIN></FinInstrmId><SttlmQty><Qty><Unit>{units}</Unit></Qty></SttlmQty></TxDtls>"
+                ))
+            };
+            for (request, why) in [
+                (unowned.replace("ACC-1", "alice"), "alice has proposed nothing"),
+                (unowned, "AcctOwnr: is missing"),
+                (cancellation("HS-1", "nobody"), "AcctOwnr: "),
+                (own.replace("ACC-1", "alice"), "is another party than firma"),
+                (own.replace("DELI", "RECE"), "SctiesMvmntTp: differs"),
+                (details(4), "TxDtls/SttlmQty"),
+                (with("<OnlyIf>1</OnlyIf>"), "is not in sese.020"),
+            ] {
+                let answer = text(&desk, query, &[], &request).await;
+                assert!(answer.contains(why) && answer.contains("<Rjctd>"), "{why}: {answer}");
+                assert_eq!(desk.get(&format!("{path}?party=firma")).await[field], waiting, "{why}");
+            }
+            assert_eq!(codes(&desk, &details(10)).await, ["CANI"]);
+        });
+    }
+}
+
+#[test]
+fn a_confirmation_has_the_amounts_that_settled_and_the_local_time() {
+    with_market(async |desk, _, _| {
+        desk.post_ok(
+            "settings",
+            json!({ "time_zone": "Asia/Tokyo", "tolerances": [{ "party": "firmb", "amount": "5.00 EUR" }] }),
+        )
+        .await;
+        text(&desk, "keep=true", &[], &dated(SELLER)).await;
+        desk.post_ok("instructions/HS-1/amend", json!({ "deliver": format!("9 {ISIN}") })).await;
+        for message in [&BUYER.replace("1000.00", "998.00").replace(">10<", ">9<"), SELLER] {
+            let answer = text(&desk, "keep=true", &[], &dated(message)).await;
+            assert!(
+                ["\"EUR\">1000.00<", "<Unit>9<", "+09:00</DtTm>"].iter().all(|part| answer.contains(part)),
+                "{answer}"
+            );
+        }
     });
 }

@@ -409,3 +409,54 @@ fn the_page_shows_a_statement_and_its_files_only_to_those_who_see_the_party() {
         }
     });
 }
+
+#[test]
+fn the_pages_of_a_statement_are_numbered_and_share_an_id_and_a_local_period() {
+    with_desk(async |desk, ledger, _| {
+        desk.post_ok("settings", json!({ "time_zone": "America/New_York" })).await;
+        for reference in ["P-1", "P-2", "P-3"] {
+            ledger.clock().advance(std::time::Duration::from_secs(86_400));
+            desk.settle(pay(reference, "1 USD")).await;
+        }
+        let element = |file: &str, name: &str| {
+            file.split_once(&format!("<{name}>")).unwrap().1.split('<').next().unwrap().to_owned()
+        };
+        let (mut pages, mut ids) = (Vec::new(), Vec::new());
+        for party in ["alice", "bob"] {
+            let mut next =
+                Some(format!("parties/{party}/statement?format=semt.017&from=2026-01-01&to=2026-01-02&limit=1"));
+            while let Some(path) = next {
+                let response = desk.send("GET", &path, &[], ()).await;
+                next = response
+                    .headers()
+                    .get("link")
+                    .map(|link| link.to_str().unwrap()["</v1/".len()..].split('>').next().unwrap().to_owned());
+                let file = text(response).await;
+                assert_eq!(
+                    ["FrDtTm", "ToDtTm"].map(|name| element(&file, name)),
+                    ["2026-01-01T00:00:00.000-05:00", "2026-01-02T23:59:59.999-05:00"]
+                );
+                pages.push(
+                    ["PgNb", "LastPgInd", "DtTm"]
+                        .map(|name| element(&file, name).chars().take(10).collect::<String>())
+                        .join(" "),
+                );
+                ids.push(element(&file, "StmtId"));
+            }
+        }
+        assert_eq!(pages, ["1 false 2026-01-01", "2 true 2026-01-02"].repeat(2));
+        assert!(ids[0] == ids[1] && ids[1] != ids[2], "{ids:?}");
+    });
+}
+
+#[test]
+fn netted_movements_are_marked() {
+    with_desk(async |desk, _, _| {
+        desk.keep(json!([pay("P-1", "5000 USD"), crate::kept::from_bob("P-2", "4500 USD")])).await;
+        desk.until_state("P-1", "settled").await;
+        let found = statement(&desk, "alice", "").await;
+        assert_eq!([0, 1, 2].map(|row| found["movements"][row]["netted"] == true), [false, true, true]);
+        let file = text(desk.send("GET", "parties/alice/statement?format=csv", &[], ()).await).await;
+        assert_eq!(file.matches(",netted,").count(), 2, "{file}");
+    });
+}

@@ -136,3 +136,9 @@ fn entries(table: &'static str) -> impl Iterator<Item = (&'static str, &'static 
     let rows = table.split("; ").filter_map(|row| row.split_once(' '));
     rows.flat_map(|(code, names)| names.split(' ').map(move |name| (code, name)))
 }
+
+/// Whether an asset's symbol is the ISO 4217 code of a well-known currency.
+#[must_use]
+pub fn is_currency_code(symbol: &str) -> bool {
+    CODES.split(' ').any(|code| code == symbol)
+}

@@ -4,7 +4,7 @@
 //! ```text
 //! XML ─► messages ─► shape and treatments: is every element understood? ─► instruction ─► (the caller settles) ─► advice
 //! ```
-//! Invariant: each element of an instruction is read, is known to be harmless, or refuses the message.
+//! Invariant: each element of an instruction or a cancellation is read, is known to be harmless, or refuses the message.
 //!
 //! Deliberately absent: checks of the order of elements, of missing ones that are not needed, and of values that are not read.
 
@@ -12,6 +12,7 @@ mod messages;
 mod treatments;
 mod shape;
 mod instruction;
+mod cancellation;
 mod advice;
 mod statement;
 

@@ -29,22 +29,25 @@ mod iso;
 mod review;
 mod answer;
 mod csv_writer;
+mod xlsx_writer;
 mod statement;
 mod fault;
 
 pub use answer::AnswerWriter;
 pub use conventions::{BusinessZone, DateOrder, DecimalMark, FileQuestion, QuestionReading, ReadingOptions};
 pub use csv_writer::{CsvCell, CsvWriter};
+pub use currency::is_currency_code;
 pub use date::CalendarDay;
 pub use fault::{LineFault, UnreadableFile};
 pub use iso::TooManyDigits;
 pub use line::{
-    FileLine, FurtherName, KeptTerms, LineDue, LineOrder, MessageKeys, NamedThing, TradeScope, WrittenAmount,
-    WrittenInstruction, WrittenTrade,
+    CancelledInstruction, FileLine, FurtherName, KeptTerms, LineDue, LineOrder, MessageKeys, NamedThing, TradeScope,
+    WrittenAmount, WrittenInstruction, WrittenTrade,
 };
 pub use mapping::{FileMapping, HiddenRows, KnownNames, NamedMapping, NumberCells, TableReading};
-pub use outcome::{KeptOutcome, KeptStatus, LineOutcome, LineReason, LineStatus, TradeDifference};
+pub use outcome::{KeptOutcome, KeptStatus, LineOutcome, LineReason, LineStatus, SettledAmounts, TradeDifference};
 pub use review::{FileLines, FileQuestions, FileReview, ReviewFault, review};
-pub use statement::{WrittenAccount, WrittenBalance, WrittenHead, WrittenMovement, WrittenStatement};
+pub use statement::{StatementPage, WrittenAccount, WrittenBalance, WrittenHead, WrittenMovement, WrittenStatement};
 pub use table::ColumnMeaning;
 pub use workbook::{Workbook, WorkbookLimit, is_workbook, unpack, workbook_limits};
+pub use xlsx_writer::XLSX_MEDIA_TYPE;

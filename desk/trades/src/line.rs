@@ -52,6 +52,23 @@ pub struct MessageKeys {
     pub is_face_amount: bool,
     /// All that has to name the same parties and security as its order.
     pub further_names: Vec<FurtherName>,
+    /// The id of its party's safekeeping account or wallet.
+    pub account: Option<String>,
+    /// Present if it is a cancellation, even one that is not understood.
+    pub cancelled: Option<Box<CancelledInstruction>>,
+}
+
+/// What a cancellation states about its instruction, besides the reference.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct CancelledInstruction {
+    /// The account owner.
+    pub party: Option<String>,
+    /// Whether that party delivers the securities.
+    pub delivers: Option<bool>,
+    /// The security and its quantity.
+    pub securities: Option<WrittenAmount>,
+    /// The settlement amount.
+    pub cash: Option<WrittenAmount>,
 }
 
 /// Another name for something in an order, such as a party's account. Only an address book knows whether they agree.

@@ -155,4 +155,15 @@ pub struct LineOutcome {
     pub may_repeat: bool,
     /// The transaction of its last event, and that event's time in RFC 3339.
     pub transaction: Option<(String, String)>,
+    /// What the ledger has recorded, if the line's reference has settled. The line itself may have failed.
+    pub settled: Option<SettledAmounts>,
+}
+
+/// The legs of a settlement as the line's party sees them. Assets are named by their symbols.
+#[derive(Debug, Clone, Default)]
+pub struct SettledAmounts {
+    /// What the party has delivered.
+    pub given: Option<crate::WrittenAmount>,
+    /// What it has received.
+    pub received: Option<crate::WrittenAmount>,
 }

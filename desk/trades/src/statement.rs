@@ -1,9 +1,10 @@
-//! A party's statement as text, and as CSV. Its numbers are decimals with a point, of any size, and its times are in RFC 3339.
+//! A party's statement as text, and as CSV or xlsx. Its numbers are decimals with a point, of any size, and its times are in RFC 3339.
 
 use crate::csv_writer::CsvCell::{Number, Text};
-use crate::csv_writer::CsvWriter;
+use crate::csv_writer::{CsvCell, CsvWriter};
+use crate::xlsx_writer::XlsxWriter;
 
-const HEADINGS: [&str; 14] = [
+const HEADINGS: [&str; 15] = [
     "kind",
     "time",
     "party",
@@ -18,6 +19,7 @@ const HEADINGS: [&str; 14] = [
     "transaction",
     "batch",
     "detail",
+    "date",
 ];
 
 /// What a party held at two moments, and what has moved between them.
@@ -31,6 +33,10 @@ pub struct WrittenStatement {
     pub from: String,
     /// The moment of the closing balances.
     pub to: String,
+    /// The business dates of the opening and the closing balances.
+    pub dates: [String; 2],
+    /// Its place in the whole statement.
+    pub page: StatementPage,
     /// The signed head that it holds for.
     pub head: WrittenHead,
     /// One for each asset that was held or has moved.
@@ -39,6 +45,17 @@ pub struct WrittenStatement {
     pub remarks: Vec<String>,
     /// Whether the period was cut short, and another statement goes on.
     pub has_more: bool,
+}
+
+/// One page of a statement. All pages have the same id and period.
+#[derive(Debug, Clone, Default)]
+pub struct StatementPage {
+    /// Differs between any two statements that differ.
+    pub id: String,
+    /// From 1.
+    pub number: u32,
+    /// The first and the last millisecond, with the offset of the desk's time zone.
+    pub period: [String; 2],
 }
 
 /// A signed head of the ledger.
@@ -89,6 +106,10 @@ pub struct WrittenMovement {
     pub kind: &'static str,
     /// The time of its batch.
     pub time: String,
+    /// The same with the offset of the desk's time zone, so that it begins with the business date.
+    pub local_time: String,
+    /// Whether its transaction offsets it against other settlements. The total after it may then be negative.
+    pub is_netted: bool,
     /// What it adds.
     pub change: WrittenBalance,
     /// The total after it.
@@ -114,27 +135,57 @@ impl WrittenStatement {
     #[must_use]
     pub fn csv(&self) -> String {
         let mut table = CsvWriter::new(&HEADINGS);
+        let Ok(()) = self.rows(|row| {
+            table.row(row.iter().copied());
+            Ok::<_, std::convert::Infallible>(())
+        });
+        table.finish()
+    }
+
+    /// The same table as a workbook.
+    ///
+    /// # Errors
+    /// If it exceeds the limits of a sheet.
+    pub fn xlsx(&self) -> Result<Vec<u8>, impl std::error::Error + use<>> {
+        let mut table = XlsxWriter::new("Statement", &HEADINGS)?;
+        self.rows(|row| table.row(row))?;
+        table.finish(4..=7)
+    }
+
+    fn rows<E>(&self, mut write: impl FnMut(&[CsvCell<'_>]) -> Result<(), E>) -> Result<(), E> {
         for account in &self.accounts {
-            let mut add = |kind, time: &str, change: &WrittenBalance, balance: &str, rest: [&str; 6]| {
+            let mut add = |kind, time: &str, change: &WrittenBalance, balance: &str, rest: [&str; 7]| {
                 let names = [kind, time, &self.party, &account.asset].map(Text);
                 let numbers = [&change.total, &change.free, &change.locked, balance].map(Number);
-                table.row(names.into_iter().chain(numbers).chain(rest.map(Text)));
+                write(&[&names[..], &numbers, &rest.map(Text)].concat())
             };
-            let of_balance = ["", "", "", "", "", &account.identifier];
-            add("opening", &self.from, &account.opening, &account.opening.total, of_balance);
+            let [of_opening, of_closing] =
+                self.dates.each_ref().map(|date| ["", "", "", "", "", &account.identifier, date]);
+            add("opening", &self.from, &account.opening, &account.opening.total, of_opening)?;
             for moved in &account.movements {
                 let WrittenMovement { reference, counterparty, counterparty_reference, transaction, .. } = moved;
-                let rest = [reference, counterparty, counterparty_reference, transaction, &moved.batch.to_string(), ""];
-                add(moved.kind, &moved.time, &moved.change, &moved.balance, rest);
+                let (detail, date) = (
+                    if moved.is_netted { "netted" } else { "" },
+                    moved.local_time.split('T').next().unwrap_or_default(),
+                );
+                let rest = [
+                    reference,
+                    counterparty,
+                    counterparty_reference,
+                    transaction,
+                    &moved.batch.to_string(),
+                    detail,
+                    date,
+                ];
+                add(moved.kind, &moved.time, &moved.change, &moved.balance, rest)?;
             }
-            add("closing", &self.to, &account.closing, &account.closing.total, of_balance);
+            add("closing", &self.to, &account.closing, &account.closing.total, of_closing)?;
         }
         let mut add = |kind, time: &str, batch: &str, detail: &str| {
-            table.row([kind, time, &self.party].into_iter().chain([""; 9]).chain([batch, detail]).map(Text));
+            write(&[&[kind, time, &self.party].map(Text)[..], &[Text(""); 9], &[batch, detail, ""].map(Text)].concat())
         };
-        self.remarks.iter().for_each(|remark| add("remark", "", "", remark));
+        self.remarks.iter().try_for_each(|remark| add("remark", "", "", remark))?;
         let WrittenHead { batch, time, hash, canonical } = &self.head;
-        add("head", time, &batch.to_string(), &format!("hash {hash} signed {canonical}"));
-        table.finish()
+        add("head", time, &batch.to_string(), &format!("hash {hash} signed {canonical}"))
     }
 }

@@ -41,8 +41,8 @@ pub(super) enum LineWork {
     Trade(Vec<SideOfTrade>),
     /// Only looks whether the payer has delivered under this reference.
     Await(Leg, SettlementReference),
-    /// Only names what it cancels, and perhaps whose that is.
-    Cancel(Option<Party>),
+    /// Only names what it cancels, and whose that is.
+    Cancel(Party),
 }
 
 /// A trade as one party sees it.
@@ -163,8 +163,8 @@ impl Planner {
             LineOrder::Instruction(written) => Ok(self.plan_instruction(reference, earlier, written).await?),
             LineOrder::Trade(written) => self.plan_trade(caller, required()?, written).await,
             LineOrder::Cancellation { party } => {
-                let party = party.map(|party| self.names.party("party", &party)).transpose()?;
-                party.iter().try_for_each(|party| self.check_acts_for(caller, party))?;
+                let party = self.names.party("party", &party.unwrap_or_default())?;
+                self.check_acts_for(caller, &party)?;
                 let sentence = format!("cancels the instruction {}", required()?.plain());
                 Ok(LinePlan { sentence, work: LineWork::Cancel(party), legs: vec![], references: vec![] })
             }
@@ -334,7 +334,12 @@ impl Planner {
         Ok(format!("{} {}", amount.number, book.asset_text(&asset)))
     }
 
-    async fn written_leg(&self, payer: Party, receiver: Party, amount: &WrittenAmount) -> Result<Leg, Problem> {
+    pub(super) async fn written_leg(
+        &self,
+        payer: Party,
+        receiver: Party,
+        amount: &WrittenAmount,
+    ) -> Result<Leg, Problem> {
         let text = self.written_text(amount)?;
         let (asset, quantity) = self.assets.read(&text, &text, self.resolver.is_trial).await?;
         Ok(Leg { payer, receiver, asset, quantity })

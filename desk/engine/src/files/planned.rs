@@ -23,6 +23,8 @@ pub(super) struct PlannedLine {
     pub(super) due: LineDue,
     pub(super) plan: Result<LinePlan, EngineError>,
     pub(super) message: Option<MessageKeys>,
+    /// The party of a sese.020, even if the request is rejected.
+    pub(super) canceller: Option<Party>,
     pub(super) written: WrittenTerms,
     pub(super) kept: KeptTerms,
     /// Whether it is kept unless it is already.
@@ -65,6 +67,10 @@ impl PlannedLine {
             .is_err_and(|error| matches!(error, EngineError::NoKey(_)) || error.code() == ProblemKind::Forbidden.code())
     }
 
+    pub(super) fn is_cancellation_request(&self) -> bool {
+        self.message.as_ref().is_some_and(|message| message.cancelled.is_some())
+    }
+
     /// The reference that a cancellation would name.
     pub(super) fn own_reference(&self) -> Option<&str> {
         self.message.as_ref().map(|message| message.instruction.as_str()).or(self.reference.as_deref())
@@ -74,9 +80,7 @@ impl PlannedLine {
     pub(super) fn keys(&self) -> Vec<(String, Option<Party>)> {
         let plain = |text: &str| plain_text(text).into_owned();
         match &self.plan {
-            Err(_) | Ok(LinePlan { work: LineWork::Cancel(None), .. }) => {
-                self.own_reference().map(|text| (plain(text), None)).into_iter().collect()
-            }
+            Err(_) => self.own_reference().map(|text| (plain(text), self.canceller)).into_iter().collect(),
             Ok(_) => self.names.iter().map(|name| (plain(name.own().as_str()), Some(name.party))).collect(),
         }
     }
@@ -87,8 +91,15 @@ impl FileSession {
         let FileLine { number, reference, earlier_references, due, order, mut message, kept } = line;
         let has_come = matches!(due, LineDue::At(instant) if self.has_come(LogTime::from_unix_millis(instant)).await);
         let written = order.as_ref().map(WrittenTerms::of_line).unwrap_or_default();
+        let canceller = match message.as_ref().and_then(|keys| Some((keys, keys.cancelled.as_deref()?))) {
+            Some((keys, stated)) => Some(Box::pin(self.cancelling_party(keys, stated)).await),
+            None => None,
+        };
         let planned = async {
-            let order: LineOrder = order.map_err(|fault| Problem::bad_request(fault.field, fault.reason))?;
+            let mut order: LineOrder = order.map_err(|fault| Problem::bad_request(fault.field, fault.reason))?;
+            if let Some(party) = canceller.clone().transpose()? {
+                order = LineOrder::Cancellation { party: Some(party.address()) };
+            }
             let plan = self.planner.plan(&*self.caller, reference.as_deref(), &earlier_references, order).await?;
             let names = match &message {
                 Some(message) => Box::pin(self.names_of_message(&plan, message)).await?,
@@ -101,6 +112,8 @@ impl FileSession {
         };
         let (plan, names) =
             planned.await.map_or_else(|error| (Err(error), Vec::new()), |(plan, names)| (Ok(plan), names));
+        // a rejected request cancels nothing, and only keeps the instructions of its own file waiting
+        let due = if canceller.is_some() && plan.is_err() { LineDue::Held } else { due };
         message.iter_mut().for_each(|message| message.further_names = Vec::new());
         PlannedLine {
             number,
@@ -108,6 +121,7 @@ impl FileSession {
             due: if has_come { LineDue::Now } else { due },
             is_keepable: plan.as_ref().is_ok_and(|plan| self.is_keepable(plan, due)),
             kept,
+            canceller: canceller.and_then(Result::ok),
             known: Vec::new(),
             amended_by: None,
             amended: AmendedRows::default(),
@@ -132,15 +146,17 @@ impl FileSession {
     /// A message speaks for one party.
     async fn names_of_message(&self, plan: &LinePlan, message: &MessageKeys) -> Result<Vec<LineName>, EngineError> {
         let (party, trade) = match (&plan.work, plan.references.first()) {
-            (LineWork::Cancel(Some(party)), _) => {
-                return Ok(vec![self.named(*party, &message.instruction, true).await?]);
+            (LineWork::Cancel(party), _) => {
+                let name = self.named(*party, &message.instruction, true).await?;
+                Box::pin(self.expect_same_instruction(&name, message)).await?;
+                return Ok(vec![name]);
             }
             (LineWork::Await(leg, reference), _) => (leg.receiver, reference.clone()),
             (_, Some((party, reference))) => (*party, reference.clone()),
             (_, None) => return Ok(Vec::new()),
         };
         self.runner.planner.check_acts_for(&*self.caller, &party)?;
-        message.further_names.iter().try_for_each(|name| self.expect_agreement(plan, party, name))?;
+        message.further_names.iter().try_for_each(|name| self.expect_agreement(&plan.legs, party, name))?;
         let instruction = self.runner.planner.references().own(party, &forms("TxId", &message.instruction)?).await?;
         Ok(vec![LineName {
             party,
@@ -156,18 +172,25 @@ impl FileSession {
         Ok(LineName { instruction: is_message.then(|| reference.clone()), ..LineName::of_row(party, reference) })
     }
 
-    fn expect_agreement(&self, plan: &LinePlan, party: Party, further: &FurtherName) -> Result<(), Problem> {
+    pub(super) fn expect_agreement(
+        &self,
+        legs: &[ledger::Leg],
+        party: Party,
+        further: &FurtherName,
+    ) -> Result<(), Problem> {
         let book = self.runner.matcher.names().book();
         let refusal = |why: String| Err(Problem::bad_request(&further.field, format!("{:?} {why}", further.name)));
         if further.thing == NamedThing::Security {
-            let is_other = book.asset(&further.name).is_ok_and(|named| plan.legs.iter().all(|leg| leg.asset != named));
+            let is_other = book
+                .asset(&further.name)
+                .is_ok_and(|named| !legs.is_empty() && legs.iter().all(|leg| leg.asset != named));
             return if is_other {
                 refusal("is another security than the message's: name only one".into())
             } else {
                 Ok(())
             };
         }
-        let mut parties = plan.legs.iter().flat_map(|leg| [leg.payer, leg.receiver]);
+        let mut parties = legs.iter().flat_map(|leg| [leg.payer, leg.receiver]).chain([party]);
         let Some(wanted) = parties.find(|it| (*it == party) == (further.thing == NamedThing::Party)) else {
             return Ok(());
         };

@@ -109,6 +109,7 @@ impl FileSession {
             }
             if line.names.is_empty()
                 && !line.is_of_somebody_else()
+                && !line.is_cancellation_request()
                 && (line.plan.is_err() || line.due == LineDue::Cancelled)
             {
                 line.known = self.keepers_of(line).await?;

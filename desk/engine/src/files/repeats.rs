@@ -70,7 +70,10 @@ pub(super) struct FileIndex(pub(super) Connection);
 impl FileIndex {
     pub(super) fn open(disk: &dyn DeskDisk, path: &Path) -> Result<Self, Problem> {
         let connection = disk
-            .scratch_database(path, &[TABLES, amendments::TABLES, counterparts::TABLES].concat())
+            .scratch_database(
+                path,
+                &[TABLES, amendments::TABLES, super::cancellations::TABLES, counterparts::TABLES].concat(),
+            )
             .map_err(spool_failed)?;
         connection.set_prepared_statement_cache_capacity(32);
         Ok(Self(connection))
@@ -86,6 +89,7 @@ impl FileIndex {
             traits.has_stops |= line.due != LineDue::Now;
             traits.has_holds |= matches!(line.due, LineDue::Held | LineDue::Cancelled);
             traits.has_amendments |= line.kept.is_amendment;
+            self.note_message(&line).map_err(spool_failed)?;
             for name in names_of(&line) {
                 if self.execute("INSERT OR IGNORE INTO names VALUES (?, 1)", [&name]).map_err(spool_failed)? == 0 {
                     traits.has_repeats = true;

@@ -7,7 +7,8 @@ use client::strategy::Unsettled;
 use futures::{Stream, StreamExt, stream};
 use proto::Problem;
 use trades::{
-    AnswerWriter, FileReview, KeptOutcome, LineOutcome, LineReason, LineStatus, TableReading, UnreadableFile,
+    AnswerWriter, FileReview, KeptOutcome, LineOutcome, LineReason, LineStatus, SettledAmounts, TableReading,
+    UnreadableFile, WrittenAmount,
 };
 
 use super::spool::{SpoolReader, SpooledFile, spool_failed};
@@ -16,6 +17,7 @@ use crate::base::disk::DeskDisk;
 use crate::base::error::EngineError;
 use crate::history::view::SettlementView;
 use crate::instructions::KeptView;
+use crate::model::calendar::DeskTimeZone;
 use crate::model::record::SettlementStatus;
 use crate::model::written_terms::WrittenTerms;
 
@@ -51,6 +53,8 @@ pub struct LineReport {
     pub reading: Option<Box<TableReading>>,
     /// What the whole file would move. Only the last report of a dry run has it, if that was asked for.
     pub sums: Option<Vec<FileSumView>>,
+    /// The party of its message.
+    pub(super) party: Option<ledger::Party>,
     /// What it would move, in a dry run.
     pub(super) movements: Vec<LineMovement>,
     /// If it has failed: its sender's own reference, and what it asked for.
@@ -82,8 +86,23 @@ impl LineReport {
         Self { warnings, ..self }
     }
 
-    fn outcome(&self) -> LineOutcome {
+    /// From the journal's event, or else from the queued instruction that has settled.
+    fn settled_amounts(&self) -> Option<SettledAmounts> {
+        let event = self.settlement.as_ref().filter(|it| it.status == SettlementStatus::Settled).zip(self.party);
+        let of_queued = || {
+            let queued = self.instruction.as_ref()?;
+            Some([Some(queued.settlement.as_ref()?.delivered.as_str()), queued.receive.as_deref()])
+        };
+        let [given, received] = event.map(|(event, party)| event.amounts_of(&party)).or_else(of_queued)?.map(|text| {
+            let (number, symbol) = text?.split('@').next()?.split_once(' ')?;
+            Some(WrittenAmount { number: number.to_owned(), asset: symbol.to_owned() })
+        });
+        Some(SettledAmounts { given, received })
+    }
+
+    fn outcome(&self, zone: DeskTimeZone) -> LineOutcome {
         LineOutcome {
+            settled: self.settled_amounts(),
             status: self.status,
             kept: self.kept,
             detail: self
@@ -95,7 +114,7 @@ impl LineReport {
             reason: self.reason,
             may_repeat: !self.warnings.is_empty(),
             is_unknown: self.error.as_ref().is_some_and(EngineError::is_unknown),
-            transaction: self.settlement.as_ref().map(|it| (it.transaction.clone(), it.time.clone())),
+            transaction: self.settlement.as_ref().map(|it| (it.transaction.clone(), zone.offset_text(it.log_time))),
         }
     }
 
@@ -114,6 +133,7 @@ impl LineReport {
             reason: None,
             reading: None,
             sums: None,
+            party: None,
             movements: Vec::new(),
             written: None,
         }
@@ -154,6 +174,7 @@ pub struct FileAnswer {
     /// `csv` or `xml`.
     pub extension: &'static str,
     disk: Arc<dyn DeskDisk>,
+    zone: DeskTimeZone,
     /// `None` after a failure.
     writer: Option<Box<AnswerWriter<SpoolReader>>>,
 }
@@ -163,9 +184,16 @@ impl FileAnswer {
         disk: &Arc<dyn DeskDisk>,
         review: &FileReview,
         file: &SpooledFile,
+        zone: DeskTimeZone,
     ) -> Result<Self, UnreadableFile> {
         let writer = Some(Box::new(review.answer(file.reader())?));
-        Ok(Self { media_type: review.media_type(), extension: review.extension(), disk: Arc::clone(disk), writer })
+        Ok(Self {
+            media_type: review.media_type(),
+            extension: review.extension(),
+            disk: Arc::clone(disk),
+            zone,
+            writer,
+        })
     }
 
     /// The next bytes of the answer. It has to get every report, in their order.
@@ -173,7 +201,7 @@ impl FileAnswer {
     /// # Errors
     /// If the disk fails.
     pub async fn add(&mut self, reports: &[LineReport]) -> Result<Bytes, Problem> {
-        let outcomes: Vec<LineOutcome> = reports.iter().map(LineReport::outcome).collect();
+        let outcomes: Vec<LineOutcome> = reports.iter().map(|report| report.outcome(self.zone)).collect();
         let mut writer = self.writer.take().ok_or_else(|| spool_failed("an earlier part of the answer has failed"))?;
         let (bytes, writer) = self
             .disk

@@ -87,6 +87,8 @@ pub struct Statement {
     pub from: LogTime,
     /// The moment of the closing balances.
     pub to: LogTime,
+    /// The end of the whole period. It is after `to` if more parts follow.
+    pub period_end: LogTime,
     /// The ledger that it holds for. It has everything that was acknowledged before the statement was asked for.
     pub head: SignedHead,
     /// What the party held at `from`.
@@ -134,7 +136,7 @@ impl Statement {
             to = if gap.hides(to) { gap.from.time } else { to };
         }
         if skip_gaps && from <= to {
-            (self.from, self.to) = (from, to);
+            (self.from, self.to, self.period_end) = (from, to, to);
             return Ok(());
         }
         let earlier = (hit.from.time > LogTime::ZERO).then(|| format!("up to {}, or ", time_text(hit.from.time)));
@@ -239,7 +241,8 @@ impl Statements {
         let to = to.map_or(now, |to| to.min(now));
         let from = from.unwrap_or(LogTime::ZERO).min(to);
         let (opening, postings, closing, gaps) = Default::default();
-        let mut statement = Statement { party, from, to, head, opening, postings, closing, gaps, has_more: false };
+        let mut statement =
+            Statement { party, from, to, period_end: to, head, opening, postings, closing, gaps, has_more: false };
         let read = self.recorder.store.run(move |tables| {
             let batch = statement.head.head.batch;
             if !tables.knows(&party, batch)? {

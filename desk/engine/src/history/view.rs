@@ -52,6 +52,16 @@ pub struct SettlementView {
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     #[schema(required = false)]
     from_state: bool,
+    #[serde(skip)]
+    pub(crate) log_time: ledger::LogTime,
+}
+
+impl SettlementView {
+    /// The amount that a party delivers, and the one that it receives.
+    pub(crate) fn amounts_of(&self, party: &Party) -> [Option<&str>; 2] {
+        [true, false]
+            .map(|pays| self.legs.iter().find(|leg| (leg.payer_key == *party) == pays).map(|leg| leg.amount.as_str()))
+    }
 }
 
 /// One payment.
@@ -67,6 +77,8 @@ struct SettlementLegView {
     asset: String,
     /// The amount as a whole number.
     minor_units: String,
+    #[serde(skip)]
+    payer_key: Party,
 }
 
 /// A party's own name for a settlement.
@@ -114,6 +126,7 @@ impl Presenter {
                 receiver: book.party_text(&leg.receiver),
                 amount: self.assets.amount_text(&leg.asset, leg.quantity).await?,
                 asset: leg.asset.to_string(),
+                payer_key: leg.payer,
                 minor_units: leg.quantity.to_string(),
             });
         }
@@ -139,6 +152,7 @@ impl Presenter {
             time: time_text(record.time),
             position: ReaderPosition::of(record).to_string(),
             warnings,
+            log_time: record.time,
             from_state: record.is_from_state(),
         })
     }

@@ -151,6 +151,18 @@ impl FileChanges {
         Ok(numbers)
     }
 
+    /// The legs of the instruction that a party has queued under a reference.
+    pub(crate) async fn legs_of(
+        &self,
+        party: Party,
+        reference: SettlementReference,
+    ) -> Result<Option<Vec<Leg>>, Problem> {
+        let Some(number) = self.numbers_in_force(vec![(party, reference)]).await?.pop().flatten() else {
+            return Ok(None);
+        };
+        Ok(Some(self.state.entry(number).await?.details.legs()))
+    }
+
     /// The parties that have kept something under a reference, with its number.
     pub(crate) async fn keepers_of(&self, reference: SettlementReference) -> Result<Vec<(Party, u64)>, Problem> {
         let users = self.state.store.users_of(reference.clone()).await?;

@@ -114,6 +114,12 @@ impl DeskTimeZone {
         format!("{} {:02}:{:02}:{:02}", local.date(), local.hour(), local.minute(), local.second())
     }
 
+    /// A time in RFC 3339 with the zone's offset, so that it begins with the business date.
+    pub fn offset_text(self, time: LogTime) -> String {
+        let instant = timestamp(time).unwrap_or(Timestamp::MAX);
+        format!("{:.3}", instant.display_with_offset(self.0.to_offset(instant))).replace("+00:00", "Z")
+    }
+
     /// The moment at which the clocks of the zone show what those of UTC show at `shown`; `None` if they never do, or do twice.
     pub fn when_clocks_show(self, shown: LogTime) -> Option<LogTime> {
         let clock = UTC.to_datetime(timestamp(shown)?);

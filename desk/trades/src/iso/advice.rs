@@ -2,15 +2,17 @@
 
 use quick_xml::escape::escape;
 
-use super::instruction::{COMMON_ID, CURRENCY, FACE_AMOUNT, MOVEMENT, PAYMENT, TOKEN_UNITS};
-use super::messages::IsoMessage;
+use super::instruction::{COMMON_ID, FACE_AMOUNT, MOVEMENT, PAYMENT, TOKEN_UNITS};
+use super::messages::{CANCELLATION, IsoMessage};
 use crate::date::CalendarDay;
+use crate::line::WrittenAmount;
 use crate::mapping::TableReading;
 use crate::outcome::{KeptOutcome, KeptStatus, LineOutcome, LineReason, LineStatus, TradeDifference};
 
-/// The lengths of the schema's `Max35Text` and `Max210Text`.
+/// The lengths of the schema's `Max35Text`, `Max210Text` and `Max350Text`.
 pub(super) const ID_CHARACTERS_MAX: usize = 35;
 const REASON_CHARACTERS_MAX: usize = 210;
+pub(super) const DETAILS_CHARACTERS_MAX: usize = 350;
 /// Short enough to stand beside the id of a transaction.
 const MAY_REPEAT: &str =
     ". WARNING: the ledger has forgotten references, and this one may have settled before. Check your own books";
@@ -34,7 +36,7 @@ pub(crate) const fn answer_end(messages: u64) -> &'static str {
 impl IsoMessage {
     /// One `Document`, on one line.
     pub(crate) fn answer(&self, outcome: &LineOutcome, today: CalendarDay) -> String {
-        let (version, body) = match outcome.status == LineStatus::Settled {
+        let (version, body) = match outcome.status == LineStatus::Settled && self.name != CANCELLATION {
             true => ("025.001.11", nested("SctiesSttlmTxConf", &self.confirmation(outcome, today))),
             false => ("024.001.12", nested("SctiesSttlmTxStsAdvc", &self.status_advice(outcome))),
         };
@@ -62,6 +64,24 @@ impl IsoMessage {
             TradeDifference::Date => "DDAT",
         };
         let identification = nested("TxId", &(self.owner_id() + &self.copied(COMMON_ID, "CmonId")));
+        let proprietary = |code: &str| {
+            nested(
+                "PrcgSts/Prtry",
+                &(nested("PrtrySts", &format!("<Id>{code}</Id><Issr>Seriatim</Issr>")) + &nested("PrtryRsn", &detail)),
+            )
+        };
+        if self.name == CANCELLATION && outcome.settled.is_some() {
+            // the code with which sese.027 denies a cancellation because the instruction has settled
+            return identification + &proprietary("DSET");
+        }
+        if self.name == CANCELLATION
+            && outcome.status == LineStatus::Failed
+            && !outcome.is_unknown
+            && outcome.reason.is_none()
+        {
+            // under the instruction's id, this would report an instruction as rejected that can still settle
+            return nested("TxId/AcctOwnrTxId", "NONREF") + &reason("PrcgSts/Rjctd/Rsn", "OTHR");
+        }
         if let Some(KeptOutcome { status, is_matched, is_counterpartys }) = outcome.kept {
             let matching = match (is_matched, outcome.reason) {
                 (None, _) => String::new(),
@@ -87,10 +107,7 @@ impl IsoMessage {
         }
         let status = match (outcome.status, outcome.reason) {
             // no code of the standard says that nothing was done
-            (LineStatus::Understood | LineStatus::Settled, _) => nested(
-                "PrcgSts/Prtry",
-                &(nested("PrtrySts", "<Id>DRYR</Id><Issr>Seriatim</Issr>") + &nested("PrtryRsn", &detail)),
-            ),
+            (LineStatus::Understood | LineStatus::Settled, _) => proprietary("DRYR"),
             (LineStatus::Failed, _) if outcome.is_unknown => reason("PrcgSts/PdgPrcg/Rsn", "OTHR"),
             (_, Some(LineReason::Lacks)) => pending(by_direction("LACK", "MONY")),
             (_, Some(LineReason::CounterpartyLacks)) => accepted + &pending(by_direction("CMON", "CLAC")),
@@ -116,16 +133,27 @@ impl IsoMessage {
             self.copied(PAYMENT, "Pmt"),
             self.copied(COMMON_ID, "CmonId"),
         ];
+        let [securities, cash] = self.settled_legs(outcome);
+        let amount = cash.as_ref().and_then(|cash| self.settled_amount(cash));
+        let unwritten = cash.filter(|_| amount.is_none()).map(|cash| format!(", against {cash}")).unwrap_or_default();
         let warning = if outcome.may_repeat { MAY_REPEAT } else { "" };
         // a transaction's id is too long for any element that is meant for one
         let details = match &outcome.transaction {
             Some((id, time)) => {
                 leaf("FctvSttlmDt/Dt/DtTm", time, ID_CHARACTERS_MAX)
-                    + &leaf("SttlmInstrPrcgAddtlDtls", &format!("transaction {id}{warning}"), REASON_CHARACTERS_MAX)
+                    + &leaf(
+                        "SttlmInstrPrcgAddtlDtls",
+                        &format!("transaction {id}{unwritten}{warning}"),
+                        DETAILS_CHARACTERS_MAX,
+                    )
             }
             None => nested("FctvSttlmDt/Dt/Dt", &today.to_string()),
         };
-        let security = match self.first("FinInstrmId/ISIN") {
+        let (quantity, symbol) = securities.map(|it| (it.number, it.asset)).unwrap_or_default();
+        let is_as_stated = |id: &str| self.first("FinInstrmId/ISIN").is_none() && id.split('@').next() == Some(&symbol);
+        let security = match Some(symbol.as_str())
+            .filter(|_| !self.first("FinInstrmId/OthrId/Id").is_some_and(is_as_stated))
+        {
             Some(isin) if is_isin(isin) => nested("ISIN", isin),
             Some(symbol) => {
                 nested("OthrId", &(leaf("Id", symbol, ID_CHARACTERS_MAX) + "<Tp><Prtry>Seriatim</Prtry></Tp>"))
@@ -137,7 +165,7 @@ impl IsoMessage {
                 nested("OthrId", &(self.copied("FinInstrmId/OthrId/Id", "Id") + &source))
             }
         };
-        let (given, quantity) = (self.quantity_path(), self.decimal(self.quantity_path()).unwrap_or_default());
+        let given = self.quantity_path();
         let fits = has_digits(&quantity, if given == FACE_AMOUNT { AMOUNT_DECIMALS_MAX } else { DIGITS_MAX - 1 });
         let element = if fits { given } else { TOKEN_UNITS }.rsplit('/').next().unwrap_or_default();
         let holding = nested(&format!("SttldQty/Qty/{element}"), &quantity)
@@ -149,17 +177,22 @@ impl IsoMessage {
             nested("FinInstrmId", &security),
             nested("QtyAndAcctDtls", &holding),
             leaf("SttlmParams/SctiesTxTp/Cd", kind, ID_CHARACTERS_MAX),
-            self.settled_amount().unwrap_or_default(),
+            amount.unwrap_or_default(),
         ]
         .concat()
     }
 
-    /// It is left out if the standard cannot write it.
-    fn settled_amount(&self) -> Option<String> {
-        self.first(PAYMENT).filter(|payment| *payment == "APMT")?;
-        let (currency, number) = (self.first(CURRENCY)?.to_ascii_uppercase(), self.decimal("SttlmAmt/Amt").ok()?);
+    /// The securities and the cash. A tolerance or an amendment makes them differ from the message's.
+    fn settled_legs(&self, outcome: &LineOutcome) -> [Option<WrittenAmount>; 2] {
+        let crate::SettledAmounts { given, received } = outcome.settled.clone().unwrap_or_default();
+        if self.first(MOVEMENT) == Some("DELI") { [given, received] } else { [received, given] }
+    }
+
+    /// `None` if the standard cannot write it.
+    fn settled_amount(&self, WrittenAmount { number, asset: currency }: &WrittenAmount) -> Option<String> {
+        let currency = currency.to_ascii_uppercase();
         let is_currency = currency.len() == 3 && currency.bytes().all(|byte| byte.is_ascii_uppercase());
-        if !is_currency || !has_digits(&number, AMOUNT_DECIMALS_MAX) {
+        if !is_currency || !has_digits(number, AMOUNT_DECIMALS_MAX) {
             return None;
         }
         let direction = self.copied("SttlmAmt/CdtDbtInd", "CdtDbtInd");

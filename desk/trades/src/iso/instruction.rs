@@ -67,6 +67,8 @@ impl IsoMessage {
             date,
             is_face_amount: self.first(FACE_AMOUNT).is_some(),
             further_names: self.further_names(),
+            account: self.account("QtyAndAcctDtls/"),
+            cancelled: None,
         });
         let reference = self.first(COMMON_ID).or_else(|| self.first("TxId")).map(str::to_owned);
         FileLine {
@@ -80,18 +82,6 @@ impl IsoMessage {
         }
     }
 
-    /// Only the instruction and its party are read. Whatever else it says, it is safer not to settle.
-    fn cancellation(&self) -> FileLine {
-        let party = self
-            .party("AcctOwnr")
-            .or_else(|| self.first("AcctOwnr/AnyBIC"))
-            .or_else(|| self.first("AcctOwnr/PrtryId/Id"));
-        match self.required("AcctOwnrTxId/SctiesSttlmTxId/TxId") {
-            Ok(_) => self.about(LineDue::Cancelled, Ok(LineOrder::Cancellation { party: party.map(str::to_owned) })),
-            Err(fault) => self.about(LineDue::Held, Err(fault)),
-        }
-    }
-
     /// It may change the instruction that it names, so that one waits.
     fn other_message(&self) -> FileLine {
         let place = if self.namespace.is_empty() { String::new() } else { format!(" in {}", quoted(&self.namespace)) };
@@ -101,7 +91,7 @@ impl IsoMessage {
         self.about(LineDue::Held, Err(LineFault::new(&self.name, why)))
     }
 
-    fn about(&self, due: LineDue, order: Result<LineOrder, LineFault>) -> FileLine {
+    pub(super) fn about(&self, due: LineDue, order: Result<LineOrder, LineFault>) -> FileLine {
         let reference = self.instruction_id().map(str::to_owned);
         let message = reference.clone().map(|instruction| MessageKeys { instruction, ..MessageKeys::default() });
         FileLine {
@@ -222,7 +212,7 @@ impl IsoMessage {
         Ok(WrittenAmount { number: self.decimal(self.quantity_path())?, asset: asset.to_owned() })
     }
 
-    fn party(&self, path: &str) -> Option<&str> {
+    pub(super) fn party(&self, path: &str) -> Option<&str> {
         let names_it = |below: &str| PARTY_NAMES.contains(&below);
         let found = self.elements.iter().find(|it| it.path.strip_prefix(path).is_some_and(names_it));
         found.map(|it| it.text.as_str()).filter(|name| !name.is_empty())
@@ -241,14 +231,28 @@ impl IsoMessage {
             ("CshPties/Cdtr", paid),
             ("CshPties/Dbtr", pays),
         ];
+        self.names_at(&places)
+    }
+
+    /// The id of the safekeeping account or the wallet below a path.
+    pub(super) fn account(&self, around: &str) -> Option<String> {
+        ["SfkpgAcct/Id", "BlckChainAdrOrWllt/Id"]
+            .iter()
+            .find_map(|name| self.first(&format!("{around}{name}")))
+            .map(str::to_owned)
+    }
+
+    /// The names below these paths, and those of the security.
+    pub(super) fn names_at(&self, places: &[(&str, NamedThing)]) -> Vec<FurtherName> {
         let meaning = |path: &str| {
             let (below, thing) = places.iter().find_map(|(place, thing)| Some((path.strip_prefix(place)?, *thing)))?;
+            let below = &*format!("/{}", below.trim_start_matches('/'));
             let is_name = PARTY_NAMES.contains(&below);
             let must_be_known = below == WALLET || (is_name && path.starts_with("CshPties"));
             (is_name || must_be_known || ACCOUNTS.contains(&below)).then_some((thing, must_be_known))
         };
         let named = self.elements.iter().filter(|it| !it.text.is_empty()).filter_map(|it| {
-            let security = (it.path == "FinInstrmId/OthrId/Id").then_some((NamedThing::Security, false));
+            let security = it.path.ends_with("FinInstrmId/OthrId/Id").then_some((NamedThing::Security, false));
             let (thing, must_be_known) = security.or_else(|| meaning(&it.path))?;
             Some(FurtherName { field: it.path.clone(), name: it.text.clone(), thing, must_be_known })
         });
@@ -263,7 +267,7 @@ impl IsoMessage {
         number.ok_or_else(|| LineFault::new(path, format!("{} is no number above zero, such as 1000.50", quoted(text))))
     }
 
-    fn code(&self, path: &str, codes: [&str; 2]) -> Result<&str, LineFault> {
+    pub(super) fn code(&self, path: &str, codes: [&str; 2]) -> Result<&str, LineFault> {
         let code = self.required(path)?;
         let unknown_code =
             || LineFault::new(path, format!("{} is neither {} nor {}", quoted(code), codes[0], codes[1]));
@@ -274,11 +278,11 @@ impl IsoMessage {
         QUANTITIES.into_iter().find(|path| self.has(path)).unwrap_or(QUANTITIES[0])
     }
 
-    fn required(&self, path: &str) -> Result<&str, LineFault> {
+    pub(super) fn required(&self, path: &str) -> Result<&str, LineFault> {
         self.first(path).ok_or_else(|| LineFault::new(path, "is missing"))
     }
 
-    fn has(&self, path: &str) -> bool {
+    pub(super) fn has(&self, path: &str) -> bool {
         self.elements.iter().any(|element| element.path == path)
     }
 
@@ -289,7 +293,7 @@ impl IsoMessage {
 }
 
 /// The first party of the message's own side, and of the other.
-const fn sides(delivers: bool) -> [&'static str; 2] {
+pub(super) const fn sides(delivers: bool) -> [&'static str; 2] {
     let [delivering, receiving] = ["DlvrgSttlmPties/Pty1", "RcvgSttlmPties/Pty1"];
     if delivers { [delivering, receiving] } else { [receiving, delivering] }
 }

@@ -36,7 +36,7 @@ pub(crate) struct IsoMessage {
     pub(super) elements: Vec<IsoElement>,
     /// The `CpyDplct` of its header, if that makes it a copy.
     pub(super) copy: Option<String>,
-    /// The first element of an instruction that is not understood.
+    /// The first element that is not understood.
     pub(super) fault: Option<LineFault>,
 }
 
@@ -134,7 +134,7 @@ impl<R: Read> IsoMessages<R> {
             header.is_used = true;
             header.copy.clone()
         });
-        let fault = (message.name == INSTRUCTION).then(|| self.met.judge(&message.elements).err()).flatten();
+        let fault = self.met.judge(&message.name, &message.elements).err();
         Ok(Some(IsoMessage { copy, fault, ..message }))
     }
 
@@ -206,6 +206,7 @@ impl<R: Read> IsoMessages<R> {
             let (path, text) = ("SttlmParams/HldInd/Ind".to_owned(), std::mem::take(&mut elements[at].text));
             elements.insert(at + 1, IsoElement { path, depth: 2, text, is_foreign: false });
         }
+        add_owner_id(&mut elements);
         Ok(IsoMessage { line, name, namespace, elements, copy: None, fault: None })
     }
 
@@ -247,6 +248,21 @@ impl<R: Read> IsoMessages<R> {
             Event::Eof => return Err(error("the file ends inside an element: it is cut off")),
         })
     }
+}
+
+/// Early versions of sese.020 have no `Id` around the account owner's name.
+fn add_owner_id(elements: &mut Vec<IsoElement>) {
+    let is_bare =
+        |it: &IsoElement| ["AcctOwnr/AnyBIC", "AcctOwnr/PrtryId"].iter().any(|path| it.path.starts_with(path));
+    let Some(first) = elements.iter().position(is_bare) else { return };
+    for element in elements[first..].iter_mut().take_while(|it| is_bare(it)) {
+        element.path.insert_str("AcctOwnr/".len(), "Id/");
+        element.depth += 1;
+    }
+    elements.insert(
+        first,
+        IsoElement { path: "AcctOwnr/Id".to_owned(), depth: 1, text: String::new(), is_foreign: false },
+    );
 }
 
 /// Whether the innermost element is a message. An envelope may be called `Document`, too.

@@ -1,17 +1,17 @@
-//! Checks an instruction against the elements that the standard has, and their treatments.
+//! Checks a message against the elements that the standard has, and their treatments.
 
 use std::collections::BTreeMap;
 
-use super::messages::IsoElement;
-use super::treatments::{self, ElementTreatment};
+use super::messages::{CANCELLATION, INSTRUCTION, IsoElement};
+use super::treatments::{self, ElementTreatment, Treatments};
 use crate::fault::{LineFault, quoted};
 use crate::mapping::TableReading;
 
 const GROUPS: &str = include_str!("shape.txt");
 
-/// The elements of the standard that a file has had so far, by their paths.
+/// The elements of the standard that a file has had so far, by their schemas and paths.
 #[derive(Debug, Default)]
-pub(super) struct MetElements(BTreeMap<String, KnownElement>);
+pub(super) struct MetElements(BTreeMap<&'static str, BTreeMap<String, KnownElement>>);
 
 /// An element or attribute of the standard, at one place.
 #[derive(Debug, Clone, Copy)]
@@ -23,18 +23,24 @@ struct KnownElement {
 }
 
 impl MetElements {
-    /// Fails at the first element of an instruction that is not understood.
-    pub(super) fn judge(&mut self, elements: &[IsoElement]) -> Result<(), LineFault> {
+    /// Fails at the first element of an instruction or a cancellation that is not understood.
+    pub(super) fn judge(&mut self, message: &str, elements: &[IsoElement]) -> Result<(), LineFault> {
+        let (schema, root, treatments) = match message {
+            INSTRUCTION => ("sese.023.001.11", "instruction", treatments::OF_INSTRUCTION),
+            CANCELLATION => ("sese.020.001.07", "cancellation", treatments::OF_CANCELLATION),
+            _ => return Ok(()),
+        };
+        let met = self.0.entry(schema).or_default();
         // the groups around the current element, each with the children that it has had
-        let mut open: Vec<(&str, Vec<&str>)> = vec![(members_of("instruction"), Vec::new())];
+        let mut open: Vec<(&str, Vec<&str>)> = vec![(members_of(root), Vec::new())];
         for element in elements {
             let fault = |why: &str| LineFault::new(&element.path, why);
             open.truncate(element.depth + 1);
             let Some((siblings, before)) = open.last_mut() else { continue };
             let name = element.path.rsplit('/').next().unwrap_or_default();
-            let known = self.meet(&element.path, name, siblings);
-            let known =
-                known.ok_or_else(|| fault("is not in sese.023.001.11, so its meaning is not known: leave it out"))?;
+            let known = Self::meet(met, treatments, &element.path, name, siblings);
+            let known = known
+                .ok_or_else(|| fault(&format!("is not in {schema}, so its meaning is not known: leave it out")))?;
             match before.iter().find(|other| **other == name || siblings.contains('|')) {
                 Some(other) if *other != name => return Err(fault(&format!("stands beside {other}: give only one"))),
                 Some(_) if !known.may_repeat => return Err(fault("is given twice")),
@@ -50,7 +56,7 @@ impl MetElements {
     /// The elements with a value that were read, and those that were passed over.
     pub(super) fn reading(&self) -> TableReading {
         let mut reading = TableReading { is_of_elements: true, ..TableReading::default() };
-        for (path, known) in self.0.iter().filter(|(_, known)| known.has_text()) {
+        for (path, known) in self.0.values().flatten().filter(|(_, known)| known.has_text()) {
             match known.treatment {
                 ElementTreatment::Read(meaning) => reading.read.push((path.clone(), meaning)),
                 ElementTreatment::HarmlessIf(..) => reading.read.push((path.clone(), "condition")),
@@ -61,18 +67,24 @@ impl MetElements {
         reading
     }
 
-    fn meet(&mut self, path: &str, name: &str, siblings: &'static str) -> Option<KnownElement> {
-        if let Some(known) = self.0.get(path) {
+    fn meet(
+        met: &mut BTreeMap<String, KnownElement>,
+        treatments: Treatments,
+        path: &str,
+        name: &str,
+        siblings: &'static str,
+    ) -> Option<KnownElement> {
+        if let Some(known) = met.get(path) {
             return Some(*known);
         }
         let mut members = siblings.split_whitespace().map(|member| member.split_once(':').unwrap_or((member, "")));
         let (written, group) = members.find(|(written, _)| written.trim_end_matches('*') == name && name != "|")?;
         let known = KnownElement {
-            treatment: treatments::of(path),
+            treatment: treatments::of(treatments, path),
             may_repeat: written.ends_with('*'),
             members: members_of(group),
         };
-        self.0.insert(path.to_owned(), known);
+        met.insert(path.to_owned(), known);
         Some(known)
     }
 }

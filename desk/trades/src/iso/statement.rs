@@ -1,13 +1,15 @@
 //! Statements of holdings (semt.002.001.11) and of transactions (semt.017.001.12). Every asset, cash too, is a financial instrument.
 
-use super::advice::{AMOUNT_DECIMALS_MAX, DIGITS_MAX, ID_CHARACTERS_MAX, has_digits, is_isin, leaf, nested};
+use super::advice::{
+    AMOUNT_DECIMALS_MAX, DETAILS_CHARACTERS_MAX, DIGITS_MAX, ID_CHARACTERS_MAX, has_digits, is_isin, leaf, nested,
+};
 use crate::currency;
 use crate::statement::{WrittenAccount, WrittenHead, WrittenMovement, WrittenStatement};
 
-/// The lengths of the schemas' `Max70Text`, `Max140Text` and `Max350Text`.
+/// The lengths of the schemas' `Max70Text` and `Max140Text`.
 const NAME_CHARACTERS_MAX: usize = 70;
 const DESCRIPTION_CHARACTERS_MAX: usize = 140;
-const DETAILS_CHARACTERS_MAX: usize = 350;
+
 /// The digits of the schemas' units of digital tokens.
 const TOKEN_DIGITS_MAX: usize = 30;
 
@@ -36,7 +38,8 @@ impl WrittenStatement {
             ];
             balances += &(nested("BalForAcct", &parts.concat()) + "\n");
         }
-        let period = nested("StmtDtTm/DtTm", &self.to) + &nested("Frqcy/Cd", "ADHO") + &nested("UpdTp/Cd", "COMP");
+        let period =
+            nested("StmtDtTm/DtTm", &self.page.period[1]) + &nested("Frqcy/Cd", "ADHO") + &nested("UpdTp/Cd", "COMP");
         Ok(self.document("002.001.11", "SctiesBalCtdyRpt", &period, &balances))
     }
 
@@ -56,13 +59,28 @@ impl WrittenStatement {
             }
             let parts = [
                 instrument(account),
-                nested("OpngBal", &signed("OpngBal/Frst/Qty", &account.opening.total)?),
-                nested("ClsgBal", &signed("ClsgBal/Fnl/Qty", &account.closing.total)?),
+                nested(
+                    "OpngBal",
+                    &signed(
+                        if self.page.number > 1 { "OpngBal/Intrmy/Qty" } else { "OpngBal/Frst/Qty" },
+                        &account.opening.total,
+                    )?,
+                ),
+                nested(
+                    "ClsgBal",
+                    &signed(
+                        if self.has_more { "ClsgBal/Intrmy/Qty" } else { "ClsgBal/Fnl/Qty" },
+                        &account.closing.total,
+                    )?,
+                ),
                 postings,
             ];
             instruments += &(nested("FinInstrmDtls", &parts.concat()) + "\n");
         }
-        let period = nested("StmtPrd/FrDtTmToDtTm", &(nested("FrDtTm", &self.from) + &nested("ToDtTm", &self.to)));
+        let period = nested(
+            "StmtPrd/FrDtTmToDtTm",
+            &(nested("FrDtTm", &self.page.period[0]) + &nested("ToDtTm", &self.page.period[1])),
+        );
         Ok(self.document("017.001.12", "SctiesTxPstngRpt", &period, &instruments))
     }
 
@@ -73,7 +91,7 @@ impl WrittenStatement {
         let comment = |text: &String| format!("<!-- {} -->\n", text.replace("--", "\u{2013}"));
         let comments: String = [&head].into_iter().chain(&self.remarks).map(comment).collect();
         let general = [
-            leaf("StmtId", &format!("{batch}-{hash}"), ID_CHARACTERS_MAX),
+            leaf("StmtId", &self.page.id, ID_CHARACTERS_MAX),
             period.to_owned(),
             nested("StmtBsis/Cd", "SETT"),
             nested("ActvtyInd", &(!items.is_empty()).to_string()),
@@ -81,7 +99,10 @@ impl WrittenStatement {
         ];
         let name = leaf("Id", &self.party, ID_CHARACTERS_MAX);
         let parts = [
-            nested("Pgntn", &(nested("PgNb", "1") + &nested("LastPgInd", &(!self.has_more).to_string()))),
+            nested(
+                "Pgntn",
+                &(nested("PgNb", &self.page.number.to_string()) + &nested("LastPgInd", &(!self.has_more).to_string())),
+            ),
             nested("StmtGnlDtls", &general.concat()),
             nested("AcctOwnr/Id/PrtryId", &format!("{name}<Issr>Seriatim</Issr>")),
             nested("SfkpgAcct", &(name + &leaf("Nm", &self.address, NAME_CHARACTERS_MAX))),
@@ -115,7 +136,9 @@ fn posting(account: &WrittenAccount, moved: &WrittenMovement) -> Result<String, 
     let (movement, cash) = if moved.change.total.starts_with('-') { ("DELI", "CRDT") } else { ("RECE", "DBIT") };
     // the cash has a posting of its own as well
     let payment = moved.against.as_ref().filter(|(symbol, amount)| {
-        is_currency(symbol) && !is_currency(&account.symbol) && has_digits(amount, AMOUNT_DECIMALS_MAX)
+        currency::is_currency_code(symbol)
+            && !currency::is_currency_code(&account.symbol)
+            && has_digits(amount, AMOUNT_DECIMALS_MAX)
     });
     let amount = |(currency, amount): &(String, String)| {
         nested("PstngAmt", &format!("<Amt Ccy=\"{currency}\">{amount}</Amt><CdtDbt>{cash}</CdtDbt>"))
@@ -137,8 +160,12 @@ fn posting(account: &WrittenAccount, moved: &WrittenMovement) -> Result<String, 
         nested("Pmt", if payment.is_some() { "APMT" } else { "FREE" }),
         quantity("PstngQty/Qty", &moved.change.total)?,
         payment.map(amount).unwrap_or_default(),
-        nested("FctvSttlmDt/DtTm", &moved.time),
-        leaf("TxAddtlDtls", &(moved.kind.to_owned() + &named.collect::<String>()), DETAILS_CHARACTERS_MAX),
+        nested("FctvSttlmDt/DtTm", &moved.local_time),
+        leaf(
+            "TxAddtlDtls",
+            &(moved.kind.to_owned() + if moved.is_netted { "; netted" } else { "" } + &named.collect::<String>()),
+            DETAILS_CHARACTERS_MAX,
+        ),
     ];
     // `NONREF` is the standard's word for a missing reference
     let reference = if moved.reference.is_empty() { "NONREF" } else { &moved.reference };
@@ -146,10 +173,6 @@ fn posting(account: &WrittenAccount, moved: &WrittenMovement) -> Result<String, 
     Ok(leaf("AcctOwnrTxId", reference, ID_CHARACTERS_MAX)
         + &place.unwrap_or_default()
         + &nested("TxDtls", &details.concat()))
-}
-
-fn is_currency(symbol: &str) -> bool {
-    symbol.len() == 3 && symbol.bytes().all(|letter| letter.is_ascii_uppercase()) && currency::is_well_known(symbol)
 }
 
 fn is_zero(number: &str) -> bool {

@@ -1,4 +1,4 @@
-//! What is done with each element of a settlement instruction, and why.
+//! What is done with each element of a settlement instruction or a cancellation, and why.
 
 use ElementTreatment::{Harmless, HarmlessIf, Read, Refused};
 
@@ -24,7 +24,9 @@ const SUB_BALANCE: &str = "names a part of a balance, and this ledger has only w
 const PROPRIETARY: &str = "is a proprietary code, whose meaning is not known: use one of the standard, or leave it out";
 
 /// Paths, in which `*` stands for the start of a name, or all of it. The first that is an element's path, or that of an element around it, decides.
-const TREATMENTS: &[(&str, ElementTreatment)] = &[
+pub(super) type Treatments = &'static [(&'static str, ElementTreatment)];
+
+pub(super) const OF_INSTRUCTION: Treatments = &[
     ("TxId", Read("reference of the instruction")),
     ("SttlmTpAndAddtlParams/CmonId", Read("reference of the trade")),
     ("SttlmTpAndAddtlParams/SctiesMvmntTp", Read("direction")),
@@ -152,14 +154,55 @@ const TREATMENTS: &[(&str, ElementTreatment)] = &[
     ("SplmtryData", Refused("is an extension, whose meaning is not known: leave it out")),
 ];
 
+pub(super) const OF_CANCELLATION: Treatments = &[
+    ("AcctOwnrTxId/SctiesSttlmTxId/TxId", Read("reference of the instruction")),
+    ("AcctOwnrTxId/SctiesSttlmTxId/SctiesMvmntTp", Read("direction")),
+    (
+        "AcctOwnrTxId/SctiesSttlmTxId/Pmt TxDtls/TradDt TxDtls/SttlmDt TxDtls/SttlmAmt/CdtDbtInd TxDtls/SttlmAmt/OrgnlCcyAndOrdrdAmt",
+        Harmless("the party and TxId identify the instruction"),
+    ),
+    ("AcctOwnrTxId", Refused("does not name a settlement instruction: use SctiesSttlmTxId")),
+    ("AcctSvcrTxId MktInfrstrctrTxId PrcrTxId", Harmless("a reference in another system")),
+    (
+        "AcctOwnr/Id/AnyBIC AcctOwnr/Id/PrtryId/Id AcctOwnr/LEI TxDtls/*SttlmPties/Pty1/Id/AnyBIC \
+         TxDtls/*SttlmPties/Pty1/Id/PrtryId/Id TxDtls/*SttlmPties/Pty1/Id/NmAndAdr/Nm TxDtls/*SttlmPties/Pty1/LEI",
+        Read("party"),
+    ),
+    (
+        "SfkpgAcct/Id BlckChainAdrOrWllt/Id TxDtls/*SttlmPties/Pty1/SfkpgAcct/Id TxDtls/*SttlmPties/Pty1/BlckChainAdrOrWllt/Id",
+        Read("account of a party"),
+    ),
+    (
+        "AcctOwnr SfkpgAcct BlckChainAdrOrWllt TxDtls/*SttlmPties/Pty1",
+        Harmless("describes a party or its account"),
+    ),
+    ("TxDtls/*SttlmPties TxDtls/Invstr", Harmless("neither delivers nor receives")),
+    ("TxDtls/FinInstrmId/ISIN TxDtls/FinInstrmId/OthrId/Id", Read("security")),
+    (
+        "TxDtls/FinInstrmId/OthrId/Sfx",
+        Refused("may make it another security: write the whole symbol in Id"),
+    ),
+    ("TxDtls/FinInstrmId", Harmless("describes the security")),
+    (
+        "TxDtls/SttlmQty/Qty/AmtsdVal TxDtls/SttlmQty/OrgnlAndCurFace",
+        Refused("is an amortised value: give Unit or FaceAmt"),
+    ),
+    ("TxDtls/SttlmQty", Read("quantity")),
+    ("TxDtls/SttlmAmt/Amt", Read("amount")),
+    ("CxlRsn", Harmless("every reason cancels alike")),
+    ("FxCxl/Ind", Harmless("no instruction here has a currency exchange")),
+    ("FxCxl", Refused(PROPRIETARY)),
+    ("SplmtryData", Refused("is an extension, whose meaning is not known: leave it out")),
+];
+
 /// The treatment of the element at a path.
-pub(super) fn of(path: &str) -> ElementTreatment {
+pub(super) fn of(all: Treatments, path: &str) -> ElementTreatment {
     let is_around = |pattern: &str| {
         let mut names = path.split('/');
         let fits =
             |wanted: &str, name: &str| wanted.strip_prefix('*').map_or(wanted == name, |end| name.ends_with(end));
         pattern.split('/').all(|wanted| names.next().is_some_and(|name| fits(wanted, name)))
     };
-    let found = TREATMENTS.iter().find(|(patterns, _)| patterns.split_whitespace().any(is_around));
+    let found = all.iter().find(|(patterns, _)| patterns.split_whitespace().any(is_around));
     found.map_or(Refused("is not understood"), |(_, treatment)| *treatment)
 }

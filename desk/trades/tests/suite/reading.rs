@@ -3,8 +3,10 @@
 use std::io::Cursor;
 use std::sync::Arc;
 
-use trades::{CalendarDay, FileLine, LineDue, LineOrder, LineOutcome, LineStatus, ReadingOptions};
-use trades::{FileReview, KnownNames, ReviewFault};
+use trades::{
+    CalendarDay, FileLine, FileReview, KnownNames, LineDue, LineOrder, LineOutcome, LineStatus, ReadingOptions,
+    ReviewFault,
+};
 
 pub(crate) const TRADES: &str = include_str!("../../samples/trades.csv");
 pub(crate) const MESSAGES: &str = include_str!("../../samples/sese.023.xml");
@@ -90,6 +92,7 @@ pub(crate) fn outcome(status: LineStatus, detail: &str) -> LineOutcome {
     let transaction = ("ab".repeat(32), "2027-01-15T08:00:00.000Z".to_owned());
     LineOutcome {
         kept: None,
+        settled: (status == LineStatus::Settled).then(|| settled("5 BOND", "502.50 USD")),
         status,
         detail: detail.to_owned(),
         code: (status == LineStatus::Failed).then_some(307),
@@ -121,4 +124,12 @@ pub(crate) fn saved_forms(text: &str) -> Vec<Vec<u8>> {
         }
     }
     forms
+}
+
+pub(crate) fn settled(given: &str, received: &str) -> trades::SettledAmounts {
+    let [given, received] = [given, received].map(|text| {
+        text.split_once(' ')
+            .map(|(number, asset)| trades::WrittenAmount { number: number.to_owned(), asset: asset.to_owned() })
+    });
+    trades::SettledAmounts { given, received }
 }

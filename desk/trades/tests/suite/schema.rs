@@ -1,4 +1,4 @@
-//! Every element of sese.023 is read, harmless or refused. The schemas are not part of the project: `shape.txt` is derived from them.
+//! Every element of sese.023 and sese.020 is read, harmless or refused. The schemas are not part of the project: `shape.txt` is derived from them.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::Cursor;
@@ -7,7 +7,7 @@ use std::process::Command;
 use quick_xml::events::Event;
 use trades::{KeptOutcome, KeptStatus, LineOutcome, LineReason, LineStatus, TradeDifference, review};
 
-use crate::reading::{MESSAGES, answer, options, outcome, read};
+use crate::reading::{MESSAGES, answer, options, outcome, read, settled};
 
 pub(crate) const SCHEMAS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../../shared/data/iso20022");
 const ORDINARY: &str = include_str!("ordinary.sese.023.xml");
@@ -36,23 +36,27 @@ fn paths(groups: &Groups, group: &str, around: &str) -> BTreeSet<String> {
     below.chain(has_value.then(|| around[1..].to_owned())).collect()
 }
 
-/// An instruction that has only this path.
-fn message_with(path: &str) -> String {
+/// A message that has only this path.
+fn message_with(root: &str, path: &str) -> String {
     let (elements, attribute) =
         path.split_once("/@").map_or((path, String::new()), |(it, name)| (it, format!(" {name}=\"1\"")));
     let mut names = elements.rsplit('/');
     let last = names.next().unwrap();
     let inner = names.fold(format!("<{last}{attribute}>1</{last}>"), |inner, name| format!("<{name}>{inner}</{name}>"));
-    format!("<SctiesSttlmTxInstr>{inner}</SctiesSttlmTxInstr>")
+    format!("<{root}>{inner}</{root}>")
 }
 
 #[test]
 fn every_element_is_read_harmless_or_refused_by_its_path() {
-    let all = paths(&derived_groups(), "instruction", "");
+    let of_message = |(group, root)| paths(&derived_groups(), group, "").into_iter().map(move |path| (root, path));
+    let all: Vec<_> = [("instruction", "SctiesSttlmTxInstr"), ("cancellation", "SctiesTxCxlReq")]
+        .into_iter()
+        .flat_map(of_message)
+        .collect();
     assert!(all.len() > 1_000);
     let mut read_paths = BTreeSet::new();
-    for path in all.iter().map(|path| path.replace(['*', '|'], "")) {
-        let (message, element) = (message_with(&path), path.split("/@").next().unwrap());
+    for (root, path) in all.iter().map(|(root, path)| (root, path.replace(['*', '|'], ""))) {
+        let (message, element) = (message_with(root, &path), path.split("/@").next().unwrap());
         let (result, reviewed) = (read(&message).concat(), review(Cursor::new(&message), options()).unwrap());
         assert!(!result.contains("is not understood") && !result.contains("is not in sese"), "{result}");
         let reading = reviewed.reading().unwrap();
@@ -64,7 +68,7 @@ fn every_element_is_read_harmless_or_refused_by_its_path() {
             [(format!("{element}/New"), "is not in sese"), (format!("{element}/@new"), "is not in sese")]
         {
             // unless the element around it has refused the message already
-            let result = read(message_with(&damaged)).concat();
+            let result = read(message_with(root, &damaged)).concat();
             assert!(
                 result.contains(&format!("{damaged}: {why}")) || result.contains(&format!(" {element}: ")),
                 "{result}"
@@ -122,7 +126,16 @@ fn no_other_message_is_passed_over() {
 
 #[test]
 fn the_derived_shape_is_that_of_the_published_schema() {
-    let schema = std::fs::read_to_string(format!("{SCHEMAS}/sese.023.001.11.xsd")).unwrap();
+    for (version, root, group) in [
+        ("023.001.11", "SecuritiesSettlementTransactionInstructionV11", "instruction"),
+        ("020.001.07", "SecuritiesTransactionCancellationRequestV07", "cancellation"),
+    ] {
+        assert_eq!(paths(&published_groups(version), root, ""), paths(&derived_groups(), group, ""));
+    }
+}
+
+fn published_groups(version: &str) -> Groups {
+    let schema = std::fs::read_to_string(format!("{SCHEMAS}/sese.{version}.xsd")).unwrap();
     let (mut reader, mut groups) = (quick_xml::Reader::from_str(&schema), Groups::new());
     let (mut group, mut choice) = (String::new(), "");
     loop {
@@ -156,10 +169,7 @@ fn the_derived_shape_is_that_of_the_published_schema() {
         };
         groups.entry(group.clone()).or_default().push((member, value("type").unwrap()));
     }
-    assert_eq!(
-        paths(&groups, "SecuritiesSettlementTransactionInstructionV11", ""),
-        paths(&derived_groups(), "instruction", "")
-    );
+    groups
 }
 
 #[test]
@@ -216,7 +226,12 @@ fn answers_are_valid_against_the_published_schema() {
         ("251234.56", "1.1234567"),
         ("4711", &"7".repeat(50)),
     ] {
-        answers.push(answer(ORDINARY.replace(from, to), &outcome(LineStatus::Settled, "")));
+        let settled = Some(settled(&"250000 DE0001102580".replace(from, to), &"251234.56 EUR".replace(from, to)));
+        answers.push(answer(ORDINARY.replace(from, to), &LineOutcome { settled, ..outcome(LineStatus::Settled, "") }));
+    }
+    for settled in [None, Some(settled("1 BOND", ""))] {
+        let cancellation = message_with("SctiesTxCxlReq", "AcctOwnrTxId/SctiesSttlmTxId/TxId");
+        answers.push(answer(cancellation, &LineOutcome { settled, ..outcome(LineStatus::Failed, &detail) }));
     }
     answers.push(answer(MESSAGES, &outcome(LineStatus::Settled, "")));
     let folder = tempfile::tempdir().unwrap();

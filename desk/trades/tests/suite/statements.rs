@@ -16,6 +16,7 @@ fn statement(symbol: &str, amount: &str, text: &str) -> WrittenStatement {
     let lock = WrittenMovement {
         kind: "lock",
         time: time.clone(),
+        local_time: "2027-01-04T11:00:00.000+01:00".to_owned(),
         change: balance("0", &less, amount),
         balance: amount.to_owned(),
         reference: text.to_owned(),
@@ -34,6 +35,7 @@ fn statement(symbol: &str, amount: &str, text: &str) -> WrittenStatement {
     let gap = WrittenMovement {
         kind: "gap",
         time: time.clone(),
+        local_time: "2027-01-04T11:00:00.000+01:00".to_owned(),
         change: balance("-1", "-1", "0"),
         balance: "-1".to_owned(),
         ..WrittenMovement::default()
@@ -43,6 +45,12 @@ fn statement(symbol: &str, amount: &str, text: &str) -> WrittenStatement {
         address: "party1".repeat(11),
         from: "2027-01-04T00:00:00.000Z".to_owned(),
         to: "2027-01-05T00:00:00.000Z".to_owned(),
+        dates: ["2027-01-04"; 2].map(str::to_owned),
+        page: trades::StatementPage {
+            id: "7-abab".to_owned(),
+            number: 1,
+            period: ["2027-01-04T00:00:00.000Z", "2027-01-04T23:59:59.999Z"].map(str::to_owned),
+        },
         head: WrittenHead { batch: 7, time, hash: "ab".repeat(32), canonical: "0123".to_owned() },
         accounts: vec![WrittenAccount {
             asset: symbol.to_owned(),
@@ -61,16 +69,16 @@ fn statement(symbol: &str, amount: &str, text: &str) -> WrittenStatement {
 fn a_statement_is_one_table_whose_numbers_are_numbers_and_whose_texts_are_no_formulas() {
     let file = statement("BOND", "5", "=1+1,@x\"").csv();
     let rows: Vec<&str> = file.split_terminator("\r\n").collect();
-    assert_eq!(rows[1], "opening,2027-01-04T00:00:00.000Z,alice,BOND,5,5,0,5,,,,,,BOND@ef");
+    assert_eq!(rows[1], "opening,2027-01-04T00:00:00.000Z,alice,BOND,5,5,0,5,,,,,,BOND@ef,2027-01-04");
     assert!(
         rows[3].starts_with("swap,2027-01-04T10:00:00.000Z,alice,BOND,-5,0,-5,0,\"'=1+1,'@x\"\"\",bob,,cdcd"),
         "{file}"
     );
     assert_eq!(
         rows[7],
-        format!("head,2027-01-04T10:00:00.000Z,alice,,,,,,,,,,7,hash {} signed 0123", "ab".repeat(32))
+        format!("head,2027-01-04T10:00:00.000Z,alice,,,,,,,,,,7,hash {} signed 0123,", "ab".repeat(32))
     );
-    assert!(statement("BOND", "5", "plain").csv().lines().all(|row| row.split(',').count() == 14));
+    assert!(statement("BOND", "5", "plain").csv().lines().all(|row| row.split(',').count() == 15));
     assert!(rows[0].starts_with("kind,") && statement("BOND", "5", "Zürich").csv().starts_with("\u{feff}kind,"));
 }
 
@@ -104,7 +112,7 @@ fn statements_are_valid_against_the_published_schema() {
     let wild = "<a & \u{1}> ]]> ü".repeat(30);
     let statements = [
         statement("DE0001102580", "250000.00", "T-1"),
-        statement("USD", "0.000000000000000001", ""),
+        WrittenStatement { has_more: true, ..statement("USD", "0.000000000000000001", "") },
         statement("x", &"9".repeat(20), &wild),
         WrittenStatement { party: wild.clone(), accounts: Vec::new(), has_more: true, ..statement("x", "1", "") },
     ];
@@ -122,5 +130,17 @@ fn statements_are_valid_against_the_published_schema() {
             let checked = checked.output().unwrap();
             assert!(checked.status.success(), "{}", String::from_utf8_lossy(&checked.stderr));
         }
+    }
+}
+
+#[test]
+fn a_workbook_has_references_as_text_and_rounds_no_number() {
+    for (amount, is_number) in [("1250.50", true), ("1234567890123456.78", false)] {
+        let mut cells = Vec::new();
+        trades::unpack(std::io::Cursor::new(statement("USD", amount, "000123").xlsx().unwrap()), &mut cells).unwrap();
+        let cells = String::from_utf8(cells).unwrap();
+        // the reader marks numbers with a control character
+        assert!(cells.contains(",\"000123\",") && cells.contains(amount), "{cells}");
+        assert_eq!(cells.contains(&format!("\u{1}-{amount}\u{1}")), is_number, "{cells}");
     }
 }

@@ -28,6 +28,7 @@ impl FileSession {
             Some(report) => report,
             None => self.name_as_kept(self.at_once(line).await),
         };
+        report.party = line.names.first().filter(|_| line.message.is_some()).map(|name| name.party);
         if report.error.is_some() {
             report.written = Some(Box::new((line.own_reference().map(str::to_owned), line.written.clone())));
         }
@@ -57,7 +58,10 @@ impl FileSession {
 
     /// A cancellation counts even if the rest of its line cannot be read. Any other line says what it has left open.
     async fn refuse(&self, line: &PlannedLine, error: &EngineError, mut report: LineReport) -> LineReport {
-        if line.own_reference().is_none() || line.is_of_somebody_else() {
+        if line.is_cancellation_request() {
+            report.understood = line.own_reference().map(|it| format!("{} is not cancelled", client::quoted_text(it)));
+        }
+        if line.own_reference().is_none() || line.is_of_somebody_else() || line.is_cancellation_request() {
             return report.failed(error.clone());
         }
         let Some(stop) = LineStop::of(line).filter(|_| line.due == LineDue::Cancelled) else {

@@ -220,7 +220,7 @@ impl FileSession {
     /// Whom the line stops, and whether it cancels an instruction of its own file.
     async fn stopped_names(&self, line: &PlannedLine) -> Result<(Vec<LineName>, bool), EngineError> {
         let party = match line.plan.as_ref().map(|plan| &plan.work) {
-            Ok(LineWork::Cancel(party)) => *party,
+            Ok(LineWork::Cancel(party)) => Some(*party),
             Ok(_) => return Ok((line.names.clone(), false)),
             Err(_) => None,
         };

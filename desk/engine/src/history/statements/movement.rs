@@ -107,6 +107,16 @@ pub struct Posting {
     pub movements: Vec<Movement>,
 }
 
+impl Posting {
+    /// Whether the party delivers an asset in one settlement of this transaction, and receives it in another.
+    pub fn is_netted(&self) -> bool {
+        let settled = self.movements.iter().filter(|it| matches!(it.kind, MovementKind::Swap | MovementKind::Payment));
+        let (delivered, received): (Vec<&Movement>, Vec<_>) =
+            settled.partition(|it| it.change.total() < MinorUnits::ZERO);
+        delivered.iter().any(|one| received.iter().any(|other| other.asset == one.asset && other.event != one.event))
+    }
+}
+
 /// What one transaction did to one party.
 #[derive(Debug, Default)]
 struct PartyEffect {

@@ -1,0 +1,144 @@
+//! Finds the party of a cancellation request (sese.020), and checks that the request describes that party's instruction.
+//!
+//! Invariant: the party is never inferred from who else has used the `TxId`. Each firm chooses its own, so they can be equal.
+
+use client::plain_text;
+use ledger::{Leg, Party};
+use proto::Problem;
+use rusqlite::params;
+use trades::{CancelledInstruction, FileLine, LineOrder, MessageKeys, NamedThing, WrittenAmount, is_currency_code};
+
+use super::immediate::standing::LineName;
+use super::lines::FileSession;
+use super::repeats::FileIndex;
+use crate::base::error::EngineError;
+
+pub(super) const TABLES: &str = "
+    CREATE TABLE messages (
+        instruction TEXT, party TEXT, account TEXT, counterparty TEXT, given TEXT, received TEXT, PRIMARY KEY (instruction, party)
+    ) WITHOUT ROWID;";
+
+/// An instruction of the same file, as it is written.
+struct FileMessage {
+    party: String,
+    account: Option<String>,
+    counterparty: String,
+    amounts: [Option<WrittenAmount>; 2],
+}
+
+impl FileIndex {
+    pub(super) fn note_message(&self, line: &FileLine) -> rusqlite::Result<()> {
+        let (Some(keys), Ok(order)) = (&line.message, &line.order) else { return Ok(()) };
+        let (party, counterparty, amounts) = match order {
+            LineOrder::Instruction(it) => (&it.party, it.counterparty.as_ref(), [it.deliver.as_ref(), None]),
+            LineOrder::Trade(it) => (&it.party, Some(&it.counterparty), [Some(&it.deliver), Some(&it.receive)]),
+            LineOrder::Receipt { party, counterparty, receive } => (party, Some(counterparty), [None, Some(receive)]),
+            LineOrder::Cancellation { .. } => return Ok(()),
+        };
+        let [given, received] = amounts.map(|amount| amount.map(ToString::to_string));
+        let row = params![plain_text(&keys.instruction), party, keys.account, counterparty, given, received];
+        self.execute("INSERT OR IGNORE INTO messages VALUES (?, ?, ?, ?, ?, ?)", row).map(drop)
+    }
+
+    fn messages(&self, instruction: &str) -> rusqlite::Result<Vec<FileMessage>> {
+        let amount = |text: Option<String>| {
+            text?
+                .split_once(' ')
+                .map(|(number, asset)| WrittenAmount { number: number.to_owned(), asset: asset.to_owned() })
+        };
+        let mut query = self.0.prepare_cached("SELECT * FROM messages WHERE instruction = ? LIMIT 1000")?;
+        let rows = query.query_map([plain_text(instruction)], |row| {
+            Ok(FileMessage {
+                party: row.get(1)?,
+                account: row.get(2)?,
+                counterparty: row.get(3)?,
+                amounts: [row.get(4)?, row.get(5)?].map(amount),
+            })
+        });
+        rows?.collect()
+    }
+}
+
+impl FileSession {
+    /// The account owner; else the party that the address book or the file's own instruction gives for the account; else the sender.
+    pub(super) async fn cancelling_party(
+        &self,
+        keys: &MessageKeys,
+        stated: &CancelledInstruction,
+    ) -> Result<Party, Problem> {
+        let names = self.planner.names();
+        if let Some(owner) = &stated.party {
+            return names.party("AcctOwnr", owner);
+        }
+        let mut accounts = keys.further_names.iter().filter(|it| it.thing == NamedThing::Party);
+        if let Some(party) = accounts.find_map(|it| names.book().party(&it.name).ok()) {
+            return Ok(party);
+        }
+        let mut in_file = self.messages_of(keys).await?;
+        in_file.retain(|it| it.account.is_some() && it.account == keys.account);
+        match (in_file.as_slice(), self.owners.as_slice()) {
+            ([instruction], _) => names.party("AcctOwnr", &instruction.party),
+            (_, [sender]) => Ok(*sender),
+            _ => Err(Problem::bad_request(
+                "AcctOwnr",
+                "is missing, and the account does not identify a party: add it, or send the file with party=NAME",
+            )),
+        }
+    }
+
+    /// Fails if the request contradicts itself or the instruction. Its sender may then mean another one, or only a part.
+    pub(super) async fn expect_same_instruction(&self, name: &LineName, keys: &MessageKeys) -> Result<(), EngineError> {
+        let (party, legs) = (name.party, self.instructed_legs(name, keys).await?);
+        keys.further_names.iter().try_for_each(|further| self.expect_agreement(&legs, party, further))?;
+        let Some(stated) = keys.cancelled.as_deref().filter(|_| !legs.is_empty()) else { return Ok(()) };
+        let differs = |field| {
+            Err(Problem::bad_request(field, "differs from the instruction with this TxId: correct the request").into())
+        };
+
+        let mut securities: Vec<&Leg> =
+            legs.iter().filter(|leg| legs.len() == 1 || !is_currency_code(leg.asset.symbol.as_str())).collect();
+        for (field, amount, is_security) in
+            [("TxDtls/SttlmQty or FinInstrmId", &stated.securities, true), ("TxDtls/SttlmAmt", &stated.cash, false)]
+        {
+            let Some(amount) = amount else { continue };
+            let Leg { asset, quantity, .. } = self.planner.trial().written_leg(party, party, amount).await?;
+            match legs.iter().find(|leg| (leg.asset, leg.quantity) == (asset, quantity)) {
+                Some(leg) if is_security => securities = vec![leg],
+                Some(_) => {}
+                None => return differs(field),
+            }
+        }
+        match (securities.as_slice(), stated.delivers) {
+            ([leg], Some(delivers)) if delivers != (leg.payer == party) => differs("SctiesMvmntTp"),
+            _ => Ok(()),
+        }
+    }
+
+    /// Those of the instruction in the queue, on the ledger, or in this file. Empty if it is in none of them.
+    async fn instructed_legs(&self, name: &LineName, keys: &MessageKeys) -> Result<Vec<Leg>, EngineError> {
+        if let Some(legs) = self.runner.day.for_files().legs_of(name.party, name.own().clone()).await? {
+            return Ok(legs);
+        }
+        if let Some(own) = self.runner.matcher.standings().own(name, false).await? {
+            return Ok(own.record.legs);
+        }
+        let (book, mut legs) = (self.planner.names().book(), Vec::new());
+        let own =
+            self.messages_of(keys).await?.into_iter().find(|it| book.party(&it.party).is_ok_and(|it| it == name.party));
+        if let Some(message) = own
+            && let Ok(other) = book.party(&message.counterparty)
+        {
+            for (amount, (payer, receiver)) in message.amounts.iter().zip([(name.party, other), (other, name.party)]) {
+                if let Some(amount) = amount {
+                    legs.extend(self.planner.trial().written_leg(payer, receiver, amount).await);
+                }
+            }
+        }
+        Ok(legs)
+    }
+
+    async fn messages_of(&self, keys: &MessageKeys) -> Result<Vec<FileMessage>, Problem> {
+        let instruction = keys.instruction.clone();
+        self.with_index(move |index| index.messages(&instruction)).await
+    }
+}

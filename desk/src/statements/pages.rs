@@ -1,0 +1,57 @@
+//! The id of a statement, and the token by which its next page continues it.
+
+use std::fmt;
+use std::str::FromStr;
+
+use desk_engine::Statement;
+use ledger::LogTime;
+use ledger::identifier::canonical_bytes;
+
+/// The limits of ISO 20022.
+const ID_CHARACTERS_MAX: usize = 35;
+const PAGES_MAX: u32 = 99_999;
+
+#[derive(Debug, Clone)]
+pub(crate) struct PageToken {
+    pub(super) number: u32,
+    /// Where the first page begins.
+    pub(super) start: LogTime,
+    pub(super) id: String,
+}
+
+impl PageToken {
+    pub(super) fn first(statement: &Statement, format: super::StatementFormat) -> Self {
+        let Statement { party, from, to, period_end, head, .. } = statement;
+        let content = (format.name(), party, from, to, period_end, head.head.hash());
+        let mut id = format!("{}-{}", head.head.batch, blake3::hash(&canonical_bytes(&content)));
+        id.truncate(ID_CHARACTERS_MAX);
+        Self { number: 1, start: *from, id }
+    }
+}
+
+impl fmt::Display for PageToken {
+    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(out, "{}.{}.{}", self.number, self.start.unix_millis(), self.id)
+    }
+}
+
+impl FromStr for PageToken {
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<Self, String> {
+        let mut parts = text.splitn(3, '.');
+        let is_id = |id: &&str| {
+            (1..=ID_CHARACTERS_MAX).contains(&id.len()) && id.chars().all(|it| it.is_ascii_hexdigit() || it == '-')
+        };
+        let mut read = || {
+            Some(Self {
+                number: parts.next()?.parse().ok().filter(|number| (2..=PAGES_MAX).contains(number))?,
+                start: LogTime::from_unix_millis(parts.next()?.parse().ok()?),
+                id: parts.next().filter(is_id)?.to_owned(),
+            })
+        };
+        read().ok_or_else(|| {
+            format!("is not a page token: follow the Link header of the previous page, for at most {PAGES_MAX} pages")
+        })
+    }
+}

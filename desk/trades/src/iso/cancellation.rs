@@ -1,0 +1,54 @@
+//! Which instruction a cancellation request (sese.020) names.
+
+use super::instruction::sides;
+use super::messages::IsoMessage;
+use crate::fault::LineFault;
+use crate::line::{CancelledInstruction, FileLine, LineDue, LineOrder, NamedThing, WrittenAmount};
+
+const MOVEMENT: &str = "AcctOwnrTxId/SctiesSttlmTxId/SctiesMvmntTp";
+
+impl IsoMessage {
+    /// A request that is not understood cancels nothing, but an instruction of its own file that it names waits.
+    pub(super) fn cancellation(&self) -> FileLine {
+        let [own, other] = sides(self.first(MOVEMENT) == Some("DELI")).map(|side| format!("TxDtls/{side}"));
+        let party = self.party("AcctOwnr").or_else(|| self.party(&own)).map(str::to_owned);
+        let (mut line, stated) = match self.cancelled_instruction() {
+            Ok(stated) => {
+                (self.about(LineDue::Cancelled, Ok(LineOrder::Cancellation { party: party.clone() })), stated)
+            }
+            Err(fault) => (self.about(LineDue::Held, Err(fault)), CancelledInstruction::default()),
+        };
+        if let Some(keys) = &mut line.message {
+            let places = [
+                ("AcctOwnr", NamedThing::Party),
+                (&own, NamedThing::Party),
+                (&other, NamedThing::Counterparty),
+                ("", NamedThing::Party),
+            ];
+            (keys.further_names, keys.account) = (self.names_at(&places), self.account(""));
+            keys.cancelled = Some(Box::new(CancelledInstruction { party, ..stated }));
+        }
+        line
+    }
+
+    fn cancelled_instruction(&self) -> Result<CancelledInstruction, LineFault> {
+        self.fault.clone().map_or(Ok(()), Err)?;
+        self.required("AcctOwnrTxId/SctiesSttlmTxId/TxId")?;
+        let movement =
+            (self.has(MOVEMENT) || self.has("TxDtls")).then(|| self.code(MOVEMENT, ["DELI", "RECE"])).transpose()?;
+        let amount = |number: &str, asset: &str| {
+            Ok(WrittenAmount { number: self.decimal(number)?, asset: self.required(asset)?.to_owned() })
+        };
+        let quantity = self.elements.iter().find(|it| it.path.starts_with("TxDtls/SttlmQty/Qty/"));
+        let security =
+            Some("TxDtls/FinInstrmId/ISIN").filter(|path| self.has(path)).unwrap_or("TxDtls/FinInstrmId/OthrId/Id");
+        let cash =
+            Some("TxDtls/SttlmAmt/Amt").filter(|path| self.first(path).is_some_and(|it| !crate::number::is_zero(it)));
+        Ok(CancelledInstruction {
+            party: None,
+            delivers: movement.map(|code| code == "DELI"),
+            securities: quantity.map(|quantity| amount(&quantity.path, security)).transpose()?,
+            cash: cash.map(|path| amount(path, "TxDtls/SttlmAmt/Amt/@Ccy")).transpose()?,
+        })
+    }
+}
