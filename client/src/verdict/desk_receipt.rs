@@ -41,7 +41,8 @@ pub(super) fn check(
             Claims { file, last, settlement: &settlement, earlier: &earlier, book, notes: Notes::default() };
         match claims.check(claimed) {
             Ok(()) => {
-                let unchecked = claims.notes.into_sentences();
+                let (caveats, unchecked) = (claims.notes.caveats.clone(), claims.notes.into_sentences());
+                file.caveats = caveats;
                 file.subject = Some(settlement.id);
                 file.unchecked.extend(unchecked);
                 file.settlements[place] = settlement;
@@ -113,6 +114,8 @@ struct Notes {
     /// The parties that its names stand for, if the address book lacks these names.
     names: BTreeMap<String, Party>,
     members: Vec<String>,
+    /// See [`VerifiedFile::unproved_claims`].
+    caveats: Vec<String>,
 }
 
 impl Notes {
@@ -123,9 +126,14 @@ impl Notes {
         }
     }
 
+    fn add_caveat(&mut self, what: &str) {
+        self.add(what);
+        self.caveats.push(sentence(what));
+    }
+
     fn into_sentences(self) -> Vec<String> {
         let names = self.names.iter().map(|(name, party)| format!("that \"{}\" is {}", cut(name), party.address()));
-        names.chain(self.members).map(|what| format!("the desk's word in the file: {what}")).collect()
+        names.chain(self.members).map(|what| sentence(&what)).collect()
     }
 }
 
@@ -149,7 +157,7 @@ impl Claims<'_> {
             let path = format!("settlement.{name}");
             match name.as_str() {
                 "legs" | "terms" => {}
-                "status" => self.status(&path, value)?,
+                "status" => self.status(&path, value, !claimed["expires_at"].is_null())?,
                 "kind" if settlement.terms.is_some() && settlement.event != EventKind::Paid => {
                     compare(&path, value, &json!("swap"))?
                 }
@@ -161,7 +169,7 @@ impl Claims<'_> {
                 "time" => compare(&path, value, &json!(time_text(settlement.time)))?,
                 "expires_at" => self.expiry(&path, value)?,
                 "batch" => self.batch(&path, value)?,
-                "position" if value.is_string() => self.notes.add(format!("the position {}", cut(&value.to_string()))),
+                "position" => self.position(&path, value)?,
                 "warnings" if value.as_array().is_some_and(Vec::is_empty) => {}
                 "warnings" => self.notes.add(format!("the warnings {}", cut(&value.to_string()))),
                 "from_state" => compare(&path, value, &json!(false))?,
@@ -171,20 +179,56 @@ impl Claims<'_> {
         Ok(())
     }
 
-    fn status(&mut self, path: &str, claimed: &Value) -> Result<(), InvalidFile> {
+    /// A desk gives an expiry exactly while funds are locked.
+    fn status(&mut self, path: &str, claimed: &Value, has_expiry: bool) -> Result<(), InvalidFile> {
+        let count = |is_lock| {
+            self.events()
+                .filter(|it| (it.kind == EventKind::Proposed) == is_lock)
+                .map(|it| it.allocations.len())
+                .sum::<usize>()
+        };
+        let may_be_locked = has_expiry && (self.earlier.is_empty() || count(true) > count(false));
         match (self.settlement.state, claimed.as_str()) {
-            (ProofVerdict::Proposed, Some("unknown")) => self.notes.add("that the proposal has ended"),
-            (state, Some("open")) if state != ProofVerdict::Settled => self.notes.add("that funds are still locked"),
+            (ProofVerdict::Proposed, Some("unknown")) if !has_expiry => self.notes.add("that the proposal has ended"),
+            (ProofVerdict::Proposed, Some("open")) => self.notes.add_caveat("that funds are still locked"),
+            (state, Some("open")) if state != ProofVerdict::Settled && may_be_locked => {
+                self.notes.add("that funds are still locked")
+            }
             (state, _) => compare(path, claimed, &json!(state.name()))?,
         }
         Ok(())
     }
 
+    /// A desk's position is the place of the event. Since 192cb2b7, the digit 1 and a hash of the transaction and its time follow.
+    fn position(&self, path: &str, claimed: &Value) -> Result<(), InvalidFile> {
+        let settlement = self.settlement;
+        let time = (settlement.event != EventKind::Proposed).then_some(settlement.time);
+        let hash = blake3::hash(&ledger::identifier::canonical_bytes(&(settlement.transaction, time)));
+        let tag = hash.as_bytes().first_chunk().copied().map(u64::from_le_bytes).unwrap_or_default();
+        let events = self.last.events.iter().filter(|it| {
+            it.terms == settlement.terms && (it.terms.is_some() || it.references == settlement.references)
+        });
+        let places = events.map(|event| u128::from(event.sequence.get()) << u16::BITS | u128::from(event.number));
+        let forms: Vec<Value> = places
+            .flat_map(|place| [place.to_string().into(), format!("{}{tag:020}", place * 10 + 1).into()])
+            .collect();
+        if forms.contains(claimed) { Ok(()) } else { Err(contradiction(path, claimed, &json!(forms.last()))) }
+    }
+
     fn batch(&mut self, path: &str, claimed: &Value) -> Result<(), InvalidFile> {
-        let newest = self.last.receipt.head.head.batch;
+        let (head, record) = (&self.last.receipt.head.head, &self.last.receipt.record);
+        let newest = head.batch.saturating_sub(u64::from(record.log_time < head.log_time));
         let batch = claimed.as_u64().filter(|batch| (1..=newest).contains(batch));
         let batch = batch.ok_or_else(|| contradiction(path, claimed, &json!(format!("1 to {newest}"))))?;
-        self.notes.add(format!("that the batch is {batch}"));
+        // each later batch of the same millisecond has a later transaction, unless it changes a setting
+        let is_plausible = record.log_time < head.log_time
+            || head.batch - batch < head.size.get().saturating_sub(record.sequence.get());
+        let what = format!("that the batch is {batch}");
+        if is_plausible {
+            self.notes.add_caveat(&what)
+        } else {
+            self.notes.add(what)
+        }
         Ok(())
     }
 
@@ -267,6 +311,9 @@ impl Claims<'_> {
         }
         if proved.is_none() {
             self.notes.add(format!("that {symbol} has {} decimals", written.unwrap_or_default()));
+        } else if written.is_some() && self.file.decimals(self.settlement, asset).is_err() {
+            self.notes
+                .add(format!("that the amount of {symbol} was meant with the decimals that its issuer gave it later"));
         }
         match issuer {
             Some(issuer) => self.party(path, &json!(issuer), asset.issuer),
@@ -349,6 +396,10 @@ impl Claims<'_> {
         }
         checked
     }
+}
+
+fn sentence(what: &str) -> String {
+    format!("the desk's word in the file: {what}")
 }
 
 fn misnamed(path: &str, name: &str, signed: &str) -> InvalidFile {

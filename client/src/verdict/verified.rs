@@ -68,6 +68,8 @@ pub struct VerifiedFile {
     pub subject: Option<Hash>,
     /// What the file says, or leaves open, that could not be checked and does not enter the verdict. Sentences that are safe to print.
     pub unchecked: Vec<String>,
+    /// The sentences of `unchecked` that agree with the evidence as far as any file can show.
+    pub(super) caveats: Vec<String>,
     descriptions: BTreeMap<AssetType, Result<FirstDescription, MinorUnits>>,
 }
 
@@ -101,7 +103,18 @@ impl VerifiedFile {
             }
         }
         let (settlements, unchecked) = settlements_of(&transactions);
-        Ok(Self { transactions, settlements, subject: None, unchecked, descriptions })
+        Ok(Self { transactions, settlements, subject: None, unchecked, caveats: Vec::new(), descriptions })
+    }
+
+    /// What the file states without evidence. `seriatim verify --strict` requires that there is nothing.
+    ///
+    /// These are the sentences of [`Self::unchecked`], except two that no file can prove: that a proposal has not ended since, and
+    /// a desk's batch number if it is within the bounds that the signed head sets.
+    #[must_use]
+    pub fn unproved_claims(&self) -> Vec<&str> {
+        let lacks_transaction = self.transactions.iter().any(|it| it.transaction.is_none());
+        let claims = self.unchecked.iter().filter(|it| !self.caveats.contains(it)).map(String::as_str);
+        claims.chain(lacks_transaction.then_some("what the transaction does: the file lacks it")).collect()
     }
 
     /// The settlements that the file is about: its subject, or else all.

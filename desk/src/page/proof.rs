@@ -30,7 +30,7 @@ pub(super) struct CheckedProofs {
 #[derive(Debug)]
 enum KeySource {
     Trusted(Arc<TrustFile>),
-    Named { ledger: String, nodes: TrustedNodes, provers: TrustedProvers },
+    Named { nodes: TrustedNodes, provers: TrustedProvers },
 }
 
 #[derive(Debug)]
@@ -55,13 +55,12 @@ impl KeySource {
         Ok(Self::Named {
             nodes: TrustedNodes { cluster: cluster.identity.cluster, required: keys.len() / 2 + 1, keys },
             provers: TrustedProvers::new(status.provers.iter().map(|prover| prover.key), required),
-            ledger: cluster.name,
         })
     }
 
     fn check(&self, proof: TransactionProof) -> Result<CheckedTransaction, Problem> {
         let (nodes, provers) = match self {
-            Self::Named { nodes, provers, .. } => (nodes.clone(), provers.clone()),
+            Self::Named { nodes, provers } => (nodes.clone(), provers.clone()),
             Self::Trusted(file) => {
                 let (trust, signed) = (file.trust(), &proof.receipt.head);
                 let attestations: Vec<_> = proof.attestations.iter().map(|(attestation, _)| attestation).collect();
@@ -73,18 +72,13 @@ impl KeySource {
         Ok(CheckedTransaction { proved: proof.verify(&nodes, &provers.keys), proof, nodes: nodes.keys.len(), provers })
     }
 
-    /// The flags of a command that trusts the same.
+    /// The flag that names a trust file.
     fn flags(&self) -> String {
         match self {
             Self::Trusted(file) => {
                 format!("--trust {}", quoted(&file.path().file_name().unwrap_or_default().to_string_lossy()))
             }
-            Self::Named { ledger, nodes, provers } => {
-                let nodes = nodes.keys.iter().map(|key| format!(" \\\n  --node-key {key}"));
-                let keys: String =
-                    nodes.chain(provers.keys.iter().map(|key| format!(" \\\n  --prover-key {key}"))).collect();
-                format!("--cluster {}{keys}", quoted(ledger))
-            }
+            Self::Named { .. } => "--trust trust.toml".to_owned(),
         }
     }
 
@@ -95,7 +89,7 @@ impl KeySource {
                 file.trust().fingerprint()
             ),
             Self::Named { .. } => {
-                "The desk has checked with these keys, which the ledger names. To trust no node, use a trust file instead.".to_owned()
+                "The desk has checked with the keys that the ledger reports. Create your own trust file with `seriatim trust init`.".to_owned()
             }
         }
     }
@@ -149,7 +143,7 @@ impl CheckedProofs {
         // the command takes the plain form too, and what is copied from the page should hide nothing
         let plain = reference.map(client::plain_text).filter(|it| !it.is_empty() && client::visible_text(it) == *it);
         let reference = plain.map(|it| format!(" --reference {}", quoted(&it))).unwrap_or_default();
-        format!("seriatim verify proof {}{reference} {}", file_name(record), self.source.flags())
+        format!("seriatim verify proof {}{reference} --strict {}", file_name(record), self.source.flags())
     }
 }
 

@@ -70,8 +70,8 @@ fn a_changed_statement_of_a_receipt_is_refused_or_named_as_unchecked() {
                     .map_or(json!(9_000_000), |text| json!(format!("9{}", &text[1..]).replace(text, "8")));
                 let text = value.as_str().unwrap_or("no text").to_owned();
                 if let Ok(file) = verified(ledger, &forged, &book) {
-                    // a name that occurs once, and the position
-                    let is_the_desks_word = ["/position", "/receiver"].iter().any(|end| pointer.ends_with(end));
+                    // a name that occurs once
+                    let is_the_desks_word = pointer.ends_with("/receiver");
                     assert!(is_the_desks_word && file.unchecked.concat().contains(&text), "{reference}: {pointer}");
                 }
             }
@@ -91,5 +91,35 @@ fn a_changed_statement_of_a_receipt_is_refused_or_named_as_unchecked() {
         let mut mine = AddressBook::default();
         mine.name_party("Bob", Key::from_seed([8; 32]).party()).unwrap();
         assert!(verified(ledger, &receipt, &mine).unwrap_err().to_string().contains("your address book"));
+    });
+}
+
+#[test]
+fn a_receipt_has_no_unproved_claim_unless_it_is_edited() {
+    with_desk(async |desk, ledger, _| {
+        let mut book = AddressBook::default();
+        for party in desk.get("parties").await.as_array().unwrap() {
+            book.name_party(party["name"].as_str().unwrap(), party["address"].as_str().unwrap().parse().unwrap())
+                .unwrap();
+        }
+        let is_strict = |receipt: &Value, book: &AddressBook| {
+            verified(ledger, receipt, book).is_ok_and(|file| file.unproved_claims().is_empty())
+        };
+        for (reference, _) in settle_in_every_way(&desk).await {
+            let receipt = desk.get(&format!("settlements/{reference}/receipt")).await;
+            assert!(is_strict(&receipt, &book) && !is_strict(&receipt, &AddressBook::default()), "{reference}");
+            assert!(!is_strict(&changed(&receipt, json!({ "descriptions": null })), &book));
+            for (from, to) in [("\"alice\"", "\"carol\""), (" USD\"", " USD@bank\"")] {
+                assert!(
+                    !is_strict(&receipt.to_string().replace(from, to).parse().unwrap(), &book),
+                    "{reference}: {to}"
+                );
+            }
+            for status in ["open", "unknown", "settled", "withdrawn"] {
+                let mut forged = receipt.clone();
+                forged["settlement"]["status"] = status.into();
+                assert_eq!(verified(ledger, &forged, &book).is_ok(), forged == receipt, "{reference}: {status}");
+            }
+        }
     });
 }

@@ -24,7 +24,7 @@ const NOTICE_AFTER: Duration = Duration::from_secs(2);
 Examples:
   seriatim trust init --endpoint a:7400 --fingerprint 48210-77315-…      with the digits that another member has read to you
   seriatim trust update --endpoint a:7400,b:7400,c:7400
-  seriatim verify proof T-1.proof --trust trust.toml
+  seriatim verify proof T-1.proof --strict --trust trust.toml
 
 The manual is docs/trust.md.")]
 pub(crate) struct TrustCommandArguments {

@@ -24,6 +24,9 @@ pub(super) struct ExpectationArguments {
     /// Exit with 1 unless this is the verdict. `committed` and `failed` are about the transaction, whatever it does
     #[arg(long, value_name = "VERDICT", ignore_case = true)]
     expect: Option<ExpectedState>,
+    /// Exit with 1 if the file states anything that cannot be checked, such as a name that your address book lacks
+    #[arg(long)]
+    pub(super) strict: bool,
     /// With --expect: a leg, such as `--leg alice bob 1000.50 USD`. Repeat it for every leg: the settlement must have exactly these
     #[arg(long, num_args = 4, value_names = ["PAYER", "RECEIVER", "AMOUNT", "ASSET"], requires = "expect")]
     leg: Vec<String>,

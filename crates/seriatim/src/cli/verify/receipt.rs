@@ -21,9 +21,9 @@ use super::verdict::{FileReport, refusal};
 #[command(after_help = "\
 Examples:
   seriatim wallet receipt TRANSACTION --with-transaction --output r.receipt
-  seriatim verify receipt r.receipt --trust trust.toml --expect settled --leg alice bob 1000.50 USD
+  seriatim verify receipt r.receipt --strict --trust trust.toml --expect settled --leg alice bob 1000.50 USD
   seriatim verify receipt r.receipt --cluster venue --node-key 6ace85… --node-key da6de5… --node-key 0229e0… --require 2
-  curl -s http://a:7480/v1/receipts/TRANSACTION | seriatim verify receipt - --trust trust.toml
+  curl -s http://a:7480/v1/receipts/TRANSACTION | seriatim verify receipt - --strict --trust trust.toml
 
 Get the keys from the ledger's operators, not from the party that gives you the receipt.
 Exit code 0: the receipt proves what is printed, which may be that nothing was paid: use --expect. 1: it is not valid, or not as expected.")]

@@ -19,8 +19,8 @@ use super::verdict::{FileReport, refusal};
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Examples:
-  seriatim verify proof T-1.proof --trust trust.toml
-  seriatim verify proof T-1.proof --trust trust.toml --expect settled --reference T-1 \\
+  seriatim verify proof T-1.proof --strict --trust trust.toml
+  seriatim verify proof T-1.proof --strict --trust trust.toml --expect settled --reference T-1 \\
       --leg alice bob 1000.50 USD --leg bob alice 5 BOND@bob
   seriatim verify proof T-1.proof --cluster venue --node-key 6ace85… --node-key da6de5… --node-key 0229e0… --prover-key 67dc93…
 

@@ -68,13 +68,20 @@ pub(super) struct FileReport<'a> {
 }
 
 impl<'a> FileReport<'a> {
-    /// Fails if the file lacks the expected reference: then there is nothing to give a verdict on.
+    /// Fails without a verdict if the file lacks the expected reference, or has claims that `--strict` rejects.
     pub(super) fn of(
         file: &'a VerifiedFile,
         arguments: &'a ExpectationArguments,
         book: &'a AddressBook,
         expectation: &SettlementExpectation,
     ) -> anyhow::Result<Self> {
+        let unproved = file.unproved_claims();
+        anyhow::ensure!(
+            !arguments.strict || unproved.is_empty(),
+            "--strict rejects the file, because these statements could not be checked:\n  {}\nAdd the parties to your address book \
+             (--address-book), or ask for a new receipt or for the settlement's proof, which contains no names",
+            unproved.join("\n  ")
+        );
         let lacks_transaction = file.transactions.iter().any(|it| it.transaction.is_none());
         let shown = file.select(expectation).map_err(|why| unexpected(&why, lacks_transaction))?;
         let (naming, unmet) = (Naming::with_book(book), file.expect(expectation).err());

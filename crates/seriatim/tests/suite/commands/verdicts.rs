@@ -126,6 +126,13 @@ async fn files_of_the_last_release_verify_and_get_their_verdicts() {
             said.contains(" minor units of USD@party1") && said.contains("\ntaken on trust:\n"),
             "{name}: {said}"
         );
+        // these desks proved neither names nor decimals
+        let (holds, said) = verify(kind, &released(name), &["--strict", "--cluster=dev", &nodes], more).await;
+        assert_eq!(
+            (holds, said.contains("could not be checked")),
+            (!name.starts_with("desk"), name.starts_with("desk")),
+            "{name}: {said}"
+        );
     }
     assert!(verify("attestation", &released("attestation.json"), &[], &prover).await.0);
 }

@@ -43,7 +43,8 @@ async fn enter_payment(browser: &Browser, party: &str, to: &str, reference: &str
 /// Runs the command that the page shows, on any file.
 fn verify(command: &str, file: &Path) -> Output {
     let options = command.split_whitespace().skip(4).filter(|word| *word != "\\").map(|word| word.trim_matches('\''));
-    program().args(["verify", "proof"]).arg(file).args(options).output().unwrap()
+    let ledger = file.with_file_name("ledger");
+    program().current_dir(ledger).args(["verify", "proof"]).arg(file).args(options).output().unwrap()
 }
 
 #[tokio::test]
@@ -92,7 +93,7 @@ async fn two_parties_swap_by_hand_and_the_proof_holds_offline() {
     );
     browser.look("settlement").await;
     browser.click("#offline summary").await;
-    let command = browser.until("#command", "--prover-key").await;
+    let command = browser.until("#command", "--strict --trust trust.toml").await;
     browser.click("#download").await;
     let file = browser.downloaded("T-1.proof").await;
     browser.click("#life a").await;
@@ -110,7 +111,7 @@ async fn two_parties_swap_by_hand_and_the_proof_holds_offline() {
         (2, true),
         "{said}"
     );
-    assert!(!verify(&command.replace("'dev'", "other"), &file).status.success());
+    assert!(!verify(&command.replace("'T-1'", "other"), &file).status.success());
     browser.close().await;
 }
 
