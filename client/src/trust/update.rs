@@ -381,7 +381,9 @@ where
     F: Future<Output = Candidate<T>>,
 {
     let (mut good, mut faults) = (Vec::new(), Vec::new());
+    let mut silent: Vec<String> = client.each(CALL_TIMEOUT).iter().map(Client::endpoint_name).collect();
     for (name, answer) in answers(client, ask).await? {
+        silent.retain(|other| *other != name || matches!(answer, Err(TrustFault::Problem(_))));
         match answer {
             Ok((trust, found)) => good.push((name, trust, found)),
             Err(TrustFault::FalseAnswer(what)) => {
@@ -409,8 +411,16 @@ where
         }
     }
     let trust = with_heads_of(client, trust, good.into_iter().map(|(_, other, _)| other.newest)).await?;
-    let told = faults.iter().filter(|(_, fault)| !matches!(fault, TrustFault::Problem(_)));
-    Ok((trust, found, told.map(|(name, fault)| warning(name.as_deref(), fault)).collect()))
+    let told = faults
+        .iter()
+        .filter(|(_, fault)| !matches!(fault, TrustFault::Problem(_)))
+        .map(|(name, fault)| warning(name.as_deref(), fault));
+    let silent = silent.iter().map(|name| {
+        format!(
+            "{name} could not be asked, so its history was not compared: check that the node is running and reachable"
+        )
+    });
+    Ok((trust, found, told.chain(silent).collect()))
 }
 
 /// Checks that the heads of other nodes are in the history of the newest. Those that no node connects now are kept for later.

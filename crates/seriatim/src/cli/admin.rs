@@ -454,7 +454,13 @@ fn explained(problem: Problem) -> AdminFailure {
 
 impl From<Problem> for AdminFailure {
     fn from(problem: Problem) -> Self {
-        Self::Problem(problem)
+        // these refusals share their released code with unsafe membership changes, whose advice does not apply
+        let has_own_remedy = ["--prepare", "needs TLS"].iter().any(|remedy| problem.message.contains(remedy));
+        if problem.kind == ProblemKind::MembershipUnsafe && has_own_remedy {
+            Self::Explained(problem)
+        } else {
+            Self::Problem(problem)
+        }
     }
 }
 

@@ -36,6 +36,11 @@ pub(in crate::cli::admin) async fn prepare(
 ) -> Result<CommandOutput, Problem> {
     let earlier = ChangeFile::read_if_any(path)?;
     let LedgerView { status, cluster, client } = &LedgerView::read(endpoints).await?;
+    if matches!(edit, SettingsEdit::MakePrivate) && matches!(endpoints.tls.identity(), Ok(None)) {
+        eprintln!(
+            "warning: a private ledger needs TLS. Restart the cluster with certificates first, or `admin submit` will reject this change"
+        );
+    }
     let mut change = match &earlier {
         Some(file) => {
             file.signed.change.check_binding(status).map_err(|fault| {
