@@ -73,6 +73,31 @@ pub(super) fn check_counterparties(world: &Simulation, observations: &Observatio
     }
 }
 
+/// Checks that a private settlement which one of these parties signs alone spends no more of its positions than its legs need.
+pub(super) fn check_balances_hidden(world: &Simulation, observations: &Observations, parties: &[Party]) {
+    for batch in private_batches(observations) {
+        for (record, received) in batch.records.iter().zip(batch.transactions(&Limits::V1).unwrap_or_default()) {
+            let (transaction, events) = (received.transaction(), record.events(&received));
+            let ledger::Intent::Movements(movements) = &transaction.body.intent else { continue };
+            for input in movements.inputs.iter().filter(|_| !events.is_empty() && transaction.signatures.len() == 1) {
+                let ledger::Contract::Position(held) = &input.contract else { continue };
+                let legs = events
+                    .iter()
+                    .flat_map(|event| &event.legs)
+                    .filter(|leg| (leg.payer, leg.asset) == (held.owner, held.asset));
+                if parties.contains(&held.owner)
+                    && held.quantity.minor_units() > legs.map(|leg| leg.quantity.minor_units()).sum()
+                {
+                    world.violation(
+                        Property::Privacy,
+                        format!("transaction {} shows that a party holds more than it pays", record.sequence),
+                    );
+                }
+            }
+        }
+    }
+}
+
 /// Knows every identifier, as if it had guessed them, and has no key but its own.
 #[derive(Debug, Clone)]
 pub(super) struct Outsider {

@@ -102,7 +102,11 @@ const fn expected_detection(flaw: Flaw) -> Option<ExpectedDetection> {
         Flaw::LockedFundsUncounted => by_desks(&[], &[Balances]),
         Flaw::ConfinementIgnored => by_desks(&[], &[Property::Privacy]),
         // private ledgers show these: see `PRIVATE`
-        Flaw::PassUnverified | Flaw::OthersTermsShown | Flaw::OthersRecordsShown | Flaw::CounterpartiesMixed => None,
+        Flaw::PassUnverified
+        | Flaw::OthersTermsShown
+        | Flaw::OthersRecordsShown
+        | Flaw::CounterpartiesMixed
+        | Flaw::BalanceShown => None,
         // settlement days show these: see `KEPT`
         Flaw::SettledBeforeDate
         | Flaw::StopAnsweredAtOnce
@@ -212,11 +216,12 @@ fn swapped((flaw, found_by, words): (Flaw, &'static [Property], &'static str)) -
 }
 
 /// Bugs that show on private ledgers, with the words of the check, and whether it takes desks.
-const PRIVATE: [(Flaw, &str, bool); 4] = [
+const PRIVATE: [(Flaw, &str, bool); 5] = [
     (Flaw::PassUnverified, "shows an outsider", false),
     (Flaw::OthersTermsShown, "ListProposals by terms shows an outsider", false),
     (Flaw::OthersRecordsShown, "WatchUpdates shows an outsider", false),
     (Flaw::CounterpartiesMixed, "different counterparties", true),
+    (Flaw::BalanceShown, "more than it pays", true),
 ];
 
 fn private((flaw, words, desks): (Flaw, &'static str, bool)) -> BugSearch {

@@ -32,6 +32,7 @@ pub(super) struct Passes {
     /// Whether a node has said so. A ledger never becomes open again.
     is_private: AtomicBool,
     separates_counterparties: AtomicBool,
+    conceals_balances: AtomicBool,
     parties: Mutex<BTreeMap<Party, PassSource>>,
     /// Held while passes are made, so that one signature serves all calls.
     signing: tokio::sync::Mutex<()>,
@@ -164,6 +165,19 @@ impl Client {
     pub fn separates_counterparties(&self) -> bool {
         (self.is_known_private() || self.shared.passes.separates_counterparties.load(Ordering::Relaxed))
             && !flaws::is_planted(flaws::Flaw::CounterpartiesMixed)
+    }
+
+    /// Makes this client's `shards` strategies pay from positions of exactly the paid amount, whenever they
+    /// [separate counterparties](Self::separates_counterparties). A counterparty then learns nothing about the payer's balance.
+    /// Each payment waits for one more transaction, which splits off its position.
+    pub fn conceal_balances(&self) {
+        self.shared.passes.conceals_balances.store(true, Ordering::Relaxed);
+    }
+
+    pub(crate) fn conceals_balances(&self) -> bool {
+        self.shared.passes.conceals_balances.load(Ordering::Relaxed)
+            && self.separates_counterparties()
+            && !flaws::is_planted(flaws::Flaw::BalanceShown)
     }
 
     fn is_usable(&self, pass: &Pass, at: LogTime) -> bool {

@@ -12,6 +12,7 @@ mod results;
 mod queues;
 mod loans;
 mod upkeep;
+mod concealment;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};

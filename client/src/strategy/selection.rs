@@ -88,6 +88,8 @@ pub(super) enum NotSelected {
     Wait,
     /// The funds are in too many positions. Merge these first.
     Merge(Vec<LiveOutput>),
+    /// Split off a position of this amount first. It pays for so many requests.
+    Split { asset: AssetType, amount: Quantity, items: usize },
     /// The first request cannot be paid.
     Short(Shortage),
     /// The first request belongs in the remainder's queue.
@@ -212,7 +214,7 @@ fn fitting(items: &[Demand<'_>], funds: Quantity) -> (usize, Quantity) {
     (items.len(), total)
 }
 
-fn total_of(outputs: &[LiveOutput]) -> Quantity {
+pub(super) fn total_of(outputs: &[LiveOutput]) -> Quantity {
     outputs.iter().map(quantity_of).fold(Quantity::ZERO, sum)
 }
 
@@ -315,6 +317,37 @@ fn shards(
     let change = difference(total_of(&claim), paid);
     let missing = target.saturating_sub(live.saturating_sub(claim.len())).clamp(1, PIECES_MAX);
     Ok(Selection { items: count, pieces: even_pieces(asset, change, missing), claim, grants: Vec::new() })
+}
+
+/// Chooses one position for each asset that holds exactly what is paid, so that the transaction has no change.
+pub(super) fn exact(funds: &Funds, items: &[Demand<'_>], bounds: Bounds) -> Result<Selection, NotSelected> {
+    let items = items.get(..bounds.items_max.min(items.len())).unwrap_or_default();
+    let holding =
+        |asset: &AssetType, amount| funds.smallest_holding(asset, amount).filter(|it| quantity_of(it) == amount);
+    // reports a lack of funds
+    covering(funds, items, bounds)?;
+    let Some((asset, items)) = of_one_asset(items) else {
+        let needs = needs_of(items.get(..1).unwrap_or_default()).into_iter().filter(|(_, amount)| amount.is_positive());
+        let claim =
+            needs.map(|(asset, amount)| holding(&asset, amount).ok_or(NotSelected::Split { asset, amount, items: 1 }));
+        return Ok(Selection { items: 1, claim: claim.collect::<Result<_, _>>()?, ..Selection::default() });
+    };
+    let reachable = funds
+        .free(&asset)
+        .rev()
+        .take(bounds.inputs_max)
+        .map(quantity_of)
+        .filter(|it| it.is_positive())
+        .fold(Quantity::ZERO, sum);
+    let (count, amount) = fitting(items, reachable);
+    let mut paid = amount;
+    for (index, last) in items.iter().enumerate().take(count).rev() {
+        if let Some(position) = holding(&asset, paid) {
+            return Ok(Selection { items: index + 1, claim: vec![position], ..Selection::default() });
+        }
+        paid = difference(paid, last.size());
+    }
+    Err(NotSelected::Split { asset, amount, items: count })
 }
 
 /// Divides change into `count` positions. The last one is not returned, because it is what remains.

@@ -142,6 +142,8 @@ flaws! {
     OthersRecordsShown;
     /// On a private ledger, a strategy puts settlements with different counterparties into one transaction.
     CounterpartiesMixed;
+    /// On a private ledger, a desk pays straight from a shard, whose size the counterparty sees.
+    BalanceShown;
     /// A desk lists all its settlements for a caller that is confined to some parties.
     ConfinementIgnored;
     /// A desk answers from its journal without asking the ledger how far that is.

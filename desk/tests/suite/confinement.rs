@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use client::testkit::LocalLedger;
 use serde_json::{Value, json};
 
-use crate::fixture::{TestDesk, changed, pay, run_process};
+use crate::fixture::{TestDesk, accept, changed, pay, propose, run_process, swap, with_desk};
 
 /// Alice pays Bob and Carol in turn. Returns whether a transaction has paid both.
 async fn pays_both_at_once(desk: &TestDesk, prefix: &str) -> bool {
@@ -44,5 +44,35 @@ fn a_confined_token_outlasts_a_restart_and_keeps_other_members_out_of_proofs() {
         let [hidden, absent] =
             [carol.get("settlements/after-2?party=alice").await, carol.get("settlements/other-2?party=alice").await];
         assert_eq!(hidden.to_string().replace("after", "other"), absent.to_string());
+    });
+}
+
+#[test]
+fn a_counterparty_sees_no_position_beyond_what_is_paid() {
+    with_desk(async |desk, _, _| {
+        desk.post_ok("tokens", json!({ "name": "bob", "rights": ["see"], "parties": ["bob"], "confined": true })).await;
+        for instruction in [pay("PAID", "0.01 USD"), propose("OPEN"), propose("TAKEN"), accept("TAKEN"), swap("SWAP")] {
+            desk.settle(instruction).await;
+        }
+        desk.keep(json!([pay("NET", "5000 USD"), crate::kept::from_bob("BACK", "4990 USD")])).await;
+        desk.until_state("NET", "settled").await;
+        for (reference, expected) in [
+            ("PAID", &[1][..]),
+            ("OPEN", &[10_050]),
+            ("TAKEN", &[5, 10_050]),
+            ("SWAP", &[5, 10_050]),
+            ("NET", &[1_000]),
+        ] {
+            let receipt = desk.get(&format!("settlements/{reference}/receipt?party=alice")).await;
+            let bytes = hex::decode(receipt["transaction_canonical"].as_str().unwrap()).unwrap();
+            let received = ledger::transaction::ReceivedTransaction::decode(&bytes).unwrap();
+            let ledger::Intent::Movements(movements) = &received.transaction().body.intent else { panic!("{receipt}") };
+            let mut spent: Vec<i128> =
+                movements.inputs.iter().map(|it| it.contract.value().unwrap().1.minor_units()).collect();
+            spent.sort_unstable();
+            assert_eq!(spent, expected, "{reference}");
+        }
+        assert_eq!(desk.refusal(pay("MORE", "688.50 USD")).await, desk.refusal(pay("FAR MORE", "9999 USD")).await);
+        desk.settle(pay("REST", "688.49 USD")).await;
     });
 }

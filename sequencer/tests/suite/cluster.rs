@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use crate::support::{ToyCluster, address, eventually, propose, quick, simulate};
 use bytes::Bytes;
-use sequencer::{EntryKind, InitializeFault, ProposeFault, RaftRole, ReadFault, Sequencer, SequencerOptions};
+use sequencer::{InitializeFault, ProposeFault, RaftRole, ReadFault, Sequencer, SequencerOptions};
 use tokio::time::{Instant, sleep};
 
 #[test]

@@ -102,6 +102,17 @@ impl DeskHost {
         self.0.traders
     }
 
+    /// The parties whose balances all these machines hide on a private ledger.
+    pub(super) fn concealed<'a>(hosts: impl Iterator<Item = &'a Self> + Clone) -> Vec<ledger::Party> {
+        let is_hidden = |trader: &&Trader| {
+            hosts
+                .clone()
+                .filter(|host| host.traders().contains(trader))
+                .all(|host| host.0.strategy.starts_with("shards"))
+        };
+        hosts.clone().flat_map(Self::traders).filter(is_hidden).map(|trader| trader.party()).collect()
+    }
+
     /// A new client on this machine.
     pub(super) fn client(&self) -> Client {
         let DeskHostInner { world, venue, address, clock, .. } = &*self.0;

@@ -12,7 +12,7 @@ use tokio::time::Instant;
 use super::super::attempt::Draft;
 use super::super::loan::{Loan, Needs};
 use super::super::request::Item;
-use super::super::selection::{Bounds, Demand, NotSelected, Selection};
+use super::super::selection::{Bounds, Demand, NotSelected, Selection, exact};
 use super::{Engine, Purpose, QueueId};
 
 /// A loan covers no further assets once it makes this many pieces, so that the loans of all parties fit in one transaction.
@@ -60,8 +60,12 @@ impl Engine {
                 continue;
             }
             let bounds = Bounds { items_max: demands.len(), inputs_max: inputs_max.saturating_sub(loan.claim.len()) };
-            let selection = match self.selector.select_for_loan(&funds, &demands, bounds, self.sender.client.entropy())
-            {
+            let selected = if self.conceals_balance() {
+                exact(&funds, &demands, bounds)
+            } else {
+                self.selector.select_for_loan(&funds, &demands, bounds, self.sender.client.entropy())
+            };
+            let selection = match selected {
                 Ok(selection) => selection,
                 Err(reason) if is_first => return Err(reason),
                 Err(_later) => continue,

@@ -7,12 +7,12 @@ use tokio::time::Instant;
 
 use super::super::funds::Stock;
 use super::super::request::{Item, QueueKind, Unsettled};
-use super::super::selection::{Bounds, Demand, NotSelected, Selection, Selector, positions_to_merge};
+use super::super::selection::{Bounds, Demand, NotSelected, Selection, Selector, exact, positions_to_merge};
 use super::{Engine, Purpose, QueueId, REMAINDER_BATCH, RequestQueue, count};
 use crate::wallet::Shortage;
 
 /// How many waiting requests are searched for those with the same parties: 40 for each of 100 counterparties.
-const GATHERED_FROM_MAX: usize = 4_096;
+pub(super) const GATHERED_FROM_MAX: usize = 4_096;
 
 impl Engine {
     /// The queue of a request, marked to be checked.
@@ -137,11 +137,13 @@ impl Engine {
             match selection {
                 Ok(Some(selection)) => self.launch_requests(id, selection),
                 Ok(None) => {}
-                Err(blocked @ (NotSelected::Wait | NotSelected::Merge(_))) => {
+                Err(blocked @ (NotSelected::Wait | NotSelected::Merge(_) | NotSelected::Split { .. })) => {
                     if is_multi_asset {
                         self.blocked_multi_asset.insert(id);
                     }
-                    if let NotSelected::Merge(positions) = blocked {
+                    if let NotSelected::Split { asset, amount, items } = blocked {
+                        self.launch_split(id, asset, amount, items);
+                    } else if let NotSelected::Merge(positions) = blocked {
                         self.launch_upkeep(Selection { claim: positions, ..Selection::default() });
                     }
                     if let Some(due) = self.wait_or_time_out(id, now) {
@@ -290,6 +292,9 @@ impl Engine {
         let bounds = Bounds { items_max, inputs_max: self.limits.inputs_max.saturating_sub(allocations) };
         let funds = self.funds.lock();
         let demands: Vec<Demand<'_>> = items.iter().map(|item| Demand { needs: &item.needs }).collect();
+        if self.conceals_balance() {
+            return exact(&funds, &demands, bounds);
+        }
         let mut selection = self.selector.select(&funds, id.1, &demands, bounds, self.sender.client.entropy())?;
         let together = items.iter().take(selection.items);
         // after a lost race, claim nothing that is not needed; nor show it to a counterparty
@@ -320,6 +325,10 @@ impl Engine {
         let first = self.queues.get(&id)?.waiting.front()?;
         if now < until {
             return Some(until.min(self.next_refresh_at));
+        }
+        if self.conceals_balance() && first.needs.iter().any(|(asset, _)| self.upkeep.contains(asset)) {
+            // it waits for the ledger's response to a split, and not for funds
+            return Some(self.next_refresh_at);
         }
         let shortage = {
             let funds = self.funds.lock();

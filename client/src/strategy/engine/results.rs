@@ -25,6 +25,9 @@ impl Engine {
             self.upkeep.remove(&asset);
             if !matches!(result, AttemptResult::Committed { .. }) {
                 self.upkeep_suspended.insert(asset);
+                if self.awaits_pieces(&asset) {
+                    self.split_failed(asset, &result);
+                }
             }
         }
         for allocation in &draft.expired {

@@ -46,6 +46,7 @@ impl Engine {
     pub(super) fn upkeep_of(&self, funds: &Funds, asset: &AssetType, stock: &Stock) -> Option<Selection> {
         if let Some(Merging { at, keep }) = self.options.merging
             && stock.free_positions >= at
+            && !self.awaits_pieces(asset)
         {
             let count = stock.free_positions.saturating_sub(keep).min(self.limits.inputs_max);
             let claim: Vec<LiveOutput> = funds.free(asset).take(count).copied().collect();

@@ -62,6 +62,7 @@ impl Strategies {
             Ok(asset) => Ok((asset, config)),
             Err(fault) => Err(DeskFault::Settings(format!("the strategy of {asset}: {fault}"))),
         };
+        client.conceal_balances();
         let options = StrategyOptions {
             outbox: Some(outbox.clone()),
             submitter: Some(Submitter::start(client, SubmitterOptions::default())),
