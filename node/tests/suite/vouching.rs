@@ -99,6 +99,22 @@ async fn waits(cluster: &TestCluster, node: NodeId, words: &str) -> String {
     warning
 }
 
+/// Restarts a node with the hash that its warning names. The leader offers its last snapshot, and may still be making a newer one.
+async fn accept_offered_state(cluster: &mut TestCluster, node: NodeId, warning: &str) {
+    let hash_in = |warning: &str| warning.split([' ', '.']).find_map(|word| word.parse::<Hash>().ok());
+    let (before, mut offered) = (cluster.node(node).replica().state().head(), hash_in(warning));
+    while let Some(hash) = offered {
+        cluster.stop_node(node).await;
+        cluster.spawn_node_with(node, |config| config.accepted_state = Some(hash)).await;
+        let replica = cluster.node(node).replica();
+        offered = eventually(|| async {
+            let newer = replica.warnings().iter().find_map(|it| hash_in(it)).filter(|it| *it != hash);
+            (newer.is_some() || replica.state().head() != before).then_some(newer)
+        })
+        .await;
+    }
+}
+
 /// Starts a node again with other rows, as a thief would who has its key and certificate.
 async fn forge(cluster: &mut TestCluster, node: NodeId, forgery: Forgery) {
     cluster.node(node).replica().state().flush().unwrap();
@@ -246,9 +262,7 @@ async fn a_member_that_the_majority_needs_gets_the_leaders_state_by_its_hash() {
     cluster.stop_node(2).await;
     cluster.spawn_node(3).await;
     let warning = waits(&cluster, 3, "--accept-state").await;
-    let hash: Hash = warning.split([' ', '.']).find_map(|word| word.parse().ok()).unwrap();
-    cluster.stop_node(3).await;
-    cluster.spawn_node_with(3, |config| config.accepted_state = Some(hash)).await;
+    accept_offered_state(&mut cluster, 3, &warning).await;
     catches_up(&cluster, 3, 1).await;
     commit_something(&cluster.client_of(3)).await;
 }
@@ -266,9 +280,7 @@ async fn a_member_does_not_wait_for_the_voucher_of_one_that_needs_a_state_too() 
         cluster.spawn_node(node).await;
     }
     let warning = waits(&cluster, 3, "Nodes [4] are at another log entry").await;
-    let hash: Hash = warning.split([' ', '.']).find_map(|word| word.parse().ok()).unwrap();
-    cluster.stop_node(3).await;
-    cluster.spawn_node_with(3, |config| config.accepted_state = Some(hash)).await;
+    accept_offered_state(&mut cluster, 3, &warning).await;
     for node in [3, 4] {
         catches_up(&cluster, node, 1).await;
     }
