@@ -95,7 +95,11 @@ impl Control {
             (is_other && digest.is_some(), Stop::OtherTerms),
             (terms.is_some_and(|terms| terms.approval == Approval::Awaited), Stop::Unapproved),
             (!self.holds.is_empty(), Stop::Held),
-            (is_other, Stop::OtherTerms),
+            // an immediate instruction was not waiting for a release, so released terms do not bind it
+            (
+                is_other && terms.is_some_and(|it| it.amendments > 0 || it.approval != Approval::NotNeeded),
+                Stop::OtherTerms,
+            ),
         ];
         stops.into_iter().find_map(|(applies, stop)| applies.then_some(stop))
     }

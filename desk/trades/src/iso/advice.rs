@@ -195,7 +195,7 @@ impl IsoMessage {
         if !is_currency || !has_digits(number, AMOUNT_DECIMALS_MAX) {
             return None;
         }
-        let direction = self.copied("SttlmAmt/CdtDbtInd", "CdtDbtInd");
+        let direction = nested("CdtDbtInd", if self.first(MOVEMENT) == Some("DELI") { "CRDT" } else { "DBIT" });
         Some(nested("SttldAmt", &format!("<Amt Ccy=\"{currency}\">{number}</Amt>{direction}")))
     }
 
