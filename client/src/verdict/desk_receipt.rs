@@ -373,7 +373,10 @@ impl Claims<'_> {
             references.iter().filter(|(_, it)| *it == given).map(|(party, _)| *party).collect()
         };
         let mut givers = with_it(&settlement.references);
-        let is_committed = !givers.is_empty();
+        // a desk records a queued sale under a derived reference, and the nonce of the terms confirms the seller's own
+        let offer = format!("{} (offer ", given.as_str());
+        let is_committed =
+            !givers.is_empty() || settlement.references.iter().any(|(_, it)| it.as_str().starts_with(&offer));
         for event in self.events() {
             givers.extend(with_it(&event.references));
             let has_made_nonce = |party: &Party| Terms::referenced(Vec::new(), party, &given).nonce == event.nonce;

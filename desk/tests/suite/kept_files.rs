@@ -197,6 +197,7 @@ fn a_message_holds_releases_and_cancels_its_instruction() {
         assert_eq!(codes(&desk, &cancellation("LHS-1")).await, ["CANI"]);
         assert_eq!(codes(&desk, &large(SELLER)).await, ["CANI"]);
         assert_eq!(codes(&desk, &large(BUYER)).await, ["CMIS"]);
+        assert_eq!(codes(&desk, &format!("{SELLER}{}", cancellation("HS-1"))).await[0], "settled");
         let late = text(&desk, KEEP, &[], &cancellation("HS-1")).await;
         assert!(late.contains("<Id>DSET</Id>") && late.contains("cannot be cancelled"), "{late}");
     });

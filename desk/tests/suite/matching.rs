@@ -31,7 +31,7 @@ async fn desk_of(ledger: &LocalLedger, folder: &Path, party: &str, name: &str) -
 }
 
 /// Alice's desk and Bob's, each with only its own key.
-async fn two_desks(ledger: &LocalLedger, folder: &Path) -> [TestDesk; 2] {
+pub(crate) async fn two_desks(ledger: &LocalLedger, folder: &Path) -> [TestDesk; 2] {
     let mut desks = Vec::new();
     for name in ["alice", "bob"] {
         desks.push(desk_of(ledger, folder, name, name).await);

@@ -123,3 +123,18 @@ fn a_receipt_has_no_unproved_claim_unless_it_is_edited() {
         }
     });
 }
+
+#[test]
+fn the_receipt_of_a_trade_across_desks_proves_the_sellers_own_reference() {
+    use crate::matching::{buy, sell, two_desks};
+
+    let (ledger, directory) = (LocalLedger::new("desk"), tempfile::tempdir().unwrap());
+    crate::fixture::run_process(async {
+        let [buyer, seller] = two_desks(&ledger, directory.path()).await;
+        buyer.keep(buy("B", json!({}))).await;
+        seller.keep(sell("S", json!({}))).await;
+        seller.until_state("S", "settled").await;
+        let file = verified(&ledger, &seller.get("settlements/S/receipt").await, &AddressBook::default()).unwrap();
+        assert!(file.unproved_claims().iter().all(|claim| claim.contains(" is party1")), "{:?}", file.unchecked);
+    });
+}

@@ -82,7 +82,9 @@ pub(in crate::sim) async fn run(options: SimulationOptions, artifacts: &RunArtif
     }
     auditor.check_books();
     venue.eras().iter().for_each(|era| privacy::check_counterparties(&world, &era.observations));
-    let concealed = DeskHost::concealed(desks.iter().chain([&wallet]));
+    let mut concealed = DeskHost::concealed(desks.iter());
+    // Alice also makes single wallet payments, which hide nothing
+    concealed.retain(|party| *party != Trader::Alice.party());
     venue.eras().iter().for_each(|era| privacy::check_balances_hidden(&world, &era.observations, &concealed));
     desks.iter().chain([&wallet]).for_each(|host| _ = host.crash());
     let stopped = venue.present(|era| era.cluster.stopped());

@@ -206,8 +206,8 @@ impl FileSession {
                 for change in changes.into_iter().filter(|change| only.is_none_or(|pass| pass == QueuePass::of(change)))
                 {
                     match Box::pin(day.change_by_file(&self.caller, *number, &change, self.mark, self.dry_run)).await {
-                        // it has settled a moment ago, which its report says
-                        Err(EngineError::InstructionEnded(_)) if change == KeptChange::Hold => {}
+                        // it has settled, which its report says. Only the line that asks for a cancellation fails
+                        Err(EngineError::InstructionEnded(_)) if is_stop && line.due != LineDue::Cancelled => {}
                         done => done.map(|()| made.push(change))?,
                     }
                 }

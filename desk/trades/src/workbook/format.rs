@@ -118,6 +118,8 @@ impl FormatSection {
             .strip_prefix(['.', ',', '/', ':', '٫'])
             .or((self.has_point && self.decimals == Some(0)).then_some(&after));
         let after_dashes = after_mark.filter(|it| it.starts_with(DASHES)).map(|it| it.trim_start_matches(DASHES));
+        let after_dashes = after_dashes
+            .or_else(|| after.strip_prefix(['.', ','])?.strip_prefix("00").filter(|_| self.decimals == Some(0)));
 
         let words = [&before, after_dashes.unwrap_or(&after)].into_iter().flat_map(str::split_whitespace);
         let words = words

@@ -78,8 +78,8 @@ impl<'a> FileReport<'a> {
         let unproved = file.unproved_claims();
         anyhow::ensure!(
             !arguments.strict || unproved.is_empty(),
-            "--strict rejects the file, because these statements could not be checked:\n  {}\nAdd the parties to your address book \
-             (--address-book), or ask for a new receipt or for the settlement's proof, which contains no names",
+            "--strict rejects the file, because these statements could not be checked:\n  {}\nNames must be in your address book \
+             (--address-book). For anything else in a receipt, ask for the settlement's proof, and use `seriatim verify proof`",
             unproved.join("\n  ")
         );
         let lacks_transaction = file.transactions.iter().any(|it| it.transaction.is_none());

@@ -266,13 +266,11 @@ impl FileSession {
             (nobody, _) if nobody.is_empty() => "is not found, so nothing is cancelled: name its party".to_owned(),
             (parties, true) => format!("is not found: {parties} has proposed nothing under it"),
             (parties, false) => {
-                format!(
-                    "is not found: {parties} has proposed nothing under it. It is refused from now on, and cancelled if another desk has queued it"
-                )
+                format!("is not found: {parties} has proposed nothing under it. All desks refuse it from now on")
             }
         };
         let advice = match names.iter().any(|name| name.instruction.is_some()) {
-            true => ". If it was proposed without its TxId, send both messages in one file",
+            true => ". If proposed without TxId, send both messages together",
             false => "",
         };
         Problem::bad_request("reference", why + advice)
