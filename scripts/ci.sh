@@ -87,7 +87,8 @@ fuzz_targets() { scripts/fuzz.sh; }
 
 # The number formats of many locales, saved by LibreOffice as xlsx, xls and ods.
 spreadsheets() {
-    export SERIATIM_FORMATS="$target_dir/formats"
+    SERIATIM_FORMATS=$(realpath -m "$target_dir/formats")
+    export SERIATIM_FORMATS
     mkdir -p "$SERIATIM_FORMATS"
     /usr/bin/python3 desk/trades/tests/workbooks/formats.py "$SERIATIM_FORMATS" --all
     ./test trades formats::
