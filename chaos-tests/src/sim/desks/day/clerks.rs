@@ -124,6 +124,8 @@ impl Clerks {
         let answer = desk.ask(|engine| carry_out(engine, token, (number, name), step, is_impatient)).await;
         let told = answer.as_ref().map(|answer| answer.as_ref().map(|view| (view.state, &view.reason)));
         self.world.record(&TraceEvent::Note(&format!("instruction {number}: {told:?}")));
+        let may_withdraw = !matches!(step, DayStep::Keep { .. } | DayStep::Release | DayStep::Approve);
+        self.model().dossiers[number].has_interrupted_change |= answer.is_none() && may_withdraw;
         let (answer, mut model) = (answer?, self.model());
         match &answer {
             Ok(view) => model.confirmed(start, step, &after, view),

@@ -43,6 +43,8 @@ pub(super) struct Dossier {
     pub(super) yields_to: Option<(usize, u64)>,
     /// Whether it is part of a circle that netting has to settle.
     pub(super) is_in_circle: bool,
+    /// Whether a crash interrupted a change, which may have withdrawn its offer. The desk then holds it.
+    pub(super) has_interrupted_change: bool,
 }
 
 impl Dossier {
@@ -115,8 +117,18 @@ impl DayModel {
     pub(super) fn add(&mut self, first: Written, desk: DeskHost) -> usize {
         let (settled_in, shown, shown_partner, partner, yields_to) = Default::default();
         let (possible, is_in_circle) = (vec![None], false);
-        let dossier =
-            Dossier { first, desk, possible, settled_in, shown, shown_partner, partner, yields_to, is_in_circle };
+        let dossier = Dossier {
+            first,
+            desk,
+            possible,
+            settled_in,
+            shown,
+            shown_partner,
+            partner,
+            yields_to,
+            is_in_circle,
+            has_interrupted_change: false,
+        };
         self.dossiers.push(dossier);
         self.dossiers.len() - 1
     }

@@ -112,8 +112,11 @@ impl DayModel {
     /// The possible versions that a view can stand for.
     fn shown_versions(&self, start: CallStart, view: &KeptView) -> Versions {
         let dossier = &self.dossiers[start.number];
-        let is_held_by_desk = (self.may_have_gaps || dossier.desk.has_had_new_journal())
-            && view.history.iter().any(|step| step.by == "the desk" && step.what.starts_with("put it on hold"));
+        let desk_did =
+            |what: &str| view.history.iter().any(|step| step.by == "the desk" && step.what.starts_with(what));
+        let is_held_by_desk = ((self.may_have_gaps || dossier.desk.has_had_new_journal())
+            && desk_did("put it on hold"))
+            || (dossier.has_interrupted_change && desk_did("put it on hold: its offer was withdrawn"));
         let is_shown = |version: &&KeptVersion| {
             let (written, obstacle) = (&version.written, version.obstacle(self.today()[1]));
             let has_state = match view.state {
