@@ -10,6 +10,7 @@
 //!
 //! Deliberately absent: clusters, simulated or real, and any use of the ledger's own apply.
 
+mod pruning;
 pub mod replay;
 pub mod order;
 pub mod linearizability;
@@ -177,19 +178,21 @@ impl Property {
     }
 }
 
-/// A property that does not hold.
+/// A property that does not hold, or that a check could not decide.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct PropertyViolation {
     /// The property that does not hold.
     pub property: Property,
     /// Where it fails, with the evidence.
     pub what: String,
+    /// Whether the check could not decide. The run fails in both cases.
+    pub is_undecided: bool,
 }
 
 impl PropertyViolation {
     /// A violation of this property.
     pub fn new(property: Property, what: impl Into<String>) -> Self {
-        Self { property, what: what.into() }
+        Self { property, what: what.into(), is_undecided: false }
     }
 }
 
@@ -229,6 +232,25 @@ impl CheckResults {
     /// Records a violation.
     pub fn violation(&mut self, property: Property, what: impl Into<String>) {
         self.violations.push(PropertyViolation::new(property, what));
+    }
+
+    /// Records that a check could not decide. [`Self::violations`] includes it, so it never counts as passed.
+    pub fn undecided(&mut self, property: Property, why: impl Into<String>) {
+        self.violations.push(PropertyViolation { property, what: why.into(), is_undecided: true });
+    }
+
+    /// Reclassifies the violations of a property as undecided.
+    pub fn mark_undecided(&mut self, property: Property) {
+        self.violations
+            .iter_mut()
+            .filter(|found| found.property == property)
+            .for_each(|found| found.is_undecided = true);
+    }
+
+    /// Whether any violation is certain.
+    #[must_use]
+    pub fn is_violated(&self) -> bool {
+        self.violations.iter().any(|found| !found.is_undecided)
     }
 
     /// Adds the findings of another check.

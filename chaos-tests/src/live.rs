@@ -14,6 +14,8 @@
 //! processes share loopback, without any privilege, and the kernel reports which process holds a socket
 //! (`network/loopback.rs`).
 //!
+//! `deployment.rs` runs the same clients and checks against a cluster that somebody else has started.
+//!
 //! Deliberately absent: any look inside the nodes. The checks know only the answers to clients.
 
 mod process;
@@ -23,15 +25,18 @@ mod disk;
 mod cluster;
 mod clients;
 mod strategies;
+mod workloads;
 mod watch;
 mod fault;
 mod nemesis;
 mod read_back;
 mod run;
+mod deployment;
 
 use clap::ValueEnum;
 
 pub use clients::ClientWorkload;
+pub use deployment::{DeploymentOptions, check_deployment};
 pub use fault::Fault;
 pub use network::NetworkChoice;
 pub use run::{LiveFault, LiveOptions, ProgressLog, run};

@@ -1,8 +1,10 @@
 //! The result of a run of a real cluster: figures, a timeline and the verdicts. [`page`] draws it.
 
+mod availability;
 mod page;
 mod drawing;
 
+use std::ops::Range;
 use std::time::Duration;
 
 use ledger::RecordedOutcome;
@@ -11,6 +13,7 @@ use serde::{Deserialize, Serialize};
 use crate::check::CheckResults;
 use crate::history::{ClientCall, Journal, Operation, ReportedOutcome};
 
+pub use availability::{LeaderChange, Outage};
 pub use page::page;
 
 /// Width of a slice of the timeline, in seconds.
@@ -25,11 +28,13 @@ const LISTED_MAX: usize = 20;
 pub struct RunSettings {
     /// The command that repeats the run.
     pub command: String,
-    /// Determines the workload and the faults.
-    pub seed: u64,
+    /// Determines the workload and the faults of `chaos run`.
+    pub seed: Option<u64>,
+    /// The name of the cluster that `chaos check` tested.
+    pub cluster: Option<String>,
     /// Number of voting nodes.
     pub nodes: usize,
-    /// Number of validators.
+    /// Number of validators. For `chaos check`, the number of their keys.
     pub validators: usize,
     /// Whether there was a prover.
     #[serde(default)]
@@ -38,10 +43,10 @@ pub struct RunSettings {
     pub clients: usize,
     /// The workloads of the clients.
     pub workloads: Vec<String>,
-    /// The network between the processes: `namespaces` or `loopback`.
+    /// The network between the processes: `namespaces`, `loopback` or `external`.
     #[serde(default = "loopback")]
     pub network: String,
-    /// Faults that this machine does not permit, each with the reason.
+    /// Faults and checks that were skipped, each with the reason.
     pub skipped: Vec<String>,
 }
 
@@ -64,7 +69,7 @@ pub struct FaultSpan {
 }
 
 /// A node's own status at one time.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 pub struct NodePoint {
     /// Seconds since the start of the run.
     pub at: f64,
@@ -72,10 +77,18 @@ pub struct NodePoint {
     pub node: u64,
     /// The role if the node is healthy, otherwise its health; "down" if it does not answer.
     pub state: String,
-    /// The Raft term.
+    /// The Raft term; 0 without access to the admin API.
     pub term: u64,
+    /// The leader according to this node; 0 if it knows none.
+    #[serde(default)]
+    pub leader: u64,
     /// Index of the last applied entry.
     pub applied: u64,
+}
+
+impl NodePoint {
+    /// The state of a node that does not respond.
+    pub const DOWN: &str = "down";
 }
 
 /// The status of one place in the cluster over time. Several nodes may occupy it, one after another.
@@ -132,9 +145,36 @@ pub struct CheckVerdict {
     pub checked: u64,
     /// Number of violations.
     pub violations: u64,
+    /// Number of times that the check could not decide.
+    #[serde(default)]
+    pub undecided: u64,
     /// The first violations, in words.
     #[serde(rename = "told")]
     pub reported: Vec<String>,
+}
+
+impl CheckVerdict {
+    /// The result in a few words.
+    #[must_use]
+    pub fn summary(&self) -> String {
+        match (self.violations, self.undecided) {
+            (0, 0) => "holds".to_owned(),
+            (0, _) => "NOT CHECKED".to_owned(),
+            (count, _) => format!("VIOLATED {count}"),
+        }
+    }
+}
+
+/// The overall result of a run.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
+#[serde(rename_all = "lowercase")]
+pub enum RunResult {
+    /// Every check that applies has passed.
+    Passed,
+    /// A guarantee was violated.
+    Violated,
+    /// No violation was found, but a check could not be completed.
+    Undecided,
 }
 
 /// Totals of a run.
@@ -173,7 +213,13 @@ pub struct LiveReport {
     pub recovery_median: Option<f64>,
     /// Longest of these outages, in seconds. Without any later commit, an outage lasts until the end of the run.
     pub recovery_worst: Option<f64>,
-    /// The faults, in order.
+    /// The observed outages of the cluster and of single nodes, in order.
+    #[serde(default)]
+    pub outages: Vec<Outage>,
+    /// The observed changes of the leader, in order.
+    #[serde(default)]
+    pub leader_changes: Vec<LeaderChange>,
+    /// The faults that `chaos run` injected, in order.
     pub faults: Vec<FaultSpan>,
     /// The answers to clients over time.
     pub slices: Vec<Slice>,
@@ -182,13 +228,14 @@ pub struct LiveReport {
 }
 
 impl LiveReport {
-    /// Computes the report from the records of a run.
+    /// Computes the report from the records of a run. The workloads ran during `loaded`.
     #[must_use]
     pub fn new(
         setting: RunSettings,
         journal: &Journal,
         faults: Vec<FaultSpan>,
         tracks: Vec<NodeTrack>,
+        loaded: &Range<Duration>,
         findings: &CheckResults,
         batches: usize,
     ) -> Self {
@@ -199,7 +246,8 @@ impl LiveReport {
                     label: property.label().to_owned(),
                     sentence: property.sentence().to_owned(),
                     checked,
-                    violations: count(violations.len()),
+                    violations: count(violations.iter().filter(|found| !found.is_undecided).count()),
+                    undecided: count(violations.iter().filter(|found| found.is_undecided).count()),
                     reported: violations.iter().take(LISTED_MAX).map(|violation| violation.what.clone()).collect(),
                 }
             };
@@ -215,22 +263,51 @@ impl LiveReport {
         totals.batches = count(batches);
         Self {
             setting,
-            seconds: end,
+            seconds: tracks.iter().filter_map(|track| track.points.last()).map(|point| point.at).fold(end, f64::max),
             totals,
             verdicts: findings.verdicts().map(verdict).collect(),
             recovery_median: outages.get(outages.len() / 2).copied(),
             recovery_worst: outages.last().copied(),
             recoveries,
+            outages: availability::outages(operations, &tracks, loaded),
+            leader_changes: availability::leader_changes(&tracks),
             faults,
             slices: slices(operations),
             tracks,
         }
     }
 
-    /// Whether no property was violated.
+    /// The overall result. A violation takes precedence over a check that could not decide.
     #[must_use]
-    pub fn is_sound(&self) -> bool {
-        self.verdicts.iter().all(|verdict| verdict.violations == 0)
+    pub fn result(&self) -> RunResult {
+        if self.verdicts.iter().any(|verdict| verdict.violations > 0) {
+            RunResult::Violated
+        } else if self.verdicts.iter().any(|verdict| verdict.undecided > 0) {
+            RunResult::Undecided
+        } else {
+            RunResult::Passed
+        }
+    }
+
+    /// The overall result as a sentence.
+    #[must_use]
+    pub fn conclusion(&self) -> &'static str {
+        match self.result() {
+            RunResult::Passed if self.setting.cluster.is_some() => "PASSED. Every check that was not skipped holds.",
+            RunResult::Passed => "Everything holds.",
+            RunResult::Violated => "VIOLATED. The cluster broke at least one guarantee.",
+            RunResult::Undecided => "COULD NOT BE CHECKED. No violation was found, but some checks did not complete.",
+        }
+    }
+
+    /// The outages and leader changes in order of time, each with its start in seconds and a description.
+    #[must_use]
+    pub fn observations(&self) -> Vec<(f64, String)> {
+        let outages = self.outages.iter().map(|outage| (outage.begin, outage.to_string()));
+        let mut all: Vec<_> =
+            outages.chain(self.leader_changes.iter().map(|change| (change.at, change.to_string()))).collect();
+        all.sort_by(|left, right| left.0.total_cmp(&right.0));
+        all
     }
 
     /// The report as JSON.
@@ -239,7 +316,14 @@ impl LiveReport {
     /// Never: JSON can represent every field.
     #[must_use]
     pub fn to_json(&self) -> String {
-        serde_json::to_string_pretty(self).expect("numbers, texts and lists can be written as JSON")
+        #[derive(Serialize)]
+        struct WithResult<'a> {
+            result: RunResult,
+            #[serde(flatten)]
+            report: &'a LiveReport,
+        }
+        serde_json::to_string_pretty(&WithResult { result: self.result(), report: self })
+            .expect("numbers, texts and lists can be written as JSON")
     }
 }
 

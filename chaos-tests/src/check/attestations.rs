@@ -3,8 +3,10 @@
 use std::time::Duration;
 
 use checker::Replay;
-use client::{AuditOptions, Client, Consistency, TrustedNodes};
-use ledger::Party;
+use checker::attestation::Findings;
+use client::{AuditFault, AuditOptions, Client, Consistency, Numbered, TrustedNodes};
+use ledger::{Head, Party};
+use proto::Problem;
 use tokio::time::{Instant, sleep};
 
 use super::{CheckResults, Property};
@@ -12,21 +14,79 @@ use super::{CheckResults, Property};
 /// How long a prover may take to catch up once all faults are over.
 const PROOF_TIMEOUT: Duration = Duration::from_secs(120);
 
-/// Checks that the prover attested every batch, with the result to which this node's evidence leads. The audit of a ledger
+/// Checks that one of the provers attested every batch, with the result to which this node's evidence leads. The audit of a ledger
 /// that has pruned its first batches begins at `start`.
-pub async fn check(node: &Client, name: &str, prover: Party, start: Option<Replay>) -> CheckResults {
+pub async fn check(node: &Client, name: &str, provers: &[Party], start: Option<Replay>) -> CheckResults {
     let mut findings = CheckResults::default();
-    if let Err(fault) = audit(node, name, prover, start, &mut findings).await {
-        findings.violation(Property::Attestations, format!("{name}: {fault:#}"));
+    if let Err(fault) = audit(node, name, provers, start, &mut findings).await {
+        let what = format!("{name}: {fault:#}");
+        match fault.downcast_ref() {
+            Some(AuditFault::Record { .. } | AuditFault::Refuted { .. }) => {
+                findings.violation(Property::Attestations, what)
+            }
+            Some(AuditFault::Problem(_)) | None => findings.undecided(Property::Attestations, what),
+        }
     }
     findings
+}
+
+/// Checks that every batch is attested, and that the retained attestations end at these heads, which are in ascending order.
+/// Unlike [`check`], it replays no evidence, so it does not need the ledger's earlier history.
+pub async fn check_heads(node: &Client, name: &str, heads: &[Head]) -> CheckResults {
+    let mut findings = CheckResults::default();
+    if let Err(fault) = compare_with_heads(node, heads, &mut findings).await {
+        findings.undecided(Property::Attestations, format!("{name}: {fault:#}"));
+    }
+    findings
+}
+
+async fn compare_with_heads(node: &Client, heads: &[Head], findings: &mut CheckResults) -> anyhow::Result<()> {
+    let status = node.proof_status(Consistency::Linearizable).await?;
+    for (batch, alarm) in status.provers.into_iter().filter_map(|prover| prover.alarm) {
+        findings.violation(Property::Attestations, format!("a prover raised an alarm at batch {batch}: {alarm}"));
+    }
+    let (attested, last) = (status.attested_batch, heads.last().map_or(0, |head| head.batch));
+    anyhow::ensure!(
+        attested >= last,
+        "only {attested} of {last} batches are attested. Check the provers, or raise --wait"
+    );
+    let head_of = |batch: u64| heads.get(heads.partition_point(|head| head.batch < batch));
+    let mut next = 0;
+    while let Some(&Head { batch, .. }) = head_of(next) {
+        next = batch + 1;
+        let found = match node.attestations_of(batch).await {
+            Err(Problem { earliest_batch: Some(earliest), .. }) => {
+                next = next.max(earliest);
+                continue;
+            }
+            found => found?,
+        };
+        anyhow::ensure!(!found.is_empty(), "batch {batch} has no attestation");
+        for Numbered { number, attestation } in found {
+            findings.count_checks(Property::Attestations, 1);
+            let Findings { statement, verdict, .. } = &attestation.findings;
+            let end = head_of(statement.last_batch).filter(|head| head.batch == statement.last_batch);
+            next = next.max(statement.last_batch.saturating_add(1));
+            if let Err(fault) = attestation.verify_signature(&[attestation.prover]) {
+                findings.violation(Property::Attestations, format!("attestation {number} is invalid: {fault}"));
+            } else if !verdict.is_proved() {
+                findings.undecided(Property::Attestations, format!("attestation {number} says {verdict}"));
+            } else if let Some(end) = end.filter(|end| !statement.after.agrees_with(end)) {
+                findings.violation(
+                    Property::Attestations,
+                    format!("attestation {number} does not match the head of batch {}", end.batch),
+                );
+            }
+        }
+    }
+    Ok(())
 }
 
 /// Checks that an audit which trusts only this lying prover detects its false attestations.
 pub async fn check_liar(node: &Client, name: &str, prover: Party) -> CheckResults {
     let mut findings = CheckResults::default();
     let audited = async {
-        let (audit, _) = node.audit(&audit_options(node, prover, 1, None).await?, None, |_, _| {}).await?;
+        let (audit, _) = node.audit(&audit_options(node, &[prover], 1, None).await?, None, |_, _| {}).await?;
         anyhow::Ok(audit)
     };
     match audited.await {
@@ -42,17 +102,17 @@ pub async fn check_liar(node: &Client, name: &str, prover: Party) -> CheckResult
     findings
 }
 
-/// Options of an audit that trusts one prover, from `first_batch` to the end or to `last_batch`.
+/// Options of an audit that trusts these provers, from `first_batch` to the end or to `last_batch`.
 async fn audit_options(
     node: &Client,
-    prover: Party,
+    provers: &[Party],
     first_batch: u64,
     last_batch: Option<u64>,
 ) -> anyhow::Result<AuditOptions> {
     let cluster = node.fetch_cluster().await?;
     Ok(AuditOptions {
         nodes: TrustedNodes::named_by(&cluster, 1),
-        provers: vec![prover],
+        provers: provers.to_vec(),
         required: 1,
         first_batch,
         last_batch,
@@ -62,28 +122,30 @@ async fn audit_options(
 async fn audit(
     node: &Client,
     name: &str,
-    prover: Party,
+    provers: &[Party],
     start: Option<Replay>,
     findings: &mut CheckResults,
 ) -> anyhow::Result<()> {
-    let (newest, late) = await_proofs(node).await?;
-    if let Some(status) = late {
-        findings.violation(Property::Recovery, format!("after {PROOF_TIMEOUT:?} {status}"));
-    }
+    let (newest, is_late) = await_proofs(node, findings).await?;
     // batches after `newest` have had no time to be proved
     let last = newest.min(node.head(Consistency::Linearizable).await?.head.batch);
     let first = start.as_ref().map_or(0, |replay| replay.frontier().batch) + 1;
     if first > last {
         return Ok(());
     }
-    let (audit, _) = node.audit(&audit_options(node, prover, first, Some(last)).await?, start, |_, _| {}).await?;
+    let (audit, _) = node.audit(&audit_options(node, provers, first, Some(last)).await?, start, |_, _| {}).await?;
     findings.count_checks(Property::Attestations, usize::try_from(audit.attested_batches)?);
     let mut problems = audit.problems;
     if !audit.signed {
         problems.push("the end of the replay is part of no head that it signed".to_owned());
     }
     if audit.missing_batches > 0 {
-        problems.push(format!("{} batches are not attested", audit.missing_batches));
+        let what = format!("{} batches are not attested", audit.missing_batches);
+        if is_late {
+            findings.undecided(Property::Attestations, format!("{name}: {what}"));
+        } else {
+            problems.push(what);
+        }
     }
     if audit.refuted > 0 || audit.inconclusive > 0 {
         problems.push(format!("{} attestations say refuted, {} inconclusive", audit.refuted, audit.inconclusive));
@@ -94,19 +156,20 @@ async fn audit(
     Ok(())
 }
 
-/// Waits until every batch is attested. Returns the newest batch, and how far the prover got if it took too long.
-async fn await_proofs(node: &Client) -> anyhow::Result<(u64, Option<String>)> {
+/// Waits until every batch that exists now is attested. Returns the newest of them, and whether the provers fell short of it.
+async fn await_proofs(node: &Client, findings: &mut CheckResults) -> anyhow::Result<(u64, bool)> {
     let deadline = Instant::now() + PROOF_TIMEOUT;
+    let newest = node.position(Consistency::Linearizable).await?.batch;
     loop {
         let status = node.proof_status(Consistency::Linearizable).await?;
-        // not `head`: the newest signed head may be older
-        let newest = node.position(Consistency::Linearizable).await?.batch;
         if status.attested_batch >= newest {
-            return Ok((newest, None));
+            return Ok((newest, false));
         }
         if Instant::now() > deadline {
-            let late = format!("batch {} of {newest} is the last that is attested", status.attested_batch);
-            return Ok((newest, Some(late)));
+            let what =
+                format!("after {PROOF_TIMEOUT:?}, only {} of {newest} batches are attested", status.attested_batch);
+            findings.violation(Property::Recovery, what);
+            return Ok((newest, true));
         }
         sleep(Duration::from_millis(200)).await;
     }

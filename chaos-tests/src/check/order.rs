@@ -18,18 +18,19 @@ use crate::history::{ClientCall, Level, Operation, ReadResult, ReportedOutcome};
 pub fn check(batches: &[OrderedBatch], operations: &[Operation], limits: &Limits) -> CheckResults {
     let mut findings = CheckResults::default();
     // the findings already contain what the model shows
-    let _model = check_with_model(batches, operations, limits, &mut findings);
+    let _model = check_with_model(OrderReplay::default(), batches, operations, limits, &mut findings);
     findings
 }
 
-/// Like [`check`]. Also returns the final state, unless the model cannot explain a batch.
+/// Like [`check`], for the batches that follow `start`. Also returns the final state, unless the model cannot explain a batch.
 pub fn check_with_model(
+    start: OrderReplay,
     batches: &[OrderedBatch],
     operations: &[Operation],
     limits: &Limits,
     findings: &mut CheckResults,
 ) -> Option<OrderReplay> {
-    let model = replay(batches, operations, limits, findings)?;
+    let model = replay(start, batches, operations, limits, findings)?;
     acknowledgements(&model, operations, findings);
     authority(&model, operations, findings);
     real_time(&model, operations, findings);
@@ -50,6 +51,7 @@ type ReadsByBatch<'a> = BTreeMap<u64, Vec<(&'a Operation, &'a ReadResult)>>;
 
 /// `None` if a batch cannot be explained: the model's state would then be wrong for all later ones.
 fn replay(
+    mut model: OrderReplay,
     batches: &[OrderedBatch],
     operations: &[Operation],
     limits: &Limits,
@@ -61,8 +63,10 @@ fn replay(
             reads.entry(found.head.batch).or_default().push((operation, found));
         }
     }
-    let mut model = OrderReplay::default();
-    check_reads(&model, reads.remove(&0), findings);
+    let start = model.head().map_or(0, |head| head.batch);
+    // A local read may be older than the start, when the workload's parties held nothing.
+    reads.retain(|batch, reads| *batch >= start || reads.iter().any(|(_, found)| !found.outputs.is_empty()));
+    check_reads(&model, reads.remove(&start), findings);
     for batch in batches {
         if let Err(violation) = model.apply(batch, limits) {
             findings.violation(violation.property, format!("batch {}: {}", batch.head.batch, violation.what));
@@ -98,7 +102,7 @@ fn check_reads(model: &OrderReplay, reads: Option<Vec<(&Operation, &ReadResult)>
         let ClientCall::Read { party, level, .. } = &operation.call else { continue };
         findings.count_checks(Property::Reads, 1);
         let held = model.held_by(party);
-        let right = if found.complete { held == found.outputs } else { found.outputs.is_subset(&held) };
+        let right = if found.complete { *held == found.outputs } else { found.outputs.is_subset(held) };
         let head = model.head().is_none_or(|head| *head == found.head);
         if !right || !head {
             let what = format!("a read of {party:?} found {:?} at {:?}, which was never so", found.outputs, found.head);

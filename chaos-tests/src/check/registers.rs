@@ -141,19 +141,31 @@ pub fn check(operations: &[Operation], parties: &BTreeSet<Party>) -> CheckResult
         match search(&Register, &history, STEPS_MAX) {
             Search::Explained(_) => {}
             Search::Impossible { longest, stuck } => {
-                let at: Vec<_> = stuck.iter().filter_map(|call| history.get(*call)).take(4).collect();
+                let at: Vec<_> = stuck.iter().filter_map(|call| history.get(*call)).take(4).map(described).collect();
                 let what = format!(
-                    "no order explains the {} calls on {party:?}; after {} of them none of these can follow: {at:?}",
+                    "no order explains the {} calls on {party:?}; after {} of them none of these can follow: {}",
                     history.len(),
-                    longest.len()
+                    longest.len(),
+                    at.join("; ")
                 );
                 findings.violation(Property::Registers, what);
             }
             Search::Undecided => {
                 let what = format!("the {} calls on {party:?} are too many at once to decide", history.len());
-                findings.violation(Property::Registers, what);
+                findings.undecided(Property::Registers, what);
             }
         }
     }
     findings
+}
+
+fn described(interval: &Interval<RegisterCall>) -> String {
+    let call = match &interval.call {
+        RegisterCall::Create { to } => format!("the creation of {to}"),
+        RegisterCall::Replace { from, happened: Some(false), .. } => format!("the rejected spend of {from}"),
+        RegisterCall::Replace { from, to, .. } => format!("the replacement of {from} by {to}"),
+        RegisterCall::Read(Some(found)) => format!("the read of {found}"),
+        RegisterCall::Read(None) => "the empty read".to_owned(),
+    };
+    format!("{call} at {:.3} s", interval.invoked.as_secs_f64())
 }

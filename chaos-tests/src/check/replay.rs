@@ -3,15 +3,17 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use ledger::digest::UnspentDigest;
+use ledger::governance::GovernedSettings;
 use ledger::merkle::{empty_root, node_hash};
 use ledger::protocol::Protocol;
 use ledger::signature::{SignatureClaim, transaction_message};
 use ledger::{
     AssetType, AtomicGroupId, Contract, Hash, Head, Intent, Limits, LogTime, OutcomeRecord, OutputId, Party,
-    RecordedOutcome, Reference, Rejection, Sequence, Transaction, TransactionId,
+    RecordedOutcome, Reference, Rejection, Transaction, TransactionId,
 };
 use testing::model::{Model, ModelOutput, StateChange};
 
+use super::pruning::PruningBounds;
 use super::{OrderedBatch, Property, PropertyViolation};
 
 /// The state after a number of batches.
@@ -28,6 +30,8 @@ pub struct OrderReplay {
     sums: BTreeMap<AssetType, i128>,
     groups: usize,
     head: Option<Head>,
+    /// Present if the replay sees only a part of the log.
+    partial: Option<PruningBounds>,
 }
 
 type RecordedTransaction<'a> = (&'a Transaction, &'a OutcomeRecord);
@@ -43,11 +47,24 @@ impl Default for OrderReplay {
             sums: BTreeMap::new(),
             groups: 0,
             head: None,
+            partial: None,
         }
     }
 }
 
 impl OrderReplay {
+    /// A partial replay, which starts after this head. Its batches may omit unrelated transactions, so it recomputes neither
+    /// Merkle roots nor UTXO digests.
+    #[must_use]
+    pub fn after(head: Head, settings: &GovernedSettings) -> Self {
+        Self {
+            model: Model::after(&head, settings.protocol, settings.keep_history_ms),
+            head: Some(head),
+            partial: Some(PruningBounds::new(head, settings)),
+            ..Self::default()
+        }
+    }
+
     /// The outcome of a transaction.
     #[must_use]
     pub fn record(&self, id: &TransactionId) -> Option<&OutcomeRecord> {
@@ -74,17 +91,14 @@ impl OrderReplay {
 
     /// The live outputs of a holder.
     #[must_use]
-    pub fn held_by(&self, party: &Party) -> BTreeSet<OutputId> {
-        self.held.get(party).cloned().unwrap_or_default()
+    pub fn held_by(&self, party: &Party) -> &BTreeSet<OutputId> {
+        static NONE: BTreeSet<OutputId> = BTreeSet::new();
+        self.held.get(party).unwrap_or(&NONE)
     }
 
     /// Every party that ever held an output.
     pub fn holders(&self) -> impl Iterator<Item = &Party> {
         self.held.keys()
-    }
-
-    fn sequence(&self) -> Sequence {
-        Sequence::new(self.peaks.iter().map(|(leaves, _)| leaves).sum())
     }
 
     /// Replays a batch and compares the outcomes and the head with the expected ones.
@@ -105,7 +119,16 @@ impl OrderReplay {
         let members: Vec<RecordedTransaction<'_>> = batch.transactions.iter().zip(&batch.records).collect();
         let group = |member: &RecordedTransaction<'_>| member.0.body.atomic;
         for unit in members.chunk_by(|left, right| group(left).is_some() && group(left) == group(right)) {
+            if let (Some(bounds), Some((_, first))) = (&self.partial, unit.first()) {
+                let records = unit.iter().map(|(_, record)| *record);
+                self.model.assumed_retention = Some(bounds.explaining(records, log_time, &self.model));
+                self.model.skip_to(first.sequence);
+            }
             self.apply_unit(unit, log_time, limits)?;
+        }
+        if let Some(bounds) = &mut self.partial {
+            bounds.end_batch(batch.head, batch.change.as_ref());
+            self.model.skip_to(batch.head.size);
         }
         self.check_head(&batch.head)?;
         self.model.end_batch(&batch.head, batch.change.as_ref());
@@ -174,7 +197,7 @@ impl OrderReplay {
     ) -> Result<(), PropertyViolation> {
         let id = transaction.id();
         let is_repeated = self.model.records.contains_key(&id);
-        let expected = self.model.record(transaction, record.stamp.min(self.sequence()), time, outcome);
+        let expected = self.model.record(transaction, record.stamp.min(self.model.sequence()), time, outcome);
         if *record != expected {
             let what = format!("{id} should have become {expected:?} and is {record:?}");
             return Err(PropertyViolation::new(violated_property(&record.outcome, &expected.outcome, grouped), what));
@@ -204,12 +227,12 @@ impl OrderReplay {
     fn check_head(&self, head: &Head) -> Result<(), PropertyViolation> {
         let roots = self.peaks.iter().rev().map(|(_, root)| *root);
         let root = roots.reduce(|right, left| node_hash(&left, &right)).unwrap_or_else(empty_root);
-        let size = self.sequence();
-        if (head.size, head.log_root) != (size, root) {
+        let size = self.model.sequence();
+        if head.size != size || (self.partial.is_none() && head.log_root != root) {
             let what = format!("the head names {} leaves under {}, not {size} under {root}", head.size, head.log_root);
             return Err(PropertyViolation::new(Property::AppendOnly, what));
         }
-        if head.unspent != self.unspent {
+        if self.partial.is_none() && head.unspent != self.unspent {
             let what = format!("the head's digest of unspent outputs is {}, not {}", head.unspent, self.unspent);
             return Err(PropertyViolation::new(Property::Outcomes, what));
         }
@@ -237,7 +260,7 @@ impl OrderReplay {
             let what = format!("{sums:?} are there, and {:?} were issued", self.supply);
             return Err(PropertyViolation::new(Property::Conservation, what));
         }
-        if self.head.is_some_and(|head| head.unspent != unspent) {
+        if self.partial.is_none() && self.head.is_some_and(|head| head.unspent != unspent) {
             return Err(PropertyViolation::new(
                 Property::Outcomes,
                 "the live outputs do not lead to the last head's digest",

@@ -1,16 +1,18 @@
 //! Clients of a real cluster: they use the SDK, sometimes give up before the answer, retry with the same bytes, and record
 //! the answers.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use anyhow::Context as _;
 use bytes::Bytes;
 use clap::ValueEnum;
-use client::{Client, Consistency, HeadFault, HeadTracker, Outcome, SignedTransaction, TrustedNodes};
-use ledger::{Transaction, TransactionId};
+use client::{Access, Client, Consistency, HeadFault, HeadTracker, Outcome, SignedTransaction, TrustedNodes};
+use ledger::transaction::ReceivedTransaction;
+use ledger::{OutcomeRecord, Transaction, TransactionId};
 use proto::convert::{Answer, Decision};
 use tokio::sync::Semaphore;
 use tokio::time::{Instant, sleep, timeout};
@@ -81,7 +83,12 @@ pub(super) struct ClientContext {
     pub(super) market: WorkloadMarket,
     pub(super) dice: Dice,
     kinds: Vec<TradeKind>,
+    /// The limit on the average number of calls per second, if any.
+    rate_max: Option<u32>,
     journal: Mutex<Journal>,
+    /// The transactions in the journal.
+    submitted: Mutex<BTreeSet<TransactionId>>,
+    ignores_answers: AtomicBool,
     /// Submissions whose client gave up before the answer.
     abandoned: Mutex<Vec<(Ticket, Vec<SignedTransaction>)>>,
     /// Submissions by strategies, by their first member: a retry belongs to the same call.
@@ -117,13 +124,22 @@ impl SubmissionJournal for ClientContext {
 }
 
 impl ClientContext {
-    pub(super) fn new(began: Instant, market: &WorkloadMarket, dice: &Dice, workloads: &[ClientWorkload]) -> Arc<Self> {
+    pub(super) fn new(
+        began: Instant,
+        market: &WorkloadMarket,
+        dice: &Dice,
+        workloads: &[ClientWorkload],
+        rate_max: Option<u32>,
+    ) -> Arc<Self> {
         Arc::new(Self {
             began,
+            rate_max,
             market: market.clone(),
             dice: dice.branch(),
             kinds: workloads.iter().flat_map(|workload| workload.kinds()).copied().collect(),
             journal: Mutex::default(),
+            submitted: Mutex::default(),
+            ignores_answers: AtomicBool::new(false),
             abandoned: Mutex::default(),
             by_strategies: Mutex::default(),
             findings: Mutex::default(),
@@ -161,8 +177,17 @@ impl ClientContext {
         self.dice.pause(range)
     }
 
-    pub(super) fn journal(&self) -> Journal {
-        lock(&self.journal).clone()
+    /// Takes the journal at the end of a run. It can be too large to copy.
+    pub(super) fn take_journal(&self) -> Journal {
+        self.ignore_answers();
+        std::mem::take(&mut lock(&self.journal))
+    }
+
+    /// Whether a client has to skip its turn. The allowance grows in steps, so that calls come in bursts and still race.
+    pub(super) fn exceeds_rate(&self) -> bool {
+        const STEP_MS: u128 = 250;
+        let allowed = |rate: u32| self.now().as_millis().next_multiple_of(STEP_MS) * u128::from(rate) / 1_000;
+        self.rate_max.is_some_and(|rate| usize::try_from(allowed(rate)).is_ok_and(|allowed| self.calls() >= allowed))
     }
 
     /// Number of calls that were begun.
@@ -174,12 +199,41 @@ impl ClientContext {
         lock(&self.findings).clone()
     }
 
-    fn violation(&self, property: Property, what: impl Into<String>) {
+    /// Whether a client of this run has submitted the transaction.
+    pub(super) fn has_submitted(&self, transaction: &TransactionId) -> bool {
+        lock(&self.submitted).contains(transaction)
+    }
+
+    /// Records only submissions from now on. Strategies keep submitting in the background, and an answer that arrives after
+    /// the final read of the log would look like a lost transaction.
+    pub(super) fn ignore_answers(&self) {
+        let _journal = lock(&self.journal);
+        self.ignores_answers.store(true, Ordering::Relaxed);
+    }
+
+    /// Submits one transaction outside of any workload, and records it.
+    pub(super) async fn submit(&self, client: &Client, transaction: Transaction) -> anyhow::Result<OutcomeRecord> {
+        let members = [transaction];
+        let signed = signed(&members);
+        let ticket = self.begin(0, &signed);
+        let outcome = client.submit_group(&signed).await.pop().context("a submission has no outcome")?;
+        let answers = [ReportedOutcome::of_outcome(&outcome, false)];
+        self.learn_reported(ticket, &answers);
+        self.market.learn(&members, &answers);
+        match outcome {
+            Outcome::Committed { record, .. } | Outcome::Rejected { record: Some(record), .. } => Ok(record),
+            Outcome::Rejected { rejection, record: None } => anyhow::bail!("a transaction was rejected: {rejection}"),
+            Outcome::Refused { problem, .. } | Outcome::Unknown { problem, .. } => Err(problem.into()),
+        }
+    }
+
+    pub(super) fn violation(&self, property: Property, what: impl Into<String>) {
         lock(&self.findings).violation(property, what);
     }
 
     fn begin(&self, client: u64, members: &[SignedTransaction]) -> Ticket {
-        let ids = members.iter().map(SignedTransaction::id).collect();
+        let ids: Vec<TransactionId> = members.iter().map(SignedTransaction::id).collect();
+        lock(&self.submitted).extend(&ids);
         let bytes: Vec<Bytes> = members.iter().map(|member| member.bytes().clone()).collect();
         let call = ClientCall::Submission { answers: vec![None; bytes.len()], members: bytes, ids };
         lock(&self.journal).invoke(client, self.now(), call)
@@ -194,6 +248,9 @@ impl ClientContext {
 
     fn learn_reported(&self, ticket: Ticket, reported: &[Option<ReportedOutcome>]) -> bool {
         let mut journal = lock(&self.journal);
+        if self.ignores_answers.load(Ordering::Relaxed) {
+            return false;
+        }
         let mut records = reported.iter().flatten().filter_map(ReportedOutcome::record);
         if records.any(|record| record.outcome.is_committed())
             && let Some(operation) = journal.operation(ticket)
@@ -216,22 +273,22 @@ impl ClientContext {
     /// Creates the market's registers and its hot position, before any other call.
     pub(super) async fn prepare(&self, client: &Client) -> anyhow::Result<()> {
         for transaction in self.market.preparations() {
-            let signed = signed(std::slice::from_ref(&transaction));
-            let ticket = self.begin(0, &signed);
-            let outcomes = client.submit_group(&signed).await;
-            anyhow::ensure!(self.learn(ticket, &outcomes, false), "the ledger takes no work: {outcomes:?}");
-            let answers: Vec<Option<ReportedOutcome>> =
-                outcomes.iter().map(|outcome| ReportedOutcome::of_outcome(outcome, false)).collect();
-            self.market.learn(&[transaction], &answers);
+            self.submit(client, transaction).await.context("the workloads cannot start")?;
         }
         Ok(())
     }
 
-    /// Retries submissions with unknown outcomes, with the same bytes, until all are known or the time is up.
-    pub(super) async fn resolve_unknown(self: &Arc<Self>, client: &Client) {
+    /// Retries submissions with unknown outcomes, with the same bytes, until all are known or the time is up. Skips expired
+    /// submissions if the ledger `is_pruned`, because it may no longer know their outcomes.
+    pub(super) async fn resolve_unknown(self: &Arc<Self>, client: &Client, is_pruned: bool) {
+        let has_expired = |bytes: &Bytes| {
+            ReceivedTransaction::decode(bytes)
+                .is_ok_and(|received| received.transaction().body.valid_until <= client.now())
+        };
         let deadline = Instant::now() + RESOLVE_TIMEOUT;
         loop {
-            let unknown = lock(&self.journal).unknown();
+            let mut unknown = lock(&self.journal).unknown();
+            unknown.retain(|(_, members)| !(is_pruned && members.iter().any(has_expired)));
             if unknown.is_empty() {
                 return;
             }
@@ -247,16 +304,15 @@ impl ClientContext {
                 });
                 futures::future::join_all(asked).await;
             }
+            // A node may refuse at once.
+            sleep(PROBE_INTERVAL).await;
         }
     }
 }
 
-/// A client of all endpoints; `number` determines with which of them it begins.
-pub(super) fn connect(endpoints: &[String], number: usize) -> anyhow::Result<Client> {
-    let mut endpoints = endpoints.to_vec();
-    let count = endpoints.len().max(1);
-    endpoints.rotate_left(number % count);
-    Ok(Client::builder().endpoints(endpoints).deadline(DEADLINE).connect()?)
+/// A client of all these nodes. It starts with a random one.
+pub(super) fn connect(access: &Access) -> anyhow::Result<Client> {
+    Ok(access.client().deadline(DEADLINE).connect()?)
 }
 
 /// One client that waits for each answer. Ends when the run does.
@@ -264,6 +320,9 @@ pub(super) async fn trade(context: Arc<ClientContext>, number: u64, client: Clie
     let think_time = Duration::from_millis(0)..=Duration::from_millis(12);
     while !context.is_stopped() {
         sleep(context.dice.pause(&think_time)).await;
+        if context.exceeds_rate() {
+            continue;
+        }
         match context.dice.between(0..=99) {
             0..=11 => read(&context, number, &client).await,
             12..=14 => resubmit(&context, &client).await,
@@ -320,7 +379,10 @@ async fn read(context: &ClientContext, number: u64, client: &Client) {
     context.market.see(&held.head);
     let outputs = held.outputs.iter().map(|output| output.id).collect();
     let found = ReadResult { head: held.head, outputs, complete: held.next.is_none() };
-    lock(&context.journal).read(ticket, context.now(), found);
+    let mut journal = lock(&context.journal);
+    if !context.ignores_answers.load(Ordering::Relaxed) {
+        journal.read(ticket, context.now(), found);
+    }
 }
 
 /// Submits continuously without waiting for answers: the first commit after a fault shows when the cluster recovered.
@@ -358,6 +420,8 @@ pub(super) async fn track_heads(context: Arc<ClientContext>, client: Client) {
             Ok(_) => lock(&context.findings).count_checks(Property::AppendOnly, 1),
             Err(fault @ (HeadFault::Forked(_) | HeadFault::Unconnected { .. })) => {
                 context.violation(Property::AppendOnly, fault.to_string());
+                // Start again, so that one fork is reported once.
+                tracker = None;
             }
             // the node that signed it joined or left in the meantime
             Err(HeadFault::Untrusted(_) | HeadFault::Problem(_)) => {}

@@ -504,7 +504,7 @@ fn channel(address: SocketAddr) -> anyhow::Result<Channel> {
 }
 
 /// The status of each node at these addresses; `None` if it does not answer.
-pub(super) async fn statuses(addresses: &[SocketAddr]) -> Vec<Option<wire::NodeStatus>> {
+async fn statuses(addresses: &[SocketAddr]) -> Vec<Option<wire::NodeStatus>> {
     let asked = addresses.iter().map(|address| async move {
         let mut admin = AdminClient::new(channel(*address).ok()?);
         let answer = timeout(STATUS_TIMEOUT, admin.get_status(wire::GetStatusRequest {})).await;

@@ -7,7 +7,7 @@ use anyhow::{Context as _, bail};
 use client::{Client, Consistency, Watch};
 use futures::StreamExt;
 use ledger::entry::ConfigurationChange;
-use ledger::{Head, OutcomeRecord, Party, Transaction, TransactionId, transaction::ReceivedTransaction};
+use ledger::{Head, OutcomeRecord, Party, transaction::ReceivedTransaction};
 use seams::{Clock, SystemClock};
 use tokio::time::{Instant, sleep, timeout};
 
@@ -19,12 +19,16 @@ const CONVERGENCE_TIMEOUT: Duration = Duration::from_secs(60);
 /// An update stream without any message for this long has failed.
 const STREAM_TIMEOUT: Duration = Duration::from_secs(20);
 /// How far the clocks of a run may be off, in milliseconds, except for one.
-const CLOCK_SKEW_MS_MAX: u64 = 10_000;
+pub(super) const CLOCK_SKEW_MS_MAX: u64 = 10_000;
 /// Number of receipts to verify per node.
 const RECEIPTS: usize = 12;
+/// Number of transactions that a message names.
+const NAMED_MAX: usize = 3;
 
-/// The whole order as one node reports it: heads, outcomes, and changes of the configuration.
-pub(super) type ReportedOrder = Vec<(Head, Vec<OutcomeRecord>, Option<ConfigurationChange>)>;
+/// A batch as one node reports it: its head, its outcomes, and its change of the configuration.
+pub(super) type ReportedBatch = (Head, Vec<OutcomeRecord>, Option<ConfigurationChange>);
+/// Batches in ascending order.
+pub(super) type ReportedOrder = Vec<ReportedBatch>;
 
 /// Waits until all nodes have the same head.
 pub(super) async fn converged(nodes: &[Client]) -> anyhow::Result<Head> {
@@ -79,7 +83,7 @@ pub(super) async fn read_order(node: &Client, target: &Head) -> anyhow::Result<R
 }
 
 /// The change of the configuration in a batch without transactions. Updates do not contain it.
-async fn change(node: &Client, batch: u64) -> anyhow::Result<Option<ConfigurationChange>> {
+pub(super) async fn change(node: &Client, batch: u64) -> anyhow::Result<Option<ConfigurationChange>> {
     let mut evidence = node.evidence(batch).await?;
     let record = timeout(STREAM_TIMEOUT, evidence.next()).await.context("the evidence fell silent")?;
     Ok(record.context("the evidence ended")??.change)
@@ -87,48 +91,74 @@ async fn change(node: &Client, batch: u64) -> anyhow::Result<Option<Configuratio
 
 /// Adds the transactions to the order; they come from the journal, because nodes report only outcomes.
 pub(super) fn with_transactions(
-    reported: &ReportedOrder,
+    reported: &[ReportedBatch],
     operations: &[Operation],
     findings: &mut CheckResults,
 ) -> Option<Vec<OrderedBatch>> {
-    let mut submitted: BTreeMap<TransactionId, Transaction> = BTreeMap::new();
+    let mut submitted = BTreeMap::new();
     for operation in operations {
-        if let ClientCall::Submission { members, .. } = &operation.call {
-            let decoded = members.iter().filter_map(|bytes| ReceivedTransaction::decode(bytes).ok());
-            submitted.extend(decoded.map(|received| (received.id(), received.into_transaction())));
+        if let ClientCall::Submission { ids, members, .. } = &operation.call {
+            submitted.extend(ids.iter().zip(members));
         }
     }
     let mut batches = Vec::with_capacity(reported.len());
     for (head, records, change) in reported {
         let mut transactions = Vec::with_capacity(records.len());
         for record in records {
-            let Some(transaction) = submitted.get(&record.transaction) else {
+            let Some(transaction) =
+                submitted.get(&record.transaction).and_then(|bytes| ReceivedTransaction::decode(bytes).ok())
+            else {
                 let what = format!("{} is in the order and was submitted by nobody", record.transaction);
                 findings.violation(Property::Authority, what);
                 return None;
             };
-            transactions.push(transaction.clone());
+            transactions.push(transaction.into_transaction());
         }
         batches.push(OrderedBatch { head: *head, transactions, records: records.clone(), change: change.clone() });
     }
     Some(batches)
 }
 
-/// Compares the copies of all nodes with the first one.
-pub(super) fn compare(copies: &[(String, ReportedOrder)], findings: &mut CheckResults) {
-    let Some(((first, reported), others)) = copies.split_first() else { return };
-    findings.count_checks(Property::EqualReplicas, reported.len() * copies.len());
-    for (name, other) in others {
-        let differs = reported.iter().zip(other).position(|(left, right)| left != right);
-        if differs.is_some() || reported.len() != other.len() {
-            let batch = differs.unwrap_or_else(|| reported.len().min(other.len())) + 1;
-            findings.violation(Property::EqualReplicas, format!("{first} and {name} differ at batch {batch}"));
+/// Checks that the nodes agree on every batch that several of them reported. Returns the union of their batches.
+pub(super) fn compare(copies: &[(String, ReportedOrder)], findings: &mut CheckResults) -> ReportedOrder {
+    let mut union = BTreeMap::new();
+    for (name, reported) in copies {
+        for batch @ (head, records, _) in reported {
+            let (first, expected @ (expected_head, expected_records, _)) =
+                *union.entry(head.batch).or_insert((name, batch));
+            if first != name {
+                findings.count_checks(Property::EqualReplicas, 1);
+            }
+            if batch != expected {
+                let what = format!(
+                    "batch {} differs: {first} has the head {} and {}, but {name} has the head {} and {}",
+                    head.batch,
+                    expected_head.hash(),
+                    named(expected_records),
+                    head.hash(),
+                    named(records)
+                );
+                findings.violation(Property::EqualReplicas, what);
+                break;
+            }
         }
+    }
+    union.into_values().map(|(_, batch)| batch.clone()).collect()
+}
+
+/// The first few of these transactions, for a message.
+pub(super) fn named(records: &[OutcomeRecord]) -> String {
+    let ids: Vec<String> = records.iter().take(NAMED_MAX).map(|record| record.transaction.to_string()).collect();
+    match records.len() {
+        0 => "no transaction of this run".to_owned(),
+        1 => format!("the transaction {}", ids.concat()),
+        2..=NAMED_MAX => format!("the transactions {}", ids.join(", ")),
+        count => format!("the transactions {} and {} more", ids.join(", "), count - NAMED_MAX),
     }
 }
 
 /// Checks that log time is never far in the future: most clocks are off by some seconds only.
-pub(super) fn check_log_time(reported: &ReportedOrder, findings: &mut CheckResults) {
+pub(super) fn check_log_time(reported: &[ReportedBatch], findings: &mut CheckResults) {
     findings.count_checks(Property::LogTime, reported.len());
     let latest = SystemClock.unix_millis().saturating_add(CLOCK_SKEW_MS_MAX);
     if let Some((head, ..)) = reported.iter().find(|(head, ..)| head.log_time.unix_millis() > latest) {
@@ -138,11 +168,11 @@ pub(super) fn check_log_time(reported: &ReportedOrder, findings: &mut CheckResul
 }
 
 /// Verifies the receipts of some transactions with the nodes' keys.
-pub(super) async fn receipts(node: &Client, reported: &ReportedOrder, findings: &mut CheckResults) {
+pub(super) async fn receipts(node: &Client, reported: &[ReportedBatch], findings: &mut CheckResults) {
     let cluster = match node.fetch_cluster().await {
         Ok(cluster) => cluster,
         Err(problem) => {
-            return findings.violation(Property::AppendOnly, format!("nobody tells the nodes' keys: {problem}"));
+            return findings.undecided(Property::AppendOnly, format!("the nodes' keys cannot be read: {problem}"));
         }
     };
     let keys: Vec<Party> = cluster.members.iter().filter_map(|member| member.key).collect();
@@ -154,7 +184,12 @@ pub(super) async fn receipts(node: &Client, reported: &ReportedOrder, findings: 
                 receipt.verify(&cluster.identity.cluster, &keys, 1).map_err(|fault| fault.to_string())
             }
             Ok(receipt) => Err(format!("it tells {:?}", receipt.record)),
-            Err(problem) => Err(problem.to_string()),
+            Err(problem) => {
+                return findings.undecided(
+                    Property::AppendOnly,
+                    format!("the receipt of {} cannot be read: {problem}", record.transaction),
+                );
+            }
         };
         if let Err(fault) = proved {
             let what = format!("the receipt of {} proves nothing: {fault}", record.transaction);

@@ -6,8 +6,8 @@ use std::thread;
 use std::time::Duration;
 
 use anyhow::Context as _;
-use client::{Client, node_at};
-use ledger::{Limits, Sequence};
+use client::{Access, Client};
+use ledger::Limits;
 use seams::SystemClock;
 use tokio::runtime;
 use tokio::signal::unix::{SignalKind, signal};
@@ -19,13 +19,14 @@ use super::fault::Fault;
 use super::links::Links;
 use super::nemesis::{self, LiveNemesis};
 use super::network::{LiveNetwork, NetworkChoice};
-use super::strategies::{self, StrategyTraders};
-use super::{disk, name, read_back, watch};
-use crate::check::{CheckResults, Property, attestations, order, registers, to_registers_edn};
+use super::watch::StatusWatcher;
+use super::workloads::{RunningWorkloads, write_histories};
+use super::{disk, name, read_back};
+use crate::check::{CheckResults, Property, attestations, order, registers};
 use crate::dice::{Dice, lock};
-use crate::history::{self, Journal};
-use crate::report::{FaultSpan, LiveReport, NodeTrack, RunSettings};
-use crate::workload::{SwapTraders, WorkloadMarket};
+use crate::history::Journal;
+use crate::report::{FaultSpan, LiveReport, RunSettings};
+use crate::workload::WorkloadMarket;
 
 /// Limit for a run that continues until its number of calls is reached, as a multiple of its duration.
 const DURATION_FACTOR_MAX: u32 = 4;
@@ -60,7 +61,7 @@ pub struct LiveOptions {
     pub network: NetworkChoice,
     /// The emulated sites. Clients and the prover are at the first one.
     pub topology: relay::Topology,
-    /// Directory for data, logs, histories and the report.
+    /// Directory for data, logs and histories.
     pub directory: PathBuf,
     /// The command that repeats the run.
     pub command: String,
@@ -74,7 +75,7 @@ pub type ProgressLog<'a> = &'a (dyn Fn(&str) + Sync);
 #[error(transparent)]
 pub struct LiveFault(#[from] anyhow::Error);
 
-/// Runs a cluster under faults and checks it. Writes the report and the histories into the directory.
+/// Runs a cluster under faults and checks it. Writes the histories into the directory.
 ///
 /// # Errors
 /// If the cluster cannot be run at all. Violations are in the report instead.
@@ -129,7 +130,8 @@ async fn run_cluster(
     let mut cluster = LiveCluster::start(&plan, &links).await?;
     let setting = RunSettings {
         command: options.command.clone(),
-        seed: options.seed,
+        seed: Some(options.seed),
+        cluster: None,
         nodes: options.nodes,
         validators: options.validators,
         prover: options.prover,
@@ -202,40 +204,17 @@ async fn under_faults(
     setting: RunSettings,
     progress: ProgressLog<'_>,
 ) -> anyhow::Result<LiveReport> {
-    let endpoints = cluster.endpoints();
-    let connections: Vec<Client> =
-        (0..options.clients).map(|number| clients::connect(&endpoints, number)).collect::<Result<_, _>>()?;
-    let first = connections.first().context("there is at least one client")?;
-    let identity = first.cluster().await?.identity;
+    let access = Access::plain(cluster.endpoints());
+    let identity = clients::connect(&access)?.cluster().await?.identity;
     let market = WorkloadMarket::new(dice, Arc::new(SystemClock), identity);
     let began = Instant::now();
-    let context = ClientContext::new(began, &market, dice, &options.workloads);
-    context.prepare(first).await?;
-    let (traders, swaps) = if options.workloads.contains(&ClientWorkload::Strategies) {
-        let nodes: Vec<_> = endpoints.iter().map(|endpoint| node_at(endpoint, None)).collect::<Result<_, _>>()?;
-        let swapping = strategies::recorded(&context, Client::builder(), nodes.clone())?;
-        let traders =
-            StrategyTraders::open(&context, Client::builder(), nodes).await.context("opening the strategies")?;
-        let swaps = Box::pin(SwapTraders::open(swapping, context.dice.branch())).await.context("opening the swaps")?;
-        (Some(traders), Some(swaps))
-    } else {
-        (None, None)
-    };
-    let tracks: Vec<NodeTrack> =
-        (0..cluster.nodes.len()).map(|position| NodeTrack::new(format!("n{}", position + 1))).collect();
-    let tracks = Arc::new(Mutex::new(tracks));
-    let watching = tokio::spawn(watch::watch(Arc::clone(&context), cluster.addresses(), Arc::clone(&tracks)));
-    let mut tasks = Vec::new();
-    for (number, client) in (1_u64..).zip(&connections) {
-        tasks.push(tokio::spawn(clients::trade(Arc::clone(&context), number, client.clone())));
-    }
-    let probing: Vec<Client> =
-        (0..endpoints.len()).map(|number| clients::connect(&endpoints, number)).collect::<Result<_, _>>()?;
-    tasks.push(tokio::spawn(clients::probe(Arc::clone(&context), 1_000, probing)));
-    tasks.extend(traders.iter().map(|traders| tokio::spawn(Arc::clone(traders).trade(Arc::clone(&context)))));
-    let swapping = Arc::clone(&context);
-    tasks.extend(swaps.clone().map(|swaps| tokio::spawn(swaps.trade(move || !swapping.is_stopped()))));
-    tasks.push(tokio::spawn(clients::track_heads(Arc::clone(&context), clients::connect(&endpoints, 0)?)));
+    let context = ClientContext::new(began, &market, dice, &options.workloads, None);
+    let mut workloads = RunningWorkloads::start(&context, &access, options.clients, &options.workloads).await?;
+    let nodes = (1..)
+        .zip(cluster.addresses())
+        .map(|(number, address)| (format!("n{number}"), Access::plain([address.to_string()])));
+    let loaded_from = context.now();
+    let watcher = StatusWatcher::start(&context, nodes);
     progress(&format!(
         "{} clients at work; {} kinds of faults for {:?}",
         options.clients,
@@ -266,48 +245,23 @@ async fn under_faults(
 
     progress("faults are over: waiting until everything is known");
     links.heal().context("healing the network")?;
-    context.stop();
-    for task in tasks {
-        task.await.context("a client panicked")?;
-    }
-    if let Some(swaps) = &swaps {
-        Box::pin(swaps.recover(&mut findings)).await;
-    }
-    let ordered = match &traders {
-        Some(traders) => traders.recover(&mut findings).await.unwrap_or_else(|fault| {
-            findings.violation(Property::Recovery, format!("the ledger cannot be read after the faults: {fault:#}"));
-            Sequence::default()
-        }),
-        None => Sequence::default(),
-    };
-    context.resolve_unknown(first).await;
-    watching.abort();
+    let loaded = loaded_from..context.now();
+    workloads.finish(false, &mut findings).await?;
+    let tracks = watcher.stop();
     findings.extend(context.findings());
-    let journal = context.journal();
-    // written before the checks, so that it can be examined whatever happens in them
-    history::write(&options.directory, journal.operations())?;
-    let (file, registers) = (options.directory.join("registers.edn"), market.registers());
-    std::fs::write(&file, to_registers_edn(journal.operations(), &registers))
-        .with_context(|| format!("writing {}", file.display()))?;
-    if let Some(traders) = &traders {
-        traders.check(journal.operations(), ordered, &mut findings);
-    }
-    if let Some(swaps) = &swaps {
-        strategies::check_swaps(swaps, journal.operations(), ordered, &mut findings);
-    }
+    let journal = context.take_journal();
+    write_histories(&options.directory, &journal, &market)?;
+    workloads.check(&journal, &mut findings);
     let batches = check_order(cluster, &journal, &market, &mut findings, progress).await;
     if let Some(prover) = cluster.prover() {
         progress("replaying what the prover attested");
         for position in cluster.members() {
             let name = format!("n{}", position + 1);
-            findings.extend(attestations::check(&cluster.direct(position)?, &name, prover, None).await);
+            findings.extend(attestations::check(&cluster.direct(position)?, &name, &[prover], None).await);
         }
     }
-    let (spans, tracks) = (lock(&spans).clone(), lock(&tracks).clone());
-    let report = LiveReport::new(setting, &journal, spans, tracks, &findings, batches);
-    let file = options.directory.join("report.json");
-    std::fs::write(&file, report.to_json()).with_context(|| format!("writing {}", file.display()))?;
-    Ok(report)
+    let spans = lock(&spans).clone();
+    Ok(LiveReport::new(setting, &journal, spans, tracks, &loaded, &findings, batches))
 }
 
 /// Reads the order back from every node and checks it. Returns the number of batches.

@@ -76,7 +76,11 @@ impl StrategyTraders {
         let [stock, cash] = ["STOCK", "CASH"].map(|symbol| (issuer.party(), symbol));
         let asset = |(issuer, symbol): (Party, &str)| anyhow::Ok(AssetType { issuer, symbol: symbol.parse()? });
         let (stock, cash) = (asset(stock)?, asset(cash)?);
-        let sellers = STRATEGIES.map(|name| (name, key()));
+        let sellers: Vec<_> = STRATEGIES
+            .into_iter()
+            .filter(|name| context.market.has_joint_commands || *name != "command")
+            .map(|name| (name, key()))
+            .collect();
         let mut builder = client.begin().await?;
         builder.issue(cash, buyer.party(), Quantity::new(HOLDING));
         for (_, seller) in &sellers {
@@ -115,6 +119,9 @@ impl StrategyTraders {
         let trade = async |seller: &LiveSeller| {
             while !context.is_stopped() {
                 sleep(context.pause(&THINK_TIME)).await;
+                if context.exceeds_rate() {
+                    continue;
+                }
                 // `sell` has recorded a failure
                 drop(self.sell(seller, i128::from(context.between(1..=1_000))).await);
             }
@@ -264,7 +271,7 @@ mod tests {
         let ledger = LocalLedger::new("floor");
         let dice = Dice::new(1);
         let market = WorkloadMarket::new(&dice, ledger.clock(), ledger.client().cluster().await.unwrap().identity);
-        let context = ClientContext::new(Instant::now(), &market, &dice, &[]);
+        let context = ClientContext::new(Instant::now(), &market, &dice, &[], None);
         let node: Arc<dyn LedgerApi> = ledger.node();
         let traders = StrategyTraders::open(&context, ledger.client_builder(), [node]).await.unwrap();
         let trading = tokio::spawn(Arc::clone(&traders).trade(Arc::clone(&context)));
@@ -275,7 +282,7 @@ mod tests {
         trading.await.unwrap();
         let mut findings = CheckResults::default();
         let ordered = traders.recover(&mut findings).await.unwrap();
-        let journal = context.journal();
+        let journal = context.take_journal();
         traders.check(journal.operations(), ordered, &mut findings);
         assert!(findings.violations().is_empty(), "{:?}", findings.violations());
 

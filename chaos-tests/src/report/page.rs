@@ -1,7 +1,7 @@
 //! The HTML page of a run: one self-contained file.
 
 use super::drawing::{AxisScale, Bar, Svg, TimeSeries, escape};
-use super::{CheckVerdict, FaultSpan, LiveReport, NodePoint, NodeTrack};
+use super::{CheckVerdict, FaultSpan, LiveReport, NodePoint, NodeTrack, RunResult};
 
 const STYLE: &str = "\
 body { font: 15px/1.5 system-ui, sans-serif; color: #1f2328; background: #fff; max-width: 1160px; margin: 2rem auto; padding: 0 1.5rem; }
@@ -55,18 +55,21 @@ fn state_color(state: &str) -> &'static str {
 #[must_use]
 pub fn page(report: &LiveReport) -> String {
     let setting = &report.setting;
-    let title = format!("Chaos run, seed {}", setting.seed);
+    let (title, validators) = match &setting.cluster {
+        Some(cluster) => (format!("Chaos check of the cluster {cluster}"), String::new()),
+        None => (
+            format!("Chaos run, seed {}", setting.seed.unwrap_or_default()),
+            format!(", {} validators", setting.validators),
+        ),
+    };
     let mut body = format!(
-        "<h1>{}</h1>\n<p>{} nodes, {} validators{}, {} clients ({}); {:.0} s; {} faults</p>\n\
-         <p>Network: {}</p>\n",
+        "<h1>{}</h1>\n<p>{} nodes{validators}{}, {} clients ({}); {:.0} s</p>\n<p>Network: {}</p>\n",
         escape(&title),
         setting.nodes,
-        setting.validators,
         if setting.prover { ", a prover" } else { "" },
         setting.clients,
         escape(&setting.workloads.join(", ")),
         report.seconds,
-        report.faults.len(),
         match setting.network.as_str() {
             "namespaces" => "each process in a network namespace of its own, behind a proxy",
             "loopback" => "loopback, each process behind a proxy",
@@ -75,13 +78,16 @@ pub fn page(report: &LiveReport) -> String {
     );
     body.push_str(&verdict_line(report));
     body.push_str(&figures(report));
-    body.push_str(&legend());
+    body.push_str(&legend(report));
     body.push_str(&drawing(report));
     body.push_str(&verdicts(&report.verdicts));
-    body.push_str(&format!("<h2>Again</h2>\n<p><code>{}</code></p>\n", escape(&setting.command)));
-    body.push_str(&faults(&report.faults));
+    body.push_str(&format!("<h2>Command</h2>\n<p><code>{}</code></p>\n", escape(&setting.command)));
+    body.push_str(&observations(report));
+    if !report.faults.is_empty() {
+        body.push_str(&faults(&report.faults));
+    }
     if !setting.skipped.is_empty() {
-        body.push_str("<h2>Not done on this machine</h2>\n<ul>\n");
+        body.push_str("<h2>Skipped</h2>\n<ul>\n");
         setting.skipped.iter().for_each(|line| body.push_str(&format!("<li>{}</li>\n", escape(line))));
         body.push_str("</ul>\n");
     }
@@ -94,17 +100,21 @@ pub fn page(report: &LiveReport) -> String {
 }
 
 fn verdict_line(report: &LiveReport) -> String {
-    let violations: u64 = report.verdicts.iter().map(|verdict| verdict.violations).sum();
-    if violations == 0 {
-        return "<p class=\"good\">Everything holds.</p>\n".to_owned();
-    }
-    format!("<p class=\"bad\">{violations} violations: see the verdicts.</p>\n")
+    let class = if report.result() == RunResult::Passed { "good" } else { "bad" };
+    format!("<p class=\"{class}\">{}</p>\n", report.conclusion())
+}
+
+fn observations(report: &LiveReport) -> String {
+    let row =
+        |(at, what): &(f64, String)| format!("<tr><td class=\"number\">{at:.1} s</td><td>{}</td></tr>\n", escape(what));
+    let rows: String = report.observations().iter().map(row).collect();
+    let list = if rows.is_empty() { "<p>None were observed.</p>".to_owned() } else { format!("<table>{rows}</table>") };
+    format!("<h2>Outages and leader changes</h2>\n{list}\n")
 }
 
 fn figures(report: &LiveReport) -> String {
     let totals = &report.totals;
-    let seconds = |outage: Option<f64>| outage.map_or("none".to_owned(), |outage| format!("{outage:.2} s"));
-    let figures = [
+    let mut figures = vec![
         ("calls of clients", totals.operations.to_string()),
         ("transactions committed", totals.committed.to_string()),
         ("transactions rejected", totals.rejected.to_string()),
@@ -112,20 +122,26 @@ fn figures(report: &LiveReport) -> String {
         ("unknown in the end", totals.unknown.to_string()),
         ("reads", totals.reads.to_string()),
         ("batches", totals.batches.to_string()),
-        ("leader killed, until commits again: median", seconds(report.recovery_median)),
-        ("the same, at worst", seconds(report.recovery_worst)),
+        ("leader changes", report.leader_changes.len().to_string()),
     ];
-    let cells = figures.map(|(name, value)| format!("<span><b>{}</b>{}</span>", escape(&value), escape(name)));
+    for (name, seconds) in [("median failover", report.recovery_median), ("slowest failover", report.recovery_worst)] {
+        figures.extend(seconds.map(|seconds| (name, format!("{seconds:.2} s"))));
+    }
+    let cells: Vec<_> =
+        figures.iter().map(|(name, value)| format!("<span><b>{}</b>{}</span>", escape(value), escape(name))).collect();
     format!("<div class=\"figures\">{}</div>\n", cells.concat())
 }
 
-fn legend() -> String {
+fn legend(report: &LiveReport) -> String {
     let item = |name: &str, color: &str| format!("<span><i style=\"background:{color}\"></i>{}</span>", escape(name));
     let faults: String = FAMILIES.iter().map(|(name, color, _)| item(name, color)).collect();
     let states: String = STATES.iter().map(|(name, color)| item(name, color)).collect();
-    format!(
-        "<div class=\"legend\">Faults: {faults}</div>\n<div class=\"legend\">Nodes: {states} <span>| a new term</span></div>\n"
-    )
+    let faults = if report.faults.is_empty() {
+        String::new()
+    } else {
+        format!("<div class=\"legend\">Faults: {faults}</div>\n")
+    };
+    format!("{faults}<div class=\"legend\">Nodes: {states} <span>| a new term</span></div>\n")
 }
 
 fn drawing(report: &LiveReport) -> String {
@@ -155,9 +171,18 @@ fn drawing(report: &LiveReport) -> String {
     drawing.heading("Nodes");
     for track in &report.tracks {
         let (bars, terms) = states(track, report.seconds);
-        drawing.lane(&track.name, &bars, &terms);
+        // An endpoint's address can be too long for the margin.
+        let id = track.points.iter().rfind(|point| point.node > 0).filter(|_| report.setting.cluster.is_some());
+        drawing.lane(&id.map_or_else(|| track.name.clone(), |point| format!("node {}", point.node)), &bars, &terms);
     }
-    drawing.heading("Faults");
+    let stalls = report.outages.iter().filter(|outage| outage.node.is_none());
+    let stalls: Vec<Bar> = stalls
+        .map(|stall| Bar { begin: stall.begin, end: stall.end, color: "#c1121f", tooltip: stall.to_string() })
+        .collect();
+    drawing.lane("no commits", &stalls, &[]);
+    if !report.faults.is_empty() {
+        drawing.heading("Faults");
+    }
     let mut kinds: Vec<&str> = report.faults.iter().map(|fault| fault.name.as_str()).collect();
     kinds.sort_unstable();
     kinds.dedup();
@@ -176,7 +201,8 @@ fn states(track: &NodeTrack, seconds: f64) -> (Vec<Bar>, Vec<f64>) {
     };
     let mut bars: Vec<Bar> = Vec::new();
     // a place that no node has occupied yet is not down
-    let first_seen = track.points.iter().position(|point| point.term > 0).unwrap_or(track.points.len());
+    let first_seen =
+        track.points.iter().position(|point| point.term > 0 || point.leader > 0).unwrap_or(track.points.len());
     for group in track.points.get(first_seen..).unwrap_or_default().chunk_by(same) {
         let Some(first) = group.first() else { continue };
         let tooltip = format!("member {}: {}, term {}, applied {}", first.node, first.state, first.term, first.applied);
@@ -197,10 +223,8 @@ fn verdicts(verdicts: &[CheckVerdict]) -> String {
     let mut text =
         "<h2>Verdicts</h2>\n<table><tr><th></th><th>What must hold</th><th>Looked at</th><th></th></tr>\n".to_owned();
     for verdict in verdicts {
-        let (class, result) = match verdict.violations {
-            0 => ("good", "holds".to_owned()),
-            count => ("bad", format!("violated {count} times")),
-        };
+        let class = if verdict.violations + verdict.undecided == 0 { "good" } else { "bad" };
+        let result = verdict.summary();
         let reported: String = verdict.reported.iter().map(|reported| format!("<br>{}", escape(reported))).collect();
         text.push_str(&format!(
             "<tr><td>{}</td><td>{}{reported}</td><td class=\"number\">{}</td><td class=\"{class}\">{result}</td></tr>\n",

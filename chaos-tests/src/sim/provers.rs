@@ -226,7 +226,9 @@ impl Provers {
             let start = if cluster.forgets() { self.newest_copy(machine) } else { None };
             // after an alarm, the audit would only wait for attestations that never come
             if self.alarm_of(machine).is_none() {
-                world.add_findings(attestations::check(&client, &format!("node {node}"), machine.party(), start).await);
+                world.add_findings(
+                    attestations::check(&client, &format!("node {node}"), &[machine.party()], start).await,
+                );
             }
             if let Some(alarm) = self.alarm_of(machine) {
                 let what = format!("{} raises an alarm over batch {}: {}", machine.address, alarm.batch, alarm.words);

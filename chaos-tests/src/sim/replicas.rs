@@ -58,7 +58,8 @@ pub(super) async fn check(
     match ordered {
         Ok(ordered) => {
             let mut findings = CheckResults::default();
-            let model = order::check_with_model(&ordered, operations, &Limits::V1, &mut findings);
+            let model =
+                order::check_with_model(OrderReplay::default(), &ordered, operations, &Limits::V1, &mut findings);
             world.add_findings(findings);
             for (id, replica) in replicas.iter().filter(|_| model.is_some()) {
                 model.iter().for_each(|model| compare_tables(world, *id, replica, model, &batches));
@@ -143,7 +144,7 @@ fn compare_tables(
         let reported = replica.state().holdings(holder, None, held.len() + 1).map_err(|fault| fault.to_string());
         let reported =
             reported.map(|holdings| holdings.outputs.iter().map(|output| output.id).collect::<BTreeSet<_>>());
-        if reported.as_ref() != Ok(&held) {
+        if reported.as_ref() != Ok(held) {
             let what = format!("node {id} says that {holder} holds {reported:?}, and it holds {held:?}");
             world.violation(Property::EqualReplicas, what);
         }

@@ -5,6 +5,7 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
 use ledger::check::LedgerIdentity;
+use ledger::governance::GovernedSettings;
 use ledger::protocol::Protocol;
 use ledger::signature::SigningKey;
 use ledger::transaction::SeenHead;
@@ -41,8 +42,10 @@ pub struct WorkloadMarket {
     pub(super) identity: LedgerIdentity,
     /// How long most transactions stay valid.
     pub(super) validity: Duration,
-    pub(super) has_references: bool,
-    pub(super) has_joint_commands: bool,
+    /// Transactions name no head that is older than this log size.
+    start: Sequence,
+    pub(crate) has_references: bool,
+    pub(crate) has_joint_commands: bool,
     pub(super) keys: Arc<Vec<SigningKey>>,
     pub(super) assets: Arc<Vec<AssetType>>,
     registers: Arc<Vec<SigningKey>>,
@@ -88,6 +91,7 @@ impl WorkloadMarket {
             clock,
             identity,
             validity: VALIDITY,
+            start: Sequence::default(),
             has_references: true,
             has_joint_commands: true,
             keys: Arc::new(keys),
@@ -114,6 +118,20 @@ impl WorkloadMarket {
     #[must_use]
     pub fn for_private_ledger(self) -> Self {
         Self { has_joint_commands: false, ..self }
+    }
+
+    /// The same market for a running ledger with these settings, whose log before `start` the checks do not know.
+    #[must_use]
+    pub fn joining(self, start: &Head, settings: &GovernedSettings) -> Self {
+        // A transaction may not outlive the history. The other half allows for clock differences.
+        let validity =
+            settings.keep_history_ms.map_or(VALIDITY, |keep_ms| VALIDITY.min(Duration::from_millis(keep_ms / 2)));
+        Self {
+            start: start.size,
+            validity,
+            has_joint_commands: !settings.is_private,
+            ..self.for_protocol(settings.protocol)
+        }
     }
 
     fn known(&self) -> MutexGuard<'_, MarketState> {
@@ -184,7 +202,7 @@ impl WorkloadMarket {
         self.seen().map(|seen| seen.size).unwrap_or_default()
     }
 
-    pub(super) fn key_of(&self, party: &Party) -> Option<&SigningKey> {
+    pub(crate) fn key_of(&self, party: &Party) -> Option<&SigningKey> {
         let all = self.keys.iter().chain(self.registers.iter()).chain([&self.hot]);
         all.into_iter().find(|key| key.party() == *party)
     }
@@ -237,7 +255,9 @@ impl WorkloadMarket {
 
     /// Remembers a head that a client saw.
     pub fn see(&self, head: &Head) {
-        self.known().seen = Some(SeenHead { size: head.size, log_root: head.log_root });
+        if head.size >= self.start {
+            self.known().seen = Some(SeenHead { size: head.size, log_root: head.log_root });
+        }
     }
 
     /// Remembers the outputs of committed transactions.

@@ -3,6 +3,7 @@
 mod scene;
 
 mod order;
+mod partial;
 mod linearizability;
 mod agreement;
 mod export;

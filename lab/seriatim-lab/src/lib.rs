@@ -1,4 +1,4 @@
-//! The laboratory: benchmarks, simulations and faults for the development of Seriatim. Deployments do not contain it.
+//! The laboratory: benchmarks, simulations and faults for the development of Seriatim. It has its own image and package.
 //!
 //! Its commands belong to the program `seriatim`, which starts `seriatim-lab` for them: `seriatim bench strategies`,
 //! `seriatim chaos run`, `seriatim replay` and the others of [`cli`].

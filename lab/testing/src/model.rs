@@ -45,6 +45,17 @@ struct Change {
     settled: Vec<TermsId>,
 }
 
+/// Where the retained part of each kind of history begins.
+#[derive(Debug, Clone, Copy, Default)]
+pub struct Retained {
+    /// The first batch whose head a transaction can name.
+    pub heads_from: u64,
+    /// The first transaction for whose spent outputs the spender is known.
+    pub outputs_from: Sequence,
+    /// The first transaction whose references and terms cannot be used again.
+    pub references_from: Sequence,
+}
+
 /// The whole ledger.
 #[derive(Debug, Clone, Default)]
 pub struct Model {
@@ -65,11 +76,28 @@ pub struct Model {
     /// The first place of the current batch, and the time by which its transactions have expired.
     batch_start: Sequence,
     batch_expiry: LogTime,
+    /// The number of transactions in the log that the model has not seen.
+    skipped: u64,
+    /// Overrides `history` and `references`, which cannot be computed from a part of the log.
+    pub assumed_retention: Option<Retained>,
 }
 
 impl Model {
     pub fn new(protocol: Protocol) -> Self {
         Self { roots: BTreeMap::from([(Sequence::default(), (empty_root(), u64::MAX))]), protocol, ..Self::default() }
+    }
+
+    /// A model that starts after this head. It can apply transactions that depend on no earlier transaction.
+    pub fn after(head: &Head, protocol: Protocol, keep_history_ms: Option<u64>) -> Self {
+        let mut model = Self { keep_history_ms, batch_start: head.size, ..Self::new(protocol) };
+        model.roots.entry(head.size).or_insert((head.log_root, head.batch));
+        model.skip_to(head.size);
+        model
+    }
+
+    /// Skips unrelated transactions, so that the next transaction gets this log position. Never moves backwards.
+    pub fn skip_to(&mut self, next: Sequence) {
+        self.skipped += next.get().saturating_sub(self.sequence().get());
     }
 
     /// Orders and applies submissions, each with whether it passed validation. Returns every member's place and outcome.
@@ -175,8 +203,18 @@ impl Model {
         records
     }
 
-    fn sequence(&self) -> Sequence {
-        Sequence::new(u64::try_from(self.records.len()).unwrap())
+    /// The log position of the next transaction.
+    pub fn sequence(&self) -> Sequence {
+        Sequence::new(u64::try_from(self.records.len()).unwrap() + self.skipped)
+    }
+
+    fn retained(&self) -> Retained {
+        let history = self.history.beginning();
+        self.assumed_retention.unwrap_or(Retained {
+            heads_from: history.batch,
+            outputs_from: history.sequence,
+            references_from: self.references.as_ref().map_or(history, ReferenceMemory::beginning).sequence,
+        })
     }
 
     fn submit(&mut self, time: LogTime, submission: &Submitted) {
@@ -211,7 +249,7 @@ impl Model {
         }
         let remembered = |seen: &SeenHead| {
             let (root, batch) = self.roots.get(&seen.size)?;
-            (*batch >= self.history.beginning().batch).then_some(*root)
+            (*batch >= self.retained().heads_from).then_some(*root)
         };
         if let Some(seen) = body.seen_head.filter(|seen| remembered(seen) != Some(seen.log_root)) {
             return Err(Rejection::HeadUnknown { size: seen.size });
@@ -257,8 +295,7 @@ impl Model {
         let winner = self.settled.get(key)?;
         // a winner in the current unit has no record yet
         let sequence = self.records.get(winner).map_or(self.sequence(), |record| record.sequence);
-        let beginning = self.references.as_ref().map_or(self.history.beginning(), ReferenceMemory::beginning);
-        (sequence >= beginning.sequence).then_some(*winner)
+        (sequence >= self.retained().references_from).then_some(*winner)
     }
 
     fn movements(&self, movements: &Movements, time: LogTime) -> Result<Change, Rejection> {
@@ -340,7 +377,7 @@ impl Model {
         let winner = *self.spent.get(output)?;
         let place = |id: &TransactionId| self.records.get(id).map(|record| record.sequence);
         let in_this_batch = place(&winner).is_none_or(|place| place >= self.batch_start);
-        let remembered = place(&origin.transaction) >= Some(self.history.beginning().sequence);
+        let remembered = place(&origin.transaction) >= Some(self.retained().outputs_from);
         (in_this_batch || remembered).then_some(winner)
     }
 

@@ -21,6 +21,13 @@ pub(crate) struct RecordedRun {
     pub(crate) registers: std::collections::BTreeSet<Party>,
 }
 
+#[derive(Clone, Copy, PartialEq)]
+enum Scene {
+    Plain,
+    Contended,
+    Shared,
+}
+
 /// A time since the start of the run.
 fn at(millis: u64) -> Duration {
     Duration::from_millis(millis)
@@ -40,24 +47,39 @@ fn reported(outcome: &Outcome) -> ReportedOutcome {
 impl RecordedRun {
     /// Plays this many rounds of submissions, one after another, each followed by a read.
     pub(crate) async fn play(seed: u64, submissions: u64) -> Self {
-        Self::play_with(seed, submissions, false).await
+        Self::play_with(seed, submissions, Scene::Plain).await
     }
 
     /// Like [`Self::play`], but sometimes two writes compete for the same register.
     pub(crate) async fn contended(seed: u64, submissions: u64) -> Self {
-        Self::play_with(seed, submissions, true).await
+        Self::play_with(seed, submissions, Scene::Contended).await
     }
 
-    async fn play_with(seed: u64, submissions: u64, contended: bool) -> Self {
+    /// Like [`Self::play`], with one round a second, beside another client whose transactions the batches omit.
+    pub(crate) async fn shared(seed: u64, submissions: u64) -> Self {
+        Self::play_with(seed, submissions, Scene::Shared).await
+    }
+
+    async fn play_with(seed: u64, submissions: u64, scene: Scene) -> Self {
         let ledger = LocalLedger::new("scene");
         let client = ledger.client();
         let identity = client.cluster().await.unwrap().identity;
         let market = WorkloadMarket::new(&Dice::new(seed), ledger.clock(), identity);
         let mut journal = Journal::default();
-        let mut submitted: Vec<Transaction> = Vec::new();
+        let mut submitted = std::collections::BTreeMap::new();
         let mut now = 0;
         let mut next: Vec<Vec<Transaction>> = market.preparations().into_iter().map(|one| vec![one]).collect();
+        let other = WorkloadMarket::new(&Dice::new(!seed), ledger.clock(), identity);
         for round in 0..submissions {
+            if scene == Scene::Shared {
+                ledger.clock().advance(Duration::from_secs(1));
+                assert!(
+                    client
+                        .submit(&SignedTransaction::decode(other.issue().encode().into()).unwrap())
+                        .await
+                        .is_committed()
+                );
+            }
             for members in next {
                 let signed: Vec<SignedTransaction> =
                     members.iter().map(|member| SignedTransaction::decode(member.encode().into()).unwrap()).collect();
@@ -69,7 +91,7 @@ impl RecordedRun {
                 let reported: Vec<Option<ReportedOutcome>> = outcomes.iter().map(reported).map(Some).collect();
                 assert!(journal.learn(ticket, at(now + 5), &reported).unwrap());
                 market.learn(&members, &reported);
-                submitted.extend(members);
+                submitted.extend(members.into_iter().map(|member| (member.id(), member)));
                 let party = market.some_holder();
                 let call = ClientCall::Read { party, level: Level::Linearizable, found: None };
                 let ticket = journal.invoke(2, at(now + 6), call);
@@ -83,7 +105,7 @@ impl RecordedRun {
                 now += 10;
             }
             next = market.draw();
-            if contended && round % 10 == 9 {
+            if scene == Scene::Contended && round % 10 == 9 {
                 // one more write than there are registers, all created before the first is answered: two spend the same position
                 (0..=market.registers().len()).for_each(|_| next.extend(market.draw_of(&[TradeKind::Register])));
             }
@@ -93,9 +115,9 @@ impl RecordedRun {
         let mut updates = client.updates(&watch).await.unwrap();
         let mut batches: Vec<OrderedBatch> = Vec::new();
         while batches.last().is_none_or(|batch| batch.head != head) {
-            let update = updates.next().await.unwrap().unwrap();
-            let find = |id| submitted.iter().find(|transaction| transaction.id() == id).unwrap().clone();
-            let transactions = update.records.iter().map(|record| find(record.transaction)).collect();
+            let mut update = updates.next().await.unwrap().unwrap();
+            update.records.retain(|record| submitted.contains_key(&record.transaction));
+            let transactions = update.records.iter().map(|record| submitted[&record.transaction].clone()).collect();
             // the ledger in memory begins in the newest version of the protocol
             let change = batches.is_empty().then_some(ConfigurationChange::RaiseProtocol(Protocol::NEWEST));
             batches.push(OrderedBatch { head: update.head, transactions, records: update.records, change });

@@ -1,6 +1,8 @@
 //! `seriatim chaos`: faults, on simulated and on real clusters.
 
 mod live;
+mod check;
+mod results;
 mod sim;
 
 use std::path::PathBuf;
@@ -15,6 +17,7 @@ use seriatim::cli::{end_by_signals, output};
 pub(crate) enum ChaosCommand {
     Sim(sim::SimArguments),
     Run(Box<live::RunArguments>),
+    Check(Box<check::CheckArguments>),
     Report(ChaosReportArguments),
 }
 
@@ -37,6 +40,7 @@ pub(crate) async fn run(command: ChaosCommand) -> anyhow::Result<ExitCode> {
             sim::run(&arguments)
         }
         ChaosCommand::Run(arguments) => live::run(*arguments).await,
+        ChaosCommand::Check(arguments) => check::run(*arguments).await,
         ChaosCommand::Report(arguments) => report(&arguments),
     }
 }

@@ -5,3 +5,4 @@ use testing::skipped;
 mod program;
 mod bench;
 mod chaos;
+mod check;

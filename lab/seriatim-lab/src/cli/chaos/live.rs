@@ -1,15 +1,17 @@
 //! `seriatim chaos run`: a cluster of real processes under faults.
 
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::process::ExitCode;
 use std::time::Duration;
 
 use anyhow::Context as _;
 use chaos_tests::live::{self, ClientWorkload, Fault, LiveOptions, NetworkChoice};
-use chaos_tests::report::{LiveReport, page};
+use chaos_tests::report::RunResult;
 use clap::ValueEnum;
-use seriatim::cli::{output, typed};
+use seriatim::cli::typed;
 use service::telemetry;
+
+use super::results;
 
 /// Run a cluster of real processes under faults, and check the end state against its clients' records
 ///
@@ -73,30 +75,14 @@ pub(crate) struct RunArguments {
     json: bool,
 }
 
-fn or_all<T: ValueEnum>(named: Vec<T>) -> Vec<T> {
+pub(super) fn or_all<T: ValueEnum>(named: Vec<T>) -> Vec<T> {
     if named.is_empty() { T::value_variants().to_vec() } else { named }
-}
-
-fn has_run(directory: &Path) -> bool {
-    directory.join("report.json").exists()
-}
-
-/// The first directory for this seed that does not contain a run.
-fn free_directory(seed: u64) -> PathBuf {
-    let first = PathBuf::from(format!("chaos/{seed}"));
-    let mut later = (2_u64..).map(|time| PathBuf::from(format!("chaos/{seed}-{time}")));
-    if has_run(&first) { later.find(|directory| !has_run(directory)).unwrap_or(first) } else { first }
 }
 
 pub(crate) async fn run(arguments: RunArguments) -> anyhow::Result<ExitCode> {
     telemetry::init(service::settings::LogFormat::Text);
     let seed = arguments.seed.unwrap_or_else(|| seriatim::cli::fresh_run() % 1_000_000);
-    let directory = arguments.out.clone().unwrap_or_else(|| free_directory(seed));
-    anyhow::ensure!(
-        !has_run(&directory),
-        "{} holds another run: choose another directory with --out, or remove this one",
-        directory.display()
-    );
+    let directory = results::directory(arguments.out.clone(), &seed.to_string())?;
     let options = LiveOptions {
         program: launcher::programs::product()?,
         seed,
@@ -117,13 +103,8 @@ pub(crate) async fn run(arguments: RunArguments) -> anyhow::Result<ExitCode> {
     eprintln!("seed {seed}; writing everything to {}", directory.display());
     let ran = tokio::task::spawn_blocking(move || live::run(&options, &|line| eprintln!("{line}")));
     let report = ran.await.context("the run panicked")??;
-    output::page(&directory.join("report.html"), &page(&report))?;
-    if arguments.json {
-        println!("{}", report.to_json());
-    } else {
-        print(&report);
-    }
-    Ok(if report.is_sound() { ExitCode::SUCCESS } else { ExitCode::FAILURE })
+    results::publish(&report, &directory, arguments.json)?;
+    Ok(if report.result() == RunResult::Passed { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }
 
 /// The command that repeats the run.
@@ -155,33 +136,4 @@ fn replay_command(arguments: &RunArguments, seed: u64) -> String {
         }
     }
     command
-}
-
-fn print(report: &LiveReport) {
-    let totals = &report.totals;
-    println!("\n{} faults in {:.0} s; network: {}", report.faults.len(), report.seconds, report.setting.network);
-    println!(
-        "  {} calls of clients: {} committed, {} rejected, {} refused, {} unknown, {} reads; {} batches",
-        totals.operations,
-        totals.committed,
-        totals.rejected,
-        totals.refused,
-        totals.unknown,
-        totals.reads,
-        totals.batches
-    );
-    if let (Some(median), Some(worst)) = (report.recovery_median, report.recovery_worst) {
-        println!(
-            "  leader killed {} times: commits again after {median:.2} s at the median, {worst:.2} s at worst",
-            report.recoveries.len()
-        );
-    }
-    for verdict in &report.verdicts {
-        let result =
-            if verdict.violations == 0 { "holds".to_owned() } else { format!("VIOLATED {}", verdict.violations) };
-        println!("  {:<13} {:<66} {:>8}  {result}", verdict.label, verdict.sentence, verdict.checked);
-        verdict.reported.iter().for_each(|reported| println!("      {reported}"));
-    }
-    report.setting.skipped.iter().for_each(|line| println!("  skipped: {line}"));
-    println!("  {}", if report.is_sound() { "Everything holds." } else { "NOT GOOD: see above." });
 }

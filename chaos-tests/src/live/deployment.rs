@@ -1,0 +1,372 @@
+//! `chaos check`: runs the workloads and the checks against a running cluster, whose faults come from outside.
+//!
+//! ```text
+//! preflight ─► visibility ─► workloads ─► visibility ─► logs, receipts, attestations ─► report
+//!           └► a follower copies each node's log ────┘
+//! ```
+//! The check cannot know whether the faults have ended. So a cluster that does not recover is undecided, not a violation.
+
+mod preflight;
+mod visibility;
+mod follower;
+mod logs;
+
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
+
+use anyhow::Context as _;
+use client::{Access, Client, Consistency};
+use futures::future::join_all;
+use ledger::{Head, Party};
+use proto::problem::Retry;
+use proto::{Problem, ProblemKind};
+use seams::{Clock, OsEntropy, SystemClock, next_u64};
+use tokio::task::JoinSet;
+use tokio::time::{Instant, sleep, sleep_until, timeout};
+
+use super::clients::{ClientContext, ClientWorkload, DEADLINE};
+use super::read_back::{self, ReportedBatch, ReportedOrder};
+use super::watch::StatusWatcher;
+use super::workloads::{RunningWorkloads, write_histories};
+use super::{LiveFault, ProgressLog, name};
+use crate::check::{CheckResults, Property, attestations, registers};
+use crate::dice::Dice;
+use crate::history::Journal;
+use crate::report::{LiveReport, RunSettings};
+use crate::workload::WorkloadMarket;
+use follower::LogFollower;
+use preflight::ClusterStart;
+
+/// Time between two attempts to reach a node.
+const RETRY_PAUSE: Duration = Duration::from_millis(250);
+/// Time between two progress messages.
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
+/// The least time that the final steps get on a responsive cluster, however short `wait` is.
+const STEP_TIMEOUT_MIN: Duration = Duration::from_secs(60);
+
+/// The parameters of a check.
+#[derive(Debug, Clone)]
+pub struct DeploymentOptions {
+    /// One address for each node.
+    pub access: Access,
+    /// The name that the cluster must have.
+    pub cluster: String,
+    /// How long the workloads run.
+    pub duration: Duration,
+    /// How long to wait for unavailable nodes before and after the workloads.
+    pub wait: Duration,
+    /// Number of concurrent clients.
+    pub clients: usize,
+    /// The limit on the average number of calls per second.
+    pub rate: u32,
+    /// The clients' workloads.
+    pub workloads: Vec<ClientWorkload>,
+    /// An existing directory for the histories.
+    pub directory: PathBuf,
+    /// The command that repeats the check.
+    pub command: String,
+}
+
+/// Checks a running cluster, and writes the histories. The workloads end early if `stop` completes, which is first
+/// polled when they start.
+///
+/// # Errors
+/// If the workloads cannot start, or the histories cannot be written. Violations are in the report instead.
+pub async fn check_deployment(
+    options: &DeploymentOptions,
+    stop: impl Future<Output = ()>,
+    progress: ProgressLog<'_>,
+) -> Result<LiveReport, LiveFault> {
+    let start = preflight::inspect(options, progress).await?;
+    for node in &start.unlisted {
+        progress(&format!("warning: node {node} is not among the endpoints, so its log will not be checked"));
+    }
+    Ok(Box::pin(DeploymentCheck::new(options, start, progress).run(stop)).await?)
+}
+
+struct DeploymentCheck<'a> {
+    options: &'a DeploymentOptions,
+    progress: ProgressLog<'a>,
+    start: ClusterStart,
+    context: Arc<ClientContext>,
+    followers: Vec<Arc<LogFollower>>,
+    following: JoinSet<()>,
+    findings: CheckResults,
+    skipped: Vec<String>,
+}
+
+impl<'a> DeploymentCheck<'a> {
+    fn new(options: &'a DeploymentOptions, start: ClusterStart, progress: ProgressLog<'a>) -> Self {
+        // The keys come from this seed, and must differ from those of every earlier check.
+        let dice = Dice::new(next_u64(&OsEntropy));
+        let market =
+            WorkloadMarket::new(&dice, Arc::new(SystemClock), start.identity).joining(&start.head, &start.settings);
+        let context = ClientContext::new(Instant::now(), &market, &dice, &options.workloads, Some(options.rate));
+        let first_batch = if start.head.size.get() == 0 { 1 } else { start.head.batch };
+        let follower = |address: &String| Arc::new(LogFollower::new(&context, &options.access, address, first_batch));
+        let followers: Vec<_> = options.access.addresses.iter().map(follower).collect();
+        let following = followers.iter().cloned().map(LogFollower::run).collect();
+        let mut skipped = vec![
+            "identity, soundness, governors and privacy: these checks need control of the cluster's processes"
+                .to_owned(),
+        ];
+        skipped
+            .extend(start.unlisted.iter().map(|node| format!("the log of node {node}: it is not among the endpoints")));
+        if options.workloads.contains(&ClientWorkload::Strategies) && !market.has_references {
+            skipped.push(format!("swaps in one transaction: protocol {} has no references", start.settings.protocol));
+        }
+        if start.settings.is_private {
+            skipped.push("commands with several signers: a private ledger refuses them".to_owned());
+        }
+        Self { options, progress, start, context, followers, following, findings: CheckResults::default(), skipped }
+    }
+
+    async fn run(mut self, stop: impl Future<Output = ()>) -> anyhow::Result<LiveReport> {
+        let DeploymentOptions { access, clients, workloads, directory, .. } = self.options;
+        let watcher = StatusWatcher::start(&self.context, access.addresses.iter().cloned().zip(access.each()));
+        self.check_visibility().await.context("the cluster is unavailable. Check it with `seriatim admin status`")?;
+        let (mut loaded, mut finished) = (Duration::ZERO..Duration::ZERO, None);
+        if self.context.findings().is_violated() {
+            self.skipped.push("the workloads: the endpoints had diverged before the start".to_owned());
+        } else {
+            let running = RunningWorkloads::start(&self.context, access, *clients, workloads).await?;
+            loaded.start = self.context.now();
+            tokio::select! {
+                () = self.show_progress() => {}
+                // Cancelling the other branch loses nothing: it only waits and prints.
+                () = stop => {}
+            }
+            loaded.end = self.context.now();
+            finished = self.finish(running).await?;
+        }
+        self.context.ignore_answers();
+        let complete = self.catch_up().await;
+        let tracks = watcher.stop();
+        self.findings.extend(self.context.findings());
+        self.findings.mark_undecided(Property::Recovery);
+        let journal = self.context.take_journal();
+        write_histories(directory, &journal, &self.context.market)?;
+        let log = self.check_logs(&complete, &journal, finished.as_ref()).await?;
+        self.findings.extend(registers::check(journal.operations(), &self.context.market.registers()));
+        self.findings.mark_undecided(Property::Recovery);
+        let batches = logs::after(&log, &self.start.head).len();
+        Ok(LiveReport::new(self.settings(), &journal, Vec::new(), tracks, &loaded, &self.findings, batches))
+    }
+
+    async fn check_visibility(&self) -> anyhow::Result<()> {
+        retry(self.options.wait, self.progress, || visibility::check(&self.context, &self.options.access)).await
+    }
+
+    /// Prints progress until the duration has passed.
+    async fn show_progress(&self) {
+        let (began, duration) = (Instant::now(), self.options.duration);
+        (self.progress)(&format!("the workloads are running for {} s: inject faults now", duration.as_secs()));
+        while began.elapsed() < duration {
+            sleep_until(began + duration.min(began.elapsed() + PROGRESS_INTERVAL)).await;
+            let stalled = self.context.now().saturating_sub(self.context.newest_committed()).as_secs();
+            let state = if stalled < 2 { String::new() } else { format!(", no commit for {stalled} s") };
+            (self.progress)(&format!(
+                "{} of {} s: {} calls{state}",
+                began.elapsed().as_secs(),
+                duration.as_secs(),
+                self.context.calls()
+            ));
+        }
+    }
+
+    /// Stops the workloads and waits for the cluster to recover. Returns the workloads if they ended normally.
+    async fn finish(&mut self, mut workloads: RunningWorkloads) -> anyhow::Result<Option<RunningWorkloads>> {
+        (self.progress)("the workloads have ended: waiting until every node serves and every outcome is known");
+        self.context.stop();
+        self.findings.count_checks(Property::Recovery, self.followers.len());
+        if let Err(fault) = self.check_visibility().await {
+            let why = format!("{fault:#}. End the faults before the workloads end, or raise --wait");
+            self.findings.undecided(Property::Recovery, why);
+            return Ok(None);
+        }
+        // Strategies do not recover from a rollback, so waiting for them would only delay the verdict.
+        if self.context.findings().is_violated() {
+            return Ok(None);
+        }
+        let (limit, is_pruned) =
+            (self.options.wait.max(STEP_TIMEOUT_MIN), self.start.settings.keep_history_ms.is_some());
+        let Ok(ended) = timeout(limit, workloads.finish(is_pruned, &mut self.findings)).await else {
+            self.findings.undecided(
+                Property::Recovery,
+                format!(
+                    "the clients did not finish within {limit:?}. If faults were still active, raise --wait above that"
+                ),
+            );
+            return Ok(None);
+        };
+        ended.map(|()| Some(workloads))
+    }
+
+    /// Stops the followers once they have caught up. Returns the addresses of those that did.
+    async fn catch_up(&mut self) -> Vec<String> {
+        (self.progress)("reading the rest of every node's log");
+        let limit = self.options.wait.max(STEP_TIMEOUT_MIN);
+        // Do not wait a second time for a node that has not recovered.
+        let wait = if self.findings.violations().is_empty() { self.options.wait } else { Duration::ZERO };
+        let results = join_all(
+            self.followers.iter().map(|follower| retry(wait, self.progress, move || follower.catch_up(limit))),
+        )
+        .await;
+        self.following.shutdown().await;
+        let mut complete = Vec::new();
+        for (address, result) in self.options.access.addresses.iter().zip(results) {
+            match result {
+                Ok(()) => complete.push(address.clone()),
+                Err(fault) => self.findings.undecided(
+                    Property::EqualReplicas,
+                    format!("the log of {address} cannot be read to its end: {fault:#}"),
+                ),
+            }
+        }
+        complete
+    }
+
+    /// Runs the checks that need the log, and returns the log. `complete` are the nodes that were read to their end.
+    async fn check_logs(
+        &mut self,
+        complete: &[String],
+        journal: &Journal,
+        workloads: Option<&RunningWorkloads>,
+    ) -> anyhow::Result<ReportedOrder> {
+        (self.progress)("checking the history");
+        let copied: Vec<_> =
+            self.followers.iter().map(|follower| (follower.address.clone(), follower.take())).collect();
+        let interference = copied.iter().find_map(|(_, copy)| copy.interference);
+        let mut copies: Vec<_> = copied.into_iter().map(|(address, copy)| (address, copy.batches)).collect();
+        let log = read_back::compare(&copies, &mut self.findings);
+        read_back::check_log_time(&log, &mut self.findings);
+        let obstacle = if self.findings.is_violated() {
+            "a violation was found first".to_owned()
+        } else if complete.is_empty() {
+            "no node's log could be read to its end".to_owned()
+        } else if let Some(gap) = logs::first_gap(&log, &self.start.head) {
+            format!("batch {gap} was pruned before it could be read. Keep history for longer than any outage")
+        } else if let Some(batch) = interference {
+            format!("in batch {batch}, another client changed the holdings of this run's parties. Repeat the check")
+        } else {
+            drop(copies);
+            // These come first, because the ledger may prune what they read.
+            self.check_receipts(complete, &log).await?;
+            self.check_attestations(&log).await?;
+            logs::replay(&log, &self.start, journal, &mut self.findings);
+            let resolved = logs::resolve_unknown(&log, journal, self.context.now(), &mut self.findings);
+            match workloads {
+                Some(workloads) => workloads.check(&resolved, &mut self.findings),
+                None => self.skipped.push("the results of the SDK's strategies: the clients did not finish".to_owned()),
+            }
+            if !logs::is_whole(&log) {
+                self.skipped.push("Merkle roots, UTXO digests and other clients' transactions: the model replays only the transactions of this run".to_owned());
+            }
+            return Ok(log);
+        };
+        copies.retain(|(address, _)| complete.contains(address));
+        logs::find_lost(&copies, &self.start.head, journal, &mut self.findings);
+        self.findings.undecided(Property::Outcomes, format!("the log was not replayed: {obstacle}"));
+        self.skipped.push(
+            "invariants 1 to 4, 7 to 9 and 11, reads, receipts and the SDK's strategies: the log was not replayed"
+                .to_owned(),
+        );
+        Ok(log)
+    }
+
+    async fn check_receipts(&mut self, nodes: &[String], log: &[ReportedBatch]) -> anyhow::Result<()> {
+        for address in nodes {
+            // Sample only transactions that are far from being pruned.
+            let oldest_ms = self
+                .start
+                .settings
+                .keep_history_ms
+                .map_or(0, |keep_ms| SystemClock.unix_millis().saturating_sub(keep_ms / 2));
+            let recent = &log[log.partition_point(|(head, ..)| head.log_time.unix_millis() < oldest_ms)..];
+            if recent.iter().all(|(_, records, _)| records.is_empty()) {
+                self.skipped
+                    .push(format!("the receipts of {address}: the transactions of this run are about to be pruned"));
+            }
+            read_back::receipts(&connect(&self.options.access.only(address))?, recent, &mut self.findings).await;
+        }
+        Ok(())
+    }
+
+    async fn check_attestations(&mut self, log: &[ReportedBatch]) -> anyhow::Result<()> {
+        let provers: Vec<Party> = self.start.settings.provers.keys.iter().copied().collect();
+        if provers.is_empty() {
+            self.skipped.push("invariant 11: the cluster has no prover".to_owned());
+            return Ok(());
+        }
+        (self.progress)("checking the provers' attestations");
+        let (client, name) = (connect(&self.options.access)?, &self.options.cluster);
+        let last = log.last().map_or(0, |(head, ..)| head.batch);
+        let has_caught_up = retry(self.options.wait, self.progress, || async {
+            let attested = client.proof_status(Consistency::Linearizable).await?.attested_batch;
+            anyhow::ensure!(attested >= last, "the provers have attested {attested} of {last} batches");
+            Ok(())
+        })
+        .await
+        .is_ok();
+        let is_reconfigured = log.last().is_some_and(|(head, ..)| head.epoch != self.start.head.epoch);
+        if has_caught_up && logs::is_whole(log) && self.start.settings.keep_history_ms.is_none() && !is_reconfigured {
+            self.findings.extend(attestations::check(&client, name, &provers, None).await);
+        } else {
+            let heads: Vec<Head> = logs::after(log, &self.start.head).iter().map(|(head, ..)| *head).collect();
+            self.findings.extend(attestations::check_heads(&client, name, &heads).await);
+            self.skipped.push("the evidence behind attestations: they were compared only with the heads. `seriatim verify ledger` replays it".to_owned());
+        }
+        Ok(())
+    }
+
+    fn settings(&self) -> RunSettings {
+        RunSettings {
+            command: self.options.command.clone(),
+            seed: None,
+            cluster: Some(self.options.cluster.clone()),
+            nodes: self.start.voters,
+            validators: self.start.settings.validators.keys.len(),
+            prover: !self.start.settings.provers.keys.is_empty(),
+            clients: self.options.clients,
+            workloads: self.options.workloads.iter().map(name).collect(),
+            network: if self.options.access.tls.is_some() { "external, with TLS" } else { "external" }.to_owned(),
+            skipped: self.skipped.clone(),
+        }
+    }
+}
+
+/// A client that reports unreachable nodes quickly, so that [`retry`] can show progress.
+fn connect(access: &Access) -> anyhow::Result<Client> {
+    Ok(access.client().deadline(DEADLINE).contact(Duration::from_secs(1)).connect()?)
+}
+
+/// Repeats an attempt until it succeeds, fails permanently, or `wait` has passed. Prints why it waits.
+async fn retry<T, F: Future<Output = anyhow::Result<T>>>(
+    wait: Duration,
+    progress: ProgressLog<'_>,
+    attempt: impl Fn() -> F,
+) -> anyhow::Result<T> {
+    let (began, mut next_message) = (Instant::now(), Duration::ZERO);
+    loop {
+        let fault = match attempt().await {
+            Ok(result) => return Ok(result),
+            Err(fault) => fault,
+        };
+        let is_permanent = fault.is::<client::ConfigurationFault>()
+            || fault.downcast_ref::<Problem>().is_some_and(|problem| {
+                problem.retry() == Retry::Never || problem.kind == ProblemKind::CertificateRefused
+            });
+        if is_permanent || began.elapsed() >= wait {
+            return Err(fault);
+        }
+        if began.elapsed() >= next_message {
+            progress(&format!(
+                "waiting for up to {} s more: {fault:#}",
+                wait.saturating_sub(began.elapsed()).as_secs()
+            ));
+            next_message = began.elapsed() + PROGRESS_INTERVAL;
+        }
+        sleep(RETRY_PAUSE).await;
+    }
+}

@@ -1,0 +1,111 @@
+//! Starts and stops the clients of all workloads, for `chaos run` and `chaos check` alike.
+
+use std::path::Path;
+use std::sync::Arc;
+
+use anyhow::Context as _;
+use client::{Access, Client, node_at};
+use ledger::Sequence;
+use tokio::task::JoinSet;
+
+use super::clients::{self, ClientContext, ClientWorkload};
+use super::strategies::{self, StrategyTraders};
+use crate::check::{CheckResults, Property, to_registers_edn};
+use crate::history::{self, Journal};
+use crate::workload::{SwapTraders, WorkloadMarket};
+
+/// The journal's client number for the submissions that measure outages.
+const PROBING_CLIENT: u64 = 1_000;
+
+/// The clients of a run. Dropping this value aborts them.
+pub(super) struct RunningWorkloads {
+    context: Arc<ClientContext>,
+    client: Client,
+    traders: Option<Arc<StrategyTraders>>,
+    swaps: Option<Arc<SwapTraders>>,
+    tasks: JoinSet<()>,
+    /// The size of the log before the submissions with unknown outcomes were sent again.
+    ordered: Sequence,
+}
+
+impl RunningWorkloads {
+    /// Issues the initial positions and starts the clients.
+    pub(super) async fn start(
+        context: &Arc<ClientContext>,
+        access: &Access,
+        client_count: usize,
+        workloads: &[ClientWorkload],
+    ) -> anyhow::Result<Self> {
+        let client = clients::connect(access)?;
+        context.prepare(&client).await?;
+        let (mut traders, mut swaps) = (None, None);
+        if workloads.contains(&ClientWorkload::Strategies) {
+            let nodes: Vec<_> = access
+                .addresses
+                .iter()
+                .map(|address| node_at(address, access.tls.as_ref()))
+                .collect::<Result<_, _>>()?;
+            let swapping = strategies::recorded(context, Client::builder(), nodes.clone())?;
+            traders =
+                Some(StrategyTraders::open(context, Client::builder(), nodes).await.context("opening the strategies")?);
+            if context.market.has_references {
+                swaps = Some(
+                    Box::pin(SwapTraders::open(swapping, context.dice.branch())).await.context("opening the swaps")?,
+                );
+            }
+        }
+        let mut tasks = JoinSet::new();
+        for number in (1_u64..).take(client_count) {
+            tasks.spawn(clients::trade(Arc::clone(context), number, clients::connect(access)?));
+        }
+        let probing = access.addresses.iter().map(|_| clients::connect(access)).collect::<Result<_, _>>()?;
+        tasks.spawn(clients::probe(Arc::clone(context), PROBING_CLIENT, probing));
+        tasks.spawn(clients::track_heads(Arc::clone(context), clients::connect(access)?));
+        if let Some(traders) = &traders {
+            tasks.spawn(Arc::clone(traders).trade(Arc::clone(context)));
+        }
+        if let Some(swaps) = &swaps {
+            let context = Arc::clone(context);
+            tasks.spawn(Arc::clone(swaps).trade(move || !context.is_stopped()));
+        }
+        Ok(Self { context: Arc::clone(context), client, traders, swaps, tasks, ordered: Sequence::default() })
+    }
+
+    /// Stops the clients, checks that every strategy still settles, and resolves unknown outcomes.
+    pub(super) async fn finish(&mut self, is_pruned: bool, findings: &mut CheckResults) -> anyhow::Result<()> {
+        self.context.stop();
+        while let Some(ended) = self.tasks.join_next().await {
+            ended.context("a client panicked")?;
+        }
+        if let Some(swaps) = &self.swaps {
+            Box::pin(swaps.recover(findings)).await;
+        }
+        if let Some(traders) = &self.traders {
+            match traders.recover(findings).await {
+                Ok(ordered) => self.ordered = ordered,
+                Err(fault) => findings
+                    .violation(Property::Recovery, format!("the ledger cannot be read after the faults: {fault:#}")),
+            }
+        }
+        self.context.resolve_unknown(&self.client, is_pruned).await;
+        Ok(())
+    }
+
+    /// Compares the results that the strategies returned with the journal. Call it only after [`Self::finish`].
+    pub(super) fn check(&self, journal: &Journal, findings: &mut CheckResults) {
+        if let Some(traders) = &self.traders {
+            traders.check(journal.operations(), self.ordered, findings);
+        }
+        if let Some(swaps) = &self.swaps {
+            strategies::check_swaps(swaps, journal.operations(), self.ordered, findings);
+        }
+    }
+}
+
+/// Writes the history files. Do this before the checks, so that the history can be examined even if a check crashes.
+pub(super) fn write_histories(directory: &Path, journal: &Journal, market: &WorkloadMarket) -> anyhow::Result<()> {
+    history::write(directory, journal.operations())?;
+    let file = directory.join("registers.edn");
+    std::fs::write(&file, to_registers_edn(journal.operations(), &market.registers()))
+        .with_context(|| format!("writing {}", file.display()))
+}

@@ -1,0 +1,124 @@
+//! Derives outages and leader changes from the clients' history and the nodes' statuses.
+
+use std::fmt;
+use std::ops::Range;
+use std::time::Duration;
+
+use serde::{Deserialize, Serialize};
+
+use super::{ClientOutcome, NodePoint, NodeTrack, answers};
+use crate::history::Operation;
+
+/// A longer pause between two commits is an outage. The workloads submit at least every 20 ms.
+const PAUSE_MAX: Duration = Duration::from_millis(500);
+
+/// A period in which the cluster committed nothing, or a node did not respond.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+pub struct Outage {
+    /// The node that did not respond; `None` for the cluster.
+    pub node: Option<String>,
+    /// When it began, in seconds since the start of the run.
+    pub begin: f64,
+    /// When it ended or was last observed.
+    pub end: f64,
+}
+
+impl fmt::Display for Outage {
+    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let seconds = self.end - self.begin;
+        match &self.node {
+            Some(node) => write!(out, "{node} did not respond for {seconds:.1} s"),
+            None => write!(out, "no transaction committed for {seconds:.1} s"),
+        }
+    }
+}
+
+/// A change of the leader.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+pub struct LeaderChange {
+    /// When it was observed, in seconds since the start of the run.
+    pub at: f64,
+    /// The node id of the previous leader.
+    pub from: u64,
+    /// The node id of the new leader.
+    pub to: u64,
+}
+
+impl fmt::Display for LeaderChange {
+    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(out, "the leader changed from node {} to node {}", self.from, self.to)
+    }
+}
+
+/// The outages of the nodes, and those of the cluster while it was `loaded`.
+pub(super) fn outages(operations: &[Operation], tracks: &[NodeTrack], loaded: &Range<Duration>) -> Vec<Outage> {
+    let committed = operations.iter().filter(|operation| answers(operation).any(|it| it == ClientOutcome::Committed));
+    let commits = committed.filter_map(|operation| operation.answered);
+    let mut times: Vec<Duration> = commits.clone().filter(|at| loaded.contains(at)).collect();
+    times.extend([loaded.start, loaded.end]);
+    times.sort_unstable();
+    let pauses = times.iter().zip(&times[1..]).filter(|(begin, end)| end.saturating_sub(**begin) > PAUSE_MAX);
+    let mut outages: Vec<_> =
+        pauses.map(|(begin, end)| Outage { node: None, begin: begin.as_secs_f64(), end: end.as_secs_f64() }).collect();
+    // An outage that outlasts the load continues until the next commit, or to the end of the run.
+    if let Some(last) = outages.last_mut().filter(|last| last.end >= loaded.end.as_secs_f64()) {
+        let next = commits.filter(|at| *at >= loaded.end).min().map(|at| at.as_secs_f64());
+        last.end = next.or_else(|| Some(tracks.first()?.points.last()?.at)).unwrap_or(last.end);
+    }
+    let is_down = |point: &&NodePoint| point.state == NodePoint::DOWN;
+    for track in tracks {
+        // A node that has not been started yet has no outage.
+        let mut points = track.points.iter().skip_while(is_down);
+        while let Some(first) = points.find(is_down) {
+            let end = points.find(|point| !is_down(point)).or(track.points.last()).unwrap_or(first);
+            outages.push(Outage { node: Some(track.name.clone()), begin: first.at, end: end.at });
+        }
+    }
+    outages.sort_by(|left, right| left.begin.total_cmp(&right.begin));
+    outages
+}
+
+/// The changes of the leader that most responding nodes name. A deposed leader's own claim therefore does not count.
+pub(super) fn leader_changes(tracks: &[NodeTrack]) -> Vec<LeaderChange> {
+    let mut points: Vec<_> = tracks
+        .iter()
+        .enumerate()
+        .flat_map(|(index, track)| track.points.iter().map(move |point| (index, point)))
+        .collect();
+    points.sort_by(|(_, left), (_, right)| left.at.total_cmp(&right.at));
+    let (mut views, mut leader, mut changes) = (vec![None; tracks.len()], 0, Vec::new());
+    for (index, point) in points {
+        views[index] = (point.state != NodePoint::DOWN).then_some(point.leader);
+        let agreeing = views.iter().filter(|view| **view == Some(point.leader)).count();
+        if point.leader != 0 && point.leader != leader && agreeing * 2 > views.iter().flatten().count() {
+            changes.extend((leader != 0).then_some(LeaderChange { at: point.at, from: leader, to: point.leader }));
+            leader = point.leader;
+        }
+    }
+    changes
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// One character per second: the leader that the node names, or `-` while it is down.
+    fn track(name: &str, views: &str) -> NodeTrack {
+        let point = |(second, view): (u32, char)| NodePoint {
+            at: f64::from(second),
+            state: if view == '-' { NodePoint::DOWN } else { "follower" }.to_owned(),
+            leader: view.to_digit(10).unwrap_or_default().into(),
+            ..NodePoint::default()
+        };
+        NodeTrack { name: name.to_owned(), points: (0..).zip(views.chars()).map(point).collect() }
+    }
+
+    #[test]
+    fn a_frozen_leader_causes_one_outage_and_one_leader_change() {
+        let tracks = [track("a", "1---12"), track("b", "110222"), track("c", "110222"), track("spare", "------")];
+        assert_eq!(leader_changes(&tracks), [LeaderChange { at: 3.0, from: 1, to: 2 }]);
+        let found = outages(&[], &tracks, &(Duration::from_secs(2)..Duration::from_secs(3)));
+        let of_node = Outage { node: Some("a".to_owned()), begin: 1.0, end: 4.0 };
+        assert_eq!(found, [of_node, Outage { node: None, begin: 2.0, end: 5.0 }]);
+    }
+}

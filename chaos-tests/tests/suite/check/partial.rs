@@ -1,0 +1,70 @@
+//! A partial replay skips other clients' transactions and allows for pruning, but still finds wrong outcomes.
+
+use chaos_tests::check::replay::OrderReplay;
+use chaos_tests::check::{CheckResults, OrderedBatch, Property, order};
+use ledger::entry::Configuration;
+use ledger::governance::GovernedSettings;
+use ledger::protocol::Protocol;
+use ledger::{Limits, RecordedOutcome, Rejection};
+
+use super::scene::RecordedRun;
+
+const HOUR_MS: u64 = 3_600_000;
+
+/// A replay that starts after the first batch, which holds only another client's transaction.
+fn after_first(batches: &[OrderedBatch], keep_history_ms: Option<u64>) -> OrderReplay {
+    let configuration = Configuration { keep_history_ms, protocol: Protocol::NEWEST, ..Configuration::genesis() };
+    OrderReplay::after(batches[0].head, &GovernedSettings::ungoverned(&configuration, [0; 16], [], None))
+}
+
+#[tokio::test]
+async fn other_traffic_hides_no_lost_transaction() {
+    let RecordedRun { mut batches, journal, .. } = RecordedRun::shared(7, 150).await;
+    let violated = |batches: &[OrderedBatch]| {
+        let mut findings = CheckResults::default();
+        order::check_with_model(
+            after_first(batches, None),
+            &batches[1..],
+            journal.operations(),
+            &Limits::V1,
+            &mut findings,
+        );
+        Vec::from_iter(findings.violations().iter().map(|violation| violation.property))
+    };
+    assert_eq!(violated(&batches), []);
+    // Another client's transaction takes the log position of an acknowledged one.
+    let last = batches.iter_mut().rfind(|batch| !batch.records.is_empty()).unwrap();
+    (last.records, last.transactions) = Default::default();
+    assert!(violated(&batches).contains(&Property::Acknowledgements));
+}
+
+#[tokio::test]
+async fn pruning_explains_an_unknown_input_only_after_the_retention_period_and_never_a_double_spend() {
+    let RecordedRun { batches, .. } = RecordedRun::shared(7, 150).await;
+    let lost_race = |(index, batch): (usize, &OrderedBatch)| {
+        let [record] = batch.records.as_slice() else { return None };
+        let RecordedOutcome::Rejected(Rejection::InputSpent { input, output, .. }) = record.outcome else {
+            return None;
+        };
+        Some((index, RecordedOutcome::Rejected(Rejection::InputUnknown { input, output })))
+    };
+    let (index, unknown) = batches.iter().enumerate().find_map(lost_race).unwrap();
+    let (spent, committed) = (&batches[index].records[0].outcome, RecordedOutcome::Committed { chosen: Vec::new() });
+    for (keep_ms, delay_ms, outcome, expected) in [
+        (Some(2 * HOUR_MS), 3 * HOUR_MS, &unknown, None),
+        (Some(2 * HOUR_MS), 3 * HOUR_MS, spent, None),
+        (Some(2 * HOUR_MS), 3 * HOUR_MS, &committed, Some(Property::SingleSpend)),
+        (Some(2 * HOUR_MS), HOUR_MS, &unknown, Some(Property::Outcomes)),
+        (None, 3 * HOUR_MS, &unknown, Some(Property::Outcomes)),
+    ] {
+        let mut replay = after_first(&batches, keep_ms);
+        batches[1..index].iter().for_each(|batch| replay.apply(batch, &Limits::V1).unwrap());
+        let mut late = batches[index].clone();
+        let (transaction, record) = (&mut late.transactions[0], &mut late.records[0]);
+        late.head.log_time = late.head.log_time.plus_millis(delay_ms);
+        transaction.body.valid_until = late.head.log_time.plus_millis(1);
+        (record.transaction, record.log_time, record.outcome) = (transaction.id(), late.head.log_time, outcome.clone());
+        let found = replay.apply(&late, &Limits::V1).err().map(|violation| violation.property);
+        assert_eq!(found, expected, "{keep_ms:?}, {delay_ms}, {outcome:?}");
+    }
+}

@@ -1,0 +1,70 @@
+//! Writes and prints the results of `chaos run` and `chaos check`.
+
+use std::path::{Path, PathBuf};
+
+use chaos_tests::report::{LiveReport, page};
+use seriatim::cli::output;
+
+/// The directory for a run's files: the chosen one, or the first of `chaos/NAME`, `chaos/NAME-2`, … that has no report.
+pub(super) fn directory(chosen: Option<PathBuf>, name: &str) -> anyhow::Result<PathBuf> {
+    let is_free = |directory: &PathBuf| !directory.join("report.json").exists();
+    let first = PathBuf::from(format!("chaos/{name}"));
+    let later = (2_u64..).map(|time| PathBuf::from(format!("chaos/{name}-{time}")));
+    let directory = chosen.or_else(|| [first.clone()].into_iter().chain(later).find(is_free)).unwrap_or(first);
+    anyhow::ensure!(
+        is_free(&directory),
+        "{} holds another run: choose another directory with --out, or remove this one",
+        directory.display()
+    );
+    Ok(directory)
+}
+
+/// Writes the report into the directory, and prints it. It is printed even if it cannot be written.
+pub(super) fn publish(report: &LiveReport, directory: &Path, json: bool) -> anyhow::Result<()> {
+    let text = report.to_json();
+    let written = output::write(&directory.join("report.json"), &text)
+        .and_then(|()| output::page(&directory.join("report.html"), &page(report)));
+    if json {
+        println!("{text}");
+    } else {
+        print(report);
+    }
+    written
+}
+
+fn print(report: &LiveReport) {
+    if let Some(cluster) = &report.setting.cluster {
+        println!("\nChecked the cluster {cluster} for {:.0} s", report.seconds);
+        let observations = report.observations();
+        observations.iter().for_each(|(at, what)| println!("  at {at:>6.1} s: {what}"));
+        if observations.is_empty() {
+            println!("  No outage or leader change was observed.");
+        }
+    } else {
+        println!("\n{} faults in {:.0} s; network: {}", report.faults.len(), report.seconds, report.setting.network);
+    }
+    let totals = &report.totals;
+    println!(
+        "  {} calls of clients: {} committed, {} rejected, {} refused, {} unknown, {} reads; {} batches",
+        totals.operations,
+        totals.committed,
+        totals.rejected,
+        totals.refused,
+        totals.unknown,
+        totals.reads,
+        totals.batches
+    );
+    if let (Some(median), Some(worst)) = (report.recovery_median, report.recovery_worst) {
+        println!(
+            "  leader killed {} times: commits again after {median:.2} s at the median, {worst:.2} s at worst",
+            report.recoveries.len()
+        );
+    }
+    println!("  {:<85} {:>8}  Result", "Property", "Checked");
+    for verdict in &report.verdicts {
+        println!("  {:<13} {:<71} {:>8}  {}", verdict.label, verdict.sentence, verdict.checked, verdict.summary());
+        verdict.reported.iter().for_each(|reported| println!("      {reported}"));
+    }
+    report.setting.skipped.iter().for_each(|line| println!("  skipped: {line}"));
+    println!("  {}", report.conclusion());
+}

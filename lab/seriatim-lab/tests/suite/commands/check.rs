@@ -1,0 +1,219 @@
+//! `chaos check` passes healthy clusters, names what a rollback or a fork has lost, and never passes what it could not check.
+
+use std::path::{Path, PathBuf};
+use std::process::Stdio;
+
+use client::{Client, Consistency};
+use proto::wire;
+use serde_json::Value;
+use tempfile::TempDir;
+use test_cluster::cluster::{CLUSTER, TestCluster, commit_something, eventually};
+use test_cluster::provers;
+use tls::Role;
+use tokio::io::{AsyncBufReadExt, BufReader, Lines};
+use tokio::process::{Child, ChildStderr, Command};
+
+use super::program::path;
+
+/// A running `chaos check`. Its workloads continue until [`Self::stop`].
+struct RunningCheck {
+    child: Child,
+    lines: Lines<BufReader<ChildStderr>>,
+    log: String,
+    directory: TempDir,
+}
+
+impl RunningCheck {
+    fn spawn(name: &str, endpoints: &[String], options: &[&str]) -> Self {
+        let directory = tempfile::tempdir().unwrap();
+        let mut command = Command::new(path());
+        command.args(["chaos", "check", "--cluster", name, "--endpoints", &endpoints.join(","), "--duration", "15m"]);
+        command.args(["--clients", "3", "--out", "."]).args(options).current_dir(&directory);
+        let mut child = command.stderr(Stdio::piped()).kill_on_drop(true).spawn().unwrap();
+        let lines = BufReader::new(child.stderr.take().unwrap()).lines();
+        Self { child, lines, log: String::new(), directory }
+    }
+
+    async fn start(cluster: &TestCluster, options: &[&str]) -> Self {
+        let mut check = Self::spawn(CLUSTER, &provers::addresses(cluster), options);
+        while !check.log.contains("inject faults now") {
+            assert!(check.read_line().await, "{}", check.log);
+        }
+        check
+    }
+
+    async fn read_line(&mut self) -> bool {
+        let line = self.lines.next_line().await.unwrap();
+        self.log.extend(line.iter().flat_map(|line| [line, "\n"]));
+        line.is_some()
+    }
+
+    async fn stop(&mut self, code: i32) {
+        let pid = self.child.id().unwrap().to_string();
+        assert!(Command::new("kill").args(["-INT", &pid]).status().await.unwrap().success());
+        self.exits_with(code).await;
+    }
+
+    async fn exits_with(&mut self, code: i32) {
+        while self.read_line().await {}
+        assert_eq!(self.child.wait().await.unwrap().code(), Some(code), "{}", self.log);
+    }
+
+    fn file(&self, name: &str) -> String {
+        std::fs::read_to_string(self.directory.path().join(name)).unwrap()
+    }
+
+    fn report(&self) -> Value {
+        serde_json::from_str(&self.file("report.json")).unwrap()
+    }
+
+    fn verdict(&self, label: &str) -> Value {
+        self.report()["verdicts"].as_array().unwrap().iter().find(|it| it["label"] == label).expect(label).clone()
+    }
+
+    /// Whether the ledger has the transaction that the first violation of this property names.
+    async fn names_a_transaction_of(&self, label: &str, ledger: &Client) -> bool {
+        let verdict = self.verdict(label);
+        let id: ledger::TransactionId =
+            verdict["told"][0].as_str().unwrap().split(' ').find_map(|word| word.parse().ok()).unwrap();
+        assert!(
+            self.file("history.jsonl").contains(&id.to_string()) && self.file("report.html").contains(&id.to_string())
+        );
+        ledger.transaction(&id, Consistency::Linearizable, false).await.unwrap().sequenced.is_some()
+    }
+}
+
+/// Waits until the log has grown by this many transactions.
+async fn await_traffic(client: &Client, transactions: u64) {
+    let size = || async { client.position(Consistency::Linearizable).await.ok().map(|head| head.size.get()) };
+    let before = eventually(size).await;
+    eventually(|| async { size().await.filter(|now| *now >= before + transactions) }).await;
+}
+
+/// Stops all three nodes, changes each data directory, and starts them again.
+async fn restart_all(cluster: &mut TestCluster, change: impl Fn(&Path, PathBuf)) {
+    for node in 1..=3 {
+        cluster.stop_node(node).await;
+    }
+    for node in 1..=3 {
+        let data = cluster.config(node).data_dir;
+        change(&data, data.with_extension("copy"));
+        cluster.spawn_node(node).await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_new_cluster_passes_every_check_and_its_outage_is_reported() {
+    let (mut cluster, directory) = (TestCluster::start(3).await, tempfile::tempdir().unwrap());
+    provers::configure(&cluster, &[9], 1).await;
+    let _prover = provers::start(&provers::addresses(&cluster), 9, directory.path());
+    let mut check = RunningCheck::start(&cluster, &[]).await;
+    await_traffic(&cluster.client(), 200).await;
+    let leader = cluster.leader().await;
+    cluster.stop_node(leader).await;
+    // Progress lines are many status polls apart.
+    assert!(check.read_line().await);
+    await_traffic(&cluster.client(), 1_000).await;
+    cluster.start_node(leader).await;
+    check.stop(0).await;
+    let report = check.report();
+    assert_eq!(report["result"], "passed");
+    let [calls, seconds] = [&report["totals"]["operations"], &report["seconds"]].map(|it| it.as_f64().unwrap());
+    assert!(calls < 300.0 * (seconds + 2.0), "{calls} calls in {seconds} s exceed the default rate");
+    assert_eq!(report["setting"]["skipped"].as_array().unwrap().len(), 1, "{}", report["setting"]);
+    for label in (1..=11).map(|number| format!("invariant {number}")).chain(["reads", "registers"].map(String::from)) {
+        assert_ne!(check.verdict(&label)["checked"], 0, "{label}");
+    }
+    assert!(report["leader_changes"].as_array().unwrap().iter().any(|change| change["from"] == leader));
+    assert!(check.file("report.html").contains(&format!("{} did not respond", cluster.address(leader))));
+    assert_eq!(check.file("history.edn").lines().count(), check.file("history.jsonl").lines().count());
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn two_concurrent_checks_pass_on_a_ledger_that_prunes_their_history_in_full() {
+    let (cluster, directory) = (TestCluster::start(3).await, tempfile::tempdir().unwrap());
+    provers::configure(&cluster, &[9], 1).await;
+    let _prover = provers::start(&provers::addresses(&cluster), 9, directory.path());
+    let (client, mut admin) = (cluster.client(), cluster.admin_stub(cluster.leader().await).await);
+    admin.keep_history(wire::KeepHistoryRequest { keep_ms: Some(20_000) }).await.unwrap();
+    admin.keep_references(wire::KeepReferencesRequest { keep_ms: Some(20_000), allow_repeats: true }).await.unwrap();
+    let mut first = RunningCheck::start(&cluster, &["--workloads", "bank,settlements,groups,commands"]).await;
+    await_traffic(&client, 1_000).await;
+    let early = commit_something(&client).await;
+    eventually(|| async { client.attestations_of(early).await.err()?.earliest_batch }).await;
+    let mut second = RunningCheck::start(&cluster, &[]).await;
+    await_traffic(&client, 1_000).await;
+    for check in [&mut second, &mut first] {
+        check.stop(0).await;
+        assert!(check.file("report.html").contains("replays only the transactions of this run"));
+        assert!(check.verdict("outcomes")["checked"] != 0 && check.verdict("invariant 11")["checked"] != 0);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_private_ledger_needs_its_name_and_an_auditor_before_anything_is_written() {
+    let cluster = TestCluster::start_secured(1).await;
+    cluster.node(1).api().make_private(true).await.unwrap();
+    let client = cluster.access(Some(Role::Auditor)).client().connect().unwrap();
+    commit_something(&client).await;
+    let files = cluster.issue(Role::Auditor, "auditor").files;
+    let own = files.own.unwrap();
+    let [ca, certificate, key] = [&files.authority, &own.certificate, &own.key].map(|file| file.to_str().unwrap());
+    let options = ["--tls-ca", ca, "--tls-certificate", certificate, "--tls-key", key];
+    for (name, options, advice) in
+        [("other", &options[..], "Correct --endpoints or --cluster"), (CLUSTER, &options[..2], "cert issue auditor")]
+    {
+        let mut refused = RunningCheck::spawn(name, &provers::addresses(&cluster), options);
+        refused.exits_with(1).await;
+        assert!(refused.log.contains(advice), "{}", refused.log);
+    }
+    assert_eq!(client.position(Consistency::Linearizable).await.unwrap().size.get(), 1);
+    let mut check = RunningCheck::start(&cluster, &options).await;
+    await_traffic(&client, 500).await;
+    check.stop(0).await;
+    assert!(check.report()["tracks"][0]["points"].as_array().unwrap().iter().any(|point| point["state"] == "leader"));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn rolling_back_every_disk_is_a_violation_that_names_the_lost_transactions() {
+    let mut cluster = TestCluster::start(3).await;
+    let mut check = RunningCheck::start(&cluster, &[]).await;
+    restart_all(&mut cluster, |data, copy| {
+        assert!(std::process::Command::new("cp").arg("-a").arg(data).arg(copy).status().unwrap().success());
+    })
+    .await;
+    await_traffic(&cluster.client(), 1_000).await;
+    restart_all(&mut cluster, |data, copy| {
+        std::fs::rename(data, data.with_extension("lost")).unwrap();
+        std::fs::rename(copy, data).unwrap();
+    })
+    .await;
+    await_traffic(&cluster.client(), 100).await;
+    check.stop(3).await;
+    assert_eq!(check.report()["result"], "violated");
+    assert!(check.verdict("invariant 6")["violations"].as_u64().unwrap() > 100);
+    assert!(!check.names_a_transaction_of("invariant 6", &cluster.client()).await);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn two_diverged_clusters_are_a_violation_that_names_a_transaction() {
+    let clusters = [TestCluster::start(1).await, TestCluster::start(1).await];
+    let mut check = RunningCheck::spawn(CLUSTER, &clusters.each_ref().map(provers::addresses).concat(), &[]);
+    check.exits_with(3).await;
+    assert!(check.names_a_transaction_of("invariant 5", &clusters[0].client()).await);
+    assert!(!check.names_a_transaction_of("invariant 5", &clusters[1].client()).await);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_node_or_a_prover_that_stays_down_leaves_the_result_undecided() {
+    let mut cluster = TestCluster::start(3).await;
+    provers::configure(&cluster, &[9], 1).await;
+    let mut check = RunningCheck::start(&cluster, &["--wait", "5s", "--workloads", "bank"]).await;
+    cluster.stop_node(3).await;
+    await_traffic(&cluster.client(), 100).await;
+    check.stop(1).await;
+    assert_eq!(check.report()["result"], "undecided");
+    assert!(check.verdict("invariant 5")["told"][0].as_str().unwrap().contains(&cluster.address(3).to_string()));
+    assert_eq!(check.verdict("invariant 11")["undecided"], 1);
+    assert_ne!(check.verdict("outcomes")["checked"], 0, "the other nodes are still checked");
+}
