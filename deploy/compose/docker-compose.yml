@@ -20,7 +20,7 @@ services:
   node-1:
     extends: *node
     # Only this service builds the shared image: concurrent builds of one tag conflict.
-    build: {context: ../.., dockerfile: deploy/docker/Dockerfile}
+    build: {context: ../.., dockerfile: deploy/docker/Dockerfile, target: "${SERIATIM_TARGET:-production}"}
     environment: {SERIATIM_ID: "${SERIATIM_NUMBER_1:-1}", SERIATIM_HTTP_ADVERTISE: "node-1:7480"}
     volumes: ["node-1:/var/lib/seriatim"]
     ports: ["127.0.0.1:${SERIATIM_PORT_1:-7401}:7400", "127.0.0.1:${SERIATIM_HTTP_PORT_1:-7481}:7480"]

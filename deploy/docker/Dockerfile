@@ -2,14 +2,16 @@
 #
 #   docker build -f deploy/docker/Dockerfile -t seriatim .
 #
-# Dependencies have their own layer, which is reused until a manifest or Cargo.lock changes.
+# The targets are `production` (the default), `quick` and `harness`; see README.md. They appear in order of build time, because
+# Docker's legacy builder runs every stage that precedes its target. Dependencies have their own layers, which are reused until
+# a manifest or Cargo.lock changes.
 
 FROM rust:1.95.0-slim-bookworm AS tools
 SHELL ["/bin/bash", "-euo", "pipefail", "-c"]
 WORKDIR /src
+ENV CARGO_INCREMENTAL=0
 COPY scripts/prepare.sh scripts/
-# A compiler, libclang, libz3, and what scripts/build-optimised needs.
-RUN . scripts/prepare.sh; install_packages curl jq; use_libz3; use_llvm_profdata; rm -rf /var/lib/apt/lists/*
+RUN . scripts/prepare.sh; install_packages; use_libz3; rm -rf /var/lib/apt/lists/*; mkdir /empty
 
 # The workspace with real manifests and empty sources.
 FROM tools AS manifests
@@ -22,47 +24,15 @@ RUN find . -type f \
     for file in $(find . -type f \( -name main.rs -o -name build.rs \)); do echo 'fn main() {}' >"$file"; done; \
     find . -type d -empty -delete
 
-FROM tools AS dependencies
-COPY --from=manifests /src ./
-RUN . scripts/prepare.sh; use_libraries; \
-    cargo build --profile optimised --locked -p seriatim --bin seriatim
-
-FROM dependencies AS build
-# what --version prints: --build-arg SERIATIM_COMMIT=$(git rev-parse --short HEAD)
-ARG SERIATIM_COMMIT
-COPY . .
-# It first removes what was built from the empty sources.
-RUN scripts/build-optimised
-
-# The binary without its debug information, every library that it loads, and the few files that the C library reads.
-FROM build AS root
-RUN mkdir -p /image/usr/bin /image/usr/lib /image/etc /image/tmp /empty; \
-    chmod 1777 /image/tmp; \
-    objcopy --strip-debug target/optimised/seriatim /image/usr/bin/seriatim; \
-    # The loader keeps its path. Libraries go into its default search path.
-    ldd target/optimised/seriatim | grep -o '/[^ ]*' | while read -r library; do \
-        case "$library" in \
-        */ld-linux*) install -D "$library" "/image$library" ;; \
-        *) install -D -m 644 "$library" "/image/usr/lib/${library##*/}" ;; \
-        esac; \
-    done; \
-    echo 'seriatim:x:65532:65532::/var/lib/seriatim:/sbin/nologin' >/image/etc/passwd; \
-    echo 'seriatim:x:65532:' >/image/etc/group; \
-    # Backups to object storage check its certificate against these.
-    install -D -m 644 /etc/ssl/certs/ca-certificates.crt /image/etc/ssl/certs/ca-certificates.crt; \
-    echo 'hosts: files dns' >/image/etc/nsswitch.conf; \
-    # Fails if a library is missing.
-    chroot /image /usr/bin/seriatim --version
-
-FROM scratch
+# What all images have in common.
+FROM scratch AS runtime
 LABEL org.opencontainers.image.title="seriatim" \
       org.opencontainers.image.description="A settlement ledger: nodes, validators, provers and tools" \
       org.opencontainers.image.licenses="Apache-2.0"
-COPY --from=root /image /
 # A new volume inherits the owner of its mount point.
-COPY --from=root --chown=65532:65532 /empty /var/lib/seriatim
-COPY --from=root --chown=65532:65532 /empty /keys
-COPY --from=root --chown=65532:65532 /empty /tls
+COPY --from=tools --chown=65532:65532 /empty /var/lib/seriatim
+COPY --from=tools --chown=65532:65532 /empty /keys
+COPY --from=tools --chown=65532:65532 /empty /tls
 USER 65532:65532
 WORKDIR /var/lib/seriatim
 # Listen on all interfaces. SERIATIM_ADVERTISE sets the address that others call.
@@ -75,3 +45,40 @@ STOPSIGNAL SIGTERM
 HEALTHCHECK --interval=5s --timeout=3s --start-period=30s --retries=3 CMD ["/usr/bin/seriatim", "health", "live"]
 ENTRYPOINT ["/usr/bin/seriatim"]
 CMD ["--help"]
+
+FROM tools AS quick-build
+COPY --from=manifests /src ./
+RUN . scripts/prepare.sh; use_libraries --quick; build_quickly seriatim
+# What --version prints: --build-arg SERIATIM_COMMIT=$(git rev-parse --short HEAD)
+ARG SERIATIM_COMMIT
+COPY . .
+# Cargo compares modification times, and the real sources may be older than the build of the empty ones.
+RUN find . -path ./target -prune -o -name '*.rs' -exec touch {} +; \
+    . scripts/prepare.sh; use_libraries --quick; build_quickly seriatim; \
+    deploy/docker/assemble /image target/debug/seriatim
+
+FROM runtime AS quick
+COPY --from=quick-build /image /
+
+FROM quick-build AS harness-build
+RUN . scripts/prepare.sh; use_libraries --quick; build_quickly seriatim-lab; \
+    deploy/docker/assemble /image target/debug/seriatim-lab
+
+FROM runtime AS harness
+LABEL org.opencontainers.image.title="seriatim-harness" \
+      org.opencontainers.image.description="Seriatim with its test harness, for fault tests"
+COPY --from=harness-build /image /
+HEALTHCHECK NONE
+
+FROM tools AS production-build
+RUN . scripts/prepare.sh; install_packages curl jq; use_llvm_profdata; rm -rf /var/lib/apt/lists/*
+COPY --from=manifests /src ./
+RUN . scripts/prepare.sh; use_libraries; \
+    cargo build --profile optimised --locked -p seriatim --bin seriatim
+ARG SERIATIM_COMMIT
+COPY . .
+# build-optimised first removes what was built from the empty sources.
+RUN scripts/build-optimised; deploy/docker/assemble /image target/optimised/seriatim
+
+FROM runtime AS production
+COPY --from=production-build /image /

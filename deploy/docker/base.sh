@@ -26,6 +26,7 @@ mkdir -p "$root/usr/local/cargo" "$root/var/cache"
 configuration="${CARGO_HOME:-$HOME/.cargo}/config.toml"
 [ ! -f "$configuration" ] || cp "$configuration" "$root/usr/local/cargo/"
 compiled="${XDG_CACHE_HOME:-$HOME/.cache}/seriatim"
-[ ! -d "$compiled" ] || cp -r "$compiled" "$root/var/cache/seriatim"
+mkdir "$root/var/cache/seriatim"
+for library in "$compiled"/{rocksdb,libz3}-*; do [ ! -d "$library" ] || cp -r "$library" "$root/var/cache/seriatim/"; done
 
 tar -C "$root" -c . | docker import -c 'ENV CARGO_HOME=/usr/local/cargo XDG_CACHE_HOME=/var/cache' - "$tag"

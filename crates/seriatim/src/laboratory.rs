@@ -30,7 +30,8 @@ pub fn run_there() -> anyhow::Result<ExitCode> {
     let Some(laboratory) = find(LABORATORY) else {
         bail!(
             "this command needs the separate program {LABORATORY}, which is neither beside {PRODUCT} nor on the \
-             PATH\n  What to do: in a checkout of Seriatim, run\n    . scripts/prepare.sh && prepare && cargo build --release \
+             PATH\n  What to do: install the package {LABORATORY}, or use the image target `harness`. Or, in a checkout of \
+             Seriatim, run\n    . scripts/prepare.sh && prepare && cargo build --release \
              --locked -p {LABORATORY}\n  and put target/release/{LABORATORY} beside {PRODUCT}"
         );
     };
