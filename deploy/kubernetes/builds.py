@@ -27,7 +27,7 @@ BUILDS = [
     "production+openshift",
     "production+desk+openshift",
 ]
-STANDALONE = ["restore.yaml", "rollout-guard.yaml", "issuer.yaml"]
+STANDALONE = ["restore.yaml", "rollout-guard.yaml", "issuer.yaml", "reports.yaml", "overlays/dev/check.yaml", "overlays/production/check.yaml"]
 # The packages of @kubernetes-models that have the types of custom kinds.
 PACKAGES = {
     "monitoring.coreos.com/v1": "prometheus-operator",

@@ -33,6 +33,7 @@ REFUSED = {
     "nodes.numbers.seriatim-node-2=3": "same node number",
     "nodes.persistence.size=200GB": "size",
     "desk.replicas=2": "replicas",
+    "check.cluster=staging": "must repeat",
     "ingress.enabled=true": "external.grpcHost",
     "loadBalancer.enabled=true": "sourceRanges",
     "gateway.enabled=true,external.grpcHost=a.example,tls.enabled=false": "needs tls.enabled",
@@ -51,6 +52,7 @@ RESTARTED = {
     "validators.tolerations[0].operator=Exists": {VALIDATOR},
     "desk.keysSecret=keys": {DESK},
     "desk.enabled=false": set(),
+    "check.cluster=production": set(),
     "prover.extraEnv[0].name=A,admission.podLabels.a=b,nodes.podAnnotations.a=b": {PROVER, JOB, NODE},
 }
 

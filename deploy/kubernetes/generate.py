@@ -195,6 +195,10 @@ def generated():
     alerts = (HERE.parent / "observability/alerts.yml").read_text()
     yield "chart/files/alerts.yml", "# Copied from deploy/observability by deploy/kubernetes/generate.py.\n" + alerts
     yield "overlays/production/priority.yaml", HEADER + render("nodes.priorityClassName=seriatim-nodes")["priority.yaml"]
+    check = "--set=forKustomize=true,cluster=CLUSTER-NAME,check.cluster=CLUSTER-NAME,check.reportClaim=seriatim-check"
+    for overlay, values in {"production": "", "dev": (HERE / "chart/values-dev.yaml").read_text()}.items():
+        text = helm_template(check, "--show-only=templates/check.yaml", values=values)
+        yield f"overlays/{overlay}/check.yaml", HEADER + re.sub(r"# Source: .*\n", "", text).removeprefix("---\n")
     folders = {"base": base(), "desk": desk()} | {f"components/{name}": component(*it) for name, it in COMPONENTS.items()}
     for folder, files in folders.items():
         for name, text in files.items():

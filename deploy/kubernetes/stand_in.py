@@ -8,7 +8,7 @@ that a kubelet would give them, and nodes and the desk have the names of their S
     stand_in.py lose-disk POD      kills the pod's process and empties its disk
     stand_in.py address POD        prints the pod's address
 
-STAND_IN is its working folder, STAND_IN_IMAGE the image, STAND_IN_KUSTOMIZE the command that builds an overlay. Unknown
+STAND_IN is its working folder, STAND_IN_IMAGE and STAND_IN_HARNESS_IMAGE the images, STAND_IN_KUSTOMIZE the command that builds an overlay. Unknown
 commands fail. There is no scheduler, and network policies, limits and `preStop` are ignored. Needs root to set owners.
 """
 
@@ -226,7 +226,7 @@ class Kubelet:
         variables = self.environment(container, pod, address)
         options += [option for name, value in variables.items() for option in ("--env", f"{name}={value}")]
         arguments = [re.sub(r"\$\((\w+)\)", lambda name: variables[name[1]], it) for it in container.get("args", [])]
-        image = os.environ["STAND_IN_IMAGE"]
+        image = os.environ["STAND_IN_HARNESS_IMAGE" if "-harness:" in container["image"] else "STAND_IN_IMAGE"]
         if "command" in container:
             files_image()
             image, arguments = FILES_IMAGE, container["command"]
@@ -326,6 +326,9 @@ class Control:
 
     def work(self, job):
         spec = job["spec"]["template"]["spec"]
+        if spec["restartPolicy"] == "Never":
+            Kubelet(read()).run(spec, spec["containers"][0], f"job-{job['metadata']['name']}")
+            return
         for container in spec.get("initContainers", []) + spec["containers"]:
             for _ in range(job["spec"]["backoffLimit"]):
                 done = Kubelet(read()).run(spec, container, f"job-{container['name']}", wait=True)
@@ -439,6 +442,8 @@ def delete(kind, arguments):
                 found[f"{kind}/{name}"]["metadata"]["orphaned"] = True
             else:
                 found.pop(f"{kind}/{name}", None)
+                if kind == "Job":
+                    docker("rm", "--force", f"{RUN}-job-{name}", check=False)
     if "--wait=false" not in arguments and "--cascade=orphan" not in arguments:
         gone = lambda: all(f"{kind}/{name}" not in read() and name not in containers() for name in names)
         await_that(f"deleting {' '.join(names)}", gone)
@@ -518,6 +523,12 @@ def kubectl(arguments):
         case ["wait", "pod", "--selector", _, "--for=delete", _]:
             # the block of the page selects nodes, and has scaled them to none
             await_that("nodes gone", lambda: not docker("ps", "--quiet", "--filter", f"name={RUN}-seriatim-node").stdout)
+        case ["logs", *options, job]:
+            os.dup2(1, 2)
+            os.execvp("docker", ["docker", "logs", *options, f"{RUN}-{job.replace('/', '-')}"])
+        case ["wait", "job", name, "--for=condition=Complete", _]:
+            if docker("wait", f"{RUN}-job-{name}").stdout.strip() != "0":
+                fail(f"the Job {name} failed")
         case ["exec", "-i", pod, "--", *command]:
             os.execvp("docker", ["docker", "exec", "-i", f"{RUN}-{pod}", *command])
         case ["exec", pod, "--", *command]:

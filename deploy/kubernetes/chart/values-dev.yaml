@@ -26,3 +26,7 @@ desk:
   tokenSecret: desk-token
   persistence: {size: 1Gi}
   resources: *small
+check:
+  duration: 3m
+  image: {repository: seriatim-harness, tag: local}
+  resources: *small

@@ -45,7 +45,7 @@ nodes:
   resources:
     requests: {cpu: "2", memory: 4Gi}
     limits: {cpu: "8", memory: 8Gi}
-  # `validators`, `prover`, `desk` and `admission` also take these six, and `priorityClassName`.
+  # `validators`, `prover`, `desk`, `admission` and `check` also take these six, and `priorityClassName`.
   extraEnv: []
   podLabels: {}
   podAnnotations: {}
@@ -92,10 +92,24 @@ admission:
     requests: {cpu: 50m, memory: 64Mi}
     limits: {cpu: 500m, memory: 256Mi}
 
+# `helm test` runs `seriatim chaos check` (docs/fault-testing.md), which writes permanent transactions.
+check:
+  # To enable the test, repeat the value of `cluster` here.
+  cluster: ""
+  duration: 10m
+  # Built from the Dockerfile's target `harness`. It takes the same fields as `image`.
+  image:
+    repository: registry.example.com/seriatim-harness
+  # An existing PersistentVolumeClaim for the report and the histories. Without it, only the pod's log is kept.
+  reportClaim: ""
+  resources:
+    requests: {cpu: 500m, memory: 1Gi}
+    limits: {cpu: "2", memory: 4Gi}
+
 tls:
   # Without TLS, anybody who reaches a node can administer the cluster.
   enabled: true
-  # Existing secrets. All hold ca.crt. `node` also holds POD.crt and POD.key for each pod, the next four tls.crt and
+  # Existing secrets. All hold ca.crt. `node` also holds POD.crt and POD.key for each pod, the next five tls.crt and
   # tls.key. Prometheus reads `authority`.
   secrets:
     node: node-tls
@@ -103,6 +117,7 @@ tls:
     prover: prover-tls
     desk: desk-tls
     operator: operator-tls
+    auditor: auditor-tls
     authority: authority-tls
   # Get each pod's certificate from cert-manager's CSI driver. Of the secrets, only `authority` is still used.
   certManager:

@@ -70,7 +70,7 @@ securityContext:
 {{/* The fields that all containers have. Arguments: the root, and the component's values. */}}
 {{- define "seriatim.container" -}}
 {{- $root := first . -}}
-{{- with $root.Values.image -}}
+{{- with (last .).image | default $root.Values.image -}}
 image: {{ .repository }}{{ if .digest }}@{{ .digest }}{{ else }}:{{ .tag | default $root.Chart.AppVersion }}{{ end }}
 {{- with .pullPolicy }}
 imagePullPolicy: {{ . }}

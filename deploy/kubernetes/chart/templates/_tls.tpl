@@ -35,7 +35,7 @@ csi:
     csi.cert-manager.io/common-name: ${POD_NAME}
     csi.cert-manager.io/uri-sans: seriatim://role/{{ last . }}
     csi.cert-manager.io/key-encoding: PKCS8
-    {{- if eq $role "operator" }}
+    {{- if eq $role "operator" "auditor" }}
     csi.cert-manager.io/key-usages: digital signature,client auth
     {{- else }}
     csi.cert-manager.io/key-usages: digital signature,client auth,server auth

@@ -1,0 +1,68 @@
+# Generated from the Helm chart by deploy/kubernetes/generate.py.
+# Runs `seriatim chaos check` once. It is not part of the overlay: see "Run a fault test" in deploy/kubernetes/README.md.
+apiVersion: v1
+kind: PersistentVolumeClaim
+metadata:
+  name: seriatim-check
+  labels:
+    app.kubernetes.io/name: seriatim
+    app.kubernetes.io/component: workload
+spec:
+  accessModes: [ReadWriteOnce]
+  resources:
+    requests: {storage: 5Gi}
+---
+apiVersion: batch/v1
+kind: Job
+metadata:
+  name: seriatim-check
+  labels:
+    app.kubernetes.io/name: seriatim
+    app.kubernetes.io/component: workload
+spec:
+  # A second attempt that passes would hide a violation.
+  backoffLimit: 0
+  template:
+    metadata:
+      labels:
+        app.kubernetes.io/component: workload
+        app.kubernetes.io/name: seriatim
+    spec:
+      serviceAccountName: seriatim
+      automountServiceAccountToken: false
+      enableServiceLinks: false
+      securityContext:
+        runAsNonRoot: true
+        runAsUser: 65532
+        runAsGroup: 65532
+        fsGroup: 65532
+        seccompProfile: {type: RuntimeDefault}
+      restartPolicy: Never
+      containers:
+        - name: check
+          image: seriatim-harness:local
+          resources:
+            limits:
+              cpu: "1"
+              memory: 2Gi
+            requests:
+              cpu: 100m
+              memory: 128Mi
+          securityContext:
+            allowPrivilegeEscalation: false
+            readOnlyRootFilesystem: true
+            capabilities: {drop: [ALL]}
+          args:
+            - chaos
+            - check
+            - "--cluster=CLUSTER-NAME"
+            - --duration=3m
+          env:
+            - name: SERIATIM_ENDPOINTS
+              value: seriatim-node-1.seriatim-nodes:7400,seriatim-node-2.seriatim-nodes:7400,seriatim-node-3.seriatim-nodes:7400
+          volumeMounts:
+            - {name: reports, mountPath: /var/lib/seriatim}
+      volumes:
+        - name: reports
+          persistentVolumeClaim: {claimName: seriatim-check}
+
