@@ -15,6 +15,7 @@ installed() {
     local program
     for program; do command -v "$program" || return; done
 }
+has_data() { [ -n "${SERIATIM_TEST_DATA:-}" ] && [ -e "$SERIATIM_TEST_DATA/$1" ]; }
 has_venv() { installed curl && python3 -c 'import ensurepip, venv'; }
 has_other_solver() { installed cvc5 || installed cvc4 || installed yices-smt2; }
 may_isolate() { installed ip nsenter && unshare --net --pid --fork --mount mount -t tmpfs tmpfs /tmp; }
@@ -29,7 +30,11 @@ find_what_is_missing() {
     needs Prometheus 'a_prometheus_evaluates' installed prometheus
     needs "rclone 1.65 or newer" 'from_an_s3_server' rclone serve s3 --auth-key a,b --help
     needs "cvc5, cvc4 or yices-smt2" 'other_solvers_answer' has_other_solver
-    needs ../shared/data/iso20022 'the_published_schema' test -d ../shared/data/iso20022
+    if [ -n "${SERIATIM_TEST_DATA:-}" ]; then
+        # Tests run in their crates' directories, so the path has to be absolute.
+        SERIATIM_TEST_DATA=$(cd "$SERIATIM_TEST_DATA" && pwd) || stop "SERIATIM_TEST_DATA is not a directory: correct it or unset it"
+    fi
+    needs "iso20022 in SERIATIM_TEST_DATA (CONTRIBUTING.md)" 'the_published_schema' has_data iso20022
     needs xmllint 'valid_against_the_published_schema' installed xmllint
-    needs ../shared/data/bitcoin-block-574200.raw 'a_real_block_commits' test -f ../shared/data/bitcoin-block-574200.raw
+    needs "the Bitcoin block in SERIATIM_TEST_DATA (CONTRIBUTING.md)" 'a_real_block_commits' has_data bitcoin-block-574200.raw
 }

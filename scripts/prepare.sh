@@ -35,13 +35,15 @@ install_packages() {
 install_what_tests_use() {
     if command -v apt-get >/dev/null && [ "$(id -u)" -eq 0 ]; then
         (apt-get update -qq && DEBIAN_FRONTEND=noninteractive apt-get install -y -qq --no-install-recommends \
-            cvc5 iproute2 iptables jq openssl procps prometheus python3-venv strace xxd z3 "$@" >/dev/null) >&2 || true
+            cvc5 iproute2 iptables jq libxml2-utils openssl procps prometheus python3-venv strace xxd z3 "$@" >/dev/null) >&2 || true
     fi
-    # An S3 server. The rclone of Debian 12 is too old for that.
-    local rclone="$cache_dir-rclone"
-    if [ ! -x "$rclone/bin/rclone" ] && command -v micromamba >/dev/null; then
-        micromamba create --quiet --yes --prefix "$rclone" --channel conda-forge rclone >&2 || true
-    fi
+    # Debian 12 has no actionlint, and its rclone is too old to be an S3 server.
+    local tool
+    for tool in actionlint rclone; do
+        if [ ! -x "$cache_dir-$tool/bin/$tool" ] && command -v micromamba >/dev/null; then
+            micromamba create --quiet --yes --prefix "$cache_dir-$tool" --channel conda-forge $tool >&2 || true
+        fi
+    done
 }
 
 # use_rocksdb [--quick]. The folder is named after all that the library depends on.

@@ -9,8 +9,13 @@ use trades::{KeptOutcome, KeptStatus, LineOutcome, LineReason, LineStatus, Trade
 
 use crate::reading::{MESSAGES, answer, options, outcome, read, settled};
 
-pub(crate) const SCHEMAS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../../shared/data/iso20022");
 const ORDINARY: &str = include_str!("ordinary.sese.023.xml");
+
+/// The path of a published schema, such as `sese.023.001.11`.
+pub(crate) fn schema_path(name: &str) -> String {
+    let data = std::env::var("SERIATIM_TEST_DATA").expect("SERIATIM_TEST_DATA is not set: see CONTRIBUTING.md");
+    format!("{data}/iso20022/{name}.xsd")
+}
 
 /// For each group, its members as `Name*|` (repeated, in a choice), each with its own group.
 type Groups = BTreeMap<String, Vec<(String, String)>>;
@@ -135,7 +140,7 @@ fn the_derived_shape_is_that_of_the_published_schema() {
 }
 
 fn published_groups(version: &str) -> Groups {
-    let schema = std::fs::read_to_string(format!("{SCHEMAS}/sese.{version}.xsd")).unwrap();
+    let schema = std::fs::read_to_string(schema_path(&format!("sese.{version}"))).unwrap();
     let (mut reader, mut groups) = (quick_xml::Reader::from_str(&schema), Groups::new());
     let (mut group, mut choice) = (String::new(), "");
     loop {
@@ -240,7 +245,7 @@ fn answers_are_valid_against_the_published_schema() {
     documents.push(&ORDINARY[ORDINARY.find("<Document").unwrap()..ORDINARY.find("</Envelope>").unwrap()]);
     for version in ["sese.023.001.11", "sese.024.001.12", "sese.025.001.11"] {
         let mut xmllint = Command::new("xmllint");
-        xmllint.args(["--noout", "--schema", &format!("{SCHEMAS}/{version}.xsd")]);
+        xmllint.args(["--noout", "--schema", &schema_path(version)]);
         for (number, document) in documents.iter().enumerate().filter(|(_, it)| it.contains(&format!("{version}\""))) {
             let file = folder.path().join(format!("{number}.xml"));
             std::fs::write(&file, document).unwrap();

@@ -4,7 +4,7 @@ use std::process::Command;
 
 use trades::{WrittenAccount, WrittenBalance, WrittenHead, WrittenMovement, WrittenStatement};
 
-use crate::schema::SCHEMAS;
+use crate::schema::schema_path;
 
 fn balance(total: &str, free: &str, locked: &str) -> WrittenBalance {
     WrittenBalance { total: total.to_owned(), free: free.to_owned(), locked: locked.to_owned() }
@@ -126,7 +126,7 @@ fn statements_are_valid_against_the_published_schema() {
             std::fs::write(file.path(), report).unwrap();
             let mut xmllint = Command::new("xmllint");
             let checked =
-                xmllint.args(["--noout", "--schema", &format!("{SCHEMAS}/semt.{version}.xsd")]).arg(file.path());
+                xmllint.args(["--noout", "--schema", &schema_path(&format!("semt.{version}"))]).arg(file.path());
             let checked = checked.output().unwrap();
             assert!(checked.status.success(), "{}", String::from_utf8_lossy(&checked.stderr));
         }

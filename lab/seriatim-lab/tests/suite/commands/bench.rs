@@ -89,11 +89,11 @@ fn a_file_that_is_not_a_block_is_refused_with_advice() {
     assert!(message.contains("consensus serialization"), "{message}");
 }
 
-/// Needs a real block from the data next to the checkout. Without it, only the artificial blocks of `block.rs` remain.
+/// Needs a real block from the third-party test data. Without it, only the artificial blocks of `block.rs` remain.
 #[test]
 fn a_real_block_commits_every_transaction_in_order_and_shuffled() {
-    let root = std::path::Path::new(env!("CARGO_MANIFEST_DIR")).ancestors().nth(2).unwrap();
-    let block = root.parent().unwrap().join("shared/data/bitcoin-block-574200.raw");
+    let data = std::env::var("SERIATIM_TEST_DATA").expect("SERIATIM_TEST_DATA is not set: see CONTRIBUTING.md");
+    let block = std::path::Path::new(&data).join("bitcoin-block-574200.raw");
     let whole = report(&seriatim(&["replay", "--block", block.to_str().unwrap(), "--clients", "16", "--json"]));
     assert_eq!(whole["runs"].as_array().unwrap().len(), 2);
     for report in whole["runs"].as_array().unwrap() {
