@@ -98,9 +98,9 @@ impl ReplayedHistory {
         self.governed.as_ref()
     }
 
-    /// Whether history is kept only for a limited time.
-    pub(crate) const fn forgets(&self) -> bool {
-        self.history.keep_ms.is_some()
+    /// The retention period of history, if it is limited.
+    pub(crate) const fn keep_history_ms(&self) -> Option<u64> {
+        self.history.keep_ms
     }
 
     /// Advances past a batch: its number, its first place and its log time; the log time by which all its transactions have

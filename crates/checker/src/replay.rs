@@ -195,7 +195,13 @@ impl Replay {
     /// Whether the ledger keeps its history only for a limited time at this frontier.
     #[must_use]
     pub fn forgets(&self) -> bool {
-        self.kept.forgets()
+        self.keep_history_ms().is_some()
+    }
+
+    /// The retention period of history at this frontier, in milliseconds. `None` if the ledger retains all history.
+    #[must_use]
+    pub const fn keep_history_ms(&self) -> Option<u64> {
+        self.kept.keep_history_ms()
     }
 
     /// The settings that the ledger's governors have signed last; `None` while it has none.

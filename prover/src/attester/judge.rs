@@ -18,7 +18,7 @@ use checker::signatures::{Screened, screen};
 use checker::{Chunk, Frontier, Replay, Verdict};
 use futures::executor::block_on;
 use ledger::batch::BatchRecord;
-use ledger::{Hash, Head};
+use ledger::{Hash, Head, LogTime};
 use seams::stages::Stage;
 use seams::{Entropy, next_u64};
 use tokio::sync::mpsc;
@@ -136,6 +136,8 @@ struct Judge {
     transactions_since_copy: u64,
     /// The batch at which the last copy was due.
     copied_batch: u64,
+    /// The log time of that batch.
+    copied_at: LogTime,
     /// The replay's count of moves to its archive at that time.
     copied_moves: u64,
     /// The last attested batch that the thread knows of.
@@ -169,6 +171,7 @@ pub(crate) fn start(
             unattested: VecDeque::new(),
             transactions_since_copy: 0,
             copied_batch: 0,
+            copied_at: LogTime::ZERO,
             copied_moves: 0,
             attested: 0,
         };
@@ -331,7 +334,7 @@ impl Judge {
         found.extend(copy.as_ref().map(|copy| *copy.frontier()));
         let replay = copy.map_or_else(|| self.files.genesis(seed), Ok)?;
         self.copied_moves = replay.archive_moves();
-        self.copied_batch = replay.frontier().batch;
+        (self.copied_batch, self.copied_at) = (replay.frontier().batch, replay.frontier().log_time);
         self.replay = Some(replay);
         Ok(found)
     }
@@ -484,6 +487,7 @@ impl Judge {
         if std::mem::replace(&mut self.copied_moves, replay.archive_moves()) != replay.archive_moves()
             || self.transactions_since_copy >= held.max(COPY_TRANSACTIONS_MIN)
             || is_stale(self.copied_batch, &retained, replay.forgets())
+            || nears_pruning(self.copied_at, record.head.log_time, replay.keep_history_ms())
         {
             Stage::Snapshot.measure(|| self.checkpoint());
         }
@@ -495,7 +499,9 @@ impl Judge {
         // count the copy as done even if none is written: if it fails or comes too early, the next one is tried when due
         // before the first attestation, write none: the ledger does not say yet where to continue, so the next start has to
         // begin where this one did
-        self.copied_batch = self.replay.as_ref().map_or(self.copied_batch, |replay| replay.frontier().batch);
+        if let Some(frontier) = self.replay.as_ref().map(Replay::frontier) {
+            (self.copied_batch, self.copied_at) = (frontier.batch, frontier.log_time);
+        }
         let replay =
             self.replay.as_ref().filter(|replay| self.shared.has_attested() && replay.archive_fault().is_none());
         let saved = saved.and_then(|()| replay.map_or(Ok(()), |replay| self.files.save_replay(replay, self.attested)));
@@ -537,6 +543,12 @@ fn screen_new(batches: Vec<BatchRecord>, attested: u64, archive: Option<&dyn Arc
 const fn is_stale(copied_batch: u64, retained: &Range<u64>, forgets: bool) -> bool {
     let age = retained.end.saturating_sub(copied_batch);
     (forgets || retained.start > 1) && age > retained.end.saturating_sub(retained.start) / COPIES_PER_HISTORY
+}
+
+/// Whether a checkpoint has used up its share of the retention period. Counting batches is not enough, because a new or
+/// shorter period, or the expiry of a burst of traffic, prunes most of the retained batches in one step.
+fn nears_pruning(copied_at: LogTime, now: LogTime, keep_history_ms: Option<u64>) -> bool {
+    keep_history_ms.is_some_and(|keep_ms| copied_at.plus_millis(keep_ms / COPIES_PER_HISTORY) < now)
 }
 
 fn unreadable(fault: &TestimonyFault) -> Verdict {

@@ -241,3 +241,33 @@ async fn history_is_pruned_under_load_while_nodes_are_killed() {
     println!("{committed} transactions, {} unknown; history from batch {first}", reported.unknown - 1);
     stage.all_ran();
 }
+
+/// The first pruning step removes every batch before the new period. A prover that crashes then needs a later checkpoint.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_prover_writes_a_checkpoint_as_soon_as_a_shorter_period_endangers_its_last_one() {
+    let stage = Stage::new(PAGE);
+    fs::create_dir(stage.path("keys")).unwrap();
+    let _nodes = stage.start_cluster(&[]).await;
+    let (prover_file, prover_key) = key_file(&stage, "prover.key").await;
+    run_ok(&["admin", "add-prover", &prover_key, "--endpoint", stage.grpc('a')]).await;
+    let directory = stage.path("proving");
+    let _prover = prover(&stage, "prover", &prover_file, directory.to_str().unwrap(), &stage.hosts[&'f'].http).await;
+    let client = stage.client(FIRST);
+    let attest_all = async || {
+        let newest = in_time(client.position(Consistency::Linearizable)).await.unwrap().batch;
+        eventually(|| async { attested(&stage.status('a').await, &prover_key).filter(|batch| *batch >= newest) }).await
+    };
+    let has_checkpoint = |batch: u64| directory.join(format!("replay-{batch:020}.copy")).exists();
+    for _ in 0..30 {
+        assert!(client.submit(&issue(&client, &key(1), key(2).party(), 1).await).await.is_committed());
+    }
+    attest_all().await;
+    run_ok(&["admin", "keep-history", "1day", "--endpoint", stage.grpc('a')]).await;
+    let before = attest_all().await;
+
+    // The checkpoint ages by more than a third of the next period, but by no batch.
+    tokio::time::sleep(Duration::from_secs(4)).await;
+    run_ok(&["admin", "keep-history", "10s", "--endpoint", stage.grpc('a')]).await;
+    let after = attest_all().await;
+    assert!((before + 1..=after).any(has_checkpoint), "no checkpoint after batch {before}, up to {after}");
+}
