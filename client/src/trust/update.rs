@@ -169,7 +169,9 @@ impl Trust {
             Err(unapproved) => return Err(unapproved),
         };
         if !acceptance.history {
-            self.refuse_lost(&found.head)?;
+            // A newly approved restore may go back before an earlier one, and then reuses the batches and epochs that it had lost.
+            let current = if explanations.restored.is_some() { &next } else { self };
+            current.refuse_lost(&found.head)?;
         }
         let continuity = next.advance(&node, &found, &explanations, acceptance).await?;
         if let Some(followed) = &next.followed {

@@ -178,6 +178,22 @@ async fn an_approval_of_a_restore_explains_no_rollback_of_what_came_after_it() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn an_approved_restore_to_a_backup_from_before_earlier_restores_is_followed() {
+    let mut ledger = ScriptedLedger::governed();
+    let oldest = ledger.clone();
+    ledger.restore(&oldest, None);
+    ledger.restore(&ledger.clone(), None);
+    let mut trust = trust_of(&ledger).await;
+    let abandoned = ledger.clone();
+    ledger.restore(&oldest, None);
+    ledger.transact(1);
+    let update = trust.update(&ledger.client(), Acceptance::default()).await.unwrap();
+    assert_eq!(update.continuity, Continuity::Restored(oldest.head().head.batch));
+    assert!(counts(&trust, ledger.head()) && !counts(&trust, abandoned.head()));
+    assert!(trust.update(&abandoned.client(), Acceptance::default()).await.is_err());
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_fork_stands_with_both_heads_until_it_is_accepted() {
     // the proof from a full tree does not contain its root
     for count in [1, 2] {

@@ -76,10 +76,13 @@ fn expected(seen: &ScriptedLedger, real: &ScriptedLedger) -> Expected {
     let first = if common == seen.changes.len() { Some(0) } else { new.iter().position(is_approval) };
     let Some(first) = first else { return Expected::Unapproved };
     let known = seen.head().head;
+    let has_known_log = real.heads.iter().any(|it| (it.head.size, it.head.log_root) == (known.size, known.log_root));
     let recent = new[first..].iter().filter(|it| it.change.prepared_at >= known.log_time);
     match recent.filter_map(|it| Some(it.change.restored?.head.batch)).min() {
         _ if real.heads.contains(seen.head()) => Expected::Continues,
         Some(kept) if kept < known.batch => Expected::Restored(kept),
+        // An approved restore to another branch loses nothing if that branch has every transaction that the member saw.
+        Some(_) if has_known_log && real.head().head.epoch >= known.epoch => Expected::Continues,
         Some(_) | None => Expected::Conflict,
     }
 }
@@ -142,7 +145,8 @@ impl Run {
         for signed in &real.heads {
             assert!(counts(&newcomer, signed), "{:?}", signed.head);
             // a head that one restore lost and another brought back may need a new receipt
-            assert!(counts(trust, signed) || trust.past_conflicts().len() > 1, "{:?}", signed.head);
+            let was_lost = trust.past_conflicts().iter().any(|past| past.known.head == signed.head);
+            assert!(counts(trust, signed) || was_lost || trust.past_conflicts().len() > 1, "{:?}", signed.head);
             let signers: BTreeSet<_> = signed.signatures.iter().map(|signature| signature.node).collect();
             let are_retired = signers.intersection(&trust.keys().nodes.keys).count() < 2;
             for head in [newer, Head { epoch: signed.head.epoch, ..newer }] {
