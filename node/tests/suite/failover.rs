@@ -78,6 +78,13 @@ async fn a_leader_that_no_majority_answers_is_not_ready_until_one_does() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_disconnected_client_holds_its_permits_while_its_transactions_wait() {
     let mut cluster = TestCluster::start(3).await;
+    // Slow round trips add permits, up to the queue's size. This queue holds exactly the bulk and light lanes.
+    for node in 1..=3 {
+        cluster.stop_node(node).await;
+        cluster.spawn_node_with(node, |config| config.queued_transactions_max = Some(768 + 128)).await;
+        eventually(|| async { (cluster.node(node).api().health() == Health::Ready).then_some(()) }).await;
+    }
+
     let client = cluster.client();
     let issuer = key(1);
     let prepared = join_all((1..=832).map(|quantity| issue(&client, &issuer, key(2).party(), quantity))).await;
