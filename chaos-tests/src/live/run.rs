@@ -249,10 +249,18 @@ async fn under_faults(
     workloads.finish(false, &mut findings).await?;
     let tracks = watcher.stop();
     findings.extend(context.findings());
+    // Strategies still submit in the background, so the journal has to record submissions until the log has been read.
+    context.ignore_answers();
+    progress("reading every node's order back");
+    let copies = read_copies(cluster, &mut findings).await.unwrap_or_else(|error| {
+        findings.violation(Property::Recovery, format!("{error:#}"));
+        Vec::new()
+    });
     let journal = context.take_journal();
     write_histories(&options.directory, &journal, &market)?;
     workloads.check(&journal, &mut findings);
-    let batches = check_order(cluster, &journal, &market, &mut findings, progress).await;
+    progress("checking");
+    let batches = check_order(&copies, &journal, &market, &mut findings);
     if let Some(prover) = cluster.prover() {
         progress("replaying what the prover attested");
         for position in cluster.members() {
@@ -264,24 +272,14 @@ async fn under_faults(
     Ok(LiveReport::new(setting, &journal, spans, tracks, &loaded, &findings, batches))
 }
 
-/// Reads the order back from every node and checks it. Returns the number of batches.
-async fn check_order(
-    cluster: &LiveCluster,
+/// Checks the nodes' logs against each other and the journal. Returns the number of batches.
+fn check_order(
+    copies: &[(String, read_back::ReportedOrder)],
     journal: &Journal,
     market: &WorkloadMarket,
     findings: &mut CheckResults,
-    progress: ProgressLog<'_>,
 ) -> usize {
-    progress("reading every node's order back");
-    let copies = match read_copies(cluster, findings).await {
-        Ok(copies) => copies,
-        Err(error) => {
-            findings.violation(Property::Recovery, format!("{error:#}"));
-            return 0;
-        }
-    };
-    progress("checking");
-    read_back::compare(&copies, findings);
+    read_back::compare(copies, findings);
     let operations = journal.operations();
     let Some((_, reported)) = copies.first() else { return 0 };
     read_back::check_log_time(reported, findings);
