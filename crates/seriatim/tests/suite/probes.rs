@@ -21,10 +21,14 @@ pub(crate) fn wait_until_ready(child: &mut ChildProcess, http: &str) -> Result<(
 
 /// The content at an HTTP path of a process; `None` if it does not answer with status 200.
 pub(crate) fn http_get(address: &str, path: &str) -> Option<Vec<u8>> {
-    let mut stream = TcpStream::connect(address).ok()?;
-    stream.write_all(format!("GET {path} HTTP/1.0\r\nHost: here\r\n\r\n").as_bytes()).ok()?;
-    let mut answer = Vec::new();
-    stream.read_to_end(&mut answer).ok()?;
+    let exchange = |mut stream: TcpStream| {
+        stream.write_all(format!("GET {path} HTTP/1.0\r\nHost: here\r\n\r\n").as_bytes()).ok()?;
+        let mut answer = Vec::new();
+        (stream.read_to_end(&mut answer).ok()? > 0).then_some(answer)
+    };
+    // A repair replaces the node's server, which closes connections whose request has not arrived yet. Only that is retried.
+    let connect = || TcpStream::connect(address).ok();
+    let mut answer = exchange(connect()?).or_else(|| exchange(connect()?))?;
     let body = answer.windows(4).position(|four| four == b"\r\n\r\n")? + 4;
     let is_ok = answer.split(|byte| *byte == b' ').nth(1) == Some(b"200");
     is_ok.then(|| answer.split_off(body))
