@@ -16,7 +16,7 @@ echo "|---|---|---|"
 for name in "${targets[@]}"; do
     report=$(LD_LIBRARY_PATH="${Z3_LIBRARY_PATH_OVERRIDE:-}" cargo fuzz run "${options[@]}" "$name" -- \
         -max_total_time="$seconds" -print_final_stats=1 -rss_limit_mb=4096 2>&1) ||
-        { printf '%s\n' "$report" | tail -40 >&2; stop "$name failed"; }
+        { printf '%s\n' "$report" | grep -v '^#' | tail -200 >&2; stop "$name failed"; }
     count=$(printf '%s\n' "$report" | sed -n 's/^stat::number_of_executed_units: *//p')
     echo "| $name | $seconds | $count |"
 done

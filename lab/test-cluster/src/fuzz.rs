@@ -54,8 +54,12 @@ pub fn between_nodes(bytes: &[u8]) {
     canonical::<ForwardRequest>(bytes);
     canonical::<ForwardAnswer>(bytes);
     canonical::<Greeting>(bytes);
+    let identity = LedgerIdentity { cluster: ClusterId::of_name("test"), group: 0 };
     if let Ok(request) = ValidateRequest::decode(&Bytes::copy_from_slice(bytes)) {
-        assert_eq!(request.encode(), bytes);
+        // Decoding drops the optional prefix that names the ledger.
+        let plain = request.encode();
+        let lengths = [plain.len(), ValidateRequest::for_ledger(&identity, &plain).len()];
+        assert!(bytes.ends_with(&plain) && lengths.contains(&bytes.len()), "{request:?}");
     }
     if let Ok(reply) = ValidateReply::decode(bytes) {
         assert_eq!(reply.encode(), bytes);
@@ -63,7 +67,6 @@ pub fn between_nodes(bytes: &[u8]) {
             drop(reply.into_parts());
         }
     }
-    let identity = LedgerIdentity { cluster: ClusterId::of_name("test"), group: 0 };
     if let Ok(announcement) = Announcement::decode(bytes, &identity) {
         assert_eq!(announcement.encode(), bytes);
     }

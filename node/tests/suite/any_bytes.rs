@@ -73,10 +73,12 @@ fn between_nodes() -> Vec<Vec<u8>> {
     let certificate = Attested { bundle: BundleDigest::of(b"bundle"), verdicts: bitmap, epoch: 1 }.certify(&signing);
     let reply = ValidateReply { certificate: certificate.clone(), rejections: vec![(1, Rejection::Malformed {})] };
     let bundle = ledger::entry::CertifiedBundle { bundle: b"bundle".to_vec(), certificates: vec![certificate] };
+    let request = ValidateRequest { epoch: 1, bundle: Bytes::from_static(b"bundle") }.encode();
     vec![
         canonical_bytes(&ForwardRequest::Bundle(bundle)),
         canonical_bytes(&ForwardAnswer::NotLeader(Some("n2:7".to_owned()))),
-        ValidateRequest { epoch: 1, bundle: Bytes::from_static(b"bundle") }.encode().to_vec(),
+        request.to_vec(),
+        ValidateRequest::for_ledger(&identity(), &request).to_vec(),
         reply.encode().to_vec(),
         Announcement::new(&identity(), &Address::new("v:1"), 5, &signing).encode().to_vec(),
     ]
