@@ -81,7 +81,8 @@ planted_bugs() {
         --lib --test suite --no-fail-fast -- --nocapture flaws:: planted_bugs_are_found_here
 }
 
-long_faults() { SERIATIM_CHAOS_SECONDS=240 ./test seriatim-lab real_processes; }
+# The test requires a minimum number of faults, and one round of table repairs can take minutes.
+long_faults() { SERIATIM_CHAOS_SECONDS=420 ./test seriatim-lab real_processes; }
 
 fuzz_targets() { scripts/fuzz.sh; }
 
