@@ -64,11 +64,14 @@ fn write_protocol<W: Write>(protocol: &Protocol, writer: &mut W) -> io::Result<(
 }
 
 fn read_protocol<R: Read>(reader: &mut R) -> io::Result<Protocol> {
-    let mut number = [Protocol::FIRST.number()];
-    // nothing is read if the bytes end before this field
-    let _bytes = reader.read(&mut number)?;
+    let mut number = [0];
+    if reader.read(&mut number)? == 0 {
+        return Ok(Protocol::FIRST);
+    }
     let [number] = number;
-    Protocol::new(number).ok_or_else(|| io::Error::new(io::ErrorKind::InvalidData, "no version has the number 0"))
+    Protocol::new(number)
+        .filter(|protocol| *protocol >= Protocol::TERMS_SETTLE_ONCE)
+        .ok_or_else(|| io::Error::new(io::ErrorKind::InvalidData, "a protocol version below 4 must be omitted"))
 }
 
 /// Writes nothing for an empty list, for the same reason.
@@ -80,7 +83,11 @@ fn read_settled<R: Read>(reader: &mut R) -> io::Result<Vec<(TermsId, Transaction
     let mut first = [0];
     match reader.read(&mut first)? {
         0 => Ok(Vec::new()),
-        _ => Vec::deserialize_reader(&mut first.as_slice().chain(reader)),
+        _ => Some(Vec::deserialize_reader(&mut first.as_slice().chain(reader))?)
+            .filter(|settled| !settled.is_empty())
+            .ok_or_else(|| {
+                io::Error::new(io::ErrorKind::InvalidData, "an empty list of settled terms must be omitted")
+            }),
     }
 }
 
@@ -96,4 +103,19 @@ pub enum SnapshotFault {
     /// An output is listed twice.
     #[error("an output is listed twice")]
     Repeated,
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn fields_that_the_writer_omits_are_rejected() {
+        let protocol = |mut bytes: &[u8]| read_protocol(&mut bytes).ok();
+        assert_eq!(protocol(&[]), Some(Protocol::FIRST));
+        assert_eq!([0, 1, 2, 3].map(|number| protocol(&[number])), [None; 4]);
+        assert_eq!(protocol(&[4]), Some(Protocol::TERMS_SETTLE_ONCE));
+        let settled = |mut bytes: &[u8]| read_settled(&mut bytes).ok();
+        assert_eq!((settled(&[]), settled(&[0; 4])), (Some(Vec::new()), None));
+    }
 }
