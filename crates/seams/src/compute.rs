@@ -9,13 +9,13 @@ use std::fmt::{self, Debug};
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 
 use rayon::iter::{IntoParallelIterator, ParallelIterator};
-use rustix::process::setpriority_process;
+use rustix::process::{getpriority_process, setpriority_process};
 use tokio::sync::oneshot;
 
 use crate::stages;
 
-/// The nice value of the threads of parallel loops. When cores are scarce, threads that move bytes or wait for one small
-/// result run before long computations.
+/// Added to the nice value of the threads of parallel loops. When cores are scarce, threads that move bytes or wait for one
+/// small result run before long computations.
 const LOOPS_PRIORITY: i32 = 5;
 
 /// Runs work off the async runtime.
@@ -68,7 +68,7 @@ impl ThreadPool {
         let builder = builder.thread_name(|index| format!("compute-{index}"));
         let builder = builder.start_handler(|_| {
             // a process may always lower its own priority; if this fails, the thread runs at normal priority
-            let _refused = setpriority_process(None, LOOPS_PRIORITY);
+            let _refused = getpriority_process(None).and_then(|own| setpriority_process(None, own + LOOPS_PRIORITY));
         });
         let cores = builder.build().map_err(std::io::Error::other)?;
         Ok(ThreadPool { cores })
