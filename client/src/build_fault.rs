@@ -60,7 +60,7 @@ pub enum BuildFault {
 }
 
 impl BuildFault {
-    /// The number of the problem, which never changes. `seriatim explain` and docs/errors.md describe it.
+    /// The number of the problem, which never changes. `seriatim explain` and docs/reference/errors.md describe it.
     #[must_use]
     pub const fn code(&self) -> u16 {
         match self {

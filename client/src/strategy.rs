@@ -5,7 +5,7 @@
 //! ```
 //! Application code makes [`Request`]s and awaits their results. The strategy decides which positions pay, how many
 //! requests share a transaction, and how many transactions are open. A [`StrategyConfig`] selects it;
-//! docs/strategies.md helps to choose.
+//! docs/applications/strategies.md helps to choose.
 //!
 //! Invariants:
 //! 1. Every request gets exactly one result. If that is an error, nothing happened, except perhaps with

@@ -9,7 +9,7 @@
 //!    such as a desk's names for parties, are listed in [`VerifiedFile::unchecked`].
 //! 3. Decimals come from a description that enough trusted nodes signed as the asset's first, or amounts stay in minor units.
 //!
-//! docs/encoding.md has the rules for a proof. Deliberately absent: the evidence of batches ([`crate::Client::audit`]).
+//! docs/reference/encoding.md has the rules for a proof. Deliberately absent: the evidence of batches ([`crate::Client::audit`]).
 
 mod fault;
 mod content;

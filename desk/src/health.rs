@@ -1,4 +1,4 @@
-//! The desk's health conditions (docs/health.md).
+//! The desk's health conditions (docs/operating/health.md).
 
 use std::sync::Arc;
 use std::time::Duration;

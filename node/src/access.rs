@@ -1,4 +1,4 @@
-//! Which role may make which call, and which role must serve it: the two tables of docs/security.md.
+//! Which role may make which call, and which role must serve it: the two tables of docs/operating/security.md.
 //!
 //! The services for clients (`Ledger`, `Proofs`, HTTP, health) are open to everybody, because what they accept is signed by the
 //! parties concerned. What they show on a private ledger is decided in `api::visible`.

@@ -46,7 +46,7 @@ pub struct CostModelFault(String);
 impl CostModel {
     /// A slow ledger, on which contention is expensive. Latency: 250 ms, and 10 ms per settlement. Work: 1 unit, and 0.04 units
     /// per settlement, on 10 processors of 100 units per second. A transaction has 3 units at most, and so 50 settlements.
-    /// `docs/strategies.md` names the source of these figures.
+    /// `docs/applications/strategies.md` names the source of these figures.
     pub const SLOW_LEDGER: Self = Self {
         latency_fixed: Duration::from_millis(250),
         latency_per_settlement: Duration::from_millis(10),

@@ -49,7 +49,7 @@ pub enum SwapFault {
 }
 
 impl SwapFault {
-    /// The number of the problem, which never changes. `seriatim explain` and docs/errors.md describe it.
+    /// The number of the problem, which never changes. `seriatim explain` and docs/reference/errors.md describe it.
     #[must_use]
     pub fn code(&self) -> u16 {
         match self {

@@ -152,7 +152,7 @@ problems! {
     /// The attestation was refused: it does not continue the chain of a configured prover.
     325 AttestationRefused (Never, None, FailedPrecondition, 409) => "Read the reason. The prover's key must be configured (`seriatim admin add-prover`). The prover then continues after its last attestation in the ledger.";
     /// One side of the connection refused the other's certificate, so nothing was sent.
-    326 CertificateRefused (Elsewhere, None, Unavailable, 503) => "Read whose certificate it is and why it was refused. Both certificates must be issued by the cluster's CA, unexpired and of the right role. The server's must also contain the host name that the client calls (`seriatim cert issue`, docs/security.md).";
+    326 CertificateRefused (Elsewhere, None, Unavailable, 503) => "Read whose certificate it is and why it was refused. Both certificates must be issued by the cluster's CA, unexpired and of the right role. The server's must also contain the host name that the client calls (`seriatim cert issue`, docs/operating/security.md).";
     /// The `Idempotency-Key` came with another payload before.
     327 IdempotencyKeyReused (Never, None, InvalidArgument, 422) => "Repeat a request byte for byte. Give every new request a key of its own.";
 }

@@ -120,8 +120,6 @@ mod tests {
     use std::sync::Arc;
     use std::sync::atomic::{AtomicUsize, Ordering};
 
-    use rustix::process::getpriority_process;
-
     use super::*;
 
     #[tokio::test]

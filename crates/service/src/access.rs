@@ -1,4 +1,4 @@
-//! Who has sent a request, and whether that peer may administer the process or read everything (docs/security.md).
+//! Who has sent a request, and whether that peer may administer the process or read everything (docs/operating/security.md).
 
 use proto::{Problem, ProblemKind};
 use tls::{Peer, Role};

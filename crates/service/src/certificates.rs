@@ -16,13 +16,13 @@ pub fn identity(files: Option<&Files>, role: Role, listen: SocketAddr) -> Result
             tracing::warn!(
                 %listen,
                 "connections are not secured: tokens cross the network in the clear. Set --tls-ca, --tls-certificate and --tls-key \
-                 (docs/security.md)"
+                 (docs/operating/security.md)"
             );
         } else {
             tracing::warn!(
                 %listen,
                 "connections are not secured: anyone who reaches this address can read all data and act as any role. Set \
-                 --tls-ca, --tls-certificate and --tls-key (docs/security.md), or make sure that only the cluster reaches it"
+                 --tls-ca, --tls-certificate and --tls-key (docs/operating/security.md), or make sure that only the cluster reaches it"
             );
         }
         return Ok(None);

@@ -1,5 +1,5 @@
 //! Health conditions. Each role has one list of them, which feeds its readiness probe, status, log and metrics
-//! (docs/health.md).
+//! (docs/operating/health.md).
 //!
 //! ```text
 //! ProcessHealth (certificate, disks, log, connections) ─┐

@@ -1,5 +1,5 @@
 //! Stops a process from silently replacing state that cannot be rebuilt, such as a key or a database
-//! (docs/lost-state.md).
+//! (docs/operating/lost-state.md).
 //!
 //! Before it creates anything, a role lists what it is known to have had and no longer finds, and calls [`refuse_unless_accepted`].
 //! It knows from its other files, or from an [`Inventory`].

@@ -1,5 +1,5 @@
 //! Metrics for Prometheus, read on each request: those that every process has, followed by those of its role. Dashboards and
-//! alerts rely on their names: docs/metrics.md lists all of them, and a test compares it with what processes serve.
+//! alerts rely on their names: docs/reference/metrics.md lists all of them, and a test compares it with what processes serve.
 
 mod calls;
 mod health;

@@ -72,7 +72,7 @@ prover:
     requests: {cpu: 500m, memory: 1Gi}
     limits: {cpu: "2", memory: 4Gi}
 
-# Settles for one firm in plain JSON (docs/desk.md).
+# Settles for one firm in plain JSON (docs/desk/overview.md).
 desk:
   enabled: false
   # An existing secret with the file admin.token. Without it, the desk makes a token on its disk, which kubectl cannot copy.
@@ -92,7 +92,7 @@ admission:
     requests: {cpu: 50m, memory: 64Mi}
     limits: {cpu: 500m, memory: 256Mi}
 
-# `helm test` runs `seriatim chaos check` (docs/fault-testing.md), which writes permanent transactions.
+# `helm test` runs `seriatim chaos check` (docs/operating/fault-testing.md), which writes permanent transactions.
 check:
   # To enable the test, repeat the value of `cluster` here.
   cluster: ""

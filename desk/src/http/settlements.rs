@@ -176,7 +176,7 @@ pub(super) async fn get_receipt(
     }))
 }
 
-/// The proof of a settlement, as docs/encoding.md defines it. `seriatim verify proof` takes it as it is, and checks it offline.
+/// The proof of a settlement, as docs/reference/encoding.md defines it. `seriatim verify proof` takes it as it is, and checks it offline.
 #[derive(Debug, Serialize, Deserialize, ToSchema)]
 #[schema(as = Proof)]
 pub(super) struct ProofView {

@@ -195,7 +195,7 @@ fn a_promise_is_kept_by_a_test_that_runs() {
 
 #[test]
 fn the_tests_on_the_page_of_testing_run() {
-    let named = tests_named_on("docs/testing.md");
+    let named = tests_named_on("docs/concepts/testing.md");
     assert!(named.len() > 20, "{named:?}");
     assert_eq!(not_run(&named), Vec::<&(String, String)>::new());
 }
@@ -203,10 +203,10 @@ fn the_tests_on_the_page_of_testing_run() {
 /// The page says what each role cannot do, and each such row must name the test that proves it.
 #[test]
 fn the_tests_on_the_page_of_security_run_and_every_row_names_one() {
-    let named = tests_named_on("docs/security.md");
+    let named = tests_named_on("docs/operating/security.md");
     assert!(named.len() > 50, "{named:?}");
     assert_eq!(not_run(&named), Vec::<&(String, String)>::new());
-    let page = std::fs::read_to_string(root().join("docs/security.md")).unwrap();
+    let page = std::fs::read_to_string(root().join("docs/operating/security.md")).unwrap();
     let (_, promises) = page.split_once("## What each can do, and cannot").unwrap();
     let rows = promises.lines().filter(|line| line.starts_with("| ") && !line.starts_with("| It cannot"));
     let unproven: Vec<&str> = rows.filter(|row| !row.contains("` in `")).collect();

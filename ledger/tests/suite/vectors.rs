@@ -1,4 +1,4 @@
-//! Compares the vectors of docs/encoding.md, which another implementation made from that page, with the ledger's own
+//! Compares the vectors of docs/reference/encoding.md, which another implementation made from that page, with the ledger's own
 //! encoding, identifiers and signatures.
 
 use std::fmt::Debug;

@@ -1,4 +1,4 @@
-//! The node's list of health conditions (docs/health.md). To add one, add a line to [`Api::check_faults`].
+//! The node's list of health conditions (docs/operating/health.md). To add one, add a line to [`Api::check_faults`].
 
 use service::health::{HealthMonitor, HealthReport, ProcessHealth};
 

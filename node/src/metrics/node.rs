@@ -195,7 +195,7 @@ impl RunningMetrics {
             .named()
             .map(|(code, name, count)| (vec![("code", code.to_string()), ("reason", name.to_owned())], count))
             .collect();
-        let help = "Rejected transactions of this gateway's clients, by number and name (docs/errors.md)";
+        let help = "Rejected transactions of this gateway's clients, by number and name (docs/reference/errors.md)";
         writer.counters("rejections", help, &rejections)?;
         let races = by("input", metrics.lost_races.named(), Counter::get);
         let help = "Rejections because another transaction came first, by what both transactions used";

@@ -1,4 +1,4 @@
-//! docs/verify_proof.py, which was written from docs/encoding.md alone, says of every file what [`verify_proof`] says.
+//! docs/verify_proof.py, which was written from docs/reference/encoding.md alone, says of every file what [`verify_proof`] says.
 
 use std::collections::BTreeSet;
 use std::io::{BufRead, BufReader, Write};

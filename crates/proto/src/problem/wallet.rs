@@ -157,7 +157,7 @@ pub(super) const CATALOGUE: &[CatalogueEntry] = &[
     },
     CatalogueEntry {
         meaning: "The file cannot be read as trades, so none of its lines was carried out.",
-        advice: "Read the cause. A file is CSV with a header, or XML with ISO 20022 settlement instructions (docs/files.md).",
+        advice: "Read the cause. A file is CSV with a header, or XML with ISO 20022 settlement instructions (docs/desk/files.md).",
         ..mistake(codes::FILE_UNREADABLE, "FileUnreadable")
     },
     CatalogueEntry {

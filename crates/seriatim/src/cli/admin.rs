@@ -183,7 +183,7 @@ enum AdminCommand {
     /// Make the ledger private: a party reads only what concerns it
     ///
     /// Nodes, operators, provers and auditors go on reading everything. It needs TLS. This CANNOT BE UNDONE, and clients of
-    /// earlier releases can never read again: see docs/privacy.md.
+    /// earlier releases can never read again: see docs/concepts/privacy.md.
     MakePrivate {
         /// Confirm it for a ledger that has transactions
         #[arg(long)]

@@ -41,7 +41,7 @@ Examples:
   seriatim cert issue desk --subject desk-7 --name desk-7.example --authority ./authority --out ./desk-7
   seriatim node --id 1 --tls-ca authority/ca.crt --tls-certificate node-1/node-1.crt --tls-key node-1/node-1.key …
 
-What each role may do: docs/security.md.")]
+What each role may do: docs/operating/security.md.")]
 pub(crate) struct IssueArguments {
     /// Role of the process or person: node/NUMBER, validator, prover, desk, auditor, operator or client
     #[arg(value_name = "ROLE")]

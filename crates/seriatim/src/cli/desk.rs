@@ -44,7 +44,7 @@ With `seriatim dev` running:
     seriatim desk
     curl -H \"Authorization: Bearer $(cat data/desk/admin.token)\" http://127.0.0.1:7800/v1/parties -d '{\"name\": \"alice\"}'
 
-Try every call at http://127.0.0.1:7800/docs/. The manual is docs/desk.md."
+Try every call at http://127.0.0.1:7800/docs/. The manual is docs/desk/overview.md."
 )]
 pub(super) struct DeskArgs {
     #[command(flatten)]

@@ -34,7 +34,7 @@ pub(crate) struct ExplainArguments {
     /// List the fixed limits of transactions and requests
     #[arg(long, conflicts_with_all = ["all", "settings"])]
     limits: bool,
-    /// Print a Markdown page (docs/errors.md, docs/configuration.md, docs/limits.md)
+    /// Print a Markdown page (docs/reference/errors.md, docs/reference/configuration.md, docs/reference/limits.md)
     #[arg(long, conflicts_with_all = ["json", "code"])]
     markdown: bool,
     /// Print JSON instead of text
@@ -136,7 +136,7 @@ fn consequence(entry: &CatalogueEntry) -> &'static str {
     }
 }
 
-/// The catalogue as the page docs/errors.md.
+/// The catalogue as the page docs/reference/errors.md.
 pub(crate) fn markdown(entries: &[CatalogueEntry]) -> String {
     let mut page = String::from(
         "# Errors\n\n\

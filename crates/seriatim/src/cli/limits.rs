@@ -39,7 +39,7 @@ pub(super) fn json() -> Value {
     all().map(|limit| (limit.name, number(limit.value))).collect()
 }
 
-/// The page docs/limits.md.
+/// The page docs/reference/limits.md.
 pub(super) fn markdown() -> String {
     let table = |limits: Vec<Limit>| {
         let rows = limits.iter().map(|limit| format!("| {} | {} |\n", limit.meaning, with_unit(limit.value)));
@@ -54,7 +54,7 @@ pub(super) fn markdown() -> String {
          A transaction of the largest size holds some 250 settlements.\n\n{}\n\
          ## Requests to a node\n\n{}\n\
          ## Workbooks\n\n\
-         [Files of trades](files.md#limits) has the limits of all files.\n\n{}",
+         [Files of trades](../desk/files.md#limits) has the limits of all files.\n\n{}",
         table(of_transactions()),
         table(of_requests()),
         table(of_workbooks())

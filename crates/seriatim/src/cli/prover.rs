@@ -39,7 +39,7 @@ If the ledger has forgotten its first batches, start from a copy of another prov
     seriatim prover --cluster venue --nodes a:7400 --replay-copy replay.copy
 
 You can stop and start it at any time. The ledger continues without it, and a restarted prover continues after its last attestation.
-What it attests: docs/proofs.md. To verify its attestations: `seriatim verify ledger`.")]
+What it attests: docs/concepts/proofs.md. To verify its attestations: `seriatim verify ledger`.")]
 pub(super) struct ProverArgs {
     #[command(flatten)]
     role: RoleArgs<ProverConfigSettings>,

@@ -71,7 +71,7 @@ pub(super) fn text() -> String {
     text
 }
 
-/// All settings as the page docs/configuration.md.
+/// All settings as the page docs/reference/configuration.md.
 pub(super) fn markdown() -> String {
     let mut page = "\
 # Configuration
@@ -81,7 +81,7 @@ the environment, the environment overrides the file, and the file overrides the 
 settings and exits. An unknown key in the file is an error.
 
 Some environment variables have no flag: `SERIATIM_LOG` selects what is logged, and the `OTEL_…` variables configure traces (both in
-[observability](observability.md)). Commands that call a cluster read `SERIATIM_ENDPOINTS`, `SERIATIM_KEY` and `SERIATIM_TLS_…`;
+[observability](../operating/observability.md)). Commands that call a cluster read `SERIATIM_ENDPOINTS`, `SERIATIM_KEY` and `SERIATIM_TLS_…`;
 their `--help` lists them.
 
 White space, a byte order mark and quotes around a variable's value are ignored, and so are empty items of a list. Only in

@@ -26,7 +26,7 @@ Examples:
   seriatim trust update --endpoint a:7400,b:7400,c:7400
   seriatim verify proof T-1.proof --strict --trust trust.toml
 
-The manual is docs/trust.md.")]
+The manual is docs/applications/trust.md.")]
 pub(crate) struct TrustCommandArguments {
     /// The trust file
     #[arg(long, env = "SERIATIM_TRUST", value_name = "FILE", default_value = TRUST_FILE, global = true)]

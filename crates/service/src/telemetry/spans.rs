@@ -1,7 +1,7 @@
 //! Exports spans by OTLP over gRPC if the environment names an endpoint, without ever delaying the node.
 //!
 //! A span that ends is put into a queue, and a separate thread sends the queue in batches. A full queue drops the span.
-//! OpenTelemetry's own environment variables set everything (docs/observability.md). TLS connections are made by crate `tls`
+//! OpenTelemetry's own environment variables set everything (docs/operating/observability.md). TLS connections are made by crate `tls`
 //! instead of the exporter, whose TLS feature would change every other gRPC connection in the program. Deliberately absent: other
 //! protocols, and metrics or logs by OTLP, which are exported in other ways.
 

@@ -190,7 +190,7 @@ fn a_period_frees_the_disk_and_the_references() {
     assert!(status(&replica, 0, 1).forgotten.is_some() && pay(&mut replica, 1).is_committed());
 }
 
-/// The figures of docs/capacity.md. References have 16 bytes.
+/// The figures of docs/operating/capacity.md. References have 16 bytes.
 #[test]
 fn remnants_take_the_bytes_that_the_manual_states() {
     const COUNT: u64 = 1_000;

@@ -31,7 +31,7 @@ The same in one transaction, by passing a file there and back:
   seriatim wallet outcome accepted.txt
 
 Write a party as its key in hexadecimal, or as its address (`party1…`), which detects typing errors, or by its `name`,
-such as \"Société Générale\", an LEI or a BIC. References and names that look the same are the same (docs/desk.md).
+such as \"Société Générale\", an LEI or a BIC. References and names that look the same are the same (docs/desk/overview.md).
 Write an asset as SYMBOL@ISSUER, or as SYMBOL alone if the address book has it or this party issues it.
 A number with a decimal point, such as 1000.50, counts whole units of an asset that its issuer has described (`describe`).
 A number without one counts minor units. At a terminal, the wallet asks first if the asset has decimals.")]

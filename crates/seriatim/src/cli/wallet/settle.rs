@@ -45,7 +45,7 @@ A file of trades as a spreadsheet saves it:
 
 A trade settles when both parties have sent it under the same reference, in any order. The same file twice settles once.
 Parties and symbols come from the address book (`seriatim wallet name`). In a file, every number counts whole units of a
-described asset, also without a decimal point. The exit code is 1 if a line has failed. The manual is docs/files.md.")]
+described asset, also without a decimal point. The exit code is 1 if a line has failed. The manual is docs/desk/files.md.")]
 pub(super) struct SettleArguments {
     /// CSV, a workbook (xlsx, xls, ods), or XML with ISO 20022 settlement instructions (sese.023); - for standard input
     file: PathBuf,

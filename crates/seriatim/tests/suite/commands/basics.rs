@@ -31,9 +31,9 @@ pub(crate) async fn run(arguments: &[&str]) -> Output {
 fn pages_that_the_command_line_makes_are_up_to_date() {
     for (what, page) in [("--all", "errors.md"), ("--settings", "configuration.md"), ("--limits", "limits.md")] {
         let made = text(&seriatim(&["explain", what, "--markdown"]).output().unwrap());
-        let path = std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs").join(page);
+        let path = std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs/reference").join(page);
         let kept = std::fs::read_to_string(path).unwrap_or_default();
-        assert_eq!(made, kept, "run: seriatim explain {what} --markdown > docs/{page}");
+        assert_eq!(made, kept, "run: seriatim explain {what} --markdown > docs/reference/{page}");
     }
 }
 

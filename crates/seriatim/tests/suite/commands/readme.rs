@@ -133,7 +133,7 @@ fn the_first_steps_of_the_readme_work_as_they_are_typed() {
     second.done(ready);
     second.done(r#"DESK=http://$(sed -E 's/.*"http":"([^"]*)".*/\1/' <<< "$READY")"#);
     second.done("export no_proxy=127.0.0.1");
-    let manual = fs::read_to_string(root.join("docs/desk.md")).unwrap();
+    let manual = fs::read_to_string(root.join("docs/desk/overview.md")).unwrap();
     let swap = self::blocks(&manual).into_iter().find(|block| block.contains(&"desk parties/bob/balances")).unwrap();
     let balances = second.done(&swap.join("\n"));
     assert!(balances.contains(r#""free":"2001.00 USD""#), "{balances}");

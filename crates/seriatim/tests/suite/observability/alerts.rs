@@ -1,10 +1,10 @@
-//! Generates docs/alerts.md from the alert rules, and compares it with the page in the repository.
+//! Generates docs/reference/alerts.md from the alert rules, and compares it with the page in the repository.
 
 use std::fs;
 
 use super::golden::{root, write_page};
 
-const PAGE: &str = "docs/alerts.md";
+const PAGE: &str = "docs/reference/alerts.md";
 const INTRODUCTION: &str = "\
 # Alerts
 

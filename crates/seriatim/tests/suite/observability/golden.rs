@@ -1,4 +1,4 @@
-//! Compares the metrics that processes serve with the list in docs/metrics.md.
+//! Compares the metrics that processes serve with the list in docs/reference/metrics.md.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write;
@@ -99,7 +99,7 @@ pub(crate) fn root() -> &'static Path {
 }
 
 fn page_path() -> PathBuf {
-    root().join("docs/metrics.md")
+    root().join("docs/reference/metrics.md")
 }
 
 const INTRODUCTION: &str = "\
@@ -109,12 +109,12 @@ Every process serves `/metrics` at its HTTP address, in the format of OpenMetric
 generated from a running cluster, by `SERIATIM_WRITE_DOCS=1 ./test list_of_metrics`.
 
 Counters count since the process started. Histograms have the usual `_bucket`, `_sum` and `_count`. Every label has few
-values: `reason` and `code` those of [errors.md](errors.md), `stage` the six of [observability.md](observability.md), `table`
+values: `reason` and `code` those of [errors.md](errors.md), `stage` the six of [observability.md](../operating/observability.md), `table`
 the ledger's tables; `key`, `address` and `to` are the cluster's own validators, provers and nodes; `client` is `certificate` or
-`address`: how a client is known; `condition` and `effect` are those of [health.md](health.md#conditions). Nothing is labelled with what clients send.
+`address`: how a client is known; `condition` and `effect` are those of [health.md](../operating/health.md#conditions). Nothing is labelled with what clients send.
 ";
 
-/// The page docs/metrics.md, generated from these families.
+/// The page docs/reference/metrics.md, generated from these families.
 pub(crate) fn page(roles: &[(&str, Vec<MetricFamily>)]) -> String {
     let mut page = INTRODUCTION.to_owned();
     for (role, families) in roles {

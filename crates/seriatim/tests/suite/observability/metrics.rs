@@ -1,4 +1,4 @@
-//! Checks that docs/metrics.md lists exactly the metrics of a running cluster.
+//! Checks that docs/reference/metrics.md lists exactly the metrics of a running cluster.
 
 use std::thread::sleep;
 use std::time::{Duration, Instant};
@@ -92,7 +92,7 @@ fn the_list_of_metrics_is_what_a_running_cluster_serves() {
         ("Backups", families(&seen.backups)),
         ("Desks", families(&seen.desks)),
     ]);
-    write_page("docs/metrics.md", &generated);
+    write_page("docs/reference/metrics.md", &generated);
     let committed_text = committed_page();
     let only = |page: &str, other: &str| -> Vec<String> {
         page.lines().filter(|line| !other.lines().any(|known| known == *line)).map(str::to_owned).collect()
@@ -100,9 +100,9 @@ fn the_list_of_metrics_is_what_a_running_cluster_serves() {
     let (undocumented, gone) = (only(&generated, &committed_text), only(&committed_text, &generated));
     assert!(
         undocumented.is_empty() && gone.is_empty(),
-        "not in docs/metrics.md: {undocumented:#?}; no longer served: {gone:#?}"
+        "not in docs/reference/metrics.md: {undocumented:#?}; no longer served: {gone:#?}"
     );
-    assert_eq!(generated, committed_text, "the order of docs/metrics.md");
+    assert_eq!(generated, committed_text, "the order of docs/reference/metrics.md");
     assert_conventions(&seen);
 }
 

@@ -13,7 +13,7 @@ use super::clients::{commit_something, eventually};
 use super::roles::{attested, key_file, owned, prover, wait_for_node_keys};
 use super::stage::{LEDGER, Running, Stage, errors};
 
-const PAGE: &str = include_str!("../../../../../docs/trust.md");
+const PAGE: &str = include_str!("../../../../../docs/applications/trust.md");
 
 /// Runs a command in the stage's directory, with node a as its endpoint unless it names one.
 async fn run(stage: &Stage, line: &str) -> Output {

@@ -29,7 +29,7 @@ const DEADLINE: Duration = Duration::from_secs(600);
 
 const EXAMPLES: &str = "\
 A settlement is a proposal, which locks the counterparty's cash, and a transaction in which the hot party accepts and \
-settles. The strategies are those of the client library; docs/strategies.md says when to choose which.
+settles. The strategies are those of the client library; docs/applications/strategies.md says when to choose which.
 
 --mode calibrated starts a cluster whose gateway delays every transaction as the slow-ledger cost model \
 demands: 250 ms, 10 ms more per settlement, 10 processors of 100 units per second. Every figure that it predicts must be \
