@@ -24,9 +24,9 @@ async function stored(mode, use) {
 
 // Keeps the key of a key file, or a new one whose file it saves. Returns the public key.
 export async function keep(name, file) {
-  if (!isSecureContext) throw new Error("A browser keeps keys only for pages with https, or on localhost.");
+  if (!isSecureContext) throw new Error("Storing keys in the browser requires HTTPS or localhost.");
   const seed = file ? (await file.slice(0, 1024).text()).trim() : toHex(crypto.getRandomValues(new Uint8Array(32)));
-  if (!/^[0-9a-f]{64}$/i.test(seed)) throw new Error("This is no key file: one has 64 hexadecimal digits.");
+  if (!/^[0-9a-f]{64}$/i.test(seed)) throw new Error("This is not a key file. A key file contains 64 hexadecimal digits.");
   const imported = (readable) => crypto.subtle.importKey("pkcs8", fromHex(PKCS8_PREFIX + seed), "Ed25519", readable, ["sign"]);
   const { x } = await crypto.subtle.exportKey("jwk", await imported(true));
   const party = toHex(Uint8Array.from(atob(x.replaceAll("-", "+").replaceAll("_", "/")), (byte) => byte.charCodeAt(0)));

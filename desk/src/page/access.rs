@@ -20,12 +20,12 @@ pub(super) fn token_form(form: &FilledForm) -> Markup {
     let choices = |pairs: [(&str, &str); 2]| pairs.map(|(value, text)| (value.to_owned(), text.to_owned()));
     html! {
         form #add-token .card method="post" action="/tokens/review" {
-            h2 { "Add a sign-in" }
+            h2 { "Add a token" }
             (form.failure_besides(&["token", "party"]))
-            .two { (form.field("token", "Its name", "", None)) (form.field("party", "Party", "", Some("parties"))) }
-            (form.choice("rights", "It may", &choices([("settle", "See and settle"), ("see", "Only see")])))
-            (form.choice("sight", "It sees", &choices([("own", "Only this party's business"), ("all", "All parties of the desk")])))
-            button .primary { "Add the sign-in…" }
+            .two { (form.field("token", "Token name", "", None)) (form.field("party", "Party", "", Some("parties"))) }
+            (form.choice("rights", "Rights", &choices([("settle", "View and settle"), ("see", "View only")])))
+            (form.choice("sight", "Visibility", &choices([("own", "Only this party's activity"), ("all", "All parties of the desk")])))
+            button .primary { "Add the token…" }
         }
     }
 }
@@ -36,9 +36,9 @@ pub(super) async fn review_token(visit: Visit, values: FormValues) -> Result<Res
         Ok(words) => words,
         Err(problem) => return super::parties::refuse_token(visit, FilledForm::failed(values, problem.into())).await,
     };
-    let consequence = "Whoever has its token can do this, until an administrator revokes it.";
+    let consequence = "Anyone who has the token has this access until an administrator revokes it.";
     let back = &format!("/parties?{}#add-token", values.query());
-    let review = Review { words, consequence, button: "Add the sign-in", action: "/tokens", back, section: "/parties" };
+    let review = Review { words, consequence, button: "Add the token", action: "/tokens", back, section: "/parties" };
     Ok(review.answer(&visit, &values))
 }
 
@@ -47,8 +47,8 @@ fn token_words(visit: &Visit, values: &FormValues) -> Result<Markup, Problem> {
     let party = party_markup(&visit.desk, &visit.desk.engine.names().party("party", values.required("party")?)?);
     Ok(html! {
         p .lead {
-            "The sign-in " strong { (name) } " will see "
-            @if values.get("sight") == Some("all") { strong { "all parties" } " of the desk" } @else { "only the business of " (party) }
+            "The token " strong { (name) } " will see "
+            @if values.get("sight") == Some("all") { strong { "all parties" } " of the desk" } @else { "only the activity of " (party) }
             @if values.get("rights") == Some("settle") { ", and may " strong { "settle any amount" } " for " (party) "." } @else { ", and may not settle." }
         }
     })
@@ -73,14 +73,14 @@ pub(super) async fn add_token(visit: Visit, values: FormValues) -> Result<Respon
     };
     let markup = html! {
         section .card.narrow {
-            h1 { "Sign-in " (token.name) }
-            p { "Its token is shown only now. Give it to its owner by a safe way." }
+            h1 { "Token " (token.name) }
+            p { "This token is shown only once. Send it to its owner over a secure channel." }
             pre #secret { (token.secret.unwrap_or_default()) }
-            p .hint { @if token.confined { "It sees only its party's business." } @else { "It sees all parties of the desk." } }
-            p { a href="/parties" { "Back to the parties" } }
+            p .hint { @if token.confined { "The token can see only its own party's activity." } @else { "The token can see all of the desk's parties." } }
+            p { a href="/parties" { "Back to Parties" } }
         }
     };
-    Ok(visit.answer(StatusCode::OK, &Screen::new("Sign-in", markup).under("/parties")))
+    Ok(visit.answer(StatusCode::OK, &Screen::new("Token", markup).under("/parties")))
 }
 
 pub(super) async fn ask_for_pass(
@@ -92,10 +92,10 @@ pub(super) async fn ask_for_pass(
     let message = hex::encode(unsigned.message());
     let markup = html! {
         form #signing .card.narrow method="post" action="/passes" {
-            h1 { "Sign this pass" }
+            h1 { "Sign this read credential" }
             p {
-                "The desk may read the business of " (party_markup(desk, &unsigned.party)) " until "
-                (time(unsigned.valid_until, desk.engine.client().now())) " UTC. A pass moves nothing."
+                "The desk will be able to read the activity of " (party_markup(desk, &unsigned.party)) " until "
+                (time(unsigned.valid_until, desk.engine.client().now())) " UTC. A read credential cannot move funds."
             }
             input type="hidden" name="content" value=(hex::encode(canonical_bytes(&unsigned)));
             details #by-hand {
@@ -108,7 +108,7 @@ pub(super) async fn ask_for_pass(
                 }
             }
             p .wrong role="alert" data-failure {}
-            .actions { button .primary { "Sign and give" } a href="/parties" { "Cancel" } }
+            .actions { button .primary { "Sign and submit" } a href="/parties" { "Cancel" } }
         }
     };
     Ok(visit.answer(StatusCode::OK, &Screen::new("Sign", markup).under("/parties")))

@@ -52,7 +52,7 @@ pub(super) async fn show(visit: Visit, PathParameter(number): PathParameter) -> 
 fn batch_number(text: &str) -> Result<u64, Problem> {
     let digits: String =
         text.chars().filter(|character| !character.is_whitespace() && !",._'".contains(*character)).collect();
-    digits.parse().map_err(|_no_number| Problem::bad_request("number", "is a whole number from 1"))
+    digits.parse().map_err(|_no_number| Problem::bad_request("number", "must be a whole number, 1 or greater"))
 }
 
 /// `content` keeps what never changes for all updates: the facts, and the graph with the table.
@@ -84,7 +84,7 @@ async fn render(visit: Visit, batch_number: u64, content: Arc<OnceCell<[Markup; 
 }
 
 async fn read(desk: &Arc<Desk>, sight: &Sight, number: u64) -> Result<[Markup; 2], HttpFailure> {
-    let ended = || Problem::new(ProblemKind::ShuttingDown, "the node has ended the stream");
+    let ended = || Problem::new(ProblemKind::ShuttingDown, "the node closed the stream");
     let client = desk.engine.client();
     let batch = batches::from(client, number).await?.next().await.ok_or_else(ended)??;
     let (head, is_whole) = (batch.head(), matches!(batch, ReadBatch::Whole(_)) && !sight.is_confined());
@@ -101,7 +101,7 @@ async fn read(desk: &Arc<Desk>, sight: &Sight, number: u64) -> Result<[Markup; 2
                 section .card { h2 { "Dependency graph" } (graph(&records, &dependencies)) }
                 section .card { h2 { "Transactions" } (table(desk, &records, &transactions)) }
             } @else if is_whole {
-                section .card { p .empty { "This batch has no transaction: it changes the configuration, or all of it was sent before." } }
+                section .card { p .empty { "This batch has no transactions. It either changes the configuration or contained only duplicates." } }
             }
         };
         let facts = html! {
@@ -128,7 +128,7 @@ async fn attested(desk: &Desk, sight: &Sight, batch: u64) -> Result<(Markup, boo
                 li .passed[is_proved] .failed[!is_proved] {
                     strong { @if is_proved { "Proved" } @else if sight.is_confined() { "Not proved" } @else { (findings.verdict) } } " by prover " (short(attestation.prover))
                     @let (first, last) = (findings.statement.first_batch, findings.statement.last_batch);
-                    @if first < last { ", with batches " (first) " to " (last) } "."
+                    @if first < last { ", together with batches " (first) " to " (last) } "."
                     @if attestation.covers_signatures() { " It verified every signature." } @else if is_proved { " It did not verify signatures." }
                 }
             }
@@ -146,8 +146,8 @@ fn facts(desk: &Desk, head: &Head, records: &[OutcomeRecord], dependencies: &Dep
             div { dt { "Transactions" } dd { (number(records.len())) } }
             div { dt { "Rejected" } dd { (number(rejected)) } }
             div { dt { "Longest chain" } dd { (number(dependencies.critical_path().len())) } }
-            div { dt { "Side by side at most" } dd { (number(dependencies.width())) } }
-            div { dt { "Root of the log" } dd { (short(head.log_root)) } }
+            div { dt { "Maximum parallelism" } dd { (number(dependencies.width())) } }
+            div { dt { "Log root" } dd { (short(head.log_root)) } }
         }
     }
 }
@@ -187,7 +187,9 @@ fn graph(records: &[OutcomeRecord], dependencies: &Dependencies) -> Markup {
             }
         }
         p .hint {
-            "Each column can run side by side, after those to its left. A line means that one needs an output of the other; a dashed one, that both want the same. Hollow ones were rejected."
+            "Transactions in the same column can run in parallel, after the columns to their left. A solid line \
+             means that one transaction needs an output of the other. A dashed line means that both compete for \
+             the same output. Rejected transactions are drawn hollow."
             @if centres.len() < records.len() { " " (counted(records.len() - centres.len(), "transaction is", "transactions are")) " not drawn." }
         }
     }
@@ -196,7 +198,7 @@ fn graph(records: &[OutcomeRecord], dependencies: &Dependencies) -> Markup {
 fn table(desk: &Desk, records: &[OutcomeRecord], transactions: &[ReceivedTransaction]) -> Markup {
     html! {
         table .stacked {
-            thead { tr { th { "Place" } th { "Transaction" } th { "Signed by" } th { "Carries" } th { "Outcome" } } }
+            thead { tr { th { "Sequence" } th { "Transaction" } th { "Signed by" } th { "Contents" } th { "Outcome" } } }
             tbody {
                 @for (place, (record, sent)) in records.iter().zip(transactions).enumerate().take(ROWS_MAX) {
                     tr {
@@ -215,6 +217,6 @@ fn table(desk: &Desk, records: &[OutcomeRecord], transactions: &[ReceivedTransac
                 }
             }
         }
-        @if transactions.len() > ROWS_MAX { p .hint { "These are the first " (ROWS_MAX) "." } }
+        @if transactions.len() > ROWS_MAX { p .hint { "Showing the first " (ROWS_MAX) "." } }
     }
 }

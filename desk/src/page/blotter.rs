@@ -58,7 +58,7 @@ pub(super) async fn show(
 pub(super) fn filter(visit: &Visit, asked: &FormValues) -> Result<SettlementFilter, Problem> {
     let (desk, owned) = (&visit.desk, |name| asked.get(name).map(str::to_owned));
     let status = |name| {
-        let unknown = || Problem::bad_request("status", "is open, settled, rejected, withdrawn or expired");
+        let unknown = || Problem::bad_request("status", "must be open, settled, rejected, withdrawn or expired");
         STATUSES.into_iter().find(|status| status.name() == name).ok_or_else(unknown)
     };
     let named = desk.engine.lookup().filter(&visit.sight(), owned("party"), owned("asset"), None)?;
@@ -99,7 +99,7 @@ async fn render(visit: Visit, asked: FormValues) -> Result<Screen, HttpFailure> 
                 #open data-live {
                     @if !open.records.is_empty() {
                         section .card {
-                            .heading { h2 { "Waiting for an answer" } @if open.next.is_some() { a href="/blotter?status=open" { "All open proposals" } } }
+                            .heading { h2 { "Open proposals" } @if open.next.is_some() { a href="/blotter?status=open" { "All open proposals" } } }
                             (table(desk, &open.records).await?)
                         }
                     }
@@ -154,7 +154,7 @@ fn filters(visit: &Visit, asked: &FormValues) -> Markup {
     let (book, sight) = (visit.desk.engine.names().book(), visit.sight());
     html! {
         form .filters.search role="search" action="/blotter" {
-            input type="search" name="reference" value=[asked.get("reference")] placeholder="Part of a reference" aria-label="Part of a reference";
+            input type="search" name="reference" value=[asked.get("reference")] placeholder="Reference contains" aria-label="Reference contains";
             input name="amount" value=[asked.get("amount")] placeholder="Amount" aria-label="Amount" inputmode="decimal" autocomplete="off";
             input name="asset" value=[asked.get("asset")] placeholder="Asset" aria-label="Asset" list="assets" autocomplete="off";
             datalist #assets { @for asset in book.assets() { option value=(book.asset_text(&asset)) {} } }
@@ -169,7 +169,7 @@ fn filters(visit: &Visit, asked: &FormValues) -> Markup {
             @for (name, label) in [("from", "From"), ("to", "To")] {
                 label .day { (label) input type="date" name=(name) value=[asked.get(name)]; }
             }
-            button { "Find" }
+            button { "Search" }
         }
     }
 }
@@ -191,14 +191,14 @@ async fn rows(visit: &Visit, page: &ReadPage, asked: &FormValues) -> Result<Mark
         @if may_be_in_gap { (remembered(visit, asked, page.records.is_empty()).await?) }
         @match (page.records.is_empty(), &older) {
             (false, _) => (table(desk, &page.records).await?),
-            (true, Some(_)) => p .empty { "None in this part of the journal. There may be older ones." },
+            (true, Some(_)) => p .empty { "No matches in this part of the journal. Older settlements may match." },
             (true, None) if may_be_in_gap => {},
             (true, None) => p .empty { "No settlement matches." },
         }
         @for gap in page.gaps.iter().rev().take(GAPS_MAX) { p .hint.gap { (gap_text(gap)) } }
         .pages {
             @if asked.get("after").is_some() { a #newest href={ "/blotter?" (asked.with("after", "").query()) } { "← Newest" } }
-            @if !page.records.is_empty() { a #export href={ "/blotter/export?" (asked.with("after", "").query()) } { "Export all that match as CSV" } }
+            @if !page.records.is_empty() { a #export href={ "/blotter/export?" (asked.with("after", "").query()) } { "Export results as CSV" } }
             @if let Some(older) = older { a #older href={ "/blotter?" (older) } { "Older →" } }
         }
     })
@@ -215,7 +215,8 @@ async fn remembered(visit: &Visit, asked: &FormValues, says_absence: bool) -> Re
         section #remembered .summary {
             p { (status(record.status())) " " (time(record.time, desk.engine.client().now())) " UTC, in transaction " (super::parts::short(record.transaction)) }
             (legs_markup(desk, &record.legs, 3).await?)
-            p .hint { "The ledger remembers this reference, and does not settle it again. This desk's journal does not have it." }
+            p .hint { "This settlement is not in the desk's journal, but the ledger retains its reference and will \
+                not settle it again." }
             (super::parts::warnings(&desk.engine.presenter().warnings().of_settlement(&record, None).await))
         }
     })
@@ -247,12 +248,12 @@ pub(super) async fn first_steps(visit: &Visit) -> Markup {
             ol hidden[visit.sight().is_confined()] {
                 li { a href="/parties" { "Add two parties" } ", and describe an asset for each." }
                 li { a href="/new?action=issue" { "Issue" } " some of each asset." }
-                li { a href="/new" { "Swap" } " them at once, or propose it and accept as the other party." }
+                li { a href="/new" { "Swap" } " the assets immediately, or propose a swap and accept it as the other party." }
             }
             @if super::parties::offers_example(visit).await {
                 form method="post" action="/example" {
                     button #example .primary { "Start with Alice and Bob" }
-                    p .hint { "This takes the first two steps: Alice issues 100,000,000.00 USD, and Bob 1,000,000 BOND." }
+                    p .hint { "This completes the first two steps: Alice issues 100,000,000.00 USD, and Bob 1,000,000 BOND." }
                 }
             }
         }

@@ -45,7 +45,7 @@ pub(super) fn question(number: usize, question: &FileQuestion) -> Markup {
 pub(super) fn own_answers(choices: &MappingChoices, save_as: Option<&str>) -> Markup {
     html! {
         details {
-            summary { "Name columns yourself, or use a saved mapping" }
+            summary { "Map columns manually, or use a saved mapping" }
             label { "Columns" input name="columns" placeholder="Deal No:reference, Fee:ignore" autocomplete="off"; }
             p .hint { "Meanings: " (ColumnMeaning::names().collect::<Vec<_>>().join(", ")) }
             @if !choices.saved.is_empty() {
@@ -58,7 +58,7 @@ pub(super) fn own_answers(choices: &MappingChoices, save_as: Option<&str>) -> Ma
         }
         @if choices.may_save {
             label {
-                "Save the answers for all files with this header, under this name (optional)"
+                "Save these answers as a mapping for all files with this header (optional name)"
                 input name="save_mapping" value=[save_as] pattern=r"[A-Za-z0-9_\-]{1,64}" autocomplete="off";
             }
         }

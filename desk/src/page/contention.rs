@@ -21,7 +21,7 @@ const RIVALS_FOR_BATCHING: usize = 50;
 
 pub(super) fn heat_map(desk: &Desk, races: &[LostRace]) -> Markup {
     if races.is_empty() {
-        return html! { p .empty { "No transaction has lately lost a race for a position or a proposal." } };
+        return html! { p .empty { "No recent transaction has lost a race for a position or a proposal." } };
     }
     let rows = most_frequent(races, |race| (race.loser, race.prize));
     let winners: Vec<Option<Party>> =
@@ -32,7 +32,7 @@ pub(super) fn heat_map(desk: &Desk, races: &[LostRace]) -> Markup {
     html! {
         .scrolls tabindex="0" role="region" aria-label="Lost races" {
             table .heat {
-                thead { tr { th { "Loser" } th { "Race for" } @for winner in &winners { th .winner { "to " (party(winner)) } } th { "What avoids it" } } }
+                thead { tr { th { "Loser" } th { "Contended resource" } @for winner in &winners { th .winner { "to " (party(winner)) } } th { "Remedy" } } }
                 tbody {
                     @for ((loser, prize), lost) in rows.iter().take(ROWS_MAX) {
                         tr {
@@ -42,7 +42,7 @@ pub(super) fn heat_map(desk: &Desk, races: &[LostRace]) -> Markup {
                                 @let here: Vec<_> = lost.iter().filter(|race| race.winner == *winner).collect();
                                 td class={ "cell shade-" ((here.len() * SHADES).div_ceil(peak)) } {
                                     @if let Some(last) = here.last() {
-                                        a href={ "/batches/" (last.batch) } title="The batch of the last one" { (number(here.len())) }
+                                        a href={ "/batches/" (last.batch) } title="Show the batch of the most recent race" { (number(here.len())) }
                                     }
                                 }
                             }
@@ -53,8 +53,8 @@ pub(super) fn heat_map(desk: &Desk, races: &[LostRace]) -> Markup {
             }
         }
         p .hint {
-            (counted(races.len(), "lost race", "lost races")) " among the last " (number(SCAN_BATCHES)) " batches, by first signer"
-            @if races.len() == RACES_MAX { "; older ones are left out" }
+            (counted(races.len(), "lost race", "lost races")) " in the last " (number(SCAN_BATCHES)) " batches, grouped by first signer"
+            @if races.len() == RACES_MAX { "; older races are omitted" }
             @if rows.len() > ROWS_MAX { "; only the most frequent are shown" }
             ". A party loses to itself when two of its transactions spend the same position."
         }
@@ -94,14 +94,15 @@ fn advice(desk: &Desk, loser: Option<Party>, prize: RacePrize, lost: &[&LostRace
     html! {
         @match prize {
             RacePrize::Position(_) if loser.is_some_and(|loser| desk.engine.names().is_own(&loser)) => {
-                "Another process also spends with this key. Send all of the party's load to one desk."
+                "Another process also spends with this key. Send all of the party's instructions to one desk."
             },
             RacePrize::Position(_) => {
-                "The strategy " code { (strategy) } ", in one process: up to " (number(rivals + 1)) " transactions wanted one position."
+                "Use the strategy " code { (strategy) } " in a single process. Up to " (number(rivals + 1)) " transactions competed for one position."
             },
-            RacePrize::Proposal => "No strategy: it was answered, withdrawn or returned first. Answer sooner, or propose for longer.",
-            RacePrize::Grant => "No strategy: the issuer had revoked the grant.",
-            RacePrize::Reference => "Nothing is needed: a repeat was stopped, so it settled once.",
+            RacePrize::Proposal => "The proposal had already been accepted, rejected, withdrawn or returned. Respond \
+                sooner, or use a longer expiry.",
+            RacePrize::Grant => "No strategy helps, because the issuer had revoked the grant.",
+            RacePrize::Reference => "No action is needed. A duplicate was rejected, so the reference settled only once.",
         }
     }
 }

@@ -58,7 +58,7 @@ pub(super) async fn download(
             return Ok(attachment(CsvWriter::MEDIA_TYPE, &stem, "csv", table.finish()));
         }
     }
-    let why = "leaves too many settlements for one file: choose a shorter period with From and To";
+    let why = "too many settlements match for one export: choose a shorter period with From and To";
     Err(Problem::bad_request("from", why).into())
 }
 
@@ -81,8 +81,11 @@ async fn add_rows(desk: &Desk, table: &mut CsvWriter, record: &SettlementRecord)
         let (time, transaction) = (time_text(record.time), record.transaction.to_string());
         let [payer, receiver] = [leg.payer, leg.receiver].map(|party| book.party_text(&party));
         let reference = desk.engine.presenter().nearest_reference(record, None).unwrap_or_default();
-        let detail =
-            if record.is_from_state() { "it happened by that time: the ledger has pruned its batch" } else { "" };
+        let detail = if record.is_from_state() {
+            "happened at or before this time: the ledger has pruned its batch"
+        } else {
+            ""
+        };
         let first = [&time, reference, record.status().name(), kind, &payer, &receiver].map(Text);
         let given = [leg.payer, leg.receiver].map(|party| record.reference_of(&party));
         let [of_payer, of_receiver] = given.each_ref().map(|given| given.as_ref().map_or("", |given| given.as_str()));

@@ -73,15 +73,15 @@ async fn render(visit: Visit, asked: FormValues) -> Result<Screen, HttpFailure> 
     };
     let page = visit.desk.results.failures(&filter, number("after", asked.get("after"))?, ROWS).await?;
     let body = html! {
-        .heading { h1 { "Failures" } a href="/files" { "Results of files" } }
+        .heading { h1 { "Failures" } a href="/files" { "File results" } }
         section .card {
             (filters(&asked))
             #found .stack data-live {
                 @match (page.failures.is_empty(), &page.next) {
                     (false, _) => (table(&visit, &page.failures)),
-                    (true, Some(_)) => p .empty { "None among these. There may be older ones." },
-                    (true, None) if asked.given().next().is_none() => p .empty { "Nothing that has failed needs a person." },
-                    (true, None) => p .empty { "No failure of the last 30 days matches." },
+                    (true, Some(_)) => p .empty { "No matches on this page. Older failures may match." },
+                    (true, None) if asked.given().next().is_none() => p .empty { "No failures need attention." },
+                    (true, None) => p .empty { "No failures in the last 30 days match." },
                 }
                 @if page.next.is_some() || asked.get("after").is_some() {
                     .pages {
@@ -96,7 +96,7 @@ async fn render(visit: Visit, asked: FormValues) -> Result<Screen, HttpFailure> 
 }
 
 fn filters(asked: &FormValues) -> Markup {
-    let texts = [("reference", "Part of a reference"), ("amount", "Amount"), ("asset", "Asset"), ("party", "Party")];
+    let texts = [("reference", "Reference contains"), ("amount", "Amount"), ("asset", "Asset"), ("party", "Party")];
     html! {
         form .filters.search role="search" action="/failures" {
             @for (name, label) in texts { input type="search" name=(name) value=[asked.get(name)] placeholder=(label) aria-label=(label) size="10"; }
@@ -109,7 +109,7 @@ fn filters(asked: &FormValues) -> Markup {
                 label .day { (label) input type="date" name=(name) value=[asked.get(name)]; }
             }
             @if let Some(file) = asked.get("file") { input type="hidden" name="file" value=(file); }
-            button { "Find" }
+            button { "Search" }
         }
     }
 }
@@ -117,7 +117,7 @@ fn filters(asked: &FormValues) -> Markup {
 fn table(visit: &Visit, failures: &[FailureView]) -> Markup {
     html! {
         table .stacked.results {
-            thead { tr { th { "Reference" } th { "What failed, and why" } th { "Sent (UTC)" } th .right { "State" } } }
+            thead { tr { th { "Reference" } th { "Instruction and error" } th { "Sent (UTC)" } th .right { "State" } } }
             tbody { @for failure in failures { (row(visit, failure)) } }
         }
     }
@@ -165,11 +165,11 @@ fn words(terms: &WrittenTerms) -> Markup {
 
 fn advice(failure: &FailureView) -> &'static str {
     match (failure.problem.is_unknown, failure.problem.code, failure.file.is_some()) {
-        (true, ..) => "It may have happened. Send the same again: it settles at most once.",
+        (true, ..) => "The outcome is unknown. Resubmit the same instruction, which settles at most once.",
         (false, proto::problem::codes::REFERENCE_TAKEN, _) => {
-            "If it is a new trade, send it under a new reference. Then dismiss this."
+            "If this is a new trade, submit it under a new reference. Then dismiss this failure."
         }
-        (false, _, true) => "Put that right, and send the whole file again.",
-        (false, _, false) => "Put that right, and send it again under the same reference.",
+        (false, _, true) => "Fix the problem and resubmit the whole file.",
+        (false, _, false) => "Fix the problem and resubmit the instruction under the same reference.",
     }
 }

@@ -44,7 +44,7 @@ pub(super) async fn waiting(visit: &Visit) -> Option<Markup> {
     }
     (!files.is_empty()).then(|| {
         html! {
-            h2 { "Files that wait for approval" }
+            h2 { "Files awaiting approval" }
             table { tbody { @for (id, name, count) in rows {
                 tr { td { a href=(path_of(id)) { (written(&name)) } } td .right { (counted(count, "instruction", "instructions")) } }
             } } }
@@ -66,21 +66,22 @@ async fn render(visit: Visit, id: u64) -> Result<Screen, HttpFailure> {
         form #approval .card.narrow method="post" action=(path_of(id)) {
             h1 { (written(&name)) }
             @if let Some(approval) = &kept.approval {
-                p { "With your approval, " (counted(approval.instructions, "instruction settles", "instructions settle")) " as soon as possible. In all:" }
+                p { "With your approval, " (counted(approval.instructions, "instruction settles", "instructions settle")) " as soon as possible. Totals:" }
                 ul { @for sum in &approval.delivers { li { span .party { (written(&sum.party)) } " delivers " strong { (amount(&sum.amount)) } } } }
-                p .consequence { "What has settled cannot be undone." }
+                p .consequence { "Settlements cannot be undone." }
                 input type="hidden" name="digest" value=(approval.digest);
                 @if approval.authors.contains(&visit.by.token.name) {
-                    p .wrong { "You have sent or amended this file, so somebody else has to approve it: give them the address of this screen." }
+                    p .wrong { "You submitted or amended this file, so someone else must approve it. Send them the \
+                        link to this page." }
                 } @else if visit.may(TokenRight::Settle) {
-                    p .hint { "It was sent by " (written(&approval.authors.join(" and "))) "." }
+                    p .hint { "Submitted by " (written(&approval.authors.join(" and "))) "." }
                     .actions { button #confirm .primary { "Approve the whole file" } }
                 }
             } @else {
-                p { "Nothing of this file waits for an approval." }
+                p { "No instruction in this file is awaiting approval." }
                 (super::file_results::present_states(&kept))
             }
-            @if has_results { p { a href={ "/files/" (id) "?after=0" } { "Its lines" } } }
+            @if has_results { p { a href={ "/files/" (id) "?after=0" } { "View lines" } } }
         }
     };
     Ok(Screen::new(name, body).under("/files"))

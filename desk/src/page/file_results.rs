@@ -25,7 +25,7 @@ pub(super) async fn screen(visit: Visit, id: String, asked: FormValues) -> Resul
         #state .heading data-live { h1 { (name(&file)) " " (state(&file)) } }
         section #summary .card data-live {
             p .hint { "Sent by " (written(&file.sender)) ", " (stamp(&file.time)) " UTC" }
-            @if let Some(why) = &file.problem { .problem { p { (sentence(&why.detail)) } p .hint { "No line was carried out. " (code(why)) } } } @else {
+            @if let Some(why) = &file.problem { .problem { p { (sentence(&why.detail)) } p .hint { "No lines were executed. " (code(why)) } } } @else {
                 dl .facts {
                     div { dt { "Lines" } dd .figure { a href=(link("", 0)) { (number(file.lines)) } } }
                     @for (status, count) in file.results.iter().rev() {
@@ -34,24 +34,26 @@ pub(super) async fn screen(visit: Visit, id: String, asked: FormValues) -> Resul
                 }
             }
             @if let Some(kept) = &kept { (present_states(kept)) }
-            @if file.state == FileState::Interrupted { p .wrong { "It broke off, and later lines may have settled too. Send it again: nothing settles twice." } }
-            @if file.is_cut { p .hint { "It is too long to be stored whole: its later lines are only counted. All its failures can be found." } }
+            @if file.state == FileState::Interrupted { p .wrong { "Processing was interrupted, and later lines may \
+                also have settled. Resubmit the file. No line settles twice." } }
+            @if file.is_cut { p .hint { "This file is too long to store in full, so its later lines are only \
+                counted. All of its failures are searchable." } }
             .actions {
                 @if kept.as_ref().is_some_and(|kept| kept.approval.is_some()) {
-                    a #approve .button.primary href=(super::file_approval::path_of(&id)) { "See what waits for approval" }
+                    a #approve .button.primary href=(super::file_approval::path_of(&id)) { "Review for approval" }
                 }
-                @if file.has_answer() { a #answer .button href={ (path) "/answer" } download { "Download the answer" } }
-                @if file.results.contains_key("failed") { a href={ "/failures?state=any&file=" (id) } { "What became of its failures" } }
+                @if file.has_answer() { a #answer .button href={ (path) "/answer" } download { "Download the response file" } }
+                @if file.results.contains_key("failed") { a href={ "/failures?state=any&file=" (id) } { "View failures" } }
             }
         }
         #lines data-live {
             @if !page.lines.is_empty() {
                 section .card {
-                    h2 { @match status { Some(status) => { "Lines that were answered “" (status) "”" }, None => "What each line was answered" } }
+                    h2 { @match status { Some(status) => { "Lines with status “" (status) "”" }, None => "Results by line" } }
                     (line_table(&page.lines))
                     .pages {
                         @if after.is_some_and(|after| after > 0) { a href=(link(status.unwrap_or_default(), 0)) { "← First" } }
-                        @if let Some(next) = page.next { a #older href=(link(status.unwrap_or_default(), next)) { "Further →" } }
+                        @if let Some(next) = page.next { a #older href=(link(status.unwrap_or_default(), next)) { "Next →" } }
                     }
                 }
             }
@@ -84,7 +86,7 @@ pub(super) fn present_states(kept: &FileInstructions) -> Markup {
     html! {
         @if !kept.states.is_empty() {
             p #now {
-                "Its instructions now: "
+                "Current state of its instructions: "
                 @for (index, (state, count)) in kept.states.iter().enumerate() { @if index > 0 { ", " } (number(count)) " " (state.replace('_', " ")) }
                 "."
             }
@@ -100,7 +102,7 @@ fn state(file: &FileSummary) -> Markup {
     let (class, text) = match file.state {
         FileState::Running => ("open", "settling"),
         FileState::Done if file.needs_attention => ("failed", "done, with failures"),
-        FileState::Done if file.is_kept && file.results.keys().any(|status| status != "settled") => ("", "kept"),
+        FileState::Done if file.is_kept && file.results.keys().any(|status| status != "settled") => ("", "queued"),
         FileState::Done => ("settled", "done"),
         FileState::Interrupted => ("failed", "interrupted"),
         FileState::Refused => ("failed", "refused"),
@@ -111,7 +113,7 @@ fn state(file: &FileSummary) -> Markup {
 pub(super) fn line_table(lines: &[LineResult]) -> Markup {
     html! {
         table .stacked.lines {
-            thead { tr { th { "Line" } th { "Reference" } th { "Meaning" } th .right { "Result" } } }
+            thead { tr { th { "Line" } th { "Reference" } th { "Interpretation" } th .right { "Result" } } }
             tbody { @for line in lines { (row(line)) } }
         }
     }

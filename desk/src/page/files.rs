@@ -47,19 +47,20 @@ async fn drop_screen(visit: Visit, after: Option<u64>) -> Result<Screen, HttpFai
         @if visit.may(TokenRight::Settle) {
         form #upload .card {
             label .drop {
-                h2 { "Drop a file of trades here" }
-                span .hint { "CSV, a workbook (xlsx, xls, ods), or ISO 20022 (sese.023). You see what was understood before anything settles." }
+                h2 { "Drop a trade file here" }
+                span .hint { "CSV, a workbook (xlsx, xls, ods), or ISO 20022 (sese.023). You see a preview before \
+                    anything settles." }
                 input #file type="file";
             }
             progress hidden aria-label="Upload" {}
             p .wrong role="alert" data-failure {}
-            noscript { p .wrong { "Files need scripts." } }
-            details { summary { "What a file looks like" } pre { (EXAMPLE) } }
+            noscript { p .wrong { "File uploads require JavaScript." } }
+            details { summary { "Example file" } pre { (EXAMPLE) } }
         }
         }
         @if !uploads.is_empty() {
             section .card {
-                h2 { "Your last checks" }
+                h2 { "Your recent uploads" }
                 table { tbody {
                     @for upload in uploads {
                         tr { td { a href=(path_of(&upload)) { (written(&upload.name)) } } td .right { (state(&upload.pass())) } }
@@ -70,7 +71,7 @@ async fn drop_screen(visit: Visit, after: Option<u64>) -> Result<Screen, HttpFai
         @if let Some(waiting) = waiting { section #waiting .card { (waiting) } }
         @if !past.files.is_empty() || !visit.may(TokenRight::Settle) {
             section #past .card {
-                h2 { "Results of files" }
+                h2 { "File results" }
                 @if past.files.is_empty() { p .empty { "No file was sent in the last 30 days." } } @else { (file_results::table(&past.files)) }
                 .pages {
                     @if after.is_some() { a href="/files" { "← Newest" } }
@@ -152,7 +153,7 @@ pub(super) async fn download(visit: Visit, PathParameter(id): PathParameter) -> 
         return crate::http::results::answer_file(&visit.desk, &visit.sight(), &id).await;
     };
     let Some(PassEnd::Answered { answer, media_type, extension }) = upload.pass().end else {
-        return Err(Problem::new(ProblemKind::NotFound, "this file has no answer yet").into());
+        return Err(Problem::new(ProblemKind::NotFound, "this file has no response file yet").into());
     };
     let stem = file_stem(upload.name.rsplit_once('.').map_or(&upload.name, |(stem, _)| stem));
     let headers = [
@@ -169,8 +170,8 @@ fn found(visit: &Visit, id: &str) -> Result<Arc<Upload>, Problem> {
 
 fn gone() -> Problem {
     let why = format!(
-        "the desk keeps the results of files for 30 days, but only its last {UPLOADS_MAX} files themselves, until it stops. Drop \
-         the file again: nothing settles twice"
+        "the desk retains file results for 30 days, but keeps only the last {UPLOADS_MAX} uploads, and only until it \
+         stops. Upload the file again: no line settles twice"
     );
     Problem::new(ProblemKind::NotFound, why)
 }
@@ -185,17 +186,17 @@ fn state(pass: &UploadPass) -> Markup {
         (None, false) => ("open", "settling"),
         (Some(PassEnd::Questions(_)), _) => ("open", "needs an answer"),
         (Some(PassEnd::Answered { .. }), true) if pass.settled_before > 0 && pass.new_lines() == 0 => {
-            ("settled", "settled before")
+            ("settled", "already settled")
         }
         (Some(PassEnd::Answered { .. }), true) => ("open", "checked, not settled"),
-        (Some(PassEnd::Answered { .. }), false) if pass.awaited.is_some() => ("open", "waits for approval"),
+        (Some(PassEnd::Answered { .. }), false) if pass.awaited.is_some() => ("open", "awaiting approval"),
         (Some(PassEnd::Answered { .. }), false) if pass.count(LineStatus::Failed) > 0 => {
             ("failed", "done, with failures")
         }
         (Some(PassEnd::Answered { .. }), false)
             if pass.options.keep && pass.lines > Some(pass.count(LineStatus::Settled)) =>
         {
-            ("open", "kept")
+            ("open", "queued")
         }
         (Some(PassEnd::Answered { .. }), false) => ("settled", "done"),
         (Some(PassEnd::Failed(_)), _) => ("failed", "failed"),
@@ -214,9 +215,9 @@ fn screen(upload: &Upload, choices: &MappingChoices) -> Screen {
         }
         #sums data-live { (sums(&pass.sums)) }
         #columns data-live { @if let Some(reading) = &pass.reading { (columns(reading)) } }
-        #failed data-live { (lines("Lines that fail", &pass.failed, pass.count(LineStatus::Failed))) }
+        #failed data-live { (lines("Failed lines", &pass.failed, pass.count(LineStatus::Failed))) }
         #lines data-live {
-            @let title = if pass.options.dry_run { "What was understood" } else { "What became of each line" };
+            @let title = if pass.options.dry_run { "Preview" } else { "Results by line" };
             (lines(title, &pass.first, pass.counts.values().sum::<u64>() - pass.count(LineStatus::Failed)))
         }
     };
@@ -230,31 +231,31 @@ fn progress(pass: &UploadPass, lines: u64) -> Markup {
             @for (status, count) in pass.counts.iter().rev() {
                 div { dt { (sentence(status).trim_end_matches('.')) } dd .figure data-count=(status) { (number(count)) } }
             }
-            @if pass.settled_before > 0 { div { dt { "Settled before" } dd .figure data-count="before" { (number(pass.settled_before)) } } }
+            @if pass.settled_before > 0 { div { dt { "Already settled" } dd .figure data-count="before" { (number(pass.settled_before)) } } }
         }
-        @if pass.end.is_none() { progress max=(lines.max(1)) value=(pass.counts.values().sum::<u64>()) aria-label="Lines that are done" {} }
+        @if pass.end.is_none() { progress max=(lines.max(1)) value=(pass.counts.values().sum::<u64>()) aria-label="Lines processed" {} }
     }
 }
 
 fn next_step(pass: &UploadPass, path: &str, choices: &MappingChoices) -> Markup {
-    let again = html! { button name="action" value="check" { "Check it again" } };
+    let again = html! { button name="action" value="check" { "Check again" } };
     let has_answers = pass.options.answers != FileMapping::default() || pass.options.mapping.is_some();
     let forget =
-        html! { @if has_answers { button name="action" value="forget" formnovalidate { "Forget my answers" } } };
+        html! { @if has_answers { button name="action" value="forget" formnovalidate { "Reset my answers" } } };
     html! {
-        @if pass.is_repeated { p .wrong role="alert" { "The day or the address book has changed, so the file was checked again. Nothing has settled." } }
+        @if pass.is_repeated { p .wrong role="alert" { "The date or the address book has changed, so the file was checked again. Nothing has settled." } }
         @if matches!(pass.end, Some(PassEnd::Answered { .. })) && pass.options.dry_run { (consequence(pass)) }
         @match &pass.end {
             None => .actions {
                 // not during a check, where the button that settles would take its place under the pointer
                 @if !pass.options.dry_run { button name="action" value="stop" { "Stop" } }
-                span .hint { @if pass.lines.is_none() { "Reading the file…" } @else { "The desk goes on if you leave this page." } }
+                span .hint { @if pass.lines.is_none() { "Reading the file…" } @else { "Processing continues if you leave this page." } }
             },
             Some(PassEnd::Questions(questions)) => {
                 p { "This file can be read in more than one way. Nothing has settled." }
                 @for (number, asked) in questions.iter().enumerate() { (question(number, asked)) }
                 (own_answers(choices, pass.save_as.as_deref()))
-                .actions { button .primary name="action" value="check" { "Read it so" } (forget) }
+                .actions { button .primary name="action" value="check" { "Apply answers" } (forget) }
             },
             Some(PassEnd::Answered { .. }) => .actions {
                 @let new = pass.new_lines();
@@ -263,16 +264,16 @@ fn next_step(pass: &UploadPass, path: &str, choices: &MappingChoices) -> Markup 
                         @if new == 0 { "Report on each line" } @else { "Settle\u{a0}" (number(new)) "\u{a0}" @if new == 1 { "line" } @else { "lines" } }
                     }
                 }
-                @if let Some(file) = pass.awaited { a #approve .button href=(super::file_approval::path_of(file)) { "See what waits for approval" } }
+                @if let Some(file) = pass.awaited { a #approve .button href=(super::file_approval::path_of(file)) { "Review for approval" } }
                 a #answer .button.primary[!pass.options.dry_run] href={ (path) "/answer" } download { "Download all results" }
                 (again)
                 @if pass.options.dry_run { (other_way(pass)) (forget) } @else { a href={ (path) "?after=0" } { "Browse all lines" } }
-                @if pass.options.dry_run && new > 0 { span .hint { "The check has settled nothing, and reserves nothing." } }
+                @if pass.options.dry_run && new > 0 { span .hint { "The check did not settle or reserve anything." } }
             },
-            Some(PassEnd::Failed(why)) => { (problem(why)) (own_answers(choices, pass.save_as.as_deref())) .actions { (again) @if pass.options.dry_run { (other_way(pass)) } (forget) a href="/files" { "Drop another file" } } },
+            Some(PassEnd::Failed(why)) => { (problem(why)) (own_answers(choices, pass.save_as.as_deref())) .actions { (again) @if pass.options.dry_run { (other_way(pass)) } (forget) a href="/files" { "Upload another file" } } },
             Some(PassEnd::Stopped) => .actions {
                 (again)
-                @if !pass.options.dry_run { span .hint { "Lines that were under way may still have settled. A check shows which." } }
+                @if !pass.options.dry_run { span .hint { "Lines that were in flight may still have settled. Check the file again to see which." } }
             },
         }
     }
@@ -283,13 +284,15 @@ fn consequence(pass: &UploadPass) -> Markup {
     html! {
         p #consequence {
             @if pass.options.keep {
-                "Each line is kept, and settles by itself as soon as it is due, matched and funded. "
+                "Each line is queued, and settles automatically as soon as it is due, matched and funded. "
                 "A trade that names a counterparty instead of buyer and seller waits for that firm's side. "
             } @else if !pass.needs_approval {
-                "Each line settles now or not at all: one that is dated later or lacks funds has to be sent again. "
+                "Each line settles now or not at all. Lines that are future-dated or have insufficient funds must be \
+                 resubmitted. "
             }
-            @if pass.needs_approval { strong { "Its sums are so large that its new lines wait until somebody else has approved the file. " } }
-            "What has settled cannot be undone."
+            @if pass.needs_approval { strong { "The file's totals exceed an approval threshold, so its new lines \
+                wait until someone else approves the file. " } }
+            "Settlements cannot be undone."
         }
     }
 }
@@ -298,7 +301,7 @@ fn consequence(pass: &UploadPass) -> Markup {
 fn other_way(pass: &UploadPass) -> Markup {
     html! {
         button #keep name="keep" value=(!pass.options.keep) formnovalidate {
-            @if pass.options.keep { "Check without keeping lines" } @else { "Check with lines kept" }
+            @if pass.options.keep { "Check without queueing" } @else { "Check with queueing" }
         }
     }
 }
@@ -309,9 +312,9 @@ fn sums(sums: &[FileSumView]) -> Markup {
     html! {
         @if !sums.is_empty() {
             section .card {
-                h2 { "What it would move" }
-                .scrolls tabindex="0" role="region" aria-label="Sums by party and asset" { table .sums {
-                    thead { tr { th { "Party" } th .right { "Delivers" } th .right { "Receives" } th .right { "Free now" } th .right { "Funds" } } }
+                h2 { "Totals" }
+                .scrolls tabindex="0" role="region" aria-label="Totals by party and asset" { table .sums {
+                    thead { tr { th { "Party" } th .right { "Delivers" } th .right { "Receives" } th .right { "Available" } th .right { "Funds" } } }
                     tbody { @for sum in shown.iter().take(SHOWN_SUMS_MAX) {
                         tr {
                             td { span .party { (written(&sum.party)) } }
@@ -319,15 +322,15 @@ fn sums(sums: &[FileSumView]) -> Markup {
                             td .right { (amount(&sum.receives)) }
                             td .right { @if let Some(free) = &sum.free { (amount(free)) } }
                             td .right { @match (&sum.lacks, &sum.free) {
-                                (Some(lacks), _) => span .badge.failed { "lacks " (amount(lacks)) },
-                                (None, None) => span .badge { "not known" },
-                                (None, Some(_)) if sum.depends_on_receipts => span .badge.open { "needs what it receives" },
+                                (Some(lacks), _) => span .badge.failed { "short by " (amount(lacks)) },
+                                (None, None) => span .badge { "unknown" },
+                                (None, Some(_)) if sum.depends_on_receipts => span .badge.open { "depends on incoming funds" },
                                 (None, Some(_)) => span .badge.settled { "enough" },
                             } }
                         }
                     } }
                 } }
-                @if sums.len() > SHOWN_SUMS_MAX { p .hint { "These are " (SHOWN_SUMS_MAX) " of " (counted(sums.len(), "sum", "sums")) "." } }
+                @if sums.len() > SHOWN_SUMS_MAX { p .hint { "Showing " (SHOWN_SUMS_MAX) " of " (counted(sums.len(), "total", "totals")) "." } }
             }
         }
     }
@@ -340,7 +343,7 @@ fn lines(title: &str, shown: &[LineResult], all: u64) -> Markup {
                 h2 { (title) }
                 (line_table(shown))
                 @if shown.len() == SHOWN_LINES_MAX {
-                    p .hint { "These are the first " (SHOWN_LINES_MAX) " of " (counted(all, "line", "lines")) ". The download has all." }
+                    p .hint { "Showing the first " (SHOWN_LINES_MAX) " of " (counted(all, "line", "lines")) ". The download contains all lines." }
                 }
             }
         }

@@ -179,7 +179,11 @@ impl FilledForm {
 
     fn error_of(&self, name: &str) -> Option<String> {
         let why = &self.failure.as_ref()?.0.violations.iter().find(|violation| violation.field == name)?.description;
-        Some(sentence(&if why.starts_with("is ") { format!("this {why}") } else { why.clone() }))
+        Some(sentence(&if why.starts_with("is ") || why.starts_with("must ") {
+            format!("this {why}")
+        } else {
+            why.clone()
+        }))
     }
 }
 

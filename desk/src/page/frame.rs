@@ -46,7 +46,7 @@ pub(super) fn failure(failure: &HttpFailure) -> Screen {
         .card.narrow #failure data-live {
             h1 { (failure.0.title.trim_end_matches('.')) }
             (problem(&failure.0))
-            p { a href="/" { "Back to today" } }
+            p { a href="/" { "Back to Today" } }
         }
     };
     Screen::new(failure.0.name, body).live(failure.0.status >= 500 && !failure.0.is_unknown())
@@ -78,7 +78,7 @@ pub(super) fn document(desk: &Desk, token: Option<&AccessToken>, screen: &Screen
                         form .who method="post" action="/sign-out" { span { (token.name) } button .quiet { "Sign out" } }
                     }
                 }
-                p #cut-off .banner role="status" hidden { "The desk does not answer. What you see may be out of date." }
+                p #cut-off .banner role="status" hidden { "The desk is not responding. This page may be out of date." }
                 @match token {
                     Some(token) => (main(desk, token, screen)),
                     None => main #main { (screen.body) },
@@ -93,8 +93,8 @@ fn silent_nodes(nodes: &[u64]) -> Markup {
     html! {
         @if !nodes.is_empty() {
             p #silent .banner {
-                @if nodes.len() == 1 { "Node " (numbers) " does not answer." } @else { "Nodes " (numbers) " do not answer." }
-                " Tell the ledger's operator, and see " a href="/ledger" { "Ledger" } "."
+                @if nodes.len() == 1 { "Node " (numbers) " is not responding." } @else { "Nodes " (numbers) " are not responding." }
+                " Notify the ledger's operator. For details, see " a href="/ledger" { "Ledger" } "."
             }
         }
     }
@@ -105,13 +105,13 @@ pub(super) fn main(desk: &Desk, token: &AccessToken, screen: &Screen) -> Markup 
     html! {
         main #main data-updates[screen.is_live] {
             #trouble data-live role="status" {
-                @if let Some(why) = desk.engine.why_not_ready() { p .banner { "What you see may be out of date: " (why) "." } }
+                @if let Some(why) = desk.engine.why_not_ready() { p .banner { "This page may be out of date: " (why) "." } }
                 (silent_nodes(&desk.nodes.silent()))
                 @if let Some(why) = desk.engine.reader().lacking_passes(&token.sight()) {
                     p .banner { bdi { (super::parts::sentence(&why)) } " See " a href="/parties" { "Parties" } "." }
                 }
                 @if !token.is_confined && !desk.engine.names().warnings().is_empty() {
-                    p .banner { "A key is missing, or a name has changed its meaning: see " a href="/parties" { "Parties" } "." }
+                    p .banner { "A key is missing, or a name now refers to a different party. See " a href="/parties" { "Parties" } "." }
                 }
             }
             (screen.body)

@@ -54,17 +54,19 @@ pub(super) async fn ask(visit: &Visit, values: &FormValues, action: &str, back: 
         return carry_out(visit, values).await;
     }
     let (button, consequence) = match instruction.action {
-        InstructionAction::Pay => ("Pay", "This is final: a payment cannot be taken back."),
+        InstructionAction::Pay => ("Pay", "This is final: a payment cannot be reversed."),
         InstructionAction::Issue => ("Issue", "This is final, and adds to the asset's supply."),
         InstructionAction::Swap => {
-            ("Swap now", "This is final: the desk signs for both, and both legs settle at once.")
+            ("Swap now", "This is final: the desk signs for both parties, and both legs settle atomically.")
         }
-        InstructionAction::Accept => ("Accept", "This is final: all legs settle at once."),
-        InstructionAction::Propose => {
-            ("Propose", "This locks what the party delivers. It can be withdrawn until the counterparty accepts.")
-        }
+        InstructionAction::Accept => ("Accept", "This is final: all legs settle atomically."),
+        InstructionAction::Propose => (
+            "Propose",
+            "This locks the funds that the party delivers. The proposal can be withdrawn until the \
+                counterparty accepts.",
+        ),
         InstructionAction::Reject => ("Reject", "Nothing settles, and the locked funds return to the proposer."),
-        InstructionAction::Withdraw => ("Withdraw", "Nothing settles, and the locked funds return."),
+        InstructionAction::Withdraw => ("Withdraw", "Nothing settles, and the locked funds are released."),
     };
     let check = async {
         let mut dry_run = visit.desk.engine.dry_runs().begin(visit.by.clone());
@@ -76,10 +78,11 @@ pub(super) async fn ask(visit: &Visit, values: &FormValues, action: &str, back: 
         p .lead { (with_amounts(&would.understood)) "." }
         dl .facts {
             @if let Some(reference) = &instruction.reference { div { dt { "Reference" } dd { (written(reference)) } } }
-            @if let Some(time) = &instruction.expires_in { div { dt { "Open for" } dd { (written(time)) } } }
+            @if let Some(time) = &instruction.expires_in { div { dt { "Expires in" } dd { (written(time)) } } }
         }
     };
-    let (button, consequence) = if would.repeats { ("Show it", "Nothing will change.") } else { (button, consequence) };
+    let (button, consequence) =
+        if would.repeats { ("View the settlement", "Nothing will change.") } else { (button, consequence) };
     Ok(Review { words, consequence, button, action, back, section: "/blotter" }.answer(visit, values))
 }
 
@@ -142,9 +145,9 @@ pub(super) fn actors(visit: &Visit) -> Vec<(String, String)> {
 /// Leads to the form that settles at once, and to the one that keeps.
 pub(super) fn when_choice(keeps: bool) -> Markup {
     html! {
-        nav .switch aria-label="When it settles" {
-            a href="/new" aria-current=[(!keeps).then_some("page")] { "At once" }
-            a href="/instructions/new" aria-current=[keeps.then_some("page")] { "When it can" }
+        nav .switch aria-label="Settlement mode" {
+            a href="/new" aria-current=[(!keeps).then_some("page")] { "Immediate" }
+            a href="/instructions/new" aria-current=[keeps.then_some("page")] { "Queued" }
         }
     }
 }
@@ -172,42 +175,42 @@ fn answer(visit: &Visit, form: &FilledForm) -> Response {
     let body = html! {
         form .card.narrow method="post" action="/new/review" {
             .heading { h1 { "New settlement" } (when_choice(false)) }
-            nav .tabs aria-label="Kind of settlement" {
+            nav .tabs aria-label="Settlement type" {
                 @for (other, name) in ACTIONS { a href={ "/new?action=" (other) } aria-current=[(other == action).then_some("page")] { (name) } }
             }
             @if actors.is_empty() {
-                p .empty { "You can act for no party yet. " a href="/parties" { "Add a party" } " first." }
+                p .empty { "You cannot act for any party yet. " a href="/parties" { "Add a party" } " first." }
             } @else {
                 (form.failure_besides(&FIELDS))
-                @if let Some(path) = keep_instead(form) { p { a #keep href=(path) { "Keep it instead" } ", and it settles as soon as it can." } }
+                @if let Some(path) = keep_instead(form) { p { a #keep href=(path) { "Queue it instead" } " to settle it as soon as possible." } }
                 @if !is_swap { input type="hidden" name="action" value=(action); }
                 .two {
                     (form.choice("party", if is_issue { "Issuer" } else { "Party" }, &actors))
                     // a field that may stay empty comes first, so that Enter after the amount does not skip it
                     @if is_issue {
-                        (form.field("counterparty", "To", "Leave it empty to keep the new supply.", Some("parties")))
+                        (form.field("counterparty", "To", "Leave empty to credit the issuer.", Some("parties")))
                         (form.amount("deliver", "Issues"))
                     } @else {
                         (form.amount("deliver", "Delivers"))
                         (form.field("counterparty", if is_swap { "Counterparty" } else { "To" }, "A name or an address.", Some("parties")))
                     }
                     @if is_swap { (form.amount("receive", "Delivers in return")) }
-                    (form.field("reference", "Reference", "Your number for it. The counterparty sees it, and it settles once.", None))
-                    @if is_swap { (form.field("expires_in", "Open for", "Such as 90s, 15min or 2h.", None)) }
+                    (form.field("reference", "Reference", "Your id for this settlement, visible to the counterparty. A reference settles only once.", None))
+                    @if is_swap { (form.field("expires_in", "Expires in", "For example, 90s, 15min or 2h.", None)) }
                 }
                 .actions {
                     @if is_swap {
                         button .primary name="action" value="propose" { "Propose…" }
-                        span .hint { "This locks what the party delivers, until the other one answers." }
+                        span .hint { "Locks the party's funds until the counterparty responds." }
                     } @else {
                         button .primary { @if is_issue { "Issue…" } @else { "Pay…" } }
-                        span .hint { "You see what will happen before it does." }
+                        span .hint { "You can review the details before confirming." }
                     }
                 }
                 @if is_swap && has_two_keys {
                     .actions {
                         button #swap name="action" value="swap" { "Swap now…" }
-                        span .hint { "If this desk holds both keys, it signs for both." }
+                        span .hint { "Requires both parties' keys at this desk." }
                     }
                 }
                 (suggestions(&visit.desk, &visit.sight()))

@@ -41,7 +41,7 @@ const ACTIONS: [(KeptAction, &str, &str); 4] = [
         "Trade",
         "One firm's side of a trade. It waits until the counterparty sends the other side.",
     ),
-    (KeptAction::Swap, "Swap", "Both sides of a trade. The desk has to hold both keys."),
+    (KeptAction::Swap, "Swap", "Both sides of a trade. The desk must hold both parties' keys."),
     (KeptAction::Pay, "Payment", "A payment, or a delivery free of payment."),
     (KeptAction::Issue, "Issue", "New supply of the party's own asset."),
 ];
@@ -79,7 +79,7 @@ async fn ask(visit: &Visit, values: &FormValues) -> Result<Response, HttpFailure
     let request = request(values)?;
     let would = Box::pin(visit.desk.engine.day().preview(&*visit.by, &request)).await.map_err(http_failure)?;
     let words = html! {
-        p { "The desk will keep this instruction of " (written(&request.party)) ":" }
+        p { "The desk will queue this instruction for " (written(&request.party)) ":" }
         p .lead { (with_amounts(&would.understood)) "." }
         dl .facts {
             div { dt { "Reference" } dd { (written(&would.reference)) } }
@@ -88,8 +88,14 @@ async fn ask(visit: &Visit, values: &FormValues) -> Result<Response, HttpFailure
         }
     };
     let (button, consequence) = match would.repeats {
-        true => ("Show it", &format!("It was sent before, so nothing will change. {}", would.when)),
-        false => ("Keep it", &format!("{} That may be at once, and then it is final.", would.when)),
+        true => (
+            "View the instruction",
+            &format!("This instruction was already submitted, so nothing will change. {}", would.when),
+        ),
+        false => (
+            "Queue the instruction",
+            &format!("{} This may happen immediately, and settlement is final.", would.when),
+        ),
     };
     let back = &format!("/instructions/new?{}", values.query());
     Ok(Review { words, consequence, button, action: "/instructions", back, section: "/instructions" }
@@ -99,7 +105,7 @@ async fn ask(visit: &Visit, values: &FormValues) -> Result<Response, HttpFailure
 fn request(values: &FormValues) -> Result<KeptRequest, Problem> {
     let owned = |name| values.get(name).map(str::to_owned);
     let action = ACTIONS.into_iter().find(|(action, ..)| values.get("action") == Some(action.name()));
-    let (action, ..) = action.ok_or_else(|| Problem::bad_request("action", "is trade, swap, pay or issue"))?;
+    let (action, ..) = action.ok_or_else(|| Problem::bad_request("action", "must be trade, swap, pay or issue"))?;
     let (party, reference) = (values.required("party")?.to_owned(), values.required("reference")?.to_owned());
     let deliver = values.amount_text("deliver", "deliver_asset");
     let deliver = deliver.ok_or_else(|| Problem::bad_request("deliver", "is missing"))?;
@@ -138,8 +144,8 @@ pub(super) fn actors(visit: &Visit) -> Vec<(String, String)> {
 
 pub(super) fn priorities() -> Vec<(String, String)> {
     let text = |priority| match priority {
-        1 => "1: gets funds first".to_owned(),
-        9 => "9: gets funds last".to_owned(),
+        1 => "1: funded first".to_owned(),
+        9 => "9: funded last".to_owned(),
         _ => format!("{priority}"),
     };
     (1..=9).map(|priority| (format!("{priority}"), text(priority))).collect()
@@ -148,11 +154,11 @@ pub(super) fn priorities() -> Vec<(String, String)> {
 /// The optional fields that say when it settles, and what it matches.
 pub(super) fn timing_fields(visit: &Visit, form: &FilledForm, is_trade: bool) -> Markup {
     html! {
-        (form.date("settlement_date", "Settlement date", &format!("In {}. Empty: from now on.", visit.desk.engine.day().time_zone())))
-        (form.date("last_day", "Last day", "Empty: it is tried for 30 days."))
+        (form.date("settlement_date", "Settlement date", &format!("Time zone: {}. If empty, the instruction is due now.", visit.desk.engine.day().time_zone())))
+        (form.date("last_day", "Last day", "If empty, the desk tries for 30 days."))
         @if is_trade {
-            (form.field("common_reference", "Common reference", "If both firms know one.", None))
-            (form.field("tolerance", "Cash tolerance", "For the buyer, such as 25.00 USD.", None))
+            (form.field("common_reference", "Common reference", "A trade id shared by both firms, if there is one.", None))
+            (form.field("tolerance", "Cash tolerance", "Buyer only. For example, 25.00 USD.", None))
         }
     }
 }
@@ -166,14 +172,14 @@ fn answer(visit: &Visit, form: &FilledForm) -> Response {
     let body = html! {
         form .card.narrow method="post" action="/instructions/review" {
             .heading { h1 { "New settlement" } (when_choice(true)) }
-            nav .tabs aria-label="Kind of settlement" {
+            nav .tabs aria-label="Settlement type" {
                 @for (other, name, _) in ACTIONS {
                     a href={ "/instructions/new?action=" (other.name()) } aria-current=[(other == action).then_some("page")] { (name) }
                 }
             }
             p .hint { (explained) }
             @if actors.is_empty() {
-                p .empty { "The desk holds the key of no party that you can act for. " a href="/parties" { "Add a party" } " first." }
+                p .empty { "The desk holds no key for any party that you can act for. " a href="/parties" { "Add a party" } " first." }
             } @else {
                 (form.failure_besides(&beside_fields))
                 input type="hidden" name="action" value=(action.name());
@@ -181,14 +187,14 @@ fn answer(visit: &Visit, form: &FilledForm) -> Response {
                     (form.choice("party", if is_issue { "Issuer" } else { "Party" }, &actors))
                     (form.amount("deliver", if is_issue { "Issues" } else { "Delivers" }))
                     (form.field("counterparty", if has_two_legs { "Counterparty" } else { "To" },
-                        if is_issue { "Leave it empty to keep the new supply." } else { "A name or an address." }, Some("parties")))
+                        if is_issue { "Leave empty to credit the issuer." } else { "A name or an address." }, Some("parties")))
                     @if has_two_legs { (form.amount("receive", "Delivers in return")) }
-                    (form.field("reference", "Reference", "Your number for it. It settles once.", None))
+                    (form.field("reference", "Reference", "Your id for this instruction. A reference settles only once.", None))
                     (form.choice("priority", "Priority", &priorities()))
                     (timing_fields(visit, form, action == KeptAction::Trade))
                 }
-                label .check { input #hold type="checkbox" name="hold" value="true" checked[form.values.get("hold") == Some("true")]; "Begin on hold" }
-                .actions { button .primary { "Keep…" } span .hint { "You see what will happen before it does." } }
+                label .check { input #hold type="checkbox" name="hold" value="true" checked[form.values.get("hold") == Some("true")]; "Start on hold" }
+                .actions { button .primary { "Queue…" } span .hint { "You can review the details before confirming." } }
                 (suggestions(&visit.desk, &visit.sight()))
             }
         }

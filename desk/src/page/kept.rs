@@ -71,7 +71,7 @@ async fn render(visit: Visit, name: KeptName) -> Result<Screen, HttpFailure> {
                     (reason(&view))
                     @if let Some(settlement) = &view.settlement {
                         " " (written(&view.party)) " has delivered " (amount(&settlement.delivered)) ". "
-                        a #settlement href={ "/settlements/" (settlement.position) } { "The settlement and its proof" }
+                        a #settlement href={ "/settlements/" (settlement.position) } { "View the settlement and its proof" }
                     }
                 }
                 (near_matches(&view, NEAR_MATCHES_MAX))
@@ -79,9 +79,9 @@ async fn render(visit: Visit, name: KeptName) -> Result<Screen, HttpFailure> {
             }
         }
         section #history .card data-live {
-            h2 { "Who did what" }
+            h2 { "History" }
             table .stacked.history {
-                thead { tr { th { "UTC" } th { "Who" } th { "What" } } }
+                thead { tr { th { "UTC" } th { "By" } th { "Action" } } }
                 tbody { @for step in &view.history { tr { td .hint { (stamp(&step.time)) } td { (written(&step.by)) } td { (deed(step)) } } } }
             }
         }
@@ -93,7 +93,7 @@ fn facts(view: &KeptView) -> Markup {
     let (action, priority) = (view.action.name().to_owned(), view.priority.to_string());
     let theirs = format!("Reference of {}", view.counterparty);
     let facts = [
-        ("Kind", Some(&action)),
+        ("Type", Some(&action)),
         ("Party", Some(&view.party)),
         (&theirs, view.counterparty_reference.as_ref()),
         ("Common reference", view.common_reference.as_ref()),
@@ -145,7 +145,7 @@ pub(super) fn near_matches(view: &KeptView, most: usize) -> Markup {
             table .near {
                 thead {
                     tr {
-                        th { "Nearly matches" }
+                        th { "Near match" }
                         th { (written(&view.party)) "’s " (written(&view.reference)) }
                         th { (written(&view.counterparty)) "’s " (written(&near.reference)) }
                     }
@@ -194,7 +194,7 @@ pub(super) async fn actions(visit: &Visit, view: &KeptView, buttons: &[KeptButto
             KeepAgain => {
                 let is_own = super::keep::actors(visit).iter().any(|(name, _)| *name == view.party);
                 if is_own && matches!(view.state, KeptState::Expired | KeptState::Cancelled) {
-                    shown.push(link("/instructions/new", super::keep::values_like(view), "Keep again"));
+                    shown.push(link("/instructions/new", super::keep::values_like(view), "Queue again"));
                 }
                 continue;
             }

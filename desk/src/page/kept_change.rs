@@ -108,13 +108,13 @@ fn change(view: &KeptView, values: &FormValues) -> Result<(KeptName, KeptChange)
             priority: new("priority").map(|text| parsed("priority", &text)).transpose()?,
         })),
         _ if !differences.is_empty() => {
-            return Err(Problem::bad_request("change", "has to be amend to give new values"));
+            return Err(Problem::bad_request("change", "must be amend when new values are given"));
         }
         "hold" => KeptChange::Hold,
         "release" => KeptChange::Release,
         "approve" => KeptChange::Approve,
         "cancel" => KeptChange::Cancel,
-        _ => return Err(Problem::bad_request("change", "is hold, release, approve, amend or cancel")),
+        _ => return Err(Problem::bad_request("change", "must be hold, release, approve, amend or cancel")),
     };
     Ok((kept::name(values)?, change))
 }
@@ -124,17 +124,25 @@ async fn ask(visit: &Visit, view: &KeptView, values: &FormValues) -> Result<Resp
     let would = Box::pin(visit.desk.engine.day().preview_change(&*visit.by, &name, &change)).await;
     let would = would.map_err(http_failure)?;
     let (deed, button) = match change {
-        KeptChange::Hold => ("You put on hold ", "Put it on hold"),
-        KeptChange::Release => ("You release ", "Release it"),
-        KeptChange::Approve => ("You approve ", "Approve it"),
-        KeptChange::Amend(_) => ("You amend ", "Amend it"),
-        KeptChange::Cancel => ("You cancel ", "Cancel the instruction"),
+        KeptChange::Hold => ("You are about to hold ", "Put on hold"),
+        KeptChange::Release => ("You are about to release ", "Release"),
+        KeptChange::Approve => ("You are about to approve ", "Approve"),
+        KeptChange::Amend(_) => ("You are about to amend ", "Amend"),
+        KeptChange::Cancel => ("You are about to cancel ", "Cancel the instruction"),
     };
     let consequence = match change {
         _ if would.repeats => "Nothing will change.".to_owned(),
-        KeptChange::Cancel => "This is final: it will never settle, unless it is settling just now.".to_owned(),
-        KeptChange::Hold => "It will not settle until it is released, unless it is settling just now.".to_owned(),
-        KeptChange::Release | KeptChange::Approve | KeptChange::Amend(_) => format!("{} Then it is final.", would.when),
+        KeptChange::Cancel => {
+            "This is final: the instruction will never settle, unless a settlement attempt is already in flight."
+                .to_owned()
+        }
+        KeptChange::Hold => {
+            "The instruction will not settle until it is released, unless a settlement attempt is already in flight."
+                .to_owned()
+        }
+        KeptChange::Release | KeptChange::Approve | KeptChange::Amend(_) => {
+            format!("{} Settlement is final.", would.when)
+        }
     };
     let differences = differences(view, values);
     let value = |text: &str| {
@@ -149,7 +157,7 @@ async fn ask(visit: &Visit, view: &KeptView, values: &FormValues) -> Result<Resp
         p .lead { (with_amounts(&would.understood)) "." }
         @if !differences.is_empty() {
             table .near {
-                thead { tr { th { "Field" } th { "Now" } th { "Then" } } }
+                thead { tr { th { "Field" } th { "Current" } th { "New" } } }
                 tbody { @for (name, before, after) in &differences { tr { th scope="row" { (field_words(name)) } td { (value(before)) } td { (value(after)) } } } }
             }
         }
@@ -169,9 +177,9 @@ fn refuse(visit: &Visit, view: &KeptView, form: FilledForm) -> Response {
     let is_unknown = form.failure.as_ref().is_some_and(|failure| failure.0.is_unknown());
     let body = html! {
         section .card.narrow {
-            h1 { @if is_unknown { "It may have been changed" } @else { "It was not changed" } }
+            h1 { @if is_unknown { "The instruction may have been changed" } @else { "The instruction was not changed" } }
             @if let Some(failure) = &form.failure { (problem(&failure.0)) }
-            p { a href=(path_of(view)) { "See how " (written(&view.reference)) " stands now" } }
+            p { a href=(path_of(view)) { "View " (written(&view.reference)) " in its current state" } }
         }
     };
     visit.answer(form.status(), &Screen::new(&view.reference, body).under("/instructions"))
@@ -191,7 +199,7 @@ fn amendment_form(visit: &Visit, view: &KeptView, form: &FilledForm) -> Response
             .two {
                 (form.field("deliver", &format!("{} delivers", view.party), "A number and an asset.", None))
                 @if view.action != KeptAction::Swap { (form.field("counterparty", "Counterparty", "", Some("parties"))) }
-                @if view.receive.is_some() { (form.field("receive", "Gets in return", "", None)) }
+                @if view.receive.is_some() { (form.field("receive", "Receives in return", "", None)) }
                 (form.choice("priority", "Priority", &priorities()))
                 (timing_fields(visit, form, is_trade))
             }

@@ -37,7 +37,7 @@ async fn render(visit: Visit, asked: FormValues) -> Result<Screen, HttpFailure> 
     let body = html! {
         .heading {
             h1 { "Instructions" }
-            @if visit.may(TokenRight::Settle) { a .button.primary #new href="/instructions/new" { "Keep an instruction" } }
+            @if visit.may(TokenRight::Settle) { a .button.primary #new href="/instructions/new" { "Queue an instruction" } }
         }
         section .card {
             (filters(&visit, &asked))
@@ -52,7 +52,7 @@ async fn render(visit: Visit, asked: FormValues) -> Result<Screen, HttpFailure> 
 async fn find(visit: &Visit, asked: &FormValues) -> Result<KeptPage, Problem> {
     let owned = |name| asked.get(name).map(str::to_owned);
     let state = |name| {
-        let unknown = || Problem::bad_request("state", "is none that the form offers");
+        let unknown = || Problem::bad_request("state", "must be one of the listed states");
         KeptState::ALL.into_iter().find(|state| state.name() == name).ok_or_else(unknown)
     };
     let search = KeptSearch {
@@ -73,7 +73,7 @@ async fn find(visit: &Visit, asked: &FormValues) -> Result<KeptPage, Problem> {
 
 fn filters(visit: &Visit, asked: &FormValues) -> Markup {
     let (parties, sight) = (visit.desk.engine.names().followed_by_name(), visit.sight());
-    let texts = [("search", "Part of a reference"), ("amount", "Amount"), ("asset", "Asset")];
+    let texts = [("search", "Reference contains"), ("amount", "Amount"), ("asset", "Asset")];
     html! {
         form .filters.search role="search" action="/instructions" {
             @for (name, label) in texts { input type="search" name=(name) value=[asked.get(name)] placeholder=(label) aria-label=(label); }
@@ -88,7 +88,7 @@ fn filters(visit: &Visit, asked: &FormValues) -> Markup {
             @for (name, label) in [("from", "From"), ("to", "To")] {
                 label .day { (label) input type="date" name=(name) value=[asked.get(name)]; }
             }
-            button { "Find" }
+            button { "Search" }
         }
     }
 }
@@ -97,8 +97,8 @@ fn rows(page: &KeptPage, asked: &FormValues) -> Markup {
     let link = |before: &str| format!("/instructions?{}", asked.with("before", before).query());
     html! {
         @match (page.instructions.is_empty(), page.next) {
-            (true, Some(_)) => p .empty { "None among these. There may be older ones." },
-            (true, None) if asked.given().next().is_none() => p .empty { "No instruction has been kept yet." },
+            (true, Some(_)) => p .empty { "No matches on this page. Older instructions may match." },
+            (true, None) if asked.given().next().is_none() => p .empty { "No instructions have been queued yet." },
             (true, None) => p .empty { "No instruction matches." },
             (false, _) => table .stacked.kept {
                 thead { tr { th { "Reference" } th { "Instruction" } th { "Date" } th .right { "State" } } }

@@ -71,11 +71,14 @@ async fn render(visit: Visit) -> Result<Screen, HttpFailure> {
 
 fn nodes(cluster: &Cluster, probes: &[NodeProbe], endpoints: usize) -> Markup {
     let leads = |node: u64| probes.iter().filter(|probe| probe.leader == Some(node)).count() * 2 > probes.len();
-    let silence =
-        if endpoints < cluster.members.len() { "silent, or not among the desk's endpoints" } else { "does not answer" };
+    let silence = if endpoints < cluster.members.len() {
+        "not responding, or not among the desk's endpoints"
+    } else {
+        "not responding"
+    };
     html! {
         table {
-            thead { tr { th { "Node" } th { "State" } th .right { "Batch" } th .right { "Answers in" } } }
+            thead { tr { th { "Node" } th { "State" } th .right { "Batch" } th .right { "Response time" } } }
             tbody {
                 @for member in &cluster.members {
                     tr data-node=(member.node) {
@@ -84,8 +87,8 @@ fn nodes(cluster: &Cluster, probes: &[NodeProbe], endpoints: usize) -> Markup {
                             Some(probe) => {
                                 td {
                                     @if probe.leader.is_none() { span .badge.open { "no leader" } }
-                                    @else if probe.leader == Some(member.node) && leads(member.node) { span .badge.settled { "leads" } }
-                                    @else { span .badge { @if member.voter { "follows" } @else { "learns" } } }
+                                    @else if probe.leader == Some(member.node) && leads(member.node) { span .badge.settled { "leader" } }
+                                    @else { span .badge { @if member.voter { "follower" } @else { "learner" } } }
                                 }
                                 td .right { (number(probe.batch)) }
                                 td .right { (milliseconds(probe.round_trip)) " ms" }
@@ -111,8 +114,8 @@ fn provers(status: &ProofStatus, newest: u64, with_words: bool) -> Markup {
                         behind => span .badge { (number(behind)) " behind" },
                     }
                 }
-                progress max=(newest.max(1)) value=(prover.last_batch) aria-label="Batches that it has reached" {}
-                p .hint { (counted(prover.proved, "batch", "batches")) " proved, " (number(prover.inconclusive)) " undecided" }
+                progress max=(newest.max(1)) value=(prover.last_batch) aria-label="Prover progress" {}
+                p .hint { (counted(prover.proved, "batch", "batches")) " proved, " (number(prover.inconclusive)) " inconclusive" }
                 @if let Some((batch, why)) = &prover.alarm { p .wrong role="alert" { "Alarm at batch " (batch) @if with_words { ": " (why) } } }
             }
         }
@@ -125,8 +128,8 @@ fn settlements(seconds: &[PulseSecond], total: u64) -> Markup {
     let peak = counts.iter().copied().max().unwrap_or_default();
     html! {
         h2 { "Settlements" }
-        p .figure { (number(recent.div_ceil(PRESENT_SECONDS.into()))) span { " a second, " (number(total)) " since the desk's start" } }
-        (chart(&[("strong", &counts)], "Settlements in each second"))
+        p .figure { (number(recent.div_ceil(PRESENT_SECONDS.into()))) span { " per second, " (number(total)) " since the desk started" } }
+        (chart(&[("strong", &counts)], "Settlements per second"))
         p .axis { span { "2 min ago" } span { "peak " (number(peak)) "/s" } span { "now" } }
         p .hint { "Payments, issues and swaps of this desk's parties." }
     }
@@ -139,12 +142,12 @@ fn rate(seconds: &[PulseSecond], size: u64, with_instructions: bool) -> Markup {
     let peak = counts.iter().copied().max().unwrap_or_default();
     html! {
         h2 { "Transactions" }
-        p .figure { (number(recent.div_ceil(PRESENT_SECONDS.into()))) span { " a second, " (number(size)) " in all" } }
-        (chart(&[("strong", &counts)], "Transactions in each second"))
+        p .figure { (number(recent.div_ceil(PRESENT_SECONDS.into()))) span { " per second, " (number(size)) " in total" } }
+        (chart(&[("strong", &counts)], "Transactions per second"))
         p .axis { span { "2 min ago" } span { "peak " (number(peak)) "/s" } span { "now" } }
         p .hint {
-            "Of the whole ledger. One can carry many settlements."
-            @if with_instructions { " This desk answers " (counted(instructions.div_ceil(PRESENT_SECONDS.into()), "instruction", "instructions")) " a second." }
+            "Across the whole ledger. A transaction can contain many settlements."
+            @if with_instructions { " This desk processes " (counted(instructions.div_ceil(PRESENT_SECONDS.into()), "instruction", "instructions")) " per second." }
         }
     }
 }
@@ -162,12 +165,12 @@ fn latency(seconds: &[PulseSecond]) -> Markup {
     html! {
         h2 { "Latency" }
         @match median {
-            Some(median) => p .figure { (milliseconds(median)) span { " ms at the median, lately" } },
-            None => p .figure { "–" span { " no instruction for two minutes" } },
+            Some(median) => p .figure { (milliseconds(median)) span { " ms, recent median" } },
+            None => p .figure { "–" span { " no instructions in the last two minutes" } },
         }
         (chart(&[("pale", &tails), ("strong", &medians)], "Median and 99th percentile in each second"))
         p .axis { span { "2 min ago" } span { "peak " (milliseconds(peak)) " ms" } span { "now" } }
-        p .hint { "From an instruction's start at this desk until it is final. Pale bars are the 99th percentile." }
+        p .hint { "Time from when this desk starts an instruction until it is final. Pale bars show the 99th percentile." }
     }
 }
 

@@ -22,12 +22,12 @@ pub(super) async fn life(
 ) -> Result<Markup, Problem> {
     let now = desk.engine.client().now();
     Ok(html! {
-        .flow.captions aria-hidden="true" { span { "Positions in" } span {} span { "Transaction" } span {} span { "Positions out" } }
+        .flow.captions aria-hidden="true" { span { "Inputs" } span {} span { "Transaction" } span {} span { "Outputs" } }
         @for record in events {
             @let body = proofs.and_then(|proofs| proofs.body_of(&record.transaction));
             @let [inputs, outputs] = sides(desk, record, body).await?;
             .flow {
-                ul aria-label="Positions in" { @for input in &inputs { (input) } }
+                ul aria-label="Inputs" { @for input in &inputs { (input) } }
                 (fan(inputs.len(), true))
                 div class={ "event " (record.status().name()) } {
                     strong { @if record.expect_known().is_ok() { (event_name(record.event)) } @else { "Ended, and may have settled" } }
@@ -36,11 +36,11 @@ pub(super) async fn life(
                     }
                     (short(record.transaction))
                     @if let Some(others @ 1..) = body.map(|body| settlements_in(body).saturating_sub(1)) {
-                        span .hint { "shared with " (counted(others, "other settlement", "other settlements")) ": only its own amounts are shown" }
+                        span .hint { "shared with " (counted(others, "other settlement", "other settlements")) "; only this settlement's amounts are shown" }
                     }
                 }
                 (fan(outputs.len(), false))
-                ul aria-label="Positions out" { @for output in &outputs { (output) } }
+                ul aria-label="Outputs" { @for output in &outputs { (output) } }
             }
         }
     })
@@ -51,7 +51,7 @@ const fn event_name(kind: EventKind) -> &'static str {
         EventKind::Paid => "Paid",
         EventKind::Issued => "Issued",
         EventKind::Proposed => "Proposed",
-        EventKind::Settled => "Settled, all legs at once",
+        EventKind::Settled => "Settled atomically",
         EventKind::Rejected => "Rejected",
         EventKind::Withdrawn => "Withdrawn",
         EventKind::Expired => "Expired",
@@ -71,9 +71,9 @@ async fn sides(desk: &Desk, record: &SettlementRecord, body: Option<&Body>) -> R
             let received = |leg: &Leg| Position { asset: leg.asset, owner: leg.receiver, quantity: leg.quantity };
             let received: Vec<Contract> = record.legs.iter().map(received).map(Contract::Position).collect();
             let received = side(desk, received.iter().collect()).await?.unwrap_or_default();
-            return Ok([note("chosen by the ledger; the change returns"), received]);
+            return Ok([note("chosen by the ledger, with change returned"), received]);
         }
-        None => return Ok([note("not at hand"), note("not at hand")]),
+        None => return Ok([note("not available"), note("not available")]),
     };
     let belongs = |contract: &&Contract| match contract {
         Contract::Position(position) => {

@@ -59,7 +59,7 @@ pub(super) async fn review(visit: Visit, values: FormValues) -> Result<Response,
     visit.by.token.may(TokenRight::Administer)?;
     let failure = match party_words(&visit.desk, &values) {
         Ok(words) => {
-            let consequence = "A name stays with its party: only an edit of the address book changes it.";
+            let consequence = "The name can be reassigned only by editing the address book.";
             let back = &format!("/parties?{}#add-party", values.query());
             let review =
                 Review { words, consequence, button: "Add the party", action: "/parties", back, section: "/parties" };
@@ -76,20 +76,23 @@ fn party_words(desk: &Desk, values: &FormValues) -> Result<Markup, HttpFailure> 
     let name = name.map_err(|fault| Problem::bad_request("name", fault.to_string()))?;
     let known = desk.engine.names().book().entry(&name).map(|(_, party)| party);
     let taken =
-        |party: Party| http_failure(EngineError::NameTaken(format!("{name} already stands for {}", party.address())));
+        |party: Party| http_failure(EngineError::NameTaken(format!("{name} already refers to {}", party.address())));
     Ok(match (values.get("key").unwrap_or("desk"), known) {
         ("desk", Some(party)) if !desk.engine.names().is_own(&party) => return Err(taken(party)),
-        ("desk", Some(_)) => html! { p .lead { "The desk has a key for " (written(&name)) " already, and keeps it." } },
+        ("desk", Some(_)) => {
+            html! { p .lead { "The desk already has a key for " (written(&name)) " and will continue to use it." } }
+        }
         ("desk", None) => html! {
-            p .lead { "The desk will make a key for " strong { (written(&name)) } ", keep it, and sign with it." }
-            p { "Back up the desk afterwards: funds are lost with their key." }
+            p .lead { "The desk will create a key for " strong { (written(&name)) } ", store it and sign with it." }
+            p { "Back up the desk afterwards. If the key is lost, so are the party's funds." }
         },
         ("browser", _) => html! {
-            p .lead { "This browser will keep the key of " strong { (written(&name)) } ", and the desk will show its settlements." }
+            p .lead { "This browser will store the key of " strong { (written(&name)) } ", and the desk will show its settlements." }
             .field {
                 label for="key-file" { "Key file, if you have one" }
                 input #key-file type="file" data-needed[known.is_some()];
-                p .hint { "Otherwise a new key is made, and saved to your downloads. Keep that file: it is the only copy outside this browser." }
+                p .hint { "Otherwise a new key is generated and downloaded. Keep that file safe: it is the only copy \
+                    outside this browser." }
             }
         },
         (_, known) => {
@@ -98,7 +101,7 @@ fn party_words(desk: &Desk, values: &FormValues) -> Result<Markup, HttpFailure> 
                 return Err(taken(other));
             }
             html! {
-                p .lead { "The name " strong { (written(&name)) } " will stand for this address, and what is paid to it goes there:" }
+                p .lead { "The name " strong { (written(&name)) } " will refer to the following address, which will receive all payments to that name:" }
                 pre { (party.address()) }
             }
         }
@@ -121,15 +124,15 @@ pub(super) async fn review_asset(visit: Visit, values: FormValues) -> Result<Res
             }
         }
         p .lead[description.is_none()] {
-            "At this desk, " (asset.symbol) " alone "
+            "At this desk, " (asset.symbol) " without an issuer "
             @match other {
-                Some(other) => { "goes on standing for the asset of " (party_markup(desk, &other.issuer)) "." },
-                None => { "will stand for the asset of " (issuer) "." },
+                Some(other) => { "will continue to refer to the asset issued by " (party_markup(desk, &other.issuer)) "." },
+                None => { "will refer to the asset issued by " (issuer) "." },
             }
         }
     };
     let consequence = match description {
-        Some(_) => "This is final: the ledger keeps name and decimals for ever.",
+        Some(_) => "This is final: the name and decimals can never be changed.",
         None => "Only the address book changes.",
     };
     let back = &format!("/parties?{}#add-asset", values.query());
@@ -161,7 +164,7 @@ async fn refuse_asset(visit: Visit, form: FilledForm) -> Result<Response, HttpFa
 }
 
 fn new_asset(values: &FormValues) -> Result<NewAsset, Problem> {
-    let not_a_number = |_fault| Problem::bad_request("decimals", "is a number from 0 to 38");
+    let not_a_number = |_fault| Problem::bad_request("decimals", "must be a number from 0 to 38");
     Ok(NewAsset {
         issuer: values.required("issuer")?.to_owned(),
         symbol: values.required("symbol")?.to_owned(),
@@ -195,9 +198,11 @@ pub(super) async fn offers_example(visit: &Visit) -> bool {
 
 pub(super) async fn add_example(visit: Visit) -> Result<Redirect, HttpFailure> {
     if !offers_example(&visit).await {
-        return Err(
-            Problem::new(ProblemKind::Forbidden, "the example is for administrators of a ledger named dev").into()
-        );
+        return Err(Problem::new(
+            ProblemKind::Forbidden,
+            "the example is available only to administrators, on a ledger named dev",
+        )
+        .into());
     }
     let (desk, by) = (&visit.desk, &visit.by);
     for (party, symbol, name, decimals, amount) in EXAMPLE {
@@ -240,7 +245,7 @@ fn parties(visit: &Visit) -> Markup {
         desk.engine.client().is_known_private() && names.is_followed(party) && !names.is_own(party) && may_give
     };
     html! {
-        @if seen().next().is_none() { p .empty { "No party yet." } } @else {
+        @if seen().next().is_none() { p .empty { "No parties yet." } } @else {
             table .stacked {
                 thead { tr { th { "Name" } th { "Key" } th { "Address" } } }
                 tbody {
@@ -249,20 +254,20 @@ fn parties(visit: &Visit) -> Markup {
                             td { a href={ "/blotter?" (FormValues::default().with("party", name).query()) } { (name) }
                                 @if needs_passes(&party) {
                                     br; a href={ "/passes?" (FormValues::default().with("party", name).query()) } {
-                                        @if desk.engine.client().can_read_for(&party) { "Renew its pass" } @else { "Give a pass" }
+                                        @if desk.engine.client().can_read_for(&party) { "Renew read credential" } @else { "Add read credential" }
                                     }
                                 }
                             }
                             @if desk.engine.names().is_own(&party) { td { "at the desk" } }
                             @else if desk.engine.names().is_key_missing(&party) { td .wrong { "missing" } }
                             @else if desk.engine.names().is_followed(&party) { td data-key=(party) { "elsewhere" } }
-                            @else { td { "its own" } }
+                            @else { td { "held by the party" } }
                             td { code .address { (party.address()) } }
                         }
                     }
                 }
             }
-            @if seen().nth(ROWS_MAX).is_some() { p .hint { "The address book has more." } }
+            @if seen().nth(ROWS_MAX).is_some() { p .hint { "More parties are listed in the address book." } }
         }
     }
 }
@@ -270,7 +275,7 @@ fn parties(visit: &Visit) -> Markup {
 async fn assets(desk: &Desk) -> Result<Markup, Problem> {
     let assets: Vec<_> = desk.engine.names().book().assets().take(ROWS_MAX).collect();
     Ok(html! {
-        @if assets.is_empty() { p .empty { "No asset yet." } } @else {
+        @if assets.is_empty() { p .empty { "No assets yet." } } @else {
             table {
                 thead { tr { th { "Symbol" } th { "Issuer" } th { "Name" } th .right { "Decimals" } } }
                 tbody {
@@ -285,7 +290,7 @@ async fn assets(desk: &Desk) -> Result<Markup, Problem> {
                                         span .hint { " (amounts need a decimal point)" }
                                     }
                                 } },
-                                None => td .hint colspan="2" { "not described: amounts count minor units" },
+                                None => td .hint colspan="2" { "not described: amounts are in minor units" },
                             }
                         }
                     }
@@ -297,9 +302,9 @@ async fn assets(desk: &Desk) -> Result<Markup, Problem> {
 
 fn party_form(form: &FilledForm) -> Markup {
     let keys = [
-        ("desk", "The desk makes and keeps it"),
-        ("browser", "This browser keeps it"),
-        ("other", "The party keeps it: a counterparty"),
+        ("desk", "Created and stored by the desk"),
+        ("browser", "Stored in this browser"),
+        ("other", "Held by the counterparty"),
     ];
     html! {
         form #add-party .card method="post" action="/parties/review" {
@@ -307,7 +312,7 @@ fn party_form(form: &FilledForm) -> Markup {
             (form.failure_besides(&["name", "address"]))
             (form.field("name", "Name", "", None))
             (form.choice("key", "Key", &keys.map(|(value, text)| (value.to_owned(), text.to_owned()))))
-            .for-other { (form.field("address", "Address", "It begins with party1.", None)) }
+            .for-other { (form.field("address", "Address", "Addresses begin with party1.", None)) }
             button .primary { "Add the party…" }
         }
     }
@@ -324,7 +329,8 @@ fn asset_form(form: &FilledForm) -> Markup {
                 (form.field_as("asset-name", "name", "Name", ""))
                 (form.field("decimals", "Decimals", "", None))
             }
-            p .hint { "The issuer gives name and decimals once and for ever. Leave both empty for the asset of a counterparty." }
+            p .hint { "The issuer sets the name and decimals, which can never be changed. Leave both empty for a \
+                counterparty's asset." }
             button .primary { "Add the asset…" }
         }
     }

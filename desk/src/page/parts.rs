@@ -141,5 +141,5 @@ pub(super) async fn legs_markup(desk: &Desk, legs: &[Leg], most: usize) -> Resul
 
 /// Warnings that a reference may have settled before.
 pub(super) fn warnings(texts: &[String]) -> Markup {
-    html! { @for text in texts { div .problem.warning role="alert" { strong { "It may be a repeat" } span { bdi { (text) } } } } }
+    html! { @for text in texts { div .problem.warning role="alert" { strong { "Possible duplicate" } span { bdi { (text) } } } } }
 }

@@ -25,25 +25,25 @@ pub(super) async fn positions(desk: &Arc<Desk>, sight: &Sight, chosen: Option<Pa
     html! {
         h2 { "Positions" }
         @match shown {
-            Ok(parties) if parties.is_empty() => p .hint { "The desk acts for no party yet." },
+            Ok(parties) if parties.is_empty() => p .hint { "The desk has no parties yet." },
             Ok(parties) => { @for party in parties { (party) } },
             Err(why) => (missing(&why)),
         }
-        @if all.len() > PARTIES_MAX { p .hint { "Choose a party to see one of " (counted(all.len() - PARTIES_MAX, "other", "others")) "." } }
+        @if all.len() > PARTIES_MAX { p .hint { "Filter by party to see the remaining " (counted(all.len() - PARTIES_MAX, "party", "parties")) "." } }
     }
 }
 
 async fn of_party(desk: &Arc<Desk>, party: &Party) -> Result<Markup, Problem> {
     if desk.engine.names().expect_readable(party).is_err() {
         return Ok(
-            html! { .holder { h3 { (party_markup(desk, party)) } p .hint { "Private: the desk has no pass." } } },
+            html! { .holder { h3 { (party_markup(desk, party)) } p .hint { "Private: the desk has no read credential." } } },
         );
     }
     let (assets, as_of) = match desk.engine.holdings().known_sums(party).await? {
         KnownSums::Current(assets) => (assets, None),
         KnownSums::AsOf(assets, time) => (assets, Some(time)),
         KnownSums::Counting => {
-            return Ok(html! { .holder { h3 { (party_markup(desk, party)) } p .hint { "Counting many positions…" } } });
+            return Ok(html! { .holder { h3 { (party_markup(desk, party)) } p .hint { "Calculating balances…" } } });
         }
     };
     let now = desk.engine.client().now();

@@ -64,8 +64,12 @@ impl KeySource {
             Self::Trusted(file) => {
                 let (trust, signed) = (file.trust(), &proof.receipt.head);
                 let attestations: Vec<_> = proof.attestations.iter().map(|(attestation, _)| attestation).collect();
-                let refused =
-                    |fault| Problem::new(ProblemKind::NotFound, format!("the trust file refuses its proof: {fault}"));
+                let refused = |fault| {
+                    Problem::new(
+                        ProblemKind::NotFound,
+                        format!("the proof cannot be verified against the trust file: {fault}"),
+                    )
+                };
                 (trust.nodes_for(signed).map_err(refused)?, trust.provers_for(&signed.head, &attestations))
             }
         };
@@ -85,11 +89,14 @@ impl KeySource {
     fn hint(&self) -> String {
         match self {
             Self::Trusted(file) => format!(
-                "The desk has checked with its trust file, whose fingerprint is {}. Use your own: `seriatim trust init` makes one.",
+                "The desk verified this proof against its trust file (fingerprint {}). Create your own trust file \
+                 with `seriatim trust init`.",
                 file.trust().fingerprint()
             ),
             Self::Named { .. } => {
-                "The desk has checked with the keys that the ledger reports. Create your own trust file with `seriatim trust init`.".to_owned()
+                "The desk verified this proof against the keys that the ledger reports. Create your own trust file \
+                 with `seriatim trust init`."
+                    .to_owned()
             }
         }
     }
@@ -160,7 +167,8 @@ pub(super) fn section(record: &SettlementRecord, proofs: &Result<CheckedProofs, 
     html! {
         @for missed in &proofs.missed {
             h3 { "Transaction " (short(missed.transaction)) }
-            p .empty { "Its proof was missed: the ledger pruned it before this desk had fetched it. The proof below holds without it." }
+            p .empty { "The ledger pruned this transaction before the desk had fetched its proof. The proof below is \
+                valid without it." }
         }
         @for checked in &proofs.transactions {
             h3 { "Transaction " (short(checked.proof.receipt.record.transaction)) }
@@ -168,7 +176,8 @@ pub(super) fn section(record: &SettlementRecord, proofs: &Result<CheckedProofs, 
                 @match &checked.proved {
                     Ok(proved) => (checks(checked, proved)),
                     Err(invalid) if has_other_signers(invalid) => li .waiting {
-                        (sentence(&invalid.to_string())) " If nodes or their keys have changed since, check it offline with the keys of its time."
+                        (sentence(&invalid.to_string())) " If nodes or their keys have changed since, verify the \
+                            proof offline with the keys that were in use at the time."
                     },
                     Err(invalid) => li .failed { (sentence(&invalid.to_string())) },
                 }
@@ -177,16 +186,16 @@ pub(super) fn section(record: &SettlementRecord, proofs: &Result<CheckedProofs, 
         @if proofs.transactions.iter().all(|checked| checked.proved.as_ref().err().is_none_or(has_other_signers)) {
             .actions {
                 a #download .button.primary[proofs.are_complete()] href={ (path_of(record)) "/proof" } download { "Download the proof" }
-                span .hint { @if proofs.are_complete() { "Anybody can check this file offline." } @else { "So far it has only the receipts." } }
+                span .hint { @if proofs.are_complete() { "Anyone can verify this file offline." } @else { "So far, the file contains only the receipts." } }
             }
             @if let (others @ 1.., of_third_parties) = proofs.disclosed(record) {
                 p #disclosed .hint[of_third_parties == 0] .wrong[of_third_parties > 0] {
                     "The file also discloses " (counted(others, "other settlement", "other settlements"))
-                    @if of_third_parties > 0 { ", " (number(of_third_parties)) " with other parties." } @else { " of the same parties." }
+                    @if of_third_parties > 0 { ", " (number(of_third_parties)) " with other parties." } @else { " between the same parties." }
                 }
             }
             details #offline {
-                summary { "Check it offline" }
+                summary { "Verify offline" }
                 pre #command { (proofs.command(record)) }
                 p .hint { (proofs.source.hint()) }
             }
@@ -203,19 +212,19 @@ fn checks(CheckedTransaction { proof, nodes, provers, .. }: &CheckedTransaction,
     let receipt = &proof.receipt;
     html! {
         li .passed {
-            strong { "Receipt." } " It is number " (number(receipt.record.sequence)) " of the ledger's log, which "
+            strong { "Receipt." } " The transaction is at position " (number(receipt.record.sequence)) " of the ledger's log, which "
             (proved.signatures) " of " (counted(*nodes, "node", "nodes")) " signed."
         }
         @for (attestation, _) in proof.attestations.iter().filter(|(attestation, _)| provers.keys.contains(&attestation.prover)) {
             @let (findings, prover) = (&attestation.findings, short(attestation.prover));
             @if proved.provers.contains(&attestation.prover) {
                 li .passed {
-                    strong { "Proved." } " Prover " (prover) " found that its batch follows from one serial order ("
+                    strong { "Proved." } " Prover " (prover) " verified that the batch is equivalent to a serial execution ("
                     (findings.versions.solver) ")."
                     @if attestation.covers_signatures() { " It verified every signature." } @else { " It did not verify signatures." }
                 }
             } @else {
-                li .failed { strong { "Not proved." } " Prover " (prover) " says " (findings.verdict) }
+                li .failed { strong { "Not proved." } " Prover " (prover) " reports " (findings.verdict) }
             }
         }
         @if provers.keys.is_empty() {

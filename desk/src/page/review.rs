@@ -31,7 +31,7 @@ impl Review<'_> {
     pub(super) fn answer(&self, visit: &Visit, values: &FormValues) -> Response {
         let body = html! {
             form #review .card.narrow method="post" action=(self.action) {
-                h1 { "Check before you confirm" }
+                h1 { "Review and confirm" }
                 p .hint { "Nothing has happened yet." }
                 (self.words)
                 p .consequence { (self.consequence) }
@@ -40,7 +40,7 @@ impl Review<'_> {
                 .actions { button #confirm .primary { (self.button) } a #back href=(self.back) { "Go back" } }
             }
         };
-        visit.answer(StatusCode::OK, &Screen::new("Check", body).under(self.section))
+        visit.answer(StatusCode::OK, &Screen::new("Review", body).under(self.section))
     }
 }
 

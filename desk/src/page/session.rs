@@ -45,7 +45,9 @@ pub(super) fn expect_own_origin(headers: &HeaderMap) -> Result<(), Problem> {
         // no browser
         (None, None) => true,
     };
-    is_own.then_some(()).ok_or_else(|| Problem::new(ProblemKind::Forbidden, "another site has sent this form"))
+    is_own
+        .then_some(())
+        .ok_or_else(|| Problem::new(ProblemKind::Forbidden, "this form was submitted from another site"))
 }
 
 pub(super) async fn show() -> Redirect {
@@ -64,7 +66,7 @@ pub(super) fn screen(next: &str, refusal: Option<&str>) -> Screen {
                     aria-describedby="token-hint" aria-invalid=[refusal.map(|_| "true")];
                 @match refusal {
                     Some(refusal) => p #token-hint .wrong role="alert" { (refusal) },
-                    None => p #token-hint .hint { "Your administrator has one for you. The first is in the desk's file " code { "admin.token" } "." },
+                    None => p #token-hint .hint { "Ask your administrator for a token. The initial token is in the desk's file " code { "admin.token" } "." },
                 }
             }
             button .primary { "Sign in" }
@@ -92,7 +94,7 @@ pub(super) async fn sign_in(State(desk): State<Arc<Desk>>, request: Request) -> 
             (cookie(&headers, &pass, SESSION_LENGTH), Redirect::to(next)).into_response()
         }
         None => {
-            let page = frame::document(&desk, None, &screen(next, Some("This desk does not know the token.")));
+            let page = frame::document(&desk, None, &screen(next, Some("This desk does not recognise the token.")));
             (StatusCode::FORBIDDEN, Html(page.into_string())).into_response()
         }
     };

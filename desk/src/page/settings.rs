@@ -25,26 +25,32 @@ pub(super) const FIELDS: &[&str] = &[
 ];
 /// For each field, its title and what it does.
 const TEXTS: [(&str, &str); FIELDS.len()] = [
-    ("Time zone", "Where the desk's days begin, such as Europe/Zurich."),
+    ("Time zone", "Determines the desk's business date. For example, Europe/Zurich."),
     (
-        "Approval amounts",
-        "To deliver more needs a second sign-in's approval. One a line, such as 1000000.00 USD.",
+        "Approval thresholds",
+        "Larger deliveries need approval from a second token. One per line, such as 1000000.00 USD.",
     ),
     (
         "Cash tolerances",
-        "By how much a seller's cash may differ from a buyer's. One a line, such as alice = 25.00 USD.",
+        "The maximum difference between the seller's and the buyer's cash amounts. One per line, such as alice = \
+         25.00 USD.",
     ),
     (
         "Netting groups",
-        "On a private ledger, parties that agree to see each other's trades. One group a line, such as alice; bob; carol.",
+        "On a private ledger, parties that agree to see each other's trades. One group per line, such as alice; bob; \
+         carol.",
     ),
     (
         "Netting rates",
-        "The value of one unit, by which netting compares assets. One a line, such as JPY = 0.0067.",
+        "The value of one unit of an asset, used to compare assets during netting. One per line, such as JPY = \
+         0.0067.",
     ),
-    ("Daily approval amounts", "A party's deliveries above this in one day need an approval. One a line."),
-    ("Closed weekdays", "No queued instruction settles on these. One a line, such as Saturday."),
-    ("Holidays", "No queued instruction settles on these. One a line, such as 2027-12-25."),
+    (
+        "Daily approval thresholds",
+        "Deliveries that take a party's daily total above the threshold need approval. One per line.",
+    ),
+    ("Closed weekdays", "No queued instruction settles on these days. One per line, such as Saturday."),
+    ("Holidays", "No queued instruction settles on these days. One per line, such as 2027-12-25."),
 ];
 /// No name has these signs.
 const VALUE_SIGN: char = '=';
@@ -93,7 +99,7 @@ async fn ask(visit: &Visit, values: &FormValues) -> Result<Response, HttpFailure
         @if before != after {
             p .lead { "These settings will change, for all parties of the desk:" }
             table .near {
-                thead { tr { th { "Setting" } th { "Now" } th { "Then" } } }
+                thead { tr { th { "Setting" } th { "Current" } th { "New" } } }
                 tbody {
                     @for ((title, _), (before, after)) in TEXTS.iter().zip(before.iter().zip(&after)) {
                         @if before != after { tr { th scope="row" { (title) } td { (list(before)) } td { (list(after)) } } }
@@ -105,8 +111,8 @@ async fn ask(visit: &Visit, values: &FormValues) -> Result<Response, HttpFailure
     let consequence = match before == after {
         true => "Nothing will change.",
         false => {
-            "Approval amounts and tolerances count for what is sent or amended from now on. Another time zone may make waiting \
-             instructions due, or end their last day, at once."
+            "Approval thresholds and tolerances apply to instructions submitted or amended from now on. Changing the \
+             time zone may immediately make queued instructions due, or expire them."
         }
     };
     let back = &format!("/settings?{}", values.whole_query());
@@ -143,11 +149,11 @@ fn change(values: &FormValues) -> Result<DaySettings, Problem> {
     let lines = |name| values.has(name).then(|| items(values.get(name).unwrap_or_default(), '\n'));
     let tolerance = |line: &String| match <[String; 2]>::try_from(items(line, VALUE_SIGN)) {
         Ok([party, amount]) => Ok(CashTolerance { party, amount }),
-        Err(_) => Err(Problem::bad_request("tolerances", format!("write {line:?} as a party, = and an amount"))),
+        Err(_) => Err(Problem::bad_request("tolerances", format!("{line:?} must have the form PARTY = AMOUNT"))),
     };
     let rate = |line: &String| match <[String; 2]>::try_from(items(line, VALUE_SIGN)) {
         Ok([asset, rate]) => Ok(NettingRate { asset, rate }),
-        Err(_) => Err(Problem::bad_request("netting_rates", format!("write {line:?} as an asset, = and a number"))),
+        Err(_) => Err(Problem::bad_request("netting_rates", format!("{line:?} must have the form ASSET = NUMBER"))),
     };
     Ok(DaySettings {
         netting_rates: lines("netting_rates").map(|lines| lines.iter().map(rate).collect()).transpose()?,
@@ -169,7 +175,7 @@ fn answer(visit: &Visit, form: &FilledForm) -> Response {
             @for (name, (title, hint)) in FIELDS.iter().zip(TEXTS) {
                 @if *name == "time_zone" { (form.field(name, title, hint, None)) } @else { (form.lines(name, title, hint)) }
             }
-            .actions { button .primary { "Save…" } span .hint { "You see what will change before it does." } }
+            .actions { button .primary { "Save…" } span .hint { "You can review the changes before confirming." } }
         }
     };
     visit.answer(form.status(), &Screen::new("Settings", body).under("/settings"))

@@ -83,8 +83,8 @@ async fn render(visit: Visit, position: ReaderPosition, form: FilledForm) -> Res
         #answers data-live {
             @if record.status() == SettlementStatus::Open && visit.may(TokenRight::Settle) { (answers(&visit, record, &form.values)) }
         }
-        section #life .card data-live { h2 { "Its life" } (life(desk, &events, proofs.as_ref().ok()).await?) }
-        section #proof .card data-live { h2 { "Its proof" } (super::proof::section(record, &proofs)) }
+        section #life .card data-live { h2 { "Lifecycle" } (life(desk, &events, proofs.as_ref().ok()).await?) }
+        section #proof .card data-live { h2 { "Proof" } (super::proof::section(record, &proofs)) }
     };
     let is_proved = proofs.as_ref().map_or_else(|why| !super::proof::is_temporary(why), CheckedProofs::are_complete);
     Ok(Screen::new(title, body).under("/blotter").live(record.status() == SettlementStatus::Open || !is_proved))
@@ -118,7 +118,7 @@ fn answers(visit: &Visit, record: &SettlementRecord, sent: &FormValues) -> Marku
                 input type="hidden" name="party" value=(name);
                 input type="hidden" name="terms" value=[record.terms];
                 @if has_locked(&party) {
-                    p { (party_markup(desk, &party)) " has locked its part, and can take it back." }
+                    p { (party_markup(desk, &party)) " has locked its funds and can withdraw the proposal." }
                     .actions { button name="action" value="withdraw" { "Withdraw as " (name) "…" } }
                 } @else {
                     .field {

@@ -54,11 +54,11 @@ pub(super) async fn submit(visit: Visit, values: FormValues) -> Result<Response,
     // a new form would have a new reference, and might settle a second time
     let markup = html! {
         form .card.narrow method="post" action="/submit" {
-            h1 { @if failure.0.is_unknown() { "It may have happened" } @else { "It was not sent" } }
+            h1 { @if failure.0.is_unknown() { "The outcome is unknown" } @else { "The transaction was not sent" } }
             (problem(&failure.0))
             input type="hidden" name="body" value=(body);
             @for (index, signature) in signatures.iter().enumerate() { input type="hidden" name={ "signature-" (index) } value=(signature); }
-            .actions { button .primary { "Send it again" } span .hint { "It happens at most once." } }
+            .actions { button .primary { "Resubmit" } span .hint { "The transaction takes effect at most once." } }
         }
     };
     Ok(visit.answer(FilledForm::failed(values, failure).status(), &Screen::new("Sign", markup).under("/blotter")))

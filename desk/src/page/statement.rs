@@ -42,7 +42,8 @@ pub(super) async fn download(
     QueryParameters(asked): QueryParameters<FormValues>,
 ) -> Result<Response, HttpFailure> {
     let format = FORMATS.into_iter().find(|(name, ..)| asked.get("format") == Some(name));
-    let (.., format) = format.ok_or_else(|| Problem::bad_request("format", "is xlsx, csv, semt.002 or semt.017"))?;
+    let (.., format) =
+        format.ok_or_else(|| Problem::bad_request("format", "must be xlsx, csv, semt.002 or semt.017"))?;
     let request = match request(&visit, &asked)? {
         StatementRequest { party, to, .. } if format == StatementFormat::Holdings => StatementRequest::at(party, to),
         request => request,
@@ -65,7 +66,7 @@ async fn render(visit: Visit, mut asked: FormValues) -> Result<Screen, HttpFailu
     let followed = desk.engine.names().followed_by_name().into_iter().filter(|(_, party)| sight.includes(party));
     let parties: Vec<(String, String)> = followed.map(|(name, _)| (name.clone(), name)).collect();
     let Some((first, _)) = parties.first() else {
-        let body = html! { h1 { "Statement" } section .card { p .empty { "The desk acts for no party yet." } } };
+        let body = html! { h1 { "Statement" } section .card { p .empty { "The desk has no parties yet." } } };
         return Ok(Screen::new("Statement", body).under("/statements"));
     };
     if asked.get("party").is_none() {
@@ -99,7 +100,7 @@ async fn render(visit: Visit, mut asked: FormValues) -> Result<Screen, HttpFailu
         form .card.period action="/statements" {
             (form.choice("party", "Party", &parties))
             (form.field("from", "From", "2027-03-31, or 2027-03-31 09:00", None))
-            (form.field("to", "To", "A date includes that day. Empty is now", None))
+            (form.field("to", "To", "Dates are inclusive. Defaults to now", None))
             button { "Show" }
         }
         (form.failure_besides(PARAMETERS))
@@ -113,16 +114,16 @@ fn statement(desk: &Desk, made: &NamedStatement, asked: &FormValues) -> Markup {
     let (head, signatures) = (&statement.head.head, statement.head.signatures.len());
     html! {
         @for remark in made.remarks() { p .banner { (remark) } }
-        @if made.assets.is_empty() { section .card { p .empty { "The party held nothing, and nothing moved." } } }
+        @if made.assets.is_empty() { section .card { p .empty { "The party had no balances or movements in this period." } } }
         @for asset in made.assets.iter().take(ASSETS_MAX) { (account(desk, made, asset, &lines.remove(asset).unwrap_or_default())) }
         @if made.assets.len() > ASSETS_MAX {
-            p .banner { "The files have " (counted(made.assets.len() - ASSETS_MAX, "more asset", "more assets")) "." }
+            p .banner { "The downloads contain " (counted(made.assets.len() - ASSETS_MAX, "more asset", "more assets")) "." }
         }
         @if statement.has_more {
             .pages { a #later href={ "/statements?" (asked.with("from", &time_text(statement.to)).query()) } { "Later movements →" } }
         }
         p #head .hint {
-            "Times are in " (desk.engine.day().time_zone()) ". This holds for the head " (short(head.hash())) " of batch " (number(head.batch))
+            "Times are in " (desk.engine.day().time_zone()) ". This statement is as of head " (short(head.hash())) " of batch " (number(head.batch))
             ", signed by " (counted(signatures, "node", "nodes")) "."
             @if !statement.is_final() { " Later batches may add movements to this period." }
         }
@@ -150,7 +151,7 @@ fn account(
                     div { dt { "Received" } dd { (figure(sum(false))) } }
                     div { dt { "Delivered" } dd { (figure(-sum(true))) } }
                     div { dt { "Closing" } dd { strong { (figure(closing.total())) } } }
-                    @if closing.locked != MinorUnits::ZERO { div { dt { "Of it locked" } dd { (figure(closing.locked)) } } }
+                    @if closing.locked != MinorUnits::ZERO { div { dt { "Of which locked" } dd { (figure(closing.locked)) } } }
                 }
             }
             table .statement.stacked {
@@ -184,9 +185,9 @@ fn cause(desk: &Desk, moved: &Movement) -> Markup {
         MovementKind::Issue => ("Issue", direction),
         MovementKind::Swap => ("Swap", " with "),
         MovementKind::Lock => ("Locked", " for "),
-        MovementKind::Unlock => ("No longer locked", " for "),
+        MovementKind::Unlock => ("Unlocked", " for "),
         MovementKind::Transfer => ("Transfer without a reference", direction),
-        MovementKind::Unknown => ("Transaction that the journal lacks", direction),
+        MovementKind::Unknown => ("Transaction missing from the journal", direction),
         MovementKind::Gap => ("Sum of pruned movements", direction),
     };
     html! { (words) @if let Some(other) = &moved.counterparty { (link) (party_markup(desk, other)) } }

@@ -58,7 +58,7 @@ async fn render(visit: Visit) -> Result<Screen, HttpFailure> {
     if !open.records.is_empty() {
         exceptions.push(html! {
             section #proposals .card {
-                .heading { h2 { "Proposals that wait for an answer" } a href="/blotter?status=open" { "All open proposals" } }
+                .heading { h2 { "Open proposals" } a href="/blotter?status=open" { "All open proposals" } }
                 (blotter::table(desk, &open.records).await?)
             }
         });
@@ -76,7 +76,7 @@ async fn render(visit: Visit) -> Result<Screen, HttpFailure> {
             div {
                 #attention .stack data-live {
                     @for exception in &exceptions { (exception) }
-                    @if exceptions.is_empty() && day.is_ok() && !is_new { section .card { p .empty { "Nothing needs a person." } } }
+                    @if exceptions.is_empty() && day.is_ok() && !is_new { section .card { p .empty { "Nothing needs attention." } } }
                 }
                 section #latest .card data-live {
                     @if is_new { (blotter::first_steps(&visit).await) } @else {
@@ -85,8 +85,8 @@ async fn render(visit: Visit) -> Result<Screen, HttpFailure> {
                     }
                 }
             }
-            aside #sums .card data-live aria-label="The day's sums" {
-                h2 { "Kept instructions" }
+            aside #sums .card data-live aria-label="Today's totals" {
+                h2 { "Queued instructions" }
                 @match &day { Ok(day) => (sums(&visit, day)), Err(why) => (missing(why)) }
             }
         }
@@ -135,8 +135,9 @@ fn sums(visit: &Visit, day: &DaySums) -> Markup {
     let settled = states.first().filter(|sum| sum.state == KeptState::Settled);
     html! {
         @if total == 0 {
-            p .hint { "None is open, and none has ended today. A kept instruction waits for its date, its match and its funds." }
-            @if visit.may(TokenRight::Settle) { a href="/instructions/new" { "Keep an instruction" } }
+            p .hint { "No instructions are open or have ended today. A queued instruction settles once it is due, \
+                matched and funded." }
+            @if visit.may(TokenRight::Settle) { a href="/instructions/new" { "Queue an instruction" } }
         } @else {
             p .figure { (number(count_of(day, KeptState::Settled))) span { " of " (number(total)) " settled today" } }
             (bar(&states, day.netted.instructions, total))
@@ -147,11 +148,11 @@ fn sums(visit: &Visit, day: &DaySums) -> Markup {
                         (number(sum.instructions))
                     }
                     @if sum.state == KeptState::Settled && day.netted.instructions > 0 {
-                        li .part { span { span .dot.netted {} "of these by netting" } (number(day.netted.instructions)) }
+                        li .part { span { span .dot.netted {} "of which netted" } (number(day.netted.instructions)) }
                     }
                 }
             }
-            p #matched .hint { (counted(matched, "side of a trade has", "sides of trades have")) " matched." }
+            p #matched .hint { (counted(matched, "trade side has", "trade sides have")) " matched." }
             @if let Some(settled) = settled { (amounts("delivered", "Delivered", settled)) }
             @if day.netted.instructions > 0 { (amounts("netted", "Settled by netting", &day.netted)) }
             @if let Some(lacking) = states.iter().find(|sum| sum.state == KeptState::LackingFunds) {

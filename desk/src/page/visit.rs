@@ -123,6 +123,6 @@ pub(super) async fn with_part_timeout<T, E: From<Problem>>(part: impl Future<Out
 }
 
 async fn within<T, E: From<Problem>>(time: Duration, work: impl Future<Output = Result<T, E>>) -> Result<T, E> {
-    let silent = |_elapsed| Err(Problem::new(ProblemKind::Unreachable, "no node answers at the moment").into());
+    let silent = |_elapsed| Err(Problem::new(ProblemKind::Unreachable, "no node is responding").into());
     timeout(time, work).await.unwrap_or_else(silent)
 }
