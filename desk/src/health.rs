@@ -20,7 +20,7 @@ impl Desk {
             report.not_ready("starting", starting);
             report.not_ready("ledger_unreachable", outage.or_else(|| desk.lost_contact()));
             let unwritable =
-                "the access log cannot be written, so instructions are refused. The desk's log has the error";
+                "the access log cannot be written, so instructions are refused. See the desk's log for the cause";
             report.not_ready("access_log_failed", desk.access_log.has_failed_recently().then(|| unwritable.to_owned()));
         })
     }

@@ -20,7 +20,7 @@ const FILES: [(&str, &str, &str); 2] = [
     (
         INSTRUCTIONS_FILE,
         "instructions",
-        "Queued instructions are then gone, and so are approval thresholds unless settings.copy is there",
+        "Queued instructions are then lost, and so are approval thresholds unless settings.copy exists",
     ),
     (TOKENS_FILE, "tokens", "Only the administrator's token is then valid"),
 ];

@@ -47,8 +47,8 @@ impl Metrics for DeskMetrics {
             .zip(&counters.requests)
             .map(|(class, counter)| series("status", class, counter))
             .collect();
-        writer.counters("desk_requests", "Requests to the API and the web UI, by class of HTTP status", &requests)?;
-        let help = "Time from a request to the headers of its response";
+        writer.counters("desk_requests", "Requests to the API and the web UI, by HTTP status class", &requests)?;
+        let help = "Time from receiving a request to sending the response headers";
         writer.histogram("desk_response", help, &counters.response_times.distribution())?;
         let results =
             [series("result", "succeeded", &counters.succeeded), series("result", "failed", &counters.failed)];
@@ -57,9 +57,9 @@ impl Metrics for DeskMetrics {
             "Instructions executed immediately, including repeats, by result",
             &results,
         )?;
-        let help = "Settlements of the desk's parties that it has read from the ledger";
+        let help = "Settlements read from the ledger that involve the desk's parties";
         writer.counter("desk_settlements", help, engine.pulse().settlements())?;
-        writer.gauge("desk_journal_batch", "Last batch that the journal has read", engine.follower().reached())?;
+        writer.gauge("desk_journal_batch", "Last batch recorded in the desk's journal", engine.follower().reached())?;
         let help = "Time since the desk last received a batch or confirmed that it is current";
         writer.seconds_gauge("desk_ledger_silence", help, engine.follower().silence())
     }

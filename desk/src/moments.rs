@@ -49,6 +49,6 @@ fn moment(desk: &Desk, field: &str, text: &str, days_later: u32) -> Result<LogTi
         let is_date_with_offset = !text.trim().contains(['T', 't', ' ']);
         return Ok(time.plus_millis(if is_date_with_offset { u64::from(days_later) * DAY_MS } else { 0 }));
     }
-    let why = || format!("is a time that the clocks of {zone} skip or show twice: add an offset, such as +01:00");
+    let why = || format!("is skipped or repeated by a clock change in {zone}: add an offset, such as +01:00");
     zone.when_clocks_show(time).ok_or_else(|| Problem::bad_request(field, why()))
 }

@@ -45,55 +45,55 @@ pub fn file_failure(fault: FileFault) -> HttpFailure {
     }
 }
 
-/// What became of one line of a file.
+/// The result of one line of a trade file.
 #[derive(Debug, Serialize, ToSchema)]
 #[schema(as = LineReport)]
 pub struct LineReportView {
-    /// The line of the file on which it begins, from 1.
+    /// The line number at which the entry begins, counting from 1.
     line: u64,
-    /// The reference under which it settles.
+    /// The reference under which the line settles.
     #[serde(skip_serializing_if = "Option::is_none")]
     reference: Option<String>,
-    /// What it asks for, in one sentence. Absent if it was not understood.
+    /// A one-sentence summary of the line. Absent if the line could not be interpreted.
     #[serde(skip_serializing_if = "Option::is_none")]
     understood: Option<String>,
-    /// `understood` (in a dry run), `settled`, `open`, `not due` or `failed`. A withdrawal or rejection that was carried out
-    /// is `settled`. A line that is kept may also be `awaiting approval`, `on hold`, `unmatched`, `lacking funds`, `settling`,
+    /// `understood` (in a dry run), `settled`, `open`, `not due` or `failed`. A successful withdrawal or rejection is
+    /// `settled`. A queued line may also be `awaiting approval`, `on hold`, `unmatched`, `lacking funds`, `settling`,
     /// `cancelled` or `expired`.
     status: &'static str,
-    /// Its kept instruction, as it is now.
+    /// The current state of the line's queued instruction.
     #[serde(skip_serializing_if = "Option::is_none")]
     instruction: Option<Box<KeptView>>,
     #[serde(skip_serializing_if = "Option::is_none")]
     settlement: Option<SettlementView>,
-    /// Why its reference may have settled before, as in a settlement.
+    /// Warnings that the reference may already have settled.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     #[schema(required = false)]
     warnings: Vec<String>,
-    /// Why it has failed.
+    /// The error, if the line failed.
     #[serde(skip_serializing_if = "Option::is_none")]
     problem: Option<Box<ProblemDetails>>,
     #[serde(skip_serializing_if = "Option::is_none")]
     columns: Option<ColumnsView>,
-    /// In the last report of a dry run: what the whole file would move, by party and asset, and where funds are lacking.
+    /// The file's totals and shortfalls by party and asset. Present only in the last report of a dry run.
     #[serde(skip_serializing_if = "Option::is_none")]
     sums: Option<Vec<FileSumView>>,
 }
 
-/// How a table was read. Only its first report has this.
+/// How the table's columns were interpreted. Present only in the first report.
 #[derive(Debug, Serialize, ToSchema)]
 #[schema(as = Columns)]
 struct ColumnsView {
     read: Vec<ReadColumn>,
-    /// The other headings.
+    /// The headings of the columns that were not read.
     not_read: Vec<String>,
     /// The saved mapping that was used.
     #[serde(skip_serializing_if = "Option::is_none")]
     mapping: Option<String>,
-    /// The sheet of a workbook.
+    /// The name of the workbook sheet.
     #[serde(skip_serializing_if = "Option::is_none")]
     sheet: Option<String>,
-    /// Its other sheets.
+    /// The sheets that were not read.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     sheets_not_read: Vec<String>,
 }
@@ -102,7 +102,7 @@ struct ColumnsView {
 #[derive(Debug, Serialize, ToSchema)]
 struct ReadColumn {
     heading: String,
-    /// What it was read as, such as `settlement_date`.
+    /// The meaning assigned to the column, such as `settlement_date`.
     meaning: &'static str,
 }
 

@@ -42,7 +42,7 @@ impl Sessions {
     /// If the file cannot be used, everybody signs in again.
     pub(crate) fn open(file: PathBuf, tokens: &Arc<Tokens>, now: LogTime) -> Self {
         let table = read(&file).unwrap_or_else(|fault| {
-            tracing::warn!(%fault, file = %file.display(), "the sessions of the page have ended");
+            tracing::warn!(%fault, file = %file.display(), "cannot read the session file, so all web UI users must sign in again");
             SessionTable::new()
         });
         let sessions = Self { file: Mutex::new(file), table: watch::Sender::new(table), tokens: Arc::clone(tokens) };
@@ -94,7 +94,7 @@ impl Sessions {
         seams::files::replace_with_mode(&file, &text, 0o600).map_err(|fault| {
             // on a full disk this still works, and no ended session returns with the next start
             drop(fs::remove_file(&*file));
-            disk_failed("file of sessions", fault)
+            disk_failed("session file", fault)
         })
     }
 }

@@ -26,7 +26,7 @@ use utoipa::ToSchema;
 use crate::desk::Desk;
 pub(crate) use pages::PageToken;
 
-/// The form of a statement. `semt.002` has the closing balances, and `semt.017` the movements.
+/// The statement format. `semt.002` contains the closing balances, and `semt.017` the movements.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Deserialize, ToSchema)]
 #[serde(rename_all = "lowercase")]
 pub(crate) enum StatementFormat {
@@ -52,38 +52,39 @@ impl StatementFormat {
     }
 }
 
-/// What a party held at two moments, and all that has moved between them. Opening plus movements is closing.
+/// A party's opening and closing balances for a period, and all movements within it. The opening balance plus the
+/// movements equals the closing balance.
 #[derive(Debug, Serialize, ToSchema)]
 #[schema(as = Statement)]
 pub(crate) struct StatementView {
     party: String,
-    /// The moment of the opening balances. Movements at this very time are in the statement.
+    /// The time of the opening balances. Movements at exactly this time are included.
     from: String,
-    /// The moment of the closing balances. Movements at this very time are not.
+    /// The time of the closing balances. Movements at exactly this time are excluded.
     to: String,
     /// Whether the ledger's time has passed `to`, so that no later batch can add a movement.
     is_final: bool,
     head: StatementHeadView,
-    /// One for each asset that was held or has moved.
+    /// One entry for each asset that was held or has moved.
     balances: Vec<StatementBalanceView>,
-    /// In the ledger's order.
+    /// The movements, in log order.
     movements: Vec<MovementView>,
-    /// Where the desk knows only the sum of the movements. Absent if there is no such time.
+    /// Periods for which the desk knows only the net movement. Absent if there are none.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     #[schema(required = false)]
     gaps: Vec<MovementGapView>,
-    /// With `limit`: `from` of the next part, or null after the last.
+    /// With `limit`, the `from` value for the next part, or null in the last part.
     next: Option<String>,
 }
 
-/// The signed head that a statement holds for.
+/// The signed head on which the statement is based.
 #[derive(Debug, Serialize, ToSchema)]
 #[schema(as = StatementHead)]
 struct StatementHeadView {
     batch: u64,
     time: String,
     hash: String,
-    /// The keys of the nodes that have signed it.
+    /// The public keys of the nodes that signed the head.
     signers: Vec<String>,
     /// The head with its signatures, in hexadecimal.
     canonical: String,
@@ -92,17 +93,17 @@ struct StatementHeadView {
 #[derive(Debug, Serialize, ToSchema)]
 #[schema(as = StatementBalance)]
 struct StatementBalanceView {
-    /// `SYMBOL@ISSUER` with the issuer's key.
+    /// The asset as `SYMBOL@ISSUER`, where `ISSUER` is the issuer's public key.
     asset: String,
     opening: FundsView,
     closing: FundsView,
 }
 
-/// A balance, or a change of it. What leaves is negative.
+/// A balance or a balance change. Outflows are negative.
 #[derive(Debug, Serialize, ToSchema)]
 #[schema(as = Funds)]
 struct FundsView {
-    /// Free and locked together, such as `1000.50 USD`.
+    /// The sum of free and locked funds, such as `1000.50 USD`.
     total: String,
     free: String,
     locked: String,
@@ -118,11 +119,12 @@ struct MovementView {
     time: String,
     /// The business date, in the desk's time zone.
     date: String,
-    /// True if its transaction offsets it against other settlements. A running balance can be negative within that transaction.
+    /// True if the movement was netted against other settlements in the same transaction. A running balance can be
+    /// negative within that transaction.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     #[schema(required = false)]
     netted: bool,
-    /// `SYMBOL@ISSUER` with the issuer's key.
+    /// The asset as `SYMBOL@ISSUER`, where `ISSUER` is the issuer's public key.
     asset: String,
     change: FundsView,
     /// The party's own reference.
@@ -144,11 +146,11 @@ struct MovementView {
 struct MovementGapView {
     /// The first batch of the gap.
     from_batch: u64,
-    /// The first batch after it.
+    /// The first batch after the gap.
     until_batch: u64,
-    /// Nothing in it is earlier.
+    /// The earliest possible time of a movement in the gap.
     since: String,
-    /// Nothing in it is later.
+    /// The latest possible time of an event in the gap.
     until: String,
 }
 
@@ -231,7 +233,7 @@ impl NamedStatement {
         let Statement { from, to, gaps, has_more, .. } = &self.statement;
         let of_gap = |MovementGap { from: first, until, .. }: &MovementGap| {
             let effect = match *from <= first.time && until.time < *to {
-                true => "Their movements are missing, and stand as one sum of the kind gap for each asset",
+                true => "Their movements are missing, and are shown as one net movement of kind gap per asset",
                 false => "The period is shortened to leave them out",
             };
             let (last, until) = (until.batch - 1, time_text(until.time));
@@ -240,7 +242,7 @@ impl NamedStatement {
                 first.batch
             )
         };
-        let next = has_more.then(|| format!("This is a part. The next one begins at {}.", time_text(*to)));
+        let next = has_more.then(|| format!("This statement is partial. The next part begins at {}.", time_text(*to)));
         let netting =
             "Netted rows of one transaction settled together. The running balance between them can be negative.";
         gaps.iter().map(of_gap).chain((!self.netted.is_empty()).then(|| netting.to_owned())).chain(next).collect()

@@ -25,7 +25,7 @@ const NAME_BYTES_MAX: usize = 63;
 /// Shortest secret that a caller may choose, in characters.
 const SECRET_CHARACTERS_MIN: usize = 32;
 
-/// What a token permits. No right includes another.
+/// A permission granted to a token. No right implies another.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "lowercase")]
 #[schema(as = Right)]
@@ -50,7 +50,7 @@ pub(crate) struct AccessToken {
 impl AccessToken {
     pub(crate) fn may(&self, right: TokenRight) -> Result<(), Problem> {
         let word = format!("{right:?}").to_lowercase();
-        self.require(self.rights.contains(&right), || format!("lacks the right `{word}`"))
+        self.require(self.rights.contains(&right), || format!("does not have the right `{word}`"))
     }
 
     pub(crate) fn may_act_for(&self, party: &Party) -> Result<(), Problem> {
@@ -73,7 +73,7 @@ impl AccessToken {
         let mut left = limits.clone();
         for Leg { asset, quantity, .. } in legs.iter().filter(|leg| leg.payer == *party) {
             let rest = left.get(asset).and_then(|left| left.checked_sub(*quantity)).filter(|rest| !rest.is_negative());
-            let why = if limits.contains_key(asset) { "so much" } else { "any" };
+            let why = if limits.contains_key(asset) { "that much" } else { "any" };
             self.require(rest.is_some(), || format!("may not deliver {why} {}: see its limits", asset.symbol))?;
             left.extend(rest.map(|rest| (*asset, rest)));
         }
@@ -164,7 +164,10 @@ impl Tokens {
                 return Ok(());
             }
             if table.contains_key(&hash(secret)) || table.values().any(|known| known.name == token.name) {
-                return Err(HttpFailure::numbered(NAME_TAKEN, "a token has this name or this secret: revoke it first"));
+                return Err(HttpFailure::numbered(
+                    NAME_TAKEN,
+                    "a token with this name or secret already exists: revoke it first",
+                ));
             }
             table.insert(hash(secret), Arc::new(token));
             Ok(())
@@ -189,7 +192,7 @@ impl Tokens {
         let file = self.file.lock().unwrap_or_else(PoisonError::into_inner);
         let mut table = self.table.borrow().clone();
         change(&mut table)?;
-        write(&file, &table).map_err(|fault| disk_failed("file of tokens", fault))?;
+        write(&file, &table).map_err(|fault| disk_failed("token file", fault))?;
         self.table.send_replace(table);
         let (inventory, entry) = Inventory::beside(&file);
         crate::inventory::record(&inventory, &entry);
@@ -203,7 +206,7 @@ pub(crate) fn valid_token_name(text: &str) -> Result<String, Problem> {
     let is_valid = name.len() <= NAME_BYTES_MAX
         && name.starts_with(|first: char| first.is_ascii_alphabetic())
         && name.bytes().all(|byte| byte.is_ascii_alphanumeric() || matches!(byte, b'.' | b'-' | b'_'));
-    let rule = format!("has 1 to {NAME_BYTES_MAX} letters, digits, '.', '-' or '_', and begins with a letter");
+    let rule = format!("must have 1 to {NAME_BYTES_MAX} letters, digits, '.', '-' or '_', and begin with a letter");
     is_valid.then_some(name).ok_or_else(|| Problem::bad_request("name", rule))
 }
 
@@ -217,7 +220,7 @@ fn valid_secret(secret: &str) -> Result<(), String> {
     if secret.len() >= SECRET_CHARACTERS_MIN && secret.bytes().all(|byte| byte.is_ascii_graphic()) {
         return Ok(());
     }
-    Err(format!("a token has at least {SECRET_CHARACTERS_MIN} ASCII characters, and no spaces"))
+    Err(format!("a token must have at least {SECRET_CHARACTERS_MIN} ASCII characters, and no spaces"))
 }
 
 pub(crate) fn hash(secret: &str) -> String {

@@ -39,7 +39,7 @@ impl TrustWatch {
         while !self.check(engine, None).await? {
             sleep(CHECK_INTERVAL).await;
         }
-        tracing::info!(fingerprint = %self.file().trust().fingerprint(), "the ledger is that of the trust file");
+        tracing::info!(fingerprint = %self.file().trust().fingerprint(), "the ledger matches the trust file");
         Ok(())
     }
 
@@ -58,7 +58,9 @@ impl TrustWatch {
             previous = followed;
             if failures > FAILURES_MAX {
                 let why = self.warnings.lock().unwrap_or_else(PoisonError::into_inner).join("; ");
-                return DeskFault::Untrusted(format!("it goes on, and has failed {failures} checks in a row: {why}"));
+                return DeskFault::Untrusted(format!(
+                    "the ledger is advancing, but has failed {failures} checks in a row: {why}"
+                ));
             }
         }
     }
@@ -77,7 +79,7 @@ impl TrustWatch {
                     .iter()
                     .for_each(|difference| tracing::info!("the governors have signed: {difference}"));
                 if update.continuity != Continuity::Proved || !update.lost.is_empty() {
-                    tracing::warn!(how = ?update.continuity, "the ledger is not shown to have every head that was seen");
+                    tracing::warn!(how = ?update.continuity, "cannot prove that the ledger contains every previously seen head");
                 }
                 has_journal(file.trust(), engine, followed).await.map(|has| (has, update.warnings))
             }
@@ -85,8 +87,8 @@ impl TrustWatch {
         };
         match checked {
             Ok((Some(false), _)) => Err(DeskFault::Untrusted(
-                "a node has served events of another history than the trusted nodes have signed. Settlements that this desk has \
-                 reported may be false. Start once with --new-journal, at other nodes"
+                "a node served events from a history that the trusted nodes did not sign. Settlements that this desk \
+                 has reported may be false. Connect to different nodes and start once with --new-journal"
                     .to_owned(),
             )),
             Ok((Some(true), warnings)) => {
@@ -94,7 +96,7 @@ impl TrustWatch {
                 Ok(true)
             }
             Ok((None, _)) => {
-                self.warn(vec!["the journal's head cannot be connected with the signed one yet".to_owned()]);
+                self.warn(vec!["the journal's head cannot yet be verified against the signed head".to_owned()]);
                 Ok(false)
             }
             Err(TrustFault::Problem(problem)) if !engine.has_started() && LedgerMismatch::of(&problem).is_some() => {

@@ -77,7 +77,7 @@ impl DeskLocations {
         // a desk needs no address book
         match found.iter().find(|(name, path)| *name != AddressBook::FILE && !path.exists()) {
             Some((name, path)) => {
-                Err(DeskFault::file(path, format!("is not there: name where the desk has its {name}")))
+                Err(DeskFault::file(path, format!("does not exist: specify the location of the desk's {name}")))
             }
             None => Ok(found),
         }
@@ -111,7 +111,7 @@ pub fn back_up(
     progress: &(dyn Fn(u64, u64) + Sync),
 ) -> Result<DeskBackup, DeskFault> {
     if let Err(fault) = fs::metadata(data_dir.join(FILE)) {
-        let why = format!("{fault}. Name the desk's data directory with --data-dir, and run as its user");
+        let why = format!("{fault}. Specify the desk's data directory with --data-dir, and run as the desk's user");
         return Err(DeskFault::file(&data_dir.join(FILE), why));
     }
     let elsewhere = &locations.elsewhere(data_dir)?;
@@ -120,7 +120,8 @@ pub fn back_up(
     let mut backup = DeskBackup { directory: target.clone(), ..DeskBackup::default() };
     let done = backup.fill(data_dir, elsewhere, &partial, progress).and_then(|()| {
         let renamed = fs::rename(&partial, &target).and_then(|()| seams::files::sync_directory_of(&target));
-        renamed.map_err(|fault| DeskFault::file(&target, format!("{fault}. Name a folder that does not exist yet")))
+        renamed
+            .map_err(|fault| DeskFault::file(&target, format!("{fault}. Specify a directory that does not exist yet")))
     });
     if done.is_err() {
         drop(fs::remove_dir_all(&partial));
@@ -134,17 +135,23 @@ fn prepare<'a>(target: &Path, sources: impl Iterator<Item = &'a Path>) -> Result
     let absolute = fs::canonicalize(target).or_else(|_absent| std::path::absolute(target)).map_err(failed)?;
     match fs::read_dir(&absolute).map(|mut entries| entries.next().is_none()) {
         Ok(false) => {
-            return Err(DeskFault::file(target, "is not empty, and a backup replaces nothing: name a new folder"));
+            return Err(DeskFault::file(
+                target,
+                "is not empty, and a backup never overwrites files: specify a new directory",
+            ));
         }
         Err(fault) if fault.kind() != ErrorKind::NotFound => return Err(failed(fault)),
         Ok(true) | Err(_) => {}
     }
     let (Some(parent), Some(name)) = (absolute.parent(), absolute.file_name()) else {
-        return Err(DeskFault::file(target, "is no name of a new folder"));
+        return Err(DeskFault::file(target, "is not a valid name for a new directory"));
     };
     let existing = parent.ancestors().find_map(|folder| fs::canonicalize(folder).ok()).unwrap_or_default();
     if sources.filter_map(|source| fs::canonicalize(source).ok()).any(|source| existing.starts_with(source)) {
-        return Err(DeskFault::file(target, "is inside what is backed up: name a folder elsewhere"));
+        return Err(DeskFault::file(
+            target,
+            "is inside a directory that is being backed up: specify a different location",
+        ));
     }
     let partial = parent.join(format!("{}.partial-{}", name.to_string_lossy(), std::process::id()));
     fs::create_dir_all(parent).and_then(|()| fs::DirBuilder::new().mode(0o700).create(&partial)).map_err(failed)?;
@@ -239,9 +246,9 @@ impl DeskBackup {
         });
         self.batch = match copied {
             Ok(Some(batch)) => batch,
-            Ok(None) => return Err(DeskFault::file(from, "is empty or damaged, so no backup is made")),
+            Ok(None) => return Err(DeskFault::file(from, "is empty or corrupt, so no backup was created")),
             Err(fault) if is_locked(&fault) => {
-                let why = "is locked. A desk of an earlier version does that: stop it for the backup";
+                let why = "is locked. Earlier desk versions lock this file while they run: stop the desk to back it up";
                 return Err(DeskFault::file(from, why));
             }
             Err(fault) => return Err(DeskFault::file(from, format!("cannot be copied to {}: {fault}", to.display()))),

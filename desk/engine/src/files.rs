@@ -92,7 +92,9 @@ impl FileOptions {
     /// If the option does not take this value.
     pub fn answer(&mut self, option: &str, value: &str) -> Result<(), Problem> {
         match option {
-            "keep" => self.keep = value.parse().map_err(|_other| Problem::bad_request(option, "is true or false"))?,
+            "keep" => {
+                self.keep = value.parse().map_err(|_other| Problem::bad_request(option, "must be true or false"))?
+            }
             "party" => self.party = Some(value.to_owned()),
             "mapping" => self.mapping = Some(value.trim().to_ascii_lowercase()),
             _ => self.answers.answer(option, value).map_err(|why| Problem::bad_request(option, why))?,
@@ -135,7 +137,7 @@ impl ReviewedFile {
         let reading = self
             .reading()
             .filter(|it| !it.is_of_elements)
-            .ok_or_else(|| Problem::bad_request("save_mapping", "is only for CSV and workbooks"))?;
+            .ok_or_else(|| Problem::bad_request("save_mapping", "is only valid for CSV and workbooks"))?;
         Ok(SavedMapping::of(name, &reading.to_save))
     }
 }
@@ -338,7 +340,7 @@ impl Files {
 fn saved_as(options: &ReadingOptions, name: &str) -> Result<NamedMapping, Problem> {
     options.saved.iter().find(|saved| saved.name.eq_ignore_ascii_case(name)).cloned().ok_or_else(|| {
         let names: Vec<&str> = options.saved.iter().map(|saved| &*saved.name).chain([mappings::NO_MAPPING]).collect();
-        Problem::bad_request("mapping", format!("is not saved here: give one of {}", names.join(", ")))
+        Problem::bad_request("mapping", format!("is not a saved mapping: use one of {}", names.join(", ")))
     })
 }
 

@@ -41,7 +41,7 @@ pub(crate) const FILE: &str = "results.sqlite";
 const SCHEMA: Schema =
     Schema { name: "results", migrations: &[TABLES], explain: |fault| format!("{fault}. {AFTER_DAMAGE}") };
 const AFTER_DAMAGE: &str =
-    "If it is damaged, move it away with the files that end in -wal and -shm: no settlement depends on it";
+    "If the file is corrupt, move it away with its -wal and -shm files. No settlement depends on it";
 /// How long an entry is kept at most.
 const RETENTION: Duration = Duration::from_secs(30 * 24 * 3_600);
 /// An id is a time in milliseconds and a count, so that it tells nobody how many entries others have made.
@@ -76,16 +76,16 @@ pub struct ResultOwner {
     pub sight: Sight,
 }
 
-/// An error as it was answered.
+/// An error as originally reported.
 #[derive(Debug, Clone, Serialize, Deserialize, ToSchema)]
 pub struct PastProblem {
-    /// Its number.
+    /// The error number.
     pub code: u16,
-    /// The name of its number.
+    /// The error name.
     pub name: String,
-    /// What happened in this case.
+    /// Details of this occurrence.
     pub detail: String,
-    /// Whether the instruction may have happened all the same.
+    /// Whether the outcome is unknown, so that the instruction may have taken effect.
     pub is_unknown: bool,
 }
 

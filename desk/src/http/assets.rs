@@ -22,21 +22,23 @@ use crate::problems::http_failure;
 #[derive(Debug, Serialize, ToSchema)]
 #[schema(as = Asset)]
 pub(super) struct AssetView {
-    /// The shortest way to write it in amounts.
+    /// The shortest form of the asset that is accepted in amounts.
     written_as: String,
-    /// `SYMBOL@ISSUER` with the issuer's key.
+    /// The asset as `SYMBOL@ISSUER`, where `ISSUER` is the issuer's public key.
     asset: String,
-    /// Null, like `decimals`, if its issuer has not described it. Then amounts count minor units.
+    /// The display name. If the issuer has not described the asset, `name` and `decimals` are null and amounts are in
+    /// minor units.
     name: Option<String>,
     decimals: Option<u8>,
-    /// The symbol has changed its issuer since the desk started.
+    /// Present if the symbol has been reassigned to a different issuer since the desk started.
     #[serde(skip_serializing_if = "Option::is_none")]
     warning: Option<String>,
-    /// Whether amounts of it need a decimal point, because it may have been counted in minor units before it got decimals.
+    /// Whether amounts require a decimal point, because the asset may have been used in minor units before its decimals
+    /// were set.
     needs_decimal_point: bool,
 }
 
-/// An asset, and what its issuer says about it.
+/// An asset to add, with an optional description from its issuer.
 #[derive(Debug, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 #[schema(examples(json!({ "issuer": "alice", "symbol": "USD", "name": "US dollar", "decimals": 2 })))]
@@ -44,7 +46,7 @@ pub(crate) struct NewAsset {
     pub(crate) issuer: String,
     /// Up to 16 letters, digits, `.`, `-` or `_`.
     pub(crate) symbol: String,
-    /// Up to 64 bytes. Together with `decimals`, it describes the asset on the ledger, for ever.
+    /// The display name, up to 64 bytes. It is recorded on the ledger together with `decimals`, and cannot be changed.
     pub(crate) name: Option<String>,
     #[schema(maximum = 38)]
     pub(crate) decimals: Option<u8>,
@@ -61,7 +63,7 @@ impl NewAsset {
             (Some(name), Some(decimals @ ..=DECIMALS_MAX)) => {
                 Ok((asset, Some(AssetDescription { asset, name: parsed("name", name)?, decimals })))
             }
-            (Some(_), _) => Err(Problem::bad_request("decimals", format!("is a number from 0 to {DECIMALS_MAX}"))),
+            (Some(_), _) => Err(Problem::bad_request("decimals", format!("must be a number from 0 to {DECIMALS_MAX}"))),
             (None, Some(_)) => Err(Problem::bad_request("name", "is missing")),
         }
     }
@@ -82,8 +84,8 @@ async fn view(desk: &Desk, asset: &AssetType) -> Result<AssetView, Problem> {
     })
 }
 
-/// List the assets of the address book
-#[utoipa::path(get, path = "/v1/assets", tag = "names", responses((status = 200, description = "By symbol", body = Vec<AssetView>)))]
+/// List the assets in the address book
+#[utoipa::path(get, path = "/v1/assets", tag = "names", responses((status = 200, description = "The assets, sorted by symbol", body = Vec<AssetView>)))]
 pub(super) async fn list_assets(State(desk): DeskState, _: MaySee) -> Answered<Vec<AssetView>> {
     let mut views = Vec::new();
     for asset in desk.engine.names().book().assets().collect::<Vec<_>>() {
@@ -92,7 +94,7 @@ pub(super) async fn list_assets(State(desk): DeskState, _: MaySee) -> Answered<V
     Ok(Json(views))
 }
 
-/// What the issuer says about any asset
+/// Get an asset's description
 #[utoipa::path(get, path = "/v1/assets/{asset}", tag = "names", params(("asset" = String, Path, example = "USD@alice")),
     responses((status = 200, description = "The asset", body = AssetView)))]
 pub(super) async fn get_asset(
@@ -103,10 +105,11 @@ pub(super) async fn get_asset(
     Ok(Json(view(&desk, &desk.engine.names().asset("asset", &asset)?).await?))
 }
 
-/// Describe an asset, and let its symbol alone stand for it
+/// Add or describe an asset
 ///
-/// Without `name` and `decimals`, only the address book changes, and the issuer may be anybody. With them, a symbol that already
-/// stands for another issuer's asset stays as it is. Safe to repeat.
+/// Registers the symbol in the address book, so that amounts can omit the issuer. Without `name` and `decimals`, only
+/// the address book changes, and the issuer can be any party. With them, the description is recorded on the ledger, and
+/// a symbol that already refers to another issuer's asset is left unchanged. This call is idempotent.
 #[utoipa::path(post, path = "/v1/assets", tag = "names", request_body = NewAsset,
     responses((status = 200, description = "The asset", body = AssetView)))]
 pub(super) async fn add_asset(

@@ -10,8 +10,9 @@ use super::{assets, events, files, instructions, kept, mappings, parties, passes
 #[openapi(
     info(
         title = "Seriatim desk",
-        description = "Settle in plain JSON. A party's reference settles once, however often it is sent. To try a call here, press \
-                       Authorize and paste the content of the desk's file `admin.token`."
+        description = "A JSON API for settlement. Each of a party's references settles at most once, however often \
+            it is submitted. To try a call here, press Authorize and paste the contents of the desk's \
+            `admin.token` file."
     ),
     security(("token" = [])),
     paths(
@@ -73,7 +74,8 @@ pub(super) fn document() -> utoipa::openapi::OpenApi {
         .parameter_in(ParameterIn::Header)
         .required(utoipa::openapi::Required::False)
         .description(Some(
-            "A repeat gets the first answer with `Idempotent-Replayed: true`. Another payload is refused.",
+            "A retry with the same key returns the original response, with `Idempotent-Replayed: true`. Reusing a \
+             key with a different payload is refused.",
         ))
         .schema(Some(String::schema()))
         .build();

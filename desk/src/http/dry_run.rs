@@ -19,7 +19,7 @@ pub(super) fn is_dry_run(value: Option<&str>) -> Result<bool, Problem> {
         // whoever writes the word without a value does not want to settle
         Some("" | "true" | "1" | "yes" | "on") => Ok(true),
         Some("false" | "0") | None => Ok(false),
-        Some(_) => Err(Problem::bad_request(PARAMETER, "is `true` or `false`")),
+        Some(_) => Err(Problem::bad_request(PARAMETER, "must be `true` or `false`")),
     }
 }
 
@@ -31,6 +31,6 @@ pub(super) fn misplaced_dry_run(json: &[u8]) -> Option<Problem> {
         fields.into_keys().find(|name| name.len() <= 2 * PARAMETER.len() && folded(name) == folded(PARAMETER))?;
     Some(Problem::bad_request(
         field,
-        "unknown field: it is a parameter, as in POST /v1/settlements?dry_run=true",
+        "unknown field: use the query parameter, as in POST /v1/settlements?dry_run=true",
     ))
 }

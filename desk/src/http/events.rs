@@ -28,27 +28,29 @@ const IDLE_CHECK_INTERVAL: Duration = Duration::from_secs(2);
 #[into_params(parameter_in = Query)]
 #[serde(deny_unknown_fields)]
 pub(super) struct EventsQuery {
-    /// A `position`, or `start` for all events. By default, the stream begins now.
+    /// The cursor (`position`) to resume after, or `start` for all events. By default, only new events are sent.
     after: Option<String>,
-    /// Only those in which this party pays or receives.
+    /// Filter by a party that pays or receives.
     party: Option<String>,
-    /// Only those that move this asset.
+    /// Filter by asset.
     asset: Option<String>,
-    /// Only those to which any party has given this reference.
+    /// Filter by the reference of any party.
     reference: Option<String>,
-    /// Whether to go on where the desk lacks events, and get an event `gap` instead of error 308.
+    /// Continue past gaps in the desk's journal. The stream then sends a `gap` event instead of error 308.
     #[serde(default)]
     skip_gaps: bool,
 }
 
-/// Follow settlements as server-sent events
+/// Stream settlements as server-sent events
 ///
-/// Each event has the settlement as it was then, and its `position` as id. With `Last-Event-ID`, any desk with the same keys
-/// continues after that event. A position that is not of this history, as after a restore, is refused with 308. So is one before
-/// events that the desk lacks: at once, or by an event `problem` that ends the stream. The stream also ends with a
-/// `problem` if the desk cannot follow the ledger.
+/// Each event contains the settlement as of that event, and uses its cursor (`position`) as the event id. Send
+/// `Last-Event-ID` to resume at any desk that holds the same keys.
+///
+/// Error 308 means that the cursor belongs to a different history, for example after a restore, or precedes events that
+/// the desk is missing. Missing events are reported either immediately or in a `problem` event that ends the stream.
+/// The stream also ends with a `problem` event if the desk cannot follow the ledger.
 #[utoipa::path(get, path = "/v1/events", tag = "streams", params(EventsQuery, ("Last-Event-ID" = Option<String>, Header, nullable = false)),
-    responses((status = 200, description = "Events `settlement`", content_type = "text/event-stream", body = SettlementView)))]
+    responses((status = 200, description = "A stream of `settlement` events", content_type = "text/event-stream", body = SettlementView)))]
 pub(super) async fn watch_events(
     State(desk): DeskState,
     MaySee(by): MaySee,

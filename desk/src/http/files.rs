@@ -24,33 +24,34 @@ const JSON_LINES: &str = "application/x-ndjson";
 #[serde(deny_unknown_fields)]
 #[into_params(parameter_in = Query)]
 pub(super) struct FileQuery {
-    /// Only report what is understood: `true` or `false`.
+    /// Report how the file is interpreted, without settling anything: `true` or `false`.
     #[param(value_type = Option<bool>)]
     dry_run: Option<String>,
-    /// Keep each line as an instruction, which settles when it is due, matched and funded: `true` or `false`.
+    /// Queue each line as an instruction, which settles when it is due, matched and funded: `true` or `false`.
     #[param(value_type = Option<bool>)]
     keep: Option<String>,
-    /// A name by which people find the file's results.
+    /// A name under which the file's results are listed.
     name: Option<String>,
-    /// The party of lines that name only a counterparty.
+    /// The acting party for lines that specify only a counterparty.
     party: Option<String>,
-    /// `point` or `comma`, if the file does not show which.
+    /// The decimal mark, if the file is ambiguous: `point` or `comma`.
     decimal_mark: Option<String>,
-    /// `dmy` or `mdy`, if the file does not show which.
+    /// The date order, if the file is ambiguous: `dmy` or `mdy`.
     date_order: Option<String>,
-    /// What columns mean, such as `Account:party,Fee:ignore`.
+    /// Column meanings, such as `Account:party,Fee:ignore`.
     columns: Option<String>,
-    /// The sheet of a workbook, if several may have trades.
+    /// The workbook sheet to read, if several may contain trades.
     sheet: Option<String>,
-    /// `read` or `skip`, if a sheet has hidden rows.
+    /// How to treat hidden rows: `read` or `skip`.
     hidden_rows: Option<String>,
-    /// `stored` or `shown`, if a sheet shows rounded numbers.
+    /// Which value to use if a sheet displays rounded numbers: `stored` or `shown`.
     number_cells: Option<String>,
-    /// `ignore`, if a title speaks against the rows below it.
+    /// Set to `ignore` to read rows even if a title above them suggests that they should not settle.
     titles: Option<String>,
-    /// The name of a saved mapping, or `none`. Without it, the one counts that was saved for the file's header.
+    /// The name of a saved mapping, or `none`. Defaults to the mapping saved for the file's header.
     mapping: Option<String>,
-    /// Saves these answers and the file's header under this name, also in a dry run. Needs the right `administer`.
+    /// Save these options and the file's header as a mapping with this name, even in a dry run. Requires the
+    /// `administer` right.
     save_mapping: Option<String>,
 }
 
@@ -60,17 +61,20 @@ pub(super) struct FileQuery {
 #[expect(dead_code, reason = "it describes the body, which is streamed")]
 pub(super) struct FileBytes(Vec<u8>);
 
-/// Settle a file of trades
+/// Settle a trade file
 ///
-/// The body is the file itself, up to 1 GiB: CSV as spreadsheets save it, a workbook (xlsx, xls, ods), or ISO 20022 settlement instructions (sese.023). It is
-/// read to its end before anything happens. Sending it again settles nothing twice.
+/// The request body is the raw file, up to 1 GiB: CSV, a workbook (xlsx, xls, ods), or ISO 20022 settlement
+/// instructions (sese.023). The whole file is read before any line is executed. Resubmitting a file never settles a
+/// line twice.
 ///
-/// The answer is CSV or ISO 20022 with a result for each line, or with `Accept: application/x-ndjson` one report a line.
-/// The first one also lists the columns that were read, and those that were not. The last one of a dry run has the sums by party and asset. The status is 200 even if lines fail.
-/// The header `X-File-Id` names its results.
+/// The response is a CSV or ISO 20022 file with a result for each line. With `Accept: application/x-ndjson`, it is one
+/// JSON report per line instead. The first report also lists which columns were read and which were not. In a dry run,
+/// the last report contains the totals by party and asset.
+///
+/// The status is 200 even if lines fail. Use the `X-File-Id` response header to retrieve the results later.
 #[utoipa::path(post, path = "/v1/files", tag = "settlements", params(FileQuery),
     request_body(content = FileBytes, content_type = "application/octet-stream"),
-    responses((status = 200, description = "What became of each line",
+    responses((status = 200, description = "The result of each line",
         content((String = "text/csv"), (String = "application/xml"), (LineReportView = "application/x-ndjson")))))]
 pub(super) async fn settle_file(
     State(desk): DeskState,
@@ -152,11 +156,17 @@ impl FileQuery {
 
 fn check_headers(headers: &HeaderMap) -> Result<(), Problem> {
     if lowercase(headers, header::CONTENT_TYPE).starts_with("multipart/") {
-        return Err(Problem::bad_request("body", "is a form: send the file itself, as with curl --data-binary @FILE"));
+        return Err(Problem::bad_request(
+            "body",
+            "must not be a multipart form: send the raw file, for example with curl --data-binary @FILE",
+        ));
     }
     // a key does not cover the query, so the answer to a dry run would be repeated for the real one
     if headers.contains_key(IDEMPOTENCY_KEY) {
-        return Err(Problem::bad_request("Idempotency-Key", "is not taken here: a file's references settle once"));
+        return Err(Problem::bad_request(
+            "Idempotency-Key",
+            "is not supported for files: omit it, because each reference in a file settles only once",
+        ));
     }
     Ok(())
 }

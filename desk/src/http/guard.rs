@@ -70,10 +70,10 @@ fn authenticated(desk: &Desk, headers: &HeaderMap) -> Result<Arc<AccessToken>, P
     let given = headers.get(header::AUTHORIZATION).and_then(|value| value.to_str().ok()?.split_once(' '));
     let Some((_, secret)) = given.filter(|(scheme, _)| scheme.eq_ignore_ascii_case("bearer")) else {
         return Err(refused(
-            "send the header `Authorization: Bearer TOKEN`. The first token is in the desk's file admin.token",
+            "send the header `Authorization: Bearer TOKEN`. The initial token is in the desk's file admin.token",
         ));
     };
-    desk.tokens.of_secret(secret.trim()).ok_or_else(|| refused("this desk does not know the token"))
+    desk.tokens.of_secret(secret.trim()).ok_or_else(|| refused("this desk does not recognise the token"))
 }
 
 async fn admit(desk: &Desk, by: Principal, mut request: Request, next: Next) -> Result<Response, HttpFailure> {
@@ -124,7 +124,7 @@ macro_rules! rights {
 
             async fn from_request_parts(parts: &mut Parts, _state: &S) -> Result<Self, HttpFailure> {
                 let by: Option<&Arc<Principal>> = parts.extensions.get();
-                let by = by.ok_or_else(|| Problem::new(ProblemKind::Unauthenticated, "the route has no guard"))?;
+                let by = by.ok_or_else(|| Problem::new(ProblemKind::Unauthenticated, "the route is missing its authentication layer"))?;
                 by.token.may(TokenRight::$right)?;
                 Ok(Self(Arc::clone(by)))
             }

@@ -44,7 +44,7 @@ const LINES_PER_CHUNK: usize = 256;
 #[serde(deny_unknown_fields)]
 #[into_params(parameter_in = Query)]
 pub(super) struct SettleQuery {
-    /// Only check what would happen, and change nothing.
+    /// Validate the request and report what would happen, without changing anything.
     #[param(value_type = Option<bool>)]
     pub(super) dry_run: Option<String>,
 }
@@ -59,7 +59,7 @@ pub(super) enum InstructionsBody {
     Many(Vec<Instruction>),
 }
 
-/// For one instruction its settlement, or in a dry run what it would do; for an array, a result for each.
+/// The settlement for a single instruction, or its preview in a dry run. For an array, one result per instruction.
 #[derive(Debug, Serialize, ToSchema)]
 #[serde(untagged)]
 #[schema(as = Results)]
@@ -70,10 +70,10 @@ pub(super) enum InstructionsAnswer {
     Many(Vec<InstructionResult>),
 }
 
-/// What became of one of several instructions. It has a settlement, a problem, or in a dry run `would`.
+/// The result of one instruction in a bulk request. Contains `settlement`, `problem` or, in a dry run, `would`.
 #[derive(Debug, Serialize, ToSchema)]
 pub(super) struct InstructionResult {
-    /// The instruction's place in the request, from 0. Empty lines count.
+    /// The instruction's zero-based index in the request. Empty lines are counted.
     index: usize,
     #[serde(skip_serializing_if = "Option::is_none")]
     reference: Option<String>,
@@ -90,13 +90,13 @@ pub(super) struct InstructionResult {
 
 /// Pay, issue, swap, propose, accept, reject or withdraw
 ///
-/// Answers when the instruction is final. Sending it again, to any desk, gives the same settlement.
+/// Responds when the outcome is final. Resubmitting an instruction to any desk returns the same settlement.
 ///
-/// Several instructions go in an array, or one to a line with `Content-Type: application/x-ndjson`. They are carried out side by
-/// side, and answered in their order and in the same form, each with its own result. Those about one reference or one proposal
-/// keep their order.
+/// To submit several instructions, send an array, or one instruction per line with `Content-Type:
+/// application/x-ndjson`. They run concurrently, except that instructions for the same reference or proposal run in
+/// order. The response has one result per instruction, in the order and format of the request.
 #[utoipa::path(post, path = "/v1/settlements", tag = "settlements", params(SettleQuery), request_body = InstructionsBody,
-    responses((status = 200, description = "It is final", body = InstructionsAnswer)))]
+    responses((status = 200, description = "The final outcome", body = InstructionsAnswer)))]
 pub(super) async fn settle(
     State(desk): DeskState,
     MaySettle(by): MaySettle,
@@ -163,7 +163,7 @@ fn suggest_json_lines(problem: Problem) -> Problem {
 
 async fn settle_array(handling: Handling, body: &Bytes) -> Result<Response, HttpFailure> {
     let Some(items) = json_items(body, ARRAY_MAX)? else {
-        let message = format!("an array has at most {ARRAY_MAX} instructions: send JSON lines ({JSON_LINES})");
+        let message = format!("an array may contain at most {ARRAY_MAX} instructions: send JSON lines ({JSON_LINES})");
         return Err(Problem::new(ProblemKind::MessageTooLarge, message).into());
     };
     // it may be meant for the other items, too
@@ -198,7 +198,10 @@ async fn settle_lines(handling: Handling, body: Body) -> Response {
             Ok(line) if line.trim_ascii().is_empty() => None,
             Ok(_) if is_stopped => Some((
                 index,
-                Err(Problem::bad_request("dry_run", "is in an earlier line: no later one is carried out")),
+                Err(Problem::bad_request(
+                    "dry_run",
+                    "appears in an earlier line, so the remaining lines are not executed",
+                )),
             )),
             Ok(line) => {
                 let explained = |problem| misplaced_dry_run(&line).inspect(|_| is_stopped = true).unwrap_or(problem);
@@ -206,7 +209,10 @@ async fn settle_lines(handling: Handling, body: Body) -> Response {
             }
             Err(AnyDelimiterCodecError::MaxChunkLengthExceeded) => Some((
                 index,
-                Err(Problem::new(ProblemKind::MessageTooLarge, "this line exceeds 64 KiB: no later one is read")),
+                Err(Problem::new(
+                    ProblemKind::MessageTooLarge,
+                    "this line exceeds 64 KiB, so the remaining lines are not read",
+                )),
             )),
             Err(AnyDelimiterCodecError::Io(fault)) => {
                 Some((index, Err(Problem::bad_request("body", fault.to_string()))))

@@ -24,7 +24,7 @@ use crate::problems::http_failure;
 /// Most instructions in an array, whose results are all kept until the last one.
 const ARRAY_MAX: usize = 10_000;
 
-/// One instruction to keep, or several.
+/// One or more instructions to queue.
 #[derive(Debug, Serialize, ToSchema)]
 #[serde(untagged)]
 #[expect(dead_code, reason = "it describes the body, whose items are read one by one so that each fails by itself")]
@@ -33,7 +33,7 @@ pub(super) enum InstructionsToKeep {
     Many(Vec<KeptRequest>),
 }
 
-/// The instruction as it is now, or in a dry run what it would be; for an array, a result for each.
+/// The instruction's current state, or its preview in a dry run. For an array, one result per instruction.
 #[derive(Debug, Serialize, ToSchema)]
 #[serde(untagged)]
 pub(super) enum KeptAnswer {
@@ -42,10 +42,10 @@ pub(super) enum KeptAnswer {
     Many(Vec<KeptResult>),
 }
 
-/// What became of one of several instructions. It has an `instruction`, a `problem`, or in a dry run `would`.
+/// The result of one instruction in a bulk request. Contains `instruction`, `problem` or, in a dry run, `would`.
 #[derive(Debug, Serialize, ToSchema)]
 pub(super) struct KeptResult {
-    /// Its place in the request, from 0.
+    /// The instruction's zero-based index in the request.
     index: usize,
     #[serde(skip_serializing_if = "Option::is_none")]
     instruction: Option<Box<KeptView>>,
@@ -59,7 +59,7 @@ pub(super) struct KeptResult {
 #[serde(deny_unknown_fields)]
 #[into_params(parameter_in = Query)]
 pub(super) struct OwnerQuery {
-    /// Whose reference it is. It is needed only if several parties use it.
+    /// The party that owns the reference. Required only if several parties use the same reference.
     party: Option<String>,
 }
 
@@ -67,11 +67,11 @@ pub(super) struct OwnerQuery {
 #[serde(deny_unknown_fields)]
 #[into_params(parameter_in = Query)]
 pub(super) struct ChangeQuery {
-    /// Whose reference it is. It is needed only if several parties use it.
+    /// The party that owns the reference. Required only if several parties use the same reference.
     party: Option<String>,
-    /// Refuse the change if the instruction has been amended since it had this version.
+    /// The expected version. The change is refused if the instruction has been amended since.
     version: Option<u32>,
-    /// Only check what would happen, and change nothing.
+    /// Validate the request and report what would happen, without changing anything.
     #[param(value_type = Option<bool>)]
     dry_run: Option<String>,
 }
@@ -82,12 +82,13 @@ pub(super) struct Released {
     released: usize,
 }
 
-/// Keep an instruction until it can settle
+/// Queue an instruction
 ///
-/// It settles by itself once it is approved, due, matched and funded. The answer comes when it is durable, and has settled or is known
-/// to wait. Sending it again gives its present state. The items of an array are kept in their order.
+/// The instruction settles automatically once it is approved, due, matched and funded. The desk responds when the
+/// instruction is durable and has either settled or is known to be waiting. Resubmitting an instruction returns its
+/// current state. The items of an array are queued in order.
 #[utoipa::path(post, path = "/v1/instructions", tag = "instructions", params(SettleQuery), request_body = InstructionsToKeep,
-    responses((status = 200, description = "It is kept", body = KeptAnswer)))]
+    responses((status = 200, description = "The queued instruction", body = KeptAnswer)))]
 pub(super) async fn keep_instruction(
     State(desk): DeskState,
     MaySettle(by): MaySettle,
@@ -101,7 +102,7 @@ pub(super) async fn keep_instruction(
         return Ok((None, Json(answer.map_err(http_failure)?)));
     }
     let too_many =
-        || Problem::new(ProblemKind::MessageTooLarge, format!("an array has at most {ARRAY_MAX} instructions"));
+        || Problem::new(ProblemKind::MessageTooLarge, format!("an array may contain at most {ARRAY_MAX} instructions"));
     let items = json_items(&body, ARRAY_MAX)?.ok_or_else(too_many)?;
     // it may be meant for the other items, too
     if let Some(problem) = items.iter().find_map(|item| misplaced_dry_run(item)) {
@@ -143,9 +144,9 @@ async fn keep_all(
     previews
 }
 
-/// Find kept instructions
+/// Search queued instructions
 #[utoipa::path(get, path = "/v1/instructions", tag = "instructions", params(KeptSearch),
-    responses((status = 200, description = "A page, newest first", body = KeptPage)))]
+    responses((status = 200, description = "A page of instructions, newest first", body = KeptPage)))]
 pub(super) async fn list_instructions(
     State(desk): DeskState,
     MaySee(by): MaySee,
@@ -160,10 +161,10 @@ pub(super) async fn list_instructions(
     Ok(Json(page))
 }
 
-/// Get a kept instruction
+/// Get a queued instruction
 #[utoipa::path(get, path = "/v1/instructions/{reference}", tag = "instructions",
     params(("reference" = String, Path, example = "K-1"), OwnerQuery),
-    responses((status = 200, description = "As it is now", body = KeptView)))]
+    responses((status = 200, description = "The instruction's current state", body = KeptView)))]
 pub(super) async fn get_instruction(
     State(desk): DeskState,
     MaySee(by): MaySee,
@@ -192,28 +193,32 @@ macro_rules! changes {
 }
 
 changes! {
-    /// Put a kept instruction on hold
+    /// Put a queued instruction on hold
     ///
-    /// If it is settling just then, the answer waits. If it has settled, that is 423 InstructionEnded.
+    /// If a settlement attempt is in flight, the desk waits for its outcome. Returns 423 InstructionEnded if the
+    /// instruction has settled.
     hold_instruction "/v1/instructions/{reference}/hold" => Hold;
-    /// Release a kept instruction from its hold
+    /// Release a queued instruction from its hold
     ///
-    /// It lifts one hold: the highest that the token may. The hold of an administrator needs an administrator.
+    /// Removes one hold: the highest-ranking hold that the token may release. Only an administrator can release an
+    /// administrator's hold.
     release_instruction "/v1/instructions/{reference}/release" => Release;
-    /// Approve a kept instruction
+    /// Approve a queued instruction
     ///
-    /// It needs another token than those that have written or amended it. Give the `version` that you have seen.
+    /// The approving token must not have submitted or amended the instruction. Pass the `version` that you reviewed.
     /// Without it, an amended instruction is approved only if the token has read it since the amendment.
     approve_instruction "/v1/instructions/{reference}/approve" => Approve;
-    /// Cancel a kept instruction
+    /// Cancel a queued instruction
     ///
-    /// If it is settling just then, the answer waits. If it has settled, that is 423 InstructionEnded.
+    /// If a settlement attempt is in flight, the desk waits for its outcome. Returns 423 InstructionEnded if the
+    /// instruction has settled.
     cancel_instruction "/v1/instructions/{reference}/cancel" => Cancel;
 }
 
-/// Amend a kept instruction
+/// Amend a queued instruction
 ///
-/// Unless only its priority changes, it is matched and approved anew. If it has settled, that is 423 InstructionEnded.
+/// The instruction must be matched and approved again, unless only its priority changes. Returns 423 InstructionEnded
+/// if it has already settled.
 #[utoipa::path(post, path = "/v1/instructions/{reference}/amend", tag = "instructions", request_body = Amendment,
     params(("reference" = String, Path, example = "K-1"), ChangeQuery),
     responses((status = 200, description = "The instruction after the change", body = KeptAnswer)))]
@@ -242,32 +247,33 @@ async fn change(
     Ok(Json(answer.map_err(http_failure)?))
 }
 
-/// Get the sums of the day
+/// Get today's totals
 #[utoipa::path(get, path = "/v1/day", tag = "instructions",
-    responses((status = 200, description = "The open instructions, and those that have ended today", body = DaySums)))]
+    responses((status = 200, description = "Totals of the instructions that are open or ended today", body = DaySums)))]
 pub(super) async fn get_day(State(desk): DeskState, MaySee(by): MaySee) -> Answered<DaySums> {
     Ok(Json(desk.engine.day().sums(&by.token.sight()).await?))
 }
 
-/// Release what a restore has put on hold
+/// Release instructions held after a restore
 ///
-/// A desk that starts from a backup or with a new journal holds all its open instructions. This releases those of the token's parties.
+/// A desk that starts from a backup or with a new journal puts all open instructions on hold. This call releases those
+/// holds for the token's parties.
 #[utoipa::path(post, path = "/v1/day/release", tag = "instructions",
-    responses((status = 200, description = "They are released", body = Released)))]
+    responses((status = 200, description = "The number of instructions released", body = Released)))]
 pub(super) async fn release_day(State(desk): DeskState, MaySettle(by): MaySettle) -> Answered<Released> {
     Ok(Json(Released { released: desk.engine.day().release_after_restore(&*by).await? }))
 }
 
-/// Get the settings of kept instructions
+/// Get the settings of queued instructions
 #[utoipa::path(get, path = "/v1/settings", tag = "instructions",
-    responses((status = 200, description = "As far as they concern the token's parties", body = DaySettings)))]
+    responses((status = 200, description = "The settings that apply to the token's parties", body = DaySettings)))]
 pub(super) async fn get_settings(State(desk): DeskState, MaySee(by): MaySee) -> Answered<DaySettings> {
     Ok(Json(desk.engine.day().settings(&by.token.sight()).await?))
 }
 
-/// Change the settings of kept instructions
+/// Change the settings of queued instructions
 #[utoipa::path(post, path = "/v1/settings", tag = "instructions", request_body = DaySettings,
-    responses((status = 200, description = "All of them, after the change", body = DaySettings)))]
+    responses((status = 200, description = "All settings after the change", body = DaySettings)))]
 pub(super) async fn change_settings(
     State(desk): DeskState,
     MayAdminister(by): MayAdminister,

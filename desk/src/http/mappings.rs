@@ -17,7 +17,7 @@ use crate::problems::http_failure;
 
 /// List the mappings
 #[utoipa::path(get, path = "/v1/mappings", tag = "mappings",
-    responses((status = 200, description = "In the order of their names", body = Vec<SavedMapping>)))]
+    responses((status = 200, description = "The mappings, sorted by name", body = Vec<SavedMapping>)))]
 pub(super) async fn list_mappings(State(desk): DeskState, _: MaySee) -> Answered<Vec<SavedMapping>> {
     Ok(Json(desk.blocking(|desk| Ok(desk.engine.files().mappings().all()?)).await?))
 }
@@ -37,9 +37,9 @@ pub(super) async fn get_mapping(
 
 /// Save a mapping
 ///
-/// It answers the questions about the files of one source once, and replaces the mapping with the same name.
+/// A mapping specifies how to read the trade files from one source. It replaces any mapping with the same name.
 #[utoipa::path(post, path = "/v1/mappings", tag = "mappings", request_body = SavedMapping,
-    responses((status = 200, description = "As it is kept", body = SavedMapping)))]
+    responses((status = 200, description = "The saved mapping", body = SavedMapping)))]
 pub(super) async fn save_mapping(
     State(desk): DeskState,
     by: MayAdminister,
@@ -50,7 +50,7 @@ pub(super) async fn save_mapping(
 
 /// Remove a mapping
 #[utoipa::path(delete, path = "/v1/mappings/{name}", tag = "mappings", params(("name" = String, Path)),
-    responses((status = 204, description = "It is removed")))]
+    responses((status = 204, description = "The mapping was removed")))]
 pub(super) async fn remove_mapping(
     State(desk): DeskState,
     by: MayAdminister,

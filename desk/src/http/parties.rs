@@ -22,13 +22,14 @@ use crate::problems::http_failure;
 #[schema(as = Party)]
 pub(super) struct PartyView {
     name: String,
-    /// What others need to pay it. It has a checksum.
+    /// The address that others use to pay the party. It includes a checksum.
     address: String,
-    /// Its Ed25519 key in hexadecimal.
+    /// The party's Ed25519 public key in hexadecimal.
     key: String,
-    /// Whether the desk signs for it.
+    /// Whether the desk holds the party's signing key.
     has_key: bool,
-    /// Its key or pass is missing, its key is replaced, or the name has changed its party since the desk started. Says what to do.
+    /// Present if the party's key or read credential is missing, its key was replaced, or the name has been reassigned
+    /// since the desk started. Includes the remedy.
     #[serde(skip_serializing_if = "Option::is_none")]
     warning: Option<String>,
 }
@@ -47,8 +48,8 @@ impl PartyView {
     }
 }
 
-/// List the desk's own parties and those of its address book
-#[utoipa::path(get, path = "/v1/parties", tag = "names", responses((status = 200, description = "By name", body = Vec<PartyView>)))]
+/// List the desk's own parties and those in its address book
+#[utoipa::path(get, path = "/v1/parties", tag = "names", responses((status = 200, description = "The parties, sorted by name", body = Vec<PartyView>)))]
 pub(super) async fn list_parties(State(desk): DeskState, MaySee(by): MaySee) -> Json<Vec<PartyView>> {
     let (book, sight) = (desk.engine.names().book(), by.token.sight());
     Json(
@@ -64,19 +65,20 @@ pub(super) async fn list_parties(State(desk): DeskState, MaySee(by): MaySee) -> 
 #[serde(deny_unknown_fields)]
 #[schema(examples(json!({ "name": "alice" })))]
 pub(crate) struct NewParty {
-    /// Such as `alice`, `Société Générale`, `0161`, an LEI or a BIC. A party may have several.
+    /// A name such as `alice`, `Société Générale`, `0161`, an LEI or a BIC. A party may have several names.
     pub(crate) name: String,
-    /// The address or key of somebody else, for the address book. Without it, the desk makes a key.
+    /// The address or public key of an external party to add to the address book. If omitted, the desk generates a key.
     pub(crate) address: Option<String>,
-    /// With `address`: whether lists, events and the page show its settlements from now on, because it is yours and signs elsewhere.
+    /// With `address`, include the party's future settlements in lists, events and the web UI. Use this for your own
+    /// parties that sign externally.
     #[serde(default, deserialize_with = "rest::null_as_default")]
     #[schema(nullable)]
     pub(crate) follow: bool,
 }
 
-/// Make a key, or name another party
+/// Add a party
 ///
-/// Safe to repeat.
+/// Generates a key, or adds an external party to the address book. This call is idempotent.
 #[utoipa::path(post, path = "/v1/parties", tag = "names", request_body = NewParty,
     responses((status = 200, description = "The party", body = PartyView)))]
 pub(super) async fn add_party(
@@ -103,15 +105,15 @@ pub(crate) async fn register_party(desk: &Arc<Desk>, by: &Principal, new: NewPar
     desk.blocking(add).await
 }
 
-/// What a party holds of one asset.
+/// A party's balance in one asset.
 #[derive(Debug, Serialize, ToSchema)]
 #[schema(as = Balance)]
 pub(super) struct BalanceView {
-    /// What it can pay, such as `1000.50 USD`.
+    /// The amount available to spend, such as `1000.50 USD`.
     free: String,
-    /// What its open proposals lock.
+    /// The amount locked in open proposals.
     locked: String,
-    /// `SYMBOL@ISSUER` with the issuer's key.
+    /// The asset as `SYMBOL@ISSUER`, where `ISSUER` is the issuer's public key.
     asset: String,
     free_minor_units: String,
     locked_minor_units: String,
@@ -121,13 +123,14 @@ pub(super) struct BalanceView {
 #[into_params(parameter_in = Query)]
 #[serde(deny_unknown_fields)]
 pub(super) struct BalancesQuery {
-    /// What it held at this time, or at the end of this day, if the desk follows it. Its statement also names the signed head.
+    /// Return the balances at this time, or at the end of this date. Available only for parties that the desk follows.
+    /// Request a statement to get the corresponding signed head as well.
     at: Option<String>,
 }
 
-/// What a party holds
+/// Get a party's balances
 ///
-/// On an open ledger any party, unless the token is confined.
+/// On an open ledger, any party can be queried unless the token is party-scoped.
 #[utoipa::path(get, path = "/v1/parties/{party}/balances", tag = "settlements", params(("party" = String, Path, example = "alice"), BalancesQuery),
     responses((status = 200, description = "One entry for each asset", body = Vec<BalanceView>)))]
 pub(super) async fn get_balances(

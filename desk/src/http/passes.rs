@@ -20,7 +20,7 @@ use crate::access_log::AccessEntry;
 use crate::desk::Desk;
 use crate::principal::Principal;
 
-/// Whose pass to prepare.
+/// The party for which to prepare a read credential.
 #[derive(Debug, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 #[schema(examples(json!({ "party": "carol" })))]
@@ -28,22 +28,22 @@ pub(super) struct PassRequest {
     party: String,
 }
 
-/// A pass that waits for its signature.
+/// An unsigned read credential.
 #[derive(Debug, Serialize, ToSchema)]
 #[schema(as = PreparedPass)]
 pub(super) struct PreparedPassView {
-    /// Its content in hexadecimal. The pass is this, followed by the signature.
+    /// The content in hexadecimal. Append the signature to form the read credential.
     content: String,
     /// The 48 bytes to sign with Ed25519, in hexadecimal.
     message: String,
     valid_until: String,
 }
 
-/// Prepare a pass for signing elsewhere
+/// Prepare a read credential for external signing
 ///
-/// It is valid for 24 hours.
+/// The credential is valid for 24 hours.
 #[utoipa::path(post, path = "/v1/prepare/pass", tag = "signing", request_body = PassRequest,
-    responses((status = 200, description = "What to sign", body = PreparedPassView)))]
+    responses((status = 200, description = "The data to sign", body = PreparedPassView)))]
 pub(super) async fn prepare_pass(
     State(desk): DeskState,
     MaySettle(by): MaySettle,
@@ -63,28 +63,29 @@ pub(crate) async fn prepared(desk: &Desk, by: &Principal, party: &str) -> Result
     desk.engine.client().prepare_pass(party, Duration::from_millis(VALIDITY_MS_MAX)).await
 }
 
-/// A signed pass.
+/// A signed read credential.
 #[derive(Debug, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub(super) struct NewPass {
-    /// In hexadecimal, as `seriatim wallet pass` prints it.
+    /// The credential in hexadecimal, as printed by `seriatim wallet pass`.
     pass: String,
 }
 
-/// Until when the desk reads for a party.
+/// The expiry of a party's stored read credential.
 #[derive(Debug, Serialize, ToSchema)]
 #[schema(as = KeptPass)]
 pub(super) struct KeptPassView {
     party: String,
-    /// Give the next pass before this time, or the party's events wait for it.
+    /// Renew the credential before this time. Otherwise the party's events are delayed until it is renewed.
     valid_until: String,
 }
 
-/// Give the desk a pass
+/// Add a read credential
 ///
-/// On a private ledger, the desk needs one for each party that it follows without its key. Safe to repeat.
+/// On a private ledger, the desk needs a read credential for each party that it follows but whose key it does not hold.
+/// This call is idempotent.
 #[utoipa::path(post, path = "/v1/passes", tag = "signing", request_body = NewPass,
-    responses((status = 200, description = "It is kept", body = KeptPassView)))]
+    responses((status = 200, description = "The credential was stored", body = KeptPassView)))]
 pub(super) async fn add_pass(
     State(desk): DeskState,
     MaySettle(by): MaySettle,

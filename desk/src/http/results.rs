@@ -32,34 +32,36 @@ const PAGE_MAX: usize = 1_000;
 #[into_params(parameter_in = Query)]
 #[serde(deny_unknown_fields)]
 pub(super) struct FailuresQuery {
-    /// `open`, which is the default, `resolved`, `dismissed` or `any`.
+    /// Filter by state: `open` (the default), `resolved`, `dismissed` or `any`.
     state: Option<String>,
-    /// Only those whose reference has this text, in any letter case.
+    /// Filter by a case-insensitive substring of a reference.
     reference: Option<String>,
-    /// Only those that name this party or counterparty, even an unknown one.
+    /// Filter by party or counterparty, including names that the desk does not know.
     party: Option<String>,
-    /// Only those that give or get this amount, such as `1000.50` or `1000.50 USD`.
+    /// Filter by the amount delivered or received, such as `1000.50` or `1000.50 USD`.
     amount: Option<String>,
-    /// Only those that give or get this asset.
+    /// Filter by the asset delivered or received.
     asset: Option<String>,
-    /// Only lines of the file with this id.
+    /// Filter by file id.
     file: Option<String>,
-    /// Only those that failed at this time or later, such as `2026-12-24` or `2026-12-24T21:00:00+04:00`. Without a zone, it is in UTC.
+    /// Only failures at or after this time, such as `2026-12-24` or `2026-12-24T21:00:00+04:00`. The default time zone
+    /// is UTC.
     since: Option<String>,
-    /// Only those that failed before this time.
+    /// Only failures before this time.
     until: Option<String>,
-    /// `next` of the page before.
+    /// The `next` value from the previous page.
     after: Option<String>,
-    /// The size of the page. The default is 100.
+    /// The page size. The default is 100.
     #[param(minimum = 1, maximum = 1000)]
     limit: Option<usize>,
 }
 
-/// List what has failed
+/// List failures
 ///
-/// Instructions and lines of files of the last 30 days, newest first. One that has settled since under its reference is `resolved`.
+/// Returns the instructions and file lines that failed in the last 30 days, newest first. A failure is `resolved` if
+/// its reference has since settled.
 #[utoipa::path(get, path = "/v1/failures", tag = "settlements", params(FailuresQuery),
-    responses((status = 200, description = "A page", body = FailurePage)))]
+    responses((status = 200, description = "A page of failures", body = FailurePage)))]
 pub(super) async fn list_failures(
     State(desk): DeskState,
     MaySee(by): MaySee,
@@ -83,9 +85,9 @@ pub(super) async fn list_failures(
 
 /// Dismiss a failure
 ///
-/// It no longer needs a person, and can still be found. Nothing else changes.
+/// Marks the failure as no longer needing attention. It remains searchable, and nothing else changes.
 #[utoipa::path(post, path = "/v1/failures/{id}/dismiss", tag = "settlements", params(("id" = String, Path)),
-    responses((status = 200, description = "The failure as it is now", body = FailureView)))]
+    responses((status = 200, description = "The updated failure", body = FailureView)))]
 pub(super) async fn dismiss_failure(
     State(desk): DeskState,
     MaySettle(by): MaySettle,
@@ -108,27 +110,27 @@ pub(crate) async fn dismiss(desk: &Desk, by: &Principal, id: &str) -> Result<Fai
 #[into_params(parameter_in = Query)]
 #[serde(deny_unknown_fields)]
 pub(super) struct FilesQuery {
-    /// Only those whose name has this text, in any letter case.
+    /// Filter by a case-insensitive substring of the file name.
     name: Option<String>,
-    /// Only those that need attention.
+    /// Only files that need attention.
     #[serde(default)]
     needs_attention: bool,
-    /// Only those that came at this time or later.
+    /// Only files received at or after this time.
     since: Option<String>,
-    /// Only those that came before this time.
+    /// Only files received before this time.
     until: Option<String>,
-    /// `next` of the page before.
+    /// The `next` value from the previous page.
     after: Option<String>,
-    /// The size of the page. The default is 100.
+    /// The page size. The default is 100.
     #[param(minimum = 1, maximum = 1000)]
     limit: Option<usize>,
 }
 
-/// List the files that were sent
+/// List submitted files
 ///
-/// Those of the last 30 days, newest first, without dry runs.
+/// Returns the files from the last 30 days, newest first. Dry runs are not included.
 #[utoipa::path(get, path = "/v1/files", tag = "settlements", params(FilesQuery),
-    responses((status = 200, description = "A page", body = FileSummaryPage)))]
+    responses((status = 200, description = "A page of files", body = FileSummaryPage)))]
 pub(super) async fn list_files(
     State(desk): DeskState,
     MaySee(by): MaySee,
@@ -152,28 +154,29 @@ pub(super) async fn list_files(
 pub(super) struct LinesQuery {
     /// Only the lines with this status, such as `failed`.
     status: Option<String>,
-    /// `next` of the page before.
+    /// The `next` value from the previous page.
     after: Option<String>,
-    /// The size of the page. The default is 100.
+    /// The page size. The default is 100.
     #[param(minimum = 1, maximum = 1000)]
     limit: Option<usize>,
 }
 
-/// A file with a page of its lines, as they were answered.
+/// A file and a page of its line results, as originally reported.
 #[derive(Debug, Serialize, ToSchema)]
 pub(super) struct FileResults {
     file: FileSummary,
-    /// If it was kept: what has become of the instructions that it brought or amended. Only the first page has it.
+    /// For a queued file, the current state of the instructions that it created or amended. Present only on the first
+    /// page.
     #[serde(skip_serializing_if = "Option::is_none")]
     instructions: Option<FileInstructions>,
     lines: Vec<LineResult>,
-    /// `after` of the next page, or null after the last.
+    /// The `after` value for the next page, or null on the last page.
     next: Option<String>,
 }
 
-/// The results of a file
+/// Get a file's results
 #[utoipa::path(get, path = "/v1/files/{id}", tag = "settlements", params(("id" = String, Path), LinesQuery),
-    responses((status = 200, description = "Its summary and a page of its lines", body = FileResults)))]
+    responses((status = 200, description = "The file's summary and a page of its lines", body = FileResults)))]
 pub(super) async fn get_file(
     State(desk): DeskState,
     MaySee(by): MaySee,
@@ -212,11 +215,11 @@ pub(crate) async fn kept_of(
 #[into_params(parameter_in = Query)]
 #[serde(deny_unknown_fields)]
 pub(super) struct ApprovalQuery {
-    /// The `digest` that you have seen with the file. If its instructions have changed since, nothing is approved.
+    /// The `digest` returned when you reviewed the file. If its instructions have changed since, nothing is approved.
     digest: Option<String>,
 }
 
-/// What an approval of a file has done.
+/// The result of approving a file.
 #[derive(Debug, Serialize, ToSchema)]
 pub(super) struct ApprovedFile {
     /// How many instructions this call has approved.
@@ -226,10 +229,10 @@ pub(super) struct ApprovedFile {
 
 /// Approve a file
 ///
-/// Approves all its instructions that wait for it, or none. The token must not have written or amended any of them, and has to be
-/// permitted to send each.
+/// Atomically approves all of the file's instructions that are awaiting approval. The token must be permitted to submit
+/// each of them, and must not have submitted or amended any of them.
 #[utoipa::path(post, path = "/v1/files/{id}/approve", tag = "settlements", params(("id" = String, Path), ApprovalQuery),
-    responses((status = 200, description = "Its instructions as they are now", body = ApprovedFile)))]
+    responses((status = 200, description = "The current state of the file's instructions", body = ApprovedFile)))]
 pub(super) async fn approve_file(
     State(desk): DeskState,
     MaySettle(by): MaySettle,
@@ -246,11 +249,11 @@ pub(super) async fn approve_file(
     Ok(Json(ApprovedFile { approved, instructions }))
 }
 
-/// The answer to a file
+/// Download a response file
 ///
-/// It is the CSV or ISO 20022 that was written when the file was sent.
+/// Returns the CSV or ISO 20022 response that was generated when the trade file was submitted.
 #[utoipa::path(get, path = "/v1/files/{id}/answer", tag = "settlements", params(("id" = String, Path)),
-    responses((status = 200, description = "The answer", content((String = "text/csv"), (String = "application/xml")))))]
+    responses((status = 200, description = "The response file", content((String = "text/csv"), (String = "application/xml")))))]
 pub(super) async fn get_file_answer(
     State(desk): DeskState,
     MaySee(by): MaySee,
@@ -277,7 +280,7 @@ pub(crate) fn failure_state(name: Option<&str>) -> Result<Option<FailureState>, 
     let states = [FailureState::Open, FailureState::Resolved, FailureState::Dismissed];
     let name = name.unwrap_or(FailureState::Open.name());
     match states.into_iter().find(|state| state.name() == name) {
-        None if name != "any" => Err(Problem::bad_request("state", "is open, resolved, dismissed or any")),
+        None if name != "any" => Err(Problem::bad_request("state", "must be open, resolved, dismissed or any")),
         state => Ok(state),
     }
 }
@@ -286,7 +289,7 @@ pub(crate) fn line_status(name: Option<&str>) -> Result<Option<&str>, Problem> {
     let statuses = [["settled", "open", "failed"].as_slice(), &KeptStatus::ALL.map(KeptStatus::name)].concat();
     match name.is_none_or(|name| statuses.contains(&name)) {
         true => Ok(name),
-        false => Err(Problem::bad_request("status", format!("is one of {}", statuses.join(", ")))),
+        false => Err(Problem::bad_request("status", format!("must be one of {}", statuses.join(", ")))),
     }
 }
 
@@ -306,5 +309,5 @@ pub(crate) fn known_id(kind: &'static str, id: &str) -> Result<u64, Problem> {
 fn limit(asked: Option<usize>) -> Result<usize, Problem> {
     Some(asked.unwrap_or(PAGE_DEFAULT))
         .filter(|limit| (1..=PAGE_MAX).contains(limit))
-        .ok_or_else(|| Problem::bad_request("limit", format!("is a number from 1 to {PAGE_MAX}")))
+        .ok_or_else(|| Problem::bad_request("limit", format!("must be a number from 1 to {PAGE_MAX}")))
 }

@@ -24,36 +24,37 @@ const PAGE_MAX: usize = 1_000;
 #[into_params(parameter_in = Query)]
 #[serde(deny_unknown_fields)]
 pub(super) struct SettlementsQuery {
-    /// Only those in which this party pays or receives.
+    /// Filter by a party that pays or receives.
     party: Option<String>,
-    /// Only those that move this asset.
+    /// Filter by asset.
     asset: Option<String>,
-    /// Only those to which any party has given this reference.
+    /// Filter by the reference of any party.
     reference: Option<String>,
-    /// Only those with a reference that contains this, in any letter case.
+    /// Filter by a case-insensitive substring of a reference.
     reference_contains: Option<String>,
-    /// Only those with a leg of this amount, such as `1000.50 USD`. A number alone is of `asset`, or else of any asset.
+    /// Filter by the amount of a leg, such as `1000.50 USD`. A bare number applies to `asset` if that is given, and
+    /// otherwise to any asset.
     amount: Option<String>,
     #[param(inline)]
     status: Option<SettlementStatus>,
-    /// Only those whose last event was at this time or later, such as `2026-12-24` or `2026-12-24T21:00:00+04:00`.
-    /// Without a zone, it is in UTC.
+    /// Only settlements whose last event was at this time or later, such as `2026-12-24` or
+    /// `2026-12-24T21:00:00+04:00`. The default time zone is UTC.
     since: Option<String>,
-    /// Only those whose last event was before this time.
+    /// Only settlements whose last event was before this time.
     until: Option<String>,
-    /// As `since`, but without an offset it is in the desk's time zone.
+    /// Like `since`, but defaults to the desk's time zone.
     from: Option<String>,
-    /// As `until`, but without an offset it is in the desk's time zone, and a date includes that day.
+    /// Like `until`, but defaults to the desk's time zone, and a date is inclusive.
     to: Option<String>,
-    /// Whether the newest come first. Then a settlement that changes while you turn the pages may be missed.
+    /// Sort newest first. In this order, a settlement that changes during pagination may be missed.
     #[serde(default)]
     newest_first: bool,
-    /// `next` of the page before, or a `position`.
+    /// The `next` value from the previous page, or a cursor (`position`).
     after: Option<String>,
-    /// Whether to go on after a `position` although the desk lacks later events, instead of getting error 308.
+    /// Continue after the cursor even if the desk is missing later events, instead of returning error 308.
     #[serde(default)]
     skip_gaps: bool,
-    /// The size of the page. The default is 100.
+    /// The page size. The default is 100.
     #[param(minimum = 1, maximum = 1000)]
     limit: Option<usize>,
 }
@@ -63,21 +64,22 @@ pub(super) struct SettlementsQuery {
 #[schema(as = Settlements)]
 pub(super) struct SettlementPage {
     settlements: Vec<SettlementView>,
-    /// `after` of the next page, or null after the last. With filters, a page may be short or empty and still have a next one.
+    /// The `after` value for the next page, or null on the last page. A short or empty page is not necessarily the
+    /// last.
     next: Option<String>,
-    /// Where this page and the following ones may lack settlements. Absent if they lack none.
+    /// Journal gaps that may cause settlements to be missing from this page or later pages. Absent if there are none.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     gaps: Vec<GapView>,
-    /// Says so if the ledger does not answer, so that the page may be out of date.
+    /// Contains a warning if the ledger is not responding, in which case the page may be out of date.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     warnings: Vec<String>,
 }
 
 /// List the settlements of the desk's parties
 ///
-/// They are in the order of their last events. Those that other parties have begun are among them.
+/// Settlements are sorted by their last event. The list includes settlements initiated by other parties.
 #[utoipa::path(get, path = "/v1/settlements", tag = "settlements", params(SettlementsQuery),
-    responses((status = 200, description = "A page", body = SettlementPage)))]
+    responses((status = 200, description = "A page of settlements", body = SettlementPage)))]
 pub(super) async fn list_settlements(
     State(desk): DeskState,
     MaySee(by): MaySee,
@@ -97,7 +99,7 @@ pub(super) async fn list_settlements(
     let filter = within(&desk, filter, asked.from.as_deref(), asked.to.as_deref())?;
     let (party, limit) = (filter.party, asked.limit.unwrap_or(PAGE_DEFAULT));
     if !(1..=PAGE_MAX).contains(&limit) {
-        return Err(Problem::bad_request("limit", format!("is a number from 1 to {PAGE_MAX}")).into());
+        return Err(Problem::bad_request("limit", format!("must be a number from 1 to {PAGE_MAX}")).into());
     }
     let after = asked.after.filter(|after| !after.is_empty()).map(|after| parsed("after", &after)).transpose()?;
     let request = ReadRequest { filter, after, skip_gaps: asked.skip_gaps };
@@ -116,13 +118,13 @@ pub(super) async fn list_settlements(
 #[into_params(parameter_in = Query)]
 #[serde(deny_unknown_fields)]
 pub(super) struct OwnerQuery {
-    /// Whose reference it is. By default, that of any party whose key the desk holds.
+    /// The party that owns the reference. By default, all parties whose keys the desk holds are searched.
     party: Option<String>,
 }
 
-/// A settlement by its reference
+/// Get a settlement by reference
 #[utoipa::path(get, path = "/v1/settlements/{reference}", tag = "settlements", params(("reference" = String, Path), OwnerQuery),
-    responses((status = 200, description = "The settlement as it is now", body = SettlementView)))]
+    responses((status = 200, description = "The settlement's current state", body = SettlementView)))]
 pub(super) async fn get_settlement(
     State(desk): DeskState,
     MaySee(by): MaySee,
@@ -133,22 +135,22 @@ pub(super) async fn get_settlement(
     Ok(Json(desk.engine.presenter().view_of_found(&found).await?))
 }
 
-/// The proof of a settlement's last event. `seriatim verify receipt` takes it as it is, and checks it offline.
+/// The receipt for a settlement's last event. Pass it unchanged to `seriatim verify receipt` to verify it offline.
 #[derive(Debug, Serialize, ToSchema)]
 #[schema(as = Receipt)]
 pub(super) struct SettlementReceipt {
     settlement: SettlementView,
-    /// The outcome, its place in the log and the signed head, in hexadecimal.
+    /// The outcome, its log position and the signed head, in hexadecimal.
     canonical: String,
     /// The transaction, with its references, in hexadecimal.
     transaction_canonical: String,
-    /// The settlement's earlier transactions, which have its other references, in hexadecimal.
+    /// The settlement's earlier transactions, which contain its other references, in hexadecimal.
     earlier_transactions: Vec<String>,
-    /// The descriptions of its assets, which the nodes have signed, in hexadecimal.
+    /// The asset descriptions, signed by the nodes, in hexadecimal.
     descriptions: String,
 }
 
-/// The receipt of a settlement
+/// Get a settlement's receipt
 #[utoipa::path(get, path = "/v1/settlements/{reference}/receipt", tag = "settlements",
     params(("reference" = String, Path), OwnerQuery),
     responses((status = 200, description = "The receipt", body = SettlementReceipt)))]
@@ -176,7 +178,8 @@ pub(super) async fn get_receipt(
     }))
 }
 
-/// The proof of a settlement, as docs/reference/encoding.md defines it. `seriatim verify proof` takes it as it is, and checks it offline.
+/// A settlement's proof, as defined in docs/reference/encoding.md. Pass it unchanged to `seriatim verify proof` to
+/// verify it offline.
 #[derive(Debug, Serialize, Deserialize, ToSchema)]
 #[schema(as = Proof)]
 pub(super) struct ProofView {
@@ -184,13 +187,13 @@ pub(super) struct ProofView {
     version: u8,
     /// The id of the terms, or of the payment's reference.
     subject: String,
-    /// Its transactions with their receipts and attestations, in hexadecimal.
+    /// The settlement's transactions with their receipts and attestations, in hexadecimal.
     canonical: String,
-    /// The descriptions of its assets, which the nodes have signed, in hexadecimal.
+    /// The asset descriptions, signed by the nodes, in hexadecimal.
     descriptions: String,
 }
 
-/// The proof of a settlement
+/// Get a settlement's proof
 #[utoipa::path(get, path = "/v1/settlements/{reference}/proof", tag = "settlements",
     params(("reference" = String, Path), OwnerQuery),
     responses((status = 200, description = "The proof, with the attestations that exist so far", body = ProofView)))]

@@ -18,23 +18,24 @@ use crate::desk::Desk;
 use crate::principal::Principal;
 use crate::problems::http_failure;
 
-/// A transaction that waits for its signatures.
+/// An unsigned transaction.
 #[derive(Debug, Serialize, ToSchema)]
 #[schema(as = Prepared)]
 pub(super) struct PreparedView {
-    /// What it does, in sentences.
+    /// A human-readable description of the transaction.
     words: Vec<String>,
-    /// Its id.
+    /// The transaction id.
     transaction: String,
-    /// Its canonical bytes in hexadecimal. A signer that does not trust the desk decodes them, and computes `message` itself.
+    /// The transaction's canonical bytes in hexadecimal. A signer that does not trust the desk should decode them and
+    /// compute `message` itself.
     body: String,
     /// The 48 bytes to sign with Ed25519, in hexadecimal.
     message: String,
-    /// The keys that have to sign, in hexadecimal.
+    /// The public keys that must sign, in hexadecimal.
     signers: Vec<String>,
-    /// From then on, it can no longer happen.
+    /// The time at which the transaction expires.
     valid_until: String,
-    /// Why its reference may have settled before, as in a settlement.
+    /// Warnings that the reference may already have settled.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     #[schema(required = false)]
     warnings: Vec<String>,
@@ -53,11 +54,11 @@ async fn prepared_view(desk: &Desk, prepared: &Prepared) -> Answered<PreparedVie
     }))
 }
 
-/// Prepare an instruction for signing elsewhere
+/// Prepare an instruction for external signing
 ///
-/// Nothing happens yet, and nothing is reserved.
+/// Nothing is submitted, and no funds are reserved.
 #[utoipa::path(post, path = "/v1/prepare", tag = "signing", request_body = Instruction,
-    responses((status = 200, description = "What to sign", body = PreparedView)))]
+    responses((status = 200, description = "The data to sign", body = PreparedView)))]
 pub(super) async fn prepare(
     State(desk): DeskState,
     MaySettle(by): MaySettle,
@@ -67,11 +68,11 @@ pub(super) async fn prepare(
     prepared_view(&desk, &prepared).await
 }
 
-/// Prepare the description of an asset for signing elsewhere
+/// Prepare an asset description for external signing
 ///
-/// It needs `name` and `decimals`.
+/// Requires `name` and `decimals`.
 #[utoipa::path(post, path = "/v1/prepare/description", tag = "signing", request_body = NewAsset,
-    responses((status = 200, description = "What to sign", body = PreparedView)))]
+    responses((status = 200, description = "The data to sign", body = PreparedView)))]
 pub(super) async fn prepare_description(
     State(desk): DeskState,
     MaySettle(by): MaySettle,
@@ -88,28 +89,28 @@ pub(super) async fn prepare_description(
 #[serde(deny_unknown_fields)]
 #[schema(as = Signed)]
 pub(super) struct SignedBody {
-    /// As `prepare` gave it.
+    /// The `body` returned by `prepare`.
     body: String,
-    /// 64 bytes in hexadecimal for each of `signers`, in their order.
+    /// One 64-byte signature in hexadecimal for each entry in `signers`, in the same order.
     signatures: Vec<String>,
 }
 
-/// A transaction that has happened.
+/// A committed transaction.
 #[derive(Debug, Serialize, ToSchema)]
 #[schema(as = Submitted)]
 pub(super) struct SubmittedView {
     transaction: String,
     batch: u64,
-    /// What it has paid, issued, proposed, settled or rejected.
+    /// The settlements that the transaction paid, issued, proposed, settled or rejected.
     settlements: Vec<SettlementView>,
 }
 
-/// Send a transaction that was signed elsewhere
+/// Submit an externally signed transaction
 ///
-/// Answers when it is final. Sending the same again is always safe. The signatures are the authority here, so a token's limits
-/// do not apply.
+/// Responds when the outcome is final. Resubmitting is always safe. The signatures authorise the transaction, so the
+/// token's limits do not apply.
 #[utoipa::path(post, path = "/v1/submit", tag = "signing", request_body = SignedBody,
-    responses((status = 200, description = "It has happened", body = SubmittedView)))]
+    responses((status = 200, description = "The transaction was committed", body = SubmittedView)))]
 pub(super) async fn submit(
     State(desk): DeskState,
     MaySettle(by): MaySettle,
@@ -135,7 +136,7 @@ pub(crate) async fn submit_signed(
         let bytes = hex::decode(text.trim()).ok().and_then(|bytes| bytes.try_into().ok());
         bytes
             .map(Signature::from_bytes)
-            .ok_or_else(|| Problem::bad_request(format!("signatures[{index}]"), "is 128 hexadecimal digits"))
+            .ok_or_else(|| Problem::bad_request(format!("signatures[{index}]"), "must be 128 hexadecimal digits"))
     };
     let signatures: Vec<Signature> = signatures.iter().enumerate().map(signature).collect::<Result<_, _>>()?;
     let prepared = desk.engine.signing().signed(&body, &signatures).await.map_err(http_failure)?;

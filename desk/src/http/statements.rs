@@ -22,26 +22,28 @@ pub(super) struct StatementQuery {
     /// The first day, such as `2026-12-24`, or a time such as `2026-12-24T09:00:00+01:00`. Without an offset, it is in the
     /// desk's time zone. The default is the ledger's beginning.
     from: Option<String>,
-    /// The last day, or the time before which the statement ends. The default is now.
+    /// The last day (inclusive), or the end time (exclusive). The default is now.
     to: Option<String>,
-    /// In the place of both: only the balances at this time, or at the end of this day.
+    /// Return only the balances at this time, or at the end of this date. Cannot be combined with `from` or `to`.
     at: Option<String>,
     #[param(inline)]
     format: Option<StatementFormat>,
-    /// Ends the statement after about so many movements. Ask for the rest with its `next` as `from`. Without it, one with more
-    /// than 100,000 is refused.
+    /// The approximate maximum number of movements. To continue, pass the response's `next` as `from`. Without a limit,
+    /// a statement with more than 100,000 movements is refused.
     #[param(minimum = 1, maximum = 100_000)]
     limit: Option<usize>,
-    /// Continues a statement under its id, with the next page number. The `Link` header of the previous page has the whole URL.
+    /// A page token that continues a statement with the same id and the next page number. The previous page's `Link`
+    /// header contains the full URL.
     page: Option<String>,
     /// Whether to shorten a period that begins or ends in a gap, instead of getting error 308.
     #[serde(default)]
     skip_gaps: bool,
 }
 
-/// A party's balances and movements
+/// Get a party's statement
 ///
-/// For the parties whose keys the desk holds, and those that it follows. It has every movement, also those without a reference.
+/// Returns balances and all movements, including movements without a reference. Available for parties that the desk
+/// follows or holds keys for.
 #[utoipa::path(get, path = "/v1/parties/{party}/statement", tag = "settlements",
     params(("party" = String, Path, example = "alice"), StatementQuery),
     responses((status = 200, description = "The statement",
@@ -60,12 +62,10 @@ pub(super) async fn get_statement(
     let (at, format) =
         (asked.at.map(|text| period_end(&desk, "at", &text)).transpose()?, asked.format.unwrap_or_default());
     if at.is_some() && from.or(to).is_some() {
-        return Err(
-            Problem::bad_request("at", "stands in the place of `from` and `to`: leave out one or the others").into()
-        );
+        return Err(Problem::bad_request("at", "cannot be combined with `from` or `to`").into());
     }
     if asked.limit.is_some_and(|limit| !(1..=LIMIT_MAX).contains(&limit)) {
-        return Err(Problem::bad_request("limit", format!("is a number from 1 to {LIMIT_MAX}")).into());
+        return Err(Problem::bad_request("limit", format!("must be a number from 1 to {LIMIT_MAX}")).into());
     }
     let page =
         asked.page.map(|text| text.parse().map_err(|why: String| Problem::bad_request("page", why))).transpose()?;

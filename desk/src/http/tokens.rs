@@ -17,25 +17,28 @@ use crate::desk::Desk;
 use crate::principal::Principal;
 use crate::tokens::{AccessToken, TokenRight, new_secret, valid_token_name};
 
-/// A token and what it permits.
+/// A token and its permissions.
 #[derive(Debug, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 #[schema(as = Token, examples(json!({ "name": "trading", "rights": ["see", "settle"], "parties": ["alice"], "confined": true, "limits": ["1000.00 USD"] })))]
 pub(crate) struct TokenView {
-    /// Its name in the access log.
+    /// The token's name, as shown in the access log.
     pub(crate) name: String,
     pub(crate) rights: Vec<TokenRight>,
-    /// The parties that it may act for. Without the field, all.
+    /// The parties that the token may act for. If omitted, it may act for all parties.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) parties: Option<Vec<String>>,
-    /// Whether it sees only what concerns `parties`. Set it for every member of a venue: without it, it sees all parties.
+    /// Whether the token is party-scoped, so that it sees only the activity of `parties`. Set this for every
+    /// participant of a venue, because the token otherwise sees all parties.
     #[serde(default, deserialize_with = "rest::null_as_default", skip_serializing_if = "std::ops::Not::not")]
     #[schema(nullable)]
     pub(crate) confined: bool,
-    /// The most that one instruction may deliver of each asset; other assets it may not deliver. Without the field, anything.
+    /// The maximum amount of each asset that one instruction may deliver. Unlisted assets cannot be delivered. If
+    /// omitted, there are no limits.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) limits: Option<Vec<String>>,
-    /// What callers send. Shown only once. Give one of at least 32 random characters to use the same token on several desks.
+    /// The bearer secret, which is shown only once. To use the same token at several desks, supply your own secret of
+    /// at least 32 random characters.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) secret: Option<String>,
 }
@@ -60,7 +63,7 @@ async fn view(desk: &Desk, token: &AccessToken) -> Result<TokenView, Problem> {
 
 /// List the tokens
 #[utoipa::path(get, path = "/v1/tokens", tag = "tokens",
-    responses((status = 200, description = "Without their secrets", body = Vec<TokenView>)))]
+    responses((status = 200, description = "The tokens, without their secrets", body = Vec<TokenView>)))]
 pub(super) async fn list_tokens(State(desk): DeskState, _: MayAdminister) -> Answered<Vec<TokenView>> {
     let mut views = Vec::new();
     for token in desk.tokens.all() {
@@ -69,9 +72,9 @@ pub(super) async fn list_tokens(State(desk): DeskState, _: MayAdminister) -> Ans
     Ok(Json(views))
 }
 
-/// Make a token
+/// Create a token
 #[utoipa::path(post, path = "/v1/tokens", tag = "tokens", request_body = TokenView,
-    responses((status = 200, description = "With its secret", body = TokenView)))]
+    responses((status = 200, description = "The token, including its secret", body = TokenView)))]
 pub(super) async fn add_token(
     State(desk): DeskState,
     by: MayAdminister,
@@ -89,12 +92,14 @@ pub(crate) async fn register_token(
     let secret = new.secret.take().unwrap_or_else(new_secret);
     by.log_change("token", &new)?;
     if new.confined && new.parties.as_ref().is_none_or(Vec::is_empty) {
-        return Err(Problem::bad_request("parties", "is needed for a confined token").into());
+        return Err(Problem::bad_request("parties", "is required for a party-scoped (`confined`) token").into());
     }
     if new.confined && new.rights.contains(&TokenRight::Administer) {
-        return Err(
-            Problem::bad_request("confined", "cannot hold for a token that administers, and can make others").into()
-        );
+        return Err(Problem::bad_request(
+            "confined",
+            "cannot be combined with the `administer` right, which can create unrestricted tokens",
+        )
+        .into());
     }
     let name = valid_token_name(&new.name)?;
     let parties = |parties: &Vec<String>| {
@@ -105,7 +110,7 @@ pub(crate) async fn register_token(
     for limit in new.limits.iter().flatten() {
         let (asset, most) = desk.engine.assets().amount("limits", limit).await?;
         if limits.insert(asset, most).is_some() {
-            return Err(Problem::bad_request("limits", format!("names {} twice", asset.symbol)).into());
+            return Err(Problem::bad_request("limits", format!("lists {} twice", asset.symbol)).into());
         }
     }
     let token = AccessToken {
@@ -125,9 +130,9 @@ pub(crate) async fn register_token(
 
 /// Revoke a token
 ///
-/// Its open streams carry out no further instruction, and its sessions end.
+/// The token's open streams stop executing instructions, and its web UI sessions end.
 #[utoipa::path(delete, path = "/v1/tokens/{name}", tag = "tokens", params(("name" = String, Path)),
-    responses((status = 204, description = "It is revoked")))]
+    responses((status = 204, description = "The token was revoked")))]
 pub(super) async fn revoke_token(
     State(desk): DeskState,
     by: MayAdminister,

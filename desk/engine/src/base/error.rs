@@ -189,16 +189,17 @@ pub enum DeskFault {
         reason: String,
     },
     /// Another process has the data directory.
-    #[error("{0}: another desk uses this folder: give each one its own --data-dir")]
+    #[error("{0}: another desk is using this directory: give each desk its own --data-dir")]
     InUse(PathBuf),
     /// A setting cannot be used.
     #[error("{0}")]
     Settings(String),
     /// The ledger does not contain what the journal has recorded.
     #[error(
-        "the ledger does not contain batch {batch} as this desk has recorded it: it is another ledger, such as that of a new \
-         `seriatim dev`, or it was restored from a backup. Settlements that this desk has reported may be undone. To set the \
-         journal aside and read the ledger anew, start once with --new-journal"
+        "the ledger does not contain batch {batch} as this desk has recorded it. It is either a different ledger, \
+         such as a new `seriatim dev`, or it was restored from a backup. Settlements that this desk has reported \
+         may have been rolled back. To set the journal aside and rebuild it from the ledger, start once with \
+         --new-journal"
     )]
     OtherLedger {
         /// The last batch in the journal.
@@ -206,10 +207,11 @@ pub enum DeskFault {
     },
     /// The ledger may not contain what the journal has recorded, and has pruned what would tell.
     #[error(
-        "the ledger has pruned batch {batch}, which this desk has recorded last, and is not known to be the same one: it may have \
-         been restored from a backup or formed anew. Settlements that this desk has reported may be undone. To set the journal \
-         aside and read the ledger anew, start once with --new-journal. If the ledger's operator confirms that nothing up to that \
-         batch was undone, start once with --same-ledger instead"
+        "the ledger has pruned batch {batch}, the last batch that this desk recorded, so the desk cannot confirm \
+         that it is the same ledger. It may have been restored from a backup or recreated. Settlements that this \
+         desk has reported may have been rolled back. To set the journal aside and rebuild it from the ledger, \
+         start once with --new-journal. If the ledger's operator confirms that nothing up to that batch was \
+         rolled back, start once with --same-ledger instead"
     )]
     UncheckedLedger {
         /// The last batch in the journal.
@@ -217,7 +219,8 @@ pub enum DeskFault {
     },
     /// The ledger was restored or formed anew while the desk ran.
     #[error(
-        "{}. A desk does that when it starts: if the ledger lacks what it has reported, it asks for --new-journal",
+        "{}. Restart the desk to run this check. If the ledger is missing settlements that the desk has reported, \
+         the desk asks for --new-journal",
         .0.message
     )]
     OtherIncarnation(Problem),
@@ -246,7 +249,7 @@ pub fn disk_failed(what: &str, fault: impl Display) -> Problem {
 pub fn outcome_unknown(why: impl Display) -> Problem {
     Problem::new(
         ProblemKind::OutcomeUnknown,
-        format!("{why}. Send the same instruction again: it happens at most once"),
+        format!("{why}. Send the same instruction again: it takes effect at most once"),
     )
 }
 

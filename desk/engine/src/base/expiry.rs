@@ -22,7 +22,7 @@ pub fn expiry_duration(text: &str) -> Result<Duration, &'static str> {
     match humantime::parse_duration(text.trim()) {
         Ok(time) if time > EXPIRES_IN_MAX => Err("is longer than a thousand years"),
         Ok(time) if time >= Duration::from_millis(1) => Ok(time),
-        Ok(_) | Err(_) => Err("is a time above zero, such as 90s, 15min or 2h"),
+        Ok(_) | Err(_) => Err("must be a positive duration, such as 90s, 15min or 2h"),
     }
 }
 

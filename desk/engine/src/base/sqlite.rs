@@ -53,7 +53,10 @@ impl Database {
         connection.set_prepared_statement_cache_capacity(64);
         let (found, newest) = (format_of(&connection).map_err(unusable)?, schema.migrations.len());
         let Some(format) = usize::try_from(found).ok().filter(|format| *format <= newest) else {
-            let why = format!("it has format {found}, and this program reads {newest}: use the one that wrote it");
+            let why = format!(
+                "the file has format {found}, but this binary supports formats up to {newest}: use the \
+                version that wrote the file"
+            );
             return Err(DeskFault::file(path, why));
         };
         let prepared = in_transaction(&connection, |connection| {

@@ -319,7 +319,10 @@ impl FileSession {
                 let permit = Arc::clone(&permits).acquire_owned().await;
                 let Ok(slot) = begun.reserve().await else { return Ok(()) };
                 if self.runner.stopping.is_cancelled() {
-                    return Err(Problem::new(ProblemKind::ShuttingDown, "the desk stops: send the file again"));
+                    return Err(Problem::new(
+                        ProblemKind::ShuttingDown,
+                        "the desk is shutting down: send the file again",
+                    ));
                 }
                 let earlier: Vec<CancellationToken> = names.iter().filter_map(|name| ends.get(name).cloned()).collect();
                 // an acceptance may wait for its proposal in a later line

@@ -20,16 +20,16 @@ const NAME_BYTES_MAX: usize = 64;
 /// Some thousand mappings, in bytes.
 const FILE_BYTES_MAX: usize = 1024 * 1024;
 
-/// How to read the files of one source.
+/// Saved options for reading the trade files from one source.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 #[schema(as = Mapping, examples(json!({ "name": "custody", "decimal_mark": "comma", "columns": { "Account": "party", "Fee": "ignore" } })))]
 pub struct SavedMapping {
-    /// Letters, digits, `-` and `_`. Letter case does not matter.
+    /// A case-insensitive name made of letters, digits, `-` and `_`.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     #[schema(required)]
     pub name: String,
-    /// A file with exactly these headings is read so without naming the mapping.
+    /// The mapping is applied automatically to files with exactly these headings.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub header: Vec<String>,
     /// `point` or `comma`.
@@ -38,19 +38,19 @@ pub struct SavedMapping {
     /// `dmy` or `mdy`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub date_order: Option<String>,
-    /// The sheet of a workbook.
+    /// The name of the workbook sheet.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub sheet: Option<String>,
-    /// `read` or `skip`.
+    /// How to treat hidden rows: `read` or `skip`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub hidden_rows: Option<String>,
-    /// `stored` or `shown`.
+    /// Which value to use if a sheet displays rounded numbers: `stored` or `shown`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub number_cells: Option<String>,
-    /// `ignore`.
+    /// Set to `ignore` to read rows even if a title above them suggests that they should not settle.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub titles: Option<String>,
-    /// Meanings by heading, such as `party`, `net_amount` or `ignore`.
+    /// The meaning of each heading, such as `party`, `net_amount` or `ignore`.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub columns: BTreeMap<String, String>,
 }
@@ -82,7 +82,7 @@ impl SavedMapping {
         let is_valid = (1..=NAME_BYTES_MAX).contains(&name.len())
             && name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_".contains(&byte))
             && name != NO_MAPPING;
-        let why = "is 1 to 64 letters from a to z, digits, `-` or `_`, and not `none`";
+        let why = "must be 1 to 64 letters from a to z, digits, `-` or `_`, and not `none`";
         if is_valid { Ok(name) } else { Err(Problem::bad_request(field, why)) }
     }
 
@@ -106,7 +106,7 @@ impl SavedMapping {
             named.map_err(|why| Problem::bad_request("columns", why))?;
         }
         if answers.columns.len() < self.columns.len() {
-            return Err(Problem::bad_request("columns", "names one heading in two spellings"));
+            return Err(Problem::bad_request("columns", "lists the same heading twice with different spellings"));
         }
         Ok(NamedMapping { name: Self::valid_name("name", &self.name)?, header: self.header.clone(), answers })
     }
@@ -144,7 +144,7 @@ impl Mappings {
         if let Some(other) = self.named()?.iter().find(|other| other.name != new.name && other.has_header_of(&new)) {
             let name = &other.name;
             return Err(EngineError::NameTaken(format!(
-                "the mapping {name} is for this header: replace it, or remove it"
+                "the mapping {name} already applies to this header: replace or remove it"
             )));
         }
         let entry = toml::to_string_pretty(&BTreeMap::from([(&new.name, SavedMapping::of("", &new))]));
@@ -179,7 +179,7 @@ impl Mappings {
             let parsed = SavedMapping { name: name.clone(), ..mapping }.parsed();
             let parsed = parsed.map_err(|fault| self.failed(format!("{name}: {}", fault.message)))?;
             if all.insert(parsed.name.clone(), SavedMapping::of(&parsed.name, &parsed)).is_some() {
-                return Err(self.failed(format!("{name} is there twice")));
+                return Err(self.failed(format!("{name} is defined twice")));
             }
         }
         Ok(all.into_values().collect())
@@ -204,6 +204,6 @@ impl Mappings {
     }
 
     fn failed(&self, fault: impl std::fmt::Display) -> Problem {
-        disk_failed("file of mappings", format!("{}: {fault}", self.file.display()))
+        disk_failed("mappings file", format!("{}: {fault}", self.file.display()))
     }
 }

@@ -111,7 +111,9 @@ impl LinePlan {
 
 pub(super) fn reference_taken(reference: &SettlementReference, record: &SettlementRecord) -> EngineError {
     let (reference, transaction) = (reference.as_str(), record.transaction);
-    EngineError::ReferenceTaken(format!("{reference:?} stands for something else: see transaction {transaction}"))
+    EngineError::ReferenceTaken(format!(
+        "{reference:?} is already used for another instruction: see transaction {transaction}"
+    ))
 }
 
 /// A symbol may be in other letter case, if only one of the address book is spelled so.
@@ -320,7 +322,7 @@ impl Planner {
     fn two_parties(&self, party: &str, counterparty: &str) -> Result<(Party, Party), Problem> {
         let (party, other) = (self.names.party("party", party)?, self.names.party("counterparty", counterparty)?);
         if party == other {
-            Err(Problem::bad_request("counterparty", "is the party itself"))
+            Err(Problem::bad_request("counterparty", "must differ from the party"))
         } else {
             Ok((party, other))
         }

@@ -185,7 +185,7 @@ impl FileSession {
                 .asset(&further.name)
                 .is_ok_and(|named| !legs.is_empty() && legs.iter().all(|leg| leg.asset != named));
             return if is_other {
-                refusal("is another security than the message's: name only one".into())
+                refusal("differs from the message's security: specify only one".into())
             } else {
                 Ok(())
             };
@@ -196,7 +196,9 @@ impl FileSession {
         };
         let wanted_name = book.party_text(&wanted);
         match book.party(&further.name) {
-            Ok(named) if named != wanted => refusal(format!("is another party than {wanted_name}: name only one")),
+            Ok(named) if named != wanted => {
+                refusal(format!("refers to a party other than {wanted_name}: specify only one"))
+            }
             Err(_unknown) if further.must_be_known => {
                 refusal(format!("is not known as {wanted_name}: add this name to the address book, or leave it out"))
             }
@@ -214,7 +216,7 @@ fn expect_own_column(written: &str, earlier: &[String], names: &[LineName]) -> R
     let is_used = |text: &str| names.iter().any(|name| look_alike(name.trade.as_str(), text));
     match earlier.iter().find(|text| is_used(text) && !is_misread(text) && !look_alike(text, written)) {
         Some(other) => Err(EngineError::ReferenceTaken(format!(
-            "this row was sent before as {}, from another column. If it is a new one, send it without that column",
+            "this row was sent before as {}, from another column. If it is a new trade, send it without that column",
             quoted_text(other)
         ))),
         None => Ok(()),

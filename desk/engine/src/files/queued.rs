@@ -114,8 +114,10 @@ impl FileSession {
             {
                 line.known = self.keepers_of(line).await?;
                 if line.known.iter().any(|(_, number)| Some(number) != line.known.first().map(|(_, first)| first)) {
-                    let several =
-                        Problem::bad_request("party", "is needed: several keep this reference, and nothing is changed");
+                    let several = Problem::bad_request(
+                        "party",
+                        "is required because several parties have queued this reference. Nothing was changed",
+                    );
                     (line.plan, line.due, line.known) = (Err(several.into()), LineDue::Now, Vec::new());
                 }
             }
@@ -159,7 +161,7 @@ impl FileSession {
                 return Ok(numbers);
             }
             if self.runner.stopping.is_cancelled() {
-                return Err(Problem::new(ProblemKind::ShuttingDown, "the desk stops: send the file again"));
+                return Err(Problem::new(ProblemKind::ShuttingDown, "the desk is shutting down: send the file again"));
             }
             let steps: Vec<_> = together.iter().map(|line| Box::pin(self.take_step(pass, line))).collect();
             let requests: Vec<Option<KeptRequest>> = stream::iter(steps).buffered(SIDE_BY_SIDE_MAX).collect().await;
@@ -247,7 +249,7 @@ impl FileSession {
             _ => {}
         }
         if let Some(amendment) = line.superseded_by().filter(|_| line.is_keepable || own.is_some()) {
-            report.remark(&format!("line {amendment} amends it, and counts instead"));
+            report.remark(&format!("superseded by the amendment in line {amendment}"));
             if own.is_none() && self.dry_run {
                 return Ok(true);
             }
@@ -289,7 +291,7 @@ impl FileSession {
         if self.keeping == Keeping::Asked && report.status == LineStatus::NotDue {
             match report.reason == Some(LineReason::Cancelled) {
                 true => report.kept = Some(state::outcome_of(KeptStatus::Cancelled)),
-                false => report.remark("it is not kept"),
+                false => report.remark("not queued"),
             }
         }
         report
@@ -297,5 +299,7 @@ impl FileSession {
 }
 
 fn contradiction(other: u64) -> EngineError {
-    EngineError::ReferenceTaken(format!("line {other} has the same reference, for something else: correct one of them"))
+    EngineError::ReferenceTaken(format!(
+        "line {other} has the same reference with different details: correct one of the lines"
+    ))
 }

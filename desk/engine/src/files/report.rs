@@ -202,7 +202,8 @@ impl FileAnswer {
     /// If the disk fails.
     pub async fn add(&mut self, reports: &[LineReport]) -> Result<Bytes, Problem> {
         let outcomes: Vec<LineOutcome> = reports.iter().map(|report| report.outcome(self.zone)).collect();
-        let mut writer = self.writer.take().ok_or_else(|| spool_failed("an earlier part of the answer has failed"))?;
+        let mut writer =
+            self.writer.take().ok_or_else(|| spool_failed("an earlier part of the response could not be written"))?;
         let (bytes, writer) = self
             .disk
             .run(move || {
@@ -220,7 +221,7 @@ impl FileAnswer {
     /// # Errors
     /// If the disk fails.
     pub async fn finish(self) -> Result<Bytes, Problem> {
-        let writer = self.writer.ok_or_else(|| spool_failed("an earlier part of the answer has failed"))?;
+        let writer = self.writer.ok_or_else(|| spool_failed("an earlier part of the response could not be written"))?;
         let written = self.disk.run(move || {
             let mut bytes = Vec::new();
             writer.finish(&mut bytes).map(|()| bytes.into())

@@ -79,7 +79,7 @@ impl Spool {
     ) -> Result<SpooledFile, Problem> {
         let (chunks, mut bytes) = (tokio_stream::StreamExt::timeout(chunks, UPLOAD_IDLE_TIMEOUT), 0_u64);
         let checked = chunks.map(|chunk| {
-            let chunk = chunk.map_err(|_elapsed| Problem::bad_request("file", "nothing more arrived for a minute"))?;
+            let chunk = chunk.map_err(|_elapsed| Problem::bad_request("file", "the upload stalled for a minute"))?;
             let chunk = chunk.map_err(|fault| Problem::bad_request("file", fault.to_string()))?;
             bytes = bytes.saturating_add(u64::try_from(chunk.len()).unwrap_or(u64::MAX));
             if bytes > FILE_BYTES_MAX {
@@ -130,7 +130,7 @@ impl Spool {
 
 /// The problem with a file that was read once already.
 pub(super) fn spool_failed(fault: impl Display) -> Problem {
-    disk_failed("copy of the file", fault)
+    disk_failed("temporary copy of the file", fault)
 }
 
 struct SpoolWriter(SpooledFile);

@@ -18,25 +18,25 @@ use crate::model::sight::Sight;
 /// Pairs of a party and an asset that a preview has. A file may name millions.
 const SUMS_MAX: usize = 10_000;
 
-/// What one party delivers and receives of one asset in the lines that a file would carry out.
+/// One party's totals for one asset, across the lines that a file would execute.
 #[derive(Debug, Clone, Serialize, ToSchema)]
 #[schema(as = FileSum)]
 pub struct FileSumView {
-    /// A party whose key the desk holds, and that the caller sees.
+    /// A party whose key the desk holds, and that the caller is allowed to see.
     pub party: String,
-    /// As amounts name it.
+    /// The asset, as written in amounts.
     pub asset: String,
-    /// Such as `1000.50 USD`.
+    /// The total to deliver, such as `1000.50 USD`.
     pub delivers: String,
-    /// What it gets in return, or is paid.
+    /// The total to receive.
     pub receives: String,
-    /// What it can pay now. Absent if no node has said so.
+    /// The amount available now. Absent if no node reported it.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub free: Option<String>,
-    /// What it lacks even if it gets all that it receives. Absent if it lacks nothing.
+    /// The shortfall that remains after all incoming amounts. Absent if there is none.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub lacks: Option<String>,
-    /// Whether it can deliver all only out of what it receives, so that the order of the lines matters.
+    /// Whether the party needs incoming funds to cover its deliveries, so that the order of the lines matters.
     pub depends_on_receipts: bool,
 }
 

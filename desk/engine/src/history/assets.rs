@@ -49,13 +49,13 @@ impl KnownAsset {
     fn ambiguity(&self, asset: &AssetType, number: &DecimalAmount) -> String {
         let (symbol, decimals) = (asset.symbol, self.decimals().unwrap_or_default());
         let why = if self.status.undescribed_use == UndescribedUse::Used {
-            format!("{symbol} was in use, counted in minor units, before it got {decimals} decimals")
+            format!("{symbol} was in use, counted in minor units, before it was given {decimals} decimals")
         } else if self.was_counted {
-            format!("this desk took {symbol} in minor units before it had {decimals} decimals")
+            format!("this desk interpreted {symbol} in minor units before it had {decimals} decimals")
         } else {
             format!(
-                "the ledger cannot tell whether {symbol} was counted in minor units before it got {decimals} decimals, because its \
-                 nodes are too old, or had pruned that before their upgrade"
+                "the ledger cannot tell whether {symbol} was counted in minor units before it was given {decimals} \
+                 decimals, because its nodes are too old, or had pruned that history before their upgrade"
             )
         };
         let choice = number.quantity(None).map(|units| {

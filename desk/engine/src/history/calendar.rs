@@ -139,7 +139,7 @@ impl Calendar {
             }
             if is_needed() { self.make_batch().await } else { Ok(()) }
         };
-        let why = "the ledger does not report its time: check that a majority of its nodes is running, and retry";
+        let why = "the ledger's time is unavailable: check that a majority of its nodes is running, and retry";
         let answered = timeout(ADVANCE_TIMEOUT, Box::pin(advance)).await.ok().and_then(Result::ok);
         answered.ok_or_else(|| Problem::new(ProblemKind::Unreachable, why))
     }

@@ -208,7 +208,8 @@ impl Follower {
         let is_current = self.outage().is_none() && timeout(CONFIRM_TIMEOUT, self.until_current()).await == Ok(Ok(()));
         (!is_current).then(|| {
             format!(
-                "the ledger does not answer: this is as of batch {}, and may have changed or been undone by a restore since",
+                "the ledger is not responding: this result is as of batch {}, and may since have changed or been \
+                 rolled back by a restore",
                 self.reached()
             )
         })
@@ -339,7 +340,7 @@ impl Follower {
         let mut known = self.outage.lock().unwrap_or_else(PoisonError::into_inner);
         match (&*known, &outage) {
             (None, Some(outage)) => tracing::warn!("{outage}"),
-            (Some(_), None) => tracing::info!("the desk follows the ledger again"),
+            (Some(_), None) => tracing::info!("the desk is following the ledger again"),
             (None, None) | (Some(_), Some(_)) => {}
         }
         *known = outage;

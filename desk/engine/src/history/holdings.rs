@@ -157,7 +157,7 @@ impl Holdings {
             let watch = Watch { from_batch: head.batch + 1, parties: vec![*party], with_records: false };
             let mut updates = self.client.updates(&watch).await?;
             while head.batch < page.head.batch {
-                let silent = || Err(Problem::new(ProblemKind::StaleRead, "the node sends no updates"));
+                let silent = || Err(Problem::new(ProblemKind::StaleRead, "the node is not sending updates"));
                 let update = timeout(UPDATE_TIMEOUT, updates.next()).await.ok().flatten().unwrap_or_else(silent)?;
                 tally = tally.with(&update.created);
                 update.consumed.iter().for_each(|consumed| tally.set_live(&consumed.output, false));

@@ -138,8 +138,8 @@ impl Journal {
             ReferenceState::Forgotten(transaction) => Err(Problem::new(
                 ProblemKind::OutcomeUnknown,
                 format!(
-                    "this reference was sent in transaction {transaction}, and the ledger forgot the outcome while the desk was \
-                     down. It is never sent again: reconcile it with the counterparty"
+                    "this reference was sent in transaction {transaction}, and the ledger pruned the outcome while \
+                     the desk was down. The desk will not resubmit it: reconcile it with the counterparty"
                 ),
             )),
         }
@@ -177,7 +177,9 @@ impl Journal {
 
     /// Fails unless the ledger is known to continue the journal.
     pub(crate) fn expect_verified(&self) -> Result<(), Problem> {
-        let unknown = || Problem::new(ProblemKind::Starting, "the ledger is not known to continue the desk's journal");
+        let unknown = || {
+            Problem::new(ProblemKind::Starting, "the desk has not yet confirmed that the ledger matches its journal")
+        };
         self.is_verified.load(Ordering::Relaxed).then_some(()).ok_or_else(unknown)
     }
 

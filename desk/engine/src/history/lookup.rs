@@ -162,7 +162,10 @@ impl Lookup {
             }
             several => {
                 let names: Vec<String> = several.iter().map(|(party, _)| self.names.book().party_text(party)).collect();
-                Err(Problem::bad_request("party", format!("is needed: {} use this reference", names.join(" and "))))
+                Err(Problem::bad_request(
+                    "party",
+                    format!("is required because {} use this reference", names.join(" and ")),
+                ))
             }
         }
     }

@@ -219,7 +219,7 @@ impl Names {
         let signer = self.signers.borrow().get(party).cloned();
         signer.ok_or_else(|| {
             let name = self.book().party_text(party);
-            EngineError::NoKey(self.warning_of(&name).unwrap_or_else(|| format!("no key of {name}")))
+            EngineError::NoKey(self.warning_of(&name).unwrap_or_else(|| format!("the desk holds no key for {name}")))
         })
     }
 
@@ -241,10 +241,11 @@ impl Names {
         }
         let signer = self.keys.create(&name).map_err(|fault| match matches!(fault, DeskFault::InUse(_)) {
             true => EngineError::NameTaken(format!(
-                "{} has got a key since this desk started, perhaps from another desk: restart this one to use it",
+                "a key for {} was created after this desk started, possibly by another desk: restart this desk to \
+                 use it",
                 quoted_text(&name)
             )),
-            false => disk_failed("store of keys", fault).into(),
+            false => disk_failed("key store", fault).into(),
         })?;
         let party = signer.party();
         self.client.read_for(Arc::clone(&signer));
@@ -261,14 +262,14 @@ impl Names {
             let (name, address) = (quoted_text(&known.name), known.party.address());
             match self.book().entry(&known.name) {
                 Some(_) => {
-                    format!("{name} already stands for {address}. If another desk has made its key, restart this one")
+                    format!("{name} already refers to {address}. If another desk created its key, restart this desk")
                 }
-                None => format!("{name} has stood for {address}. {HOW_TO_CHANGE}"),
+                None => format!("{name} previously referred to {address}. {HOW_TO_CHANGE}"),
             }
         };
         let lost = || {
             let warning = self.warnings().into_iter().find(|it| matches!(it.subject, WarningSubject::Party(_)))?;
-            Some(format!("no key is made while {}", warning.text))
+            Some(format!("cannot create a key while {}", warning.text))
         };
         self.warning_of(name).or_else(|| memory.of(name).map(taken)).or_else(lost)
     }
@@ -303,7 +304,7 @@ impl Names {
             let Ok(mut state) = self.state.try_lock() else { continue };
             modified = now;
             if let Err(fault) = self.refresh(&mut state) {
-                tracing::warn!(%fault, "the address book has changed, and is not used");
+                tracing::warn!(%fault, "the modified address book cannot be loaded, so the change is ignored");
             }
         }
     }

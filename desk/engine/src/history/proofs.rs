@@ -81,8 +81,8 @@ impl ProofKeeper {
             Some(kept) => Ok(kept),
             None if is_pruned(&problem) => Err(Problem {
                 message: format!(
-                    "the proof of transaction {} was missed: the ledger pruned it before this desk had fetched it. Another desk or \
-                     a backup of the ledger may have it",
+                    "the proof of transaction {} is unavailable: the ledger pruned it before this desk had fetched \
+                     it. Another desk or a backup of the ledger may have it",
                     record.transaction
                 ),
                 kind: ProblemKind::PositionUnavailable,
@@ -148,7 +148,7 @@ impl ProofKeeper {
         }
         let found = self.client.signed_descriptions(record.legs.iter().map(|leg| leg.asset).collect()).await;
         found
-            .inspect_err(|problem| tracing::warn!(%problem, "a proof lacks the descriptions of its assets"))
+            .inspect_err(|problem| tracing::warn!(%problem, "cannot fetch the asset descriptions for a proof"))
             .unwrap_or_default()
     }
 
@@ -235,7 +235,11 @@ impl ProofKeeper {
         let mut next = last.sequence.plus(1);
         if found.iter().any(Option::is_none) {
             let kept = kept_beginning(&self.client).await?;
-            tracing::warn!(?pass, before_batch = kept.batch, "the ledger has pruned proofs before the desk had them");
+            tracing::warn!(
+                ?pass,
+                before_batch = kept.batch,
+                "the ledger pruned proofs before the desk had fetched them"
+            );
             next = next.max(kept.sequence);
         }
         self.journal.keep_proofs(pass, found.into_iter().flatten().collect(), next).await

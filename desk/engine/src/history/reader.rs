@@ -59,24 +59,24 @@ pub enum ReadEvents {
     Gap(GapView),
 }
 
-/// A part of the ledger's history whose events this desk may lack.
+/// A range of ledger history for which this desk may be missing events.
 #[derive(Debug, Clone, Serialize, ToSchema)]
 #[schema(as = Gap)]
 pub struct GapView {
-    /// Why.
+    /// The cause of the gap.
     pub cause: GapCause,
     /// The first batch of the gap.
     pub from_batch: u64,
-    /// The first batch after it.
+    /// The first batch after the gap.
     pub until_batch: u64,
-    /// Nothing in it is earlier. Absent if it begins with the ledger.
+    /// The earliest possible time of an event in the gap. Absent if the gap starts at the beginning of the ledger.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub since: Option<String>,
-    /// Nothing in it is later.
+    /// The latest possible time of an event in the gap.
     pub until: String,
-    /// Whose events may be missing.
+    /// The parties whose events may be missing.
     pub parties: Vec<String>,
-    /// The position at its end.
+    /// The cursor at the end of the gap.
     pub end: String,
 }
 
@@ -248,8 +248,9 @@ impl Reader {
         let mut lacking = gaps.iter().filter(|gap| gap.cause != GapCause::AddedPast);
         if let Some(gap) = lacking.find(|gap| (gap.from.position()..gap.until.position()).contains(&place)) {
             let why = format!(
-                "this position cannot be checked, because this desk may lack events until batch {}: {}. Ask a desk that has them. \
-                 Or reconcile up to {}, also for a restore, and go on after {} with skip_gaps=true",
+                "this cursor cannot be verified, because the desk may be missing events until batch {}: {}. Query a \
+                 desk that has them. Alternatively, reconcile up to {}, allowing for a possible restore, and \
+                 resume after {} with skip_gaps=true",
                 gap.until.batch,
                 gap.cause.words(),
                 time_text(gap.until.time),
@@ -263,14 +264,16 @@ impl Reader {
             .await?
             .filter(|event| matches!(position, ReaderPosition::Plain(_)) && sight.shows(event))
         else {
-            let why = "this desk has no such position: the ledger was restored from a backup or formed anew since, or the position is \
-                       from a desk with other keys. What you have read last may be undone. Go on after the newest of your \
-                       positions that this desk takes, or after `start`, and compare your records";
+            let why = "this desk does not recognise the cursor. Either the ledger has been restored from a backup or \
+                recreated, or the cursor is from a desk with different keys. The last events that you read may \
+                have been rolled back. Resume after your newest cursor that this desk accepts, or after `start`, \
+                and reconcile your records";
             return Err(unavailable("other-history", why.to_owned()));
         };
         let why = format!(
-            "this position is from an earlier version, and does not say to which history it belongs. Here it is that of \
-             transaction {} at {}. If that is the last one that you have read, go on after {}; if not, after `start`",
+            "this cursor is from an earlier version and does not identify its history. At this desk it points to \
+             transaction {} at {}. If that is the last transaction that you read, resume after {}; otherwise \
+             resume after `start`",
             event.transaction,
             time_text(event.time),
             ReaderPosition::of(&event)
@@ -302,7 +305,7 @@ impl Reader {
             unreadable.iter().filter(|it| sight.includes(it)).map(|it| book.party_text(it)).collect();
         (!names.is_empty()).then(|| {
             format!(
-                "settlements may be missing: the ledger is private, and the desk has no valid pass of {}",
+                "settlements may be missing: the ledger is private, and the desk has no valid read credential for {}",
                 names.join(", ")
             )
         })
@@ -337,8 +340,9 @@ impl Reader {
     async fn refusal(&self, gap: &JournalGap) -> Result<Problem, Problem> {
         let GapView { from_batch, until_batch, until, end, .. } = self.view(&Sight::ALL, gap).await?;
         let why = format!(
-            "this desk may lack events from batch {from_batch} until batch {until_batch} ({until}): {}. Ask a desk that has them. Or \
-             reconcile that time, and go on after {end}, or with skip_gaps=true",
+            "this desk may be missing events from batch {from_batch} until batch {until_batch} ({until}): {}. Query \
+             a desk that has them. Alternatively, reconcile that period and resume after {end}, or with \
+             skip_gaps=true",
             gap.cause.words()
         );
         Ok(Problem { earliest_batch: Some(until_batch), ..unavailable("gap", why) })

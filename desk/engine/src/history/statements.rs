@@ -141,8 +141,8 @@ impl Statement {
         }
         let earlier = (hit.from.time > LogTime::ZERO).then(|| format!("up to {}, or ", time_text(hit.from.time)));
         let why = format!(
-            "the balances at that moment are not known: the ledger pruned batches {} to {} before this desk had read them. Name \
-             moments {}from {} on, or ask a desk that has them",
+            "the balances at that time are not known: the ledger pruned batches {} to {} before this desk had read \
+             them. Specify times {}from {} onwards, or query a desk that has them",
             hit.from.batch,
             hit.until.batch - 1,
             earlier.unwrap_or_default(),
@@ -246,7 +246,8 @@ impl Statements {
         let read = self.recorder.store.run(move |tables| {
             let batch = statement.head.head.batch;
             if !tables.knows(&party, batch)? {
-                let why = "the ledger was pruned or restored while the statement was made: ask again";
+                let why =
+                    "the ledger was pruned or restored while the statement was being generated: retry the request";
                 return Ok(Err(Problem::new(ProblemKind::StaleRead, why)));
             }
             statement.gaps = tables.gaps(&party)?;
@@ -260,13 +261,15 @@ impl Statements {
         self.journal.expect_verified()?;
         if statement.has_more && limit.is_none() {
             let why = format!(
-                "makes a statement of more than {MOVEMENTS_MAX} movements: end it at {}, and begin the next one there",
+                "the statement would have more than {MOVEMENTS_MAX} movements: end it at {}, and begin the next \
+                 statement there",
                 time_text(statement.to)
             );
             return Err(Problem::bad_request("to", why));
         }
         if !statement.adds_up() {
-            let why = "the movements do not add up to the balances, so movements.sqlite is damaged: put it back from a backup";
+            let why =
+                "the movements do not add up to the balances, so movements.sqlite is corrupt: restore it from a backup";
             return Err(Problem::new(ProblemKind::Internal, why));
         }
         if is_planted(Flaw::StatementLacksMovements) {
@@ -295,8 +298,8 @@ impl Statements {
         }
         if !self.names.is_followed(party) {
             let why = format!(
-                "the desk records no movements of {}: it does so for its own parties, and for those that POST /v1/parties has named \
-                 with \"follow\": true",
+                "the desk does not record movements for {}. It records them only for its own parties, and for \
+                 parties added through POST /v1/parties with \"follow\": true",
                 self.names.book().party_text(party)
             );
             return Err(Problem::new(ProblemKind::NotFound, why));
@@ -325,7 +328,7 @@ impl Statements {
             let cause =
                 self.recorder.recorded.borrow().problem.as_ref().map(|problem| format!(" ({})", problem.message));
             let why =
-                format!("the desk is still reading the party's movements{}: ask again", cause.unwrap_or_default());
+                format!("the desk is still reading the party's movements{}: retry later", cause.unwrap_or_default());
             Problem::new(ProblemKind::StaleRead, why)
         })
     }

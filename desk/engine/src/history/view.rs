@@ -17,11 +17,12 @@ use crate::history::warnings::Warnings;
 use crate::model::position::ReaderPosition;
 use crate::model::record::{OfferReference, SettlementRecord, SettlementStatus, time_text};
 
-/// A payment, an issue or a swap, after its last event.
+/// A payment, an issue or a swap, as of its last event.
 #[derive(Debug, Serialize, ToSchema)]
 #[schema(as = Settlement)]
 pub struct SettlementView {
-    /// The reference of the party that asked; else one of the desk's parties; else any.
+    /// The requesting party's reference. Falls back to the reference of one of the desk's parties, then to that of any
+    /// party.
     #[serde(skip_serializing_if = "Option::is_none")]
     reference: Option<String>,
     #[expect(missing_docs, reason = "comments would enter the OpenAPI document")]
@@ -34,21 +35,24 @@ pub struct SettlementView {
     /// The id of a swap's terms.
     #[serde(skip_serializing_if = "Option::is_none")]
     terms: Option<String>,
-    /// While it is open: from when on it can no longer be accepted.
+    /// For an open proposal, the time from which it can no longer be accepted.
     #[serde(skip_serializing_if = "Option::is_none")]
     expires_at: Option<String>,
-    /// The transaction of its last event.
+    /// The id of the transaction that caused the last event.
     pub transaction: String,
     batch: u64,
-    /// The ledger's time of that event, in RFC 3339.
+    /// The log time of the last event, in RFC 3339 format.
     pub time: String,
-    /// The place of that event in the ledger, and the history to which it belongs. It is the same on every desk. Keep it as text.
+    /// The cursor of the last event, which identifies its log position and ledger history. It is the same at every
+    /// desk. Treat it as an opaque string.
     pub position: String,
-    /// Why its reference may have settled before: the ledger has forgotten references that the desk's journal lacks.
+    /// Warnings that the reference may have settled before, because the ledger has pruned references that are not in
+    /// the desk's journal.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     #[schema(required = false)]
     pub warnings: Vec<String>,
-    /// True if its event was pruned before the desk had read it. Then `batch` is 0, it happened by `time`, and references may be missing.
+    /// True if the event was pruned before the desk had read it. In that case `batch` is 0, `time` is an upper bound,
+    /// and references may be missing.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     #[schema(required = false)]
     from_state: bool,
@@ -68,20 +72,20 @@ impl SettlementView {
 #[derive(Debug, Serialize, ToSchema)]
 #[schema(as = Leg)]
 struct SettlementLegView {
-    /// A name, or else an address.
+    /// The party's name, or its address if it has no name.
     payer: String,
     receiver: String,
-    /// As instructions take it, such as `1000.50 USD`.
+    /// The amount in the format that instructions accept, such as `1000.50 USD`.
     amount: String,
-    /// `SYMBOL@ISSUER` with the issuer's key, whatever the address book says.
+    /// The asset as `SYMBOL@ISSUER`, where `ISSUER` is always the issuer's public key.
     asset: String,
-    /// The amount as a whole number.
+    /// The amount in minor units.
     minor_units: String,
     #[serde(skip)]
     payer_key: Party,
 }
 
-/// A party's own name for a settlement.
+/// A party's own identifier for a settlement.
 #[derive(Debug, Serialize, ToSchema)]
 #[schema(as = PartyReference)]
 struct GivenReferenceView {
@@ -209,7 +213,7 @@ impl Presenter {
             && let (Ok(wanted), Ok(free)) =
                 (self.assets.amount_text(asset, wanted).await, self.assets.amount_text(asset, free).await)
         {
-            return EngineError::Insufficient(format!("{payer} has to deliver {wanted}, and has {free} free"));
+            return EngineError::Insufficient(format!("{payer} must deliver {wanted}, but has {free} available"));
         }
         reason.into()
     }
@@ -267,12 +271,15 @@ impl Presenter {
         for note in &body.notes {
             if let Note::Description(described) = note {
                 let (asset, name) = (book.asset_text(&described.asset), quoted_text(described.name.as_str()));
-                words.push(format!("{asset} is called {name} and has {} decimals, for ever.", described.decimals));
+                words.push(format!(
+                    "{asset} is called {name} and has {} decimals. This cannot be changed.",
+                    described.decimals
+                ));
             }
         }
         let is_position = |input: &ledger::Input| matches!(input.contract, Contract::Position(_));
         if matches!(&body.intent, Intent::Movements(movements) if movements.inputs.iter().any(is_position)) {
-            words.push("The rest of the positions that are spent returns as change.".to_owned());
+            words.push("The remainder of the spent positions is returned as change.".to_owned());
         }
         let ledger = quoted_text(&self.client.cluster().await?.name);
         words.push(format!("Valid on the ledger {ledger} until {}.", time_text(body.valid_until)));

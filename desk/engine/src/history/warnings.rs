@@ -64,15 +64,15 @@ impl Warnings {
             Some(None) => return Vec::new(),
             Some(Some(forgotten)) => {
                 parties.retain(|party| !self.follower.has_all_of(party, forgotten.before_batch.min(batch)));
-                format!("the ledger has forgotten the references from before {}", time_text(forgotten.until))
+                format!("the ledger has pruned the references from before {}", time_text(forgotten.until))
             }
-            None => "the ledger does not say whether it has forgotten references".to_owned(),
+            None => "the ledger does not report whether it has pruned references".to_owned(),
         };
         parties.dedup();
         let names: Vec<String> = parties.iter().map(|party| self.names.book().party_text(party)).collect();
         let warning = format!(
-            "{what}, and this desk's journal lacks a part of that time for {}: the reference may have settled then too. Check \
-             your own books",
+            "{what}, and this desk's journal does not cover all of that period for {}, so the reference may have \
+             settled before. Check your own records",
             names.join(", ")
         );
         if names.is_empty() { Vec::new() } else { vec![warning] }

@@ -101,8 +101,13 @@ impl Executor {
         let failure =
             if error.is_conflict() { format!("{} {}", error.code(), error.name()) } else { error.to_string() };
         let suspension = match is_forgotten {
-            true => Some("it was sent, and the ledger has forgotten the outcome. Ask the counterparty".to_owned()),
-            false => (is_permanent(&error) && compared == Ok(false)).then(|| format!("it has failed with {failure}")),
+            true => Some(
+                "the instruction was submitted, but the ledger has pruned the outcome. Reconcile it with \
+                the counterparty"
+                    .to_owned(),
+            ),
+            false => (is_permanent(&error) && compared == Ok(false))
+                .then(|| format!("the settlement attempt failed with {failure}")),
         };
         sleep(if error.is_conflict() { CONFLICT_PAUSE } else { RETRY_PAUSE }).await;
         self.state.with_book(|book| {
@@ -126,13 +131,13 @@ impl Executor {
             self.calendar.refresh().await?;
             self.reconciler.read_controls(&attempt.entries).await
         };
-        let silent = |_elapsed| Problem::new(ProblemKind::Unreachable, "the ledger does not respond");
+        let silent = |_elapsed| Problem::new(ProblemKind::Unreachable, "the ledger is not responding");
         timeout(CONFIRM_TIMEOUT, Box::pin(read)).await.map_err(silent)??;
         let may_submit = self.state.with_book(|book| {
             attempt.entries.iter().all(|it| book.entries.get(&it.number).is_some_and(|open| book.may_submit(open)))
         });
         // like a lack of funds, this only returns it to the book
-        if may_submit { Ok(()) } else { Err(EngineError::Insufficient("it was stopped".to_owned())) }
+        if may_submit { Ok(()) } else { Err(EngineError::Insufficient("the instruction was stopped".to_owned())) }
     }
 
     async fn carry_out(&self, attempt: &Attempt, work: &AttemptWork) -> Result<Option<SettlementRecord>, EngineError> {
@@ -161,7 +166,7 @@ impl Executor {
         assert!(entry.makes_offers(), "only a seller offers, so that both sides use the same terms");
         let (used, offered) = self.reconciler.on_record(entry).await?;
         if used.is_some() {
-            return Err(EngineError::ReferenceTaken("its reference is used".to_owned()));
+            return Err(EngineError::ReferenceTaken("its reference is already in use".to_owned()));
         }
         if let Some(open) = offered.as_ref().filter(|record| is_locked_by(record, &party)) {
             return Ok(open.clone());

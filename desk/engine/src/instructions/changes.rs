@@ -106,7 +106,8 @@ impl Changes {
     ) -> Result<(), EngineError> {
         let (day, by) = (Arc::clone(self), Arc::clone(caller));
         let task = seams::tasks::spawn(async move { day.change_in_turn(&*by, number, version, &change, file).await });
-        let late = || outcome_unknown("it is settling just now. If it does not settle, the change takes effect");
+        let late =
+            || outcome_unknown("a settlement attempt is in flight. The change takes effect only if that attempt fails");
         let changed = timeout(ANSWER_TIMEOUT, task).await.ok().and_then(Result::ok).ok_or_else(late)?;
         // a refusal, too, may tell of what is not durable yet
         self.state.store.sync().await.map_err(outcome_unknown)?;
@@ -278,7 +279,7 @@ impl Changes {
             }
         }
         if version.is_some_and(|version| version != before.version) {
-            let why = format!("is outdated: the instruction has version {}. Look at it again", before.version);
+            let why = format!("is outdated: the instruction has version {}. Review it again", before.version);
             return Err(Problem::bad_request("version", why).into());
         }
         let (actor, now) = (Actor::of(caller, source), self.calendar.timestamp());
@@ -338,14 +339,16 @@ pub(super) fn unseen_amendment(field: &str, entry: &QueuedInstruction) -> Proble
     let reference = entry.reference.as_str();
     Problem::bad_request(
         field,
-        format!("is needed: {reference:?} was amended, and this token has not read it since. Read it, then approve it"),
+        format!(
+            "is required: {reference:?} was amended, and this token has not read it since. Read it, then approve it"
+        ),
     )
 }
 
 pub(super) fn may_approve(caller: &dyn Caller, entry: &QueuedInstruction) -> Result<(), Problem> {
     let name = caller.name();
     if entry.authors.iter().any(|author| author == name) && !is_planted(Flaw::AuthorApproves) {
-        let why = format!("token {name} has written or amended this instruction: another token has to approve it");
+        let why = format!("token {name} submitted or amended this instruction: another token must approve it");
         return Err(Problem::new(ProblemKind::Forbidden, why));
     }
     may_submit(caller, entry)
@@ -355,7 +358,7 @@ fn has_ended(entry: &QueuedInstruction, change: &KeptChange) -> EngineError {
     let how = match &entry.end {
         Some((InstructionEnd::Settled { transaction, .. }, _)) => format!("has settled in transaction {transaction}"),
         Some((InstructionEnd::Cancelled(by), _)) => format!("was cancelled by {by}"),
-        Some((InstructionEnd::Expired(_), _)) | None => format!("has expired after {}", entry.last_day),
+        Some((InstructionEnd::Expired(_), _)) | None => format!("expired after {}", entry.last_day),
     };
     EngineError::InstructionEnded(format!(
         "{:?} {how}, so it cannot be {}",

@@ -284,7 +284,7 @@ impl Day {
             if problem.kind == proto::ProblemKind::StorageFailed {
                 return Err(DeskFault::Journal(problem));
             }
-            tracing::warn!(%problem, "kept instructions cannot be compared with the ledger yet");
+            tracing::warn!(%problem, "queued instructions cannot be compared with the ledger yet");
             sleep(RETRY_PAUSE).await;
         }
         self.state.with_book(|book| book.is_started = true);

@@ -24,7 +24,7 @@ const HISTORY_MAX: usize = 200;
 /// Stands in a history for the desk itself. No token has such a name.
 pub(super) const DESK: &str = "the desk";
 
-/// Where a kept instruction is in its life. The last three are final.
+/// The lifecycle state of a queued instruction. `settled`, `cancelled` and `expired` are final.
 #[derive(
     Debug,
     Clone,

@@ -21,15 +21,15 @@ impl fmt::Display for HoldReason {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Caller(by, HoldSource::Request) => write!(out, "{by} has put it on hold"),
-            Self::Caller(by, HoldSource::Submission) => write!(out, "{by} has kept it on hold"),
-            Self::Caller(by, HoldSource::File) => write!(out, "a file of {by} has put it on hold"),
+            Self::Caller(by, HoldSource::Submission) => write!(out, "{by} submitted it on hold"),
+            Self::Caller(by, HoldSource::File) => write!(out, "a file from {by} has put it on hold"),
             Self::Backup => out.write_str(
                 "the desk has started from a backup, which may be missing stops that never reached the ledger. \
-                 Repeat those, then release it, or all such with POST /v1/day/release",
+                 Reapply them, then release this instruction, or release all with POST /v1/day/release",
             ),
             Self::NewJournal => out.write_str(
-                "the desk has started with a new journal, so the ledger may have been restored or replaced. \
-                 If it is still to settle, release it, or all such with POST /v1/day/release",
+                "the desk has started with a new journal, so the ledger may have been restored or replaced. If the \
+                 instruction should still settle, release it, or release all with POST /v1/day/release",
             ),
             Self::Suspended(why) => out.write_str(why),
         }

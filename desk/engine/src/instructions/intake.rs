@@ -104,7 +104,7 @@ impl Intake {
             views.extend(together.iter().map(|number| {
                 number.clone()?;
                 let view = shown.as_mut().map_err(outcome_unknown)?.next();
-                Ok(view.ok_or_else(|| outcome_unknown("the file of instructions lacks it"))?)
+                Ok(view.ok_or_else(|| outcome_unknown("the instruction is missing from the instruction database"))?)
             }));
         }
         for (request, view) in requests.iter().zip(&views) {
@@ -166,7 +166,10 @@ impl Intake {
                 match self.admission(caller, draft, known).await? {
                     Admission::Repeat(number) => Ok(number),
                     Admission::New(_) if new.len() >= room => {
-                        let why = format!("the desk keeps {OPEN_MAX} open instructions at most: cancel some, or wait");
+                        let why = format!(
+                            "the desk has reached its limit of {OPEN_MAX} open instructions: cancel \
+                            some, or retry later"
+                        );
                         Err(Problem::new(ProblemKind::Overloaded, why).into())
                     }
                     Admission::New(draft) => {
@@ -183,7 +186,7 @@ impl Intake {
             for mut draft in new {
                 self.add_controls(caller, &mut draft, false);
                 let Draft { entry, used, offered, chains, hold, .. } = draft;
-                let (number, what) = (entry.number, if hold.is_some() { "kept it, on hold" } else { "kept it" });
+                let (number, what) = (entry.number, if hold.is_some() { "queued it on hold" } else { "queued it" });
                 book.insert(entry);
                 book.edit(number, caller.name(), what, |_entry| {});
                 book.merge_controls(number, &chains);
@@ -269,7 +272,7 @@ impl Intake {
         let is_other = |offer: &&SettlementRecord| offer.terms != Some(draft.entry.terms().id());
         match draft.used.as_ref().or(draft.offered.as_ref().filter(is_other)) {
             Some(record) if !draft.entry.has_settled_as(record) => Err(EngineError::ReferenceTaken(format!(
-                "{:?} stands for another instruction: see transaction {}",
+                "{:?} is already used for another instruction: see transaction {}",
                 draft.entry.reference.as_str(),
                 record.transaction
             ))),
@@ -283,7 +286,10 @@ fn expect_repeat(kept: &QueuedInstruction, new: &QueuedInstruction) -> Result<u6
     if kept.reference == new.reference && (kept.first_digest == new.first_digest || kept.details == new.details) {
         return Ok(kept.number);
     }
-    let advice = if kept.end.is_some() { "use a new reference" } else { "amend that one, or use a new reference" };
+    let advice =
+        if kept.end.is_some() { "use a new reference" } else { "amend that instruction, or use a new reference" };
     let reference = new.reference.as_str();
-    Err(EngineError::ReferenceTaken(format!("{reference:?} stands for another kept instruction: {advice}")))
+    Err(EngineError::ReferenceTaken(format!(
+        "{reference:?} is already used for another queued instruction: {advice}"
+    )))
 }

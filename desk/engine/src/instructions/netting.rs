@@ -167,7 +167,7 @@ impl Netter {
         match &result {
             Ok(_) => *self.state.netting.backoff() = None,
             Err(failure) => {
-                tracing::warn!(trades = set.len(), error = %failure.error, "a netting has failed");
+                tracing::warn!(trades = set.len(), error = %failure.error, "a netting transaction failed");
                 self.state.netting.note_failure(set.len(), failure);
             }
         }
@@ -178,15 +178,15 @@ impl Netter {
     /// What each instruction of a failed set may be told. It lacks funds as before, unless it is the cause.
     fn error_of_set(&self, set: &[NettingCandidate], NettingFailure { trade, error }: NettingFailure) -> EngineError {
         if error.is_unknown() {
-            return outcome_unknown("its netting has no outcome yet").into();
+            return outcome_unknown("the netting transaction has no outcome yet").into();
         }
         // what has used a reference is found by the comparison with the journal
         let is_used = matches!(&error, EngineError::ReferenceTaken(_))
             || matches!(&error, EngineError::Rejected(it) if matches!(**it, Rejection::NoteRepeated { .. }));
         if let Some(cause) = trade.and_then(|place| set.get(place)).filter(|_| !is_used) {
-            let why = format!("it has failed with {} {}", error.code(), error.name());
+            let why = format!("the settlement attempt failed with {} {}", error.code(), error.name());
             self.state.with_book(|book| book.members(cause.rank.1).into_iter().for_each(|it| book.suspend(it, &why)));
         }
-        EngineError::Insufficient("its netting has failed".to_owned())
+        EngineError::Insufficient("the netting transaction failed".to_owned())
     }
 }

@@ -59,35 +59,35 @@ pub(crate) struct LineRequest {
     pub(crate) as_new: Option<StatedTerms>,
 }
 
-/// The kept instructions that a file has brought or amended, as they are now.
+/// The current state of the queued instructions that a file created or amended.
 #[derive(Debug, Clone, Default, Serialize, ToSchema)]
 pub struct FileInstructions {
-    /// How many are in each state.
+    /// The number of instructions in each state.
     pub states: BTreeMap<String, u64>,
-    /// Those that wait for an approval, if any.
+    /// The instructions awaiting approval, if any.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub approval: Option<FileApproval>,
 }
 
-/// What the approval of a file lets settle.
+/// A summary of a file's instructions that are awaiting approval.
 #[derive(Debug, Clone, Serialize, ToSchema)]
 pub struct FileApproval {
-    /// Their number.
+    /// The number of instructions.
     pub instructions: u64,
-    /// What each party would deliver at most, one for each asset.
+    /// The maximum that each party would deliver, with one entry per asset.
     pub delivers: Vec<PartyAmount>,
-    /// The tokens that have written or amended them, and so cannot approve them.
+    /// The tokens that submitted or amended the instructions, and therefore cannot approve them.
     pub authors: Vec<String>,
-    /// Stands for exactly these instructions with these terms.
+    /// A digest that identifies exactly these instructions and their terms.
     pub digest: String,
 }
 
-/// An amount of a party.
+/// A party and an amount.
 #[derive(Debug, Clone, Serialize, ToSchema)]
 pub struct PartyAmount {
-    /// A name, or else an address.
+    /// The party's name, or its address if it has no name.
     pub party: String,
-    /// Such as `1000.50 USD`.
+    /// The amount, such as `1000.50 USD`.
     pub amount: String,
 }
 
@@ -215,14 +215,21 @@ impl FileChanges {
                 let amendment = self.amendment_to(terms, &stated).await?;
                 if entry.history.iter().any(|step| step.what == HistoryEvent::amended(&amendment)) {
                     return Err(taken(
-                        "was amended so before, and has been amended again since: a file does not undo that",
+                        "already received this amendment and has been amended again since: a file cannot revert the \
+                         later amendment",
                     ));
                 }
                 changes.push(KeptChange::Amend(Box::new(amendment)));
             }
             _ if terms.were_first(&entry) => {}
-            _ if entry.end.is_some() => return Err(taken("stands for another kept instruction: use a new reference")),
-            _ => return Err(taken("stands for a kept instruction with other terms: amend it, or use a new reference")),
+            _ if entry.end.is_some() => {
+                return Err(taken("is already used for another queued instruction: use a new reference"));
+            }
+            _ => {
+                return Err(taken(
+                    "is already used for a queued instruction with different terms: amend it, or use a new reference",
+                ));
+            }
         }
         // a file that has just brought the instruction may be a replay from before another desk's hold
         let is_first_file = wish.file.is_some() && wish.file == entry.file;
@@ -302,11 +309,11 @@ impl FileChanges {
             if !entries.is_empty() && digest.is_some_and(|digest| digest != digest_of(&entries)) {
                 return Err(Problem::bad_request(
                     "digest",
-                    "is outdated: the file's instructions have changed. Look at them again",
+                    "is outdated: the file's instructions have changed. Review them again",
                 ));
             }
             entries.iter().try_for_each(|entry| may_approve(caller, entry)).map_err(|refusal| {
-                Problem::new(ProblemKind::Forbidden, format!("{}. Nothing of the file is approved", refusal.message))
+                Problem::new(ProblemKind::Forbidden, format!("{}. Nothing in the file was approved", refusal.message))
             })?;
             if let Some(unseen) =
                 entries.iter().find(|it| digest.is_none() && it.has_unseen_amendment(caller.name(), Some(file)))

@@ -37,7 +37,7 @@ const CONFLICT_PAUSE_MS: u64 = 100;
 
 /// Added to a response whose change is only local.
 pub(crate) const UNSHARED: &str =
-    "Other desks do not know this yet: it is not recorded on the ledger. This desk keeps trying";
+    "Other desks cannot see this change until it is recorded on the ledger. This desk keeps retrying";
 
 /// A marker to append, with its party and the number of earlier ones.
 type NewMarker = (Party, usize, MarkerContent);
@@ -87,7 +87,7 @@ impl Publisher {
                     sleep(Duration::from_millis(self.client.nonce() % CONFLICT_PAUSE_MS)).await
                 }
                 Err(error) => {
-                    tracing::warn!(%error, "stops cannot be recorded on the ledger yet, so other desks do not know them");
+                    tracing::warn!(%error, "stops cannot be recorded on the ledger yet, so other desks cannot see them");
                     sleep(RETRY_PAUSE).await;
                 }
             }

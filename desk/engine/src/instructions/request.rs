@@ -56,7 +56,7 @@ impl RequestParser {
         };
         let reference = self.references.own(party, &forms("reference", &request.reference)?).await?;
         if action == KeptAction::Trade && reference.as_str().len() > TRADE_REFERENCE_BYTES_MAX {
-            let why = format!("has at most {TRADE_REFERENCE_BYTES_MAX} bytes in a trade that is kept");
+            let why = format!("must be at most {TRADE_REFERENCE_BYTES_MAX} bytes for a queued trade");
             return Err(Problem::bad_request("reference", why).into());
         }
         let counterparty_reference = match (&request.counterparty_reference, action) {
@@ -67,7 +67,7 @@ impl RequestParser {
             }
             (None, _) => None,
             (Some(_), _) => {
-                let why = "is only for `swap`. A `trade` takes `common_reference`";
+                let why = "is only valid for `swap`. For a `trade`, use `common_reference`";
                 return Err(Problem::bad_request("counterparty_reference", why).into());
             }
         };
@@ -106,7 +106,10 @@ impl RequestParser {
         if let Some(text) = &amendment.counterparty {
             let other = self.names.party("counterparty", text)?;
             if details.action == KeptAction::Swap && other != details.counterparty() {
-                return Err(Problem::bad_request("counterparty", "of a swap stays: cancel it, and keep a new one"));
+                return Err(Problem::bad_request(
+                    "counterparty",
+                    "cannot be changed for a swap: cancel the swap and queue a new one",
+                ));
             }
             details.deliver.receiver = other;
             details.receive.iter_mut().for_each(|leg| leg.payer = other);
@@ -130,7 +133,10 @@ impl RequestParser {
             };
         }
         if tolerated.is_some_and(|(asset, _)| !details.is_purchase() || asset != details.deliver.asset) {
-            return Err(Problem::bad_request("tolerance", "is an amount of the cash that the party pays in a `trade`"));
+            return Err(Problem::bad_request(
+                "tolerance",
+                "is only valid for the buyer in a `trade`, and must be in the cash asset",
+            ));
         }
         details.tolerance = tolerated.map(|(_, most)| most);
         for (field, text, date) in [
@@ -153,14 +159,14 @@ impl RequestParser {
         is_trial: bool,
     ) -> Result<Leg, Problem> {
         if self.assets.refresh(Some(text)).await?.is_some() {
-            let why =
-                "names an asset that has neither been described nor issued: check it, or let its issuer describe it";
+            let why = "specifies an asset that has neither been described nor issued: check it, or ask its issuer to \
+                 describe it";
             return Err(Problem::bad_request(field, why));
         }
         let (asset, quantity) = self.assets.read(field, text, is_trial).await?;
         match quantity <= QUANTITY_MAX {
             true => Ok(Leg { payer, receiver, asset, quantity }),
-            false => Err(Problem::bad_request(field, "has more than 10^30 minor units, which cannot be kept")),
+            false => Err(Problem::bad_request(field, "exceeds the limit of 10^30 minor units for queued instructions")),
         }
     }
 
@@ -171,21 +177,25 @@ impl RequestParser {
         let is_local = receive.filter(|receive| self.names.is_own(&receive.payer));
         let cannot_swap = is_local.is_some_and(|receive| !self.settler.can_swap([deliver.asset, receive.asset]));
         let faults = [
-            (!is_issue && deliver.payer == deliver.receiver, "counterparty", "is the party itself"),
+            (!is_issue && deliver.payer == deliver.receiver, "counterparty", "must differ from the party"),
             (
                 is_issue && deliver.asset.issuer != deliver.payer,
                 "deliver",
                 "is an asset that only another party can issue",
             ),
-            (has_two_legs && receive.is_none(), "receive", "is missing. A delivery free of payment is `pay`"),
-            (!has_two_legs && receive.is_some(), "receive", "is only for `trade` and `swap`"),
+            (
+                has_two_legs && receive.is_none(),
+                "receive",
+                "is missing. For a delivery free of payment, use `pay`",
+            ),
+            (!has_two_legs && receive.is_some(), "receive", "is only valid for `trade` and `swap`"),
             (receive.is_some_and(|it| it.asset == deliver.asset), "receive", "is the same asset as `deliver`"),
             (
                 action != KeptAction::Trade && details.common_reference.is_some(),
                 "common_reference",
-                "is only for `trade`",
+                "is only valid for `trade`",
             ),
-            (!(1..=9).contains(&priority), "priority", "is a number from 1 to 9"),
+            (!(1..=9).contains(&priority), "priority", "must be a number from 1 to 9"),
             (last_day.is_some_and(|last| Some(last) < date), "last_day", "is before `settlement_date`"),
             (cannot_swap, "deliver", "cannot be swapped with the strategy `split`: use `propose` and `accept`"),
         ];
@@ -221,14 +231,17 @@ impl RequestParser {
             }
         }
         if details.last_day.is_some_and(|last| last < today) {
-            return Err(Problem::bad_request("last_day", format!("is over: today is {today} in {}", rules.days.zone)));
+            return Err(Problem::bad_request(
+                "last_day",
+                format!("is in the past: today is {today} in {}", rules.days.zone),
+            ));
         }
         let first_day = rules.days.on_or_after(details.date.unwrap_or(today).max(today));
         entry.last_day = details.last_day.unwrap_or(first_day.plus(DAYS_TRIED));
         if entry.last_day < first_day {
             return Err(Problem::bad_request(
                 "last_day",
-                format!("is before the first business day, {first_day}: give that or a later date"),
+                format!("is before the first business day, {first_day}: use that date or a later one"),
             ));
         }
         let usual = rules.tolerances.get(&(details.party(), details.deliver.asset)).filter(|_| details.is_purchase());

@@ -48,7 +48,7 @@ impl Scheduler {
                 self.state.wake.notified().await;
             }
             if let Err(problem) = self.schedule_while_open().await {
-                tracing::warn!(%problem, "kept instructions wait for the journal");
+                tracing::warn!(%problem, "queued instructions are waiting for the journal");
                 sleep(RETRY_PAUSE).await;
             }
         }

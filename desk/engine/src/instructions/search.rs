@@ -31,78 +31,79 @@ const EXAMINED_MAX: usize = 10_000;
 const USUAL_LIMIT: usize = 100;
 const LIMIT_MAX: usize = 1_000;
 
-/// Which kept instructions to find, newest first. All conditions that are given must hold.
+/// Filters for queued instructions. Results match all given filters and are sorted newest first.
 #[derive(Debug, Clone, Default, Deserialize, IntoParams)]
 #[serde(deny_unknown_fields)]
 #[into_params(parameter_in = Query)]
 pub struct KeptSearch {
-    /// It is in this state.
+    /// Filter by state.
     #[param(inline)]
     pub state: Option<KeptState>,
-    /// It is an instruction of this party.
+    /// Filter by party.
     pub party: Option<String>,
-    /// A part of any of its references, in any case.
+    /// Filter by a case-insensitive substring of a reference.
     pub search: Option<String>,
-    /// It delivers or receives this amount, such as `1000.50` or `1000.50 USD`.
+    /// Filter by the amount delivered or received, such as `1000.50` or `1000.50 USD`.
     pub amount: Option<String>,
-    /// It delivers or receives this asset.
+    /// Filter by the asset delivered or received.
     pub asset: Option<String>,
-    /// Its settlement date, or else the day on which it was kept, is this one or later.
+    /// The earliest settlement date, inclusive. Instructions without a settlement date use the date on which they were
+    /// queued.
     pub from: Option<String>,
-    /// That day is this one or earlier.
+    /// The latest settlement date, inclusive, with the same fallback as `from`.
     pub to: Option<String>,
-    /// Its reference has, or has not, settled despite a stop or a missing approval.
+    /// Filter by whether the reference settled despite a hold, cancellation, amendment or missing approval.
     pub exception: Option<bool>,
-    /// `next` of the page before.
+    /// The `next` value from the previous page.
     pub before: Option<u64>,
-    /// The most instructions in the page. The default is 100.
+    /// The page size. The default is 100.
     #[param(minimum = 1, maximum = 1000)]
     pub limit: Option<usize>,
-    /// It came with this file.
+    /// Filter by file id.
     #[serde(skip)]
     #[param(ignore)]
     pub file: Option<u64>,
-    /// It is open, or has ended today.
+    /// Only instructions that are open or ended today.
     #[serde(skip)]
     #[param(ignore)]
     pub is_of_today: bool,
 }
 
-/// A page of kept instructions.
+/// A page of queued instructions.
 #[derive(Debug, Clone, Serialize, ToSchema)]
 #[schema(as = KeptInstructions)]
 pub struct KeptPage {
     /// Newest first.
     pub instructions: Vec<KeptView>,
-    /// If the search goes on, also after an empty page: the value of `before` for that.
+    /// The `before` value for the next page, if there is one. An empty page is not necessarily the last.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub next: Option<u64>,
 }
 
-/// The open instructions, and those that have ended today.
+/// Totals of the instructions that are open or ended today.
 #[derive(Debug, Clone, Serialize, ToSchema)]
 #[schema(as = Day)]
 pub struct DaySums {
     /// Today, in the desk's time zone.
     pub date: String,
-    /// That zone.
+    /// The desk's time zone.
     pub time_zone: String,
-    /// One for every state.
+    /// One entry per state.
     pub states: Vec<StateSum>,
-    /// The part of the settled ones that has settled by netting.
+    /// The subset of the settled instructions that settled by netting.
     pub netted: StateSum,
 }
 
-/// The instructions in one state. Each side of a trade is one.
+/// Totals of the instructions in one state. Each side of a trade counts as one instruction.
 #[derive(Debug, Clone, Serialize, ToSchema)]
 pub struct StateSum {
     #[expect(missing_docs, reason = "comments would enter the OpenAPI document")]
     pub state: KeptState,
-    /// Their number.
+    /// The number of instructions.
     pub instructions: u64,
-    /// The trades among them that have found their other side.
+    /// The number of these instructions that are matched trades.
     pub matched: u64,
-    /// What their parties deliver, one amount for each asset.
+    /// The total to deliver, with one amount per asset.
     pub amounts: Vec<String>,
 }
 
@@ -140,7 +141,7 @@ impl Queries {
     pub(super) async fn list(&self, sight: &Sight, search: &KeptSearch) -> Result<KeptPage, Problem> {
         let (filter, before) = (self.filter(sight, search)?, search.before.unwrap_or(u64::MAX));
         let limit = Some(search.limit.unwrap_or(USUAL_LIMIT)).filter(|limit| (1..=LIMIT_MAX).contains(limit));
-        let limit = limit.ok_or_else(|| Problem::bad_request("limit", format!("is from 1 to {LIMIT_MAX}")))?;
+        let limit = limit.ok_or_else(|| Problem::bad_request("limit", format!("must be from 1 to {LIMIT_MAX}")))?;
         let (mut numbers, mut next) = (Vec::new(), None);
         if let Some(state) = search.state.filter(|state| !state.is_final()) {
             self.state.with_book(|book| {
@@ -196,11 +197,14 @@ impl Queries {
         }
         users.retain(|(user, _)| sight.includes(user) && party.is_none_or(|party| party == *user));
         match users.as_slice() {
-            [] => Err(Problem::not_found("kept instruction with the reference", visible_text(&name.reference))),
+            [] => Err(Problem::not_found("queued instruction with the reference", visible_text(&name.reference))),
             [(_, first), others @ ..] if others.iter().all(|(_, other)| other == first) => Ok(*first),
             several => {
                 let names: Vec<String> = several.iter().map(|(party, _)| self.names.book().party_text(party)).collect();
-                Err(Problem::bad_request("party", format!("is needed: {} use this reference", names.join(" and "))))
+                Err(Problem::bad_request(
+                    "party",
+                    format!("is required because {} use this reference", names.join(" and ")),
+                ))
             }
         }
     }

@@ -56,7 +56,7 @@ impl BookStore {
         match self.with_book(|book| book.entries.get(&number).map(|open| open.entry.clone())) {
             Some(entry) => Ok(entry),
             None => {
-                self.store.get(number).await?.ok_or_else(|| disk_failed("file of instructions", "it lacks an entry"))
+                self.store.get(number).await?.ok_or_else(|| disk_failed("instruction database", "an entry is missing"))
             }
         }
     }

@@ -26,7 +26,7 @@ pub(crate) const FILE: &str = "instructions.sqlite";
 const SCHEMA: Schema = Schema {
     name: "instructions",
     migrations: &[TABLES_1, TABLES_2],
-    explain: |fault| format!("{fault}. If it is damaged, put it back from a backup"),
+    explain: |fault| format!("{fault}. If it is corrupt, restore it from a backup"),
 };
 /// Makes the next start put all open instructions on hold.
 pub(crate) const MARK_AS_BACKUP: &str = "UPDATE day SET doubt = max(doubt, 1)";
@@ -118,7 +118,7 @@ impl InstructionStore {
         let settings_copy = SettingsCopy::new(disk, folder);
         let rules = settings_copy.reconcile(stored.clone())?;
         if let Some(rules) = rules.as_ref().filter(|_| rules != stored) {
-            tracing::warn!("the settings in {FILE} were missing or outdated, and are restored from their copy");
+            tracing::warn!("the settings in {FILE} were missing or outdated, and have been restored from their copy");
             database
                 .run_blocking(|it| write_settings(it, &rules.encode()))
                 .map_err(|fault| DeskFault::file(&path, fault))?;
@@ -292,7 +292,7 @@ impl InstructionStore {
             let failure = failure.borrow().clone();
             failure.map_or_else(|| job(connection).map_err(|fault| fault.to_string()), Err)
         });
-        let failed = |why| disk_failed("file of instructions", why);
+        let failed = |why| disk_failed("instruction database", why);
         async move { result.await.unwrap_or_else(|gone| Err(gone.to_string())).map_err(failed) }
     }
 }

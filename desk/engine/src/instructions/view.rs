@@ -27,10 +27,11 @@ use crate::model::request::KeptAction;
 use crate::model::sight::Sight;
 use crate::settle::gate::SettlementGate;
 
-pub(super) const OTHER_TERMS: &str = "its reference has other terms at another desk, or was amended after this desk's data was copied. \
-    Look them up at the other desk and amend it to match, or cancel it at all desks by cancelling it here";
+pub(super) const OTHER_TERMS: &str = "its reference has different terms at another desk, or was amended after this \
+    desk's data was copied. Amend the instruction to match the other desk, or cancel it here, which cancels it at \
+    all desks";
 
-/// An instruction that the desk keeps, as it is now.
+/// The current state of a queued instruction.
 #[derive(Debug, Clone, Serialize, ToSchema)]
 #[schema(as = KeptInstruction)]
 #[expect(missing_docs, reason = "the others are those of the instruction to keep")]
@@ -38,16 +39,16 @@ pub struct KeptView {
     pub reference: String,
     pub party: String,
     pub state: KeptState,
-    /// Why it is in this state.
+    /// Why the instruction is in this state.
     pub reason: String,
-    /// What it asks for, in one sentence.
+    /// A one-sentence summary of the instruction.
     pub understood: String,
     pub action: KeptAction,
     pub counterparty: String,
     pub deliver: String,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub receive: Option<String>,
-    /// Of a swap, and of a trade that has matched.
+    /// The counterparty's reference, for a swap or a matched trade.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub counterparty_reference: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -58,32 +59,33 @@ pub struct KeptView {
     pub settlement_date: Option<String>,
     pub last_day: String,
     pub priority: u8,
-    /// Whether it has a hold of its own. A trade is also `on_hold` while its match is.
+    /// Whether this instruction itself has a hold. A trade is also `on_hold` while its matched side is on hold.
     pub hold: bool,
-    /// Whether it is a trade that has found its other side.
+    /// Whether the instruction is a matched trade.
     pub matched: bool,
-    /// While it lacks funds: the parties that cannot deliver.
+    /// In the state `lacking_funds`, the parties with insufficient funds.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     #[schema(required = false)]
     pub lacking: Vec<String>,
-    /// While it has no match: the counterparty's trades that nearly do.
+    /// For an unmatched trade, the counterparty's trades that nearly match.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     #[schema(required = false)]
     pub near_matches: Vec<NearMatch>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub settlement: Option<KeptSettlement>,
-    /// True while its last hold, release, approval, amendment or cancellation is not on the ledger. Other desks do not know it yet.
+    /// True until the latest hold, release, approval, amendment or cancellation is recorded on the ledger, where other
+    /// desks can see it.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     #[schema(required = false)]
     pub local_only: bool,
-    /// Says so if its reference has settled despite a stop or a missing approval.
+    /// Present if the reference settled despite a hold, cancellation, amendment or missing approval.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub exception: Option<String>,
-    /// 1, and one more for each amendment.
+    /// Starts at 1 and increases by 1 with each amendment.
     pub version: u32,
-    /// Who did what when, oldest first.
+    /// The audit trail, oldest first.
     pub history: Vec<KeptStep>,
-    /// The file that has brought it.
+    /// The id of the file that submitted the instruction.
     #[serde(skip)]
     pub file: Option<u64>,
     #[serde(skip)]
@@ -98,7 +100,7 @@ pub struct KeptView {
 pub struct NearMatch {
     /// The counterparty's reference.
     pub reference: String,
-    /// Why it does not match.
+    /// The fields that differ.
     pub differences: Vec<FieldDifference>,
 }
 
@@ -107,50 +109,50 @@ pub struct NearMatch {
 pub struct FieldDifference {
     /// `direction`, `security`, `quantity`, `cash`, `settlement_date` or `common_reference`.
     pub field: &'static str,
-    /// What this instruction says.
+    /// The value in this instruction.
     pub ours: String,
-    /// What the counterparty says.
+    /// The value in the counterparty's instruction.
     pub theirs: String,
 }
 
-/// How a kept instruction has settled.
+/// The settlement of a queued instruction.
 #[derive(Debug, Clone, Serialize, ToSchema)]
 pub struct KeptSettlement {
-    /// Its transaction.
+    /// The transaction id.
     pub transaction: String,
-    /// The place of its event in the ledger.
+    /// The cursor of the settlement's event.
     pub position: String,
-    /// What the party has given. Cash is the seller's amount.
+    /// The amount that the party delivered. Cash settles at the seller's amount.
     pub delivered: String,
-    /// Whether it has settled in a set that could not settle one by one.
+    /// Whether the instruction settled by netting.
     pub netted: bool,
 }
 
-/// A step in the life of a kept instruction.
+/// An entry in a queued instruction's history.
 #[derive(Debug, Clone, Serialize, ToSchema)]
 pub struct KeptStep {
-    /// In RFC 3339.
+    /// The time, in RFC 3339 format.
     pub time: String,
     /// The name of a token, or `the desk`.
     pub by: String,
-    /// Such as `put it on hold`.
+    /// The action, such as `put it on hold`.
     pub what: String,
 }
 
-/// What an instruction would be if it were kept or changed.
+/// A preview of queueing or changing an instruction.
 #[derive(Debug, Clone, Serialize, ToSchema)]
 pub struct KeptPreview {
     /// Always true.
     pub dry_run: bool,
-    /// Its reference.
+    /// The instruction's reference.
     pub reference: String,
-    /// What it asks for, in one sentence.
+    /// A one-sentence summary of the instruction.
     pub understood: String,
-    /// When it would settle.
+    /// When the instruction would settle.
     pub when: String,
-    /// Whether another token would have to approve it.
+    /// Whether the instruction would need approval from another token.
     pub needs_approval: bool,
-    /// Whether this has been done before, so that nothing would change.
+    /// Whether the request is a duplicate, so that nothing would change.
     pub repeats: bool,
 }
 
@@ -278,21 +280,29 @@ impl Renderer {
         let conditions = [
             needs_approval.then(|| "another token has approved it".to_owned()),
             entry.holds().first().map(|_| "it is released".to_owned()),
-            (entry.stop() == Some(Stop::OtherTerms)).then(|| "it is amended as at the other desk".to_owned()),
+            (entry.stop() == Some(Stop::OtherTerms)).then(|| "it is amended to match the other desk".to_owned()),
             entry.side().filter(|_| entry.partner.is_none()).map(|_| format!("{counterparty}'s side matches it")),
-            (entry.details.action != KeptAction::Issue).then(|| "the funds are there".to_owned()),
+            (entry.details.action != KeptAction::Issue).then(|| "funds are available".to_owned()),
         ];
         let conditions: Vec<String> = conditions.into_iter().flatten().collect();
         let from = Some(self.calendar.first_business_day(entry.details.date))
             .filter(|date| *date > self.calendar.today())
             .map_or("now".to_owned(), |it| it.to_string());
         let when = match &entry.end {
-            Some((InstructionEnd::Settled { .. }, _)) => "It has settled.".to_owned(),
-            Some((InstructionEnd::Cancelled(_) | InstructionEnd::Expired(_), _)) => "It will never settle.".to_owned(),
-            None if entry.stop() == Some(Stop::Cancelled) => "It is cancelled, and will never settle.".to_owned(),
-            None if conditions.is_empty() => format!("It settles from {from} on."),
+            Some((InstructionEnd::Settled { .. }, _)) => "The instruction has settled.".to_owned(),
+            Some((InstructionEnd::Cancelled(_) | InstructionEnd::Expired(_), _)) => {
+                "The instruction will never settle.".to_owned()
+            }
+            None if entry.stop() == Some(Stop::Cancelled) => {
+                "The instruction is cancelled, and will never settle.".to_owned()
+            }
+            None if conditions.is_empty() => format!("The instruction can settle from {from} onwards."),
             None => {
-                format!("It settles from {from} until {}, as soon as {}.", entry.last_day, conditions.join(" and "))
+                format!(
+                    "The instruction can settle from {from} until {}, as soon as {}.",
+                    entry.last_day,
+                    conditions.join(" and ")
+                )
             }
         };
         let (reference, understood) = (entry.reference.to_string(), self.understood(entry).await?);
@@ -306,24 +316,28 @@ impl Renderer {
             return Ok(legs);
         }
         let most = self.assets.amount_text(&entry.details.deliver.asset, entry.tolerance).await?;
-        Ok(format!("{legs}; the cash may differ by {most}"))
+        Ok(format!("{legs}; the cash may differ by {most} at most"))
     }
 
     async fn reason(&self, sight: &Sight, snapshot: &InstructionSnapshot) -> Result<String, Problem> {
         let entry = &snapshot.entry;
         let other = self.names.book().party_text(&entry.details.counterparty());
         Ok(match (snapshot.state, &entry.end) {
-            (_, Some((InstructionEnd::Settled { is_netted: false, .. }, _))) => "it has settled".to_owned(),
-            (_, Some((InstructionEnd::Settled { is_netted: true, .. }, _))) => "it has settled by netting".to_owned(),
+            (_, Some((InstructionEnd::Settled { is_netted: false, .. }, _))) => {
+                "the instruction has settled".to_owned()
+            }
+            (_, Some((InstructionEnd::Settled { is_netted: true, .. }, _))) => {
+                "the instruction has settled by netting".to_owned()
+            }
             (_, Some((InstructionEnd::Cancelled(by), _))) => format!("{by} has cancelled it"),
             (_, Some((InstructionEnd::Expired(KeptState::Settling), _))) => {
                 format!("its last day was {}", entry.last_day)
             }
             (_, Some((InstructionEnd::Expired(state), _))) => {
-                format!("it was still {} at the end of {}", state.words(), entry.last_day)
+                format!("the instruction was still {} at the end of {}", state.words(), entry.last_day)
             }
             (KeptState::AwaitingApproval, _) => {
-                format!("a token other than {} has to approve it", entry.authors.join(" and "))
+                format!("a token other than {} must approve it", entry.authors.join(" and "))
             }
             (KeptState::OnHold, _)
                 if entry.stop() == Some(Stop::OtherTerms) && !matches!(entry.hold, Some(HoldReason::Suspended(_))) =>
@@ -333,20 +347,23 @@ impl Renderer {
             (KeptState::OnHold, _) if entry.holds().is_empty() => format!("{other} has its side on hold"),
             (KeptState::OnHold, _) => entry.holds().iter().map(ToString::to_string).collect::<Vec<_>>().join("; "),
             (KeptState::NotDue, _) => match self.calendar.first_business_day(snapshot.partner_date) {
-                day if Some(day) == snapshot.partner_date => format!("it is due on {day}"),
-                day => format!("it is due on the next business day, {day}"),
+                day if Some(day) == snapshot.partner_date => format!("the instruction is due on {day}"),
+                day => format!("the instruction is due on the next business day, {day}"),
             },
             (KeptState::Unmatched, _) if entry.is_offered => {
-                format!("it is offered on the ledger, and {other} has not accepted it yet")
+                format!("the trade is offered on the ledger, and {other} has not accepted it yet")
             }
             (KeptState::Unmatched, _) if entry.is_remote => {
-                format!("{other} has not offered it yet. A seller at another desk does when it is due and can deliver")
+                format!(
+                    "{other} has not offered the trade yet. A seller at another desk makes its offer once the \
+                    trade is due and the seller can deliver"
+                )
             }
             (KeptState::Unmatched, _) => format!("{other} has not sent a matching side to this desk yet"),
             (KeptState::LackingFunds, _) if !snapshot.shortfalls.is_empty() => self.lack(sight, snapshot).await?,
             (_, None) => match &snapshot.failure {
-                Some(failure) => format!("it is tried again after {failure}"),
-                None => "it is being tried".to_owned(),
+                Some(failure) => format!("the desk will retry after {failure}"),
+                None => "a settlement attempt is in progress".to_owned(),
             },
         })
     }
@@ -363,7 +380,7 @@ impl Renderer {
             if let Some(record) = self.reconciler.use_of(reference).await? {
                 let (status, transaction) = (record.status().name(), record.transaction);
                 return Ok(format!(
-                    ". But a settlement under its reference is {status}: see transaction {transaction}"
+                    ". However, a settlement under its reference is {status}: see transaction {transaction}"
                 ));
             }
         }
@@ -379,8 +396,8 @@ impl Renderer {
             let free = self.assets.amount_text(asset, free).await?;
             reasons.push(match behind {
                 _ if !sight.includes(party) => format!("{name} cannot deliver {wanted} yet"),
-                Some(earlier) => format!("{name} has to deliver {wanted}, and its {free} are saved for {earlier:?}"),
-                None => format!("{name} has to deliver {wanted}, and has {free} free"),
+                Some(earlier) => format!("{name} must deliver {wanted}, but its {free} are reserved for {earlier:?}"),
+                None => format!("{name} must deliver {wanted}, but has {free} available"),
             });
         }
         Ok(reasons.join("; "))
@@ -411,7 +428,7 @@ impl Renderer {
             SideField::Cash => ("cash", self.amount(&side.cash).await?),
             SideField::Date => ("settlement_date", side.date.iter().map(ToString::to_string).collect()),
             // only its link is known
-            SideField::CommonReference => ("common_reference", "another one".to_owned()),
+            SideField::CommonReference => ("common_reference", "a different reference".to_owned()),
         })
     }
 

@@ -43,7 +43,7 @@ impl FromStr for SettlementDate {
     fn from_str(text: &str) -> Result<Self, Self::Err> {
         let text = text.trim();
         let date = text.parse().ok().map(Self::of).filter(|date| date.to_string() == text && text.len() == 10);
-        date.ok_or("is a date from 1970 on, written as 2027-03-31")
+        date.ok_or("must be a date from 1970 on, written as 2027-03-31")
     }
 }
 
@@ -159,7 +159,7 @@ impl FromStr for DeskTimeZone {
         found
             .and_then(|(name, zone)| zone.get_or_init(|| TimeZone::get(name).ok()).as_ref())
             .map(Self)
-            .ok_or("is the name of a time zone, such as Europe/Zurich, America/New_York or UTC")
+            .ok_or("must be the name of a time zone, such as Europe/Zurich, America/New_York or UTC")
     }
 }
 

@@ -14,7 +14,7 @@ use crate::model::reference_forms::forms;
 /// How long a proposal stays open unless the instruction says so.
 const EXPIRES_IN: Duration = Duration::from_secs(3_600);
 
-/// What a party does.
+/// The action that an instruction performs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Deserialize, Serialize, ToSchema)]
 #[serde(rename_all = "lowercase")]
 #[schema(as = Action)]
@@ -29,13 +29,13 @@ pub enum InstructionAction {
     Swap,
 }
 
-/// Something that one party wants done, or with `swap` two.
+/// An instruction to execute immediately. Each action uses the following fields:
 ///
 /// * `pay`: `reference`, `counterparty`, `deliver`.
-/// * `issue`: `reference`, `deliver`, and `counterparty` unless the issuer keeps it.
-/// * `swap`: `reference`, `counterparty`, `deliver`, `receive`, and perhaps `counterparty_reference`. The desk signs for both
-///   parties, and it settles in one transaction.
-/// * `propose`: `reference`, `counterparty`, `deliver`, `receive`, and perhaps `expires_in`.
+/// * `issue`: `reference`, `deliver`, and `counterparty` unless the issuer is the receiver.
+/// * `swap`: `reference`, `counterparty`, `deliver`, `receive`, and optionally `counterparty_reference`. The desk signs
+///   for both parties, and the swap settles in one transaction.
+/// * `propose`: `reference`, `counterparty`, `deliver`, `receive`, and optionally `expires_in`.
 /// * `accept`: `reference`, and either `terms` or `counterparty`, `deliver` and `receive`.
 /// * `reject`: `terms`, or `counterparty` and its `reference`.
 /// * `withdraw`: `terms`, or the `reference` of the proposal.
@@ -49,25 +49,25 @@ pub struct Instruction {
     pub action: InstructionAction,
     /// The party that acts: a name, an address or 64 hexadecimal digits.
     pub party: String,
-    /// The party's own name for the settlement, up to 140 bytes. It is part of the transaction, and settles once.
+    /// The party's own id for the settlement, up to 140 bytes. It is part of the transaction, and settles only once.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub reference: Option<String>,
     /// The other party.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub counterparty: Option<String>,
-    /// What the party gives, such as `1000.50 USD` or `5 BOND@bob`.
+    /// The amount that the party delivers, such as `1000.50 USD` or `5 BOND@bob`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub deliver: Option<String>,
-    /// What the party gets.
+    /// The amount that the party receives.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub receive: Option<String>,
     /// How long a proposal stays open, such as `90s`. The default is `1h`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub expires_in: Option<String>,
-    /// With `accept` and `swap`: the counterparty's reference, if it is not `reference`.
+    /// With `accept` and `swap`: the counterparty's reference, if it differs from `reference`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub counterparty_reference: Option<String>,
-    /// The id of proposed terms, which stands for all their legs.
+    /// The id of proposed terms, which identifies all their legs.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub terms: Option<String>,
     /// What an earlier release made the `reference` of the same line of a file. If the party has used one, that counts.
@@ -104,7 +104,7 @@ impl Instruction {
         match fields.into_iter().find(|(name, value)| value.is_some() && !allowed.contains(name)) {
             Some((name, _)) => Err(Problem::bad_request(
                 name,
-                format!("has no meaning here: this instruction takes {}", allowed.join(", ")),
+                format!("is not valid here: this instruction accepts {}", allowed.join(", ")),
             )),
             None => Ok(()),
         }

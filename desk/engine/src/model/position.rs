@@ -87,7 +87,7 @@ impl FromStr for ReaderPosition {
             START => Some(Self::Start),
             _ => text.parse().ok().map(Self::Plain).or_else(tagged),
         };
-        read.ok_or("is no position: send `start`, or a position exactly as the desk gave it, as text")
+        read.ok_or("is not a valid cursor: send `start`, or a `position` string exactly as the desk returned it")
     }
 }
 

@@ -22,8 +22,8 @@ const TIME_MS_MAX: u64 = 253_402_300_799_999;
 /// The bits of a position that number the events of one transaction.
 const NUMBER_BITS: u32 = 16;
 
-/// The state of a settlement. Only `settled` is final: anybody may lock funds to terms again that ended otherwise. `unknown` is a
-/// proposal that has ended in a gap of the desk's journal, and may have settled.
+/// The status of a settlement. Only `settled` is final, because terms that ended in any other way can be proposed
+/// again. `unknown` means that a proposal ended during a gap in the desk's journal, and may have settled.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "lowercase")]
 #[schema(as = Status)]
@@ -109,8 +109,8 @@ impl SettlementRecord {
     /// # Errors
     /// If its status is `unknown`.
     pub fn expect_known(&self) -> Result<(), Problem> {
-        let why = "the proposal has ended in batches that the ledger pruned before this desk had read them, and it may have \
-                   settled. Ask another desk, or reconcile it with the counterparty";
+        let why = "the proposal ended in batches that the ledger pruned before this desk had read them, and it may \
+            have settled. Query another desk, or reconcile it with the counterparty";
         match self.status() == SettlementStatus::Unknown {
             true => Err(Problem::new(ProblemKind::OutcomeUnknown, why)),
             false => Ok(()),

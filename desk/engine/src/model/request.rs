@@ -10,7 +10,8 @@ use super::instruction::{FurtherReferences, Instruction, InstructionAction};
 /// The most minor units of a leg, so that the sums of a day fit into 128 bits.
 pub(crate) const QUANTITY_MAX: Quantity = Quantity::new(10_i128.pow(30));
 
-/// What a kept instruction does. A `trade` is one firm's side, which waits for the other's. A `swap` is both sides.
+/// The action of a queued instruction. A `trade` is one firm's side and waits for the counterparty's side. A `swap`
+/// contains both sides.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Deserialize, Serialize, ToSchema, BorshSerialize, BorshDeserialize)]
 #[serde(rename_all = "lowercase")]
 #[expect(missing_docs, reason = "comments would enter the OpenAPI document")]
@@ -33,13 +34,13 @@ impl KeptAction {
     }
 }
 
-/// An instruction that the desk keeps until it can settle.
+/// An instruction that the desk queues until it can settle. Each action uses the following fields:
 ///
 /// * `pay`: `counterparty`, `deliver`.
-/// * `issue`: `deliver`, and `counterparty` unless the issuer keeps it.
-/// * `trade`: `counterparty`, `deliver`, `receive`, and perhaps `common_reference` and `tolerance`. It is one firm's side, and waits
-///   for the other's.
-/// * `swap`: `counterparty`, `deliver`, `receive`, and perhaps `counterparty_reference`. It is both sides.
+/// * `issue`: `deliver`, and `counterparty` unless the issuer is the receiver.
+/// * `trade`: `counterparty`, `deliver`, `receive`, and optionally `common_reference` and `tolerance`. A trade is one
+///   firm's side, and waits for the counterparty's side.
+/// * `swap`: `counterparty`, `deliver`, `receive`, and optionally `counterparty_reference`. A swap contains both sides.
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize, Serialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 #[schema(as = InstructionToKeep, examples(json!({
@@ -50,36 +51,37 @@ pub struct KeptRequest {
     pub action: KeptAction,
     /// The party that acts: a name, an address or 64 hexadecimal digits.
     pub party: String,
-    /// The party's own name for it: up to 140 bytes, of a trade up to 88.
+    /// The party's own id for the instruction, up to 140 bytes (88 for a `trade`).
     pub reference: String,
     /// The other party.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub counterparty: Option<String>,
-    /// What the party gives, such as `1000.50 USD`.
+    /// The amount that the party delivers, such as `1000.50 USD`.
     pub deliver: String,
-    /// What the party gets.
+    /// The amount that the party receives.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub receive: Option<String>,
-    /// With `swap`: the counterparty's reference, if it is not `reference`.
+    /// With `swap`: the counterparty's reference, if it differs from `reference`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub counterparty_reference: Option<String>,
-    /// With `trade`: a reference that both firms know. It decides among equal trades.
+    /// With `trade`: a reference shared by both firms, which distinguishes otherwise identical trades.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub common_reference: Option<String>,
-    /// With `trade`, for the party that pays the cash: by how much the seller's amount may differ, such as `25.00 USD`.
+    /// With `trade`, for the buyer: the maximum difference from the seller's cash amount, such as `25.00 USD`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub tolerance: Option<String>,
-    /// The first day on which it may settle, in the desk's time zone, such as `2027-03-31`.
+    /// The first day on which the instruction may settle, in the desk's time zone, such as `2027-03-31`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub settlement_date: Option<String>,
-    /// The last day on which it is tried. The default is 30 days after its date, or after today if that is later.
+    /// The last day on which settlement is attempted. The default is 30 days after the settlement date,
+    /// or after today if that is later.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub last_day: Option<String>,
-    /// From 1, which gets funds first, to 9. The default is 5.
+    /// The funding priority, from 1 (highest) to 9. The default is 5.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(minimum = 1, maximum = 9)]
     pub priority: Option<u8>,
-    /// Whether it begins on hold.
+    /// Whether the instruction starts on hold.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     #[schema(required = false)]
     pub hold: bool,
@@ -136,7 +138,8 @@ impl KeptRequest {
     }
 }
 
-/// New values of a kept instruction, written as when it was kept. What is left out stays. An empty text removes what is optional.
+/// New values for a queued instruction, in the same format as when queueing. Omitted fields are unchanged. An empty
+/// string clears an optional field.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Deserialize, Serialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 #[schema(examples(json!({ "priority": 1 })))]

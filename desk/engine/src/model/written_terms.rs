@@ -14,7 +14,7 @@ const TEXT_CHARACTERS_MAX: usize = 1_000;
 #[derive(Debug, Clone, Default, Serialize, Deserialize, ToSchema)]
 #[schema(as = SentInstruction)]
 pub struct WrittenTerms {
-    /// An action, or for a line also `trade`, `receive` or `cancel`.
+    /// The action. For a file line, this can also be `trade`, `receive` or `cancel`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub action: Option<String>,
     /// The party that acts.
@@ -23,10 +23,10 @@ pub struct WrittenTerms {
     /// The other party.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub counterparty: Option<String>,
-    /// What the party gives.
+    /// The amount that the party delivers.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub deliver: Option<String>,
-    /// What the party gets.
+    /// The amount that the party receives.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub receive: Option<String>,
 }

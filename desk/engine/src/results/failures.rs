@@ -31,7 +31,8 @@ const EXAMINED_MAX: usize = 2_000;
 /// The fewest that are read together.
 const READ_TOGETHER_MIN: usize = 8;
 
-/// `open` needs a person. `resolved` has settled, or was proposed or kept since, under its reference. `dismissed` was put aside by a person.
+/// An `open` failure needs attention. It is `resolved` once its reference has been settled, proposed or queued, and
+/// `dismissed` once a user dismisses it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "lowercase")]
 #[expect(missing_docs, reason = "comments would enter the OpenAPI document")]
@@ -52,34 +53,34 @@ impl FailureState {
     }
 }
 
-/// An instruction or a line of a file that has failed, as of its last attempt.
+/// A failed instruction or file line, as of its last attempt.
 #[derive(Debug, Clone, Serialize, Deserialize, ToSchema)]
 #[schema(as = Failure)]
 pub struct FailureView {
-    /// Keep it as text.
+    /// The id. Treat it as an opaque string.
     pub id: String,
-    /// When it failed, in RFC 3339.
+    /// The time of the failure, in RFC 3339 format.
     pub time: String,
     #[expect(missing_docs, reason = "comments would enter the OpenAPI document")]
     pub state: FailureState,
-    /// The token that sent it.
+    /// The name of the submitting token.
     pub sender: String,
-    /// As it was sent.
+    /// The reference as submitted.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub reference: Option<String>,
     #[expect(missing_docs, reason = "comments would enter the OpenAPI document")]
     pub instruction: WrittenTerms,
     #[expect(missing_docs, reason = "comments would enter the OpenAPI document")]
     pub problem: PastProblem,
-    /// How often it has failed under its reference.
+    /// The number of failed attempts with this reference.
     pub attempts: u64,
-    /// The id of its file.
+    /// The id of the file that contained the instruction.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub file: Option<String>,
-    /// Its line in that file.
+    /// The line number in that file.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub line: Option<u64>,
-    /// The token that has dismissed it.
+    /// The name of the token that dismissed the failure.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub dismissed_by: Option<String>,
 }
@@ -113,7 +114,8 @@ pub struct FailureFilter {
 pub struct FailurePage {
     #[expect(missing_docs, reason = "comments would enter the OpenAPI document")]
     pub failures: Vec<FailureView>,
-    /// `after` of the next page, or null after the last. A page may be short or empty and still have a next one.
+    /// The `after` value for the next page, or null on the last page. A short or empty page is not necessarily the
+    /// last.
     pub next: Option<String>,
 }
 
@@ -191,7 +193,9 @@ impl Results {
         }
         unwritten.push(NewFailure { row: FailureRow { id, audience, batch, view }, subject, marks, file });
         if unwritten.len() == UNWRITTEN_MAX {
-            tracing::warn!("instructions fail faster than the disk takes them: some are only in the access log");
+            tracing::warn!(
+                "failures are occurring faster than they can be stored: some are recorded only in the access log"
+            );
         }
         // one job writes all that has come by its turn
         if unwritten.len() == 1 {

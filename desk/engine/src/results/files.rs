@@ -26,8 +26,8 @@ const BYTES_MAX: i64 = 1024 * 1024 * 1024;
 /// How long a file that was refused or broke off needs attention, in milliseconds.
 const ATTENTION_MS: u64 = 24 * 3_600 * 1_000;
 
-/// `running`; `done` if each line has its result; `interrupted` if its caller left or the desk stopped: send it again; `refused` if
-/// no line was carried out.
+/// A file is `running` while it is processed, and `done` once every line has a result. It is `interrupted` if the
+/// client disconnected or the desk stopped, and should then be resubmitted. It is `refused` if no line was executed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "lowercase")]
 #[expect(missing_docs, reason = "comments would enter the OpenAPI document")]
@@ -38,35 +38,36 @@ pub enum FileState {
     Refused,
 }
 
-/// A file that was sent to be settled.
+/// A submitted trade file.
 #[derive(Debug, Clone, Serialize, Deserialize, ToSchema)]
 pub struct FileSummary {
-    /// Keep it as text.
+    /// The id. Treat it as an opaque string.
     pub id: String,
-    /// As its sender has named it.
+    /// The name given by the sender.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub name: Option<String>,
-    /// The token that sent it.
+    /// The name of the submitting token.
     pub sender: String,
-    /// When it began, in RFC 3339.
+    /// The time at which processing began, in RFC 3339 format.
     pub time: String,
     #[expect(missing_docs, reason = "comments would enter the OpenAPI document")]
     pub state: FileState,
-    /// How many lines it has.
+    /// The number of lines.
     pub lines: u64,
-    /// How many of them were answered with each status.
+    /// The number of lines reported with each status.
     pub results: BTreeMap<String, u64>,
-    /// Whether its lines were kept as instructions, which may have moved on since.
+    /// Whether the lines were queued as instructions, whose states may have changed since.
     pub is_kept: bool,
-    /// Whether a failure of its lines is still open. Also for a day after it was refused or interrupted, unless its sender has
-    /// finished a file of the same name since.
+    /// True while any line has an open failure. Also true for a day after the file was refused or interrupted, unless
+    /// the sender has since completed a file with the same name.
     pub needs_attention: bool,
-    /// Why it was refused.
+    /// The error, if the file was refused.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub problem: Option<PastProblem>,
-    /// Whether it was too long, so that its later lines are only counted, and its answer is not kept.
+    /// Whether the file was too long to store in full. If so, later lines are only counted, and the response file is
+    /// not stored.
     pub is_cut: bool,
-    /// The media type of its answer.
+    /// The media type of the response file.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub answer_type: Option<String>,
 }
@@ -78,37 +79,37 @@ impl FileSummary {
     }
 }
 
-/// What a line was answered.
+/// The result of a line, as originally reported.
 #[derive(Debug, Clone, Serialize, Deserialize, ToSchema)]
 pub struct LineResult {
-    /// The line of the file on which it begins, from 1.
+    /// The line number at which the entry begins, counting from 1.
     pub line: u64,
-    /// The reference under which it settles.
+    /// The reference under which the line settles.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub reference: Option<String>,
-    /// What it asks for, in one sentence.
+    /// A one-sentence summary of the instruction.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub understood: Option<String>,
-    /// As in the report on a line.
+    /// The line's status, with the same values as in the response to `POST /v1/files`.
     pub status: String,
-    /// The party and the reference of its kept instruction, which has its present state.
+    /// Identifies the line's queued instruction. Query that instruction for its current state.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub instruction: Option<KeptUnder>,
-    /// The position of its settlement.
+    /// The cursor of the settlement's event.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub position: Option<String>,
-    /// Why its reference may have settled before.
+    /// Warnings that the reference may already have settled.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub warnings: Vec<String>,
-    /// Why it has failed.
+    /// The error, if the line failed.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub problem: Option<PastProblem>,
 }
 
-/// The name of a kept instruction.
+/// The party and reference that identify a queued instruction.
 #[derive(Debug, Clone, Serialize, Deserialize, ToSchema)]
 pub struct KeptUnder {
-    /// Its party.
+    /// The instruction's party.
     pub party: String,
     /// That party's reference.
     pub reference: String,
@@ -162,7 +163,8 @@ pub struct FileFilter {
 pub struct FileSummaryPage {
     #[expect(missing_docs, reason = "comments would enter the OpenAPI document")]
     pub files: Vec<FileSummary>,
-    /// `after` of the next page, or null after the last. A page may be short or empty and still have a next one.
+    /// The `after` value for the next page, or null on the last page. A short or empty page is not necessarily the
+    /// last.
     pub next: Option<String>,
 }
 
@@ -242,7 +244,7 @@ impl Results {
         file: &FileSummary,
     ) -> Result<impl Stream<Item = Result<Bytes, Problem>> + Send + use<>, Problem> {
         if !file.has_answer() {
-            let why = "no whole answer to this file is kept: send it again, which settles nothing twice";
+            let why = "no complete response is stored for this file: send the file again, which settles nothing twice";
             return Err(Problem::new(ProblemKind::NotFound, why));
         }
         let (results, id) = (Arc::clone(self), id_of(file));
@@ -257,7 +259,7 @@ impl Results {
                 match part.await? {
                     (true, part) => Ok(part.map(|bytes| (Bytes::from(bytes), number + 1))),
                     (false, _) => {
-                        Err(Problem::new(ProblemKind::NotFound, "the file's results were replaced meanwhile"))
+                        Err(Problem::new(ProblemKind::NotFound, "the file's results were replaced during the download"))
                     }
                 }
             }

@@ -127,9 +127,7 @@ impl DecimalsGuard {
             // a strategy might wait for funds, which an issue could bring after a description
             let [payer, wanted, _] = self.presenter.leg_words(&leg).await?;
             let payer = if matches!(commitment, Commitment::Swap(_)) { &payer } else { "the party" };
-            return Err(EngineError::Insufficient(format!(
-                "{payer} has to deliver {wanted}, and none has been issued"
-            )));
+            return Err(EngineError::Insufficient(format!("{payer} must deliver {wanted}, but none has been issued")));
         }
         self.use_once(&signer, leg.asset).await?;
         // a description may have come first
@@ -201,7 +199,7 @@ impl DecimalsGuard {
         }
         let EngineError::Problem(mut problem) = refusal else { return Err(refusal) };
         problem.message += &format!(
-            ". Its reference is in use, and {}: {} (transaction {})",
+            ". Its reference is already in use, with status {}: {} (transaction {})",
             record.status().name(),
             self.presenter.legs_text(&record.legs, record.event).await?,
             record.transaction
@@ -240,7 +238,7 @@ impl DecimalsGuard {
                     .is_none()
             {
                 let why = format!(
-                    "was prepared before {} got decimals: prepare it again, with a decimal point",
+                    "was prepared before {} was given decimals: prepare it again, with a decimal point",
                     asset.symbol
                 );
                 return Err(Problem::bad_request("body", why));

@@ -121,7 +121,11 @@ impl DirectSender {
 
 pub(crate) fn described_otherwise(known: &AssetDescription) -> EngineError {
     let AssetDescription { asset, name, decimals } = known;
-    EngineError::NameTaken(format!("{} is described as {:?} with {decimals} decimals", asset.symbol, name.as_str()))
+    EngineError::NameTaken(format!(
+        "{} is already described as {:?} with {decimals} decimals",
+        asset.symbol,
+        name.as_str()
+    ))
 }
 
 /// The record and the batch of a transaction that has happened.

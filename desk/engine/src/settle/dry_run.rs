@@ -43,7 +43,7 @@ const STEP_TIMEOUT: Duration = Duration::from_secs(20);
 /// Instructions of one dry run that ask the ledger together.
 const LOOKUPS_MAX: usize = 64;
 
-/// What an instruction would do. Nothing has happened.
+/// The preview of an instruction in a dry run. Nothing was changed.
 #[derive(Debug, Serialize, ToSchema)]
 #[schema(as = DryRun)]
 pub struct DryRunView {
@@ -51,17 +51,17 @@ pub struct DryRunView {
     dry_run: bool,
     /// Always `understood`, as in the dry run of a file.
     status: &'static str,
-    /// The reference under which it would settle.
+    /// The reference under which the instruction would settle.
     #[serde(skip_serializing_if = "Option::is_none")]
     reference: Option<String>,
-    /// What it would do, in one sentence.
+    /// A one-sentence summary of the instruction.
     pub understood: String,
-    /// Whether it repeats what was carried out before, or an earlier instruction of the request. Then it would change nothing.
+    /// Whether the instruction was already executed or appears earlier in the request, so that it would change nothing.
     pub repeats: bool,
     /// The id of a swap's terms.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub terms: Option<String>,
-    /// Why it may fail all the same, or why its reference may have settled before.
+    /// Warnings that the instruction may still fail, or that its reference may already have settled.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     #[schema(required = false)]
     pub warnings: Vec<String>,
@@ -210,10 +210,12 @@ impl DryRequest {
 }
 
 async fn in_time<T>(step: impl Future<Output = Result<T, EngineError>>) -> Result<T, EngineError> {
-    let silent = |_elapsed| Err(Problem::new(ProblemKind::Unreachable, "it was not checked: no node answers").into());
+    let silent = |_elapsed| {
+        Err(Problem::new(ProblemKind::Unreachable, "the instruction was not checked: no node is responding").into())
+    };
     timeout(STEP_TIMEOUT, step).await.unwrap_or_else(silent)
 }
 
 fn stopped(why: impl std::fmt::Display) -> Problem {
-    Problem::new(ProblemKind::ShuttingDown, format!("it was not checked: {why}"))
+    Problem::new(ProblemKind::ShuttingDown, format!("the instruction was not checked: {why}"))
 }

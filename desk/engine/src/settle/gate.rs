@@ -188,7 +188,7 @@ impl SettlementGate {
     pub(crate) async fn check(&self, used: &[UsedReference]) -> Result<(), EngineError> {
         if let Some(queued) = used.iter().find(|it| self.references().queued.contains(&it.subject)) {
             return Err(EngineError::ReferenceTaken(format!(
-                "{:?} belongs to a queued instruction, which settles by itself: see GET /v1/instructions",
+                "{:?} belongs to a queued instruction, which settles automatically: see GET /v1/instructions",
                 queued.reference.as_str()
             )));
         }

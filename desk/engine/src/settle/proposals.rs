@@ -128,8 +128,13 @@ impl Proposals {
             ProposalName::Reference(party, reference) => (*party, reference),
         };
         let record = self.lookup.find(party, reference).await?;
-        let absent =
-            || format!("{} has proposed nothing as {:?}", self.names.book().party_text(&party), reference.as_str());
+        let absent = || {
+            format!(
+                "{} has no proposal with the reference {:?}",
+                self.names.book().party_text(&party),
+                reference.as_str()
+            )
+        };
         record
             .filter(|record| record.terms.is_some() && sight.shows(record))
             .ok_or_else(|| EngineError::NotProposed(absent()))
@@ -148,7 +153,7 @@ impl Proposals {
             return ended;
         }
         let Ok(legs) = self.presenter.legs_text(&record.legs, record.event).await else { return error };
-        EngineError::NotProposed(format!("the counterparty's proposal has other terms: {legs}"))
+        EngineError::NotProposed(format!("the counterparty's proposal has different terms: {legs}"))
     }
 
     /// Rejects or withdraws. If the proposal has ended so already, that is the answer.
@@ -179,7 +184,7 @@ impl Proposals {
                 let known = self.journal.of_terms(terms).await?;
                 let own =
                     || events.first().and_then(|(event, when)| SettlementRecord::after(Some(record), event, *when));
-                Ok(known.or_else(own).ok_or_else(|| outcome_unknown("the journal lacks it"))?)
+                Ok(known.or_else(own).ok_or_else(|| outcome_unknown("the settlement is not in the journal"))?)
             }
             // somebody was faster
             Err(error) if error.is_conflict() => {
@@ -213,7 +218,7 @@ pub(crate) fn cancellation(
 }
 
 pub(crate) fn nothing_locked() -> Problem {
-    Problem::bad_request("action", "the party has locked nothing to these terms: it can reject them")
+    Problem::bad_request("action", "the party has no funds locked to these terms: use `reject` instead")
 }
 
 /// Whether the party's rejection or withdrawal has nothing left to do.
@@ -224,7 +229,7 @@ pub(crate) fn has_ended_by(record: &SettlementRecord, party: &Party, kind: Event
 pub(crate) fn expect_open(record: &SettlementRecord, party: &Party) -> Result<(), EngineError> {
     let terms = || terms_of(record).id();
     match record.status() {
-        _ if !record.involves(party) => Err(Problem::bad_request("party", "is no party to these terms").into()),
+        _ if !record.involves(party) => Err(Problem::bad_request("party", "is not a party to these terms").into()),
         SettlementStatus::Open | SettlementStatus::Unknown => Ok(record.expect_known()?),
         SettlementStatus::Settled => Err(Rejection::TermsSettled { terms: terms(), winner: record.transaction }.into()),
         ended @ (SettlementStatus::Rejected | SettlementStatus::Withdrawn | SettlementStatus::Expired) => {

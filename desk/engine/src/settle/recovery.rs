@@ -68,7 +68,7 @@ impl Recovery {
         self.catch_up().await;
         for (transaction, _) in finished.iter().filter(|(_, is_forgotten)| *is_forgotten) {
             let (id, references) = (transaction.id(), references_of(transaction));
-            tracing::warn!(transaction = %id, "the ledger has forgotten whether this transaction happened");
+            tracing::warn!(transaction = %id, "the ledger has pruned the outcome of this transaction");
             self.journal.set_forgotten(id, references).await.map_err(DeskFault::Journal)?;
         }
         let ids: Vec<_> = finished.iter().map(|(transaction, _)| transaction.id()).collect();
@@ -77,7 +77,10 @@ impl Recovery {
         if !is_own {
             self.journal.set_outbox_own().await.map_err(DeskFault::Journal)?;
         } else if !ids.is_empty() {
-            tracing::info!(transactions = ids.len(), "finished what an earlier process had sent");
+            tracing::info!(
+                transactions = ids.len(),
+                "completed the transactions that were in flight before the restart"
+            );
         }
         self.watch_open_proposals().await
     }
@@ -119,7 +122,7 @@ impl Recovery {
             let is_forgotten = status.sequenced.is_none() && sent.valid_until() <= status.forgotten_until;
             if status.sequenced.is_none() && !is_forgotten {
                 let references: Vec<_> = references_of(&sent).iter().map(|(_, given)| given.to_string()).collect();
-                tracing::warn!(transaction = %sent.id(), ?references, "not in this ledger, and not sent to it: instruct it again");
+                tracing::warn!(transaction = %sent.id(), ?references, "the transaction is not in this ledger and was not resubmitted: send its instruction again");
             }
             found.push((sent, is_forgotten));
         }
@@ -134,7 +137,8 @@ impl Recovery {
                 // the follower reports it
                 Ok(Err(_problem)) => sleep(RETRY_PAUSE).await,
                 Err(_elapsed) => tracing::warn!(
-                    "no node answers yet: the endpoints have to be gRPC ports, and a majority of the nodes has to run"
+                    "no node has responded yet: check that the endpoints are gRPC ports and that a majority of the \
+                     nodes is running"
                 ),
             }
         };

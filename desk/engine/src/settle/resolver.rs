@@ -179,7 +179,7 @@ impl Resolver {
 
     fn counterparty(&self, instruction: &Instruction, party: Party) -> Result<Party, Problem> {
         let other = self.names.party("counterparty", required("counterparty", instruction.counterparty.as_deref())?)?;
-        if other == party { Err(Problem::bad_request("counterparty", "is the party itself")) } else { Ok(other) }
+        if other == party { Err(Problem::bad_request("counterparty", "must differ from the party")) } else { Ok(other) }
     }
 
     async fn leg(&self, field: &str, text: &Option<String>, payer: Party, receiver: Party) -> Result<Leg, Problem> {
@@ -199,7 +199,7 @@ pub(crate) fn expect_recorded_as(
         return Ok(());
     }
     let detail = format!(
-        "{reference:?} stands for another instruction: see transaction {}",
+        "{reference:?} is already used for another instruction: see transaction {}",
         record.transaction,
         reference = reference.as_str()
     );

@@ -21,20 +21,22 @@ const WEEKDAYS: [&str; 7] = ["Monday", "Tuesday", "Wednesday", "Thursday", "Frid
 /// Items of one list at most.
 const ITEMS_MAX: usize = 10_000;
 
-/// The settings of kept instructions. A change leaves as it is what it does not name.
+/// Settings for queued instructions. In an update, omitted fields are unchanged.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 #[schema(as = Settings, examples(json!({ "time_zone": "UTC" })))]
 pub struct DaySettings {
-    /// Where the desk's days begin, such as `Europe/Zurich`. The default is `UTC`.
+    /// The time zone that determines the business date, such as `Europe/Zurich`. The default is `UTC`.
     pub time_zone: Option<String>,
-    /// Amounts such as `1000000.00 USD`. To deliver more needs another token's approval.
+    /// Approval thresholds, such as `1000000.00 USD`. Larger deliveries need approval from another token.
     pub approval_above: Option<Vec<String>>,
-    /// By how much a seller's cash may differ, for trades that do not say it.
+    /// Default cash tolerances for trades that do not specify one.
     pub tolerances: Option<Vec<CashTolerance>>,
-    /// Parties that agree to see each other's trades, so that these can be netted on a private ledger.
+    /// Groups of parties that agree to see each other's trades, which allows those trades to be netted on a private
+    /// ledger.
     pub netting_groups: Option<Vec<Vec<String>>>,
-    /// Amounts such as `5000000.00 USD`. An instruction that takes a party's deliveries of one day above that needs an approval.
+    /// Daily approval thresholds, such as `5000000.00 USD`. An instruction needs approval if it takes a party's
+    /// deliveries for the day above the threshold.
     pub daily_approval_above: Option<Vec<String>>,
     /// Weekdays on which no queued instruction settles, such as `Saturday`.
     pub closed_weekdays: Option<Vec<String>>,
@@ -48,19 +50,19 @@ pub struct DaySettings {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct NettingRate {
-    /// Such as `JPY`.
+    /// The asset, such as `JPY`.
     pub asset: String,
     /// A positive decimal number, such as `0.0067`.
     pub rate: String,
 }
 
-/// By how much the cash that a party pays may differ from its instruction.
+/// The maximum difference between the cash that a buyer pays and the amount in its instruction.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct CashTolerance {
     /// The buyer.
     pub party: String,
-    /// Such as `25.00 USD`.
+    /// The tolerance, such as `25.00 USD`.
     pub amount: String,
 }
 
@@ -214,13 +216,13 @@ fn changed_days(mut days: BusinessDays, change: &DaySettings) -> Result<Business
 
 fn bounded<'a, T>(field: &str, items: Option<&'a [T]>) -> Result<Option<&'a [T]>, Problem> {
     match items.is_some_and(|items| items.len() > ITEMS_MAX) {
-        true => Err(Problem::bad_request(field, format!("has at most {ITEMS_MAX} items"))),
+        true => Err(Problem::bad_request(field, format!("must have at most {ITEMS_MAX} items"))),
         false => Ok(items),
     }
 }
 
 fn expect_first<T>(field: &str, text: &str, before: Option<T>) -> Result<(), Problem> {
-    before.map_or(Ok(()), |_| Err(Problem::bad_request(field, format!("names an asset twice: {text}"))))
+    before.map_or(Ok(()), |_| Err(Problem::bad_request(field, format!("lists an asset twice: {text}"))))
 }
 
 /// Reads an amount that may be zero, which an instruction's may not.

@@ -63,7 +63,7 @@ impl PendingInstruction {
     /// # Errors
     /// If it has failed, or has no outcome in time.
     pub async fn answer(self) -> Result<SettlementView, EngineError> {
-        let late = || Err(outcome_unknown("it has no outcome yet").into());
+        let late = || Err(outcome_unknown("the instruction has no outcome yet").into());
         timeout_at(self.deadline, self.task).await.ok().and_then(Result::ok).unwrap_or_else(late)
     }
 }
@@ -197,7 +197,7 @@ impl Settler {
         };
         turn.leave_unknown(unknown, caller);
         Err(outcome_unknown(
-            "an earlier instruction about the same settlement has no outcome yet: send that one first",
+            "an earlier instruction for the same settlement has no outcome yet: resubmit that instruction first",
         ))
     }
 
@@ -359,7 +359,7 @@ impl Committer {
                     .journal
                     .of_reference(party, &reference)
                     .await?
-                    .ok_or_else(|| outcome_unknown("the journal lacks it"))?,
+                    .ok_or_else(|| outcome_unknown("the settlement is not in the journal"))?,
                 // another desk may have done the same, and have left no funds or no proposal for this attempt
                 Err(error) if error.is_conflict() => {
                     Box::pin(self.lookup.on_ledger(party, &reference)).await?.ok_or(error)?

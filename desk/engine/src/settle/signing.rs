@@ -97,7 +97,8 @@ impl ExternalSigning {
                 return Ok(Prepared::command_as(transaction.context(), command, Some((party, reference)))?);
             }
             Commitment::Swap(_) => {
-                let why = "a swap needs both keys at the desk: prepare `propose`, and for the counterparty `accept`";
+                let why = "a swap needs both keys at the desk: prepare `propose` for the party and `accept` for the \
+                    counterparty";
                 return Err(Problem::bad_request("action", why).into());
             }
             Commitment::Issue(leg) => _ = transaction.issue(leg.asset, leg.receiver, leg.quantity),
@@ -141,7 +142,7 @@ impl ExternalSigning {
         let mut prepared = Prepared::decode(body, &self.client.context().await?)?;
         let signers = prepared.required_signers().to_vec();
         if signatures.len() != signers.len() {
-            let why = format!("there are {}, and the transaction has {} signers", signatures.len(), signers.len());
+            let why = format!("{} provided, but the transaction has {} signers", signatures.len(), signers.len());
             return Err(Problem::bad_request("signatures", why).into());
         }
         for (signer, signature) in signers.into_iter().zip(signatures) {
@@ -161,8 +162,8 @@ impl ExternalSigning {
         if outcome.is_valid_for_too_long() {
             let longest = Duration::from_millis(self.client.context().await?.limits.validity_ms_max);
             return Err(EngineError::ValidTooLong(format!(
-                "the transaction is valid until {}, and the ledger now takes only those that expire within {}: prepare it again, \
-                 and sign the new body",
+                "the transaction is valid until {}, but the ledger now accepts only transactions that expire within \
+                 {}: prepare it again, and sign the new body",
                 time_text(body.valid_until),
                 humantime::format_duration(longest)
             )));

@@ -55,7 +55,7 @@ impl Strategies {
         let StrategyChoice { usual, by_asset } = choice;
         let is_unfit = |config: &&StrategyConfig| matches!(config, StrategyConfig::Naive | StrategyConfig::Command);
         if let Some(unfit) = by_asset.iter().map(|(_, config)| config).chain([&usual]).find(is_unfit) {
-            let why = "`naive` only shows what goes wrong, and `command` cannot propose";
+            let why = "`naive` exists only to demonstrate contention, and `command` cannot propose";
             return Err(DeskFault::Settings(format!("a desk cannot use the strategy {unfit}: {why}")));
         }
         let named = |(asset, config): (String, StrategyConfig)| match book.asset(&asset) {
@@ -83,7 +83,7 @@ impl Strategies {
         let mut named = assets.iter().map(|asset| self.if_named(*asset));
         let first = named.next().flatten();
         if named.any(|other| other != first) {
-            return Err(Unsettled::Unsupported("pay, in one settlement, assets that have different strategies"));
+            return Err(Unsettled::Unsupported("support assets with different strategies in one settlement"));
         }
         let cell = Arc::clone(
             self.opened.lock().unwrap_or_else(PoisonError::into_inner).entry((signer.party(), first)).or_default(),
@@ -98,9 +98,9 @@ impl Strategies {
     pub(crate) fn check_swaps(&self, assets: [AssetType; 2]) -> Result<(), Unsettled> {
         let is_split = |asset| matches!(self.by_asset.get(asset).unwrap_or(&self.usual), StrategyConfig::Split { .. });
         match assets.iter().any(is_split) {
-            true => {
-                Err(Unsettled::Unsupported("swap in one transaction, for it is `split`: use `propose` and `accept`"))
-            }
+            true => Err(Unsettled::Unsupported(
+                "support single-transaction swaps: with `split`, use `propose` and `accept`",
+            )),
             false => Ok(()),
         }
     }

@@ -82,7 +82,9 @@ impl DeskSwap {
             };
             let (name, reference, transaction) =
                 (names.book().party_text(party), reference.as_str(), record.transaction);
-            refusal.get_or_insert(format!("{reference:?} of {name} stands for {what}: see transaction {transaction}"));
+            refusal.get_or_insert(format!(
+                "{name}'s reference {reference:?} is already used for {what}: see transaction {transaction}"
+            ));
         }
         refusal.map_or(Ok(None), |detail| Err(EngineError::ReferenceTaken(detail)))
     }
@@ -94,8 +96,12 @@ pub(crate) fn swap_signers(
     caller: &dyn Caller,
     [party, other]: [Party; 2],
 ) -> Result<[Arc<dyn Signer>; 2], EngineError> {
-    let advised =
-        |why: &str| format!("{why}. Both parties sign a swap: else use `propose`, and the counterparty `accept`");
+    let advised = |why: &str| {
+        format!(
+            "{why}. A swap needs both parties' signatures. Alternatively, use `propose` and have the \
+            counterparty `accept`"
+        )
+    };
     let signer = |party| names.signer(party).map_err(|missing| EngineError::NoKey(advised(&missing.detail())));
     caller.may_act_for(&party)?;
     // first, because no right would help without the key

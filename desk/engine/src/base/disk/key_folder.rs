@@ -63,16 +63,21 @@ impl KeyService for KeyFolder {
         let (mut signers, mut seen) = (BTreeMap::<String, Arc<dyn Signer>>::new(), BTreeMap::new());
         for (name, path) in self.files()? {
             if let Some(other) = seen.insert(AddressBook::name_key(&name).unwrap_or_default(), path.clone()) {
-                let why = format!("{} has this name in other letter case or spelling: move one away", other.display());
+                let why = format!(
+                    "{} has the same name apart from letter case or spelling: move one of the files away",
+                    other.display()
+                );
                 return Err(DeskFault::file(&path, why));
             }
             let unusable = |fault| {
-                DeskFault::Settings(format!("{fault}. A new key would be another party: keep or restore this one"))
+                DeskFault::Settings(format!(
+                    "{fault}. Keep or restore this key, because a new key would be a different party"
+                ))
             };
             signers.insert(name, Arc::new(Key::load(&path).map_err(unusable)?));
         }
         if signers.is_empty() {
-            tracing::info!(folder = %self.0.display(), "no files NAME.key: the desk acts for nobody until it makes a key");
+            tracing::info!(folder = %self.0.display(), "no NAME.key files found: the desk cannot act for any party until a key is created");
         }
         Ok(signers)
     }

@@ -117,8 +117,8 @@ fn check_against_log(connection: &Connection) -> rusqlite::Result<()> {
         found => found?,
     };
     if found != "ok" {
-        let why = "it does not fit the file beside it whose name ends in -wal. If you have put it back from a backup, remove the \
-                   files that end in -wal and -shm";
+        let why = "the database does not match its -wal file. If you restored it from a backup, remove the files \
+            that end in -wal and -shm";
         return Err(rusqlite::Error::SqliteFailure(ffi::Error::new(ffi::SQLITE_ERROR), Some(why.to_owned())));
     }
     connection.set_db_config(DbConfig::SQLITE_DBCONFIG_NO_CKPT_ON_CLOSE, false).map(drop)

@@ -70,7 +70,7 @@ impl FileSession {
             }
             return report.failed(error.clone());
         };
-        report.understood = Some("it cancels its reference".to_owned());
+        report.understood = Some("cancels the reference".to_owned());
         match self.stop(line, &stop, &mut report).await {
             Ok(()) => report,
             Err(_nothing_to_cancel) if report.reason == Some(LineReason::Reference) => report.failed(error.clone()),
@@ -95,16 +95,16 @@ impl FileSession {
             if let (LineWork::Await(leg, _), [name]) = (&plan.work, line.names.as_slice()) {
                 Box::pin(self.await_delivery(line, name, leg, report)).await?;
                 if report.status == LineStatus::Settled || report.has_settled_before {
-                    report.remark("has been delivered, which is not undone");
+                    report.remark("already delivered, which cannot be undone");
                     return Ok(());
                 }
-                report.remark("the counterparty can deliver all the same");
+                report.remark("the counterparty can still deliver");
             }
             return Box::pin(self.stop(line, &stop, report)).await;
         }
         if line.may_be_stopped && Box::pin(self.is_cancelled(&line.names)).await? {
             Box::pin(self.stop(line, &LineStop::cancelled_before(), report)).await?;
-            let detail = "an earlier file has cancelled it: a new trade needs a new reference".to_owned();
+            let detail = "cancelled by an earlier file: a new trade needs a new reference".to_owned();
             return if report.status == LineStatus::NotDue { Err(EngineError::ProposalEnded(detail)) } else { Ok(()) };
         }
         if line.may_be_stopped && Box::pin(self.awaits_release(line, report)).await? {
@@ -151,8 +151,8 @@ impl FileSession {
             let others = self.runner.journal.with_other_zeros(name.party, name.own()).await?;
             if let Some((other, _)) = others.iter().find(|(_, record)| record.has_legs(&plan.legs)) {
                 return Err(EngineError::ReferenceTaken(format!(
-                    "the same was sent as {other}, and a spreadsheet may have dropped the zeros: write it so, or give a \
-                     new trade a reference with a letter"
+                    "the same trade was sent as {other}, and a spreadsheet may have dropped the zeros: use that \
+                     reference, or include a letter in the reference of a new trade"
                 )));
             }
         }
@@ -167,7 +167,7 @@ impl FileSession {
                 let found = self.runner.matcher.standings().seen_by(name.party, name.party, delivery).await?;
                 if let Some(Standing { reference, record }) = found.filter(|it| it.reference != name.trade) {
                     return Err(EngineError::ReferenceTaken(format!(
-                        "it was delivered by the instruction {reference}, in transaction {}",
+                        "already delivered by the instruction {reference}, in transaction {}",
                         record.transaction
                     )));
                 }
@@ -194,14 +194,15 @@ impl FileSession {
     ) -> Result<(), EngineError> {
         let (reason, error) = match (line.others.different, &line.counterpart) {
             (Some(other), _) => {
-                let detail = format!("line {other} has the same reference, for something else: correct one of them");
+                let detail =
+                    format!("line {other} has the same reference with different details: correct one of the lines");
                 (LineReason::Reference, EngineError::ReferenceTaken(detail))
             }
             (None, Some(Counterpart::Different { line, how, legs, date })) => {
                 let legs = self.runner.matcher.deliveries(legs).await?;
                 let detail = match (*how == TradeDifference::Date, *how == TradeDifference::QuantityKind) {
                     (true, _) => format!("line {line} has the settlement date {date}"),
-                    (_, true) => format!("only one of it and line {line} counts a face amount"),
+                    (_, true) => format!("this line and line {line} disagree on whether the quantity is a face amount"),
                     _ => format!("line {line} says that {legs}"),
                 };
                 (LineReason::Differs(*how), EngineError::TradeMismatch(detail))
@@ -229,7 +230,10 @@ impl FileSession {
         let (reason, hint) = match &line.counterpart {
             Some(Counterpart::OtherReference(other)) => (
                 LineReason::OtherReference,
-                format!("the counterparty has another reference, {other:?}: if it is this trade, send that as CmonId"),
+                format!(
+                    "the counterparty uses a different reference, {other:?}: if this is the same trade, send \
+                    that reference as CmonId"
+                ),
             ),
             Some(Counterpart::OtherParty(third)) => {
                 let third = self.runner.matcher.names().book().party_text(third);
@@ -257,7 +261,7 @@ impl FileSession {
             report.movements.retain(|it| !matches!(it, LineMovement::Delivers(leg) if is_locked(leg.payer)));
         }
         if report.has_settled_before {
-            report.remark("has settled before, and does not again");
+            report.remark("already settled, and will not settle again");
         }
         if !report.has_settled_before || line.message.is_some() {
             for side in sides_of(line, plan) {
@@ -415,7 +419,7 @@ impl FileSession {
         match done.await {
             Err(EngineError::Insufficient(_)) => {
                 report.reason = Some(LineReason::CounterpartyLacks);
-                report.remark("the counterparty lacks the funds");
+                report.remark("the counterparty has insufficient funds");
                 Ok(false)
             }
             Err(error) if error.is_unknown() => Err(error),

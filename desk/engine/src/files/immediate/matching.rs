@@ -106,7 +106,7 @@ impl Matcher {
         side: LineSide<'_>,
         report: &mut LineReport,
     ) -> Result<(), EngineError> {
-        let mut last = outcome_unknown("others change this trade at the same time").into();
+        let mut last = outcome_unknown("this trade is being changed concurrently").into();
         for step in 0..STEPS_MAX {
             let next = self.next_step(side, true).await.map_err(|error| {
                 match step > 0 && matches!(error, EngineError::Problem(_)) {
@@ -129,7 +129,7 @@ impl Matcher {
                     report.reached(settlement);
                     return Ok(());
                 }
-                Ok(_) => last = outcome_unknown("others change this trade at the same time").into(),
+                Ok(_) => last = outcome_unknown("this trade is being changed concurrently").into(),
                 Err(error) if was_overtaken(&error) => {
                     self.follower.until_current().await?;
                     last = error;
@@ -278,7 +278,7 @@ impl Matcher {
         }
         let status = if own.status() == SettlementStatus::Open { SettlementStatus::Expired } else { own.status() };
         let advice = match status == SettlementStatus::Withdrawn {
-            true => ". If it was only held, release it at the desk that took the hold, or hold it here first",
+            true => ". If it was only held, release it at the desk that placed the hold, or hold it here first",
             false => "",
         };
         Err(EngineError::ProposalEnded(format!(
@@ -299,7 +299,7 @@ impl Matcher {
         let other = theirs.record.legs.iter().map(|leg| leg.payer).find(|payer| *payer != side.name.party);
         let other = other.map(|other| self.names.book().party_text(&other)).unwrap_or_default();
         let (reference, legs) = (theirs.reference.as_str(), self.deliveries(&theirs.record.legs).await?);
-        Ok(EngineError::TradeMismatch(format!("{other} has proposed as {reference:?} that {legs}")))
+        Ok(EngineError::TradeMismatch(format!("{other}'s proposal {reference:?} states that {legs}")))
     }
 
     /// Such as `bob delivers 5 BOND to alice and alice delivers 502.50 USD to bob`.
@@ -370,7 +370,8 @@ fn expect_same_trade(name: &LineName, own: &Standing) -> Result<(), EngineError>
     }
     let (instruction, trade, status) = (name.own().as_str(), own.reference.as_str(), own.status().name());
     Err(EngineError::ReferenceTaken(format!(
-        "the instruction {instruction:?} is {status} already, for the trade {trade:?}: another one needs a new TxId"
+        "the instruction {instruction:?} is already {status} for the trade {trade:?}: a new instruction needs a new \
+         TxId"
     )))
 }
 
@@ -384,6 +385,6 @@ fn expect_own_acceptance(side: &SideOfTrade, settled: &SettlementRecord) -> Resu
     };
     let (theirs, other) = (side.counterparty_reference.as_str(), other.as_str());
     Err(EngineError::TradeMismatch(format!(
-        "the counterparty's {theirs:?} has settled already, against your {other:?}"
+        "the counterparty's {theirs:?} has already settled against your {other:?}"
     )))
 }

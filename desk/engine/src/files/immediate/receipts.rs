@@ -41,7 +41,7 @@ impl FileSession {
                     && let Some(found) = self.done_by_payer(&leg, reference).await?
                     && self.confirm(name, &leg, &found, report).await?
                 {
-                    report.remark(&format!("taken to be the counterparty's {:?}", found.reference.as_str()));
+                    report.remark(&format!("assumed to be the counterparty's {:?}", found.reference.as_str()));
                     return Ok(());
                 }
             }

@@ -139,7 +139,8 @@ impl Standings {
         }
         match self.journal.claim([party; 2], &found.reference, Some(instruction).filter(|_| claims)).await? {
             Some(other) if other != *instruction => Err(EngineError::ReferenceTaken(format!(
-                "{:?} was used without a TxId, and is taken for \"{other}\". If this is a further delivery, give it another CmonId",
+                "{:?} was used without a TxId, and is assumed to be \"{other}\". If this is a further delivery, give \
+                 it a different CmonId",
                 name.trade.as_str()
             ))),
             Some(_) | None => Ok(Some(found)),
@@ -176,8 +177,7 @@ impl Standings {
                 return Ok((part, FurtherReferences { second: Some(second), ..FurtherReferences::default() }));
             }
         }
-        let detail =
-            format!("{:?} has {PARTS_MAX} instructions already: give this one another CmonId", name.trade.as_str());
+        let detail = format!("{:?} already has {PARTS_MAX} instructions: use a different CmonId", name.trade.as_str());
         Err(EngineError::ReferenceTaken(detail))
     }
 

@@ -58,7 +58,7 @@ impl LineStop {
     pub(in crate::files) fn by((line, kind): (u64, ReferenceUse)) -> Self {
         let (reason, what) = match kind {
             ReferenceUse::Cancels => (LineReason::Cancelled, "cancels it"),
-            ReferenceUse::Delays => (LineReason::Later, "dates it later"),
+            ReferenceUse::Delays => (LineReason::Later, "postpones it"),
             ReferenceUse::Holds | ReferenceUse::Settles | ReferenceUse::IsUnreadable => (LineReason::Held, "holds it"),
         };
         Self { reason, remark: format!("line {line} has the same reference, and {what}") }
@@ -115,13 +115,16 @@ impl FileSession {
         } else if own.status() != SettlementStatus::Settled {
             report.stopped(stop.reason, &format!("{}; its proposal is {}", stop.remark, own.status().name()));
         } else if is_cancellation {
-            let detail = format!("it has settled in transaction {}, and cannot be cancelled", own.record.transaction);
+            let detail = format!(
+                "the instruction has settled in transaction {}, and cannot be cancelled",
+                own.record.transaction
+            );
             report.settlement = Some(view);
             return Err(EngineError::ReferenceTaken(detail));
         } else if line.plan.as_ref().is_ok_and(|plan| !plan.legs.is_empty() && !own.record.has_legs(&plan.legs)) {
             return Err(reference_taken(name.own(), &own.record));
         } else {
-            report.remark("has settled before, which is not undone");
+            report.remark("already settled, which cannot be undone");
             self.report_settled(view, report);
             return Ok(());
         }
@@ -146,7 +149,7 @@ impl FileSession {
                 let party = self.runner.matcher.names().book().party_text(&other.party);
                 report.stopped(
                     LineReason::Held,
-                    &format!("{party} has held it or dated it later, and has to send it again"),
+                    &format!("{party} has held or postponed the trade, and must send it again"),
                 );
                 return Ok(true);
             }
@@ -252,9 +255,10 @@ impl FileSession {
         let (users, mut positions): (Vec<Party>, Vec<u64>) = found.into_iter().unzip();
         positions.dedup();
         match positions.len() > 1 {
-            true => {
-                Err(Problem::bad_request("party", "is needed: several use this reference, and nothing is cancelled"))
-            }
+            true => Err(Problem::bad_request(
+                "party",
+                "is required because several parties use this reference. Nothing was cancelled",
+            )),
             false => Ok(users),
         }
     }
@@ -263,10 +267,10 @@ impl FileSession {
         let book = self.runner.matcher.names().book();
         let parties: Vec<String> = names.iter().map(|name| book.party_text(&name.party)).collect();
         let why = match (parties.join(" or "), self.dry_run) {
-            (nobody, _) if nobody.is_empty() => "is not found, so nothing is cancelled: name its party".to_owned(),
-            (parties, true) => format!("is not found: {parties} has proposed nothing under it"),
+            (nobody, _) if nobody.is_empty() => "was not found, so nothing was cancelled: specify its party".to_owned(),
+            (parties, true) => format!("was not found: {parties} has no such proposal"),
             (parties, false) => {
-                format!("is not found: {parties} has proposed nothing under it. All desks refuse it from now on")
+                format!("was not found: {parties} has no such proposal. All desks will refuse this reference")
             }
         };
         let advice = match names.iter().any(|name| name.instruction.is_some()) {

@@ -80,8 +80,9 @@ impl FileSession {
         {
             return Ok(());
         }
-        let why = "the sums of this file need another token's approval, and this line cannot wait for it, because it proposes, accepts, \
-                   or was begun without being kept: send it as a `trade` under a new reference, or in a smaller file";
+        let why = "this file's totals need another token's approval, but this line cannot be queued because it \
+            proposes, accepts or was started unqueued: send it as a `trade` under a new reference, or in a \
+            smaller file";
         Err(Problem::new(ProblemKind::Forbidden, why).into())
     }
 }

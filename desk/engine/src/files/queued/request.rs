@@ -62,7 +62,7 @@ impl FileSession {
             return Ok(None);
         }
         if let Some(amendment) = line.superseded_by() {
-            let why = format!("is amended by line {amendment}, which is not kept");
+            let why = format!("is amended by line {amendment}, which is not queued");
             return if line.known.is_empty() { Err(Problem::bad_request("reference", why).into()) } else { Ok(None) };
         }
         self.expect_keepable(line, plan).await?;
@@ -120,13 +120,13 @@ impl FileSession {
             return Err(contradiction(other));
         }
         if line.kept.is_amendment && line.amended.original.is_none() {
-            let why = "is not kept, so there is nothing to amend: send a new trade without the word that amends";
+            let why = "is not queued, so there is nothing to amend: send it as a new trade instead of an amendment";
             return Err(Problem::bad_request("reference", why).into());
         }
         if matches!(&plan.work, LineWork::Trade(sides) if sides.iter().any(|it| it.proposal.expires_in.as_deref() != Some(TRADE_EXPIRES_IN)))
         {
             return Err(
-                Problem::bad_request("expires_in", "is not for a line that is kept: give it a `last day`").into()
+                Problem::bad_request("expires_in", "is not valid for a queued line: use `last day` instead").into()
             );
         }
         let zone = self.runner.day.time_zone();
@@ -135,7 +135,8 @@ impl FileSession {
             && !self.has_come(instant).await
         {
             let why = format!(
-                "has a time to come, and what is kept settles from the start of its day in {zone}: give only the date"
+                "has a future time of day, but queued instructions are due from the start of the day in {zone}: \
+                 specify only the date"
             );
             return Err(Problem::bad_request("settlement_date", why).into());
         }

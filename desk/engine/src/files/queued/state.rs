@@ -33,7 +33,7 @@ impl FileSession {
         match status_of(view.state) {
             None if self.dry_run => {
                 report.has_settled_before = true;
-                report.remark("has settled before, and does not again");
+                report.remark("already settled, and will not settle again");
             }
             None => {
                 report.status = LineStatus::Settled;
@@ -42,11 +42,11 @@ impl FileSession {
             Some(status) if self.dry_run => {
                 let changes: Vec<&str> = changes.iter().map(KeptChange::participle).collect();
                 let then = if changes.is_empty() {
-                    "stays so".to_owned()
+                    "would not change".to_owned()
                 } else {
                     format!("would be {}", changes.join(" and "))
                 };
-                report.remark(&format!("it is kept already, is {}, and {then}", status.name()));
+                report.remark(&format!("the instruction is already queued, is {}, and {then}", status.name()));
             }
             Some(status) => {
                 let own = self.planner.names().book().party_text(&party);
@@ -81,7 +81,7 @@ impl FileSession {
         report: &mut LineReport,
     ) -> Result<(), Problem> {
         let (view, _) = self.runner.day.for_files().view_for_line(&self.caller.sight(), number).await?;
-        let remark = format!("the kept instruction under its reference is {}", view.state.words());
+        let remark = format!("the queued instruction under its reference is {}", view.state.words());
         match report.understood.is_some() {
             true => report.remark(&remark),
             false => report.understood = Some(remark),

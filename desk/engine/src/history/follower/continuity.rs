@@ -161,5 +161,5 @@ async fn update_of(client: &Client, batch: u64) -> Result<Update, Problem> {
 }
 
 pub(super) fn stream_ended() -> Problem {
-    Problem::new(ProblemKind::ShuttingDown, "the node has ended the stream")
+    Problem::new(ProblemKind::ShuttingDown, "the node closed the stream")
 }

@@ -44,7 +44,7 @@ impl Follower {
         for party in (&followed.parties - &parties).into_iter().filter(|party| self.names.is_followed(party)) {
             tracing::warn!(
                 party = party.address(),
-                "not followed: the ledger is private, and the desk has no valid pass"
+                "cannot follow the party: the ledger is private, and the desk has no valid read credential"
             );
             self.journal.note_lapse(party, next).await.map_err(journal_failed)?;
         }
@@ -69,7 +69,7 @@ impl Follower {
         }
         let gaps = self.gaps_at(followed, &parties, &next, &kept, before.is_none()).await?;
         for gap in &gaps {
-            tracing::warn!(from = gap.from.batch, until = gap.until.batch, cause = ?gap.cause, "the journal lacks batches");
+            tracing::warn!(from = gap.from.batch, until = gap.until.batch, cause = ?gap.cause, "the journal is missing batches");
             self.journal.add_gap(gap.clone()).await.map_err(journal_failed)?;
         }
         if let Some(end) = gaps.iter().map(|gap| gap.until).max_by_key(|until| until.sequence)
@@ -201,7 +201,7 @@ impl Follower {
     /// Adds the events up to the end of `passed`. If there are any, notes that readers may have passed them.
     async fn read_past(&self, events: EventBatches, passed: JournalGap) -> Result<(), Interruption> {
         let (until, mut passed) = (passed.until.batch, Some(passed));
-        tracing::info!(until, "reading the past of added parties");
+        tracing::info!(until, "reading the history of newly added parties");
         let mut events = events.ready_chunks(BATCHES_MAX);
         loop {
             let received = events.next().await.ok_or_else(stream_ended)?;

@@ -17,8 +17,8 @@ use crate::model::record::time_text;
 /// Its name in the data directory.
 pub(crate) const FILE: &str = "journal.sqlite";
 
-const AFTER_DAMAGE: &str = "Put it back from a backup, or start once with --new-journal, which reads the ledger anew as far \
-                            as its history is kept";
+const AFTER_DAMAGE: &str =
+    "Restore it from a backup, or start once with --new-journal to rebuild it from the history that the ledger retains";
 
 const SCHEMA: Schema = Schema { name: "journal", migrations: &[TABLES_1, TABLES_2], explain };
 
@@ -27,14 +27,15 @@ pub(super) fn open(disk: &dyn DeskDisk, path: &Path, set_aside_at: Option<LogTim
     if let Some(now) = set_aside_at.filter(|_| disk.exists(path)) {
         let aside = path.with_extension(format!("until-{}.sqlite", time_text(now).replace(':', "-")));
         rename(disk, path, &aside)?;
-        tracing::warn!(file = %aside.display(), "the journal is set aside");
+        tracing::warn!(file = %aside.display(), "the old journal was set aside");
     }
     if !disk.exists(path) {
         create(disk, path)?;
     }
     let (database, ()) = Database::open(disk, path, &SCHEMA, |connection, format| match format {
         0 => {
-            let why = "it is empty or has no tables, as a copy may be that was made while the desk ran";
+            let why =
+                "the file is empty or has no tables, which can happen if it was copied while the desk was running";
             Err(rusqlite::Error::SqliteFailure(
                 ffi::Error::new(ffi::SQLITE_ERROR),
                 Some(format!("{why}. {AFTER_DAMAGE}")),
@@ -79,17 +80,18 @@ pub(super) fn checkpoint(connection: &Connection) -> rusqlite::Result<()> {
 pub(super) fn explain(fault: &rusqlite::Error) -> String {
     let is_one_of = |codes: &[ErrorCode]| fault.sqlite_error_code().is_some_and(|code| codes.contains(&code));
     let advice = if is_locked(fault) {
-        "Another program has locked it, such as `sqlite3` in a transaction: end that. The journal is not damaged"
+        "Another process has locked the file, such as `sqlite3` in a transaction: release that lock. The journal is \
+         not corrupt"
             .to_owned()
     } else if is_one_of(&[ErrorCode::CannotOpen, ErrorCode::ReadOnly, ErrorCode::PermissionDenied]) {
-        "The desk's user has to be able to write to it, to the files beside it and to their folder".to_owned()
+        "The desk's user needs write access to the journal, the files beside it and their directory".to_owned()
     } else if is_one_of(&[ErrorCode::DiskFull, ErrorCode::SystemIoFailure]) {
         "Check that its disk works and has free space".to_owned()
     } else if is_one_of(&[ErrorCode::DatabaseCorrupt, ErrorCode::NotADatabase])
         || matches!(fault, rusqlite::Error::FromSqlConversionFailure(..))
         || fault.to_string().starts_with("no such ")
     {
-        format!("It is damaged. {AFTER_DAMAGE}")
+        format!("The journal is corrupt. {AFTER_DAMAGE}")
     } else {
         return fault.to_string();
     };

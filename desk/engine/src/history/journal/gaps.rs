@@ -45,21 +45,22 @@ impl HistoryPoint {
     }
 }
 
-/// Why a journal lacks a part of the history. The encoding is part of the journal's format.
+/// Why the journal is missing part of the history. The encoding is part of the journal's format.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, BorshSerialize, BorshDeserialize, Serialize, ToSchema)]
 #[serde(rename_all = "kebab-case")]
 pub enum GapCause {
-    /// The ledger had pruned it when the journal was begun.
+    /// The ledger had already pruned these batches when the journal was created.
     NewJournal,
-    /// The ledger pruned it while the desk did not follow.
+    /// The ledger pruned these batches while the desk was not following it.
     Pause,
     /// The parties were added later.
     AddedParty,
-    /// An earlier program kept the journal and noted no gaps. Perhaps nothing is missing.
+    /// The journal was written by an earlier version that did not record gaps. It may be complete.
     NotRecorded,
     /// A proposal from an earlier gap was withdrawn or has expired here, and its legs are not known.
     UnknownProposal,
-    /// The journal has these events, but got them later, with an added party or a new pass: a reader may have passed them before.
+    /// These events were backfilled after a party or read credential was added, so a reader may already have moved past
+    /// them.
     AddedPast,
 }
 
@@ -67,12 +68,15 @@ impl GapCause {
     /// The cause as a part of a sentence.
     pub const fn words(self) -> &'static str {
         match self {
-            Self::NewJournal => "the ledger had pruned them when this journal was begun",
+            Self::NewJournal => "the ledger had pruned them when this journal was created",
             Self::Pause => "the ledger pruned them before this desk had read them",
             Self::AddedParty => "parties were added to this desk later",
-            Self::NotRecorded => "an earlier version kept the journal, and did not note what it lacks",
+            Self::NotRecorded => "the journal was written by an earlier version that did not record gaps",
             Self::UnknownProposal => "a proposal that this desk does not know was withdrawn or has expired",
-            Self::AddedPast => "an added party or a new pass has brought earlier events: read them again, with `party`",
+            Self::AddedPast => {
+                "earlier events were backfilled for a new party or read credential: read them again \
+                with the `party` filter"
+            }
         }
     }
 }

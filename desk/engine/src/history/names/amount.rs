@@ -23,7 +23,7 @@ pub(super) fn split<'a>(book: &AddressBook, text: &'a str) -> Result<(&'a str, &
     let known: Vec<_> = splits.filter(|(_, asset)| book.asset(asset).is_ok()).collect();
     let mut valid = known.iter().filter(|(number, _)| number.parse::<DecimalAmount>().is_ok());
     match (valid.next(), valid.next()) {
-        (Some(_), Some(_)) => Err("is ambiguous, because two issuers have such a name: write the number first"),
+        (Some(_), Some(_)) => Err("is ambiguous, because two issuers match: write the number first"),
         (Some(only), None) => Ok(*only),
         // the caller says what is wrong with either part
         (None, _) => {

@@ -7,7 +7,8 @@ use std::str::FromStr;
 use client::AddressBook;
 use ledger::{Party, Symbol};
 
-const HEADING: &str = "# What each name has stood for at this desk. To let it forget one, stop it and delete the line.";
+const HEADING: &str =
+    "# The party that each name refers to at this desk. To retire a name, stop the desk and delete its line.";
 
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(super) struct NameMemory {
@@ -72,7 +73,7 @@ impl FromStr for NameMemory {
         for (number, line) in (1..).zip(text.trim_start_matches('\u{feff}').lines().map(str::trim)) {
             if !line.is_empty() && !line.starts_with('#') && memory.read_line(line).is_none() {
                 return Err(format!(
-                    "line {number} is damaged: restore the file, or delete the line to forget its name"
+                    "line {number} is corrupt: restore the file, or delete the line to retire its name"
                 ));
             }
         }

@@ -35,21 +35,23 @@ impl Names {
         let invalid = |why: &dyn std::fmt::Display| Problem::bad_request("pass", why.to_string());
         let (party, now) = (pass.content.party, self.client.now());
         let ledger = self.client.ledger_in_use().and_then(|ledger| Some((ledger.ledger(), ledger.incarnation()?)));
-        let (cluster, incarnation) = ledger.ok_or_else(|| invalid(&"this ledger is open, and too old for passes"))?;
+        let (cluster, incarnation) = ledger.ok_or_else(|| {
+            invalid(&"this ledger is open, and its protocol version does not support read credentials")
+        })?;
         pass.content.check(cluster, incarnation, now).map_err(|fault| invalid(&fault))?;
         if !pass.claim().holds() {
             return Err(invalid(&ledger::pass::PassFault::FalseSignature));
         }
         if !self.is_followed(&party) {
-            return Err(invalid(&"the desk does not follow its party: add that first, with `follow`"));
+            return Err(invalid(&"the desk does not follow this party: add the party with `follow` first"));
         }
         let _state = self.lock();
-        let mut kept = self.kept_passes().map_err(|fault| disk_failed("file of passes", fault))?;
+        let mut kept = self.kept_passes().map_err(|fault| disk_failed("read credential file", fault))?;
         kept.retain(|known| known.content.check(cluster, incarnation, now).is_ok());
         let of_party = kept.extract_if(.., |known| known.content.party == party).chain([pass]);
         let longest = of_party.max_by_key(|it| it.content.valid_until).unwrap_or(pass);
         let lines: String = kept.iter().chain([&longest]).map(|pass| pass.to_string() + "\n").collect();
-        self.disk.write_text(&self.passes_file, &lines).map_err(|fault| disk_failed("file of passes", fault))?;
+        self.disk.write_text(&self.passes_file, &lines).map_err(|fault| disk_failed("read credential file", fault))?;
         let was_readable = self.client.can_read_for(&party);
         self.client.add_pass(longest).map_err(|fault| invalid(&fault))?;
         // the follower has left the party out
@@ -66,8 +68,8 @@ impl Names {
             return Ok(());
         }
         let why = format!(
-            "the ledger is private, and the desk has no valid pass of {}: the party gives one by POST /v1/passes, or on the page \
-             under Parties",
+            "the ledger is private, and the desk has no valid read credential for {}: add one with POST /v1/passes, \
+             or under Parties in the web UI",
             self.book().party_text(party)
         );
         // not 401, which would tell the caller to sign in again

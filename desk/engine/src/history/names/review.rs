@@ -18,7 +18,7 @@ use super::memory::{NameMemory, RememberedName};
 
 /// What to do about a name that the desk holds to its old party.
 pub(super) const HOW_TO_CHANGE: &str =
-    "If the name is to stand for another party, write that party's address under the name in the address book";
+    "To reassign the name, enter the new party's address under that name in the address book";
 
 /// Something about names that a person should look at.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -77,7 +77,7 @@ impl NameSources<'_> {
         let mut trusted = AddressBook::default();
         for (name, party) in self.keys {
             if memory.of(name).map_or(memory.lost.is_empty(), |known| known.party == *party) {
-                trusted.name_party(name, *party).map_err(|fault| format!("a key's name: {fault}"))?;
+                trusted.name_party(name, *party).map_err(|fault| format!("invalid key name: {fault}"))?;
             }
         }
         let with_missing = |mut book: AddressBook| {
@@ -91,7 +91,8 @@ impl NameSources<'_> {
         let read = (self.read)(trusted.clone()).or_else(|fault| (self.read)(with_missing(trusted)).or(Err(fault)));
         read.map(with_missing).map_err(|fault| match (self.read)(AddressBook::default()) {
             Ok(_) => format!(
-                "{fault}, the party of the key with that name. Put the right key there, or correct or delete the entry"
+                "{fault}, according to the key file with that name. Install the correct key, or correct or delete \
+                 the entry"
             ),
             Err(_) => fault.to_string(),
         })
@@ -140,24 +141,24 @@ impl NameSources<'_> {
         let mut troubles = Vec::new();
         for (name, party) in self.keys.iter().filter(|(name, party)| book.party(name) != Ok(**party)) {
             let meant = memory.of(name).map_or_else(
-                || "may have stood for a party whose key is missing".to_owned(),
-                |known| format!("has stood for {}", known.party.address()),
+                || "may have referred to a party whose key is missing".to_owned(),
+                |known| format!("previously referred to {}", known.party.address()),
             );
-            let why = format!("its key is that of {}, but the name {meant}", party.address());
-            troubles.push(about(name, format!("{why}. Put the right key back and restart the desk. {HOW_TO_CHANGE}")));
+            let why = format!("its key belongs to {}, but the name {meant}", party.address());
+            troubles.push(about(name, format!("{why}. Restore the correct key and restart the desk. {HOW_TO_CHANGE}")));
         }
         let is_replaced = |name: &str| self.keys.keys().any(|key| AddressBook::is_same_name(key, name));
         for known in memory.own().filter(|known| !held.contains(&known.party) && !is_replaced(&known.name)) {
             let why = format!("its key is missing, so the desk cannot act for {}", known.party.address());
-            let advice = "Put the key back, or correct --keys, and restart the desk. If the party now signs elsewhere, follow it; if it is \
-                          retired, stop the desk and delete its line in names.txt";
+            let advice = "Restore the key or correct --keys, then restart the desk. If the party now signs \
+                externally, add it with `follow`. If it is retired, stop the desk and delete its line in names.txt";
             troubles.push(about(&known.name, format!("{why}. {advice}. {HOW_TO_CHANGE}")));
         }
         troubles.extend(memory.lost.iter().map(|lost| NameWarning {
             subject: WarningSubject::Party(*lost),
             text: format!(
-                "the key of {} is missing, and the desk does not know its name. Put the key back, or correct --keys, and \
-                 restart the desk; or give this address its name in the address book",
+                "the key of {} is missing, and the desk does not know its name. Restore the key or correct --keys, \
+                 then restart the desk. Alternatively, add this address to the address book",
                 lost.address()
             ),
         }));
@@ -171,5 +172,5 @@ fn about(name: &str, text: String) -> NameWarning {
 
 fn moved(what: &str, old: Party, new: Party) -> String {
     let (old, new) = (old.address(), new.address());
-    format!("the address book has changed its {what} from {old} to {new}. If that is not meant, change it back")
+    format!("the address book has changed its {what} from {old} to {new}. If this was unintended, revert the change")
 }

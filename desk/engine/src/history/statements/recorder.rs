@@ -217,7 +217,7 @@ impl Recorder {
         if before == u64::MAX {
             return Ok(());
         }
-        tracing::warn!(from_batch = kept.batch, "the ledger has another history: movements are read again");
+        tracing::warn!(from_batch = kept.batch, "the ledger's history has changed: rereading movements");
         self.store.run(move |tables| tables.rewind(kept)).await
     }
 
@@ -296,7 +296,7 @@ impl Recorder {
         let kept = kept_beginning(&self.client).await?;
         let (from, until) = (reading.next, end.filter(|end| end.batch < kept.batch).unwrap_or(kept));
         if until.batch <= from.batch {
-            return Err(Problem::new(ProblemKind::StaleRead, "the nodes differ in what they have pruned"));
+            return Err(Problem::new(ProblemKind::StaleRead, "the nodes have pruned different ranges of history"));
         }
         let checkpoint = (self.client.position(Consistency::Linearizable).await?, reading.life);
         let (pace, parties) = (reading.pace, Arc::clone(&reading.parties));
@@ -383,10 +383,10 @@ impl Recorder {
 
     fn silence(&self, pace: RecordingPace) -> Problem {
         self.silences(pace).fetch_add(1, Ordering::Relaxed);
-        Problem::new(ProblemKind::StaleRead, "the node sends no updates")
+        Problem::new(ProblemKind::StaleRead, "the node is not sending updates")
     }
 }
 
 fn stream_ended() -> Problem {
-    Problem::new(ProblemKind::ShuttingDown, "the node has ended the stream")
+    Problem::new(ProblemKind::ShuttingDown, "the node closed the stream")
 }

@@ -42,8 +42,8 @@ const TABLES: &str = "
     CREATE TABLE gaps (party BLOB, batch INTEGER, gap BLOB NOT NULL, PRIMARY KEY (party, batch)) WITHOUT ROWID;
 ";
 
-const AFTER_DAMAGE: &str = "If it is damaged, put it back from a backup, or move it away with the files beside it whose names \
-                            end in -wal and -shm: it is read from the ledger again, as far as history is kept";
+const AFTER_DAMAGE: &str = "If the file is corrupt, restore it from a backup. Alternatively, move it away with its \
+    -wal and -shm files, and the desk rebuilds it from the history that the ledger retains";
 
 /// A head on which the store depends, and the tag of the cluster's life in which it was read.
 pub(super) type Checkpoint = (Head, u64);
@@ -131,9 +131,10 @@ impl MovementStore {
     ) -> Result<T, Problem> {
         let result = self.database.run(|connection| in_transaction(connection, |it| job(&MovementTables(it))));
         result.await.map_err(|gone| disk_failed(FILE, gone))?.map_err(|fault| match is_locked(&fault) {
-            true => {
-                Problem::new(ProblemKind::Overloaded, format!("another program has locked the desk's {FILE}: end that"))
-            }
+            true => Problem::new(
+                ProblemKind::Overloaded,
+                format!("another process has locked the desk's {FILE}: release that lock"),
+            ),
             false => disk_failed(FILE, format!("{fault}. {AFTER_DAMAGE}")),
         })
     }

@@ -176,7 +176,7 @@ impl QueuedInstruction {
     pub(in crate::instructions) fn report_exception(&mut self, stop: Stop, transaction: TransactionId, now: LogTime) {
         if self.controls.exception.is_none() && !is_planted(Flaw::ExceptionUnreported) {
             let what = format!("its reference settled in transaction {transaction} although it was {}", stop.words());
-            tracing::warn!(reference = self.reference.as_str(), "a queued instruction is an exception: {what}");
+            tracing::warn!(reference = self.reference.as_str(), "a queued instruction settled despite a stop: {what}");
             self.note(now, DESK, format!("found that {what}"));
             self.controls.exception = Some(what);
         }

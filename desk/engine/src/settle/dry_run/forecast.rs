@@ -18,8 +18,8 @@ use crate::settle::swap::DeskSwap;
 
 /// References and proposals that a forecast holds at most. Each takes some hundred bytes.
 const ENTRIES_MAX: usize = 200_000;
-const NEEDS_EARLIER_FUNDS: &str =
-    "it needs funds that earlier instructions of the request bring, but they run side by side: send it after them";
+const NEEDS_EARLIER_FUNDS: &str = "this instruction needs funds from earlier instructions in the request, which run concurrently: send it after \
+     they have settled";
 
 #[derive(Debug, Default)]
 pub(super) struct Forecast {
@@ -63,7 +63,9 @@ impl Forecast {
     ) -> Result<DryRunView, EngineError> {
         let (desk, LedgerFindings { party, operation, used, proposal }) = (&*request.desk, findings);
         if self.references.len() + self.swaps.len() >= ENTRIES_MAX {
-            let message = format!("it was not checked: a dry run holds {ENTRIES_MAX} references and proposals");
+            let message = format!(
+                "the instruction was not checked: a dry run is limited to {ENTRIES_MAX} references and proposals"
+            );
             return Err(Problem::new(ProblemKind::MessageTooLarge, message).into());
         }
         match operation {
@@ -91,7 +93,7 @@ impl Forecast {
                     None => proposal.as_ref().is_ok_and(|record| has_ended_by(record, &party, kind)),
                 };
                 if has_ended {
-                    return Ok(view(None, Some(terms), "the proposal has ended so already".to_owned(), true));
+                    return Ok(view(None, Some(terms), "the proposal has already ended in this way".to_owned(), true));
                 }
                 let step = self.open_swap(desk, &party, terms, proposal)?.cancelled(party, terms, kind, index)?;
                 self.take(desk, party, step, None).await
@@ -109,7 +111,10 @@ impl Forecast {
     ) -> Result<Option<(String, Option<TermsId>)>, EngineError> {
         if let Some(record) = used {
             expect_recorded_as(record, party, reference, commitment)?;
-            return Ok(Some((format!("it was carried out before, and is {}", record.status().name()), record.terms)));
+            return Ok(Some((
+                format!("the instruction was already executed, and is {}", record.status().name()),
+                record.terms,
+            )));
         }
         if let Commitment::Swap(swap) = commitment {
             return self.repeated_swap(swap);
@@ -129,7 +134,7 @@ impl Forecast {
             _ => false,
         };
         if is_same {
-            Ok(Some((format!("it repeats instruction {index}"), terms_of(earlier))))
+            Ok(Some((format!("this repeats instruction {index}"), terms_of(earlier))))
         } else {
             Err(taken(*index))
         }
@@ -146,7 +151,7 @@ impl Forecast {
                 && swap.terms.legs.iter().all(|leg| it.legs.contains(leg))
         });
         match has_settled && uses.iter().all(|used| used.is_some_and(|(_, other)| terms_of(other) == terms)) {
-            true => Ok(Some((format!("it repeats instruction {index}"), terms))),
+            true => Ok(Some((format!("this repeats instruction {index}"), terms))),
             false => Err(taken(*index)),
         }
     }
@@ -208,7 +213,7 @@ impl Forecast {
     ) -> Result<ForecastSwap, EngineError> {
         match self.swaps.get(&terms) {
             Some(swap) if !swap.involves(party) => {
-                Err(Problem::bad_request("party", "is no party to these terms").into())
+                Err(Problem::bad_request("party", "is not a party to these terms").into())
             }
             Some(ForecastSwap { end: Some((_, index)), .. }) => {
                 Err(EngineError::ProposalEnded(format!("instruction {index} ends the proposal")))
@@ -346,7 +351,7 @@ fn subjects_of(swap: &DeskSwap) -> impl Iterator<Item = Subject> {
 }
 
 fn taken(index: usize) -> EngineError {
-    EngineError::ReferenceTaken(format!("instruction {index} uses it for something else"))
+    EngineError::ReferenceTaken(format!("instruction {index} uses the same reference with different details"))
 }
 
 fn terms_of_record(proposal: &Result<SettlementRecord, EngineError>) -> Result<TermsId, EngineError> {

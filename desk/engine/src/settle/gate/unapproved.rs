@@ -68,8 +68,8 @@ impl Caller for Unapproved {
             return Ok(());
         };
         let why = format!(
-            "{what} needs another token's approval (GET /v1/settings), so it has to be queued: send it to \
-             POST /v1/instructions, or its file with keep=true"
+            "{what} needs another token's approval (GET /v1/settings), so it must be queued: send it to POST \
+             /v1/instructions, or send its file with keep=true"
         );
         let resource = Some((APPROVAL_RESOURCE.to_owned(), "needed".to_owned()));
         Err(Problem { resource, ..Problem::new(ProblemKind::Forbidden, why) })

@@ -38,7 +38,7 @@ impl Settler {
         // the journal also knows references that the ledger has forgotten, and those that look alike
         for (place, trade) in trades.iter().enumerate() {
             if committer.lookup.recall_all(&trade.references).await.map_err(of_all)?.iter().any(Option::is_some) {
-                let error = EngineError::ReferenceTaken("its reference is used".to_owned());
+                let error = EngineError::ReferenceTaken("its reference is already in use".to_owned());
                 return Err(NettingFailure { trade: Some(place), error });
             }
         }
@@ -54,7 +54,7 @@ impl Settler {
         let mut records = Vec::with_capacity(all_terms.len());
         for terms in all_terms {
             let recorded = committer.journal.of_terms(terms).await.map_err(outcome_unknown).map_err(of_all)?;
-            records.push(recorded.ok_or_else(|| of_all(outcome_unknown("the journal lacks it")))?);
+            records.push(recorded.ok_or_else(|| of_all(outcome_unknown("the settlement is not in the journal")))?);
         }
         Ok(records)
     }

@@ -36,11 +36,11 @@ impl Settler {
     ) -> Result<SettlementRecord, EngineError> {
         let committer = &self.committer;
         if committer.lookup.recall(*party, *party, reference).await?.is_some() {
-            return Err(EngineError::ReferenceTaken("its reference is used".to_owned()));
+            return Err(EngineError::ReferenceTaken("its reference is already in use".to_owned()));
         }
         let request = Request::Settle(Proposal { terms: terms.clone(), allocations: vec![output_of(locked)] });
         committer.by_strategy(&KeyOwner, &self.names.signer(party)?, request, reference, None).await?;
         let recorded = committer.journal.of_reference(*party, reference).await.map_err(outcome_unknown)?;
-        Ok(recorded.ok_or_else(|| outcome_unknown("the journal lacks it"))?)
+        Ok(recorded.ok_or_else(|| outcome_unknown("the settlement is not in the journal"))?)
     }
 }

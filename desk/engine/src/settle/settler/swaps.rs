@@ -39,7 +39,7 @@ impl Committer {
         match self.commit_swap(names, caller, &signers, swap).await {
             Ok(()) => {
                 let recorded = self.journal.of_terms(swap.terms.id()).await.map_err(outcome_unknown)?;
-                Ok(recorded.ok_or_else(|| outcome_unknown("the journal lacks it"))?)
+                Ok(recorded.ok_or_else(|| outcome_unknown("the settlement is not in the journal"))?)
             }
             // another desk may have done the same, and have left no funds for this attempt
             Err(error) if error.is_conflict() => Box::pin(self.swap_on_ledger(names, swap)).await?.ok_or(error),
