@@ -124,7 +124,7 @@ impl Ticket {
 
 /// A client got two different answers about one transaction.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("{id} was answered {first:?} and then {second:?}")]
+#[error("{id} was first reported as {first:?} and then as {second:?}")]
 pub struct Contradiction {
     /// The transaction about which answers disagree.
     pub id: TransactionId,

@@ -70,7 +70,7 @@ async fn compare_with_heads(node: &Client, heads: &[Head], findings: &mut CheckR
             if let Err(fault) = attestation.verify_signature(&[attestation.prover]) {
                 findings.violation(Property::Attestations, format!("attestation {number} is invalid: {fault}"));
             } else if !verdict.is_proved() {
-                findings.undecided(Property::Attestations, format!("attestation {number} says {verdict}"));
+                findings.undecided(Property::Attestations, format!("attestation {number} has the verdict {verdict}"));
             } else if let Some(end) = end.filter(|end| !statement.after.agrees_with(end)) {
                 findings.violation(
                     Property::Attestations,
@@ -93,7 +93,7 @@ pub async fn check_liar(node: &Client, name: &str, prover: Party) -> CheckResult
         Ok(audit) => {
             findings.count_checks(Property::Attestations, usize::try_from(audit.attestations).unwrap_or_default());
             if !audit.problems.iter().any(|problem| problem.contains("does not hold")) {
-                let what = format!("{name}: {} false attestations, and an audit finds nothing", audit.attestations);
+                let what = format!("{name}: the audit did not detect {} false attestations", audit.attestations);
                 findings.violation(Property::Attestations, what);
             }
         }
@@ -137,7 +137,7 @@ async fn audit(
     findings.count_checks(Property::Attestations, usize::try_from(audit.attested_batches)?);
     let mut problems = audit.problems;
     if !audit.signed {
-        problems.push("the end of the replay is part of no head that it signed".to_owned());
+        problems.push("no head signed by the node covers the end of the replay".to_owned());
     }
     if audit.missing_batches > 0 {
         let what = format!("{} batches are not attested", audit.missing_batches);
@@ -148,7 +148,10 @@ async fn audit(
         }
     }
     if audit.refuted > 0 || audit.inconclusive > 0 {
-        problems.push(format!("{} attestations say refuted, {} inconclusive", audit.refuted, audit.inconclusive));
+        problems.push(format!(
+            "{} attestations have the verdict refuted, and {} inconclusive",
+            audit.refuted, audit.inconclusive
+        ));
     }
     for problem in problems {
         findings.violation(Property::Attestations, format!("{name}: {problem}"));

@@ -56,7 +56,7 @@ impl GovernanceModel {
         let Some(settings) = self.settings.values().next_back() else { return Ok(()) };
         match change {
             _ if settings.incarnation != incarnation => {
-                Err("it was applied before the governors have approved the restore".to_owned())
+                Err("the batch was applied before the governors approved the restore".to_owned())
             }
             None => Ok(()),
             Some(ConfigurationChange::RegisterNode { node, key }) if settings.voters.get(node) == Some(key) => Ok(()),
@@ -86,9 +86,9 @@ impl GovernanceModel {
         } else if change.epoch != before.epoch {
             Err(format!("was signed for epoch {}, in epoch {}", change.epoch, before.epoch))
         } else if active.is_some_and(|active| *active != change.before) {
-            Err("showed its signers other settings than the ledger had".to_owned())
+            Err("misstated the ledger's previous settings to its signers".to_owned())
         } else if change.restored.map(|point| point.head) != is_restore.then_some(*before) {
-            Err("does not name the place to which the ledger was restored".to_owned())
+            Err("does not specify the log position to which the ledger was restored".to_owned())
         } else {
             Ok(())
         }
@@ -121,7 +121,9 @@ impl GovernanceModel {
                 && (*keep_history_ms, *protocol) == (signed.keep_history_ms, signed.protocol)
         };
         if self.reaches(validators.epoch) && (stored != signed || !signed.is_none_or(is_active)) {
-            return Err(format!("has {active:?} and {stored:?}, and the governors have signed {signed:?}"));
+            return Err(format!(
+                "has active settings {active:?} and stored settings {stored:?}, but the governors signed {signed:?}"
+            ));
         }
         Ok(())
     }
@@ -135,11 +137,11 @@ impl GovernanceModel {
         let Some(signed) = self.signed_in(epoch).filter(|_| self.reaches(epoch)) else { return Ok(()) };
         let was_signed = |node: &NodeId| self.settings.range(..=epoch).any(|(_, it)| it.voters.contains_key(node));
         if let Some(node) = members.voters.keys().chain(members.learners.keys()).find(|node| !was_signed(node)) {
-            return Err(format!("has admitted node {node}, whom the governors have never signed"));
+            return Err(format!("admitted node {node} against the governors' signed membership"));
         }
         let has_voted = |node: &NodeId| self.voting_since.get(node).is_some_and(|since| *since <= index);
         if let Some(node) = signed.voters.keys().find(|node| has_voted(node) && !members.voters.contains_key(node)) {
-            return Err(format!("has taken the vote of node {node}, whom the governors still name"));
+            return Err(format!("removed node {node} from the voters against the governors' signed membership"));
         }
         for node in members.voters.keys() {
             self.voting_since.entry(*node).and_modify(|since| *since = index.min(*since)).or_insert(index);

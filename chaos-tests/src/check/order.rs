@@ -78,7 +78,7 @@ fn replay(
         findings.violation(violation.property, violation.what);
     }
     for (batch, reads) in reads {
-        let what = format!("{} reads reflect batch {batch}, which was never ordered", reads.len());
+        let what = format!("{} reads reflect batch {batch}, which is not in the log", reads.len());
         findings.violation(Property::Reads, what);
     }
     let records = model.size();
@@ -105,13 +105,17 @@ fn check_reads(model: &OrderReplay, reads: Option<Vec<(&Operation, &ReadResult)>
         let right = if found.complete { *held == found.outputs } else { found.outputs.is_subset(held) };
         let head = model.head().is_none_or(|head| *head == found.head);
         if !right || !head {
-            let what = format!("a read of {party:?} found {:?} at {:?}, which was never so", found.outputs, found.head);
+            let what = format!(
+                "a read of {party:?} returned {:?} at {:?}, a state that never existed",
+                found.outputs, found.head
+            );
             findings.violation(Property::Reads, what);
         }
         if let Level::AtLeast(wanted) = level
             && found.head.size < *wanted
         {
-            let what = format!("a read wanted {wanted} transactions and reflects {}", found.head.size);
+            let what =
+                format!("a read had to reflect at least {wanted} transactions, but reflects {}", found.head.size);
             findings.violation(Property::Reads, what);
         }
     }
@@ -136,11 +140,12 @@ pub fn contradiction(reported: &ReportedOutcome, found: &OutcomeRecord) -> Optio
     let id = found.transaction;
     match reported {
         ReportedOutcome::Sequenced(record) if record == found => None,
-        ReportedOutcome::Sequenced(record) => {
-            Some((Property::Acknowledgements, format!("{id} was acknowledged as {record:?} and is {found:?}")))
-        }
+        ReportedOutcome::Sequenced(record) => Some((
+            Property::Acknowledgements,
+            format!("{id} was acknowledged as {record:?}, but the log has {found:?}"),
+        )),
         ReportedOutcome::Refused(_) | ReportedOutcome::NotTaken => {
-            Some((Property::Authority, format!("{id} was refused and is in the order")))
+            Some((Property::Authority, format!("{id} was refused, but is in the log")))
         }
     }
 }
@@ -162,7 +167,7 @@ fn authority(model: &OrderReplay, operations: &[Operation], findings: &mut Check
     }
     findings.count_checks(Property::Authority, model.size());
     if submitted < model.size() {
-        let what = format!("{} transactions are in the order and were submitted by nobody", model.size() - submitted);
+        let what = format!("the log contains {} transactions that no client submitted", model.size() - submitted);
         findings.violation(Property::Authority, what);
     }
 }
@@ -202,8 +207,8 @@ fn real_time(model: &OrderReplay, operations: &[Operation], findings: &mut Check
             findings.violation(
                 Property::RealTime,
                 format!(
-                    "{what} at place {place} was answered at {answered:?}, before something that was invoked at \
-                     {latest:?} and stands before it"
+                    "{what} at log position {place} completed at {answered:?}, but is ordered after an operation \
+                     that was invoked later, at {latest:?}"
                 ),
             );
         }

@@ -143,7 +143,8 @@ pub fn check(operations: &[Operation], parties: &BTreeSet<Party>) -> CheckResult
             Search::Impossible { longest, stuck } => {
                 let at: Vec<_> = stuck.iter().filter_map(|call| history.get(*call)).take(4).map(described).collect();
                 let what = format!(
-                    "no order explains the {} calls on {party:?}; after {} of them none of these can follow: {}",
+                    "the {} calls on {party:?} are not linearizable; after {} of them, none of these calls can \
+                     come next: {}",
                     history.len(),
                     longest.len(),
                     at.join("; ")
@@ -151,7 +152,8 @@ pub fn check(operations: &[Operation], parties: &BTreeSet<Party>) -> CheckResult
                 findings.violation(Property::Registers, what);
             }
             Search::Undecided => {
-                let what = format!("the {} calls on {party:?} are too many at once to decide", history.len());
+                let what =
+                    format!("the {} calls on {party:?} overlap too much to decide linearizability", history.len());
                 findings.undecided(Property::Registers, what);
             }
         }

@@ -113,7 +113,7 @@ impl OrderReplay {
             return Err(PropertyViolation::new(Property::AppendOnly, what));
         }
         if batch.transactions.len() != batch.records.len() {
-            let what = format!("{} outcomes of {} transactions", batch.records.len(), batch.transactions.len());
+            let what = format!("{} outcomes for {} transactions", batch.records.len(), batch.transactions.len());
             return Err(PropertyViolation::new(Property::Outcomes, what));
         }
         let members: Vec<RecordedTransaction<'_>> = batch.transactions.iter().zip(&batch.records).collect();
@@ -145,7 +145,8 @@ impl OrderReplay {
     ) -> Result<(), PropertyViolation> {
         let latest = self.model.valid_until_max(time, limits);
         if let Some((transaction, _)) = unit.iter().find(|(transaction, _)| transaction.body.valid_until > latest) {
-            let what = format!("{} has a place, and may outlive what is known of it", transaction.id());
+            let what =
+                format!("{} is in the log, but may still be valid after its outcome is pruned", transaction.id());
             return Err(PropertyViolation::new(Property::OneOutcome, what));
         }
         self.groups += usize::from(unit.len() > 1);
@@ -199,11 +200,14 @@ impl OrderReplay {
         let is_repeated = self.model.records.contains_key(&id);
         let expected = self.model.record(transaction, record.stamp.min(self.model.sequence()), time, outcome);
         if *record != expected {
-            let what = format!("{id} should have become {expected:?} and is {record:?}");
+            let what = format!("{id} should have the outcome {expected:?}, but has {record:?}");
             return Err(PropertyViolation::new(violated_property(&record.outcome, &expected.outcome, grouped), what));
         }
         if record.outcome.is_committed() && !is_signed(transaction) {
-            return Err(PropertyViolation::new(Property::Authority, format!("{id} happened with false signatures")));
+            return Err(PropertyViolation::new(
+                Property::Authority,
+                format!("{id} took effect with invalid signatures"),
+            ));
         }
         if is_repeated {
             return Err(PropertyViolation::new(Property::OneOutcome, format!("{id} has two outcomes")));
@@ -229,7 +233,10 @@ impl OrderReplay {
         let root = roots.reduce(|right, left| node_hash(&left, &right)).unwrap_or_else(empty_root);
         let size = self.model.sequence();
         if head.size != size || (self.partial.is_none() && head.log_root != root) {
-            let what = format!("the head names {} leaves under {}, not {size} under {root}", head.size, head.log_root);
+            let what = format!(
+                "the head has {} leaves with root {}, expected {size} with root {root}",
+                head.size, head.log_root
+            );
             return Err(PropertyViolation::new(Property::AppendOnly, what));
         }
         if self.partial.is_none() && head.unspent != self.unspent {
@@ -257,13 +264,13 @@ impl OrderReplay {
             non_zero(left) == non_zero(right)
         };
         if !same(&sums, &self.supply) || !same(&sums, &self.sums) {
-            let what = format!("{sums:?} are there, and {:?} were issued", self.supply);
+            let what = format!("the unspent outputs total {sums:?}, but {:?} were issued", self.supply);
             return Err(PropertyViolation::new(Property::Conservation, what));
         }
         if self.partial.is_none() && self.head.is_some_and(|head| head.unspent != unspent) {
             return Err(PropertyViolation::new(
                 Property::Outcomes,
-                "the live outputs do not lead to the last head's digest",
+                "the unspent outputs do not match the last head's digest",
             ));
         }
         Ok(())
@@ -342,7 +349,7 @@ fn check_quantities(transaction: &Transaction, change: &StateChange) -> Result<(
         if let Some((asset, quantity)) =
             contract.value().filter(|(asset, quantity)| !quantity.is_positive() && !is_granted(*asset))
         {
-            let what = format!("{} makes a position of {quantity} of {asset}", transaction.id());
+            let what = format!("{} creates a position of {quantity} of {asset}", transaction.id());
             return Err(PropertyViolation::new(Property::NonNegativity, what));
         }
         add(&mut balance, contract, 1);
@@ -351,6 +358,6 @@ fn check_quantities(transaction: &Transaction, change: &StateChange) -> Result<(
         *balance.entry(issued.asset).or_default() -= issued.quantity.minor_units();
     }
     let Some((asset, sum)) = balance.into_iter().find(|(_, sum)| *sum != 0) else { return Ok(()) };
-    let what = format!("{} makes {sum} of {asset} from nothing", transaction.id());
+    let what = format!("{} creates {sum} of {asset} from nothing", transaction.id());
     Err(PropertyViolation::new(Property::Conservation, what))
 }

@@ -36,7 +36,7 @@ const STRATEGIES: u64 = 2_000;
 /// How long it may take at the end until every outcome is known.
 const RESOLVE_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// The clients' workload, as the command line names it.
+/// A client workload.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub enum ClientWorkload {
     /// Transfers; sometimes two spend the same position.
@@ -45,15 +45,15 @@ pub enum ClientWorkload {
     Settlements,
     /// Payments from one position that all clients share.
     Hot,
-    /// Positions that are replaced again and again.
+    /// Positions that are replaced repeatedly, and checked as linearizable registers.
     Registers,
-    /// Issues, each of its own.
+    /// Independent asset issuances.
     Set,
     /// Transactions that commit together or not at all.
     Groups,
     /// Commands, whose inputs the ledger chooses when it applies them.
     Commands,
-    /// Transactions with false signatures.
+    /// Transactions with invalid signatures.
     Forgeries,
     /// Settlements with every strategy of the SDK, each from one position.
     Strategies,
@@ -293,8 +293,10 @@ impl ClientContext {
                 return;
             }
             if Instant::now() > deadline {
-                let what =
-                    format!("{} submissions have no answer {RESOLVE_TIMEOUT:?} after the last fault", unknown.len());
+                let what = format!(
+                    "{} submissions still have no outcome {RESOLVE_TIMEOUT:?} after the last fault",
+                    unknown.len()
+                );
                 return self.violation(Property::Recovery, what);
             }
             for batch in unknown.chunks(64) {

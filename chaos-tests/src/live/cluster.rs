@@ -141,8 +141,9 @@ impl LiveCluster {
 
     /// Creates a place on the network. Also returns its proxy's address, at which others reach it.
     async fn site(&self, place: LinkEnd) -> anyhow::Result<(ProcessAddresses, SocketAddr)> {
-        let site = self.links.network().site(place).with_context(|| format!("a place on the network for {place}"))?;
-        let proxy = self.links.proxy(place, &site).await.with_context(|| format!("a proxy for {place}"))?;
+        let site =
+            self.links.network().site(place).with_context(|| format!("allocating a network address for {place}"))?;
+        let proxy = self.links.proxy(place, &site).await.with_context(|| format!("starting a proxy for {place}"))?;
         Ok((site, proxy))
     }
 
@@ -186,7 +187,7 @@ impl LiveCluster {
             ],
         );
         let (place, log) = (LinkEnd::Prover, plan.directory.join("prover.log"));
-        self.links.network().site(place).context("a place on the network for the prover")?;
+        self.links.network().site(place).context("allocating a network address for the prover")?;
         let process = SupervisedProcess::new(self.links.network().command(place, plan.program), log);
         self.prover = Some((Daemon { process, arguments, place }, key.party()));
         self.start_prover()?;
@@ -206,7 +207,7 @@ impl LiveCluster {
         let mut asked = plan.validators == 0;
         loop {
             if let Some((position, _)) = self.ended().first() {
-                bail!("node {} ended: {}", position + 1, self.nodes[*position].process.log_tail());
+                bail!("node {} exited: {}", position + 1, self.nodes[*position].process.log_tail());
             }
             let statuses: Vec<wire::NodeStatus> = self.statuses().await.into_iter().flatten().collect();
             if !asked && statuses.iter().any(|status| status.role == "leader") {
@@ -226,10 +227,7 @@ impl LiveCluster {
                 return Ok(());
             }
             if Instant::now() > deadline {
-                bail!(
-                    "the cluster is not ready after {START_TIMEOUT:?}; its logs in {} may say why",
-                    plan.directory.display()
-                );
+                bail!("the cluster is not ready after {START_TIMEOUT:?}; see its logs in {}", plan.directory.display());
             }
             sleep(Duration::from_millis(50)).await;
         }
@@ -433,7 +431,7 @@ impl LiveCluster {
     pub(super) async fn join_fresh(&mut self, position: usize) -> anyhow::Result<()> {
         let id = self.next_id;
         self.next_id += 1;
-        let node = self.nodes.get_mut(position).context("no such place")?;
+        let node = self.nodes.get_mut(position).context("no such node slot")?;
         node.disk.wipe()?;
         (node.id, node.founder, node.member) = (id, false, true);
         let address = node.proxy.to_string();
@@ -453,7 +451,7 @@ impl LiveCluster {
 
     /// Removes the member at this place from the cluster.
     pub(super) async fn remove(&mut self, position: usize) -> anyhow::Result<()> {
-        let id = self.nodes.get(position).context("no such place")?.id;
+        let id = self.nodes.get(position).context("no such node slot")?.id;
         let remove =
             |mut admin: AdminClient<Channel>| async move { admin.remove(wire::NodeRequest { node: id }).await };
         let removed = self.on_leader(remove).await;
@@ -475,7 +473,7 @@ impl LiveCluster {
 
     /// A client of this node only, without a proxy.
     pub(super) fn direct(&self, position: usize) -> anyhow::Result<Client> {
-        let address = self.nodes.get(position).context("no such place")?.grpc;
+        let address = self.nodes.get(position).context("no such node slot")?.grpc;
         Ok(Client::builder().endpoint(address.to_string()).deadline(Duration::from_secs(20)).connect()?)
     }
 
@@ -487,7 +485,7 @@ impl LiveCluster {
             node.disk.release();
             node.process.kill_if_running().await;
             if let Err(error) = node.disk.detach() {
-                tracing::warn!(%error, "a file system stays mounted");
+                tracing::warn!(%error, "a file system could not be unmounted");
             }
         }
     }

@@ -177,7 +177,7 @@ impl<'a> DeploymentCheck<'a> {
 
     /// Stops the workloads and waits for the cluster to recover. Returns the workloads if they ended normally.
     async fn finish(&mut self, mut workloads: RunningWorkloads) -> anyhow::Result<Option<RunningWorkloads>> {
-        (self.progress)("the workloads have ended: waiting until every node serves and every outcome is known");
+        (self.progress)("the workloads have ended: waiting until every node is available and every outcome is known");
         self.context.stop();
         self.findings.count_checks(Property::Recovery, self.followers.len());
         if let Err(fault) = self.check_visibility().await {
@@ -246,7 +246,7 @@ impl<'a> DeploymentCheck<'a> {
         } else if complete.is_empty() {
             "no node's log could be read to its end".to_owned()
         } else if let Some(gap) = logs::first_gap(&log, &self.start.head) {
-            format!("batch {gap} was pruned before it could be read. Keep history for longer than any outage")
+            format!("batch {gap} was pruned before it could be read. Set a retention period longer than any outage")
         } else if let Some(batch) = interference {
             format!("in batch {batch}, another client changed the holdings of this run's parties. Repeat the check")
         } else {

@@ -58,7 +58,7 @@ pub(super) fn reclaim() -> Vec<PathBuf> {
             disk.release();
             match disk.detach() {
                 Ok(()) => unmounted.push(disk.root),
-                Err(error) => tracing::warn!(%error, "a file system of a dead run stays mounted"),
+                Err(error) => tracing::warn!(%error, "a file system left by an aborted run could not be unmounted"),
             }
         }
     }
@@ -73,7 +73,7 @@ pub(super) fn missing() -> Option<String> {
         disk.detach().and(cut)
     });
     if let Err(error) = fs::remove_dir_all(&probe) {
-        tracing::debug!(%error, "the probe's directory stays");
+        tracing::debug!(%error, "the probe directory could not be removed");
     }
     made.err().map(|error| error.to_string())
 }
@@ -118,7 +118,7 @@ impl LiveDisk {
         if self.image.is_some()
             && let Err(error) = self.thaw()
         {
-            tracing::trace!(%error, "it was not stalled");
+            tracing::trace!(%error, "the disk was not stalled");
         }
     }
 

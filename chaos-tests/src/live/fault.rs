@@ -2,7 +2,7 @@
 
 use clap::ValueEnum;
 
-/// A fault of a real cluster.
+/// A fault that can be injected into a real cluster.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub enum Fault {
     /// SIGKILL of the leader.
@@ -19,7 +19,7 @@ pub enum Fault {
     FreezeLeader,
     /// SIGSTOP of a follower, and SIGCONT later.
     FreezeFollower,
-    /// The nodes are restarted in an orderly way, one after another.
+    /// The nodes are restarted gracefully, one at a time.
     RollingRestart,
     /// The network splits into two parts, with the leader in the majority.
     PartitionFollowers,
@@ -33,7 +33,7 @@ pub enum Fault {
     DeafLeader,
     /// The leader is cut off from all nodes and clients.
     IsolateLeader,
-    /// A node's network cable is pulled, every other time the leader's: nothing is sent or received below TCP.
+    /// A node's network cable is unplugged, so all its packets are dropped. Every second injection targets the leader.
     PullCable,
     /// A node loses its network address: it cannot send, and cannot be reached.
     LoseAddress,
@@ -45,7 +45,7 @@ pub enum Fault {
     ResetLinks,
     /// A node's clock is wrong, by some seconds or by up to a day.
     ClockSkew,
-    /// A node loses power, and with it everything that its disk had not synced.
+    /// A node loses power, and all its unsynced writes are lost.
     PowerCut,
     /// All nodes lose power at once.
     PowerCutAll,
@@ -53,7 +53,7 @@ pub enum Fault {
     FullDisk,
     /// A node's disk accepts no writes for a while, so writers wait.
     StallDisk,
-    /// The disk of one node or of all nodes is slow for a while: it stalls repeatedly, each time for a moment.
+    /// The disk of one node or of all nodes is slow for a while: it stalls briefly and repeatedly.
     SlowDisk,
     /// A node's disk fails every write and sync while the node runs.
     FailDisk,
@@ -61,23 +61,23 @@ pub enum Fault {
     FailSyncs,
     /// A bit flips in the log or the tables of a stopped node, which then starts again.
     FlipBit,
-    /// A bit flips in the tables of each running node in turn. Each has to repair itself.
+    /// A bit flips in the tables of each running node in turn. Each node must repair itself.
     CorruptTables,
-    /// A node loses its disk, and a new member replaces it.
+    /// A node loses its disk, and a new node replaces it.
     WipeAndRejoin,
-    /// A member is added or removed.
+    /// A Raft member is added or removed.
     ChangeMembers,
-    /// Nodes make snapshots under load, and a node that was away needs one.
+    /// Nodes take snapshots under load, and a node that was offline must catch up from a snapshot.
     Snapshot,
     /// Leadership is transferred.
     TransferLeader,
     /// Two nodes exchange their addresses.
     SwapAddresses,
-    /// A node is started with an empty folder for its log.
+    /// A node is started with an empty log directory.
     EmptyLog,
-    /// A node is started on an older copy of its disk.
+    /// A node is started from an old disk snapshot.
     RollBackDisk,
-    /// A copy of a node's disk is started at another address while the node is down.
+    /// A clone of a node's disk is started at another address while the node is down.
     CloneDisk,
     /// A node is replaced, and then started again.
     StartRemovedNode,

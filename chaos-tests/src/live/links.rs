@@ -129,7 +129,7 @@ impl Links {
         // if no process listens, the connection ends, like a refused one
         let Some(far) = self.connect(from, target).await else { return };
         if let Err(error) = near.set_nodelay(true).and(far.set_nodelay(true)) {
-            tracing::debug!(%error, "small messages may wait");
+            tracing::debug!(%error, "cannot set TCP_NODELAY; small messages may be delayed");
         }
         let (near_in, near_out) = near.into_split();
         let (far_in, far_out) = far.into_split();
@@ -159,7 +159,7 @@ impl Links {
                     sleep(UNREACHABLE_PAUSE).await;
                 }
                 Err(error) => {
-                    tracing::debug!(%error, %target, "a connection is not carried");
+                    tracing::debug!(%error, %target, "the proxy could not forward a connection");
                     return None;
                 }
             }

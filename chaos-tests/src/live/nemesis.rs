@@ -114,9 +114,9 @@ impl LiveNemesis<'_> {
 
     /// Heals the network.
     fn heal_network(&mut self) -> anyhow::Result<()> {
-        let healed = self.links.heal().context("the network");
+        let healed = self.links.heal().context("healing the network");
         if let Some((number, overlapping, detail)) = self.overlapping.take() {
-            self.close(number, Ok(format!("{detail}, meanwhile")), overlapping);
+            self.close(number, Ok(format!("{detail}, concurrently with other faults")), overlapping);
         }
         healed
     }
@@ -136,7 +136,7 @@ impl LiveNemesis<'_> {
         self.findings.count_checks(Property::Recovery, 1);
         while self.context.newest_committed() <= begun {
             if Instant::now() > deadline {
-                let what = format!("nothing commits within {PROGRESS_TIMEOUT:?} after {}", name(&kind));
+                let what = format!("no transaction committed within {PROGRESS_TIMEOUT:?} after {}", name(&kind));
                 return self.findings.violation(Property::Recovery, what);
             }
             sleep(Duration::from_millis(20)).await;
@@ -157,7 +157,7 @@ impl LiveNemesis<'_> {
             if let Some(leader) = self.cluster.leader().await {
                 return Ok(leader);
             }
-            anyhow::ensure!(Instant::now() < deadline, "nobody leads");
+            anyhow::ensure!(Instant::now() < deadline, "there is no leader");
             sleep(Duration::from_millis(50)).await;
         }
     }
@@ -166,11 +166,11 @@ impl LiveNemesis<'_> {
     async fn follower(&self) -> anyhow::Result<usize> {
         let leader = self.leader().await?;
         let others: Vec<usize> = self.cluster.members().into_iter().filter(|position| *position != leader).collect();
-        self.dice.pick(&others).copied().context("there is only one member")
+        self.dice.pick(&others).copied().context("there is only one Raft member")
     }
 
     fn some_member(&self) -> anyhow::Result<usize> {
-        self.dice.pick(&self.cluster.members()).copied().context("there is no member")
+        self.dice.pick(&self.cluster.members()).copied().context("there is no Raft member")
     }
 
     /// Causes a fault; a network fault lasts for a while.

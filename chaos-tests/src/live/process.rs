@@ -57,7 +57,7 @@ impl SupervisedProcess {
     /// SIGKILL. An earlier end counts as unexplained.
     pub(super) async fn kill(&mut self) {
         if let Some(status) = self.ended() {
-            self.unexplained.push(format!("had ended ({status}) before it was killed"));
+            self.unexplained.push(format!("had exited ({status}) before it was killed"));
         }
         self.kill_if_running().await;
     }
@@ -88,7 +88,7 @@ impl SupervisedProcess {
         if let Ok(status) = &stopped
             && !status.success()
         {
-            self.unexplained.push(format!("was to stop in order, and ended otherwise ({status})"));
+            self.unexplained.push(format!("did not shut down cleanly ({status})"));
         }
         stopped.is_ok()
     }
@@ -96,7 +96,7 @@ impl SupervisedProcess {
     /// Returns descriptions of the unexplained ends since the last call. A process that has ended counts as not running.
     pub(super) fn unexplained(&mut self) -> Vec<String> {
         if let Some(status) = self.ended() {
-            self.unexplained.push(format!("ended by itself ({status})"));
+            self.unexplained.push(format!("exited unexpectedly ({status})"));
         }
         let words = self.log_tail();
         self.unexplained.drain(..).map(|what| format!("{what}: {words}")).collect()

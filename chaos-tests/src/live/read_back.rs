@@ -53,7 +53,7 @@ pub(super) async fn converged(nodes: &[Client]) -> anyhow::Result<Head> {
                     Err(problem) => problem.to_string(),
                 })
                 .collect();
-            bail!("the nodes do not come to one head within {CONVERGENCE_TIMEOUT:?}: {}", seen.join(", "));
+            bail!("the nodes did not converge on one head within {CONVERGENCE_TIMEOUT:?}: {}", seen.join(", "));
         }
         sleep(Duration::from_millis(200)).await;
     }
@@ -67,13 +67,14 @@ pub(super) async fn read_order(node: &Client, target: &Head) -> anyhow::Result<R
         let watch = Watch { from_batch, parties: Vec::new(), with_records: true };
         let mut updates = node.updates(&watch).await?;
         while reported.len() < usize::try_from(target.batch)? {
-            let Some(update) = timeout(STREAM_TIMEOUT, updates.next()).await.context("the updates fell silent")? else {
+            let Some(update) = timeout(STREAM_TIMEOUT, updates.next()).await.context("the update stream timed out")?
+            else {
                 break;
             };
             let update = update?;
             let expected = u64::try_from(reported.len())? + 1;
             if update.head.batch != expected {
-                bail!("batch {} came where {expected} was due", update.head.batch);
+                bail!("received batch {}, expected batch {expected}", update.head.batch);
             }
             let change = if update.records.is_empty() { change(node, expected).await? } else { None };
             reported.push((update.head, update.records, change));
@@ -85,8 +86,8 @@ pub(super) async fn read_order(node: &Client, target: &Head) -> anyhow::Result<R
 /// The change of the configuration in a batch without transactions. Updates do not contain it.
 pub(super) async fn change(node: &Client, batch: u64) -> anyhow::Result<Option<ConfigurationChange>> {
     let mut evidence = node.evidence(batch).await?;
-    let record = timeout(STREAM_TIMEOUT, evidence.next()).await.context("the evidence fell silent")?;
-    Ok(record.context("the evidence ended")??.change)
+    let record = timeout(STREAM_TIMEOUT, evidence.next()).await.context("the evidence stream timed out")?;
+    Ok(record.context("the evidence stream ended")??.change)
 }
 
 /// Adds the transactions to the order; they come from the journal, because nodes report only outcomes.
@@ -108,7 +109,7 @@ pub(super) fn with_transactions(
             let Some(transaction) =
                 submitted.get(&record.transaction).and_then(|bytes| ReceivedTransaction::decode(bytes).ok())
             else {
-                let what = format!("{} is in the order and was submitted by nobody", record.transaction);
+                let what = format!("{} is in the log, but no client submitted it", record.transaction);
                 findings.violation(Property::Authority, what);
                 return None;
             };
@@ -162,7 +163,10 @@ pub(super) fn check_log_time(reported: &[ReportedBatch], findings: &mut CheckRes
     findings.count_checks(Property::LogTime, reported.len());
     let latest = SystemClock.unix_millis().saturating_add(CLOCK_SKEW_MS_MAX);
     if let Some((head, ..)) = reported.iter().find(|(head, ..)| head.log_time.unix_millis() > latest) {
-        let what = format!("batch {} is stamped {}, and it is not yet {latest}", head.batch, head.log_time);
+        let what = format!(
+            "batch {} has the log time {}, which is in the future (later than {latest})",
+            head.batch, head.log_time
+        );
         findings.violation(Property::LogTime, what);
     }
 }
@@ -183,7 +187,7 @@ pub(super) async fn receipts(node: &Client, reported: &[ReportedBatch], findings
             Ok(receipt) if receipt.record == **record => {
                 receipt.verify(&cluster.identity.cluster, &keys, 1).map_err(|fault| fault.to_string())
             }
-            Ok(receipt) => Err(format!("it tells {:?}", receipt.record)),
+            Ok(receipt) => Err(format!("it contains a different outcome, {:?}", receipt.record)),
             Err(problem) => {
                 return findings.undecided(
                     Property::AppendOnly,
@@ -192,7 +196,7 @@ pub(super) async fn receipts(node: &Client, reported: &[ReportedBatch], findings
             }
         };
         if let Err(fault) = proved {
-            let what = format!("the receipt of {} proves nothing: {fault}", record.transaction);
+            let what = format!("the receipt of {} is invalid: {fault}", record.transaction);
             findings.violation(Property::AppendOnly, what);
         }
     }

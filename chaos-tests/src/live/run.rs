@@ -86,11 +86,11 @@ pub fn run(options: &LiveOptions, progress: ProgressLog<'_>) -> Result<LiveRepor
 
 /// Needs a thread of its own, because it moves to another network, together with all threads that it starts.
 fn on_network(options: &LiveOptions, progress: ProgressLog<'_>) -> anyhow::Result<LiveReport> {
-    let (network, why_not) = LiveNetwork::choose(options.network).context("making network namespaces")?;
+    let (network, why_not) = LiveNetwork::choose(options.network).context("creating network namespaces")?;
     network.enter().context("entering the network")?;
     match &why_not {
         Some(why) => progress(&format!("network: loopback, every process behind a proxy ({why})")),
-        None => progress("network: a namespace for every process, behind a proxy each"),
+        None => progress("network: a namespace and a proxy for every process"),
     }
     let runtime = runtime::Builder::new_multi_thread().enable_all().build().context("starting the runtime")?;
     runtime.block_on(Box::pin(run_cluster(options, network, why_not.as_deref(), progress)))
@@ -108,7 +108,7 @@ async fn run_cluster(
     let network_name = network.name();
     let links = Links::new(network, options.topology.clone(), &dice);
     for root in disk::reclaim() {
-        progress(&format!("unmounted what a dead run had left: {}", root.display()));
+        progress(&format!("unmounted a file system left by an aborted run: {}", root.display()));
     }
     let disks_missing = disk::missing();
     let mut skipped = Vec::new();
@@ -178,7 +178,7 @@ fn usable(
             return false;
         }
         if let Some(why) = no_disks.filter(|_| fault.needs_disk()) {
-            skipped.push(format!("{}: it needs file systems of its own ({why})", name(fault)));
+            skipped.push(format!("{}: it needs a separate file system per node ({why})", name(fault)));
             return false;
         }
         let missing = [
@@ -216,7 +216,7 @@ async fn under_faults(
     let loaded_from = context.now();
     let watcher = StatusWatcher::start(&context, nodes);
     progress(&format!(
-        "{} clients at work; {} kinds of faults for {:?}",
+        "{} clients running; injecting {} kinds of faults for {:?}",
         options.clients,
         faults.len(),
         options.duration
@@ -243,7 +243,7 @@ async fn under_faults(
     tokio::time::sleep_until(until).await;
     let mut findings = nemesis.findings;
 
-    progress("faults are over: waiting until everything is known");
+    progress("fault injection has ended: waiting until every outcome is known");
     links.heal().context("healing the network")?;
     let loaded = loaded_from..context.now();
     workloads.finish(false, &mut findings).await?;
@@ -251,7 +251,7 @@ async fn under_faults(
     findings.extend(context.findings());
     // Strategies still submit in the background, so the journal has to record submissions until the log has been read.
     context.ignore_answers();
-    progress("reading every node's order back");
+    progress("reading every node's log");
     let copies = read_copies(cluster, &mut findings).await.unwrap_or_else(|error| {
         findings.violation(Property::Recovery, format!("{error:#}"));
         Vec::new()
@@ -262,7 +262,7 @@ async fn under_faults(
     progress("checking");
     let batches = check_order(&copies, &journal, &market, &mut findings);
     if let Some(prover) = cluster.prover() {
-        progress("replaying what the prover attested");
+        progress("replaying the attested batches");
         for position in cluster.members() {
             let name = format!("n{}", position + 1);
             findings.extend(attestations::check(&cluster.direct(position)?, &name, &[prover], None).await);

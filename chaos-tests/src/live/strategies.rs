@@ -87,7 +87,7 @@ impl StrategyTraders {
             builder.issue(stock, seller.party(), Quantity::new(HOLDING)).grant(stock, seller.party());
         }
         let outcome = client.submit(&builder.prepare()?.sign(&issuer)?.finish()?).await;
-        anyhow::ensure!(outcome.is_committed(), "the traders get nothing to trade with: {outcome:?}");
+        anyhow::ensure!(outcome.is_committed(), "funding the traders failed: {outcome:?}");
         let co_signer: Arc<dyn CoSigner> = Arc::new(SignsAll(buyer.clone()));
         let options = StrategyOptions { co_signer: Some(co_signer), ..StrategyOptions::default() };
         let mut opened = Vec::new();
@@ -192,7 +192,7 @@ impl TraderResults {
         findings.count_checks(Property::Acknowledgements, self.settled.len() + self.not_settled.len());
         for (terms, transaction) in &self.settled {
             if place_of(transaction).is_none() {
-                let what = format!("a trader was told that {transaction} settled {terms}, and it did not");
+                let what = format!("the SDK reported that {transaction} settled {terms}, but it did not");
                 findings.violation(Property::Acknowledgements, what);
             }
         }
@@ -202,7 +202,7 @@ impl TraderResults {
                 if let Some(reason) = self.not_settled.get(&terms)
                     && place_of(&id).is_some_and(|place| place < ordered)
                 {
-                    let what = format!("a trader was told that {terms} is not settled ({reason}), and {id} settled it");
+                    let what = format!("the SDK reported {terms} as not settled ({reason}), but {id} settled them");
                     findings.violation(Property::Acknowledgements, what);
                 }
             }

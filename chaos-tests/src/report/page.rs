@@ -27,7 +27,7 @@ const FAMILIES: [(&str, &str, &[&str]); 4] = [
         &["partition", "one-way", "bridge", "deaf", "isolate", "pull", "lose", "slow-links", "lossy", "reset"],
     ),
     ("disks", "#b07400", &["power", "full", "stall", "slow-disk", "fail", "flip", "wipe"]),
-    ("clocks, members, snapshots, lead", "#6a4c93", &["clock", "change", "snapshot", "transfer"]),
+    ("clocks, membership, snapshots, leadership", "#6a4c93", &["clock", "change", "snapshot", "transfer"]),
 ];
 
 /// States of a node and their colours. The first entry that is a prefix of the state applies.
@@ -71,7 +71,7 @@ pub fn page(report: &LiveReport) -> String {
         escape(&setting.workloads.join(", ")),
         report.seconds,
         match setting.network.as_str() {
-            "namespaces" => "each process in a network namespace of its own, behind a proxy",
+            "namespaces" => "each process in its own network namespace, behind a proxy",
             "loopback" => "loopback, each process behind a proxy",
             other => other,
         }
@@ -115,11 +115,11 @@ fn observations(report: &LiveReport) -> String {
 fn figures(report: &LiveReport) -> String {
     let totals = &report.totals;
     let mut figures = vec![
-        ("calls of clients", totals.operations.to_string()),
+        ("client calls", totals.operations.to_string()),
         ("transactions committed", totals.committed.to_string()),
         ("transactions rejected", totals.rejected.to_string()),
         ("transactions refused", totals.refused.to_string()),
-        ("unknown in the end", totals.unknown.to_string()),
+        ("outcomes still unknown", totals.unknown.to_string()),
         ("reads", totals.reads.to_string()),
         ("batches", totals.batches.to_string()),
         ("leader changes", report.leader_changes.len().to_string()),
@@ -167,7 +167,7 @@ fn drawing(report: &LiveReport) -> String {
     };
     drawing.lines("Committed", "per second", 130.0, AxisScale::Linear, &[committed]);
     let latencies = [line(|slice| slice.max_ms, "#d08c00", false), line(|slice| slice.p50_ms, "#2463b0", false)];
-    drawing.lines("Latency", "ms: half, slowest", 110.0, AxisScale::Logarithmic, &latencies);
+    drawing.lines("Latency", "ms: median, max", 110.0, AxisScale::Logarithmic, &latencies);
     drawing.heading("Nodes");
     for track in &report.tracks {
         let (bars, terms) = states(track, report.seconds);
@@ -205,7 +205,10 @@ fn states(track: &NodeTrack, seconds: f64) -> (Vec<Bar>, Vec<f64>) {
         track.points.iter().position(|point| point.term > 0 || point.leader > 0).unwrap_or(track.points.len());
     for group in track.points.get(first_seen..).unwrap_or_default().chunk_by(same) {
         let Some(first) = group.first() else { continue };
-        let tooltip = format!("member {}: {}, term {}, applied {}", first.node, first.state, first.term, first.applied);
+        let tooltip = match first.node {
+            0 => format!("{}: {}", track.name, first.state),
+            node => format!("node {node}: {}, term {}, applied {}", first.state, first.term, first.applied),
+        };
         if let Some(last) = bars.last_mut() {
             last.end = first.at;
         }
@@ -221,7 +224,7 @@ fn states(track: &NodeTrack, seconds: f64) -> (Vec<Bar>, Vec<f64>) {
 
 fn verdicts(verdicts: &[CheckVerdict]) -> String {
     let mut text =
-        "<h2>Verdicts</h2>\n<table><tr><th></th><th>What must hold</th><th>Looked at</th><th></th></tr>\n".to_owned();
+        "<h2>Verdicts</h2>\n<table><tr><th></th><th>Property</th><th>Checked</th><th>Result</th></tr>\n".to_owned();
     for verdict in verdicts {
         let class = if verdict.violations + verdict.undecided == 0 { "good" } else { "bad" };
         let result = verdict.summary();

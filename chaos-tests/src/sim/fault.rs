@@ -2,7 +2,7 @@
 
 use clap::ValueEnum;
 
-/// A fault of a simulated cluster.
+/// A fault that can be injected into a simulated cluster.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 #[value(rename_all = "PascalCase")]
 pub enum SimFault {
@@ -12,12 +12,12 @@ pub enum SimFault {
     CrashLeader,
     /// All nodes lose power at once.
     CrashAll,
-    /// A node loses power after it has written something of a certain kind and not synced it.
+    /// A node loses power between a selected kind of write and its sync.
     CrashInWrite,
-    /// A node loses power at one of the places where its tasks wait: after so many turns of theirs.
+    /// A node loses power at an await point, after its tasks have been polled a selected number of times.
     CrashInTurn,
-    /// Two halves that are connected only through one node hold an election, and that node loses power together with the vote
-    /// that it gave. Or a voter does so, and then hears the old leader again.
+    /// Two halves that are connected only through one node hold an election, and that node loses power just as it
+    /// votes. Alternatively, a voter loses power just as it votes and then reconnects to the old leader.
     SplitVote,
     /// A node's disk fails after a few more writes, in the middle of any operation.
     FailDisk,
@@ -35,11 +35,11 @@ pub enum SimFault {
     IsolateLeader,
     /// All links work again.
     Heal,
-    /// Messages are delayed, lost or duplicated, or no longer are.
+    /// Message delay, loss or duplication starts or stops.
     ChangeWeather,
     /// A disk's syncs become slow or fast.
     ChangeDiskSpeed,
-    /// A node makes a snapshot.
+    /// A node takes a snapshot.
     Snapshot,
     /// A node's clock is set wrong.
     JumpClock,
@@ -47,7 +47,7 @@ pub enum SimFault {
     CrashValidator,
     /// A prover stops, and restarts later.
     CrashProver,
-    /// A prover freezes for a while, and then continues with everything late.
+    /// A prover is paused for a while, and then resumes.
     StallProver,
     /// Leadership is transferred.
     TransferLeader,
@@ -55,11 +55,11 @@ pub enum SimFault {
     ReplaceNode,
     /// A node's tables or snapshots are corrupted: the node must repair them, and may crash while it does.
     CorruptDisk,
-    /// Entries of a node's log are damaged: the node must stop, and a new node replaces it.
+    /// Entries of a node's log are corrupted: the node must stop, and a new node replaces it.
     CorruptLog,
     /// The next sync of a node's tables fails.
     FailTableSync,
-    /// A node freezes for a while, as under SIGSTOP, and then continues with everything late.
+    /// A node is paused for a while, as by SIGSTOP, and then resumes.
     StallNode,
     /// The network splits into two parts that are connected only through one node.
     Bridge,
@@ -70,35 +70,35 @@ pub enum SimFault {
     MoveNode,
     /// An operator exchanges the addresses of two nodes.
     SwapAddresses,
-    /// An operator starts a node again that was removed.
+    /// An operator restarts a node that was removed.
     StartRemovedNode,
-    /// An operator starts a node with an empty disk at a member's address, under its number or a new one.
+    /// An operator starts a node with an empty disk at a Raft member's address, with the same node id or a new one.
     StartEmptyNode,
-    /// An operator puts a node's disk back from a copy.
+    /// An operator rolls a node's disk back to a disk snapshot.
     RollBackDisk,
-    /// An operator starts a copy of a node's disk at another address.
+    /// An operator starts a clone of a node's disk at another address.
     CloneDisk,
-    /// An operator restores a backup beside the cluster, at a member's address.
+    /// An operator restores a backup at a Raft member's address while the original cluster is running.
     RestoreBeside,
-    /// An operator runs a second ledger, of the same name or another, whose members' addresses overlap with this one's.
+    /// An operator runs a second ledger, with the same or a different name, on some of this cluster's addresses.
     SecondLedger,
-    /// An operator shortens or lengthens the history that is kept.
+    /// An operator changes the retention period.
     ChangeHistory,
-    /// A desk loses power at one of the places where its tasks wait.
+    /// A desk loses power at an await point.
     CrashDesk,
-    /// A desk is down for longer than history is kept.
+    /// A desk is down for longer than the retention period.
     PauseDesk,
-    /// A desk freezes, perhaps for longer than history is kept.
+    /// A desk is paused, possibly for longer than the retention period.
     StallDesk,
     /// A desk is restarted with `--new-journal`.
     NewJournal,
     /// A desk loses its journal and its outbox.
     LoseDeskDisk,
-    /// A desk's folder is put back from a copy.
+    /// A desk's directory is rolled back to an earlier copy.
     RollBackDeskDisk,
-    /// The cluster of the desks is replaced by one that is restored from a backup.
+    /// The cluster that the desks use is replaced by a cluster restored from a backup.
     Restore,
-    /// The next protocol version is activated under running desks.
+    /// The next protocol version is activated while desks are running.
     RaiseProtocol,
 }
 

@@ -171,7 +171,10 @@ fn check_log_time(world: &Simulation, batches: &[Arc<BatchRecord>]) {
     world.count_checks(Property::LogTime, batches.len());
     let latest = NodeClock::exact(world).unix_millis().saturating_add(CLOCK_SKEW_MS_MAX);
     if let Some(batch) = batches.iter().find(|batch| batch.head.log_time.unix_millis() > latest) {
-        let what = format!("batch {} is stamped {}, and it is not yet {latest}", batch.head.batch, batch.head.log_time);
+        let what = format!(
+            "batch {} has the log time {}, which is in the future (later than {latest})",
+            batch.head.batch, batch.head.log_time
+        );
         world.violation(Property::LogTime, what);
     }
 }

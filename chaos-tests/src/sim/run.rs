@@ -100,7 +100,7 @@ impl SeedReport {
     /// The report of a run that ended early, as far as it got.
     fn aborted(options: &SimulationOptions, artifacts: &RunArtifacts) -> Self {
         let world = artifacts.world.get_or_init(|| Simulation::new(options.seed, false));
-        world.violation(Property::Soundness, "the simulation did not come to its end");
+        world.violation(Property::Soundness, "the simulation did not finish");
         Self::of(options, artifacts)
     }
 
@@ -278,7 +278,7 @@ async fn run(options: SimulationOptions, artifacts: &RunArtifacts) -> SeedReport
     tasks.extend(thief.clone().map(|thief| tokio::spawn(thief.run(until))));
     for task in tasks {
         if task.await.is_err() {
-            world.violation(Property::Soundness, "a part of the simulation itself panicked");
+            world.violation(Property::Soundness, "the simulator itself panicked");
         }
     }
     if calm_term.is_some_and(|before| before != term()) {
@@ -390,7 +390,7 @@ async fn recover(world: &Simulation, cluster: &SimCluster, clients: &[SimClient]
     if unknown > 0 {
         world.violation(
             Property::Recovery,
-            format!("{unknown} submissions have no answer {RECOVERY_TIMEOUT:?} after the last fault"),
+            format!("{unknown} submissions still have no outcome {RECOVERY_TIMEOUT:?} after the last fault"),
         );
     }
     if let Some(client) = clients.first() {
@@ -429,8 +429,10 @@ async fn check_log_time_advances(world: &Simulation, cluster: &SimCluster, clien
             return;
         }
         if Instant::now() > deadline {
-            let what =
-                format!("what is new is stamped {stamped}, and no clock was before {earliest} when it was submitted");
+            let what = format!(
+                "a new transaction has the log time {stamped}, but every clock had reached {earliest} when it \
+                     was submitted"
+            );
             return world.violation(Property::LogTime, what);
         }
     }
@@ -467,7 +469,7 @@ impl fmt::Display for SeedReport {
             write!(out, "\n  {violation}")?;
         }
         if let Some(why) = &self.unjudged {
-            write!(out, "\n  not judged as a whole: {why}")?;
+            write!(out, "\n  not fully checked: {why}")?;
         }
         if !self.is_sound() {
             write!(out, "\n  replay: {} --trace", self.command)?;

@@ -64,7 +64,13 @@ fn violates(report: &SeedReport, property: Property) -> bool {
 impl fmt::Display for Shrunk {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
         let left = &self.report.schedule;
-        write!(out, "{} of {} faults are enough ({} runs):", left.len(), self.faults_before, self.runs)?;
+        write!(
+            out,
+            "{} of {} faults are enough to reproduce the failure ({} runs):",
+            left.len(),
+            self.faults_before,
+            self.runs
+        )?;
         for fault in left {
             write!(out, "\n  {:>8.3} s  {:>3}  {:?}", fault.at.as_secs_f64(), fault.number, fault.kind)?;
         }

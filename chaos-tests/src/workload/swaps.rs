@@ -73,7 +73,7 @@ impl SwapTraders {
         let funding = funding.prepare()?;
         let cheat = Cheat::new(cheat, &funding.outputs());
         let outcome = client.submit(&funding.sign(&issuer)?.finish()?).await;
-        anyhow::ensure!(outcome.is_committed(), "the traders get nothing to swap: {outcome:?}");
+        anyhow::ensure!(outcome.is_committed(), "funding the swap traders failed: {outcome:?}");
         let options = StrategyOptions { patience: PATIENCE, ..StrategyOptions::default() };
         let mut traders = Vec::new();
         for (name, key) in STRATEGIES.into_iter().zip(keys) {
@@ -205,7 +205,7 @@ impl SwapTraders {
         for SwapTrader { name, strategy, .. } in &self.traders {
             while strategy.stocks().values().any(|stock| stock.claimed_positions > 0) {
                 if Instant::now() > deadline {
-                    return findings.violation(Property::Recovery, format!("a claim of {name} never ends"));
+                    return findings.violation(Property::Recovery, format!("a claim of {name} is never released"));
                 }
                 sleep(Duration::from_millis(200)).await;
             }

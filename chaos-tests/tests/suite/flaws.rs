@@ -188,12 +188,12 @@ const STOLEN: [(Flaw, StolenKey, &[Property], &str); 6] = [
     (Flaw::UnsignedChangeApplied, StolenKey::Node, &[Governors], "that no governor has signed"),
     (Flaw::OneGovernorSuffices, StolenKey::Governor, &[Governors], "that 1 of the 2 required governors"),
     (Flaw::ChangeOfAnyEpoch, StolenKey::Operator, &[Governors], "that was signed for epoch"),
-    (Flaw::VotersUnchecked, StolenKey::Node, &[Governors], "whom the governors"),
+    (Flaw::VotersUnchecked, StolenKey::Node, &[Governors], "against the governors' signed membership"),
     (
         Flaw::RestoreUnapproved,
         StolenKey::Operator,
         &[Governors],
-        "before the governors have approved the restore",
+        "before the governors approved the restore",
     ),
     (Flaw::SnapshotUnvouched, StolenKey::Node, &[Authority], "has installed a forged snapshot"),
 ];
@@ -201,7 +201,7 @@ const STOLEN: [(Flaw, StolenKey, &[Property], &str); 6] = [
 /// Bugs that parties who swap in one transaction have to find, with the check and its words.
 const SWAPPED: [(Flaw, &[Property], &str); 2] = [
     (Flaw::SwapNetUnchecked, &[AsWritten], "differs from the terms"),
-    (Flaw::AcceptanceGivenUp, &[TrueAnswers], "its swap failed"),
+    (Flaw::AcceptanceGivenUp, &[TrueAnswers], "that a swap failed"),
 ];
 
 fn swapped((flaw, found_by, words): (Flaw, &'static [Property], &'static str)) -> BugSearch {

@@ -109,7 +109,7 @@ fn assert_theft_is_refuted(governors: bool, stolen: &[StolenKey]) {
     // the governors may replace a stolen key before the thief has used it
     for report in (2..=6).map(|seed| simulate(&calm(seed, governors, stolen))).filter(|report| !report.is_sound()) {
         let of = |property| report.violations().iter().filter(move |it| it.property == property).map(|it| &it.what);
-        let forged = of(Property::Authority).find_map(|what| what.strip_suffix(" happened with false signatures"));
+        let forged = of(Property::Authority).find_map(|what| what.strip_suffix(" took effect with invalid signatures"));
         let Some((batch, name)) = forged.and_then(|what| what.rsplit_once(": ")) else { panic!("no theft: {report}") };
         let alarm = of(Property::Attestations).find_map(|what| Some(what.split_once("raises an alarm over ")?.1));
         let Some(alarm) = alarm else { panic!("no alarm: {report}") };

@@ -75,7 +75,7 @@ async fn converged(nodes: &[Client]) -> Result<Head, String> {
         for node in nodes {
             match node.position(client::Consistency::Linearizable).await {
                 Ok(head) => heads.push(head),
-                Err(problem) => tracing::debug!(%problem, "a node does not answer yet"),
+                Err(problem) => tracing::debug!(%problem, "a node is not responding yet"),
             }
         }
         if heads.len() == nodes.len() && heads.windows(2).all(|pair| pair[0] == pair[1]) {
@@ -83,7 +83,7 @@ async fn converged(nodes: &[Client]) -> Result<Head, String> {
         }
         if begun.elapsed() > CONVERGENCE_TIMEOUT {
             let seen: Vec<String> = heads.iter().map(|head| format!("batch {} {}", head.batch, head.hash())).collect();
-            return Err(format!("the nodes do not reach one head: {}", seen.join(", ")));
+            return Err(format!("the nodes did not converge on one head: {}", seen.join(", ")));
         }
         sleep(Duration::from_millis(100)).await;
     }
@@ -123,7 +123,7 @@ async fn read_history(
                 Ok(Some(Err(problem))) => return Err(problem),
                 Ok(None) if next > begins => break,
                 Ok(None) | Err(_) => {
-                    return Err(Problem::new(proto::ProblemKind::Timeout, "the update stream fell silent"));
+                    return Err(Problem::new(proto::ProblemKind::Timeout, "the update stream timed out"));
                 }
             }
         }
@@ -180,15 +180,15 @@ fn check_history(
 ) {
     let mut problem = |text: String| report.problems.push(format!("endpoint {number}: {text}"));
     if Sequence::new(history.frontier.size()) != target.size || history.frontier.root() != target.log_root {
-        problem("its outcomes do not lead to its log root".to_owned());
+        problem("its outcomes do not match its log root".to_owned());
         report.heads_agree = false;
     }
     if history.unspent() != target.unspent {
-        problem("its live outputs do not lead to its digest".to_owned());
+        problem("its unspent outputs do not match its digest".to_owned());
         report.heads_agree = false;
     }
     if history.repeated > 0 {
-        problem(format!("{} transactions stand in the order twice", history.repeated));
+        problem(format!("{} transactions appear twice in the log", history.repeated));
     }
     let missing = expected.acknowledged.iter().filter(|id| history.committed.get(id) != Some(&true)).count();
     if missing > 0 {
@@ -204,7 +204,7 @@ fn check_history(
     for (asset, supply) in expected.supply {
         let total = totals.get(asset).copied().unwrap_or_default();
         if total != *supply {
-            problem(format!("live outputs of {} add up to {total}, its supply is {supply}", asset.symbol));
+            problem(format!("unspent outputs of {} add up to {total}, but the supply is {supply}", asset.symbol));
             report.conserved = false;
         }
     }
@@ -235,8 +235,8 @@ async fn verify_receipts(nodes: &[Client], acknowledged: &[TransactionId], repor
         };
         match receipt.verify(&cluster.identity.cluster, &keys, required) {
             Ok(()) if receipt.record.transaction == *id => verified += 1,
-            Ok(()) => report.problems.push(format!("the receipt of {id} is another transaction's")),
-            Err(fault) => report.problems.push(format!("the receipt of {id} proves nothing: {fault}")),
+            Ok(()) => report.problems.push(format!("the receipt returned for {id} is for a different transaction")),
+            Err(fault) => report.problems.push(format!("the receipt of {id} is invalid: {fault}")),
         }
     }
     verified

@@ -25,4 +25,4 @@ pub mod proofs;
 pub const IS_QUICK_BUILD: bool = cfg!(debug_assertions);
 /// Stands beside every figure of the quick build.
 pub const QUICK_BUILD_NOTE: &str =
-    "This is the quick build, which is slower than a release. To measure, use `scripts/build-optimised`.";
+    "This is the quick build, which is slower than a release build. For benchmarks, use `scripts/build-optimised`.";

@@ -83,7 +83,7 @@ async fn issue(
         Outcome::Committed { .. } => Ok((id, count)),
         Outcome::Refused { problem } => Err(TradeFault::Refused(problem)),
         other @ (Outcome::Rejected { .. } | Outcome::Unknown { .. }) => {
-            Err(TradeFault::NotCommitted("an issue of live outputs", format!("{other:?}")))
+            Err(TradeFault::NotCommitted("a preload issuance", format!("{other:?}")))
         }
     }
 }

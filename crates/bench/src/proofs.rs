@@ -59,7 +59,7 @@ pub async fn audit_proofs(
     }
     let (cluster, status) = match (client.fetch_cluster().await, client.proof_status(Consistency::Linearizable).await) {
         (Ok(cluster), Ok(status)) => (cluster, status),
-        (Err(fault), _) | (_, Err(fault)) => return problem(format!("the proofs cannot be asked for: {fault}")),
+        (Err(fault), _) | (_, Err(fault)) => return problem(format!("the proof status cannot be read: {fault}")),
     };
     for prover in &status.provers {
         if let Some((batch, message)) = &prover.alarm {
@@ -87,14 +87,14 @@ pub async fn audit_proofs(
     };
     let audit = match audited {
         Ok((audit, _)) => audit,
-        Err(fault) => return problem(format!("the proofs do not hold: {fault}")),
+        Err(fault) => return problem(format!("the proofs could not be verified: {fault}")),
     };
     audit.problems.iter().for_each(|message| problem(message.clone()));
     if audit.missing_batches > 0 {
         problem(format!("{} batches are not attested", audit.missing_batches));
     }
     if audit.refuted > 0 {
-        problem(format!("{} attestations say refuted", audit.refuted));
+        problem(format!("{} attestations have the verdict refuted", audit.refuted));
     }
     let statistics = &audit.statistics;
     let seconds = number(statistics.total_us) / 1e6;
@@ -123,10 +123,13 @@ async fn await_provers(client: &Client) -> Result<(), String> {
                 return Ok(());
             }
             if begun.elapsed() > CATCH_UP_TIMEOUT {
-                return Err(format!("of {} batches {} are attested", head.batch, status.attested_batch));
+                return Err(format!(
+                    "the ledger has {} batches, but only {} are attested",
+                    head.batch, status.attested_batch
+                ));
             }
         } else if begun.elapsed() > CATCH_UP_TIMEOUT {
-            return Err("the nodes do not tell how far the ledger is proved".to_owned());
+            return Err("the nodes do not report their proof status".to_owned());
         }
         sleep(Duration::from_millis(100)).await;
     }

@@ -59,7 +59,7 @@ pub struct TradeOptions {
 #[derive(Debug, thiserror::Error)]
 pub enum TradeFault {
     /// No node accepted a transaction, so nothing happened.
-    #[error("no node takes it in: {0}")]
+    #[error("no node accepted the transaction: {0}")]
     Refused(Problem),
     /// No node answered.
     #[error("{0}")]
@@ -134,7 +134,7 @@ impl Market {
                 let transaction = builder.prepare()?.sign(issuer)?.finish()?;
                 let outcome = client.submit(&transaction).await;
                 let Outcome::Committed { record, .. } = outcome else {
-                    return Err(TradeFault::NotCommitted("an issue", format!("{outcome:?}")));
+                    return Err(TradeFault::NotCommitted("an issuance", format!("{outcome:?}")));
                 };
                 acknowledged.push(transaction.id());
                 for (pair, output) in chunk.iter_mut().zip(created(&transaction, &record)) {

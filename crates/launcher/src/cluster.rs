@@ -98,7 +98,7 @@ impl LocalCluster {
             None => std::env::temp_dir().join(format!("seriatim-{}", std::process::id())),
         };
         std::fs::create_dir_all(&directory).map_err(io("creating the cluster's directory"))?;
-        let program = programs::product().map_err(io("finding the program to start"))?;
+        let program = programs::product().map_err(io("finding the binary to start"))?;
         let mut cluster = Self::empty(directory, temporary, program);
         cluster.relay = relay;
         if options.tls {
@@ -119,7 +119,7 @@ impl LocalCluster {
             spawn(&cluster.program, prover)?;
         }
         for address in cluster.prover_endpoints() {
-            cluster.wait_until_listening("a prover's start", &address).await?;
+            cluster.wait_until_listening("prover start-up", &address).await?;
         }
         Ok(cluster)
     }

@@ -14,7 +14,7 @@ pub enum LocalFault {
         source: std::io::Error,
     },
     /// A process ended unexpectedly.
-    #[error("{name} ended ({status}); the end of its log {log}:\n{tail}")]
+    #[error("{name} exited ({status}); last lines of its log {log}:\n{tail}")]
     Exited {
         /// The name of the process.
         name: String,
@@ -26,7 +26,7 @@ pub enum LocalFault {
         tail: String,
     },
     /// An operation did not finish in time.
-    #[error("{0} did not happen within {1:?}; the logs in {2} may show why")]
+    #[error("{0} did not complete within {1:?}; see the logs in {2}")]
     Timeout(&'static str, Duration, String),
     /// The cluster cannot be set up as asked; the message says what to do.
     #[error("{0}")]

@@ -37,7 +37,7 @@ pub(crate) async fn stop_all(processes: impl IntoIterator<Item = &mut LocalProce
     let stopping = children.map(|mut child| async move {
         child.close_input();
         if timeout(STOP_TIMEOUT, child.exited()).await.is_err() {
-            tracing::warn!("a process did not stop in time and is killed");
+            tracing::warn!("a process did not stop in time; killing it");
             child.kill().await;
         }
     });

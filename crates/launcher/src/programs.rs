@@ -32,6 +32,7 @@ pub fn product() -> io::Result<PathBuf> {
         return Ok(own);
     }
     let configured = env::var_os(PRODUCT_VARIABLE).map(PathBuf::from);
-    let missing = || io::Error::other(format!("{PRODUCT} is neither beside {LABORATORY} nor on the PATH"));
+    let missing =
+        || io::Error::other(format!("{PRODUCT} was not found in the same directory as {LABORATORY} or on the PATH"));
     configured.or_else(|| find(PRODUCT)).ok_or_else(missing)
 }

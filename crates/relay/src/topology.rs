@@ -18,7 +18,7 @@ pub struct Topology {
     /// sites 1 and 2. Nodes and validators are assigned to the sites in turn. There are three sites, unless a pair names site 4 or 5
     #[arg(long, value_name = "TIME", value_parser = |text: &str| PerLink::parse(text, round_trip))]
     rtt: Option<PerLink<Duration>>,
-    /// Limit each direction between two emulated sites, such as 100Mbit/s, or 1-3=1MB/s,2-3=1MB/s
+    /// Limit the bandwidth in each direction between two emulated sites, such as 100Mbit/s, or 1-3=1MB/s,2-3=1MB/s
     #[arg(long, value_name = "RATE", value_parser = |text: &str| PerLink::parse(text, bytes_per_second))]
     bandwidth: Option<PerLink<NonZeroU64>>,
 }
@@ -87,7 +87,8 @@ impl<T: Copy> PerLink<T> {
             };
             if earlier.is_some() {
                 return Err(format!(
-                    "{item} sets a link twice: give one general value, and one per pair as in 1-2=VALUE"
+                    "{item} sets a link twice: specify one default value, and at most one value per pair, as in \
+                     1-2=VALUE"
                 ));
             }
         }
@@ -111,13 +112,15 @@ fn pair(text: &str) -> Result<(usize, usize), String> {
 fn round_trip(text: &str) -> Result<Duration, String> {
     let time = text.parse().map(Duration::from_millis).ok().or_else(|| humantime::parse_duration(text).ok());
     time.filter(|time| *time <= RTT_MAX)
-        .ok_or_else(|| format!("{text:?} is not a time up to {RTT_MAX:?}, such as 70ms"))
+        .ok_or_else(|| format!("{text:?} is not a duration of up to {RTT_MAX:?}, such as 70ms"))
 }
 
 fn bytes_per_second(text: &str) -> Result<NonZeroU64, String> {
     let (number, unit) = text.split_at(text.find(|letter: char| !letter.is_ascii_digit()).unwrap_or(text.len()));
     let invalid = || {
-        format!("{text:?} is not a rate of 100kB/s or more: give a whole number and a unit, as in 1MB/s or 100Mbit/s")
+        format!(
+            "{text:?} is not a rate of 100kB/s or more: specify a whole number and a unit, as in 1MB/s or 100Mbit/s"
+        )
     };
     let factor: u64 = match unit.trim_end_matches("/s") {
         "kB" | "KB" => 1_000,

@@ -31,11 +31,12 @@ const OUTPUTS_MAX: usize = 800;
 pub enum BlockFault {
     /// It is not a block.
     #[error(
-        "not a Bitcoin block in consensus serialization: {0}. Give the raw bytes of one block, not hex and not a blk file"
+        "not a Bitcoin block in consensus serialization: {0}. Provide the raw bytes of one block, not hex and \
+         not a blk file"
     )]
     NotABlock(#[from] bitcoin::consensus::encode::Error),
     /// The sum of its values exceeds 128 bits.
-    #[error("values of the block overflow")]
+    #[error("the block's output values overflow")]
     Overflow,
 }
 

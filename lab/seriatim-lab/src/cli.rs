@@ -11,7 +11,7 @@ use std::process::ExitCode;
 use clap::{Parser, Subcommand};
 use seriatim::cli::until_stopped;
 
-/// The laboratory of Seriatim: benchmarks, simulations and faults.
+/// Seriatim's test harness: benchmarks, simulation and fault injection.
 #[derive(Debug, Parser)]
 #[command(
     name = "seriatim-lab",
@@ -27,7 +27,7 @@ pub struct LabCli {
 
 #[derive(Debug, Subcommand)]
 enum LabCommand {
-    /// Measure the ledger's parts, strategies and limits
+    /// Benchmark the ledger's components, contention strategies and capacity
     #[command(subcommand)]
     Bench(bench::LabBenchCommand),
     Replay(replay::ReplayArguments),
@@ -36,7 +36,7 @@ enum LabCommand {
     Chaos(chaos::ChaosCommand),
     /// Run a node whose latencies follow a cost model
     Node(Box<seriatim::cli::node::NodeArgs>),
-    /// Print the completion script for a shell, with the commands of the laboratory
+    /// Print a shell completion script that includes the test harness commands
     Completions(seriatim::cli::completions::CompletionsArguments),
 }
 

@@ -129,7 +129,8 @@ async fn run_under_load(
     plan: EndurancePlan,
     report: &mut EnduranceReport,
 ) -> anyhow::Result<()> {
-    let arrivals = Arrivals::OpenLoop(Schedule::new(report.rate, 1).context("nothing settled at the peak")?);
+    let arrivals =
+        Arrivals::OpenLoop(Schedule::new(report.rate, 1).context("nothing settled while measuring peak throughput")?);
     let market = market(&clients[0], usize::try_from(pairs_for(report.rate, 1))?, 1).await?;
     let (meter, begin) = (Arc::new(Meter::default()), Instant::now() + WARM_UP);
     meter.measure(begin, plan.duration);

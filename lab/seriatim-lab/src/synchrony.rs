@@ -65,7 +65,7 @@ pub fn dependency_analysis(report: &mut StrategiesReport) {
             points.push(CurvePoint { at: count(transactions).log10(), model: None, measured: each });
         }
         report.curves.push(Curve {
-            title: format!("Dependency analysis, {percent} % conflicts: linear where it is level"),
+            title: format!("Dependency analysis, {percent} % conflicts (a flat line means linear cost)"),
             along: "transactions, decimal logarithm".to_owned(),
             value: "µs per transaction".to_owned(),
             points,
@@ -131,7 +131,8 @@ impl Burst {
         let begun = Instant::now();
         while client.proof_status(Consistency::Linearizable).await?.attested_batch < batch {
             if begun.elapsed() > PROOF_TIMEOUT {
-                let message = format!("batch {batch} was not proved within {PROOF_TIMEOUT:?}: does a prover run?");
+                let message =
+                    format!("batch {batch} was not proved within {PROOF_TIMEOUT:?}: check that a prover is running");
                 return Err(Problem::new(ProblemKind::Unreachable, message));
             }
             sleep(PROOF_POLL_INTERVAL).await;

@@ -58,8 +58,8 @@ pub(super) async fn inspect(options: &DeploymentOptions, progress: ProgressLog<'
         && matches!(refusal.kind, ProblemKind::Unauthenticated | ProblemKind::Forbidden)
     {
         bail!(
-            "the ledger is private, and the check has to read its whole log. Issue a certificate with `seriatim cert issue auditor`, \
-             and pass it with --tls-certificate and --tls-key"
+            "the ledger is private, and the check must read its whole log. Issue a certificate with `seriatim \
+             cert issue auditor`, and pass it with --tls-certificate and --tls-key"
         );
     }
     Ok(ClusterStart {

@@ -56,8 +56,8 @@ impl LiveNemesis<'_> {
                 }
             }
             let process = &mut self.cluster.nodes[position].process;
-            ensure!(process.ended().is_none(), "it exited: {}", process.log_tail());
-            ensure!(Instant::now() < deadline, "it has not repaired {flipped:?}: {}", process.log_tail());
+            ensure!(process.ended().is_none(), "the node exited: {}", process.log_tail());
+            ensure!(Instant::now() < deadline, "the node has not repaired {flipped:?}: {}", process.log_tail());
             sleep(Duration::from_millis(100)).await;
         }
     }

@@ -63,7 +63,10 @@ impl LiveNemesis<'_> {
         self.restart(&[position]).await?;
         under_load.context("under load")?;
         at_start.context("started on a full disk")?;
-        Ok(format!("{} ended, ended again while it was full, and came back", names(&[position])))
+        Ok(format!(
+            "{} exited, exited again when restarted on the full disk, and then recovered",
+            names(&[position])
+        ))
     }
 
     /// Checks that the node ends on its own and reports that no space is left. It is not running afterwards.
@@ -77,8 +80,8 @@ impl LiveNemesis<'_> {
         }
         self.cluster.nodes[position].process.kill_if_running().await;
         let words = self.cluster.nodes[position].process.log_tail();
-        let status = ended.with_context(|| format!("n{} went on although its disk is full", position + 1))?;
-        anyhow::ensure!(words.contains("no space left"), "n{} ended ({status}): {words}", position + 1);
+        let status = ended.with_context(|| format!("n{} kept running although its disk is full", position + 1))?;
+        anyhow::ensure!(words.contains("no space left"), "n{} exited ({status}): {words}", position + 1);
         Ok(())
     }
 
@@ -122,8 +125,8 @@ impl LiveNemesis<'_> {
         self.cluster.nodes[position].process.kill_if_running().await;
         self.cluster.nodes[position].disk.restore_power()?;
         self.restart(&[position]).await?;
-        let ended = ended.context("the node went on although its disk fails every write")?;
-        Ok(format!("{} ended ({ended}) and came back", names(&[position])))
+        let ended = ended.context("the node kept running although its disk fails every write")?;
+        Ok(format!("{} exited ({ended}) and recovered", names(&[position])))
     }
 
     /// A node has to end after a failed sync: the disk may have dropped the data, and the next sync would still succeed.
@@ -134,9 +137,9 @@ impl LiveNemesis<'_> {
         let ended = self.await_exit(position, DETECTION_TIMEOUT).await;
         let words = self.cluster.nodes[position].process.log_tail();
         let lost = self.cut_power(&[position]).await?;
-        let status = ended.with_context(|| format!("n{} went on although its syncs fail", position + 1))?;
-        anyhow::ensure!(DISK_EXIT_CODES.contains(&status.code()), "n{} ended ({status}): {words}", position + 1);
-        Ok(format!("it ended ({status}); then no power: {lost}"))
+        let status = ended.with_context(|| format!("n{} kept running although its syncs fail", position + 1))?;
+        anyhow::ensure!(DISK_EXIT_CODES.contains(&status.code()), "n{} exited ({status}): {words}", position + 1);
+        Ok(format!("the node exited ({status}); then power was cut: {lost}"))
     }
 
     /// The damaged node has to refuse, or to report the same order as the leader; it must never start on a damaged log. Finally a
@@ -150,14 +153,14 @@ impl LiveNemesis<'_> {
         anyhow::ensure!(stopped, "n{} did not stop in time", position + 1);
         let Some(flipped) = self.cluster.nodes[position].disk.flip_bit(&self.dice)? else {
             self.restart(&[position]).await?;
-            return Ok("nothing to flip a bit of".to_owned());
+            return Ok("there is no file to corrupt".to_owned());
         };
         self.cluster.start_node(position)?;
         let found = self.inspect_damaged(position).await;
         self.cluster.nodes[position].process.kill_if_running().await;
         let replaced = self.replace(position).await?;
         let (refused, how) = found.with_context(|| flipped.what.clone())?;
-        anyhow::ensure!(refused || !flipped.of_log, "{}: {how} although its log is damaged", flipped.what);
+        anyhow::ensure!(refused || !flipped.of_log, "{}: {how} although its log is corrupt", flipped.what);
         Ok(format!("{}: {}: {how}; {replaced}", names(&[position]), flipped.what))
     }
 
@@ -176,17 +179,19 @@ impl LiveNemesis<'_> {
         let words = self.cluster.nodes[position].process.log_tail();
         let words: String = words.rsplit(" | ").next().unwrap_or_default().chars().take(240).collect();
         if let Some(status) = ended {
-            anyhow::ensure!(DISK_EXIT_CODES.contains(&status.code()), "it ended ({status}): {words}");
-            return Ok((true, format!("it refused ({status}: {words})")));
+            anyhow::ensure!(DISK_EXIT_CODES.contains(&status.code()), "the node exited ({status}): {words}");
+            return Ok((true, format!("the node refused to run ({status}: {words})")));
         }
         Ok(match reported {
-            Some(Ok(batches)) => (false, format!("it returned {batches} batches unchanged")),
+            Some(Ok(batches)) => (false, format!("the node returned {batches} batches unchanged")),
             Some(Err(problem)) if problem.kind == ProblemKind::StorageFailed => {
-                (false, format!("it refused to tell them: {problem}"))
+                (false, format!("the node refused to serve its batches: {problem}"))
             }
-            Some(Err(_)) if self.has_found_corruption(position).await => (false, "it began a repair".to_owned()),
-            Some(Err(problem)) => anyhow::bail!("it does not tell what it has, for no good reason: {problem}"),
-            None => anyhow::bail!("it neither ended nor took part: {words}"),
+            Some(Err(_)) if self.has_found_corruption(position).await => (false, "the node began a repair".to_owned()),
+            Some(Err(problem)) => {
+                anyhow::bail!("the node failed to serve its batches with an unexpected error: {problem}")
+            }
+            None => anyhow::bail!("the node neither exited nor rejoined the cluster: {words}"),
         })
     }
 

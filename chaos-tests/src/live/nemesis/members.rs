@@ -16,9 +16,9 @@ impl LiveNemesis<'_> {
         self.cluster.remove(position).await?;
         self.cluster.join_fresh(position).await?;
         let is_ready = self.cluster.await_ready_node(position, READY_TIMEOUT).await;
-        anyhow::ensure!(is_ready, "the new member at n{} does not take part", position + 1);
+        anyhow::ensure!(is_ready, "the new node at n{} did not join the cluster", position + 1);
         let new = self.cluster.nodes[position].id;
-        Ok(format!("member {new} took the place of member {old}"))
+        Ok(format!("node {new} replaced node {old}"))
     }
 
     /// Adds a member at the spare place, or removes it again.
@@ -28,11 +28,11 @@ impl LiveNemesis<'_> {
             self.cluster.remove(spare).await?;
             let ended = self.await_exit(spare, DETECTION_TIMEOUT).await;
             self.cluster.nodes[spare].process.kill_if_running().await;
-            anyhow::ensure!(ended.is_some_and(|status| status.success()), "the removed member did not end in order");
-            return Ok(format!("the member at n{} was removed, and ended", spare + 1));
+            anyhow::ensure!(ended.is_some_and(|status| status.success()), "the removed node did not exit cleanly");
+            return Ok(format!("the node at n{} was removed and exited", spare + 1));
         }
         self.cluster.join_fresh(spare).await?;
-        Ok(format!("member {} joined at n{}", self.cluster.nodes[spare].id, spare + 1))
+        Ok(format!("node {} joined at n{}", self.cluster.nodes[spare].id, spare + 1))
     }
 
     /// Asks a node for a snapshot, which makes it flush its tables. Failures do not matter: it does so on its own later.
@@ -54,7 +54,7 @@ impl LiveNemesis<'_> {
         }
         sleep(Duration::from_millis(500)).await;
         self.restart(&[away]).await?;
-        Ok(format!("on all, while {} was away", names(&[away])))
+        Ok(format!("on all nodes, while {} was offline", names(&[away])))
     }
 
     pub(super) async fn transfer_leader(&mut self) -> anyhow::Result<String> {

@@ -54,7 +54,7 @@ impl LiveNemesis<'_> {
         let (from, to) = (self.some_member()?, self.follower().await?);
         let to = if from == to { self.leader().await? } else { to };
         let means = self.cut(&[(LinkEnd::Node(from), LinkEnd::Node(to))])?;
-        Ok(format!("n{} does not reach n{}, by {means}", from + 1, to + 1))
+        Ok(format!("n{} cannot reach n{}, blocked by {means}", from + 1, to + 1))
     }
 
     pub(super) async fn bridge(&self) -> anyhow::Result<String> {
@@ -68,7 +68,7 @@ impl LiveNemesis<'_> {
         let directions: Vec<_> = apart.flat_map(|(left, right)| [(left, right), (right, left)]).collect();
         let means = self.cut(&directions)?;
         Ok(format!(
-            "only {} reaches both {} and {}, by {means}",
+            "only {} reaches both {} and {}, partitioned by {means}",
             names(&[between]),
             names(&left),
             names(&right)
@@ -85,7 +85,7 @@ impl LiveNemesis<'_> {
             }
         }
         let means = self.cut(&directions)?;
-        Ok(format!("{} by {means}", names(&[leader])))
+        Ok(format!("{}, blocked by {means}", names(&[leader])))
     }
 
     pub(super) async fn pull_cable(&self) -> anyhow::Result<String> {
@@ -96,7 +96,7 @@ impl LiveNemesis<'_> {
 
     pub(super) fn lose_address(&self) -> anyhow::Result<String> {
         let position = self.some_member()?;
-        self.links.network().take_address(LinkEnd::Node(position)).context("the address cannot be taken away")?;
+        self.links.network().take_address(LinkEnd::Node(position)).context("the address cannot be removed")?;
         Ok(names(&[position]))
     }
 
@@ -107,7 +107,7 @@ impl LiveNemesis<'_> {
     pub(super) fn conditions(&self, conditions: LinkConditions) -> String {
         self.links.set_conditions(conditions);
         let LinkConditions { delay_ms, jitter_ms, loss_per_mille } = conditions;
-        format!("{delay_ms} to {} ms, {loss_per_mille} of 1000 lost", delay_ms + jitter_ms)
+        format!("delay of {delay_ms} to {} ms, {loss_per_mille} in 1000 packets lost", delay_ms + jitter_ms)
     }
 
     pub(super) async fn reset_links(&mut self) -> anyhow::Result<String> {

@@ -104,9 +104,9 @@ impl LiveNemesis<'_> {
         let process = &mut self.cluster.nodes[position].process;
         process.kill_if_running().await;
         let (said, name) = (process.log_tail(), names(&[position]));
-        let status = ended.with_context(|| format!("the process at {name} went on: {said}"))?;
-        anyhow::ensure!(process.log_contains(words), "the process at {name} ended ({status}): {said}");
-        Ok(format!("the process at {name} ended ({status})"))
+        let status = ended.with_context(|| format!("the process at {name} kept running: {said}"))?;
+        anyhow::ensure!(process.log_contains(words), "the process at {name} exited ({status}): {said}");
+        Ok(format!("the process at {name} exited ({status})"))
     }
 }
 

@@ -25,7 +25,7 @@ impl LiveNemesis<'_> {
             let time_limit = READY_TIMEOUT + self.cluster.copy_timeout().await;
             let is_ready = self.cluster.await_ready_node(*position, time_limit).await;
             let words = || self.cluster.nodes[*position].process.log_tail();
-            anyhow::ensure!(is_ready, "node {} does not take part again: {}", position + 1, words());
+            anyhow::ensure!(is_ready, "node {} did not rejoin the cluster: {}", position + 1, words());
         }
         Ok(())
     }
@@ -86,7 +86,7 @@ impl LiveNemesis<'_> {
         self.cluster.nodes[position].clock_offset_ms = offset;
         self.cluster.nodes[position].process.kill().await;
         self.restart(&[position]).await?;
-        Ok(format!("{} is {offset} ms off from now on", names(&[position])))
+        Ok(format!("the clock of {} is now offset by {offset} ms", names(&[position])))
     }
 
     /// Waits until the node ends on its own, and returns its exit status.

@@ -68,7 +68,7 @@ pub(in crate::sim) async fn run(options: SimulationOptions, artifacts: &RunArtif
         calls.extend(faults);
         let recovering = async {
             let have_ended = join_all(calls).await.iter().all(Result::is_ok);
-            auditor.check(Property::Soundness, have_ended, || "a part of the simulation itself panicked".to_owned());
+            auditor.check(Property::Soundness, have_ended, || "the simulator itself panicked".to_owned());
             pay_at_every_desk(&callers).await;
             if let Ok(reader) = reader.await {
                 reader.finish().await;

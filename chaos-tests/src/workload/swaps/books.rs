@@ -66,7 +66,7 @@ impl SwapBooks {
         findings.count_checks(Property::TrueAnswers, self.settled.len() + self.failed.len());
         for (terms, transaction) in &self.settled {
             if settled_by.get(terms).is_none_or(|(id, _)| id != transaction) {
-                let what = format!("a trader was told that {transaction} settled {terms}, and it did not");
+                let what = format!("the SDK reported that {transaction} settled {terms}, but it did not");
                 findings.violation(Property::TrueAnswers, what);
             }
         }
@@ -75,7 +75,7 @@ impl SwapBooks {
                 && signed.is_none_or(|signed| signed == *id)
                 && *place < ordered
             {
-                let what = format!("a trader was told that its swap failed ({reason}), and {id} settled it");
+                let what = format!("the SDK reported that a swap failed ({reason}), but {id} settled it");
                 findings.violation(Property::TrueAnswers, what);
             }
         }
@@ -85,18 +85,18 @@ impl SwapBooks {
     fn departure(&self, body: &Body, movements: &Movements) -> Option<String> {
         let settled: Vec<TermsId> = movements.terms.iter().map(|entry| entry.terms.id()).collect();
         if let Some(terms) = settled.iter().find(|terms| !self.agreed.contains(terms)) {
-            return Some(format!("{terms} settle, to which nobody has agreed"));
+            return Some(format!("{terms} were settled, but no trader agreed to them"));
         }
         for note in body.notes.iter().filter(|note| self.honest.contains(&note.author())) {
             let is_given = |terms: &TermsId| matches!(note, Note::Reference { party, reference, .. } if self.references.contains(&(*terms, *party, reference.clone())));
             if !settled.iter().any(is_given) {
-                return Some(format!("{} says what it has never said: {note:?}", note.author()));
+                return Some(format!("a note is attributed to {}, which never wrote it: {note:?}", note.author()));
             }
         }
         let mut surplus = BTreeMap::<(Party, AssetType), i128>::new();
         let spent = movements.inputs.iter().map(|input| (&input.contract, -1));
         for (contract, sign) in spent.chain(movements.outputs.iter().map(|output| (output, 1))) {
-            let Contract::Position(held) = contract else { return Some(format!("{contract:?} is no position")) };
+            let Contract::Position(held) = contract else { return Some(format!("{contract:?} is not a position")) };
             *surplus.entry((held.owner, held.asset)).or_default() += sign * held.quantity.minor_units();
         }
         for leg in movements.terms.iter().flat_map(|entry| &entry.terms.legs) {

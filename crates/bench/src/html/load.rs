@@ -4,7 +4,7 @@ use super::Page;
 use super::chart::{Chart, ChartLine};
 use crate::report::{Latency, ProcessMetrics, ProcessSample, Report, SecondMetrics, number};
 
-const TIME: &str = "time since the measured part began, s";
+const TIME: &str = "time since measurement began, s";
 const MEBIBYTE: f64 = 1_048_576.0;
 
 /// The report of a run as a page.
@@ -14,9 +14,11 @@ pub fn load_page(report: &Report) -> String {
     let cluster = format!("nodes {}, validators {}", report.nodes, report.validators);
     let mut page = Page::new(&report.workload, &format!("{cluster}, {}", settings.join(", ")));
     let verdict = match (report.is_good(), report.audit_skipped) {
-        (true, false) => "The end state holds: heads agree, nothing is lost or locked, assets are conserved.",
-        (true, true) => "The end state was not audited.",
-        (false, _) => "Something is wrong; see the problems.",
+        (true, false) => {
+            "The final state passed the audit: heads agree, nothing is lost or locked, assets are conserved."
+        }
+        (true, true) => "The final state was not audited.",
+        (false, _) => "The run failed; see the problems listed.",
     };
     page.verdict(report.is_good(), verdict);
     page.facts(&facts(report));
@@ -104,17 +106,17 @@ fn charts(report: &Report) -> [Chart; 5] {
         .lines(counted("settlements offered", &|metrics| metrics.offered))
         .lines(counted("settlements pushed back", &|metrics| metrics.pushed_back))
         .lines(counted("transactions refused", &|metrics| metrics.refused));
-    let settlements = Chart::new("Latency of settlements", TIME, "ms")
+    let settlements = Chart::new("Settlement latency", TIME, "ms")
         .logarithmic()
         .line(timeline("p50", &|metrics| metrics.settlement_latency_ms.p50))
         .line(timeline("p99", &|metrics| metrics.settlement_latency_ms.p99))
         .line(timeline("longest", &|metrics| metrics.settlement_latency_ms.max));
-    let transactions = Chart::new("Latency of transactions", TIME, "ms")
+    let transactions = Chart::new("Transaction latency", TIME, "ms")
         .logarithmic()
         .line(timeline("p50", &|metrics| metrics.transaction_latency_ms.p50))
         .line(timeline("p99", &|metrics| metrics.transaction_latency_ms.p99))
         .line(timeline("longest", &|metrics| metrics.transaction_latency_ms.max));
-    let cpu = Chart::new("CPU by process", TIME, "busy processors").lines(report.processes.iter().map(cpu_line));
+    let cpu = Chart::new("CPU by process", TIME, "busy cores").lines(report.processes.iter().map(cpu_line));
     let memory = |process: &ProcessMetrics| {
         let point = |sample: &ProcessSample| (sample.seconds, mebibytes(sample.rss_bytes));
         ChartLine::new(process.name.clone(), process.samples.iter().map(point).collect())

@@ -57,7 +57,7 @@ impl LocalCluster {
         let mut process = self.process("desk".to_owned(), arguments, http.clone(), http.clone());
         spawn(&self.program, &mut process)?;
         self.desk = Some(process);
-        self.wait_until_listening("the desk's start", &http).await?;
+        self.wait_until_listening("desk start-up", &http).await?;
         let scheme = if self.certificates.is_some() { "https" } else { "http" };
         Ok(LocalDesk { page: format!("{scheme}://{http}/#token={token}"), http, token_file })
     }

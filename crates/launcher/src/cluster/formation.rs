@@ -41,7 +41,7 @@ impl LocalCluster {
             if started.elapsed() > START_TIMEOUT {
                 let directory = self.directory.display().to_string();
                 tracing::warn!(?views, "the cluster is not ready");
-                return Err(LocalFault::Timeout("the cluster's start", START_TIMEOUT, directory));
+                return Err(LocalFault::Timeout("cluster start-up", START_TIMEOUT, directory));
             }
             sleep(Duration::from_millis(50)).await;
         }
@@ -86,7 +86,7 @@ impl LocalCluster {
             self.refuse_unadmitted(&[]).await?;
             if started.elapsed() > START_TIMEOUT {
                 let directory = self.directory.display().to_string();
-                return Err(LocalFault::Timeout("the provers' admission", START_TIMEOUT, directory));
+                return Err(LocalFault::Timeout("prover admission", START_TIMEOUT, directory));
             }
             sleep(Duration::from_millis(100)).await;
         }

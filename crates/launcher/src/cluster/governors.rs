@@ -31,7 +31,8 @@ impl LocalCluster {
     /// If the cluster has no validator process, a key cannot be stored, or the change does not take effect in time.
     pub async fn govern(&self) -> Result<(), LocalFault> {
         if self.validators.is_empty() {
-            let why = "two certificates need a validator beside the node itself: give --validators 1 or more";
+            let why = "two validator certificates require a validator in addition to the node itself: use --validators 1 \
+                 or more";
             return Err(LocalFault::Refused(why.to_owned()));
         }
         let (client, started) = (self.client()?, Instant::now());
@@ -46,7 +47,7 @@ impl LocalCluster {
         // an election may be in progress
         while let Err(problem) = self.appoint(&client, &keys).await {
             if started.elapsed() > START_TIMEOUT {
-                return Err(LocalFault::Refused(format!("the governors are not appointed: {problem}")));
+                return Err(LocalFault::Refused(format!("the governors could not be appointed: {problem}")));
             }
             sleep(Duration::from_millis(100)).await;
         }
@@ -81,8 +82,9 @@ impl LocalCluster {
         let mut missing = validators.map(|key| ("validator", key)).chain(provers.map(|key| ("prover", key)));
         match missing.next().filter(|_| settings.has_governors()) {
             Some((role, key)) => Err(LocalFault::Refused(format!(
-                "this ledger has governors, who have not admitted the {role} {key}: start it with as many --{role}s as \
-                 before, and have them sign `seriatim admin add-{role} {key} --prepare FILE`"
+                "this ledger's governors have not admitted the {role} {key}: start the cluster with as many \
+                 --{role}s as before, and have the governors sign `seriatim admin add-{role} {key} --prepare \
+                 FILE`"
             ))),
             None => Ok(()),
         }

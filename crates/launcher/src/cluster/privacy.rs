@@ -18,7 +18,7 @@ impl LocalCluster {
     pub async fn make_private(&self) -> Result<String, LocalFault> {
         let (started, access) = (Instant::now(), self.access());
         loop {
-            let mut refusal = "no node answers".to_owned();
+            let mut refusal = "no node responds".to_owned();
             if let Some(node) = self.nodes.first()
                 && let Some(mut admin) = connect_admin(&access, &node.address).await
             {
@@ -29,7 +29,7 @@ impl LocalCluster {
             }
             // an election may be in progress
             if started.elapsed() > START_TIMEOUT {
-                return Err(LocalFault::Refused(format!("the ledger is not made private: {refusal}")));
+                return Err(LocalFault::Refused(format!("the ledger could not be made private: {refusal}")));
             }
             sleep(Duration::from_millis(100)).await;
         }

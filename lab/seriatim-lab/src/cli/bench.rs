@@ -12,22 +12,22 @@ use std::process::ExitCode;
 
 use seriatim::cli::bench::ReportArguments;
 
-/// Measures clusters and single steps.
+/// Benchmark clusters and individual processing steps.
 #[derive(Debug, clap::Subcommand)]
 pub(super) enum LabBenchCommand {
-    /// Measure rate and latency against offered load, nodes and validators
+    /// Measure how throughput and latency vary with offered load and the number of nodes and validators
     Scale(scale::ScaleArguments),
-    /// Measure every contention strategy, under the cost model of a slow ledger or at this ledger's own speed
+    /// Benchmark the contention strategies, at native speed or under a cost model that emulates a slow ledger
     Strategies(Box<strategies::StrategiesArguments>),
-    /// Measure parallel batches: throughput up to the proof, scaling, latency and dependency analysis
+    /// Benchmark parallel batches: throughput including proving, scaling, latency and dependency analysis
     Synchrony(synchrony::SynchronyArguments),
-    /// Measure a large ledger under long load, through restarts, a new node, a backup and pruning
+    /// Benchmark a large ledger under sustained load, with restarts, a node replacement, a backup and pruning
     Endurance(endurance::EnduranceArguments),
     /// Compare two reports
     Compare(compare::CompareArguments),
-    /// Measure what proving costs: fresh, incremental, cold and warm, by size, contention and chain length; needs no cluster
+    /// Measure the cost of proving by batch size, contention and chain length, without a cluster
     Prove(prove::ProveArguments),
-    /// Measure single steps: encode, decode, verify, apply, commitments, flush
+    /// Run microbenchmarks: encode, decode, verify, apply, commitments, flush
     Micro(micro::MicroArguments),
 }
 

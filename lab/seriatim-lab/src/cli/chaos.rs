@@ -21,14 +21,14 @@ pub(crate) enum ChaosCommand {
     Report(ChaosReportArguments),
 }
 
-/// Create a web page from a run of real processes
+/// Generate the HTML report for a completed fault test
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Example:\n  seriatim chaos report chaos/1 && open chaos/1/report.html")]
 pub(crate) struct ChaosReportArguments {
-    /// The directory of the run
+    /// The run's output directory
     #[arg(value_name = "DIRECTORY")]
     directory: PathBuf,
-    /// File to write the page to [default: report.html in that directory]
+    /// File to write the report to [default: report.html in that directory]
     #[arg(long, value_name = "FILE")]
     out: Option<PathBuf>,
 }
@@ -51,7 +51,7 @@ fn report(arguments: &ChaosReportArguments) -> anyhow::Result<ExitCode> {
         format!("reading {}: `seriatim chaos run --out {}` writes it", file.display(), arguments.directory.display())
     })?;
     let report: LiveReport =
-        serde_json::from_str(&text).with_context(|| format!("{} is not the report of a run", file.display()))?;
+        serde_json::from_str(&text).with_context(|| format!("{} is not a fault test report", file.display()))?;
     let out = arguments.out.clone().unwrap_or_else(|| arguments.directory.join("report.html"));
     output::page(&out, &page(&report))?;
     Ok(ExitCode::SUCCESS)

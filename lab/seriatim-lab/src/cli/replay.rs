@@ -30,7 +30,7 @@ const VALIDITY: Duration = Duration::from_secs(4 * 3_600);
     after_help = "The file holds one block in consensus serialization (raw bytes).\nKeys are derived from scripts. Outputs of earlier blocks are issued first, because a block does not contain their values.\n\nExamples:\n  seriatim replay --block block.raw\n  seriatim replay --block block.raw --clients 64 --report replay.json"
 )]
 pub(crate) struct ReplayArguments {
-    /// File with the block
+    /// The block file
     #[arg(long)]
     block: PathBuf,
     /// Number of clients in the shuffled replay

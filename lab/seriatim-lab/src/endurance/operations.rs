@@ -163,7 +163,11 @@ async fn fresh_snapshot(cluster: &LocalCluster) -> anyhow::Result<()> {
 async fn await_goal(what: &str, goal: u64, read: impl AsyncFn() -> Option<u64>) -> anyhow::Result<()> {
     let (mut reached, mut progressed) = (None, Instant::now());
     while reached < Some(goal) {
-        ensure!(progressed.elapsed() < STALL_TIMEOUT, "{what} stands at {} of {goal}", reached.unwrap_or_default());
+        ensure!(
+            progressed.elapsed() < STALL_TIMEOUT,
+            "{what} has stalled at {} of {goal}",
+            reached.unwrap_or_default()
+        );
         sleep(Duration::from_millis(100)).await;
         let now = read().await;
         if now > reached {
@@ -176,7 +180,7 @@ async fn await_goal(what: &str, goal: u64, read: impl AsyncFn() -> Option<u64>) 
 /// Waits until every node has applied what any has now.
 async fn await_applied(cluster: &LocalCluster) -> anyhow::Result<()> {
     let indexes = async || cluster.status().await.into_iter().map(|view| Some(view.status?.applied_index));
-    let goal = indexes().await.flatten().max().context("no node answers")?;
+    let goal = indexes().await.flatten().max().context("no node responds")?;
     await_goal("a node's log", goal, async || indexes().await.min()?).await
 }
 
@@ -196,6 +200,6 @@ pub(super) async fn check_end(cluster: &LocalCluster) -> anyhow::Result<u64> {
     await_applied(cluster).await?;
     let mut heads: Vec<_> = cluster.status().await.into_iter().map(|view| Some(view.status?.head)).collect();
     heads.dedup();
-    ensure!(matches!(heads.as_slice(), [Some(_)]), "the nodes do not show the same head");
+    ensure!(matches!(heads.as_slice(), [Some(_)]), "the nodes report different heads");
     Ok(transactions)
 }

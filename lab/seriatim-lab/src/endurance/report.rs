@@ -109,7 +109,8 @@ impl EnduranceReport {
         let mut facts = vec![(
             "Filled",
             format!(
-                "{filled:.0} MB a node: {filled_settlements} settlements in batches, a year at {a_year:.1} a minute"
+                "{filled:.0} MB per node: {filled_settlements} batched settlements, equivalent to one year at \
+                 {a_year:.1} per minute"
             ),
         )];
         facts.extend(self.peak.map(|peak| ("Peak", format!("{peak:.0} settlements/s"))));
@@ -133,11 +134,11 @@ impl EnduranceReport {
         let verdict = if is_sound {
             "Every batch is proved, and the nodes agree."
         } else {
-            "Something is wrong; see the problems."
+            "The run failed; see the problems listed."
         };
         page.verdict(
             is_sound && met == self.bars.len(),
-            &format!("{verdict} {met} of {} bars are met.", self.bars.len()),
+            &format!("{verdict} {met} of {} targets are met.", self.bars.len()),
         );
         page.facts(&self.facts());
         let latency = |name, value: fn(&Latency) -> f64| {
@@ -160,7 +161,7 @@ impl EnduranceReport {
         let settled =
             (1..).zip(&self.settlements_by_second).map(|(second, count)| (number(second) / 60.0, number(*count)));
         page.charts(&[
-            Chart::new("Latency of settlements", TIME, "ms").logarithmic().lines([
+            Chart::new("Settlement latency", TIME, "ms").logarithmic().lines([
                 latency("p50", |it| it.p50),
                 latency("p99", |it| it.p99),
                 latency("longest", |it| it.max),

@@ -14,17 +14,17 @@ const MODES: [ProvingMode; 5] = [
 /// Renders the report of a run.
 #[must_use]
 pub fn prove_page(report: &ProveReport) -> String {
-    let mut page = Page::new(report.workload, &format!("{}; processor time of one thread", report.solver));
+    let mut page = Page::new(report.workload, &format!("{}; single-thread CPU time", report.solver));
     let verdict = if report.is_good() {
-        "Everything honest was proved, and nothing else."
+        "All valid evidence was proved, and no invalid evidence was."
     } else {
-        "Something honest was not proved, or something planted was; see the report."
+        "Valid evidence was not proved, or an injected violation was missed; see the report."
     };
     page.verdict(report.is_good(), verdict);
     let mut facts = vec![("Transactions proved", report.transactions.to_string())];
     for fit in &report.fits {
         let text = format!(
-            "{}: {:.2} µs per transaction and {:.0} µs once; the measurements lie within {:.0} % of that line",
+            "{}: {:.2} µs per transaction plus a fixed {:.0} µs; the measurements lie within {:.0} % of that line",
             fit.proving_mode.name(),
             fit.micros_per_transaction,
             fit.constant_micros,
@@ -33,13 +33,13 @@ pub fn prove_page(report: &ProveReport) -> String {
         facts.push(("Growth", text));
     }
     if let Some(fit) = &report.memory_fit {
-        facts.push(("Growth of memory", memory_growth(fit)));
+        facts.push(("Memory growth", memory_growth(fit)));
     }
     if let Some(block) = &report.block {
         let yes = |holds: bool| if holds { "yes" } else { "no" };
         facts.push(("Block", format!("{} transactions, all proved: {}", block.transactions, yes(block.proved))));
-        let planted = format!("refuted: {}; named: {}", yes(block.planted_refuted), yes(block.planted_named));
-        facts.push(("Planted double spend", planted));
+        let planted = format!("refuted: {}; identified: {}", yes(block.planted_refuted), yes(block.planted_named));
+        facts.push(("Injected double spend", planted));
     }
     if let Some(recorded) = &report.recorded {
         let text = format!(
@@ -59,7 +59,7 @@ pub fn prove_page(report: &ProveReport) -> String {
         let steps = recorded.steps.iter();
         let rows: Vec<Vec<String>> =
             steps.map(|step| vec![step.name.to_owned(), format!("{:.2}", step.micros_per_transaction)]).collect();
-        page.rows("What a prover does with that evidence, warm", &["step", "µs per transaction"], &rows);
+        page.rows("Prover time by step for that evidence, with a warm cache", &["step", "µs per transaction"], &rows);
     }
     page.finish(report.workload)
 }
@@ -68,7 +68,7 @@ pub fn prove_page(report: &ProveReport) -> String {
 #[must_use]
 pub fn memory_growth(fit: &MemoryFit) -> String {
     format!(
-        "{:.0} bytes per transaction and {:.0} MiB once; the measurements lie within {:.0} % of that line",
+        "{:.0} bytes per transaction plus a fixed {:.0} MiB; the measurements lie within {:.0} % of that line",
         fit.bytes_per_transaction, fit.constant_mib, fit.largest_deviation_percent
     )
 }
@@ -119,7 +119,7 @@ fn charts(report: &ProveReport) -> [Chart; 3] {
     let time = Chart::new("Time per transaction by size", "transactions, powers of ten", "µs per transaction")
         .logarithmic()
         .lines(by_size(&per_transaction))
-        .line(ChartLine::new("the older prover (the last was given up)", older.collect()));
+        .line(ChartLine::new("the older prover (its last run did not finish)", older.collect()));
     let warm = report.rows.iter().filter(is_swept).filter(|row| row.proving_mode == ProvingMode::WarmCache);
     let points = warm.map(|row| (size(row).log10(), row.resident_mib)).collect();
     let memory = Chart::new("Resident memory by size", "transactions, powers of ten", "MiB")

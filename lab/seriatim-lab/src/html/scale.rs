@@ -11,11 +11,11 @@ const OFFERED: &str = "settlements offered per second";
 #[must_use]
 pub fn scale_page(scale: &ScaleReport) -> String {
     let capacity = format!(
-        "A closed loop reached {:.0} settlements per second; open loops offered parts of that.",
+        "A closed loop reached {:.0} settlements per second; open loops offered percentages of that rate.",
         scale.capacity_settlements_per_second
     );
     let mut page = Page::new(&scale.workload, &capacity);
-    let verdict = if scale.is_good() { "Every run was good." } else { "A run was not good; see the report." };
+    let verdict = if scale.is_good() { "Every run passed." } else { "A run failed; see the report." };
     page.verdict(scale.is_good(), verdict);
     let rows: Vec<Vec<String>> = scale.points.iter().map(|point| cells(point).to_vec()).collect();
     page.rows("Runs", &COLUMNS, &rows);
@@ -63,7 +63,7 @@ fn charts(scale: &ScaleReport) -> Vec<Chart> {
     };
     let throughput = Chart::new("Rate against offered load", OFFERED, "settlements per second")
         .line(ChartLine::new("committed", offered(&|report| report.settlements_per_second)))
-        .line(ChartLine::new("all that was offered", offered(&rate_offered)));
+        .line(ChartLine::new("offered load", offered(&rate_offered)));
     let latency = Chart::new("Latency against offered load", OFFERED, "settlement latency, ms")
         .logarithmic()
         .line(ChartLine::new("p50", offered(&|report| report.settlement_latency_ms.p50)))

@@ -44,17 +44,19 @@ fn figures(report: &StrategiesReport) -> Vec<Vec<String>> {
 fn figures_verdict(report: &StrategiesReport) -> String {
     let wanted = report.rows.iter().filter(|row| row.wanted != ExpectedRelation::Beside).count();
     match report.failing().count() {
-        0 => format!("All {wanted} figures of which something is wanted are as wanted."),
-        some => format!("{some} of {wanted} figures of which something is wanted are not as wanted: see \"NO\" below."),
+        0 => format!("All {wanted} figures that have a target meet it."),
+        some => format!("{some} of the {wanted} figures that have a target miss it: see \"NO\" below."),
     }
 }
 
 fn state_verdict(report: &StrategiesReport) -> &'static str {
     match (report.audit.audit_skipped, report.audit.is_good()) {
-        (true, true) => "The end state was not audited.",
-        (true, false) => "Something went wrong; see the problems.",
-        (false, true) => "The end state holds: heads agree, nothing is lost or locked, assets are conserved.",
-        (false, false) => "The end state does not hold; see the problems.",
+        (true, true) => "The final state was not audited.",
+        (true, false) => "The run failed; see the problems listed.",
+        (false, true) => {
+            "The final state passed the audit: heads agree, nothing is lost or locked, assets are conserved."
+        }
+        (false, false) => "The final state failed the audit; see the problems listed.",
     }
 }
 
@@ -130,7 +132,7 @@ fn run_cells(run: &ScenarioResult) -> Vec<String> {
 fn charts(report: &StrategiesReport) -> Vec<Chart> {
     let mut charts = vec![latency_by_rate(report)];
     charts.extend(report.curves.iter().map(curve));
-    let mut live = Chart::new("Live positions of the hot parties", "time, s", "positions");
+    let mut live = Chart::new("Unspent positions of the hot parties", "time, s", "positions");
     for run in POOLING_STRATEGIES.iter().filter_map(|kind| most_positions(report, kind)) {
         let points = run.live_positions.iter().map(|(at, live)| (*at, number(*live)));
         live = live.line(ChartLine::new(run.scenario.clone(), points.collect()));
@@ -158,7 +160,7 @@ fn latency_by_rate(report: &StrategiesReport) -> Chart {
         }
     }
     let chart =
-        Chart::new("Latency by throughput, each run a dot", "settlements per second", "settlement latency p50, ms");
+        Chart::new("Latency by throughput, one point per run", "settlements per second", "settlement latency p50, ms");
     kinds.into_iter().fold(chart.logarithmic().scattered(), |chart, kind| {
         let of_kind = report.runs.iter().filter(|run| run.strategy.split(':').next() == Some(kind));
         let timed = of_kind.filter(|run| run.burst_seconds == 0.0);

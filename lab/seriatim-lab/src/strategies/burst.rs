@@ -46,8 +46,6 @@ pub(super) fn plan(model: &CostModel, report: &mut StrategiesReport) -> SplitPla
     let plan = SplitPlan::fastest(COUNT, model, &bounds);
     let tree = plan.fan_outs.iter().map(usize::to_string).collect::<Vec<_>>().join(" × ");
     let tree = if tree.is_empty() { "one position".to_owned() } else { format!("a tree of {tree} positions") };
-    report
-        .remarks
-        .push(format!("The planner's plan for {COUNT} settlements is {tree}, and batches of {}.", plan.batch));
+    report.remarks.push(format!("For {COUNT} settlements, the planner chose {tree} and batches of {}.", plan.batch));
     plan
 }

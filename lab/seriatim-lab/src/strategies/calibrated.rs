@@ -181,8 +181,9 @@ impl CalibratedTable<'_> {
         let tree = SplitPlan { fan_outs: vec![10, 10, 10], batch: 1 };
         let whole = SplitPlan { fan_outs: Vec::new(), batch: SETTLEMENTS_MAX };
         self.report.remarks.push(format!(
-            "Without a limit on size, the model settles 1,000 in one transaction in {:.2} s. One of ours holds {}, so that as many are settled in \
-             one, and compared with what the same model says of them.",
+            "With no size limit, the model completes 1,000 settlements in one transaction in {:.2} s. A Seriatim \
+             transaction holds at most {}, so the benchmark settles that many and compares the result with the \
+             model's prediction for that size.",
             SplitPlan { batch: burst::COUNT, ..whole.clone() }.predict(burst::COUNT, &model).as_secs_f64(),
             SETTLEMENTS_MAX,
         ));

@@ -151,9 +151,10 @@ impl<'a> Native<'a> {
         let runs = options.strategies.iter().map(runs).sum::<usize>();
         let of = swept + runs + if options.rate.is_some() { 0 } else { best * LATENCY_RUNS };
         report.remarks.push(format!(
-            "Sizes are log-normal with a median of {MEDIAN} and a sigma of {SIGMA}, but for bursts. Peaks are searched in a closed \
-             loop; {OFFERED_PERCENT} % and {NEARLY_ALL_PERCENT} % of a peak are offered in an open one. The best is the fastest, where the peak of \
-             one whose p99 was N times {P99_MAX_MS} ms there counts for an N-th."
+            "Except in bursts, sizes are log-normal with a median of {MEDIAN} and a sigma of {SIGMA}. A closed \
+             loop finds each strategy's peak throughput, and open loops then offer {OFFERED_PERCENT} % and \
+             {NEARLY_ALL_PERCENT} % of that peak. Strategies are ranked by peak throughput, divided by N if the \
+             open-loop p99 latency exceeded {P99_MAX_MS} ms by a factor of N."
         ));
         Self { options, observer, report, costs: None, best: [const { None }; CONSTRAINTS.len()], begun: 0, of }
     }
@@ -210,7 +211,7 @@ impl<'a> Native<'a> {
         let costs = fit(&alone, &busy);
         self.report.fitted = costs;
         let Some(costs) = costs else {
-            self.report.remarks.push("no line fits the sweep: nothing is predicted".to_owned());
+            self.report.remarks.push("the sweep has no linear fit, so there are no predictions".to_owned());
             return Ok(());
         };
         self.costs = Some(costs);

@@ -43,7 +43,7 @@ pub enum ScenarioFault {
     #[error(transparent)]
     Open(#[from] OpenFault),
     /// A proposal failed.
-    #[error("a proposal was not made: {0}")]
+    #[error("a proposal failed: {0}")]
     Proposal(Unsettled),
 }
 

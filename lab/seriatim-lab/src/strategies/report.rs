@@ -117,12 +117,13 @@ impl FigureRow {
         if self.wanted == ExpectedRelation::About && self.is_timed() && slower > 0.0 {
             let enough = (slower / TOLERANCE).ceil() * f64::from(slowdown);
             format!(
-                "{deviation}. It is slower: what this machine itself takes adds to the model's times. With --slowdown {enough:.0} it \
-                 weighs less."
+                "{deviation}. The run is slower because this machine's processing time adds to the modelled \
+                 delays. Use --slowdown {enough:.0} to reduce that effect."
             )
         } else {
             format!(
-                "{deviation}. This machine's own time does not explain that: look at the run by itself, with --part."
+                "{deviation}. This machine's processing time does not explain the difference. Repeat the run on \
+                 its own with --part."
             )
         }
     }

@@ -77,9 +77,7 @@ pub(in crate::sim) async fn run(options: SimulationOptions, artifacts: &RunArtif
         scenes.extend(faults);
         let closing = async {
             let have_ended = join_all(scenes).await.iter().all(Result::is_ok);
-            clerks
-                .model()
-                .check(Property::Soundness, have_ended, || "a part of the simulation itself panicked".to_owned());
+            clerks.model().check(Property::Soundness, have_ended, || "the simulator itself panicked".to_owned());
             if world.violated().is_none() {
                 clerks.close().await;
             }

@@ -10,15 +10,15 @@ use serde_json::json;
 use super::strategies::read_rows;
 
 const EXAMPLES: &str = "\
-Rows are matched by strategy and figure. The ratio is that of the medians. The spread is the lowest and the highest ratio \
-between any later and any earlier value. A single report has a value for each fifth of the measured time, or for each run. \
-If both sides have only one value, there is no spread.
+Rows are matched by strategy and figure. The ratio is the later median divided by the earlier median. The spread is \
+the lowest and the highest ratio between any later and any earlier value. A single report has a value for each fifth \
+of the measured time, or for each run. If both sides have only one value, there is no spread.
 
 Examples:
   seriatim bench compare before.json after.json
   seriatim bench compare --before a1.json --before a2.json --after b1.json --after b2.json";
 
-/// Compare two reports: ratios with their spread.
+/// Compare benchmark reports, and print the ratio and spread of each figure.
 #[derive(Debug, clap::Args)]
 #[command(after_help = EXAMPLES)]
 pub(crate) struct CompareArguments {

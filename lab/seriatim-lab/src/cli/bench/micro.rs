@@ -17,11 +17,11 @@ Examples:
   seriatim bench micro verify
   seriatim bench micro 'apply|flush' --seconds 10";
 
-/// Measure what each step of a transaction costs, with criterion.
+/// Measure the cost of each transaction processing step, using Criterion.
 #[derive(Debug, clap::Args)]
 #[command(after_help = EXAMPLES)]
 pub(crate) struct MicroArguments {
-    /// Only steps whose names match this regular expression
+    /// Run only the steps whose names match this regular expression
     filter: Option<String>,
     /// Approximate time to measure each step, in seconds
     #[arg(long, default_value_t = 2, value_parser = typed::seconds(1..=600))]

@@ -14,34 +14,35 @@ use seriatim::cli::evidence::EvidenceFile;
 use seriatim::cli::{drawing, output, progress};
 
 const EXAMPLES: &str = "\
-Five ways of proving the same obligations are measured: a fresh solver for every chunk (the baseline, on the first 2,000 \
-transactions), one incremental solver without a cache, one with a cold cache of patterns, one with a warm cache, and the \
-linear checker alone, which includes the signatures. Times are processor time of one thread, so other work on the machine does not count.
+Five ways of proving the same obligations are measured: a fresh solver for every chunk (the baseline, on the first \
+2,000 transactions), one incremental solver without a cache, one with a cold pattern cache, one with a warm cache, \
+and the linear checker alone, which also verifies signatures. Times are single-thread CPU time, so other work on the \
+machine does not count.
 
-Without --size, --contention, --depth and --workload, the sizes are 10 to 100,000, followed by 10,000 transactions of each \
-workload, each contention and each depth.
+Without --size, --contention, --depth and --workload, the sizes are 10 to 100,000, followed by 10,000 transactions of \
+each workload, each contention and each depth.
 
 Examples:
   seriatim bench prove --html prove.html --report prove.json
   seriatim bench prove --size 10000 --contention 50 --depth 10
-  seriatim bench prove --size 1000 --block block.raw       proves a whole block, and refutes a planted double spend
+  seriatim bench prove --size 1000 --block block.raw       proves a whole block, and refutes an injected double spend
   seriatim verify ledger --cluster venue --node-key 6ace85… --save-evidence e.bin
   seriatim bench prove --evidence e.bin                    shows the cost per transaction of that ledger, step by step";
 
-/// Measure what proving costs, without a cluster.
+/// Measure the cost of proving, without a cluster.
 #[derive(Debug, clap::Args)]
 #[command(after_help = EXAMPLES)]
 pub(crate) struct ProveArguments {
-    /// Only these numbers of transactions, separated by commas
+    /// Transaction counts to measure, separated by commas
     #[arg(long, value_delimiter = ',', value_parser = clap::value_parser!(u32).range(1..=1_000_000))]
     size: Vec<u32>,
-    /// Only these shares of transactions that lose a race, in percent, separated by commas
+    /// Contention levels to measure (the percentage of transactions that lose a race), separated by commas
     #[arg(long, value_delimiter = ',', value_parser = clap::value_parser!(u8).range(..=90))]
     contention: Vec<u8>,
-    /// Only chains of these lengths, separated by commas
+    /// Dependency chain lengths to measure, separated by commas
     #[arg(long, value_delimiter = ',', value_parser = clap::value_parser!(u16).range(1..=1_000))]
     depth: Vec<u16>,
-    /// Only these workloads, separated by commas
+    /// Workloads to measure, separated by commas
     #[arg(long, value_delimiter = ',')]
     workload: Vec<WorkloadName>,
     /// Also prove this Bitcoin block, a file with raw bytes in consensus serialization
@@ -50,8 +51,8 @@ pub(crate) struct ProveArguments {
     /// Draw the block's dependency graph into this SVG file
     #[arg(long, value_name = "FILE", requires = "block")]
     svg: Option<PathBuf>,
-    /// Prove the batches of a ledger, from a file that `verify ledger --save-evidence` wrote; without any of the options above,
-    /// prove only these
+    /// Prove the batches in a file written by `verify ledger --save-evidence`. Unless one of the options above is also
+    /// set, nothing else is measured
     #[arg(long, value_name = "FILE")]
     evidence: Option<PathBuf>,
     /// Run only the linear checker
@@ -186,7 +187,7 @@ fn print(report: &ProveReport) {
         let yes = |holds: bool| if holds { "yes" } else { "NO" };
         println!("  block: {} transactions, all proved: {}", block.transactions, yes(block.proved));
         println!(
-            "  planted double spend refuted: {}, named: {}",
+            "  injected double spend refuted: {}, identified: {}",
             yes(block.planted_refuted),
             yes(block.planted_named)
         );

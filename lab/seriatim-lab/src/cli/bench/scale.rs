@@ -26,7 +26,8 @@ Examples:
   seriatim bench scale --duration 20 --report scale.json
   seriatim bench scale --settlements-per-tx 50 --in-flight 64 --validators 2";
 
-/// Measure rate and latency against offered load, nodes and validators, each on temporary clusters.
+/// Measure how throughput and latency vary with offered load and the number of nodes and validators, on temporary
+/// clusters.
 #[derive(Debug, clap::Args)]
 #[command(after_help = EXAMPLES)]
 pub(crate) struct ScaleArguments {
@@ -36,13 +37,13 @@ pub(crate) struct ScaleArguments {
     /// How long to run each load before measuring, in seconds
     #[arg(long, default_value_t = 2, value_parser = typed::seconds(0..=3_600))]
     warm_up: u64,
-    /// Settlements in flight in the closed loops; use enough that waiting for answers does not limit the rate
+    /// Settlements in flight in the closed loops; use enough that waiting for responses does not limit the rate
     #[arg(long, default_value_t = 1_024, value_parser = value_parser!(u32).range(1..=100_000))]
     in_flight: u32,
     /// Settlements per transaction
     #[arg(long, default_value_t = 1, value_parser = value_parser!(u16).range(1..=200))]
     settlements_per_tx: u16,
-    /// Client connections that share the pairs
+    /// Number of client connections, shared by all trading pairs
     #[arg(long, default_value_t = 3, value_parser = value_parser!(u16).range(1..=1_000))]
     connections: u16,
     /// Voting nodes, in runs that do not vary their number
@@ -51,7 +52,7 @@ pub(crate) struct ScaleArguments {
     /// Validator processes, in runs that do not vary their number
     #[arg(long, default_value_t = 1, value_parser = value_parser!(u8).range(..=16))]
     validators: u8,
-    /// Skip the audit of every node's history after each run; the report says so
+    /// Skip the audit of every node's history after each run; the report records that it was skipped
     #[arg(long)]
     no_audit: bool,
     #[command(flatten)]
@@ -101,7 +102,7 @@ impl ScaleArguments {
             Sweep::OfferedLoad { percent } => {
                 let capacity = scale.capacity().context("the closed loop comes first")?;
                 let rate = rate(percent, capacity.settlements_committed, duration);
-                let schedule = Schedule::new(rate, self.settlements_per_tx).context("rates begin at 1")?;
+                let schedule = Schedule::new(rate, self.settlements_per_tx).context("the rate must be at least 1")?;
                 (Arrivals::OpenLoop(schedule), pairs_for(rate, self.settlements_per_tx))
             }
         };

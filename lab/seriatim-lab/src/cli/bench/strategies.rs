@@ -29,21 +29,21 @@ const DEADLINE: Duration = Duration::from_secs(600);
 
 const EXAMPLES: &str = "\
 A settlement is a proposal, which locks the counterparty's cash, and a transaction in which the hot party accepts and \
-settles. The strategies are those of the client library; docs/applications/strategies.md says when to choose which.
+settles. The strategies come from the SDK; docs/applications/strategies.md explains how to choose one.
 
---mode calibrated starts a cluster whose gateway delays every transaction as the slow-ledger cost model \
-demands: 250 ms, 10 ms more per settlement, 10 processors of 100 units per second. Every figure that it predicts must be \
-reproduced within 5 %. With --slowdown N, everything takes N times as long and is reported in the model's time, so that \
-this machine's own delays weigh less.
+--mode calibrated starts a cluster whose gateway delays every transaction according to the slow-ledger cost model: \
+250 ms, 10 ms more per settlement, 10 processors of 100 units per second. Every figure that it predicts must be \
+reproduced within 5 %. With --slowdown N, everything takes N times as long and is reported in the model's time, so \
+that this machine's own delays have less effect.
 
---mode native delays nothing. A sweep over batches of 1 to 100 fits fixed_tx, var_tx and max_throughput to this ledger. \
-Beside the figure of every strategy stand the one that this fit predicts and the one of the slow-ledger model. A closed \
-loop finds the peak of each strategy. Open loops then offer 70 and 95 % of the peak, which shows the latency of \
-settlements and whether the ledger keeps up.
+--mode native adds no delay. A sweep over batches of 1 to 100 fits fixed_tx, var_tx and max_throughput to this \
+ledger. Each strategy's result is shown next to the predictions of this fit and of the slow-ledger model. A closed \
+loop finds the peak of each strategy. Open loops then offer 70 and 95 % of the peak, which shows settlement latency \
+and whether the ledger keeps up.
 
-In native mode, the sweep, each strategy, and three more runs at 70 % of the peak of each of the best strategies have a \
-ledger of their own. New nodes take most of their memory in the first ten seconds, so these three runs have a warm-up \
-that is five times as long.
+In native mode, the sweep and each strategy use a fresh ledger. Each of the best strategies then runs three more \
+times at 70 % of its peak, again on a fresh ledger. New nodes allocate most of their memory in the first ten seconds, \
+so these three runs have a warm-up that is five times as long.
 
 Examples:
   seriatim bench strategies --mode calibrated --report strategies.json
@@ -57,19 +57,19 @@ Examples:
 #[derive(Debug, clap::Args)]
 #[command(after_help = EXAMPLES)]
 pub(crate) struct StrategiesArguments {
-    /// Under the cost model of a slow ledger, or at this ledger's own speed
+    /// Whether to emulate a slow ledger with a cost model (calibrated) or to run at full speed (native)
     #[arg(long, value_enum, default_value_t = Mode::Calibrated)]
     mode: Mode,
-    /// Calibrated: only these parts of the table; repeat for several
+    /// Calibrated: run only this part of the table; can be repeated
     #[arg(long, value_parser = part)]
     part: Vec<CalibratedPart>,
     /// Calibrated: how many times slower than the model to run
     #[arg(long, default_value_t = 1, value_parser = value_parser!(u32).range(1..=100))]
     slowdown: u32,
-    /// Native: only these strategies; repeat for several
+    /// Native: run only this strategy; can be repeated
     #[arg(long)]
     strategy: Vec<StrategyConfig>,
-    /// Native: skip the sweep over batches; nothing is then fitted or predicted
+    /// Native: skip the batch size sweep, and with it the fitted model and its predictions
     #[arg(long)]
     no_sweep: bool,
     /// Native: offer this many settlements per second in an open loop, instead of searching for peaks; skips the sweep
@@ -90,7 +90,7 @@ pub(crate) struct StrategiesArguments {
     /// Validator processes of the temporary cluster; without any, the nodes check transactions themselves
     #[arg(long, default_value_t = 1, value_parser = value_parser!(u8).range(..=16))]
     validators: u8,
-    /// Skip the audit of every node's history at the end; the report says so
+    /// Skip the audit of every node's history at the end; the report records that it was skipped
     #[arg(long)]
     no_audit: bool,
     #[command(flatten)]
@@ -344,7 +344,10 @@ pub(super) fn read_rows(file: &Path) -> anyhow::Result<Vec<crate::strategies::re
     let report: serde_json::Value =
         serde_json::from_str(&text).with_context(|| format!("{} is not JSON", file.display()))?;
     let rows = report.get("rows").cloned().with_context(|| {
-        format!("{} has no rows: give a report of `bench strategies` or `bench synchrony`", file.display())
+        format!(
+            "{} has no rows: specify a report written by `bench strategies` or `bench synchrony`",
+            file.display()
+        )
     })?;
     serde_json::from_value(rows)
         .with_context(|| format!("the rows of {} were written by another version", file.display()))

@@ -28,13 +28,14 @@ const WAITING_EFFICIENCY: f64 = 0.8;
 
 const EXAMPLES: &str = "\
 The benchmarks are: throughput against batch size; scaling over threads and validator processes; latency of one \
-transaction with and without the batching pipeline, and of one settlement with and without a batching strategy; parallel \
-against serial execution; and the dependency analysis alone, from 10 to 100,000 transactions with 0, 5 and 50 % conflicts. \
-The throughput of a batch is measured until its outcomes are known, and until its proof is in the ledger.
+transaction with and without the batching pipeline, and of one settlement with and without a batching strategy; \
+parallel against serial execution; and the dependency analysis alone, from 10 to 100,000 transactions with 0, 5 and \
+50 % conflicts. The throughput of a batch is measured until its outcomes are known, and until its proof is in the \
+ledger.
 
-Speed-ups are limited by the machine's cores, which nodes, validators and the load share. Therefore the validators also run \
-with answers delayed by 2 ms per transaction, as if each validator were one slow core of its own. What is lost then is lost \
-in distributing the work.
+Speed-ups are limited by the machine's cores, which nodes, validators and the load share. Therefore the validators \
+also run with responses delayed by 2 ms per transaction, as if each validator had its own slow core. Any shortfall \
+from linear scaling in those runs is the overhead of distributing the work.
 
 Examples:
   seriatim bench synchrony --report synchrony.json
@@ -51,14 +52,14 @@ enum SynchronyPart {
     Waiting,
 }
 
-/// Measure parallel batches: throughput up to the proof, scaling, latency and dependency analysis.
+/// Benchmark parallel batches: throughput including proving, scaling, latency and dependency analysis.
 #[derive(Debug, clap::Args)]
 #[command(after_help = EXAMPLES)]
 pub(crate) struct SynchronyArguments {
-    /// Only these parts [default: all]; the analysis needs no cluster
+    /// Run only these parts [default: all]; the analysis needs no cluster
     #[arg(long, value_enum, value_delimiter = ',')]
     part: Vec<SynchronyPart>,
-    /// How long to measure each run over threads and validators, in seconds
+    /// Duration of each thread and validator scaling run, in seconds
     #[arg(long, default_value_t = 5, value_parser = typed::seconds(1..=3_600))]
     seconds: u64,
     /// Voting nodes of the temporary clusters
@@ -81,8 +82,8 @@ pub(super) async fn run(arguments: SynchronyArguments) -> anyhow::Result<ExitCod
     if arguments.part != [SynchronyPart::Analysis] {
         arguments.on_clusters(&mut report).await?;
         report.remarks.push(format!(
-            "nodes, validators and the load share {cores} cores: speed-ups beyond that are not possible here, except \
-             with validators that wait."
+            "nodes, validators and the load share {cores} cores: speed-ups beyond that are not possible here, \
+             except with artificially delayed validators."
         ));
     }
     finish(&report, &arguments.output)

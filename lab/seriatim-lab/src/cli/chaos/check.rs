@@ -57,7 +57,7 @@ pub(crate) struct CheckArguments {
     /// Limit on the average number of calls per second. The check's memory grows with the number of calls
     #[arg(long, default_value_t = 300, value_parser = clap::value_parser!(u32).range(150..), value_name = "CALLS")]
     rate: u32,
-    /// Workloads of the clients; all by default
+    /// Client workloads to run; all by default
     #[arg(long, value_enum, value_delimiter = ',', value_name = "WORKLOAD,…")]
     workloads: Vec<ClientWorkload>,
     #[command(flatten)]
@@ -73,7 +73,7 @@ pub(crate) struct CheckArguments {
 fn positive_duration(text: &str) -> Result<Duration, String> {
     Some(typed::duration(text)?)
         .filter(|duration| duration.as_secs() > 0)
-        .ok_or_else(|| "it must be at least 1s".to_owned())
+        .ok_or_else(|| "the duration must be at least 1s".to_owned())
 }
 
 pub(crate) async fn run(arguments: CheckArguments) -> anyhow::Result<ExitCode> {

@@ -13,15 +13,15 @@ use service::telemetry;
 
 use super::results;
 
-/// Run a cluster of real processes under faults, and check the end state against its clients' records
+/// Start a cluster of real processes, inject faults, and check the final state against the client history
 ///
-/// The command starts nodes, validators and a prover on this machine, and injects faults while clients record every answer that
-/// they get. At the end, it reads the order from every node and checks it against these records.
+/// The command starts nodes, validators and a prover on this machine, and injects faults while clients record every
+/// response. It then reads the log from every node and checks it against the recorded history.
 ///
-/// Each process is behind a proxy, which cuts, slows and breaks links. Some faults need more. If this process can create
-/// network namespaces (as root, with the tools ip, unshare, nsenter and setpriv), each process gets its own: then the kernel
-/// can cut links too, and cables can be pulled. If it can mount file systems (as root, with loop devices), each node gets its
-/// own: then power can be cut. Otherwise, the run skips these faults and says so.
+/// Each process runs behind a proxy that can cut, delay and reset connections. Some faults need extra privileges.
+/// Kernel-level partitions and unplugged cables need a network namespace per process (root, with the tools ip, unshare,
+/// nsenter and setpriv). Power cuts need a file system per node (root, with loop devices). Faults that cannot be
+/// injected are skipped and listed in the report.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
@@ -33,11 +33,11 @@ pub(crate) struct RunArguments {
     /// How long to inject faults
     #[arg(long, default_value = "60s", value_parser = typed::duration)]
     duration: Duration,
-    /// Calls that clients must make. On a slow machine, the run continues until they are made, for at most four times the
-    /// duration
+    /// Minimum number of client calls. On a slow machine, the run is extended to reach this number, up to four times
+    /// the duration
     #[arg(long, default_value_t = 0, value_name = "CALLS")]
     operations: usize,
-    /// Seed that determines the faults and their order, but not how processes react [default: another one each time]
+    /// Seed that determines the faults and their order, but not how processes react [default: a new seed for each run]
     #[arg(long)]
     seed: Option<u64>,
     /// Number of voting nodes
@@ -46,20 +46,20 @@ pub(crate) struct RunArguments {
     /// Number of validator processes
     #[arg(long, default_value_t = 2)]
     validators: u8,
-    /// Run no prover. With one, its attestations are replayed at the end
+    /// Do not run a prover. By default a prover runs, and its attestations are verified by replay at the end
     #[arg(long)]
     no_prover: bool,
-    /// Let nodes keep as much of their log as in production. By default they keep so little that a node that was away needs a
-    /// snapshot
+    /// Retain as much of the Raft log as in production. By default nodes retain so little that a node needs a snapshot
+    /// to catch up after an outage
     #[arg(long)]
     usual_log: bool,
-    /// Number of clients, each of which waits for its answers
+    /// Number of concurrent clients. Each waits for a response before it sends its next request
     #[arg(long, default_value_t = 12, value_parser = clap::value_parser!(u16).range(1..))]
     clients: u16,
     /// Faults to inject; all by default
     #[arg(long, value_enum, value_delimiter = ',', value_name = "FAULT,…")]
     faults: Vec<Fault>,
-    /// Workloads of the clients; all by default
+    /// Client workloads to run; all by default
     #[arg(long, value_enum, value_delimiter = ',', value_name = "WORKLOAD,…")]
     workloads: Vec<ClientWorkload>,
     /// Network between the processes
@@ -67,7 +67,8 @@ pub(crate) struct RunArguments {
     network: NetworkChoice,
     #[command(flatten)]
     topology: launcher::Topology,
-    /// Directory for data, logs, histories and the report [default: chaos/SEED, or chaos/SEED-2 where that is taken, and so on]
+    /// Directory for data, logs, histories and the report [default: chaos/SEED, or chaos/SEED-2 if that exists, and so
+    /// on]
     #[arg(long, value_name = "DIRECTORY")]
     out: Option<PathBuf>,
     /// Print the report as JSON

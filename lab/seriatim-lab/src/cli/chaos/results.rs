@@ -13,7 +13,7 @@ pub(super) fn directory(chosen: Option<PathBuf>, name: &str) -> anyhow::Result<P
     let directory = chosen.or_else(|| [first.clone()].into_iter().chain(later).find(is_free)).unwrap_or(first);
     anyhow::ensure!(
         is_free(&directory),
-        "{} holds another run: choose another directory with --out, or remove this one",
+        "{} already holds another run: choose another directory with --out, or remove this one",
         directory.display()
     );
     Ok(directory)
@@ -45,7 +45,7 @@ fn print(report: &LiveReport) {
     }
     let totals = &report.totals;
     println!(
-        "  {} calls of clients: {} committed, {} rejected, {} refused, {} unknown, {} reads; {} batches",
+        "  {} client calls: {} committed, {} rejected, {} refused, {} unknown, {} reads; {} batches",
         totals.operations,
         totals.committed,
         totals.rejected,
@@ -56,7 +56,7 @@ fn print(report: &LiveReport) {
     );
     if let (Some(median), Some(worst)) = (report.recovery_median, report.recovery_worst) {
         println!(
-            "  leader killed {} times: commits again after {median:.2} s at the median, {worst:.2} s at worst",
+            "  leader killed {} times: commits resumed after {median:.2} s (median), {worst:.2} s (maximum)",
             report.recoveries.len()
         );
     }

@@ -18,21 +18,21 @@ use seriatim::cli::typed;
 
 /// Run whole clusters in one thread, with simulated time, network and disks
 ///
-/// The simulation runs the real code of nodes, validators, provers and the client library. A seed always gives the same
-/// execution, to the byte: a seed that failed once fails again.
+/// The simulation runs the real code of nodes, validators, provers and the SDK. It is deterministic: a seed always
+/// produces exactly the same execution, so every failure can be reproduced.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
   seriatim chaos sim --seed 7                      one seed
   seriatim chaos sim --seed 7 --trace              prints every event to standard error
-  seriatim chaos sim --seed 7 --leave-out 3,5      without some of its faults, which --shrink names
+  seriatim chaos sim --seed 7 --leave-out 3,5      omits faults 3 and 5, as numbered by --shrink
   seriatim chaos sim --seed 7 --faults SplitVote,CrashAll            with only these kinds of faults
   seriatim chaos sim --seed 1 --count 500          seeds 1 to 500, on every core
   seriatim chaos sim --desks --count 1000          firms that settle through desks
-  seriatim chaos sim --day --count 1000            desks that keep, match and net instructions
-  seriatim chaos sim --swaps --count 500           also swaps in one transaction, some with a cheat
-  seriatim chaos sim --governors --count 500       ledgers with governors, and thieves with one key
-  seriatim chaos sim --steal node --calm           the same thief where there are no governors: this fails
+  seriatim chaos sim --day --count 1000            desks that queue, match and net instructions
+  seriatim chaos sim --swaps --count 500           adds single-transaction swaps, some with a dishonest party
+  seriatim chaos sim --governors --count 500       ledgers with governors, and attackers with one stolen key
+  seriatim chaos sim --steal node --calm           the same attack without governors (expected to fail)
   seriatim chaos sim --seed $(date +%s) --for 8h --keep failing-seeds.txt      a nightly run, with new seeds each time")]
 pub(crate) struct SimArguments {
     /// The first seed
@@ -41,28 +41,31 @@ pub(crate) struct SimArguments {
     /// Number of seeds
     #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u64).range(1..))]
     count: u64,
-    /// Run seeds for this long, whatever the count
+    /// Run seeds for this long, ignoring --count
     #[arg(long = "for", value_name = "TIME", value_parser = positive_duration)]
     time: Option<Duration>,
     /// Length of each simulation, in steps. A step is half a simulated second with one or two faults
     #[arg(long, default_value_t = chaos_tests::STEPS, value_parser = clap::value_parser!(u32).range(1..))]
     steps: u32,
-    /// Simulate firms with desks and a wallet, and check their books. A fault of desks in --faults implies it
+    /// Simulate firms with desks and a wallet, and check their books. Implied if --faults includes a desk fault
     #[arg(long)]
     desks: bool,
-    /// Simulate a settlement day: desks keep instructions over a midnight, while firms change them and funds are scarce
+    /// Simulate a settlement day: desks queue instructions across midnight, while firms amend them and funds are scarce
     #[arg(long, conflicts_with_all = ["desks", "swaps", "governors", "steal"])]
     day: bool,
     /// Also let parties swap in one transaction, with counterparties that cheat or vanish, and check their books
     #[arg(long, conflicts_with_all = ["desks", "governors"])]
     swaps: bool,
-    /// Make every ledger private. Parties swap on it while an outsider asks for their business, or with --desks or --day, firms use desks
+    /// Make every ledger private. Parties swap while an outsider tries to read their data. With --desks or --day, firms
+    /// use desks instead
     #[arg(long, conflicts_with_all = ["governors", "steal"])]
     private: bool,
-    /// Give every ledger governors, and require two of them and two certificates. Some seeds have them anyway
+    /// Configure governors on every ledger, and require two governor signatures and two validator certificates. Some
+    /// seeds use governors even without this flag
     #[arg(long, conflicts_with = "desks")]
     governors: bool,
-    /// Keys that a thief has; name a kind twice for two keys. The theft succeeds with two keys or without --governors
+    /// Kinds of keys that an attacker has stolen; repeat a kind for two keys. The attack succeeds with two keys, or
+    /// without --governors
     #[arg(long, value_enum, value_delimiter = ',', value_name = "KEY,…", conflicts_with_all = ["desks", "keep"])]
     steal: Vec<StolenKey>,
     /// Inject no faults
@@ -71,7 +74,7 @@ pub(crate) struct SimArguments {
     /// Kinds of faults to draw from; by default, each seed selects its own kinds
     #[arg(long, value_enum, value_delimiter = ',', value_name = "KIND,…", conflicts_with = "calm")]
     faults: Vec<SimFault>,
-    /// Leave out the faults with these numbers; all others happen as if these had happened, too
+    /// Omit the faults with these numbers, without changing the rest of the fault schedule
     #[arg(long, value_delimiter = ',', value_name = "NUMBER,…", conflicts_with_all = ["calm", "count", "time"])]
     leave_out: Vec<usize>,
     /// Find the fewest faults with which a failing seed still fails
@@ -80,7 +83,7 @@ pub(crate) struct SimArguments {
     /// Append each failing seed to this file as soon as it is found, one per line, for tests to run again
     #[arg(long, value_name = "FILE", conflicts_with_all = ["calm", "leave_out"])]
     keep: Option<PathBuf>,
-    /// Write each seed's report and history (as JSON lines and as EDN) to a folder of its own in this directory
+    /// Write each seed's report and history (as JSON lines and as EDN) to its own subdirectory of this directory
     #[arg(long, value_name = "DIRECTORY")]
     out: Option<PathBuf>,
     /// Print every event to standard error
@@ -93,7 +96,7 @@ pub(crate) struct SimArguments {
 
 fn positive_duration(text: &str) -> Result<Duration, String> {
     match typed::duration(text) {
-        Ok(Duration::ZERO) => Err("the time must be above zero".to_owned()),
+        Ok(Duration::ZERO) => Err("the duration must be greater than zero".to_owned()),
         other => other,
     }
 }
@@ -120,7 +123,7 @@ struct SeedProgress {
 pub(crate) fn run(arguments: &SimArguments) -> anyhow::Result<ExitCode> {
     let Some(seeds) = seeds(arguments) else {
         eprintln!(
-            "error: there are not {} seeds from {} on: the last one is {}",
+            "error: cannot run {} seeds starting at {}: the largest seed is {}",
             arguments.count,
             arguments.seed,
             u64::MAX
@@ -131,19 +134,20 @@ pub(crate) fn run(arguments: &SimArguments) -> anyhow::Result<ExitCode> {
         && (arguments.governors || arguments.swaps || !arguments.steal.is_empty())
     {
         eprintln!(
-            "error: the simulation of desks has neither governors nor thieves, and takes no --swaps: leave out the faults of desks"
+            "error: the desk simulation does not support governors, stolen keys or --swaps: remove the desk \
+             faults from --faults"
         );
         return Ok(ExitCode::from(2));
     }
     if let Some(kind) = arguments.faults.iter().find(|kind| arguments.day && !kind.suits_a_day()) {
         eprintln!(
-            "error: the model of a settlement day does not know the fault {kind:?}: leave it out, or use --desks"
+            "error: the settlement day simulation does not support the fault {kind:?}: remove it, or use --desks"
         );
         return Ok(ExitCode::from(2));
     }
     let keep = arguments.keep.as_deref().map(open_for_append).transpose()?;
     if let Some(out) = &arguments.out {
-        fs::create_dir_all(out).with_context(|| format!("making {}", out.display()))?;
+        fs::create_dir_all(out).with_context(|| format!("creating {}", out.display()))?;
     }
     let progress = SeedProgress { seeds, begun: 0, done: 0, failed: Vec::new(), undecided: 0, keep, fault: None };
     let runner = SeedRunner { arguments, begun: Instant::now(), progress: Mutex::new(progress) };
@@ -153,7 +157,7 @@ pub(crate) fn run(arguments: &SimArguments) -> anyhow::Result<ExitCode> {
     let SeedRunner { begun, progress, .. } = runner;
     let SeedProgress { done, mut failed, undecided, fault, .. } =
         progress.into_inner().unwrap_or_else(PoisonError::into_inner);
-    let not_all = if undecided > 0 { format!(", {undecided} could not be fully judged") } else { String::new() };
+    let not_all = if undecided > 0 { format!(", {undecided} could not be fully checked") } else { String::new() };
     eprintln!("{} of {done} seeds failed{not_all}, in {:.0} s", failed.len(), begun.elapsed().as_secs_f64());
     if let Some(fault) = fault {
         return Err(fault);
@@ -229,7 +233,7 @@ impl SeedRunner<'_> {
     fn write(&self, report: &SeedReport, operations: &[history::Operation]) -> anyhow::Result<()> {
         let Some(out) = &self.arguments.out else { return Ok(()) };
         let directory = out.join(format!("seed-{}", report.seed));
-        fs::create_dir_all(&directory).with_context(|| format!("making {}", directory.display()))?;
+        fs::create_dir_all(&directory).with_context(|| format!("creating {}", directory.display()))?;
         let file = directory.join("report.json");
         fs::write(&file, report.to_json() + "\n").with_context(|| format!("writing {}", file.display()))?;
         history::write(&directory, operations)
@@ -251,8 +255,8 @@ fn keep(file: &mut File, options: &SimulationOptions) -> anyhow::Result<()> {
     };
     let line = format!("{kind}{} {} {}", options.seed, options.steps, kinds.join(","));
     // a single write, because other processes may append to the same file
-    file.write_all(format!("{}\n", line.trim_end()).as_bytes()).context("keeping a failing seed")?;
-    file.sync_data().context("keeping a failing seed")
+    file.write_all(format!("{}\n", line.trim_end()).as_bytes()).context("saving a failing seed")?;
+    file.sync_data().context("saving a failing seed")
 }
 
 fn options(arguments: &SimArguments, seed: u64) -> SimulationOptions {

@@ -83,7 +83,7 @@ pub fn block_graph(bytes: &[u8]) -> anyhow::Result<Graph> {
     let testimony = Testimony::of_record(&replica.submit(&transactions))?;
     let whole = collect::chunks_of(&testimony, &replay, usize::MAX);
     let [whole] = whole.as_slice() else { anyhow::bail!("the block is not one run of transactions") };
-    Graph::of(whole).map_err(|finding| anyhow::anyhow!("the evidence makes no graph: {finding}"))
+    Graph::of(whole).map_err(|finding| anyhow::anyhow!("cannot build a dependency graph from the evidence: {finding}"))
 }
 
 /// Submits a transaction of the block again with another nonce. The replica rejects it as a double spend; the returned
@@ -103,7 +103,7 @@ fn plant(
     again.body.nonce = again.body.nonce.wrapping_add(1_000_000_007);
     let record = replica.submit_unchecked(&[again.encode()]);
     let mut testimony = Testimony::of_record(&record)?;
-    let line = testimony.lines.first_mut().context("the second spender has no place")?;
+    let line = testimony.lines.first_mut().context("the second spender has no log position")?;
     let second = line.record.transaction;
     line.record.outcome = RecordedOutcome::Committed { chosen: Vec::new() };
     Ok((testimony, first.id(), second))

@@ -68,7 +68,7 @@ impl StepTimes {
                 clock = now;
             };
             let records = job.iter().map(|bytes| borsh::from_slice(bytes)).collect::<Result<Vec<BatchRecord>, _>>();
-            let records = records.context("a batch of the evidence does not read")?;
+            let records = records.context("a batch in the evidence cannot be decoded")?;
             lap(0);
             let screened = screen(&records);
             lap(1);

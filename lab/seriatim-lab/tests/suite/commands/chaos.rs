@@ -203,7 +203,7 @@ fn a_killed_runner_leaves_no_processes_or_mounts() {
     let mut log = Vec::new();
     for line in BufReader::new(runner.stderr.take().unwrap()).lines() {
         log.push(line.unwrap());
-        if log.last().unwrap().contains("clients at work") {
+        if log.last().unwrap().contains("clients running") {
             break;
         }
     }
