@@ -70,7 +70,7 @@ impl Access {
         match timeout(connect_timeout * 2, connecting).await {
             Ok(Ok(channel)) => Ok(channel),
             Ok(Err(fault)) => Err(unconnected(address, &fault)),
-            Err(_elapsed) => Err(unreachable(address, "no connection in time")),
+            Err(_elapsed) => Err(unreachable(address, "the connection attempt timed out")),
         }
     }
 }

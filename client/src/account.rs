@@ -60,7 +60,7 @@ pub enum AccountFault {
     #[error("404 NothingToFund: the terms have no leg for this party to fund")]
     NothingToFund,
     /// Another party has not funded its leg yet.
-    #[error("405 Unfunded: leg {leg} is not funded yet: {payer} has to fund it")]
+    #[error("405 Unfunded: leg {leg} is not funded yet: {payer} must fund it")]
     Unfunded {
         /// The position of the leg in the terms.
         leg: u16,

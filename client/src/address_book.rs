@@ -47,19 +47,22 @@ impl Eq for AddressBook {}
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum NameFault {
     /// The text cannot be a name.
-    #[error("{} is no name: {}", quoted_text(.0), name_rule(.0))]
+    #[error("{} is not a valid name: {}", quoted_text(.0), name_rule(.0))]
     Syntax(String),
     /// The book has no such name.
     #[error(
-        "nobody is called {}: write an address (party1…) or 64 hexadecimal digits, or add the name to the address book",
+        "unknown name {}: use an address (party1…) or 64 hexadecimal digits, or add the name to the address book",
         quoted_text(.0)
     )]
     Unknown(String),
     /// The book does not say whose symbol it is.
-    #[error("anybody can issue a {0}: write {0}@ISSUER, or add the asset to the address book")]
+    #[error(
+        "{0} is ambiguous, because any party can issue that symbol: write {0}@ISSUER, or add the asset to the \
+         address book"
+    )]
     NoIssuer(Symbol),
     /// The name or symbol stands for something else.
-    #[error("{0} already stands for {1}")]
+    #[error("{0} already refers to {1}")]
     Taken(String, String),
     /// A key, an address or a symbol is mistyped.
     #[error("{0}")]
@@ -203,10 +206,10 @@ impl AddressBook {
         let Some((known_key, (known, _))) = similar else { return NameFault::Unknown(name) };
         let advice = match known_key.starts_with('0') && known_key.len() > key.len() {
             true => "a spreadsheet may have dropped the leading zero. Format the column as text",
-            false => "if that is meant, write it so, or add this spelling to the address book",
+            false => "if you meant that name, use its spelling, or add this spelling to the address book",
         };
         NameFault::Mistyped(format!(
-            "nobody is called {}, but there is {}: {advice}",
+            "unknown name {}, but the address book has {}: {advice}",
             quoted_text(&name),
             quoted_text(known)
         ))
@@ -259,10 +262,10 @@ impl AddressBook {
 }
 
 fn name_rule(text: &str) -> String {
-    let rule = "use up to 140 bytes of letters, digits, spaces and & . , / ' \" - _ ( ) + : ! * #, begin with a letter or a digit, \
-                and write nothing like an address (party1…) or a key";
+    let rule = "use up to 140 bytes of letters, digits, spaces and & . , / ' \" - _ ( ) + : ! * #, begin with a letter or a \
+         digit, and avoid anything that resembles an address (party1…) or a key";
     doubtful_character(text.trim())
-        .map_or_else(|| rule.to_owned(), |character| format!("it has the character {character}"))
+        .map_or_else(|| rule.to_owned(), |character| format!("it contains the character {character}"))
 }
 
 fn mistyped(fault: impl std::fmt::Display) -> NameFault {
@@ -304,7 +307,7 @@ mod tests {
         for (text, cause) in [
             (format!("bank = \"{bank}\""), "neither"),
             (format!("[parties]\nbank = \"{bank}x\""), "parties.bank"),
-            ("[assets]\nUSD = \"bank\"".to_owned(), "nobody is called"),
+            ("[assets]\nUSD = \"bank\"".to_owned(), "unknown name"),
         ] {
             assert!(AddressBook::default().parse(&text).unwrap_err().contains(cause), "{text}");
         }

@@ -17,10 +17,10 @@ pub struct DecimalAmount {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum AmountFault {
     /// It has other characters than digits and one point.
-    #[error("an amount is a whole number, or a number with a decimal point such as 1000.50")]
+    #[error("an amount must be a whole number, or a number with a decimal point such as 1000.50")]
     Syntax,
     /// A comma separates thousands in some countries, and decimals in others.
-    #[error("commas are ambiguous: write the decimals after a point, and group digits by _ if at all")]
+    #[error("commas are ambiguous: use a point as the decimal separator, and optionally _ to group digits")]
     Comma,
     /// It is zero or negative.
     #[error("an amount must be above zero")]
@@ -32,7 +32,7 @@ pub enum AmountFault {
     #[error("the asset has only {0} decimals, and nothing is rounded")]
     TooPrecise(u8),
     /// It does not fit in a quantity.
-    #[error("an amount is at most 2^127 - 1 minor units")]
+    #[error("an amount must be at most 2^127 - 1 minor units")]
     TooLarge,
 }
 

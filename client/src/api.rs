@@ -24,7 +24,7 @@ pub type AttestationStream = BoxStream<'static, Result<wire::NumberedAttestation
 
 /// The default answer: test nodes and older versions do not support every call.
 fn unsupported<T: Send + 'static>() -> BoxFuture<'static, Result<T, Problem>> {
-    ready(Err(Problem::new(ProblemKind::Unsupported, "this node does not answer that"))).boxed()
+    ready(Err(Problem::new(ProblemKind::Unsupported, "this node does not support the request"))).boxed()
 }
 
 /// A pipeline of submissions. Dropping it closes it.

@@ -116,7 +116,7 @@ pub struct NodeLie {
 
 impl fmt::Display for NodeLie {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(formatter, "node {} lied about batch {}: {}", self.endpoint, self.batch, self.what)
+        write!(formatter, "node {} served false data for batch {}: {}", self.endpoint, self.batch, self.what)
     }
 }
 
@@ -174,7 +174,7 @@ impl DismissedProvers {
         let last = attestation.findings.statement.last_batch;
         match self.0.get(&attestation.prover) {
             Some(dismissed) if last >= *dismissed => {
-                Err(format!("batch {dismissed} dismissed its prover, and it is about batch {last}"))
+                Err(format!("its prover was removed in batch {dismissed}, but it covers batch {last}"))
             }
             Some(_) | None => Ok(()),
         }
@@ -250,13 +250,13 @@ fn replay_screened(
 pub fn compare(attestation: &Attestation, replayed: &BTreeMap<u64, Replayed>) -> Result<(), String> {
     let statement = &attestation.findings.statement;
     if !attestation.findings.verdict.is_proved() {
-        return Err(format!("it says {}", attestation.findings.verdict));
+        return Err(format!("its verdict is {}", attestation.findings.verdict));
     }
     let first_replayed = replayed.first_key_value().map_or(1, |(batch, _)| *batch);
     for batch in statement.first_batch.max(first_replayed)..=statement.last_batch {
         let Some(here) = replayed.get(&batch) else { return Err(format!("batch {batch} was not replayed")) };
         if statement.evidence_of(batch) != Some(here.evidence) {
-            return Err(format!("it is about other evidence of batch {batch}"));
+            return Err(format!("it covers different evidence for batch {batch}"));
         }
     }
     let start_matches = replayed.get(&statement.first_batch).is_none_or(|first| first.before == statement.before);
@@ -264,7 +264,7 @@ pub fn compare(attestation: &Attestation, replayed: &BTreeMap<u64, Replayed>) ->
     if start_matches && end_matches {
         return Ok(());
     }
-    Err("it begins or ends at another frontier".to_owned())
+    Err("it begins or ends at a different frontier".to_owned())
 }
 
 impl Client {
@@ -444,7 +444,7 @@ impl Client {
         if signed.head.batch == end.batch {
             let agrees = end.agrees_with(&signed.head);
             if !agrees {
-                problems.push(format!("the signed head of batch {} is not where its evidence leads", end.batch));
+                problems.push(format!("the signed head of batch {} does not match its evidence", end.batch));
             }
             return Ok(agrees.then_some(signed));
         }

@@ -203,7 +203,7 @@ impl EndpointTable {
         if let Err(problem) = served.admit(&about.cluster_name, &wanted).map_err(named) {
             known.admitted = None;
             if LedgerMismatch::of(&problem).is_some() && !std::mem::replace(&mut known.is_reported, true) {
-                tracing::warn!(why = problem.message, "an endpoint is not used");
+                tracing::warn!(why = problem.message, "ignoring an endpoint");
             }
             return Err(problem);
         }
@@ -255,7 +255,7 @@ async fn inquiry(
 }
 
 fn unanswered(name: &str) -> Problem {
-    Problem::new(ProblemKind::Unreachable, format!("{name}: the node does not answer"))
+    Problem::new(ProblemKind::Unreachable, format!("{name}: the node does not respond"))
 }
 
 /// Whatever became of an inquiry, the call that waited for it was not sent.

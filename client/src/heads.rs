@@ -53,7 +53,7 @@ impl fmt::Display for TrustedNodes {
 
 /// A text that does not describe trusted nodes.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("expected a ledger, how many nodes have to sign, and their keys: {0}")]
+#[error("expected a ledger name, the number of required signatures, and the node keys: {0}")]
 pub struct TrustedNodesSyntax(String);
 
 impl FromStr for TrustedNodes {
@@ -68,7 +68,7 @@ impl FromStr for TrustedNodes {
         let keys =
             words.map(|key| key.parse().map_err(|fault| wrong(format!("{fault}")))).collect::<Result<Vec<_>, _>>()?;
         if required == 0 || required > keys.len() {
-            return Err(wrong(format!("{required} of {} keys cannot sign", keys.len())));
+            return Err(wrong(format!("cannot require {required} signatures from {} keys", keys.len())));
         }
         Ok(Self { cluster, keys, required })
     }
@@ -191,7 +191,9 @@ impl HeadTracker {
         }
         let proof = client.consistency(heads.0.size, heads.1.size).await?;
         if proof.hashes.len() > 128 {
-            return Err(Problem::new(ProblemKind::DoubtfulAnswer, "a proof longer than any log's").into());
+            return Err(
+                Problem::new(ProblemKind::DoubtfulAnswer, "the proof exceeds the maximum possible length").into()
+            );
         }
         let (old_root, new_root) = (&heads.0.log_root, &heads.1.log_root);
         match verify_consistency(heads.0.size.get(), old_root, heads.1.size.get(), new_root, &proof.hashes) {

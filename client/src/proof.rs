@@ -77,7 +77,7 @@ pub enum InvalidProof {
     #[error("the transaction does not have the signatures of its signers")]
     Unsigned,
     /// An attestation does not hold, or a trusted prover refutes the batch.
-    #[error("the attestation of prover {prover} does not hold: {why}")]
+    #[error("the attestation of prover {prover} is invalid: {why}")]
     Attestation {
         /// The prover that it names.
         prover: Party,
@@ -85,10 +85,10 @@ pub enum InvalidProof {
         why: String,
     },
     /// A signature of the head is false, whether or not enough others hold.
-    #[error("the signature of node {0} does not hold")]
+    #[error("the signature of node {0} is invalid")]
     NodeSignature(Party),
     /// The transaction should never have been ordered, as if a payer is not among its signers.
-    #[error("the ledger has ordered a transaction that breaks a rule, so a validator has lied: {0}")]
+    #[error("the log contains a transaction that fails stateless validation, so a validator is faulty: {0}")]
     BrokenRule(Rejection),
 }
 
@@ -110,7 +110,7 @@ impl TransactionProof {
             match &attestation.findings.verdict {
                 checker::Verdict::Proved => self.is_about_receipt(attestation, consistency).map_err(invalid)?,
                 refuted @ checker::Verdict::Refuted(_) => {
-                    return Err(invalid(format!("it says {}", visible_text(&refuted.to_string()))));
+                    return Err(invalid(format!("its verdict is {}", visible_text(&refuted.to_string()))));
                 }
                 checker::Verdict::Inconclusive(_) => continue,
             }
@@ -122,14 +122,14 @@ impl TransactionProof {
     pub(crate) fn is_about_receipt(&self, attestation: &Attestation, consistency: &[Hash]) -> Result<(), String> {
         let (statement, head) = (&attestation.findings.statement, &self.receipt.head.head);
         if (statement.cluster, statement.group) != (head.cluster, head.group) {
-            return Err("it is about another ledger".to_owned());
+            return Err("it is for a different ledger".to_owned());
         }
         if !(statement.before.next..statement.after.next).contains(&self.receipt.record.sequence) {
-            return Err("it is about other transactions".to_owned());
+            return Err("it covers different transactions".to_owned());
         }
         let [(old_size, old_root), (new_size, new_root)] = logs(attestation, &self.receipt);
         verify_consistency(old_size.get(), &old_root, new_size.get(), &new_root, consistency)
-            .map_err(|fault| format!("it is about another log than the receipt: {fault}"))
+            .map_err(|fault| format!("its log does not match the receipt's log: {fault}"))
     }
 }
 

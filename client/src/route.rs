@@ -66,8 +66,8 @@ pub(crate) fn unconnected(address: &str, fault: &(dyn std::error::Error + 'stati
     let mut causes = std::iter::successors(Some(fault), |fault| fault.source());
     let failed = causes.find_map(|fault| fault.downcast_ref::<io::Error>());
     match failed.map(io::Error::kind) {
-        Some(io::ErrorKind::ConnectionRefused) => unreachable(address, "nobody listens there"),
-        Some(io::ErrorKind::TimedOut) => unreachable(address, "nobody answers there"),
+        Some(io::ErrorKind::ConnectionRefused) => unreachable(address, "connection refused"),
+        Some(io::ErrorKind::TimedOut) => unreachable(address, "no response from that address"),
         // for example a name that cannot be resolved
         Some(_) => unreachable(address, &failed.map(ToString::to_string).unwrap_or_default()),
         None => unreachable(address, "no connection"),

@@ -22,7 +22,7 @@ pub trait Signer: Send + Sync + Debug + 'static {
     /// Signs a pass, with which the client reads for the party on a private ledger. A key service signs [`UnsignedPass::message`],
     /// and returns the result of [`UnsignedPass::with_signature`]. Without this, give the client passes by [`crate::Client::add_pass`].
     fn sign_pass(&self, _pass: UnsignedPass) -> BoxFuture<'_, Result<Pass, Problem>> {
-        ready(Err(Problem::new(ProblemKind::Unsupported, "this signer makes no passes"))).boxed()
+        ready(Err(Problem::new(ProblemKind::Unsupported, "this signer cannot sign read credentials"))).boxed()
     }
 }
 

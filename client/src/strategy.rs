@@ -93,7 +93,7 @@ pub trait Strategy: Send + Sync + Debug + 'static {
     /// [`ledger::Rejection::NoteRepeated`], unless it fails earlier for what the first one did: [`Client::find_reference`] tells.
     fn settle_as(&self, _request: Request, _reference: SettlementReference) -> Settlement {
         let (reply, settlement) = Settlement::pending();
-        reply.respond(Err(Unsettled::Unsupported("give references")), None);
+        reply.respond(Err(Unsettled::Unsupported("support references")), None);
         settlement
     }
 
@@ -101,7 +101,7 @@ pub trait Strategy: Send + Sync + Debug + 'static {
     /// with them is rejected.
     fn settle_as_pair(&self, _request: Request, _references: ReferencePair) -> Settlement {
         let (reply, settlement) = Settlement::pending();
-        reply.respond(Err(Unsettled::Unsupported("give two references")), None);
+        reply.respond(Err(Unsettled::Unsupported("support two references")), None);
         settlement
     }
 

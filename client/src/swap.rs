@@ -140,7 +140,9 @@ impl SwapOffer {
         let is_own =
             |contract: &Contract| !matches!(contract, Contract::Allocation(_)) && contract.holder() == self.party();
         if !self.share.funds.iter().all(|(_, contract)| is_own(contract)) {
-            return Err(SwapFault::NotAsAgreed("the offer puts in what is no position or grant of its own party"));
+            return Err(SwapFault::NotAsAgreed(
+                "the offer contributes an output that is not a position or grant of the offering party",
+            ));
         }
         Ok(other)
     }
@@ -168,10 +170,10 @@ impl SwapOffer {
 
     pub(crate) fn check_for(&self, context: &Context, agreed: &Terms, party: &Party) -> Result<(), SwapFault> {
         if self.check(context)? != *party {
-            return Err(SwapFault::NotAsAgreed("the offer is not for this party to accept"));
+            return Err(SwapFault::NotAsAgreed("the offer is not addressed to this party"));
         }
         if self.terms != *agreed {
-            return Err(SwapFault::NotAsAgreed("the offer has other terms"));
+            return Err(SwapFault::NotAsAgreed("the offer has different terms"));
         }
         Ok(())
     }

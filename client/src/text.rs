@@ -94,9 +94,9 @@ pub(crate) fn tidy_text(text: &str) -> Cow<'_, str> {
 /// The first character for which a text is refused, and why: nobody can say what it looks like, or what it stands for.
 pub(crate) fn doubtful_character(text: &str) -> Option<String> {
     let doubt = |character: char| match character {
-        '\u{202d}' | '\u{202e}' => Some("which shows other characters in another order"),
-        '\u{fffd}' => Some("which stands for a character that was lost in another encoding"),
-        _ if is_unreadable(character) && !is_invisible(character) => Some("which is no character that people can read"),
+        '\u{202d}' | '\u{202e}' => Some("which overrides the text direction"),
+        '\u{fffd}' => Some("which replaces a character that was lost in an encoding conversion"),
+        _ if is_unreadable(character) && !is_invisible(character) => Some("which is not a printable character"),
         _ => None,
     };
     let found = text.chars().find_map(|character| Some((character, doubt(character)?)));

@@ -81,7 +81,7 @@ impl Wallet {
     /// If `parties` is empty.
     #[compiled_once]
     pub async fn open(client: &Client, parties: &[Party], options: WalletOptions) -> Result<Self, Problem> {
-        assert!(!parties.is_empty(), "a wallet needs parties");
+        assert!(!parties.is_empty(), "a wallet needs at least one party");
         let snapshot = follow::take_snapshot(client, parties).await?;
         let following = snapshot.first_head.batch.saturating_add(1);
         let since = options.proposals_since.filter(|_| !snapshot.has_proposals);
@@ -136,7 +136,7 @@ impl Wallet {
         match timeout_at(client.deadline(), heads.wait_for(reached)).await {
             Ok(head) => Ok(*head.expect("the wallet holds the sender")),
             Err(elapsed) => {
-                Err(Problem::new(ProblemKind::StaleRead, format!("the wallet is not there yet: {elapsed}")))
+                Err(Problem::new(ProblemKind::StaleRead, format!("the wallet has not caught up yet: {elapsed}")))
             }
         }
     }

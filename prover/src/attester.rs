@@ -163,11 +163,11 @@ impl Attester {
     /// If there is no node, or the directory cannot be used.
     pub fn start(options: AttesterOptions, dependencies: AttesterDependencies) -> Result<Self, AttesterFault> {
         let io = |what| move |source| AttesterFault::Io { what, source };
-        std::fs::create_dir_all(&options.data_dir).map_err(io("making the prover's directory"))?;
+        std::fs::create_dir_all(&options.data_dir).map_err(io("creating the prover's directory"))?;
         let files = ProverDirectory::new(options.data_dir.clone(), options.cluster).with_archiving(options.archiving);
         if let Some(copy) = &options.copy {
-            let taken = files.import_copy(copy).map_err(io("taking over the copy of a replay"))?;
-            tracing::info!(taken, copy = %copy.display(), "copy of a replay read");
+            let taken = files.import_copy(copy).map_err(io("importing the prover checkpoint"))?;
+            tracing::info!(taken, copy = %copy.display(), "loaded a prover checkpoint");
         }
         let all = dependencies.client(options.cluster).connect()?;
         let node = |((address, _), client): (&(String, _), Client)| NodeClient { address: address.clone(), client };
@@ -203,7 +203,7 @@ impl Attester {
         self.stop.send_replace(true);
         // the thread writes its files before it ends
         if let Err(fault) = (&mut self.following).await {
-            tracing::warn!(%fault, "the prover did not stop cleanly; the next start continues from its last copy");
+            tracing::warn!(%fault, "the prover did not stop cleanly; the next start resumes from its last checkpoint");
         }
     }
 }

@@ -26,7 +26,7 @@ impl AddressBook {
             let Some(entries) = file.get(section) else { continue };
             for (name, value) in entries.as_table_like().ok_or_else(|| not_a_section(section))?.iter() {
                 let unquoted =
-                    || format!("{section}.{name}: write a party in quotes, and also a name that has a point");
+                    || format!("{section}.{name}: put the value in quotes, and also the name if it contains a dot");
                 let added = self.add_entry(section, name, value.as_str().ok_or_else(unquoted)?);
                 added.map_err(|fault| format!("{section}.{}: {fault}", crate::visible_text(name)))?;
                 self.source.entries.insert((section, key_in(section, name)));
@@ -72,7 +72,7 @@ impl AddressBook {
             self.add_missing(section, table, is_source)?;
         }
         let edited = file.to_string();
-        Self::default().parse(&edited).map_err(|fault| format!("it was changed meanwhile: {fault}"))?;
+        Self::default().parse(&edited).map_err(|fault| format!("the file was modified concurrently: {fault}"))?;
         let mark = if text.starts_with(BYTE_ORDER_MARK) { BYTE_ORDER_MARK } else { "" };
         Ok(format!("{mark}{}", if text.contains("\r\n") { edited.replace('\n', "\r\n") } else { edited }))
     }
@@ -100,7 +100,7 @@ impl AddressBook {
             let is_ours = self.parties.contains_key(&key) && section == "parties"
                 || self.assets().any(|asset| section == "assets" && asset.symbol.as_str() == key);
             if is_ours && is_new(&key) && !self.has_entry(section, name, value) {
-                return Err(format!("{section}.{name} was given another meaning meanwhile"));
+                return Err(format!("{section}.{name} was concurrently set to a different value"));
             }
             present.insert(key);
         }
@@ -125,7 +125,7 @@ impl AddressBook {
 }
 
 fn document(text: &str) -> Result<DocumentMut, String> {
-    let advice = "A name with spaces, accents or signs needs quotes, as in \"Bank & Co.\" = \"party1…\"";
+    let advice = "A name with spaces, accents or punctuation needs quotes, as in \"Bank & Co.\" = \"party1…\"";
     text.trim_start_matches(BYTE_ORDER_MARK).parse().map_err(|fault| format!("{fault}{advice}"))
 }
 

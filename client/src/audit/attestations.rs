@@ -58,7 +58,7 @@ impl Client {
             let [theirs, right] = [&first, &other].map(|all| all.iter().skip_while(move |it| it.number < begins));
             if let Some((_, right)) = theirs.zip(right).find(|(theirs, right)| theirs != right) {
                 let other = self.endpoint_name();
-                let what = format!("it withholds or spoils attestation {}, which {other} serves", right.number);
+                let what = format!("it withholds or corrupts attestation {}, which {other} serves", right.number);
                 reader.note_lie(source, right.attestation.findings.statement.first_batch, what);
             }
             return Ok(better);
@@ -81,13 +81,13 @@ fn check_attestations(
         }
         let signed = attestation.verify_signature(&options.provers).map_err(|fault| fault.to_string());
         if let Err(reason) = signed.and_then(|()| dismissed.permit(attestation)) {
-            audit.problems.push(format!("attestation {number} proves nothing: {reason}"));
+            audit.problems.push(format!("attestation {number} cannot be trusted: {reason}"));
             continue;
         }
         if trust.is_some_and(|trust| !trust.trusts_prover(&attestation.prover, &attestation.findings.statement.after)) {
             audit
                 .problems
-                .push(format!("attestation {number} proves nothing: its prover was retired before its last batch"));
+                .push(format!("attestation {number} cannot be trusted: its prover was retired before its last batch"));
             continue;
         }
         audit.attestations += 1;
@@ -135,7 +135,7 @@ fn check_attestations(
 fn chain_problem(prover: &Party, chain: &[&Attestation]) -> Option<String> {
     let first = &chain.first()?.findings;
     if first.statement.first_batch == 1 && first.predecessor != Attestation::NONE {
-        return Some(format!("the chain of prover {prover} begins with batch 1 and names a predecessor"));
+        return Some(format!("the chain of prover {prover} begins with batch 1, but refers to a predecessor"));
     }
     let (mut before, mut predecessor) = (&first.statement.before, first.predecessor);
     for attestation in chain {

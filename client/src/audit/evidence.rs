@@ -97,7 +97,7 @@ impl<'a> EvidenceReader<'a> {
                 }
                 match end {
                     _ if !is_truthful => {
-                        break Problem::new(ProblemKind::DoubtfulAnswer, "the node serves wrong evidence");
+                        break Problem::new(ProblemKind::DoubtfulAnswer, "the node serves invalid evidence");
                     }
                     Some(problem) => break problem,
                     None => {}
@@ -120,8 +120,8 @@ impl<'a> EvidenceReader<'a> {
     ) -> Result<BatchRecord, Problem> {
         match timeout(self.client.silence_max(), evidence.next()).await {
             Ok(Some(record)) => record,
-            Ok(None) => Err(Problem::new(ProblemKind::OutcomeUnknown, "the node ended the evidence")),
-            Err(_elapsed) => Err(Problem::new(ProblemKind::Timeout, "the node sends no more evidence")),
+            Ok(None) => Err(Problem::new(ProblemKind::OutcomeUnknown, "the node closed the evidence stream")),
+            Err(_elapsed) => Err(Problem::new(ProblemKind::Timeout, "the node stopped sending evidence")),
         }
     }
 
@@ -223,7 +223,8 @@ impl<'a> EvidenceReader<'a> {
         }
         let liars = versions.iter().filter(|version| version.record == *record).map(|version| self.names(version));
         let message = format!(
-            "batch {} cannot be checked: {} serve a wrong one, and most nodes another. Start again without them",
+            "batch {} cannot be checked: the version served by {} differs from that of the majority. Retry \
+             without those nodes",
             record.head.batch,
             liars.collect::<String>()
         );
@@ -236,8 +237,9 @@ impl<'a> EvidenceReader<'a> {
             return Ok(());
         }
         let message = format!(
-            "batch {} cannot be checked: node {} serves a wrong one, and no other node confirms or corrects it. Either that \
-             node lies or the ledger is wrong: ask again with the endpoints of all nodes. In its evidence: {why}",
+            "batch {} cannot be checked: node {} serves invalid evidence, and no other node confirms or corrects \
+             it. Either that node is faulty or the ledger is incorrect. Retry with the endpoints of all nodes. \
+             In that node's evidence: {why}",
             version.record.head.batch,
             self.names(version),
         );
@@ -253,7 +255,7 @@ impl<'a> EvidenceReader<'a> {
                 continue;
             }
             let why = why.map(|why| format!("; in its evidence: {why}")).unwrap_or_default();
-            let what = format!("it serves another batch than {}{why}", self.names(chosen));
+            let what = format!("its version of the batch differs from that of {}{why}", self.names(chosen));
             for endpoint in &version.endpoints {
                 self.note_lie(*endpoint, chosen.record.head.batch, what.clone());
             }
@@ -263,7 +265,7 @@ impl<'a> EvidenceReader<'a> {
     pub(super) fn note_lie(&mut self, endpoint: usize, batch: u64, what: String) {
         let endpoint = self.client.name_of(endpoint);
         if self.lies.iter().all(|lie| lie.endpoint != endpoint) {
-            tracing::warn!(endpoint, batch, what, "a node lied to an audit");
+            tracing::warn!(endpoint, batch, what, "a node served false data during an audit");
             self.lies.push(NodeLie { endpoint, batch, what });
         }
     }

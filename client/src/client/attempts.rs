@@ -85,7 +85,7 @@ impl Client {
                 opened = node.submit_batches() => Ok(opened?),
                 // nothing has been sent yet, so the outcome is certain
                 AttemptFailure { problem, answering } = self.attempt_timeout(position, end) => {
-                    let problem = Problem::new(ProblemKind::Unreachable, format!("no stream: {}", problem.message));
+                    let problem = Problem::new(ProblemKind::Unreachable, format!("cannot open a stream: {}", problem.message));
                     Err(AttemptFailure { problem, answering })
                 }
             }
@@ -170,7 +170,7 @@ impl Client {
             tokio::select! {
                 biased;
                 // cancelling either loses nothing
-                () = sleep_until(end) => Problem::new(ProblemKind::Timeout, "the node did not answer in time").into(),
+                () = sleep_until(end) => Problem::new(ProblemKind::Timeout, "the node did not respond in time").into(),
                 failure = self.shared.endpoint_table.watch_call(self.table_index(position)) => failure,
             }
         })

@@ -107,7 +107,7 @@ impl Client {
                 let BatchEvents { head, events } =
                     BatchEvents::try_from(&found).map_err(|fault| invalid_answer(&fault))?;
                 let event = events.into_iter().find(|event| event.has_reference(party, reference));
-                let other = || Problem::new(ProblemKind::DoubtfulAnswer, "the event has another reference");
+                let other = || Problem::new(ProblemKind::DoubtfulAnswer, "the event has a different reference");
                 Ok(Some((event.ok_or_else(other)?, head)))
             }
         };

@@ -109,9 +109,14 @@ impl Client {
     pub async fn prepare_pass(&self, party: Party, validity: Duration) -> Result<UnsignedPass, Problem> {
         let validity_ms = u64::try_from(validity.as_millis()).ok().filter(|ms| (1..=VALIDITY_MS_MAX).contains(ms));
         let validity_ms =
-            validity_ms.ok_or_else(|| Problem::bad_request("valid_for", "is above zero, and at most 24h"))?;
+            validity_ms.ok_or_else(|| Problem::bad_request("valid_for", "must be above zero and at most 24h"))?;
         let cluster = self.cluster().await?.identity.cluster;
-        let too_old = || Problem::new(ProblemKind::Unsupported, "this ledger is open, and too old for passes");
+        let too_old = || {
+            Problem::new(
+                ProblemKind::Unsupported,
+                "this ledger is not private, and is too old to support read credentials",
+            )
+        };
         let incarnation = self.ledger_in_use().and_then(|ledger| ledger.incarnation()).ok_or_else(too_old)?;
         Ok(UnsignedPass::new(cluster, incarnation, party, self.now().plus_millis(validity_ms)))
     }
@@ -229,7 +234,8 @@ impl Client {
                     // a key service may be down for minutes before that matters
                     Err(_) if source.pass.is_some_and(|pass| self.is_usable(&pass, self.now())) => {}
                     Err(problem) => {
-                        let why = format!("the signer of {} gives no pass: {problem}", party.address());
+                        let why =
+                            format!("the signer of {} did not provide a read credential: {problem}", party.address());
                         return Err(Problem::new(ProblemKind::Unauthenticated, why));
                     }
                 }

@@ -44,7 +44,7 @@ impl Client {
     /// What each endpoint says about itself, in the order of the endpoints. Takes a second at most.
     #[compiled_once]
     pub async fn probe_nodes(&self) -> Vec<Result<NodeProbe, Problem>> {
-        let silent = || Err(Problem::new(ProblemKind::Timeout, "the node did not answer within a second"));
+        let silent = || Err(Problem::new(ProblemKind::Timeout, "the node did not respond within a second"));
         let endpoint_table = &*self.shared.endpoint_table;
         let nodes = &endpoint_table.nodes()[self.shared.endpoints.clone()];
         let probes = nodes.iter().map(|node| timeout(PROBE_TIMEOUT, probe(endpoint_table, &**node)));

@@ -145,7 +145,7 @@ pub(super) fn records(evidence: EvidenceStream, from_batch: u64) -> BoxStream<'s
         let record: BatchRecord =
             convert::canonical("record", &message.record).map_err(|fault| invalid_answer(&fault))?;
         if record.head.batch != message.batch || message.batch != expected {
-            return Err(Problem::new(ProblemKind::DoubtfulAnswer, "the record is of another batch"));
+            return Err(Problem::new(ProblemKind::DoubtfulAnswer, "the record is for a different batch"));
         }
         expected = expected.saturating_add(1);
         Ok(record)

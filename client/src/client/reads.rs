@@ -99,7 +99,7 @@ impl Client {
             if receipt.record.transaction == *transaction {
                 return Ok(receipt);
             }
-            Err(Problem::new(ProblemKind::DoubtfulAnswer, "the receipt is of another transaction"))
+            Err(Problem::new(ProblemKind::DoubtfulAnswer, "the receipt is for a different transaction"))
         };
         self.call(attempt).await
     }
@@ -204,7 +204,7 @@ impl Client {
         if page.proposals.iter().all(names_party) && advances {
             return Ok(page);
         }
-        Err(Problem::new(ProblemKind::DoubtfulAnswer, "a page of other proposals than asked for"))
+        Err(Problem::new(ProblemKind::DoubtfulAnswer, "the page contains proposals that were not requested"))
     }
 
     /// The open proposal of these terms; `None` if nothing is locked to them, either not yet or not any more.
@@ -216,7 +216,7 @@ impl Client {
         let found = self.query_terms(terms, consistency).await?.proposals.into_iter().next();
         match found {
             Some(other) if other.terms.id() != *terms => {
-                Err(Problem::new(ProblemKind::DoubtfulAnswer, "the proposal is of other terms"))
+                Err(Problem::new(ProblemKind::DoubtfulAnswer, "the proposal is for different terms"))
             }
             found => Ok(found),
         }
@@ -337,7 +337,7 @@ fn check_page(page: &Holdings, owner: &Party, after: Option<&Bytes>) -> Result<(
     if belongs && advances {
         return Ok(());
     }
-    Err(Problem::new(ProblemKind::DoubtfulAnswer, "a page of other holdings than asked for"))
+    Err(Problem::new(ProblemKind::DoubtfulAnswer, "the page contains holdings that were not requested"))
 }
 
 fn bytes_of(identifier: &[u8; 32]) -> Bytes {

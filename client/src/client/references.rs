@@ -38,7 +38,7 @@ impl Client {
             let status = status_at(node, &wire::FindReferenceRequest { passes, ..request.clone() }).await?;
             match &status.found {
                 Some((event, _)) if !event.has_reference(party, reference) => {
-                    Err(Problem::new(ProblemKind::DoubtfulAnswer, "the event has another reference"))
+                    Err(Problem::new(ProblemKind::DoubtfulAnswer, "the event has a different reference"))
                 }
                 Some(_) | None => Ok(status),
             }

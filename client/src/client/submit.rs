@@ -85,7 +85,10 @@ impl Client {
             // this attempt was refused, but an earlier one may still be ordered
             Some(Outcome::Refused { problem }) => unknown(problem),
             Some(outcome) => outcome,
-            None => unknown(Problem::new(ProblemKind::DoubtfulAnswer, "fewer outcomes than members")),
+            None => unknown(Problem::new(
+                ProblemKind::DoubtfulAnswer,
+                "the response has fewer outcomes than the submission has transactions",
+            )),
         }
     }
 
@@ -104,7 +107,7 @@ impl Client {
             return Some(Outcome::of_decision(Decision::Sequenced { record, batch }, || token.clone()));
         }
         if token.valid_until() <= status.forgotten_until {
-            let message = "it expired before the history that is kept: what became of it was forgotten";
+            let message = "the transaction expired before the retained history begins, so any outcome has been pruned";
             return unknown(Problem::new(ProblemKind::PositionUnavailable, message));
         }
         let log_time = status.head.log_time;
@@ -116,7 +119,10 @@ impl Client {
 /// The decisions about a submission's members, in order, or an error if a retry may find out more.
 pub(crate) fn definite(answers: Vec<Answer>, ids: &[TransactionId]) -> Result<Vec<Decision>, Problem> {
     if !answers.iter().map(|answer| &answer.transaction).eq(ids) {
-        return Err(Problem::new(ProblemKind::DoubtfulAnswer, "outcomes of other transactions than submitted"));
+        return Err(Problem::new(
+            ProblemKind::DoubtfulAnswer,
+            "the response has outcomes for transactions that were not submitted",
+        ));
     }
     let unknown = answers.iter().find_map(|answer| match &answer.decision {
         // an outcome that was pruned stays unknown, however often one asks
@@ -135,7 +141,7 @@ pub(crate) fn definite(answers: Vec<Answer>, ids: &[TransactionId]) -> Result<Ve
         // whatever the node's problem is, the transaction may have happened
         Some(problem) => Err(Problem { kind: ProblemKind::OutcomeUnknown, message: problem.to_string(), ..problem }),
         None if is_torn(&answers) => {
-            Err(Problem::new(ProblemKind::DoubtfulAnswer, "a part of an atomic group is said to have happened"))
+            Err(Problem::new(ProblemKind::DoubtfulAnswer, "the response reports a partly committed atomic group"))
         }
         None => Ok(answers.into_iter().map(|answer| answer.decision).collect()),
     }

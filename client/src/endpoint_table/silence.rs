@@ -57,7 +57,7 @@ impl EndpointTable {
             }
             match self.examine_unless_silent(endpoint).await {
                 Err(AttemptFailure { answering, .. }) => {
-                    let message = format!("{} has stopped answering", self.name(endpoint));
+                    let message = format!("{} has stopped responding", self.name(endpoint));
                     return AttemptFailure { problem: Problem::new(ProblemKind::Timeout, message), answering };
                 }
                 // the call may have reached the node that was there before
@@ -145,7 +145,7 @@ impl EndpointTable {
         known.admitted = None;
         // many calls find the same, which counts once
         if known.silent.replace((Instant::now(), answering)).is_none() {
-            tracing::debug!(node = self.name(endpoint), "a node is silent while another one answers");
+            tracing::debug!(node = self.name(endpoint), "a node is unresponsive while another node responds");
             state.failovers = state.failovers.saturating_add(1);
         }
     }

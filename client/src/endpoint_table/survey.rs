@@ -96,8 +96,14 @@ impl EndpointTable {
         let each: Vec<String> = candidates.iter().map(describe).collect();
         let has_one_name = candidates.windows(2).all(|pair| pair[0].ledger.ledger() == pair[1].ledger.ledger());
         let advice = match has_one_name {
-            true => "They have one name, but were formed or restored separately. Give the endpoints of one only",
-            false => "Give the endpoints of one only, or name it (--cluster, or `ClientBuilder::ledger`)",
+            true => {
+                "They have the same name, but were formed or restored separately. Specify the endpoints of only one \
+                 ledger"
+            }
+            false => {
+                "Specify the endpoints of only one ledger, or select a ledger by name (--cluster, or \
+                 `ClientBuilder::ledger`)"
+            }
         };
         let message = format!("the endpoints serve different ledgers: {}. {advice}", each.join(", "));
         LedgerMismatch::SeveralLedgers.problem(ProblemKind::DoubtfulAnswer, message)
@@ -131,8 +137,9 @@ pub(crate) fn mismatch_among<'a>(problems: impl Iterator<Item = &'a Problem> + C
     let each = problems.map(|problem| problem.message.as_str()).collect::<Vec<_>>().join("; ");
     let message = match mismatch == LedgerMismatch::OtherIncarnation {
         true => format!(
-            "the ledger was restored from a backup or formed anew since this client started ({each}). What it had \
-             acknowledged may be undone: start the client again, and compare your records with the ledger"
+            "the ledger was restored from a backup or re-created since this client started ({each}). \
+             Acknowledged transactions may have been lost: restart the client, and compare your records with the \
+             ledger"
         ),
         false => each,
     };

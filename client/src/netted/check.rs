@@ -30,8 +30,8 @@ pub fn check_netting(body: &Body, party: &Party, trades: &[NettedTrade]) -> Resu
         Contract::Grant(grant) => *grant == marker_of(grant.owner),
         Contract::Allocation(_) => false,
     };
-    require(inputs.iter().all(|input| is_allowed(&input.contract)), "an input is no position")?;
-    require(outputs.iter().all(is_allowed), "an output is no position")?;
+    require(inputs.iter().all(|input| is_allowed(&input.contract)), "an input is not a position")?;
+    require(outputs.iter().all(is_allowed), "an output is not a position")?;
 
     let own: Vec<&NettedTrade> = trades.iter().filter(|trade| trade.terms.names(party)).collect();
     let settled = terms.iter().map(|entry| &entry.terms).filter(|terms| terms.names(party));
@@ -48,7 +48,7 @@ pub fn check_netting(body: &Body, party: &Party, trades: &[NettedTrade]) -> Resu
     // the right sum could also come as thousands of tiny positions, or as a huge one and a debt
     let mut assets = BTreeSet::new();
     let mut created = outputs.iter().filter(|output| output.holder() == *party).filter_map(Contract::value);
-    require(created.all(|(asset, _)| assets.insert(asset)), "this party gets an asset in several positions")
+    require(created.all(|(asset, _)| assets.insert(asset)), "this party receives an asset in several positions")
 }
 
 fn check_references(
@@ -60,7 +60,7 @@ fn check_references(
     let mut found = Vec::new();
     for note in notes {
         let Note::Reference { party: giver, reference, target: ReferenceTarget::Terms(entry) } = note else {
-            return Err(SwapFault::NotAsAgreed("a note is no reference for terms"));
+            return Err(SwapFault::NotAsAgreed("a note is not a reference for terms"));
         };
         if giver == party {
             found.push((terms.get(usize::from(*entry)).map(|entry| &entry.terms), reference));
@@ -70,5 +70,5 @@ fn check_references(
         let references = trade.references.iter().filter(|(giver, _)| giver == party);
         references.map(|(_, reference)| (Some(&trade.terms), reference))
     });
-    require(given.eq(found), "this party's references are not those that it has given")
+    require(given.eq(found), "this party's references differ from those that it specified")
 }

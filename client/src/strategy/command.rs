@@ -116,7 +116,7 @@ impl Strategy for CommandLane {
 
     fn swapper(&self) -> Result<Swapper, Unsettled> {
         Err(Unsettled::Unsupported(
-            "offer positions: `command` names none, and settles swaps through its co-signer",
+            "offer positions: `command` does not select positions, and settles swaps through its co-signer",
         ))
     }
 
@@ -138,7 +138,7 @@ impl CommandWorker {
     ) -> Result<(Settled, Option<PendingDelivery>), Unsettled> {
         let payment = request.payment().copied();
         let Request::Settle(Proposal { terms, allocations }) = request else {
-            return Err(Unsettled::Unsupported("lock funds: commands draw on what is free when they are applied"));
+            return Err(Unsettled::Unsupported("lock funds: commands draw on the free balance when they are applied"));
         };
         if !allocations.is_empty() {
             return Err(Unsettled::Unsupported("settle with allocations: commands draw on positions"));

@@ -256,7 +256,7 @@ impl Engine {
         // at least one more input is the party's own, unless a grant replaces it
         let own = usize::from(!matches!(self.selector, Selector::Bookkeeping));
         if item.request.allocations().count() + own > self.limits.inputs_max {
-            return self.fail(item, Unsettled::Unsupported("consume as many allocations in one transaction"));
+            return self.fail(item, Unsettled::Unsupported("consume this many allocations in one transaction"));
         }
         let kind = self.selector.queue_for(&item);
         item.queue = kind;

@@ -110,7 +110,7 @@ pub enum Unsettled {
     #[error(transparent)]
     Signature(#[from] SignatureFault),
     /// Another party has not funded its leg yet.
-    #[error("405 Unfunded: leg {leg} is not funded yet: {payer} has to fund it")]
+    #[error("405 Unfunded: leg {leg} is not funded yet: {payer} must fund it")]
     Unfunded {
         /// The position of the leg in the terms.
         leg: u16,
@@ -384,7 +384,7 @@ impl Item {
             let legs = request.legs_of(party)?;
             let needs = needs_of(request.terms(), &legs)?;
             if needs.iter().any(|(_, quantity)| !quantity.is_positive()) {
-                return Err(Unsettled::Unsupported("fund a leg of nothing, or less"));
+                return Err(Unsettled::Unsupported("fund a leg with a zero or negative quantity"));
             }
             Ok((permit, legs, needs))
         };

@@ -103,7 +103,10 @@ impl Bursts {
             for item in burst.drain(..) {
                 match item.needs.as_slice() {
                     [(asset, _)] => by_asset.entry(*asset).or_default().push(item),
-                    _ => self.fail(item, Unsettled::Unsupported("split for requests of several assets or of none")),
+                    _ => self.fail(
+                        item,
+                        Unsettled::Unsupported("split positions for a request that needs several assets or none"),
+                    ),
                 }
             }
             for (asset, items) in by_asset {

@@ -209,7 +209,7 @@ impl Pipeline {
 
     fn connect_if_needed(&mut self) {
         if self.flights.sent() > 0 && self.heard_at + self.silence_max() <= Instant::now() {
-            self.reconnect(Problem::new(ProblemKind::Timeout, "the node fell silent"));
+            self.reconnect(Problem::new(ProblemKind::Timeout, "the node stopped responding"));
         }
         if matches!(self.link, Link::Idle) && self.flights.has_waiting() {
             self.connect(Duration::ZERO);

@@ -34,7 +34,7 @@ pub(super) fn before_signing(body: &Body, offer: &SwapOffer, own: &SwapShare) ->
     // no `..`: a new field has to be judged here
     let Body { cluster, group, valid_until, nonce: _, seen_head, signers, notes, intent, atomic } = body;
     require((*cluster, *group) == (offer.cluster, offer.group), "the transaction is for another ledger")?;
-    require(*valid_until == offer.valid_until, "the transaction is valid until another time than the offer")?;
+    require(*valid_until == offer.valid_until, "the transaction's expiry differs from the offer's")?;
     require(seen_head.is_none(), "the transaction is tied to a head")?;
     require(atomic.is_none(), "the transaction belongs to an atomic group")?;
     require(signers.iter().eq(&offer.terms.parties()), "the signers are not the two parties")?;
@@ -50,13 +50,13 @@ pub(super) fn before_signing(body: &Body, offer: &SwapOffer, own: &SwapShare) ->
     let consumed = inputs.iter().map(|input| (input.origin, input.contract));
     require(
         consumed.clone().all(|(_, contract)| is_position(&contract)),
-        "an input is no position of the two parties",
+        "an input is not a position of either party",
     )?;
-    require(outputs.iter().all(is_position), "an output is no position of the two parties")?;
+    require(outputs.iter().all(is_position), "an output is not a position of either party")?;
     let granted = references.iter().map(|grant| (grant.origin, grant.contract));
     require(
         granted.clone().all(|(_, contract)| is_of_a_party(&contract)),
-        "a grant is not one of the two parties'",
+        "a grant does not belong to either party",
     )?;
     check_notes(notes, own)?;
 
@@ -66,7 +66,7 @@ pub(super) fn before_signing(body: &Body, offer: &SwapOffer, own: &SwapShare) ->
     };
     require(
         as_set(&used) == as_set(&own.funds),
-        "the transaction uses other funds of this party than it has put in",
+        "the transaction does not use exactly the funds that this party contributed",
     )?;
     if is_planted(Flaw::SwapNetUnchecked) {
         return Ok(());
@@ -79,11 +79,11 @@ fn check_notes(notes: &[Note], own: &SwapShare) -> Result<(), SwapFault> {
     let mut given = Vec::new();
     for note in notes {
         let Note::Reference { party, reference, target: ReferenceTarget::Terms(0) } = note else {
-            return Err(SwapFault::NotAsAgreed("a note is no reference for the terms"));
+            return Err(SwapFault::NotAsAgreed("a note is not a reference for the terms"));
         };
         given.extend((*party == own.party).then_some(reference));
     }
-    require(given.into_iter().eq(&own.references), "this party's references are not those that it has given")
+    require(given.into_iter().eq(&own.references), "this party's references differ from those that it specified")
 }
 
 /// What the party gets minus what it puts in has to be what the terms say, in every asset.
@@ -130,7 +130,10 @@ fn check_positions(outputs: &[Contract], own: &SwapShare) -> Result<(), SwapFaul
     let mut created = outputs.iter().filter(|output| output.holder() == own.party).filter_map(Contract::value);
     let are_expected =
         created.all(|position| pieces.next_if(|piece| **piece == position).is_some() || rests.insert(position.0));
-    require(are_expected && pieces.next().is_none(), "this party gets other positions than it has asked for")
+    require(
+        are_expected && pieces.next().is_none(),
+        "the positions that this party receives differ from those that it requested",
+    )
 }
 
 pub(crate) const fn require(holds: bool, otherwise: &'static str) -> Result<(), SwapFault> {

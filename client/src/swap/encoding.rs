@@ -62,12 +62,12 @@ impl MessageKind {
             _ if bytes.len() > BYTES_MAX => format!("{} bytes are too many for {name}", bytes.len()),
             Some([VERSION, content @ ..]) => match borsh::from_slice(content) {
                 Ok(message) => return Ok(message),
-                Err(fault) => format!("this is {name} that was cut off or changed: {fault}"),
+                Err(fault) => format!("this is {name} that was truncated or modified: {fault}"),
             },
             Some([version, ..]) => {
-                format!("this is {name} of version {version}, and this program reads version {VERSION}")
+                format!("this is {name} of version {version}, but this binary reads version {VERSION}")
             }
-            Some([]) => format!("this is {name} that was cut off"),
+            Some([]) => format!("this is {name} that was truncated"),
             None => match [OFFER, ACCEPTANCE].iter().find(|other| bytes.starts_with(other.tag)) {
                 Some(other) => format!("this is {}, not {name}", other.name),
                 None => format!("this is not {name}"),

@@ -18,7 +18,9 @@ pub enum SwapFault {
     #[error("441 SwapNotAsAgreed: {0}")]
     NotAsAgreed(&'static str),
     /// The transaction changes the party's balance of an asset by another amount than the terms do.
-    #[error("441 SwapNotAsAgreed: the transaction changes this party's {asset} by {found}, and the terms by {agreed}")]
+    #[error(
+        "441 SwapNotAsAgreed: the transaction changes this party's {asset} by {found}, but the terms specify {agreed}"
+    )]
     NetChange {
         /// The asset.
         asset: AssetType,
@@ -35,7 +37,8 @@ pub enum SwapFault {
     },
     /// The offer would bind the party for longer than it allows.
     #[error(
-        "443 OfferTooLong: the offer is valid until {valid_until}, and this party binds itself until {latest} at most"
+        "443 OfferTooLong: the offer is valid until {valid_until}, but the latest expiry that this party accepts \
+         is {latest}"
     )]
     ValidTooLong {
         /// The end of its validity.

@@ -53,7 +53,7 @@ impl Trust {
         let unknown = changes.iter().filter(|(_, hash)| !self.change_hashes().contains(hash));
         let problems = &mut report.audit.problems;
         problems.extend(unknown.map(|(head, _)| {
-            format!("batch {} has a change of the governors that the trust file has not followed", head.batch)
+            format!("batch {} contains a governor-signed change that is not in the trust file", head.batch)
         }));
         let replayed = report.replay.governed_settings().map(LedgerKeys::of);
         if self.has_present_keys_in(report.replay.frontier().epoch) {
@@ -62,11 +62,13 @@ impl Trust {
                 (Some(keys), _) if keys == self.keys => {}
                 (Some(keys), _) => {
                     let differences = self.keys.differences(&keys).join(", ");
-                    problems.push(format!("the replay ends with other keys than the trust file has: {differences}"));
+                    problems.push(format!(
+                        "the keys at the end of the replay differ from those in the trust file: {differences}"
+                    ));
                 }
-                (None, Some(_)) => {
-                    problems.push("the trust file has governors, and the replay ends without any".to_owned())
-                }
+                (None, Some(_)) => problems.push(
+                    "the trust file lists governors, but the ledger has none at the end of the replay".to_owned(),
+                ),
             }
         }
         Ok(report)

@@ -33,8 +33,8 @@ pub enum TrustFault {
     },
     /// The ledger's keys are not those that were expected.
     #[error(
-        "the ledger's fingerprint is {found}, and not {expected}: it is another ledger, or its keys have changed without governors, or a \
-         node lies. Check the endpoint, and ask for the fingerprint again"
+        "the ledger's fingerprint is {found}, not {expected}. Either this is a different ledger, its keys have \
+         changed without governors, or a node is faulty. Check the endpoint, and confirm the expected fingerprint"
     )]
     OtherFingerprint {
         /// The fingerprint of what the nodes say.
@@ -44,8 +44,9 @@ pub enum TrustFault {
     },
     /// Too few trusted nodes have signed a head.
     #[error(
-        "{found} of the trusted nodes have signed the head of batch {batch}, and {required} have to: nodes are down, or it is another \
-         ledger of the same name, or its keys have changed (`seriatim trust update`)"
+        "{found} of the trusted nodes have signed the head of batch {batch}, but {required} are required. Either \
+         nodes are down, this is a different ledger with the same name, or its keys have changed (run `seriatim \
+         trust update`)"
     )]
     TooFewNodes {
         /// The head's batch.
@@ -57,8 +58,9 @@ pub enum TrustFault {
     },
     /// Only retired keys have signed a head that is too new for them.
     #[error(
-        "the head of batch {batch} is signed with keys that were retired after epoch {last_epoch}, and is newer than that: it is forged, \
-         from a cluster that was replaced, or the nodes that the governors have admitted have yet to join"
+        "the head of batch {batch} is signed with keys that were retired after epoch {last_epoch}, but the head \
+         is newer than that. Either it is forged, it comes from a cluster that was replaced, or the nodes that \
+         the governors admitted have not joined yet"
     )]
     RetiredKeys {
         /// The head's batch.
@@ -68,8 +70,8 @@ pub enum TrustFault {
     },
     /// A head is from a history that the ledger has left.
     #[error(
-        "the head of batch {batch} is from a history that the ledger has left since, by a restore or a rollback. Ask the ledger for a new \
-         receipt or proof: it has one if the transaction was kept"
+        "the head of batch {batch} belongs to a history that was discarded by a restore or a rollback. Request a \
+         new receipt or proof, which is available if the transaction survived"
     )]
     Lost {
         /// The head's batch.
@@ -77,8 +79,9 @@ pub enum TrustFault {
     },
     /// The nodes name other keys, and the trusted governors have not signed that.
     #[error(
-        "{cause}.{}\nThe nodes' keys have the fingerprint {found}. Have a governor or another member confirm it, by another way than these \
-         nodes. Only then run `seriatim trust update --accept FINGERPRINT`",
+        "{cause}.{}\nThe nodes' keys have the fingerprint {found}. Have a governor or another participant \
+         confirm it through a channel that is independent of these nodes. Only then run `seriatim trust update \
+         --accept FINGERPRINT`",
         .differences.iter().map(|line| format!("\n  {line}")).collect::<String>()
     )]
     Unapproved {
@@ -95,12 +98,13 @@ pub enum TrustFault {
     )]
     AwaitsGovernors,
     /// What a node says cannot be true.
-    #[error("{0}: do not use that node, and tell the ledger's operator")]
+    #[error("{0}: do not use that node, and notify the ledger's operator")]
     FalseAnswer(String),
     /// The proof that would connect the heads is pruned, and no governor has signed a period that explains it.
     #[error(
-        "the ledger has pruned batch {batch}, which was seen last, so nothing shows that it continues that history. Ask its operator \
-         whether it was restored. To go on without the proof, run `seriatim trust update --accept-history`"
+        "the ledger has pruned batch {batch}, the last batch recorded in the trust file, so it cannot prove that \
+         it continues the same history. Ask the operator whether the ledger was restored. To continue without \
+         the proof, run `seriatim trust update --accept-history`"
     )]
     Pruned {
         /// The batch of the newest head that was seen.
@@ -108,8 +112,9 @@ pub enum TrustFault {
     },
     /// Two signed heads cannot both be right.
     #[error(
-        "{0}. The trust file keeps both signed heads as evidence, unless it is read-only: take it to the ledger's governors or operator. \
-         To go on with the history that the ledger has now, run `seriatim trust update --accept-history`"
+        "{0}. Unless it is read-only, the trust file stores both signed heads as evidence. Send it to the \
+         ledger's governors or operator. To continue with the ledger's current history, run `seriatim trust \
+         update --accept-history`"
     )]
     Conflict(Box<HeadConflict>),
 }

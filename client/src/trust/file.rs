@@ -46,7 +46,7 @@ impl TrustFile {
         let text = trust.to_text().map_err(|why| fault(&path, why))?;
         let fill = |old: &[u8]| match old {
             [] => Ok(text.into_bytes()),
-            _ => Err(io::Error::other("it exists already: `seriatim trust update` brings it up to date")),
+            _ => Err(io::Error::other("it already exists: run `seriatim trust update` to update it")),
         };
         seams::files::edit(&path, MODE, fill).map_err(|why| fault(&path, why))?;
         Ok(Self { path, stored: trust.clone(), trust })
@@ -117,7 +117,7 @@ impl TrustFile {
     /// Takes what another process has written.
     fn adopt(&mut self, found: Trust) -> Result<(), TrustFault> {
         if found.cluster() != self.stored.cluster() {
-            return Err(fault(&self.path, "it was replaced by that of another ledger"));
+            return Err(fault(&self.path, "it was replaced by the trust file of a different ledger"));
         }
         if found != self.stored {
             (self.trust, self.stored) = (found.clone(), found);
@@ -170,7 +170,7 @@ fn read_shared(path: &Path) -> Result<Trust, TrustFault> {
 
 fn read(path: &Path) -> Result<Trust, TrustFault> {
     let text = seams::files::read_text(path).map_err(|why| match why.kind() == ErrorKind::NotFound {
-        true => fault(path, "it does not exist: make it with `seriatim trust init`"),
+        true => fault(path, "it does not exist: create it with `seriatim trust init`"),
         false => fault(path, why),
     })?;
     Trust::from_text(&text).map_err(|why| fault(path, why))

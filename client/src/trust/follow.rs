@@ -40,7 +40,7 @@ impl ChangeChain {
     pub(super) fn verify(changes: Vec<SignedChange>, head: &Head) -> Result<Self, TrustFault> {
         let (mut previous, mut joining): (Option<&GovernedChange>, u64) = (None, 0);
         for (signed, number) in changes.iter().zip(1..) {
-            let wrong = |why: &str| Err(TrustFault::FalseAnswer(format!("its change {number} of the governors {why}")));
+            let wrong = |why: &str| Err(TrustFault::FalseAnswer(format!("its governor-signed change {number} {why}")));
             let change = &signed.change;
             if (change.cluster, change.group) != (head.cluster, head.group) {
                 return wrong("is for another ledger");
@@ -49,12 +49,12 @@ impl ChangeChain {
                 return wrong(&format!("is not valid ({fault})"));
             }
             if !previous.map_or(!change.before.has_governors(), |previous| previous.after == change.before) {
-                return wrong("does not continue the one before it");
+                return wrong("does not continue the previous change");
             }
             // between two changes, only the nodes that they admit begin epochs
             let between = previous.map_or(Some(0), |it| change.epoch.checked_sub(it.epoch)?.checked_sub(1));
             let Some(between) = between else { return wrong("is repeated, or out of order") };
-            let Some(left) = joining.checked_sub(between) else { return wrong("follows one that is withheld") };
+            let Some(left) = joining.checked_sub(between) else { return wrong("follows a change that is withheld") };
             joining = left.saturating_add(admitted(change));
             previous = Some(change);
         }
@@ -89,9 +89,9 @@ impl FollowedChanges {
     /// Checks that exactly these changes lead to the epoch of a head.
     pub(super) fn check_epoch(&self, head: &Head) -> Result<(), TrustFault> {
         let why = if head.epoch < self.epoch {
-            "its last change of the governors has not taken effect"
+            "its last governor-signed change has not taken effect"
         } else if head.epoch > self.epoch_max {
-            "it withholds changes of the governors"
+            "it withholds some of the governors' changes"
         } else {
             return Ok(());
         };
@@ -112,18 +112,17 @@ impl Trust {
             (KeysClaim::Unchanged, _) => return Ok(Explanations { restored: None, keep_history_ms }),
             (KeysClaim::Ungoverned(keys), None) if *keys == self.keys => return Ok(Explanations::default()),
             (KeysClaim::Ungoverned(keys), None) => {
-                (keys.clone(), Err("the ledger's keys have changed, and it has no governors who could sign that"))
+                (keys.clone(), Err("the ledger's keys have changed, and it has no governors to sign the change"))
             }
             (KeysClaim::Ungoverned(keys), Some(_)) => {
-                let cause =
-                    "the nodes say that the ledger has no governors: they lie, or it was restored or formed anew";
+                let cause = "the nodes report that the ledger has no governors: either they are faulty, or the ledger \
+                     was restored or re-created";
                 (keys.clone(), Err(cause))
             }
             (KeysClaim::Changed(chain), None) => (
                 chain.keys(),
-                Err(
-                    "the ledger has got its first governors, or is another one of this name, and nobody whom you trust has signed that",
-                ),
+                Err("either the ledger has appointed its first governors, or it is a different ledger with the \
+                     same name. No key that you trust has signed this change"),
             ),
             (KeysClaim::Changed(chain), Some(followed)) => (chain.keys(), self.approved_part(followed, chain)),
         };
@@ -170,15 +169,16 @@ impl Trust {
         };
         match others.iter().position(supersedes) {
             Some(first) => Ok(others.get(first..).unwrap_or_default()),
-            None if others.is_empty() => Err(
-                "the nodes lack changes that the governors have signed: they withhold them, or the ledger was rolled back",
-            ),
-            None if others.iter().any(|signed| signed.change.restored.is_some()) => Err(
-                "the nodes name a restore that takes changes back, and the governors whom you trust have not signed it since",
-            ),
-            None => Err(
-                "the nodes name other changes than those that were followed: it may be another ledger of the same name",
-            ),
+            None if others.is_empty() => {
+                Err("the nodes are missing changes that the governors have signed: either they withhold them, or the \
+                 ledger was rolled back")
+            }
+            None if others.iter().any(|signed| signed.change.restored.is_some()) => {
+                Err("the nodes report a restore that reverts signed changes, and the governors that you trust have \
+                 not approved it")
+            }
+            None => Err("the nodes report changes that differ from those in the trust file: this may be a different \
+                 ledger with the same name"),
         }
     }
 

@@ -38,11 +38,13 @@ impl fmt::Display for HeadConflict {
         match self.kind {
             HeadConflictKind::Fork => write!(
                 formatter,
-                "THE LEDGER HAS FORKED: its nodes have signed a head of batch {known} and one of batch {found}, and no history has both"
+                "THE LEDGER HAS FORKED: its nodes have signed a head of batch {known} and one of batch {found}, \
+                 and the two heads are inconsistent"
             ),
             HeadConflictKind::Rollback => write!(
                 formatter,
-                "THE LEDGER WAS ROLLED BACK, or its nodes hide its end: it ends with batch {found}, and batch {known} was seen before"
+                "THE LEDGER WAS ROLLED BACK, or its nodes withhold the latest batches: it ends with batch \
+                 {found}, but batch {known} was seen before"
             ),
         }
     }

@@ -64,7 +64,7 @@ impl LedgerKeys {
             found.extend(after.keys.difference(&before.keys).map(|key| format!("{kind} {key} is added")));
             found.extend(before.keys.difference(&after.keys).map(|key| format!("{kind} {key} is removed")));
             if before.required != after.required {
-                found.push(format!("{kind}s that have to sign: {} instead of {}", after.required, before.required));
+                found.push(format!("{kind}s that must sign: {} instead of {}", after.required, before.required));
             }
         }
         found
@@ -162,7 +162,7 @@ impl fmt::Display for Fingerprint {
 
 /// A text that is no fingerprint.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("a fingerprint has 40 digits, in groups or not, and this has {0}")]
+#[error("a fingerprint has 40 digits, optionally in groups, but this value has {0}")]
 pub struct FingerprintSyntax(String);
 
 impl FromStr for Fingerprint {
@@ -171,7 +171,7 @@ impl FromStr for Fingerprint {
     fn from_str(text: &str) -> Result<Self, FingerprintSyntax> {
         // word processors turn hyphens into dashes
         let separates = |sign: &char| sign.is_whitespace() || matches!(sign, '-' | '.' | '\u{2010}'..='\u{2015}');
-        let digit = |sign: char| sign.to_digit(10).ok_or_else(|| FingerprintSyntax(format!("the sign {sign:?}")));
+        let digit = |sign: char| sign.to_digit(10).ok_or_else(|| FingerprintSyntax(format!("the character {sign:?}")));
         let digits = text.chars().filter(|sign| !separates(sign)).map(digit).collect::<Result<Vec<_>, _>>()?;
         if digits.len() != GROUPS * GROUP_DIGITS {
             return Err(FingerprintSyntax(digits.len().to_string()));

@@ -13,7 +13,8 @@ use super::{FollowedChanges, HeadConflict, HeadConflictKind, LedgerKeys, Trust};
 
 const FORMAT: u32 = 1;
 const HEADING: &str = "# Whom you trust on a Seriatim ledger. Do not edit it: `seriatim trust show` explains it, and `seriatim trust update` changes it.\n";
-const EDITED: &str = "it was edited or damaged. Take a copy of it, or make a new one with `seriatim trust init --fingerprint FINGERPRINT`";
+const EDITED: &str = "it was edited or corrupted. Restore it from a copy, or create a new trust file with `seriatim trust init \
+     --fingerprint FINGERPRINT`";
 
 #[derive(Deserialize)]
 struct FormatText {
@@ -121,26 +122,30 @@ impl Trust {
         let unreadable = |fault: toml::de::Error| {
             let line =
                 fault.span().and_then(|span| text.get(..span.start)).map_or(0, |before| before.matches('\n').count());
-            format!("line {}: {}: it is no trust file, or {EDITED}", line + 1, crate::visible_text(fault.message()))
+            format!("line {}: {}: it is not a trust file, or {EDITED}", line + 1, crate::visible_text(fault.message()))
         };
         match toml::from_str::<FormatText>(text).map_err(unreadable)?.format {
             Some(FORMAT) => {}
             Some(other) => {
-                return Err(format!("it has format {other}, and this program knows {FORMAT}: use a newer one"));
+                return Err(format!(
+                    "it has format {other}, but this binary supports format {FORMAT}: use a newer binary"
+                ));
             }
-            None => return Err("it is no trust file: make one with `seriatim trust init`".to_owned()),
+            None => return Err("it is not a trust file: create one with `seriatim trust init`".to_owned()),
         }
         let read: TrustText = toml::from_str(text).map_err(unreadable)?;
         let trust = read.trust().map_err(|what| format!("{}: {EDITED}", crate::visible_text(&what)))?;
         if ClusterId::of_name(&trust.name) != trust.cluster() {
-            return Err(format!("its head is not of the ledger that it names: {EDITED}"));
+            return Err(format!("its head belongs to a different ledger: {EDITED}"));
         }
         // fingerprint, checksum and the readable parts of heads follow from the rest
         let (read, expected) = (written(&read)?, written(&TrustText::of(&trust))?);
         let difference =
             read.lines().zip(expected.lines()).find(|(read, expected)| !read.eq_ignore_ascii_case(expected));
         match difference.map(|(read, _)| read.split(" = ").next().unwrap_or(read).trim()) {
-            Some(key) => Err(format!("its {} does not fit the rest: {EDITED}", crate::visible_text(key))),
+            Some(key) => {
+                Err(format!("its {} is inconsistent with the rest of the file: {EDITED}", crate::visible_text(key)))
+            }
             None => Ok(trust),
         }
     }

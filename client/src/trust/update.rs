@@ -103,7 +103,9 @@ impl Trust {
     async fn fetch_at(node: Client, expected: Option<Fingerprint>) -> Candidate<()> {
         let (cluster, (claim, head)) = (node.fetch_cluster().await?, claim_of(&node, None).await?);
         if (head.cluster, head.group) != (cluster.identity.cluster, cluster.identity.group) {
-            return Err(TrustFault::FalseAnswer("its head is of another ledger than it names".to_owned()));
+            return Err(TrustFault::FalseAnswer(
+                "its head does not belong to the ledger that it claims to serve".to_owned(),
+            ));
         }
         let mut trust = Self {
             name: cluster.name,
@@ -398,7 +400,7 @@ where
     good.sort_by_key(|(_, trust, _)| (trust.newest.head.epoch, trust.newest.head.batch));
     let is_fork = faults.last().is_some_and(|(_, fault)| weight(fault) == FORK_WEIGHT);
     let Some((name, trust, found)) = good.pop().filter(|_| !is_fork) else {
-        let unanswered = || Problem::new(ProblemKind::Timeout, "no node has answered in time").into();
+        let unanswered = || Problem::new(ProblemKind::Timeout, "no node responded in time").into();
         return Err(faults.pop().map_or_else(unanswered, |(_, fault)| fault));
     };
     for (other_name, other, _) in &good {
@@ -408,7 +410,7 @@ where
             false => trust.change_hashes() == other.change_hashes() && trust.keys == other.keys,
         };
         if !agrees {
-            let what = format!("{name} and {other_name} name different keys or changes, so one of them lies");
+            let what = format!("{name} and {other_name} report different keys or changes, so one of them is faulty");
             return Err(TrustFault::FalseAnswer(what));
         }
     }
@@ -419,7 +421,8 @@ where
         .map(|(name, fault)| warning(name.as_deref(), fault));
     let silent = silent.iter().map(|name| {
         format!(
-            "{name} could not be asked, so its history was not compared: check that the node is running and reachable"
+            "{name} could not be reached, so its history was not compared: check that the node is running and \
+             reachable"
         )
     });
     Ok((trust, found, told.chain(silent).collect()))
@@ -447,11 +450,11 @@ async fn with_heads_of(
 /// A fault of one node, without the advice that holds only if all nodes have it.
 fn warning(name: Option<&str>, fault: &TrustFault) -> String {
     let what = if let TrustFault::Conflict(conflict) = fault {
-        format!("it ends with batch {}, before a head that was seen", conflict.found.head.batch)
+        format!("its log ends at batch {}, before a previously seen head", conflict.found.head.batch)
     } else if let TrustFault::Unapproved { cause, .. } = fault {
         (*cause).to_owned()
     } else if let TrustFault::Pruned { batch } = fault {
-        format!("it says that it has pruned batch {batch}")
+        format!("it reports that it has pruned batch {batch}")
     } else {
         fault.to_string()
     };

@@ -22,15 +22,15 @@ pub(super) fn read<T: BorshDeserialize>(content: &[u8], what: &str) -> Result<(T
         Err(fault) => fault,
     };
     let Some(text) = text_of(content) else { return Err(as_bytes) };
-    let unreadable = |why: &dyn fmt::Display| InvalidFile::Unreadable(format!("it has no {what}: {why}"));
+    let unreadable = |why: &dyn fmt::Display| InvalidFile::Unreadable(format!("the file contains no {what}: {why}"));
     if text.trim_start_matches(BLANKS).starts_with('{') {
         let Unambiguous(value) =
             serde_json::from_str(&text).map_err(|fault| unreadable(&format!("its JSON is not valid: {fault}")))?;
         let mut members = if let Value::Object(members) = value { members } else { Members::new() };
         let hint = match (members.contains_key("attestations"), members.contains_key("detail")) {
             (true, _) => "it is a list of attestations. Save one of them, as with `jq '.attestations[0]'`",
-            (_, true) => "it is an error that a server has answered with. Open it, and fetch the file again",
-            _ => "its JSON has no member \"canonical\"",
+            (_, true) => "it is an error response from a server. Read the error, and download the file again",
+            _ => "its JSON has no field \"canonical\"",
         };
         let value = take(&mut members, "canonical", what)?.ok_or_else(|| unreadable(&hint))?;
         return Ok((value, members));
@@ -39,7 +39,7 @@ pub(super) fn read<T: BorshDeserialize>(content: &[u8], what: &str) -> Result<(T
         Ok(bytes) if bytes.is_empty() => Err(unreadable(&"it is empty")),
         Ok(bytes) => Ok((decoded(&bytes, what)?, Members::new())),
         Err(_) if text.contains('\0') => {
-            Err(unreadable(&"it is damaged, or is UTF-16 without a byte order mark. Save it as UTF-8"))
+            Err(unreadable(&"it is corrupt, or is UTF-16 without a byte order mark. Save it as UTF-8"))
         }
         Err(_) => Err(unreadable(&"it is text, but neither a JSON object nor an even number of hexadecimal digits")),
     }
@@ -56,14 +56,16 @@ pub(super) fn take<T: BorshDeserialize>(
 
 pub(super) fn hexadecimal(name: &str, value: &Value) -> Result<Vec<u8>, InvalidFile> {
     let bytes = value.as_str().and_then(|text| hex::decode(text).ok());
-    bytes.ok_or_else(|| InvalidFile::Unreadable(format!("its member \"{name}\" is not hexadecimal")))
+    bytes.ok_or_else(|| InvalidFile::Unreadable(format!("its field \"{name}\" is not hexadecimal")))
 }
 
 fn decoded<T: BorshDeserialize>(mut bytes: &[u8], what: &str) -> Result<T, InvalidFile> {
     let why = match T::deserialize(&mut bytes) {
         Ok(value) if bytes.is_empty() => return Ok(value),
         Ok(_) => format!("{} bytes follow the {what}", bytes.len()),
-        Err(fault) => format!("it has no {what}: it is damaged, cut short, or a file of another kind ({fault})"),
+        Err(fault) => {
+            format!("the file contains no {what}: it is corrupt, truncated or a different kind of file ({fault})")
+        }
     };
     Err(InvalidFile::Unreadable(why))
 }
@@ -124,7 +126,7 @@ impl<'de> Visitor<'de> for UnambiguousVisitor {
         let mut members = Members::new();
         while let Some((name, Unambiguous(value))) = object.next_entry::<String, _>()? {
             if members.contains_key(&name) {
-                return Err(A::Error::custom(format!("the member {} is there twice", quoted_text(&name))));
+                return Err(A::Error::custom(format!("the field {} appears twice", quoted_text(&name))));
             }
             members.insert(name, value);
         }

@@ -66,7 +66,7 @@ fn earlier_events(
 ) -> Result<Vec<Vec<SettlementEvent>>, InvalidFile> {
     let Some(member) = member else { return Ok(Vec::new()) };
     let unreadable =
-        || InvalidFile::Unreadable("its member \"earlier_transactions\" is no list of transactions".to_owned());
+        || InvalidFile::Unreadable("its field \"earlier_transactions\" is not a list of transactions".to_owned());
     let events = |item: &Value| {
         let bytes = content::hexadecimal("earlier_transactions", item)?;
         let received = ReceivedTransaction::decode(&bytes).ok().ok_or_else(unreadable)?;
@@ -92,7 +92,7 @@ fn with_proposals(
         let mut own = events.iter().filter(|event| event.terms.is_some() && event.terms == found.terms).peekable();
         if own.peek().is_none() {
             return Err(InvalidFile::Inconsistent(
-                "one of its earlier transactions is of another settlement".to_owned(),
+                "one of its earlier transactions belongs to a different settlement".to_owned(),
             ));
         }
         for event in own {
@@ -263,7 +263,7 @@ impl Claims<'_> {
         let (settlement, items) = (self.settlement, claimed.as_array().map_or(&[][..], Vec::as_slice));
         let path = |index: usize| format!("settlement.legs[{index}]");
         if settlement.legs.is_empty() {
-            self.notes.add("the legs, other than the funds that returned: the file lacks the proposal");
+            self.notes.add("the legs, other than the funds that returned: the file does not include the proposal");
             return settlement.allocations.iter().try_for_each(|locked| {
                 let index = usize::from(locked.leg);
                 let leg =
@@ -365,7 +365,8 @@ impl Claims<'_> {
     fn reference(&mut self, path: &str, claimed: &Value, party: Option<&Value>) -> Result<(), InvalidFile> {
         let uncheckable = || InvalidFile::Uncheckable {
             member: format!("the reference {} ({path})", cut(&claimed.to_string())),
-            why: "no transaction in the file has it. Get the file again, or the settlement's proof".to_owned(),
+            why: "no transaction in the file contains it. Download the file again, or download the settlement's proof"
+                .to_owned(),
         };
         let given: SettlementReference = claimed.as_str().and_then(|text| text.parse().ok()).ok_or_else(uncheckable)?;
         let settlement = self.settlement;
@@ -402,13 +403,13 @@ impl Claims<'_> {
 }
 
 fn sentence(what: &str) -> String {
-    format!("the desk's word in the file: {what}")
+    format!("the desk's claim in the file: {what}")
 }
 
 fn misnamed(path: &str, name: &str, signed: &str) -> InvalidFile {
     InvalidFile::Inconsistent(format!(
-        "{path} says \"{}\", which is something else in your address book: what is signed has {signed}. If the desk only uses \
-         other names, ask for the settlement's proof, which has none",
+        "{path} is \"{}\", which has a different meaning in your address book: the signed data has {signed}. If \
+         the desk simply uses different names, request the settlement's proof, which contains no names",
         cut(name)
     ))
 }

@@ -153,7 +153,7 @@ impl VerifiedFile {
     fn compare_legs(&self, settlement: &ProvedSettlement, expected: &[ExpectedLeg]) -> Result<(), UnmetExpectation> {
         let mut left = settlement.legs.clone();
         for (number, leg) in (1..).zip(expected) {
-            let differs = |why: &str| UnmetExpectation::Legs(format!("expected leg {number} is not in it: {why}"));
+            let differs = |why: &str| UnmetExpectation::Legs(format!("expected leg {number} was not found: {why}"));
             let mut alike: Vec<&Leg> = left.iter().collect();
             let mut keep = |fits: &dyn Fn(&Leg) -> bool, why: &str| {
                 alike.retain(|found| fits(found));
@@ -167,19 +167,20 @@ impl VerifiedFile {
                     "no leg is from this payer to this receiver"
                 },
             )?;
-            keep(&|it| it.asset.symbol == leg.asset.symbol, "another asset is paid")?;
-            keep(&|it| it.asset == leg.asset, &format!("the {} is that of another issuer", leg.asset.symbol))?;
+            keep(&|it| it.asset.symbol == leg.asset.symbol, "a different asset is paid")?;
+            keep(&|it| it.asset == leg.asset, &format!("the {} has a different issuer", leg.asset.symbol))?;
             let quantity = self.minor_units(settlement, leg)?;
             let wanted = Leg { payer: leg.payer, receiver: leg.receiver, asset: leg.asset, quantity };
-            let place =
-                left.iter().position(|found| *found == wanted).ok_or_else(|| differs("the amount is another"))?;
+            let place = left.iter().position(|found| *found == wanted).ok_or_else(|| differs("the amount differs"))?;
             left.swap_remove(place);
         }
         if left.is_empty() {
             return Ok(());
         }
         let (found, expected) = (settlement.legs.len(), expected.len());
-        Err(UnmetExpectation::Legs(format!("the settlement has {found} legs, not {expected}: state them all")))
+        Err(UnmetExpectation::Legs(format!(
+            "the settlement has {found} legs, not {expected}: specify every leg"
+        )))
     }
 
     fn minor_units(&self, settlement: &ProvedSettlement, leg: &ExpectedLeg) -> Result<Quantity, UnmetExpectation> {

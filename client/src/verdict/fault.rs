@@ -12,7 +12,10 @@ pub enum InvalidFile {
     #[error("{0}")]
     Unreadable(String),
     /// A readable part differs from what is signed.
-    #[error("it says that {member} is {claimed}, but what is signed has {signed}. The file was changed: get it again")]
+    #[error(
+        "the file states that {member} is {claimed}, but the signed data has {signed}. The file was modified: \
+         download it again"
+    )]
     Contradiction {
         /// The path of the member of JSON.
         member: String,
@@ -42,8 +45,8 @@ pub enum InvalidFile {
     },
     /// Too few trusted provers have proved a transaction's batch.
     #[error(
-        "{found} of the named provers proved transaction {transaction}, but {required} are required. If the file was made before \
-         they had, download it again"
+        "{found} of the named provers proved transaction {transaction}, but {required} are required. If the file \
+         was created before the provers caught up, download it again"
     )]
     TooFewProvers {
         /// The transaction.

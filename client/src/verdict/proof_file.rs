@@ -48,7 +48,7 @@ impl ProofFile {
         let version = members.remove("version");
         if let Some(version) = version.as_ref().filter(|version| **version != 2) {
             let version = readable::cut(&version.to_string());
-            return Err(InvalidFile::Unreadable(format!("it has version {version}: verify it with a newer program")));
+            return Err(InvalidFile::Unreadable(format!("it has version {version}: verify it with a newer binary")));
         }
         let subject = content::take(&mut members, "subject", "subject")?;
         let descriptions = content::take(&mut members, "descriptions", "list of descriptions")?;
@@ -56,7 +56,9 @@ impl ProofFile {
         match (version, subject, descriptions) {
             (None, None, None) => Ok(Self { transactions, subject: None, descriptions: Vec::new() }),
             (Some(_), Some(subject), Some(descriptions)) => Ok(Self::new(subject, transactions, descriptions)),
-            _ => Err(InvalidFile::Unreadable("it has only some of version, subject and descriptions".to_owned())),
+            _ => Err(InvalidFile::Unreadable(
+                "it has only some of the fields version, subject and descriptions".to_owned(),
+            )),
         }
     }
 
@@ -92,7 +94,7 @@ impl ProofFile {
         let mut file = VerifiedFile::of(transactions, &self.descriptions, keys.present_nodes().as_ref())?;
         let is_about = |it: &VerifiedTransaction| it.events.iter().any(|event| Some(id_of(event)) == self.subject);
         if self.subject.is_some() && !file.transactions.iter().all(is_about) {
-            return inconsistent("one of its transactions is not of the settlement that it names");
+            return inconsistent("one of its transactions does not belong to the stated settlement");
         }
         file.subject = self.subject;
         file.unchecked.extend(unchecked);
@@ -117,8 +119,8 @@ fn verified(
         is_about_it.map_err(|why| invalid(InvalidProof::Attestation { prover, why }))?;
         if matches!(attestation.findings.verdict, Verdict::Refuted(_)) {
             unchecked.push(format!(
-                "prover {prover}, which you do not trust, REFUTED the batch of transaction {transaction}: `seriatim verify ledger` \
-                 shows who is right"
+                "prover {prover}, which you do not trust, REFUTED the batch of transaction {transaction}: run \
+                 `seriatim verify ledger` to check the batch yourself"
             ));
         }
     }

@@ -52,8 +52,10 @@ pub(super) fn contradiction(path: &str, claimed: &Value, signed: &Value) -> Inva
 }
 
 pub(super) fn unknown(path: &str) -> InvalidFile {
-    let why = "no such file has this member. If a newer program wrote it, verify it with that one".to_owned();
-    InvalidFile::Uncheckable { member: format!("the member \"{}\"", cut(path)), why }
+    let why =
+        "the field is unknown in this kind of file. If a newer version wrote the file, verify it with that version"
+            .to_owned();
+    InvalidFile::Uncheckable { member: format!("the field \"{}\"", cut(path)), why }
 }
 
 pub(super) fn cut(text: &str) -> String {

@@ -51,8 +51,9 @@ impl ReceiptFile {
         let has_events = readable.get("events").is_some_and(|events| events.as_array().is_none_or(|it| !it.is_empty()));
         if self.transaction.is_none() && (has_events || settlement.is_some() || earlier.is_some()) {
             return Err(InvalidFile::Uncheckable {
-                member: "what it says about parties, amounts and references".to_owned(),
-                why: "it lacks the transaction (transaction_canonical). Get the whole file".to_owned(),
+                member: "the stated parties, amounts and references".to_owned(),
+                why: "the file does not include the transaction (transaction_canonical). Download the complete file"
+                    .to_owned(),
             });
         }
         let verified = self.verified(keys)?;

@@ -38,7 +38,9 @@ pub struct VerifiedTransaction {
 #[non_exhaustive]
 pub enum MinorUnits {
     /// The file has no description of the asset.
-    #[error("the file proves no description of it: its issuer gave none, or the file was made without")]
+    #[error(
+        "the file has no signed description of the asset: its issuer published none, or the file was created without it"
+    )]
     Undescribed,
     /// Too few trusted nodes signed the description.
     #[error("{found} of the trusted nodes signed its description, but {required} are required")]
@@ -87,7 +89,7 @@ impl VerifiedFile {
         for signed in signed {
             let (first, asset) = (&signed.first, signed.first.description.asset);
             if signed.signatures.is_empty() || !signed.signatures.iter().all(|it| first.is_signed(it)) {
-                return Err(inconsistent(format!("a node's signature of the description of {asset} does not hold")));
+                return Err(inconsistent(format!("a node's signature of the description of {asset} is invalid")));
             }
             if (first.cluster, first.group) != (head.cluster, head.group) {
                 return Err(inconsistent(format!("the description of {asset} is from another ledger")));
@@ -114,7 +116,9 @@ impl VerifiedFile {
     pub fn unproved_claims(&self) -> Vec<&str> {
         let lacks_transaction = self.transactions.iter().any(|it| it.transaction.is_none());
         let claims = self.unchecked.iter().filter(|it| !self.caveats.contains(it)).map(String::as_str);
-        claims.chain(lacks_transaction.then_some("what the transaction does: the file lacks it")).collect()
+        claims
+            .chain(lacks_transaction.then_some("what the transaction does: the file does not include the transaction"))
+            .collect()
     }
 
     /// The settlements that the file is about: its subject, or else all.

@@ -43,7 +43,7 @@ pub(super) async fn take_snapshot(client: &Client, parties: &[Party]) -> Result<
             let page = client.holdings(party, after.as_ref(), PAGE_OUTPUTS, consistency).await?;
             let (first, last) = heads.unwrap_or((page.head, page.head));
             if page.head.size < first.size {
-                return Err(Problem::new(ProblemKind::DoubtfulAnswer, "a page is older than was asked for"));
+                return Err(Problem::new(ProblemKind::DoubtfulAnswer, "a page is older than requested"));
             }
             heads = Some((first, if page.head.batch > last.batch { page.head } else { last }));
             page.outputs.iter().for_each(|output| index.insert(*output));

@@ -111,7 +111,7 @@ fn saving_loses_nothing_that_others_have_written_meanwhile() {
     let mut whole = AddressBook::load(&path).unwrap();
     assert_eq!(whole.parties().count(), 8);
     late.name_party("p1", party(9)).unwrap();
-    assert!(late.save(&path).unwrap_err().to_string().contains("meanwhile"));
+    assert!(late.save(&path).unwrap_err().to_string().contains("concurrently"));
 
     // what somebody has removed stays removed
     fs::write(&path, "# empty\n").unwrap();

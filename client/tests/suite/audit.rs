@@ -315,23 +315,23 @@ async fn an_audit_reports_invalid_attestations() {
     let inconclusive = || Verdict::Inconclusive("too hard".to_owned());
     type Spoil<'a> = dyn Fn(&mut Vec<Findings>, &mut Vec<Attestation>) + 'a;
     let cases: [(&str, u64, &Spoil<'_>); 5] = [
-        ("attestation 3 does not hold: it is about other evidence of batch 3", 3, &|findings, signed| {
+        ("attestation 3 does not hold: it covers different evidence for batch 3", 3, &|findings, signed| {
             findings[2].statement.evidence[0] = Hash::from_bytes([9; 32]);
             *signed = chain(findings.clone(), 1);
         }),
-        ("attestation 4 does not hold: it begins or ends at another frontier", 4, &|findings, signed| {
+        ("attestation 4 does not hold: it begins or ends at a different frontier", 4, &|findings, signed| {
             findings[3].statement.after.log_root = Hash::from_bytes([9; 32]);
             *signed = chain(findings.clone(), 1);
         }),
         (
-            "of batch 3 does not continue the one before it: it names another predecessor",
+            "of batch 3 does not continue the previous attestation: it refers to a different predecessor",
             4,
             &|findings, signed| {
                 signed[2] = findings[2].clone().sign(&key(1));
             },
         ),
         (
-            "of batch 4 does not continue the one before it: it names another predecessor",
+            "of batch 4 does not continue the previous attestation: it refers to a different predecessor",
             3,
             &|findings, signed| {
                 findings[1].verdict = inconclusive();
@@ -339,7 +339,7 @@ async fn an_audit_reports_invalid_attestations() {
                 signed[3] = findings[3].clone().sign(&key(1));
             },
         ),
-        ("attestation 2 proves nothing: the signature is not the prover's", 3, &|_findings, signed| {
+        ("attestation 2 cannot be trusted: the signature is not the prover's", 3, &|_findings, signed| {
             signed[1].findings.statistics.chunks = 7;
         }),
     ];
@@ -374,8 +374,8 @@ async fn a_removed_provers_attestations_count_only_for_batches_before_its_remova
     assert_eq!(
         found.problems,
         [
-            "attestation 3 proves nothing: batch 3 dismissed its prover, and it is about batch 3",
-            "attestation 4 proves nothing: batch 3 dismissed its prover, and it is about batch 4",
+            "attestation 3 cannot be trusted: its prover was removed in batch 3, but it covers batch 3",
+            "attestation 4 cannot be trusted: its prover was removed in batch 3, but it covers batch 4",
         ]
     );
 }

@@ -95,8 +95,8 @@ async fn unreachable_endpoints_are_reported_soon_and_by_address() {
     let result = timeout(Duration::from_secs(20), client.cluster()).await.expect("long before the deadline of a call");
     let problem = result.unwrap_err();
     assert_eq!(problem.kind, ProblemKind::Unreachable);
-    assert!(problem.message.contains("127.0.0.1:1: nobody listens there"), "{problem}");
-    assert!(problem.message.contains("127.0.0.1:2: nobody listens there"), "{problem}");
+    assert!(problem.message.contains("127.0.0.1:1: connection refused"), "{problem}");
+    assert!(problem.message.contains("127.0.0.1:2: connection refused"), "{problem}");
 }
 
 #[tokio::test]

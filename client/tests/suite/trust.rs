@@ -154,7 +154,7 @@ async fn a_change_that_was_never_submitted_is_left_once_the_governors_sign_a_lat
     let mut liar = ledger.clone();
     liar.changes[1] = shelved;
     let disagreement = trust.update(&client_of(&[&liar, &ledger]), Acceptance::default()).await.unwrap_err();
-    assert!(disagreement.to_string().contains("one of them lies"), "{disagreement}");
+    assert!(disagreement.to_string().contains("one of them is faulty"), "{disagreement}");
     // heads do not say which change began their epoch
     update(&mut trust, &liar).await.unwrap();
     assert!(matches!(update(&mut trust, &ledger).await, Err(TrustFault::Unapproved { .. })));
@@ -244,7 +244,7 @@ async fn a_node_that_hides_the_end_or_spoils_a_proof_is_named_and_stops_nothing(
     assert_eq!(conflict_in(update(&mut trust, &behind).await), HeadConflictKind::Rollback);
     let update = trust.update(&client_of(&[&behind, &spoiler, &ledger]), Acceptance::default()).await.unwrap();
     assert_eq!((update.continuity, trust.conflict()), (Continuity::Proved, None));
-    for named in ["endpoint 0, unlike other nodes: it ends with batch", "endpoint 1: its proof does not connect"] {
+    for named in ["endpoint 0, unlike other nodes: its log ends at batch", "endpoint 1: its proof does not connect"] {
         assert!(update.warnings.iter().any(|warning| warning.starts_with(named)), "{update:?}");
     }
 }

@@ -140,7 +140,7 @@ pub struct Attestation {
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum AttestationFault {
     /// This program does not know the attestation's layout.
-    #[error("attestations of version {0} are not known here")]
+    #[error("attestation version {0} is not supported by this binary")]
     Version(u16),
     /// The signer is not a trusted prover.
     #[error("{0} is not a trusted prover")]
@@ -149,7 +149,7 @@ pub enum AttestationFault {
     #[error("the signature is not the prover's")]
     Signature,
     /// Its frontiers do not delimit a run of whole batches, or the run has too many.
-    #[error("it is not about whole batches: from {first} to {last}")]
+    #[error("the attestation does not cover whole batches: from {first} to {last}")]
     Run {
         /// Its first batch.
         first: u64,
@@ -157,7 +157,7 @@ pub enum AttestationFault {
         last: u64,
     },
     /// It does not continue the previous attestation.
-    #[error("attestation of batch {batch} does not continue the one before it: {what}")]
+    #[error("the attestation of batch {batch} does not continue the previous attestation: {what}")]
     Chain {
         /// Its first batch.
         batch: u64,
@@ -165,16 +165,16 @@ pub enum AttestationFault {
         what: &'static str,
     },
     /// It claims a proof although obligations are undecided.
-    #[error("it says proved with {0} obligations undecided")]
+    #[error("the verdict is proved, but {0} obligations are undecided")]
     Undecided(u64),
     /// The evidence is not that which the attestation names.
     #[error("the evidence is not the one that was attested: {0}")]
     OtherEvidence(&'static str),
     /// Its verdict is not a proof.
-    #[error("it says {0}")]
+    #[error("its verdict is {0}")]
     NotProved(Verdict),
     /// The replay does not confirm its verdict.
-    #[error("the replay finds otherwise: {0}")]
+    #[error("the replay contradicts the attestation: {0}")]
     Finding(#[from] Finding),
     /// Too few provers agree.
     #[error("{found} of {trusted} trusted provers proved it, {required} are required")]
@@ -208,7 +208,7 @@ impl Statement {
     /// If there are no chunks, or the last one does not end its batch.
     pub fn of(chunks: &[Chunk]) -> Result<Self, AttestationFault> {
         let (Some(first), Some(last)) = (chunks.first(), chunks.last()) else {
-            return Err(AttestationFault::OtherEvidence("there is none"));
+            return Err(AttestationFault::OtherEvidence("the evidence is empty"));
         };
         if last.head.is_none() {
             return Err(AttestationFault::OtherEvidence("its last batch is not complete"));
@@ -296,10 +296,10 @@ impl Attestation {
     pub fn verify_link(&self, before: &Frontier, predecessor: Hash) -> Result<(), AttestationFault> {
         let broken = |what| Err(AttestationFault::Chain { batch: self.findings.statement.first_batch, what });
         if self.findings.predecessor != predecessor {
-            return broken("it names another predecessor");
+            return broken("it refers to a different predecessor");
         }
         if self.findings.statement.before != *before {
-            return broken("it begins at another frontier");
+            return broken("it begins at a different frontier");
         }
         Ok(())
     }
@@ -324,7 +324,7 @@ impl Attestation {
             return Err(AttestationFault::NotProved(self.findings.verdict.clone()));
         }
         if Statement::of(chunks)? != self.findings.statement {
-            return Err(AttestationFault::OtherEvidence("statement or digest differ"));
+            return Err(AttestationFault::OtherEvidence("the statement or the digest differs"));
         }
         for chunk in chunks {
             replay.accept(chunk)?;
@@ -349,7 +349,10 @@ pub fn verify_chain(
         attestation.verify_signature(trusted)?;
         let Findings { statement, verdict, .. } = &attestation.findings;
         if prover.is_some_and(|prover| prover != attestation.prover) {
-            return Err(AttestationFault::Chain { batch: statement.first_batch, what: "it is another prover's" });
+            return Err(AttestationFault::Chain {
+                batch: statement.first_batch,
+                what: "it is from a different prover",
+            });
         }
         attestation.verify_link(&frontier, last)?;
         if !verdict.is_proved() {

@@ -30,16 +30,19 @@ pub struct ReplayCopy {
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum CopyFault {
     /// The bytes are not what was written: cut off, damaged, or not a copy at all.
-    #[error("it is not what was written: cut off, damaged, or no copy of a replay")]
+    #[error("the file is truncated, corrupt or not a prover checkpoint")]
     Damaged,
     /// Another version wrote the copy.
-    #[error("it cannot be read: {0}")]
+    #[error("the prover checkpoint cannot be read: {0}")]
     Unreadable(String),
     /// It is a prover's own file, which lacks the archived past.
-    #[error("it is only the part that a prover had in memory: get a whole copy from the prover (GET /v1/replay-copy)")]
+    #[error(
+        "the file contains only the in-memory part of a prover checkpoint: download a complete checkpoint from the \
+         prover (GET /v1/replay-copy)"
+    )]
     Partial,
     /// The copy is from another ledger.
-    #[error("it is of ledger {0}")]
+    #[error("the prover checkpoint belongs to ledger {0}")]
     OtherLedger(ClusterId),
     /// Its parts contradict each other.
     #[error(transparent)]

@@ -59,6 +59,6 @@ async fn has_batch(node: &Client, known: &Frontier) -> Result<bool, Problem> {
         // nobody can continue from there; whoever asks for the evidence finds and reports that
         Some(Err(problem)) if problem.kind == ProblemKind::PositionUnavailable => Ok(true),
         Some(Err(problem)) => Err(problem),
-        None => Err(Problem::new(ProblemKind::Unreachable, "the evidence ended")),
+        None => Err(Problem::new(ProblemKind::Unreachable, "the evidence stream ended")),
     }
 }

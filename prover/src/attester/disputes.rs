@@ -68,7 +68,7 @@ impl Disputes {
         };
         let mut own = None;
         for version in versions.iter().filter(|version| version.record != agreed.record) {
-            let why = version.fault().unwrap_or_else(|| "it differs from that of most nodes".to_owned());
+            let why = version.fault().unwrap_or_else(|| "it differs from the evidence of the majority".to_owned());
             for node in &version.endpoints {
                 self.save(*node, &version.record, &why);
                 let what = self.name_liar(*node, agreed, &why);
@@ -100,12 +100,13 @@ impl Disputes {
             Some(_) | None => {}
         }
         let what = format!(
-            "batch {} cannot be checked: node {} serves a wrong one, and too few other nodes confirm or correct it. Give the \
-             prover the addresses of all nodes, and see that they run. In that node's evidence: {why}",
+            "batch {} cannot be checked: node {} serves invalid evidence, and too few other nodes confirm or \
+             correct it. Configure the prover with the addresses of all nodes, and check that they are running. \
+             In that node's evidence: {why}",
             record.head.batch,
             self.address(source)
         );
-        tracing::error!(what, "ALARM: a node lies, or the ledger is wrong");
+        tracing::error!(what, "ALARM: a node is faulty, or the ledger is incorrect");
         Blame::Unknown(what)
     }
 
@@ -126,7 +127,7 @@ impl Disputes {
     fn name_liar(&self, liar: usize, other: &ServedBatch, why: &str) -> String {
         let others: Vec<&str> = other.endpoints.iter().map(|node| self.address(*node)).collect();
         let (batch, others) = (other.record.head.batch, others.join(" and "));
-        let what = format!("it sent another batch {batch} than node {others}; its evidence: {why}");
+        let what = format!("its version of batch {batch} differs from that of node {others}; its evidence: {why}");
         if self.shared.mark_faulty(self.address(liar), what.clone()) {
             tracing::error!(node = self.address(liar), what, "ALARM: a node's evidence differs from another node's");
         }

@@ -148,7 +148,7 @@ impl ProverDirectory {
         let (reader, writer) = io::pipe()?;
         thread::Builder::new().name("replay-copy".to_owned()).spawn(move || {
             if let Err(fault) = copy.write_with(&*archive, &writer) {
-                tracing::warn!(%fault, "a copy of the replay was not sent completely");
+                tracing::warn!(%fault, "a prover checkpoint was not sent completely");
             }
             drop((archive, permit));
         })?;
@@ -161,7 +161,7 @@ impl ProverDirectory {
             match self.read_replay(&path, seed) {
                 Ok(replay) => return Ok(Some(replay)),
                 Err(fault) => {
-                    tracing::warn!(%fault, batch, path = %path.display(), "a saved copy of the replay cannot be used");
+                    tracing::warn!(%fault, batch, path = %path.display(), "a saved prover checkpoint cannot be used");
                 }
             }
         }

@@ -31,8 +31,12 @@ async fn compare_one(node: &NodeClient, shared: &ProverState) {
     };
     shared.update(|metrics| metrics.newest_batch = metrics.newest_batch.max(head.batch));
     let Some(proved) = shared.proved_head(head.batch).filter(|proved| *proved != head) else { return };
-    let what =
-        format!("it signs head {} of batch {}, whose evidence leads to {}", head.hash(), head.batch, proved.hash());
+    let what = format!(
+        "it signed head {} for batch {}, but the evidence yields head {}",
+        head.hash(),
+        head.batch,
+        proved.hash()
+    );
     if shared.mark_faulty(&node.address, what.clone()) {
         tracing::error!(node = node.address, what, "ALARM: a node signed a head that differs from the proved one");
     }

@@ -506,7 +506,7 @@ impl Judge {
             self.replay.as_ref().filter(|replay| self.shared.has_attested() && replay.archive_fault().is_none());
         let saved = saved.and_then(|()| replay.map_or(Ok(()), |replay| self.files.save_replay(replay, self.attested)));
         if let Err(fault) = saved {
-            tracing::warn!(%fault, "the replay cannot be saved; the next start continues from the last copy");
+            tracing::warn!(%fault, "the prover checkpoint cannot be saved; the next start resumes from the previous checkpoint");
         }
     }
 

@@ -80,7 +80,7 @@ impl UnattestedRun {
 /// Everybody reads attestations, and the words of a verdict may have parties and amounts. Its identifiers are hashes.
 pub(crate) fn withhold_words(verdict: &mut Verdict) {
     const WITHHELD: &str = "The ledger is private: the prover's log and `seriatim verify ledger` have the details";
-    tracing::warn!(%verdict, "the attestation leaves these words out, because the ledger is private");
+    tracing::warn!(%verdict, "these details are omitted from the attestation because the ledger is private");
     match verdict {
         Verdict::Proved => {}
         Verdict::Refuted(counterexample) => WITHHELD.clone_into(&mut counterexample.words),

@@ -64,8 +64,9 @@ impl From<Problem> for SessionEnd {
             return Self::Retry(problem.to_string());
         }
         Self::Stuck(format!(
-            "{problem}. A prover that begins later needs a copy of the replay: get it from another prover of this ledger \
-             (GET /v1/replay-copy at its HTTP address), and start again with --replay-copy FILE"
+            "{problem}. A prover that starts after history was pruned needs a prover checkpoint. Download one \
+             from another prover of this ledger (GET /v1/replay-copy at its HTTP address), and restart with \
+             --replay-copy FILE"
         ))
     }
 }
@@ -74,7 +75,8 @@ impl From<Problem> for SessionEnd {
 fn end_after_all_failed(problem: Problem) -> SessionEnd {
     match LedgerMismatch::of(&problem) {
         Some(LedgerMismatch::OtherIncarnation) => SessionEnd::Stuck(format!(
-            "{}. A prover does that when it starts, and names the copies of its replay that are ahead of the ledger",
+            "{}. When restarted, the prover makes this comparison and lists any checkpoints that are ahead of \
+             the ledger",
             problem.message
         )),
         Some(LedgerMismatch::SeveralLedgers) => SessionEnd::Stuck(problem.message),
@@ -344,17 +346,18 @@ impl LedgerFollower {
         }
         if !denied.is_empty() {
             return Err(SessionEnd::Stuck(format!(
-                "the ledger is not the one that this prover followed: no node has the batches as they were when it kept {}. \
-                 If the ledger was restored from an older backup, remove these files and start again. Else acknowledged \
-                 history was lost or falsified, and they are the evidence",
+                "the ledger is not the one that this prover followed: no node's history matches the prover \
+                 checkpoints {}. If the ledger was restored from an older backup, remove these files and restart \
+                 the prover. Otherwise, acknowledged history was lost or falsified: keep the files as evidence",
                 denied.join(" and ")
             )));
         }
         self.unconfirmed = unconfirmed;
         match self.unconfirmed.first() {
-            Some(known) => {
-                Err(SessionEnd::Retry(format!("no node shows batch {}, behind which a copy stands", known.batch)))
-            }
+            Some(known) => Err(SessionEnd::Retry(format!(
+                "no node has confirmed batch {}, at which a prover checkpoint was taken",
+                known.batch
+            ))),
             None => Ok(()),
         }
     }
@@ -439,7 +442,7 @@ impl LedgerFollower {
         first: Option<Result<BatchRecord, Problem>>,
         session: &mut Session,
     ) -> Result<(), SessionEnd> {
-        let mut batches = vec![first.ok_or_else(|| SessionEnd::Retry("the evidence ended".to_owned()))??];
+        let mut batches = vec![first.ok_or_else(|| SessionEnd::Retry("the evidence stream ended".to_owned()))??];
         if take_ready(&mut session.evidence, JOB_BYTES_MAX, bytes, &mut batches) {
             session.next_read_at = Instant::now() + EVIDENCE_LINGER;
         }
@@ -544,7 +547,7 @@ impl LedgerFollower {
 
     fn end_after_faulty_node(&self, why: &str) -> SessionEnd {
         if self.nodes.iter().all(|node| self.shared.is_faulty(&node.address)) {
-            return SessionEnd::Stuck(format!("every node sent wrong data; the last: {why}"));
+            return SessionEnd::Stuck(format!("every node sent invalid data; last error: {why}"));
         }
         SessionEnd::Retry(why.to_owned())
     }
@@ -557,7 +560,7 @@ impl LedgerFollower {
         let (client, shared, clock) = (self.all.clone(), Arc::clone(&self.shared), Arc::clone(&self.clock));
         async move {
             let mut findings =
-                findings.ok_or_else(|| Problem::new(ProblemKind::Internal, "an attestation of nothing"))?;
+                findings.ok_or_else(|| Problem::new(ProblemKind::Internal, "there are no batches to attest"))?;
             if !findings.verdict.is_proved() && client.is_private().await? {
                 withhold_words(&mut findings.verdict);
             }
@@ -580,8 +583,8 @@ fn next_node(count: usize, current: usize, good: impl Fn(usize) -> bool, answers
 fn predecessor_status<'a>(status: &'a ProofStatus, before: &Party) -> Result<&'a ProverStatus, SessionEnd> {
     status.prover(before).ok_or_else(|| {
         SessionEnd::Retry(format!(
-            "the key that this prover's succeeds is not configured, so that nobody says where it left off: seriatim admin \
-             add-prover {before} until this prover has attested, or start without --succeeds"
+            "the predecessor's key is not configured, so its last attested batch is unknown. Run `seriatim admin \
+             add-prover {before}` and keep that key until this prover has attested, or start without --succeeds"
         ))
     })
 }
@@ -626,7 +629,7 @@ fn take_ready<T: Send + 'static>(
 }
 
 fn judge_gone() -> SessionEnd {
-    SessionEnd::Stuck("the prover's thread has ended".to_owned())
+    SessionEnd::Stuck("the prover's thread has exited".to_owned())
 }
 
 #[cfg(test)]

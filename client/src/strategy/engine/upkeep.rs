@@ -117,7 +117,7 @@ pub(super) async fn refresh_result(refresh: &mut Option<HoldingsTask>) -> Result
     match refresh {
         Some(refresh) => refresh
             .await
-            .unwrap_or_else(|_aborted| Err(Problem::new(proto::ProblemKind::Cancelled, "the reading was stopped"))),
+            .unwrap_or_else(|_aborted| Err(Problem::new(proto::ProblemKind::Cancelled, "the read was cancelled"))),
         None => std::future::pending().await,
     }
 }

@@ -49,7 +49,8 @@ impl LockedFolder {
         lock.try_lock().map_err(|error| match error {
             TryLockError::WouldBlock => io::Error::new(
                 io::ErrorKind::ResourceBusy,
-                "this outbox is in use: give each process a folder of its own, and clone the outbox within one",
+                "this outbox is in use: use a separate directory for each process, and clone the outbox to share \
+                 it within a process",
             ),
             TryLockError::Error(error) => error,
         })?;

@@ -193,19 +193,19 @@ async fn nothing_that_a_cheat_adds_to_the_transaction_is_signed() {
     let own_asset = ledger::AssetType { issuer: a, symbol: "IOU".parse().unwrap() };
     type Cheat<'a> = (&'a str, &'a dyn Fn(&mut Body));
     let cheats: &[Cheat<'_>] = &[
-        ("by -101, and the terms by -100", &|body| {
+        ("by -101, but the terms specify -100", &|body| {
             shave(body, cash, 1);
             movements(body).outputs.push(position(b, cash, 1));
         }),
-        ("by 4, and the terms by 5", &|body| {
+        ("by 4, but the terms specify 5", &|body| {
             shave(body, stock, 1);
             movements(body).outputs.push(position(b, stock, 1));
         }),
-        ("other positions than", &|body| {
+        ("differ from those that it requested", &|body| {
             shave(body, cash, 1);
             movements(body).outputs.push(position(a, cash, 1));
         }),
-        ("other funds", &|body| {
+        ("exactly the funds", &|body| {
             movements(body).inputs.push(Input {
                 origin: of_alice.origin,
                 contract: of_alice.contract,
@@ -213,19 +213,19 @@ async fn nothing_that_a_cheat_adds_to_the_transaction_is_signed() {
             });
             shave(body, stock, -HOLDING);
         }),
-        ("other funds", &|body| {
+        ("exactly the funds", &|body| {
             movements(body).references.push(Reference { origin: grant.origin, contract: grant.contract });
             shave(body, cash, -7);
             movements(body).outputs.push(position(a, cash, -7));
         }),
-        ("an input is no position", &|body| {
+        ("an input is not a position", &|body| {
             let contract = Contract::Grant(Grant { asset: own_asset, owner: b });
             movements(body).inputs.push(Input { origin: grant.origin, contract, unlock: Unlock::Owner });
         }),
-        ("an output is no position", &|body| {
+        ("an output is not a position", &|body| {
             movements(body).outputs.push(Contract::Grant(Grant { asset: own_asset, owner: b }))
         }),
-        ("an output is no position", &|body| movements(body).outputs.push(position(c, cash, 1))),
+        ("an output is not a position", &|body| movements(body).outputs.push(position(c, cash, 1))),
         ("issues", &|body| {
             movements(body).supply.push(SupplyChange { asset: own_asset, quantity: Quantity::new(9) });
             movements(body).outputs.push(position(b, own_asset, 9));
@@ -238,17 +238,17 @@ async fn nothing_that_a_cheat_adds_to_the_transaction_is_signed() {
         }),
         ("exactly the offer's terms", &|body| movements(body).terms.clear()),
         ("a command", &|body| body.intent = Intent::Command(Command::Settle { terms: terms.clone() })),
-        ("references are not", &|body| body.notes.push(note(a, ReferenceTarget::Terms(0)))),
-        ("references are not", &|body| body.notes.clear()),
-        ("a note is no reference", &|body| body.notes.push(note(b, ReferenceTarget::Payment(0)))),
-        ("a note is no reference", &|body| {
+        ("references differ", &|body| body.notes.push(note(a, ReferenceTarget::Terms(0)))),
+        ("references differ", &|body| body.notes.clear()),
+        ("a note is not a reference", &|body| body.notes.push(note(b, ReferenceTarget::Payment(0)))),
+        ("a note is not a reference", &|body| {
             body.notes.push(Note::Description(AssetDescription {
                 asset: own_asset,
                 name: "x".parse().unwrap(),
                 decimals: 2,
             }));
         }),
-        ("another time", &|body| body.valid_until = body.valid_until.plus_millis(1)),
+        ("expiry differs", &|body| body.valid_until = body.valid_until.plus_millis(1)),
         ("another ledger", &|body| body.cluster = ClusterId::of_name("elsewhere")),
         ("atomic group", &|body| body.atomic = Some(AtomicGroupId::of(&[]))),
         ("a head", &|body| {
@@ -300,12 +300,12 @@ async fn an_offer_that_is_not_as_agreed_is_not_accepted() {
     for (offer, why) in [
         (
             offer(here, &Terms { nonce: terms.nonce, ..fixture.purchase(0, 1, 99, 5) }, 0, &[of_alice]),
-            "other terms",
+            "different terms",
         ),
-        (offer(here, &fixture.purchase(0, 2, 100, 5), 0, &[of_alice]), "not for this party"),
-        (offer(here, &terms, 1, &[of_bob]), "not for this party"),
+        (offer(here, &fixture.purchase(0, 2, 100, 5), 0, &[of_alice]), "not addressed to this party"),
+        (offer(here, &terms, 1, &[of_bob]), "not addressed to this party"),
         (offer(here, &ring, 0, &[of_alice]), "exactly one other"),
-        (offer(here, &terms, 0, &[of_alice, of_bob]), "of its own party"),
+        (offer(here, &terms, 0, &[of_alice, of_bob]), "of the offering party"),
         (offer(here, &terms, 0, &[]), "406 Short"),
         (offer(ClusterId::of_name("elsewhere"), &terms, 0, &[of_alice]), "another ledger"),
     ] {
@@ -318,7 +318,7 @@ async fn an_offer_that_is_not_as_agreed_is_not_accepted() {
     let bytes = offer(here, &terms, 0, &[of_alice]).encode();
     assert!((0..bytes.len()).all(|length| SwapOffer::decode(&bytes[..length]).is_err()));
     for (refused, why) in [
-        (SwapOffer::decode(&[bytes.as_slice(), &[0]].concat()).err(), "cut off or changed"),
+        (SwapOffer::decode(&[bytes.as_slice(), &[0]].concat()).err(), "truncated or modified"),
         (SwapOffer::decode(&[&bytes[..16], &[2], &bytes[17..]].concat()).err(), "version 2"),
         (SwapOffer::decode(&vec![0; 1 << 20]).err(), "too many"),
         (SwapAcceptance::decode(&bytes).err(), "an offer, not an acceptance"),

@@ -31,17 +31,17 @@ async fn a_file_opens_however_it_was_saved_and_not_after_an_edit() {
         assert_eq!(TrustFile::open(&path).unwrap().trust(), &trust);
     }
     for (edited, named) in [
-        (text.replace(&node, &ledger.new_key().to_string()), "its fingerprint does not fit"),
-        (text.replacen("required = 2", "required = 1", 1), "its fingerprint does not fit"),
-        (text.replace("last_epoch = ", "last_epoch = 9"), "its checksum does not fit"),
-        (text.replace("batch = \"", "batch = \"9"), "its batch does not fit"),
-        (text.replace("\"venue\"", "\"other\""), "not of the ledger that it names"),
-        (text.replace("format = 1", "format = 2"), "use a newer one"),
+        (text.replace(&node, &ledger.new_key().to_string()), "its fingerprint is inconsistent"),
+        (text.replacen("required = 2", "required = 1", 1), "its fingerprint is inconsistent"),
+        (text.replace("last_epoch = ", "last_epoch = 9"), "its checksum is inconsistent"),
+        (text.replace("batch = \"", "batch = \"9"), "its batch is inconsistent"),
+        (text.replace("\"venue\"", "\"other\""), "belongs to a different ledger"),
+        (text.replace("format = 1", "format = 2"), "use a newer binary"),
         (format!("extra = 1\n{text}"), "unknown field"),
-        (text[..text.find("[[retired]]").unwrap()].to_owned(), "edited or damaged"),
-        (text[..text.len() / 2].to_owned(), "edited or damaged"),
-        ("\u{1b}[2J".to_owned(), "no trust file"),
-        (String::new(), "no trust file"),
+        (text[..text.find("[[retired]]").unwrap()].to_owned(), "edited or corrupted"),
+        (text[..text.len() / 2].to_owned(), "edited or corrupted"),
+        ("\u{1b}[2J".to_owned(), "not a trust file"),
+        (String::new(), "not a trust file"),
     ] {
         fs::write(&path, edited).unwrap();
         let fault = TrustFile::open(&path).unwrap_err().to_string();
@@ -54,7 +54,7 @@ async fn a_file_is_never_overwritten_by_a_new_one() {
     let (_directory, path) = file_of(&ScriptedLedger::governed()).await;
     let (before, other) = (fs::read(&path).unwrap(), ScriptedLedger::new("other", 0));
     let refused = TrustFile::create(&path, Trust::fetch(&other.client(), None).await.unwrap()).unwrap_err();
-    assert!(refused.to_string().contains("exists already"), "{refused}");
+    assert!(refused.to_string().contains("already exists"), "{refused}");
     assert_eq!(fs::read(&path).unwrap(), before);
 }
 

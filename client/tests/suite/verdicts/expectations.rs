@@ -33,14 +33,14 @@ fn the_legs_are_exactly_those_that_were_expected() {
     check(&settled, &swapped(whole("1000.50")), "");
     check(&settled, &swapped(whole("1000.5")).reference("T\u{2013}1", Some(party(ALICE))), "");
     check(&settled, &swapped(ExpectedAmount::Minor(Quantity::new(100_050))), "");
-    check(&settled, &swapped(whole("1000.51")), "the amount is another");
+    check(&settled, &swapped(whole("1000.51")), "the amount differs");
     check(&settled, &swapped(whole("1000.501")), "nothing is rounded");
     check(&settled, &swapped(whole("100050")), "decimal point");
     check(&settled, &price(whole("1000.50")), "has 2 legs, not 1");
     let twice = price(whole("1000.50")).leg(party(ALICE), party(BOB), whole("1000.50"), asset("USD", BANK));
-    check(&settled, &twice, "leg 2 is not in it");
+    check(&settled, &twice, "leg 2 was not found");
     let reversed = SettlementExpectation::settled().leg(party(BOB), party(ALICE), whole("1000.50"), asset("USD", BANK));
-    check(&settled, &reversed, "another asset");
+    check(&settled, &reversed, "a different asset");
     check(&settled, &SettlementExpectation::settled().reference("T-1", Some(party(BOB))), "of that party");
     check(
         &settled,
@@ -49,7 +49,7 @@ fn the_legs_are_exactly_those_that_were_expected() {
     );
 
     let counterfeit = file(payment_id(ALICE, "P-1"), &[transfer(ALICE, "P-1", asset("USD", MALLORY), 100_050)]);
-    check(&counterfeit, &price(whole("1000.50")), "of another issuer");
+    check(&counterfeit, &price(whole("1000.50")), "has a different issuer");
 }
 
 #[test]
@@ -90,9 +90,9 @@ fn the_author_of_a_file_cannot_rescale_an_amount() {
     check(&paid, &price(whole("10.00")), "");
     for (descriptions, why) in [
         (descriptions(), "decimal point"),
-        (Vec::new(), "proves no description"),
+        (Vec::new(), "has no signed description"),
         (vec![description(usd, 0, 0, &[BANK, ALICE, NODES[0]])], "1 of the trusted nodes"),
-        (vec![description(asset("USD", MALLORY), 0, 0, &NODES)], "proves no description"),
+        (vec![description(asset("USD", MALLORY), 0, 0, &NODES)], "has no signed description"),
         (vec![description(usd, 0, 3, &NODES)], "before its issuer"),
     ] {
         paid.descriptions = descriptions;

@@ -226,7 +226,12 @@ fn invalid() -> Vec<(&'static str, &'static str, &'static str, Vec<u8>)> {
             "not the prover's",
             changed(attested_by(MALLORY, |_| ()), |it| damage(&mut it.transactions[0].attestations[1].0.signature)),
         ),
-        ("attestation-of-another-log", "3.5", "another log", json_of(&attested_by(MALLORY, other_log))),
+        (
+            "attestation-of-another-log",
+            "3.5",
+            "does not match the receipt's log",
+            json_of(&attested_by(MALLORY, other_log)),
+        ),
         ("undecided", "3.5", "undecided", json_of(&attested_by(PROVER, |it| it.statistics.undecided = 1))),
         ("refuted", "3.6", "REFUTED", json_of(&attested_by(PROVER, refuted))),
         (
@@ -262,7 +267,7 @@ fn invalid() -> Vec<(&'static str, &'static str, &'static str, Vec<u8>)> {
         (
             "unrelated-payment",
             "5",
-            "not of the settlement",
+            "does not belong to the stated settlement",
             json_of(&file(swap_id(), &[proposal(), payment()])),
         ),
     ]
