@@ -92,7 +92,7 @@ impl FromStr for DecimalMark {
         match text.trim().to_ascii_lowercase().as_str() {
             "point" | "dot" | "." => Ok(Self::Point),
             "comma" | "," => Ok(Self::Comma),
-            _ => Err("is `point` or `comma`"),
+            _ => Err("must be `point` or `comma`"),
         }
     }
 }
@@ -104,7 +104,7 @@ impl FromStr for DateOrder {
         match text.trim().to_ascii_lowercase().as_str() {
             "dmy" => Ok(Self::DayFirst),
             "mdy" => Ok(Self::MonthFirst),
-            _ => Err("is `dmy` (day first) or `mdy` (month first)"),
+            _ => Err("must be `dmy` (day first) or `mdy` (month first)"),
         }
     }
 }
@@ -154,9 +154,9 @@ impl FileQuestion {
             return doubt.clone();
         }
         match self.value.as_str() {
-            "" => format!("line {} does not say which party it is for", self.line),
+            "" => format!("line {} does not specify which party it is for", self.line),
             value => {
-                format!("line {}: {} in column {} has two readings", self.line, quoted(value), quoted(&self.column))
+                format!("line {}: {} in column {} is ambiguous", self.line, quoted(value), quoted(&self.column))
             }
         }
     }
@@ -190,12 +190,12 @@ impl LocatedValue<'_> {
     /// A number above zero that a sheet has stored as one.
     pub(crate) fn exact_number(&self) -> Result<String, LineFault> {
         self.check_sign()?;
-        self.above_zero(number::with_mark(self.text, '.').ok_or_else(|| self.fault("is no number"))?)
+        self.above_zero(number::with_mark(self.text, '.').ok_or_else(|| self.fault("is not a number"))?)
     }
 
     fn check_sign(&self) -> Result<(), LineFault> {
         match self.text.starts_with(['-', '\u{2212}', '(']) || self.text.ends_with('-') {
-            true => Err(self.fault("is negative: write it without a sign, the other columns give the direction")),
+            true => Err(self.fault("is negative: remove the sign, because the other columns determine the direction")),
             false => Ok(()),
         }
     }
@@ -263,7 +263,7 @@ impl Convention {
             });
         }
         let chosen = self.decided().unwrap_or(usize::from(readings[0].is_none()));
-        let contradiction = || value.fault(&format!("does not fit {}={}", self.option, self.answers[chosen]));
+        let contradiction = || value.fault(&format!("does not match {}={}", self.option, self.answers[chosen]));
         readings[chosen].clone().ok_or_else(contradiction)
     }
 
@@ -344,7 +344,7 @@ impl Conventions {
         value.check_sign()?;
         let readings = ['.', ','].map(|mark| number::with_mark(value.text.trim_start_matches('+'), mark));
         if readings == [None, None] {
-            return Err(value.fault("is no number"));
+            return Err(value.fault("is not a number"));
         }
         // 1.500 would be as doubtful in the question as in the file
         let meaning = |number: &String| number::product(number, "1", 0).unwrap_or_else(|| number.clone());

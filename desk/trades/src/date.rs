@@ -83,7 +83,7 @@ pub(crate) fn readings(text: &str, today: CalendarDay) -> Result<[Option<Calenda
     let words: Vec<&str> = words.collect();
     let found = match (numbers.as_slice(), words.as_slice()) {
         ([serial], []) if serial.len() == 5 => {
-            return Err("is a spreadsheet's count of days: format the column as a date");
+            return Err("is a spreadsheet date serial number: format the column as a date");
         }
         ([digits], []) if digits.len() == 8 => [CalendarDay::of(&digits[..4], &digits[4..6], &digits[6..]); 2],
         ([year, month, day], []) if year.len() == 4 => [CalendarDay::of(year, month, day); 2],
@@ -101,7 +101,7 @@ pub(crate) fn readings(text: &str, today: CalendarDay) -> Result<[Option<Calenda
         ([day, year], [month]) => [with_month_name(year, month, day); 2],
         _ => [None; 2],
     };
-    if found == [None; 2] { Err("is no date: write it as 2027-04-03") } else { Ok(found) }
+    if found == [None; 2] { Err("is not a date: write it as 2027-04-03") } else { Ok(found) }
 }
 
 /// The day of an XML date or time. A time with a zone is an instant, in milliseconds since 1970, and has its day in UTC.

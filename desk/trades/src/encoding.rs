@@ -109,7 +109,7 @@ impl LineCounter {
 
 fn mixed(line: u64, why: &str) -> UnreadableFile {
     UnreadableFile::Content(format!(
-        "line {line} {why}: the file is cut off, or has mixed encodings. Save all its parts as UTF-8"
+        "line {line} {why}: the file is truncated, or has mixed encodings. Save all its parts as UTF-8"
     ))
 }
 
@@ -134,18 +134,18 @@ pub(crate) fn damage(text: &str, is_legacy: bool) -> Option<&'static str> {
     let characters: Vec<char> = text.chars().collect();
     let is_replaced = |it: &[char]| matches!(it, ['?', after] if after.is_alphabetic() || matches!(after, '?' | '-'));
     if text.contains('\u{fffd}') || characters.windows(2).any(is_replaced) {
-        return Some("has lost a character in another encoding: export the file again, as UTF-8");
+        return Some("has lost a character in an encoding conversion: export the file again, as UTF-8");
     }
     // Windows-1252, the Macintosh and DOS each garble UTF-8 in their own way
     if WINDOWS_1252.encode(text).0.utf8_chunks().any(|chunk| chunk.valid().chars().any(is_usual))
         || text.contains(|it| matches!(it, '√' | '\u{2500}'..='\u{257f}' | '\u{80}'..='\u{9f}'))
     {
-        return Some("is garbled by another encoding: export the file again, as UTF-8");
+        return Some("is garbled by an encoding conversion: export the file again, as UTF-8");
     }
     // where other code pages have their letters
     let is_stray = |it: &char| "‚ƒ„…†‡ˆ‰Š‹Ž‘“”•˜š›žŸ¡¢¤¥¦¨©¬®¯±³µ¶¸¹¼½¾¿×÷ðþÐÞ".contains(*it);
     let is_foreign_word = |it: &[char]| it.iter().all(|letter| !letter.is_ascii() && letter.is_alphabetic());
     let is_in_word = |it: &[char]| it.iter().any(is_stray) && it.iter().any(char::is_ascii_alphabetic);
     (is_legacy && (characters.windows(2).any(is_in_word) || characters.windows(3).any(is_foreign_word)))
-        .then_some("may be in another code page than Windows-1252: save the file as UTF-8")
+        .then_some("may be in a code page other than Windows-1252: save the file as UTF-8")
 }

@@ -97,13 +97,13 @@ impl FileMapping {
             ("sheet", _) => self.sheet = Some(value.to_owned()),
             ("hidden_rows", "read") => self.hidden_rows = Some(HiddenRows::Read),
             ("hidden_rows", "skip") => self.hidden_rows = Some(HiddenRows::Skip),
-            ("hidden_rows", _) => return Err("is `read` or `skip`".to_owned()),
+            ("hidden_rows", _) => return Err("must be `read` or `skip`".to_owned()),
             ("number_cells", "stored") => self.number_cells = Some(NumberCells::Stored),
             ("number_cells", "shown") => self.number_cells = Some(NumberCells::Shown),
-            ("number_cells", _) => return Err("is `stored` or `shown`".to_owned()),
+            ("number_cells", _) => return Err("must be `stored` or `shown`".to_owned()),
             ("titles", "ignore") => self.ignores_titles = true,
-            ("titles", _) => return Err("is `ignore`".to_owned()),
-            _ => return Err("is no option of a mapping".to_owned()),
+            ("titles", _) => return Err("must be `ignore`".to_owned()),
+            _ => return Err("is not a mapping option".to_owned()),
         }
         Ok(())
     }
@@ -115,7 +115,7 @@ impl FileMapping {
     pub fn name_column(&mut self, heading: &str, meaning: ColumnMeaning) -> Result<(), String> {
         if key_of(heading).is_empty() {
             return Err(format!(
-                "{} is no heading: the fourth column, if it has none, is called column_4",
+                "{} is not a heading: refer to a column without a heading by its number, such as column_4",
                 quoted(heading)
             ));
         }

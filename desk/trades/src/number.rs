@@ -57,7 +57,7 @@ pub(crate) fn damage(text: &str) -> Option<&'static str> {
     }
     let is_error = text.strip_prefix('#').is_some_and(|name| !name.starts_with(|it: char| it.is_ascii_digit()))
         && (text.ends_with(['!', '?', '#']) || matches!(text, "#N/A" | "#NV"));
-    is_error.then_some("is a spreadsheet's error, not a value")
+    is_error.then_some("is a spreadsheet error, not a value")
 }
 
 /// The number and the asset of `5 USD@Bank 24` or `USD@Société Générale 5`: the name of an issuer may have spaces.

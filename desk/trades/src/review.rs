@@ -63,8 +63,8 @@ pub fn review<R: Read + Seek>(mut source: R, options: ReadingOptions) -> Result<
     let mut pass = provisional.read(source)?;
     let lines = pass.by_ref().try_fold(0, |lines, line| line.map(|_| lines + 1))?;
     if lines == 0 {
-        let cause =
-            "the file is XML or HTML without a settlement instruction (sese.023): a sheet has to be saved as CSV";
+        let cause = "the file is XML or HTML without a settlement instruction (sese.023): if it is a spreadsheet, save \
+             it as CSV";
         return Err(UnreadableFile::Content(cause.to_owned()).into());
     }
     let questions = pass.conventions.questions();

@@ -86,8 +86,8 @@ impl TextForm {
 fn foreign_format(start: &[u8]) -> Option<&'static str> {
     Some(match start {
         [] => "the file is empty",
-        [b'P', b'K', 3 | 5, 4 | 6, ..] => "the file is a zip archive: unpack it, and send each file by itself",
-        [b'%', b'P', b'D', b'F', ..] => "the file is a PDF: export the trades as CSV from where it was made",
+        [b'P', b'K', 3 | 5, 4 | 6, ..] => "the file is a zip archive: unpack it, and send each file separately",
+        [b'%', b'P', b'D', b'F', ..] => "the file is a PDF: export the trades as CSV from the source system",
         [0x1F, 0x8B, ..] => "the file is compressed with gzip: unpack it",
         [0xFF, 0xFE, 0, 0, ..] | [0, 0, 0xFE, 0xFF, ..] => "the file is UTF-32: save it as UTF-8",
         [b'{', b'1', b':', ..] => "the file has SWIFT MT messages: send ISO 20022 (sese.023) or CSV",

@@ -49,8 +49,8 @@ pub struct WorkbookLimit {
 pub fn workbook_limits() -> Vec<WorkbookLimit> {
     let size = |value: u64| usize::try_from(value).unwrap_or(usize::MAX);
     let limits = [
-        ("workbook_bytes_max", "Size of an xlsx or ods", size(PACKED_BYTES_MAX)),
-        ("workbook_xls_bytes_max", "Size of an xls", size(xls::FILE_BYTES_MAX)),
+        ("workbook_bytes_max", "Size of an xlsx or ods file", size(PACKED_BYTES_MAX)),
+        ("workbook_xls_bytes_max", "Size of an xls file", size(xls::FILE_BYTES_MAX)),
         ("workbook_unpacked_bytes_max", "Unpacked size", size(UNPACKED_BYTES.1)),
         (
             "workbook_expansion_max",
@@ -59,10 +59,10 @@ pub fn workbook_limits() -> Vec<WorkbookLimit> {
         ),
         (
             "workbook_shared_bytes_max",
-            "Distinct texts of an xlsx, which stay in memory",
+            "Distinct strings in an xlsx file (held in memory)",
             xlsx::SHARED_BYTES_MAX,
         ),
-        ("workbook_xls_cells_max", "Cells of a sheet of an xls, which stay in memory", xls::CELLS_MAX),
+        ("workbook_xls_cells_max", "Cells per sheet in an xls file (held in memory)", xls::CELLS_MAX),
         ("workbook_sheets_max", "Sheets", sheets::SHEETS_MAX),
         ("workbook_rows_max", "Rows up to the last one with a value", size(sheets::ROWS_MAX)),
         ("workbook_columns_max", "Columns up to the last one with a value", size(sheets::COLUMNS_MAX)),
@@ -108,7 +108,7 @@ pub fn unpack(mut source: impl Read + Seek, mut text: impl Write) -> Result<Work
             return Err(refused("the file is a binary workbook (xlsb): save it as xlsx or CSV"));
         } else {
             return Err(refused(
-                "the file is a zip archive or a document, and no workbook: unpack it, and send each file by itself",
+                "the file is a zip archive or a document, not a workbook: unpack it, and send each file separately",
             ));
         }
     } else {
@@ -130,7 +130,7 @@ fn refused(why: &str) -> UnreadableFile {
 
 fn damaged(why: impl Display) -> UnreadableFile {
     let why: String = why.to_string().chars().filter(|character| !character.is_control()).take(200).collect();
-    UnreadableFile::Content(format!("the workbook or zip archive is damaged ({why}): save it again, or as CSV"))
+    UnreadableFile::Content(format!("the workbook or zip archive is corrupt ({why}): save it again, or as CSV"))
 }
 
 fn too_large(why: impl Display) -> UnreadableFile {

@@ -15,7 +15,7 @@ const REASON_CHARACTERS_MAX: usize = 210;
 pub(super) const DETAILS_CHARACTERS_MAX: usize = 350;
 /// Short enough to stand beside the id of a transaction.
 const MAY_REPEAT: &str =
-    ". WARNING: the ledger has forgotten references, and this one may have settled before. Check your own books";
+    ". WARNING: the ledger has pruned references, and this one may have settled before. Check your own books";
 const CODE_CHARACTERS_MAX: usize = 4;
 /// The digits of the schema's amounts and units, and how many of an amount's may be decimals.
 pub(super) const DIGITS_MAX: usize = 18;

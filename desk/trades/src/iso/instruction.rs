@@ -32,7 +32,8 @@ impl IsoMessage {
             _ => self.other_message(),
         };
         if let Some(code) = &self.copy {
-            let why = format!("{} says that this is a copy for information: send the message itself", quoted(code));
+            let why =
+                format!("{} marks this message as a copy for information: send the original message", quoted(code));
             // without a reference it has no say about the message itself
             (line.reference, line.message, line.due) = (None, None, LineDue::Now);
             line.order = Err(LineFault::new("AppHdr/CpyDplct", why));
@@ -86,7 +87,8 @@ impl IsoMessage {
     fn other_message(&self) -> FileLine {
         let place = if self.namespace.is_empty() { String::new() } else { format!(" in {}", quoted(&self.namespace)) };
         let why = format!(
-            "is not carried out{place}: only sese.023 and sese.020 are read. To hold or release, send the sese.023 again"
+            "is not supported{place}: only sese.023 and sese.020 are read. To hold or release, send the sese.023 \
+             again"
         );
         self.about(LineDue::Held, Err(LineFault::new(&self.name, why)))
     }
@@ -114,7 +116,7 @@ impl IsoMessage {
         if self.first(remark).is_some_and(crate::table::is_stopping_remark) {
             return Err(LineFault::new(
                 remark,
-                "may mean that it is not to be settled: use HldInd, or leave the remark out",
+                "may mean that the instruction is not to be settled: use HldInd, or remove the remark",
             ));
         }
         self.required("TxId")?;
@@ -124,7 +126,7 @@ impl IsoMessage {
         {
             return Err(LineFault::new(
                 linked,
-                "counts linked instructions, and each settles by itself: link them as INFO",
+                "counts linked instructions, but each instruction settles independently: link them as INFO",
             ));
         }
         let delivers = self.code(MOVEMENT, ["DELI", "RECE"])? == "DELI";
@@ -148,8 +150,8 @@ impl IsoMessage {
         }
         let cash = WrittenAmount { number: self.decimal("SttlmAmt/Amt")?, asset: self.required(CURRENCY)?.to_owned() };
         if delivers != (self.code("SttlmAmt/CdtDbtInd", ["CRDT", "DBIT"])? == "CRDT") {
-            let why =
-                "has cash and securities go the same way, which is not supported: DELI needs CRDT, and RECE needs DBIT";
+            let why = "moves cash and securities in the same direction, which is not supported: DELI needs CRDT, and \
+                 RECE needs DBIT";
             return Err(LineFault::new("SttlmAmt/CdtDbtInd", why));
         }
         let (deliver, receive) = if delivers { (securities, cash) } else { (cash, securities) };
@@ -168,9 +170,10 @@ impl IsoMessage {
         let is_amount =
             |path: &str| path == "SttlmAmt/Amt" || (path.starts_with("OthrAmts/") && path.ends_with("/Amt"));
         match self.elements.iter().find(|it| is_amount(&it.path) && !number::is_zero(&it.text)) {
-            Some(amount) => {
-                Err(LineFault::new(&amount.path, "would not be paid, because Pmt is FREE: write APMT, or leave it out"))
-            }
+            Some(amount) => Err(LineFault::new(
+                &amount.path,
+                "would not be paid, because Pmt is FREE: use APMT, or remove the amount",
+            )),
             None => Ok(()),
         }
     }
@@ -180,7 +183,7 @@ impl IsoMessage {
         if self.has("SttlmAmt/ValDt") && self.date("SttlmAmt/ValDt", conventions)?.0 != day {
             return Err(LineFault::new(
                 "SttlmAmt/ValDt",
-                "is not the settlement date, and cash moves with the securities",
+                "differs from the settlement date, but cash and securities settle together",
             ));
         }
         if self.has("SttlmParams/HldInd") {
@@ -203,7 +206,7 @@ impl IsoMessage {
         let path = if self.has(&time) { time } else { format!("{around}/Dt") };
         let text = self.required(&path)?;
         let date = date::of_xml(text).map(|(day, instant)| (instant.map_or(day, |it| conventions.day_at(it)), instant));
-        date.ok_or_else(|| LineFault::new(&path, format!("{} is no date", quoted(text))))
+        date.ok_or_else(|| LineFault::new(&path, format!("{} is not a date", quoted(text))))
     }
 
     fn securities(&self) -> Result<WrittenAmount, LineFault> {
@@ -264,7 +267,8 @@ impl IsoMessage {
         let plain = text.trim_start_matches('+').trim_end_matches('.');
         let is_plain = plain.bytes().all(|byte| byte.is_ascii_digit() || byte == b'.');
         let number = number::with_mark(plain, '.').filter(|number| is_plain && !number::is_zero(number));
-        number.ok_or_else(|| LineFault::new(path, format!("{} is no number above zero, such as 1000.50", quoted(text))))
+        number
+            .ok_or_else(|| LineFault::new(path, format!("{} is not a positive number, such as 1000.50", quoted(text))))
     }
 
     pub(super) fn code(&self, path: &str, codes: [&str; 2]) -> Result<&str, LineFault> {

@@ -147,7 +147,10 @@ impl<R: Read> IsoMessages<R> {
     fn read_header(&mut self) -> Result<(), UnreadableFile> {
         let IsoMessage { line, elements, .. } = self.message()?;
         if elements.iter().any(|it| KNOWN_MESSAGES.iter().any(|name| it.path.ends_with(name))) {
-            return Err(UnreadableFile::at(line, "a message stands inside its business header: put it behind it"));
+            return Err(UnreadableFile::at(
+                line,
+                "a message is nested inside its business header: put the message after the header",
+            ));
         }
         let copy = elements.into_iter().find(|it| it.path == "CpyDplct" && it.text != "DUPL").map(|it| it.text);
         self.first_copy = self.first_copy.or(copy.as_ref().map(|_| line));
@@ -161,7 +164,8 @@ impl<R: Read> IsoMessages<R> {
             Some((unused, copy)) => Err(UnreadableFile::at(
                 unused,
                 format!(
-                    "no message follows this header, so it is not known which is the copy of line {copy}: put each header before its message"
+                    "no message follows this header, so it is unclear which message line {copy} marks as a copy: \
+                     put each header before its message"
                 ),
             )),
             None => Ok(()),
@@ -245,7 +249,7 @@ impl<R: Read> IsoMessages<R> {
             }
             Event::Comment(_) | Event::Decl(_) | Event::PI(_) => XmlStep::Text(String::new()),
             Event::Eof if self.open.is_empty() => XmlStep::End,
-            Event::Eof => return Err(error("the file ends inside an element: it is cut off")),
+            Event::Eof => return Err(error("the file ends inside an element: it is truncated")),
         })
     }
 }

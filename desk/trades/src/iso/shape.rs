@@ -39,11 +39,13 @@ impl MetElements {
             let Some((siblings, before)) = open.last_mut() else { continue };
             let name = element.path.rsplit('/').next().unwrap_or_default();
             let known = Self::meet(met, treatments, &element.path, name, siblings);
-            let known = known
-                .ok_or_else(|| fault(&format!("is not in {schema}, so its meaning is not known: leave it out")))?;
+            let known =
+                known.ok_or_else(|| fault(&format!("is not in {schema}, so its meaning is unknown: remove it")))?;
             match before.iter().find(|other| **other == name || siblings.contains('|')) {
-                Some(other) if *other != name => return Err(fault(&format!("stands beside {other}: give only one"))),
-                Some(_) if !known.may_repeat => return Err(fault("is given twice")),
+                Some(other) if *other != name => {
+                    return Err(fault(&format!("cannot be combined with {other}: specify only one")));
+                }
+                Some(_) if !known.may_repeat => return Err(fault("appears twice")),
                 Some(_) => {}
                 None => before.push(name),
             }
@@ -96,11 +98,13 @@ impl KnownElement {
 
     fn check(&self, element: &IsoElement) -> Result<(), String> {
         if element.is_foreign {
-            return Err("is in another namespace than its message".to_owned());
+            return Err("is in a different namespace from its message".to_owned());
         }
         match self.treatment {
             _ if !self.has_text() && element.text.is_empty() => Ok(()),
-            _ if !self.has_text() => Err(format!("has the text {}, where elements belong", quoted(&element.text))),
+            _ if !self.has_text() => {
+                Err(format!("contains the text {} where child elements are expected", quoted(&element.text)))
+            }
             ElementTreatment::Refused(why) => Err(why.to_owned()),
             ElementTreatment::HarmlessIf(values, why) if !values.split_whitespace().any(|it| it == element.text) => {
                 Err(format!("{} {why}", quoted(&element.text)))

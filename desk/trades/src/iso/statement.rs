@@ -16,7 +16,8 @@ const TOKEN_DIGITS_MAX: usize = 30;
 /// A number that ISO 20022 has no room for.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error(
-    "{0} has more than the {TOKEN_DIGITS_MAX} digits that ISO 20022 takes, and nothing is rounded: ask for JSON or CSV"
+    "{0} has more than the {TOKEN_DIGITS_MAX} digits that ISO 20022 allows, and nothing is rounded: request JSON \
+     or CSV"
 )]
 pub struct TooManyDigits(String);
 

@@ -15,13 +15,13 @@ pub(super) enum ElementTreatment {
 }
 
 const NO: &str = "false 0";
-const LINKED: &str = "links the instruction to another, and each settles by itself: remove the link, or make it INFO";
-const EXCHANGE: &str =
-    "asks for an exchange of currencies, which is not made: state only the amount that is to be paid";
-const PHYSICAL: &str = "is about physical certificates, which this ledger does not move";
+const LINKED: &str =
+    "links the instruction to another, but each instruction settles independently: remove the link, or make it INFO";
+const EXCHANGE: &str = "requests a currency exchange, which is not supported: state only the amount to be paid";
+const PHYSICAL: &str = "refers to physical certificates, which this ledger does not move";
 const FINANCING: &str = "belongs to a repo or a loan, whose closing leg would not be settled: send each leg as a trade";
-const SUB_BALANCE: &str = "names a part of a balance, and this ledger has only what is free";
-const PROPRIETARY: &str = "is a proprietary code, whose meaning is not known: use one of the standard, or leave it out";
+const SUB_BALANCE: &str = "specifies a sub-balance, but this ledger settles only from the available balance";
+const PROPRIETARY: &str = "is a proprietary code with an unknown meaning: use a standard code, or remove it";
 
 /// Paths, in which `*` stands for the start of a name, or all of it. The first that is an element's path, or that of an element around it, decides.
 pub(super) type Treatments = &'static [(&'static str, ElementTreatment)];
@@ -33,7 +33,7 @@ pub(super) const OF_INSTRUCTION: Treatments = &[
     ("SttlmTpAndAddtlParams/Pmt", Read("against payment or free")),
     (
         "SttlmTpAndAddtlParams/RcncltnInd",
-        HarmlessIf(NO, "says that the instruction is only for reconciliation, so it is not carried out"),
+        HarmlessIf(NO, "marks the instruction as for reconciliation only, so it is not executed"),
     ),
     (
         "SttlmTpAndAddtlParams TradDtls/TradId TradDtls/CollTxId *SttlmPties/*/PrcgId",
@@ -43,31 +43,34 @@ pub(super) const OF_INSTRUCTION: Treatments = &[
     ("NbCounts/TtlNb/TtlOfLkdInstrs", Read("number of linked instructions")),
     (
         "Lnkgs/PrcgPos/Cd",
-        HarmlessIf("INFO", "asks for linked settlement, and each instruction settles by itself"),
+        HarmlessIf("INFO", "requests linked settlement, but each instruction settles independently"),
     ),
     ("Lnkgs/PrcgPos Lnkgs/LkdQty", Refused(LINKED)),
     ("NbCounts Lnkgs", Harmless("a link for information")),
     // the trade
     ("TradDtls/SttlmDt/Dt", Read("settlement date")),
-    ("TradDtls/SttlmDt/DtCd", Refused("is no date, and it is not known when it has come: give the date")),
-    ("TradDtls/LateDlvryDt", Refused("is a second date of delivery: give only the settlement date")),
+    (
+        "TradDtls/SttlmDt/DtCd",
+        Refused("is not a date, so it is unknown when the instruction is due: specify the date"),
+    ),
+    ("TradDtls/LateDlvryDt", Refused("is a second delivery date: specify only the settlement date")),
     ("TradDtls/CcyToBuyOrSell TradDtls/FxAddtlDtls SttlmAmt/FXDtls", Refused(EXCHANGE)),
     (
         "TradDtls/DealPric TradDtls/NbOfDaysAcrd TradDtls/TpOfPric",
-        Harmless("the settlement amount is what is paid"),
+        Harmless("only the settlement amount is paid"),
     ),
-    ("TradDtls/MtchgSts TradDtls/AffirmSts", Harmless("each side has to instruct in any case")),
+    ("TradDtls/MtchgSts TradDtls/AffirmSts", Harmless("both sides must instruct regardless")),
     ("TradDtls/SttlmInstrPrcgAddtlDtls", Harmless("a remark")),
-    ("TradDtls", Harmless("says how the trade came about")),
+    ("TradDtls", Harmless("describes how the trade was made")),
     // the security
     ("FinInstrmId/ISIN FinInstrmId/OthrId/Id", Read("security")),
-    ("FinInstrmId/OthrId/Sfx", Refused("may make it another security: write the whole symbol in Id")),
+    ("FinInstrmId/OthrId/Sfx", Refused("may identify a different security: write the whole symbol in Id")),
     ("FinInstrmId FinInstrmAttrbts", Harmless("describes the security")),
     ("QtyAndAcctDtls/SttlmQty/Qty/AmtsdVal QtyAndAcctDtls/SttlmQty/OrgnlAndCurFace", {
-        Refused("is an amortised value, and it is not known what the asset counts: give Unit or FaceAmt")
+        Refused("is an amortised value, which cannot be converted to units of the asset: use Unit or FaceAmt")
     }),
     ("QtyAndAcctDtls/SttlmQty", Read("quantity")),
-    ("QtyAndAcctDtls/DnmtnChc QtyAndAcctDtls/QtyBrkdwn", Harmless("all units of an asset are alike")),
+    ("QtyAndAcctDtls/DnmtnChc QtyAndAcctDtls/QtyBrkdwn", Harmless("all units of an asset are fungible")),
     // parties and accounts
     (
         "QtyAndAcctDtls/AcctOwnr/Id/AnyBIC QtyAndAcctDtls/AcctOwnr/Id/PrtryId/Id QtyAndAcctDtls/AcctOwnr/LEI \
@@ -84,22 +87,22 @@ pub(super) const OF_INSTRUCTION: Treatments = &[
          CshPties/Cdtr/Id/AnyBIC CshPties/Cdtr/Id/PrtryId/Id CshPties/Cdtr/Id/NmAndAdr/Nm CshPties/Cdtr/LEI",
         Read("party that pays or is paid"),
     ),
-    ("QtyAndAcctDtls/SfkpgPlc *SttlmPties/Dpstry", Harmless("the ledger keeps the securities")),
+    ("QtyAndAcctDtls/SfkpgPlc *SttlmPties/Dpstry", Harmless("the securities are held on the ledger")),
     (
         "QtyAndAcctDtls *SttlmPties/Pty1 CshPties/Dbtr CshPties/Cdtr",
         Harmless("describes a party or its account"),
     ),
-    ("*SttlmPties", Harmless("a client of the first party, which books it on")),
+    ("*SttlmPties", Harmless("a client in the first party's own books")),
     ("CshPties", Harmless("cash moves on the ledger, without agents")),
     ("OthrBizPties", Harmless("neither delivers nor receives")),
     (
         "StgSttlmInstrDtls",
-        Refused("takes the parties from standing instructions, which are not kept: name the parties"),
+        Refused("relies on standing settlement instructions, which are not supported: specify the parties"),
     ),
     // how it settles
     ("SttlmParams/HldInd/Ind", Read("hold")),
-    ("SttlmParams/HldInd/Rsn", Harmless("every reason holds alike")),
-    ("SttlmParams/Prty", Harmless("whatever can settle does so at once")),
+    ("SttlmParams/HldInd/Rsn", Harmless("the reason does not affect the hold")),
+    ("SttlmParams/Prty", Harmless("instructions settle as soon as they can")),
     ("SttlmParams/RpTp", Refused(FINANCING)),
     ("SttlmParams/RtrLeg", HarmlessIf(NO, FINANCING)),
     ("SttlmParams/*/Prtry", Refused(PROPRIETARY)),
@@ -108,27 +111,28 @@ pub(super) const OF_INSTRUCTION: Treatments = &[
         HarmlessIf(
             "TRAD BYIY CLAI CNCB COLI COLO CONV CORP ETFT FCTA INSP ISSU NETT NSYN OWNE OWNI PLAC PORT REAL REDI REDM RELE \
              RODE SUBS SWIF SWIT SYND",
-            "is more or less than one delivery, such as a repo, a loan or a pair-off: send each delivery as TRAD",
+            "indicates a transaction that is not a single delivery, such as a repo, a loan or a pair-off: send \
+             each delivery as TRAD",
         ),
     ),
     (
         "SttlmParams/SttlmTxCond",
         HarmlessIf(
             "ADEA ASGN BUTC CLEN DIRT DLWM DRAW EXER EXPI FRCL KNOC NOMC PENS RESI RHYP SHOR TRAN UNEX",
-            "is a condition that this ledger cannot keep",
+            "is a condition that this ledger cannot enforce",
         ),
     ),
-    ("SttlmParams/PrtlSttlmInd", HarmlessIf("NPAR PART PARC PARQ", "is no code of partial settlement")),
+    ("SttlmParams/PrtlSttlmInd", HarmlessIf("NPAR PART PARC PARQ", "is not a partial settlement code")),
     (
         "SttlmParams/BlckTrad",
-        HarmlessIf("BLCH", "is a block whose parts settle in its place: send the parts"),
+        HarmlessIf("BLCH", "is a block trade that settles through its child instructions: send those instead"),
     ),
     ("SttlmParams/FxStgInstr", HarmlessIf(NO, EXCHANGE)),
     (
         "SttlmParams/LglRstrctns",
         HarmlessIf("NRST", "restricts who may hold the security, which is not checked"),
     ),
-    ("SttlmParams/SttlmSysMtd", HarmlessIf("NSET", "asks for another settlement system")),
+    ("SttlmParams/SttlmSysMtd", HarmlessIf("NSET", "requests a different settlement system")),
     ("SttlmParams/LttrOfGrnt", HarmlessIf(NO, PHYSICAL)),
     (
         "SttlmParams/DlvrgSctiesSubBalTp/Id SttlmParams/RcvgSctiesSubBalTp/Id SttlmParams/CshSubBalTp/Id",
@@ -136,12 +140,12 @@ pub(super) const OF_INSTRUCTION: Treatments = &[
     ),
     (
         "SttlmParams/DlvrgSctiesSubBalTp SttlmParams/RcvgSctiesSubBalTp SttlmParams/CshSubBalTp",
-        Harmless("says whose code it is"),
+        Harmless("identifies the issuer of the code"),
     ),
     (
         "SttlmParams/CCPElgblty SttlmParams/NetgElgblty SttlmParams/ElgblForColl SttlmParams/AutomtcBrrwg \
          SttlmParams/ModCxlAllwd",
-        Harmless("permits something, and demands nothing"),
+        Harmless("a permission that requires no action"),
     ),
     ("SttlmParams/CshClrSys SttlmParams/SctiesRTGS", Harmless("both legs settle gross, and together")),
     ("SttlmParams", Harmless("is for registers, taxes or reports")),
@@ -149,9 +153,9 @@ pub(super) const OF_INSTRUCTION: Treatments = &[
     ("SttlmAmt/Amt", Read("amount")),
     ("SttlmAmt/CdtDbtInd", Read("direction of the cash")),
     ("SttlmAmt/ValDt", Read("settlement date")),
-    ("SttlmAmt OthrAmts", Harmless("says how the settlement amount came about")),
+    ("SttlmAmt OthrAmts", Harmless("describes how the settlement amount was calculated")),
     ("AddtlPhysOrRegnDtls", Refused(PHYSICAL)),
-    ("SplmtryData", Refused("is an extension, whose meaning is not known: leave it out")),
+    ("SplmtryData", Refused("is an extension with an unknown meaning: remove it")),
 ];
 
 pub(super) const OF_CANCELLATION: Treatments = &[
@@ -161,7 +165,7 @@ pub(super) const OF_CANCELLATION: Treatments = &[
         "AcctOwnrTxId/SctiesSttlmTxId/Pmt TxDtls/TradDt TxDtls/SttlmDt TxDtls/SttlmAmt/CdtDbtInd TxDtls/SttlmAmt/OrgnlCcyAndOrdrdAmt",
         Harmless("the party and TxId identify the instruction"),
     ),
-    ("AcctOwnrTxId", Refused("does not name a settlement instruction: use SctiesSttlmTxId")),
+    ("AcctOwnrTxId", Refused("does not identify a settlement instruction: use SctiesSttlmTxId")),
     ("AcctSvcrTxId MktInfrstrctrTxId PrcrTxId", Harmless("a reference in another system")),
     (
         "AcctOwnr/Id/AnyBIC AcctOwnr/Id/PrtryId/Id AcctOwnr/LEI TxDtls/*SttlmPties/Pty1/Id/AnyBIC \
@@ -180,19 +184,19 @@ pub(super) const OF_CANCELLATION: Treatments = &[
     ("TxDtls/FinInstrmId/ISIN TxDtls/FinInstrmId/OthrId/Id", Read("security")),
     (
         "TxDtls/FinInstrmId/OthrId/Sfx",
-        Refused("may make it another security: write the whole symbol in Id"),
+        Refused("may identify a different security: write the whole symbol in Id"),
     ),
     ("TxDtls/FinInstrmId", Harmless("describes the security")),
     (
         "TxDtls/SttlmQty/Qty/AmtsdVal TxDtls/SttlmQty/OrgnlAndCurFace",
-        Refused("is an amortised value: give Unit or FaceAmt"),
+        Refused("is an amortised value: use Unit or FaceAmt"),
     ),
     ("TxDtls/SttlmQty", Read("quantity")),
     ("TxDtls/SttlmAmt/Amt", Read("amount")),
-    ("CxlRsn", Harmless("every reason cancels alike")),
-    ("FxCxl/Ind", Harmless("no instruction here has a currency exchange")),
+    ("CxlRsn", Harmless("the reason does not affect the cancellation")),
+    ("FxCxl/Ind", Harmless("currency exchange is not supported")),
     ("FxCxl", Refused(PROPRIETARY)),
-    ("SplmtryData", Refused("is an extension, whose meaning is not known: leave it out")),
+    ("SplmtryData", Refused("is an extension with an unknown meaning: remove it")),
 ];
 
 /// The treatment of the element at a path.

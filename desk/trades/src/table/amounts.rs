@@ -12,7 +12,7 @@ use crate::fault::LineFault;
 use crate::line::WrittenAmount;
 use crate::{currency, number};
 
-const TOO_LONG: &str = "makes an amount of too many digits";
+const TOO_LONG: &str = "results in an amount with too many digits";
 
 impl<'a> RowReader<'a> {
     pub(super) fn amount(
@@ -51,7 +51,9 @@ impl<'a> RowReader<'a> {
             }
             let is_added = match (heading.form, layout.shape()) {
                 (ValueForm::Charge, RowShape::Trades) if layout.names_both_sides() => {
-                    return Err(value.fault("does not say who bears it: map it as added_amount or deducted_amount"));
+                    return Err(
+                        value.fault("does not specify which party pays it: map it as added_amount or deducted_amount")
+                    );
                 }
                 (ValueForm::Charge, RowShape::Trades) => {
                     layout.value(self.row, layout.side_column()).and_then(is_buy) != Some(false)
@@ -62,7 +64,7 @@ impl<'a> RowReader<'a> {
             let sum = match pair.ok_or_else(|| value.fault(TOO_LONG))? {
                 (sum, charge) if is_added => sum.plus(charge),
                 (sum, charge) if sum > charge => sum.distance(charge),
-                _ => return Err(value.fault("leaves nothing of the amount")),
+                _ => return Err(value.fault("reduces the amount to zero or less")),
             };
             let sum = sum.ok_or_else(|| value.fault(TOO_LONG))?.to_string();
             // the point says that these are no minor units
@@ -80,12 +82,13 @@ impl<'a> RowReader<'a> {
         if !is_percentage && heading.form == ValueForm::Usual && self.heading(Quantity)?.is_face_value() {
             let [percent, per_unit] = ["price_in_percent", "price_per_unit"].map(|it| layout.naming(heading.index, it));
             return Err(value.fault(&format!(
-                "may be a percentage of the face value: add a % sign, give the amount, or answer columns={percent} or {per_unit}"
+                "may be a percentage of the face value: add a % sign, specify the amount, or answer \
+                 columns={percent} or {per_unit}"
             )));
         }
         for heading in layout.all(Factor) {
             let factor = self.located(heading).ok_or_else(|| LineFault::new(&heading.name, "is empty"))?;
-            let (number, None) = self.number(heading, factor)? else { return Err(factor.fault("is no number")) };
+            let (number, None) = self.number(heading, factor)? else { return Err(factor.fault("is not a number")) };
             price = number::product(&price, &number, 0).ok_or_else(|| factor.fault(TOO_LONG))?;
         }
         let shift = if is_percentage || heading.form == ValueForm::Hundredths { 2 } else { 0 };
@@ -120,7 +123,8 @@ impl<'a> RowReader<'a> {
                 && !currency::is_currency(unit)
                 && self.identity(unit).is_none()
         }) {
-            return Err(value.fault("is a debit or a credit: write it without, the other columns give the direction"));
+            return Err(value
+                .fault("has a debit or credit marker: remove it, because the other columns determine the direction"));
         }
         let text = with_zeros.as_deref().filter(|_| unit.is_none()).unwrap_or(text);
         let digits = LocatedValue { text, ..value };
@@ -170,7 +174,7 @@ impl<'a> RowReader<'a> {
         let Some(asset) = all.iter().find(|name| !currency::is_shared_sign(name)) else {
             return Err(match column.filter(|column| self.layout.has(*column)) {
                 Some(column) if in_column.is_none() => self.missing(column),
-                Some(_) | None => value.fault("does not say of which asset: write it as in 1000.50 USD"),
+                Some(_) | None => value.fault("does not specify an asset: write it as in 1000.50 USD"),
             });
         };
         let asset = all.iter().find(|name| name.contains('@') && currency::agrees(name, asset)).unwrap_or(asset);
@@ -188,7 +192,10 @@ impl<'a> RowReader<'a> {
             return Ok(all.first().copied());
         }
         let conflict = |one: LocatedValue<'_>, other: LocatedValue<'_>| {
-            one.fault(&format!("and {} are two assets: correct one of them", other.fault("").to_string().trim_end()))
+            one.fault(&format!(
+                "and {} are different assets: correct one of them",
+                other.fault("").to_string().trim_end()
+            ))
         };
         let in_column =
             |key: &str| all.iter().find(|(heading, _)| key_of(&heading.name) == key).map(|(_, value)| *value);

@@ -107,7 +107,7 @@ impl<'a> ColumnAudit<'a> {
         let Some(figures) = &facts.figures else { return };
         if let Some(price) = layout.all(Price).next() {
             if !figures.agrees_with_price() {
-                self.ask(row, price.index, "times the quantity is not the amount", &[]);
+                self.ask(row, price.index, "times the quantity does not equal the amount", &[]);
             } else if facts.bare_price().is_some() && self.is_open(price.index) {
                 if facts.may_be_percentage(&self.bond_columns) {
                     let why = "may be in per cent or in hundredths, to judge by the rest of its row";
@@ -131,7 +131,8 @@ impl<'a> ColumnAudit<'a> {
             let is_surer =
                 (other.is_identifier() && !chosen.is_identifier()) || key_of(&other.name) == key_of(&chosen.name);
             if is_surer && row.value(other.index).is_some_and(|value| !is_dash(value) && facts.asset(value).is_none()) {
-                let why = format!("is not in the address book, so it may be another security than {}", quoted(name));
+                let why =
+                    format!("is not in the address book, so it may be a different security from {}", quoted(name));
                 self.ask(row, other.index, &why, &[]);
             }
         }

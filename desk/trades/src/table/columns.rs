@@ -236,7 +236,7 @@ impl FromStr for ColumnMeaning {
     fn from_str(text: &str) -> Result<Self, String> {
         let key = key_of(text);
         Self::all().find(|meaning| key_of(meaning.name) == key).ok_or_else(|| {
-            format!("{} is none of {}", crate::fault::quoted(text), Self::names().collect::<Vec<_>>().join(", "))
+            format!("{} is not one of {}", crate::fault::quoted(text), Self::names().collect::<Vec<_>>().join(", "))
         })
     }
 }

@@ -34,7 +34,8 @@ pub(super) type Doubt = (&'static str, &'static [&'static str]);
 pub(super) const LATER: Doubt = ("may be a later settlement date", &["settlement_date"]);
 pub(super) const DIFFERS: Doubt = ("disagrees with another column, although the two mean the same", &[]);
 const OTHER_REFERENCE: Doubt = (
-    "is another reference than the one that is read. Always answer alike: under two references, a row settles twice",
+    "differs from the reference that is read. Always choose the same column, because a row sent under two \
+     references settles twice",
     &["ignore", "reference"],
 );
 const CONTRADICTS: Doubt = ("may contradict the columns that are read", &[]);
@@ -42,12 +43,12 @@ const STOPS: Doubt = ("may mean that the row is not to be settled", &[]);
 const OTHER_STATUS: Doubt = (STOPS.0, &["status"]);
 const IS_SET: Doubt = ("may mean that the row is not to be settled as a new one", &["hold", "cancelled"]);
 const REPLACES: Doubt = ("may mean that the row replaces an earlier one", &[]);
-const OTHER_KIND: Doubt = ("may mean that the row is no ordinary trade or payment", &[]);
-const FOREIGN: Doubt = ("may be a status in a language that is not known", &["ignore", "status"]);
-const UNKNOWN: Doubt = ("is a spreadsheet's error, so nobody knows what it would say", &[]);
-const OWN_PARTY: Doubt = ("may be the party whose row it is", &["party"]);
-const OTHER_PARTY: Doubt = ("may be another party than those of the row", &["party", "counterparty"]);
-const OTHER_ASSET: Doubt = ("may be another asset than those of the row", &["security", "currency"]);
+const OTHER_KIND: Doubt = ("may mean that the row is not an ordinary trade or payment", &[]);
+const FOREIGN: Doubt = ("may be a status in an unrecognised language", &["ignore", "status"]);
+const UNKNOWN: Doubt = ("is a spreadsheet error, so its intended value is unknown", &[]);
+const OWN_PARTY: Doubt = ("may be the party that the row belongs to", &["party"]);
+const OTHER_PARTY: Doubt = ("may be a party other than the row's parties", &["party", "counterparty"]);
+const OTHER_ASSET: Doubt = ("may be an asset other than the row's assets", &["security", "currency"]);
 const OTHER_CURRENCY: Doubt = ("may be the currency of the amount or the price", &["currency"]);
 const OTHER_AMOUNT: Doubt = ("is not the amount that would settle", &["net_amount"]);
 pub(super) const OTHER_NUMBER: Doubt = (OTHER_AMOUNT.0, &["net_amount", "added_amount", "deducted_amount"]);

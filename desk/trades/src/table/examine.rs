@@ -74,7 +74,7 @@ fn choose_mapping(
     }
     if fitting.len() > 1 {
         let readings = fitting.iter().map(|saved| (saved.name.clone(), saved.name.clone()));
-        let subject = "several saved mappings are for this header".to_owned();
+        let subject = "several saved mappings match this header".to_owned();
         return Err(asked(FileQuestion::about(1, "mapping", subject, readings), None));
     }
     let given =
@@ -123,7 +123,7 @@ fn choose_sheet<'a>(
         [] => return Err(UnreadableFile::Content("the workbook is empty".to_owned()).into()),
         [only] if !only.is_hidden => return Ok(only),
         [_] => "the only sheet that may have trades is hidden",
-        _ => "several sheets may have trades, and one is settled at a time",
+        _ => "several sheets may have trades, but only one sheet is settled at a time",
     };
     let reading = |sheet: &&UnpackedSheet| {
         (
@@ -142,9 +142,9 @@ fn examine_table(
     reading: TableReading,
     merged: &[MergedCells],
 ) -> Result<FileReview, ReviewFault> {
-    let no_header = "the file has no header: one of its first 100 rows has to name the columns, such as reference, buyer, \
-                     seller, quantity, security, amount, currency, separated by commas, semicolons or tabs. The option \
-                     columns gives other headings a meaning, as in Deal:reference,Who:payee";
+    let no_header = "the file has no header: one of its first 100 rows must name the columns, such as reference, buyer, seller, \
+         quantity, security, amount, currency, separated by commas, semicolons or tabs. Use the columns option to \
+         map other headings, as in Deal:reference,Who:payee";
     let layout =
         TableLayout::find(&mut source, &form, &mapping.answers, options.is_kept)?.ok_or_else(|| {
             match mapping.name {
@@ -180,7 +180,7 @@ fn examine_table(
         && !form.is_sheet()
         && !ends_with_line_end(&mut source)?
     {
-        let why = "the file may be cut off, because its last row lacks cells and a line end: send all of it";
+        let why = "the file may be truncated, because its last row has too few cells and no line ending: send the complete file";
         return Err(UnreadableFile::at(line, why).into());
     }
     if lines == 0 {
@@ -241,8 +241,10 @@ impl ChosenMapping {
         let is_mapped = |index: usize| columns.keys().any(|heading| key_of(heading) == layout.keys[index]);
         let unused = layout.unread.iter().find(|column| is_mapped(column.index));
         match unused.map(|column| quoted(&layout.title(column.index))) {
-            Some(title) => Err(self
-                .misfit(&format!("rows like these cannot use column {title} so, or another one has the same meaning"))),
+            Some(title) => Err(self.misfit(&format!(
+                "the meaning assigned to column {title} does not apply to this kind of row, or another column \
+                     has the same meaning"
+            ))),
             None => Ok(()),
         }
     }

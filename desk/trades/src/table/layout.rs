@@ -253,7 +253,7 @@ impl TableLayout {
                 ),
             ],
             RowShape::Trades => vec![
-                (has(Reference), "\"reference\", by which a trade settles only once", &["reference"]),
+                (has(Reference), "\"reference\", which ensures that a trade settles only once", &["reference"]),
                 (has_sides, "for the parties: \"buyer\" and \"seller\", or \"side\" and \"counterparty\"", sides),
                 (has(Quantity), "\"quantity\"", &["quantity", "quantity_in_thousands"]),
                 (has(Security), "\"security\"", &["security"]),
@@ -264,7 +264,7 @@ impl TableLayout {
                 ),
             ],
             RowShape::Payments => vec![
-                (has(Reference), "\"reference\", by which a payment settles only once", &["reference"]),
+                (has(Reference), "\"reference\", which ensures that a payment settles only once", &["reference"]),
                 (has(Payee) || has(Counterparty), "\"payee\"", &["payee"]),
                 (has(Amount) || has(Quantity), "\"amount\"", &["amount", "amount_in_thousands"]),
             ],

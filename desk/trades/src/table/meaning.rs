@@ -30,13 +30,13 @@ impl TableLayout {
             Some(_) if reader.check_cells().is_err() => (LineDue::Held, order),
             Some((RowStatus::Cancelled, value)) => (
                 LineDue::Cancelled,
-                order.map_err(|_other| value.fault("says that it is not to be settled: remove the row")),
+                order.map_err(|_other| value.fault("marks the row as not to be settled: remove the row")),
             ),
             Some((RowStatus::Other, value)) => {
                 let index = self.read.iter().find(|it| it.name == value.column).map_or(0, |it| it.index);
                 let why = format!(
-                    "may mean that it is not to be settled: write confirmed, empty the cell, or remove the row. If the \
-                     column never stops a row, answer columns={}",
+                    "may mean that the row is not to be settled: write confirmed, empty the cell, or remove the \
+                     row. If the column never affects settlement, answer columns={}",
                     self.naming(index, "ignore")
                 );
                 (LineDue::Held, Err(value.fault(&why)))
@@ -119,7 +119,7 @@ impl<'a> RowReader<'a> {
         if let Some(value) = self.cell(Priority) {
             let priority = value.text.parse().ok().filter(|priority| PRIORITIES.contains(priority));
             kept.priority = Some(
-                priority.ok_or_else(|| value.fault("is no number from 1 to 9: correct it, or ignore the column"))?,
+                priority.ok_or_else(|| value.fault("is not a number from 1 to 9: correct it, or ignore the column"))?,
             );
         }
         // otherwise the date of a row that is on hold is not read, and that of any other is judged as it falls due
@@ -147,7 +147,7 @@ impl<'a> RowReader<'a> {
         for reference in [Reference, CounterpartyReference].map(|column| self.cell(column)).into_iter().flatten() {
             let text = reference.text;
             let sum =
-                || names_a_sum(text).then_some("may be a row of sums: remove it, or give it a reference with a digit");
+                || names_a_sum(text).then_some("may be a totals row: remove it, or give it a reference with a digit");
             if let Some(damage) =
                 number::damage(text).or_else(|| encoding::damage(text, self.layout.is_legacy)).or_else(sum)
             {
@@ -174,7 +174,10 @@ impl<'a> RowReader<'a> {
         }
         let is_row = |line: &str| line.split(char::from(self.layout.delimiter)).count() >= width;
         if cells.iter().any(|cell| cell.lines().skip(1).any(is_row)) {
-            return Err(LineFault::new("row", "has further rows in one cell: a quotation mark is closed too late"));
+            return Err(LineFault::new(
+                "row",
+                "has several rows inside one cell: check for a misplaced quotation mark",
+            ));
         }
         Ok(())
     }
@@ -289,8 +292,8 @@ impl<'a> RowReader<'a> {
     fn payment(&mut self) -> Result<LineOrder, LineFault> {
         let is_side = |cell: &String| ["buy", "sell"].iter().any(|side| value_of(cell).eq_ignore_ascii_case(side));
         if self.row.cells.iter().any(is_side) {
-            let why =
-                "says buy or sell, but the header is one of payments: name the columns side, quantity and security";
+            let why = "indicates a buy or a sell, but the header describes payments: name the columns side, quantity \
+                 and security";
             return Err(LineFault::new("row", why));
         }
         let first_of = |one, other| if self.layout.has(one) { one } else { other };
@@ -316,9 +319,9 @@ impl<'a> RowReader<'a> {
         match self.layout.has(DebitCredit).then(|| self.required(DebitCredit)).transpose()? {
             Some(value) if is_marked_debit(value.text) != Some(pays) && value.text != if pays { "-" } else { "+" } => {
                 Err(value.fault(if pays {
-                    "is no debit, but the row would pay"
+                    "is not a debit, but the row would pay"
                 } else {
-                    "is no credit, but the row sells"
+                    "is not a credit, but the row sells"
                 }))
             }
             Some(_) | None => Ok(()),
@@ -328,7 +331,7 @@ impl<'a> RowReader<'a> {
     fn action(&self, allowed: &[&'static str]) -> Result<&'static str, LineFault> {
         let value = self.required(Action)?;
         let found = allowed.iter().find(|action| value.text.eq_ignore_ascii_case(action));
-        found.copied().ok_or_else(|| value.fault(&format!("is none of {}", allowed.join(", "))))
+        found.copied().ok_or_else(|| value.fault(&format!("is not one of {}", allowed.join(", "))))
     }
 
     /// The party in the first of these columns that the table has. Without any, it is the one whose file it is.

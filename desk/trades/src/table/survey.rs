@@ -54,7 +54,7 @@ impl<'a> RowSurvey<'a> {
     pub(super) fn take(&mut self, row: &TableRow, is_line: bool) -> Result<(), UnreadableFile> {
         let layout = self.layout;
         if row.line > layout.header_line && layout.is_other_header(row, self.follows_gap) {
-            let why = "another table begins here, or the header changes: send each table as a file of its own";
+            let why = "another table begins here, or the header changes: send each table as a separate file";
             return Err(UnreadableFile::at(row.line, why));
         }
         let is_title = row.line < layout.header_line || row.values().nth(1).is_none();
@@ -86,7 +86,8 @@ impl<'a> RowSurvey<'a> {
         for merged in self.merged.iter().filter(covers) {
             if let Some(heading) = self.layout.read.iter().find(|it| u64::try_from(it.index) == Ok(merged.column)) {
                 let why = format!(
-                    "the cell in column {} is merged with the one above: give each row its own",
+                    "the cell in column {} is merged with the one above: unmerge the cells, and enter a value in \
+                     each row",
                     quoted(&heading.name)
                 );
                 return Err(UnreadableFile::at(row.line, &why));
@@ -106,7 +107,7 @@ impl<'a> RowSurvey<'a> {
                 line,
                 heading,
                 &reference,
-                "may have lost the zeros that other references begin with",
+                "may have lost the leading zeros that other references have",
             );
         }
         self.questions
@@ -123,16 +124,21 @@ impl<'a> RowSurvey<'a> {
         let Some(heading) = self.layout.headings.get(&Reference) else { return };
         let Some(reference) = row.value(heading.index) else { return };
         if row.is_number(heading.index) {
+            self.ask_about_reference(row.line, heading, reference, "is a number whose CSV form depends on the locale");
+        } else if row.kind(heading.index) == Some(&CellKind::Date) || self.is_date(reference) {
             self.ask_about_reference(
                 row.line,
                 heading,
                 reference,
-                "is a number that CSV writes differently in each country",
+                "may be a value such as 1-2 or MAR1 that a spreadsheet converted to a date",
             );
-        } else if row.kind(heading.index) == Some(&CellKind::Date) || self.is_date(reference) {
-            self.ask_about_reference(row.line, heading, reference, "may be what a spreadsheet has made of 1-2 or MAR1");
         } else if reference.split_once(['.', ',']).is_some_and(|(whole, rest)| is_digits(whole) && is_digits(rest)) {
-            self.ask_about_reference(row.line, heading, reference, "is a number whose last zeros a spreadsheet drops");
+            self.ask_about_reference(
+                row.line,
+                heading,
+                reference,
+                "is a number whose trailing zeros a spreadsheet drops",
+            );
         } else if reference.strip_prefix('\'').is_some_and(is_digits) {
             self.ask_about_reference(row.line, heading, reference, "has an apostrophe that a spreadsheet drops");
         } else if is_digits(reference) && reference.len() > SHEET_DIGITS_MAX && !reference.starts_with('0') {
@@ -198,8 +204,10 @@ impl<'a> RowSurvey<'a> {
             if let (Some(CellKind::Number { shown: Some(shown), .. }), Some(stored)) =
                 (row.kind(heading.index), row.value(heading.index))
             {
-                let subject =
-                    format!("row {line}: column {} shows another number than it has stored", quoted(&heading.name));
+                let subject = format!(
+                    "row {line}: column {} displays a number that differs from its stored value",
+                    quoted(&heading.name)
+                );
                 let readings = [reading("stored", stored), reading("shown", shown)];
                 self.ask(Some(FileQuestion::about(line, "number_cells", subject, readings)));
             }

@@ -84,8 +84,12 @@ impl<'a> TitleSurvey<'a> {
         }
         let title = || row.values().collect::<Vec<_>>().join(" ");
         if row.line > layout.header_line && self.totals.is_wrong_sum(layout, row, is_line) && self.wrong_sum.is_none() {
-            self.wrong_sum =
-                self.question(row.line, &title(), "is skipped as a sum, but is not that of the rows above", false);
+            self.wrong_sum = self.question(
+                row.line,
+                &title(),
+                "is skipped as a totals row, but does not equal the sum of the rows above",
+                false,
+            );
         }
         if is_title || !is_line {
             self.take_units(row.line, &title());
@@ -130,7 +134,7 @@ impl<'a> TitleSurvey<'a> {
     /// A saved answer was given for another file's titles, so it does not count for one that leaves little doubt.
     fn question(&self, line: u64, title: &str, why: &str, is_plain: bool) -> Option<FileQuestion> {
         let is_ignored = if is_plain { self.given.ignores_titles } else { self.layout.mapping.ignores_titles };
-        let readings = [("ignore".to_owned(), "settle them all the same".to_owned())];
+        let readings = [("ignore".to_owned(), "settle them anyway".to_owned())];
         (!is_ignored)
             .then(|| FileQuestion::about(line, "titles", format!("line {line}: {} {why}", quoted(title)), readings))
     }
@@ -169,13 +173,13 @@ impl<'a> TitleSurvey<'a> {
         if matters && self.unit.is_none() {
             let answer =
                 layout.all(Price).next().filter(|_| is_of_price).map(|it| layout.naming(it.index, "price_in_percent"));
-            let answer = answer.map(|answer| format!(", or answer columns={answer} or the like")).unwrap_or_default();
-            let why = format!("may change what the numbers mean: give them in whole units{answer}");
+            let answer = answer.map(|answer| format!(", or answer columns={answer} or similar")).unwrap_or_default();
+            let why = format!("may change what the numbers mean: state them in whole units{answer}");
             self.unit = self.question(line, title, &why, true);
         }
         let named = words.windows(2).find(|pair| matches!(&*pair[0], "in" | "currency" | "en") && is_code(&pair[1]));
         if let Some([_, code]) = named.filter(|_| !layout.is_sum(title)) {
-            let question = self.question(line, title, "names another currency than a row below it", false);
+            let question = self.question(line, title, "specifies a different currency from a row below it", false);
             self.currency = question.map(|question| (code.clone(), question));
         }
     }
@@ -185,7 +189,7 @@ impl<'a> TitleSurvey<'a> {
         if (title.contains('%') || FAR_DATES.is_in(title)) && !is_plain {
             return;
         }
-        let why = "may be a later settlement date of the rows: give them a column with their date";
+        let why = "may be a later settlement date for the rows: add a settlement date column";
         let Some(question) = self.question(line, title, why, is_plain) else { return };
         for phrase in date_phrases(title) {
             if is_plain && is_period(&phrase) {
@@ -213,7 +217,7 @@ impl<'a> TitleSurvey<'a> {
         let is_other = |name: &String| names.party(name).is_some_and(|party| Some(party) != own);
         let words = title.split(|it: char| !it.is_alphanumeric()).filter(|it| !it.is_empty()).map(str::to_owned);
         if let Some(name) = phrases(title, NAME_WORDS_MAX).into_iter().chain(words).find(is_other) {
-            let why = format!("may mean that the rows are those of {}: give them a column party", quoted(&name));
+            let why = format!("may mean that the rows belong to {}: add a party column", quoted(&name));
             self.other_party = self.question(line, title, &why, is_plain);
         }
     }
@@ -232,7 +236,11 @@ impl<'a> TitleSurvey<'a> {
                 let is_usual = |it: &ColumnHeading| ColumnHeading::of(it.index, &it.name).is_some();
                 let heading = headings
                     .find(|it| is_by_header && it.form == ValueForm::Thousands && is_usual(it) && !is_given(it))?;
-                (heading, layout.header_line, "the saved mapping, but nothing in this file, has thousands".to_owned())
+                (
+                    heading,
+                    layout.header_line,
+                    "nothing in this file confirms the saved mapping, which assumes thousands".to_owned(),
+                )
             }
         };
         let name = heading.column.name();

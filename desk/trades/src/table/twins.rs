@@ -77,8 +77,8 @@ impl<'a> TwinSurvey<'a> {
         let place = (old.order == new.order).then(|| old.cells.into_iter().zip(new.cells).position(differs));
         let Some(index) = place.flatten().map(|place| self.compared[place]) else { return Ok(()) };
         let why = format!(
-            "would repeat line {}, whose reference {} it has, but differs from it in column {}. If they are two, give \
-             each a reference of its own",
+            "would repeat line {}, which has the same reference {}, but differs from it in column {}. If the \
+             rows are separate settlements, give each its own reference",
             old.line,
             quoted(reference),
             quoted(&self.layout.title(index))

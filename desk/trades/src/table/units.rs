@@ -63,7 +63,7 @@ impl RowReader<'_> {
         self.cell_fault(
             heading,
             value,
-            &format!("is in {unit}, which means hundredths: give it in whole units of the currency{answer}"),
+            &format!("is in {unit}, which means hundredths: state it in whole units of the currency{answer}"),
         )
     }
 

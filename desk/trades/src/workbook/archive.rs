@@ -120,7 +120,7 @@ impl<R: Read + Seek> WorkbookArchive<R> {
             buffer.clear();
             of_event.set(EVENT_BYTES_MAX);
             let event = reader.read_event_into(&mut buffer).map_err(|fault| match (of_event.get(), fault) {
-                (0, _) => too_large(format!("{name} has a text of more than 256 KiB")),
+                (0, _) => too_large(format!("{name} has a string of more than 256 KiB")),
                 (_, fault) => damaged(format!("{name}: {fault}")),
             })?;
             match event {
@@ -140,7 +140,7 @@ impl<R: Read + Seek> WorkbookArchive<R> {
                     visit(XmlItem::Text(&unescape(&entity).map_err(damaged)?))?;
                 }
                 Event::Eof if depth == 0 => return Ok(()),
-                Event::Eof => return Err(damaged(format!("{name} is cut off"))),
+                Event::Eof => return Err(damaged(format!("{name} is truncated"))),
                 Event::Empty(_) | Event::Comment(_) | Event::Decl(_) | Event::PI(_) | Event::DocType(_) => {}
             }
         }

@@ -68,7 +68,7 @@ fn workbook_stream(source: impl Read + Seek, bytes: u64) -> Result<Vec<u8>, Unre
         [true, ..] => {}
         [_, true, _] => return Err(encrypted()),
         [.., true] => return Err(too_old()),
-        _ => return Err(refused("the file is an Office document, and no workbook: save the trades as CSV")),
+        _ => return Err(refused("the file is an Office document, not a workbook: save the trades as CSV")),
     }
     let mut stream = Vec::new();
     file.open_stream("Workbook").and_then(|it| it.take(bytes).read_to_end(&mut stream)).map_err(damaged)?;
@@ -76,11 +76,11 @@ fn workbook_stream(source: impl Read + Seek, bytes: u64) -> Result<Vec<u8>, Unre
 }
 
 fn too_old() -> UnreadableFile {
-    refused("the workbook is an xls of Excel 95 or older: save it as xlsx or CSV")
+    refused("the workbook is an xls file from Excel 95 or older: save it as xlsx or CSV")
 }
 
 fn cut_off() -> UnreadableFile {
-    damaged("a record is cut off")
+    damaged("a record is truncated")
 }
 
 struct XlsRecords<'a>(&'a [u8]);
@@ -184,7 +184,7 @@ impl XlsBook {
             SHARED_TEXTS => {
                 let count = record.index().and_then(|_uses| record.index())?;
                 if self.texts.len() + count > CELLS_MAX {
-                    return Err(too_large(format!("it has more than {CELLS_MAX} texts")));
+                    return Err(too_large(format!("it has more than {CELLS_MAX} strings")));
                 }
                 (0..count).try_for_each(|_| record.text().map(|text| self.texts.push(text.into())))?;
             }

@@ -109,7 +109,7 @@ impl SharedStrings {
             if let Close(b"si") = item {
                 let text = next.finish();
                 if all.text.len() + text.len() + size_of_val(all.ends.as_slice()) > SHARED_BYTES_MAX {
-                    return Err(too_large("its texts take more than 64 MiB"));
+                    return Err(too_large("its strings take more than 64 MiB"));
                 }
                 all.text.push_str(&text);
                 all.ends.push(all.text.len());

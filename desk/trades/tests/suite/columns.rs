@@ -45,7 +45,7 @@ fn each_known_case_has_its_right_result() {
     assert_eq!(read_answered(account, "columns=Account:party"), ["AC-1: carol 1000.00 EUR <> bob 10 DE0001102580"]);
     assert_eq!(
         read(two_assets),
-        ["TI-1: isin: \"DE0001102580\" and ticker: \"BOND\" are two assets: correct one of them"]
+        ["TI-1: isin: \"DE0001102580\" and ticker: \"BOND\" are different assets: correct one of them"]
     );
     let ends = |file| read(file).iter().map(|line| line.rsplit(' ').next().unwrap().to_owned()).collect::<Vec<_>>();
     assert_eq!(ends(include_str!("../cases/cancel-column-ignored.csv")), ["cancelled", "held", "held"]);
@@ -171,10 +171,10 @@ fn a_mapping_says_what_a_column_means() {
             (with(BY_AMOUNT, "Amount=900"), "", "(columns=column_8:amount,column_6:ignore)"),
             (with(BY_AMOUNT, "Amount=900"), "column_8:amount,column_6:ignore", "alice 900 EUR"),
             (with(BY_AMOUNT, "Fee=1"), "column_8:ignore", "has no column \"column_8\""),
-            (with(PAYMENT, "S/H=H"), "s_h:debit_credit", "is no debit"),
+            (with(PAYMENT, "S/H=H"), "s_h:debit_credit", "is not a debit"),
             (with(PAYMENT, "Gesperrt=J"), "gesperrt:hold", "EUR held"),
             (with(PAYMENT, "Fee=1"), "fee:ignore,tax:ignore", "P: alice pay bob 1000.00 EUR"),
-            (with(PAYMENT, "Kind=x"), "kind:terms", "cannot use column \"Kind\""),
+            (with(PAYMENT, "Kind=x"), "kind:terms", "column \"Kind\" does not apply"),
         ]
         .map(|(file, columns, expected)| {
             (format!("{file} {columns}"), read_answered(&file, &format!("columns={columns}")).concat(), expected)
@@ -193,9 +193,9 @@ fn rows_that_are_not_what_they_seem_do_not_settle() {
             (securities(";BOND;"), "bob 1 BOND"),
             (
                 securities("XS0000000009;BOND;"),
-                "is not in the address book, so it may be another security than \"BOND\"",
+                "is not in the address book, so it may be a different security from \"BOND\"",
             ),
-            (securities("US0378331005;;594918104"), "are two assets"),
+            (securities("US0378331005;;594918104"), "are different assets"),
             (payments("P;bob;$5;DKK"), "both in $ and in DKK"),
             (payments("P;bob;$5;BOND"), "both in $ and in BOND"),
             (payments("P;bob;¥5;TRY"), "both in ¥ and in TRY"),
@@ -203,9 +203,9 @@ fn rows_that_are_not_what_they_seem_do_not_settle() {
             (payments("P;bob;₹5;INR"), "bob 5 INR"),
             (payments("P;bob;5 kr;DKK"), "bob 5 DKK"),
             (payments("P;bob;5 US$;USD"), "bob 5 USD"),
-            (payments("P;bob;5.00 CR;USD"), "a debit or a credit"),
+            (payments("P;bob;5.00 CR;USD"), "a debit or credit marker"),
             (payments("P;Société Générale;5;USD\nQ;0161;5;USD"), "pay Société Générale 5 USDQ: alice pay 0161 5"),
-            (payments("P;bob;5;USD\nTotal bob;bob;5;USD"), "may be a row of sums"),
+            (payments("P;bob;5;USD\nTotal bob;bob;5;USD"), "may be a totals row"),
             (payments("P;bob;5;USD\nref;from;amount;ccy\nQ;bob;5;USD"), "refused: line 3: another table"),
             (payments("P;bob;5;USD\nref;to;amount;ccy;status\nQ;bob;5;USD"), "refused: line 3: another table"),
             (payments("P;bob;5;USD\n\nNr;Wer;Wieviel;Was\nQ;bob;5;USD"), "refused: line 4: another table"),
@@ -214,13 +214,13 @@ fn rows_that_are_not_what_they_seem_do_not_settle() {
             (payments("02-Jan;bob;5;USD"), "(columns=ref:reference_as_written)"),
             (payments("Mar-01;bob;5;USD"), "(columns=ref:reference_as_written)"),
             (payments("01/02/2027;bob;5;USD"), "(columns=ref:reference_as_written)"),
-            (payments("123;bob;5;USD\n000124;bob;5;USD"), "\"123\" may have lost the zeros"),
+            (payments("123;bob;5;USD\n000124;bob;5;USD"), "\"123\" may have lost the leading zeros"),
             (payments("MAR-01;bob;5;USD\n2027-1-5;bob;5;USD\n0999;bob;5;USD\n1000;bob;5;USD"), "1000: alice pay"),
             (due("2027-01-15T23:30:00-05:00"), "EUR on 2027-01-16"),
             (due("16.01.2027 01:00 +0900"), "EUR at 1800028800000"),
             (due("1/15/2027 11:00 AM EST"), "EUR at 1800028800000"),
             (due("2027-01-15 16:00 IST"), "zone that is not understood"),
-            (with(PAYMENT, "Status=####"), "may mean that it is not to be settled"),
+            (with(PAYMENT, "Status=####"), "may mean that the row is not to be settled"),
             (with(PAYMENT, "Status=New;Settlement Status=Cancelled"), "EUR cancelled"),
             (with(PAYMENT, "Hold=Y"), "EUR held"),
             (with(BY_AMOUNT, "Action=Sell"), "contradicts the side"),

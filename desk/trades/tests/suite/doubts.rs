@@ -64,7 +64,7 @@ fn a_column_that_contradicts_its_row_is_questioned() {
         Orig Ref=Z-0|Payable=1200|Controvalore=1200|Kwota=1200|Conto=FUND-B|Book=FUND-B|ExecType=H|\
         Method=Against no payment|Linked Ref=Z-0|Balance Due=500.00|Environment=UAT";
     expect_each(BY_NET_AMOUNT, others, "is not read, and ");
-    expect_each(PAYMENT, "Type=Credit note|Type=Direct Debit|Type=Deposit", "no ordinary trade or payment");
+    expect_each(PAYMENT, "Type=Credit note|Type=Direct Debit|Type=Deposit", "not an ordinary trade or payment");
 }
 
 #[test]
@@ -106,13 +106,13 @@ fn a_charge_is_added_to_buys_and_deducted_from_sells() {
         read_answered(file, "columns=fee:charge"),
         ["T: alice 1005.0 EUR <> bob 10 X", "U: alice 10 X <> bob 995.0 EUR"]
     );
-    assert!(read_answered(with(BOTH_SIDES, "Fee=5.00"), "columns=fee:charge")[0].contains("who bears it"));
+    assert!(read_answered(with(BOTH_SIDES, "Fee=5.00"), "columns=fee:charge")[0].contains("which party pays it"));
 }
 
 #[test]
 fn a_hold_needs_no_date() {
     assert_eq!(read(with(BY_AMOUNT, "Status=on hold;Value Date=TBD")), ["T: alice 1000.00 EUR <> bob 10 X held"]);
-    assert!(read(with(BY_AMOUNT, "Value Date=TBD"))[0].contains("is no date"));
+    assert!(read(with(BY_AMOUNT, "Value Date=TBD"))[0].contains("is not a date"));
 }
 
 #[test]
@@ -145,7 +145,7 @@ fn rows_with_one_reference_are_no_repeats_if_a_date_or_an_id_differs() {
     let split = "TxId;Common ID;to;amount\nS1;B;bob;1 EUR\nS2;B;bob;1 EUR";
     assert_eq!(first_answer(split), "tx_id:reference,common_id:ignore");
     assert!(read_answered(split, "columns=txid:ignore")[0].contains("would repeat line 2"));
-    expect_each(PAYMENT, "Common Reference=C|Common ID=C|Trade ID=C", "under two references, a row settles twice");
+    expect_each(PAYMENT, "Common Reference=C|Common ID=C|Trade ID=C", "under two references settles twice");
 }
 
 #[test]
@@ -162,7 +162,7 @@ fn a_reference_that_a_spreadsheet_changes_is_questioned() {
 #[test]
 fn a_file_that_ends_within_an_amount_is_refused() {
     let cut = "ref,to,ccy,amount,status\nA,bob,EUR,10.00,new\nB,bob,EUR,12";
-    assert!(read(cut)[0].starts_with("refused: line 3: the file may be cut off"));
+    assert!(read(cut)[0].starts_with("refused: line 3: the file may be truncated"));
     for whole in [format!("{cut}\n"), format!("{cut},"), cut.replace(",new", "")] {
         assert_eq!(read(whole).len(), 2);
     }
@@ -179,6 +179,6 @@ fn a_remark_stops_a_message_too() {
         let remark = format!("<SttlmInstrPrcgAddtlDtls>{text}</SttlmInstrPrcgAddtlDtls></TradDtls>");
         read(MESSAGES.replace("</TradDtls>", &remark))
     };
-    assert!(remarked("DO NOT SETTLE - cancelled")[0].contains("may mean that it is not to be settled"));
+    assert!(remarked("DO NOT SETTLE - cancelled")[0].contains("may mean that the instruction is not to be settled"));
     assert_eq!(remarked("with thanks"), read(MESSAGES));
 }

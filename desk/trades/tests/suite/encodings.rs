@@ -57,9 +57,9 @@ fn a_garbled_reference_fails() {
         ("M\u{fffd}ller-1".as_bytes(), "has lost a character"),
         (b"M?ller-1", "has lost a character"),
         (b"M\x81ller-1", "is garbled"),
-        (b"M\x84rz-1", "another code page"),
-        (b"M\x9fller-1", "another code page"),
-        (b"\xd1\xf7\xe5\xf2\xe0\xec\xe8-1", "another code page"),
+        (b"M\x84rz-1", "a code page other than"),
+        (b"M\x9fller-1", "a code page other than"),
+        (b"\xd1\xf7\xe5\xf2\xe0\xec\xe8-1", "a code page other than"),
         (b"Soci\xe9t\xe9-N\xb01", "Société-N°1: alice pay"),
         ("Šiauliai-Größe-1".as_bytes(), "Šiauliai-Größe-1: alice pay"),
     ];

@@ -35,7 +35,7 @@ fn an_xlsx_cell_is_read_by_its_declared_type() {
         ("<c t=\"inlineStr\"><v>250</v><is><r><t>3</t></r><r><t>00</t></r></is></c>", "bob 300 USD"),
         ("<c t=\"n\"><is><t>300</t></is></c>", "ANOTHER TYPE"),
         ("<c><v>2</v><v>5</v></c>", "cell C2 has more than one value"),
-        ("<c t=\"e\"><v>7</v></c>", "a spreadsheet's error"),
+        ("<c t=\"e\"><v>7</v></c>", "a spreadsheet error"),
     ] {
         let found = read(one_sheet(&xlsx_rows(&format!("ref;to;amount;ccy\n#1001#;bob;{cell};USD")))).concat();
         assert!(found.contains(expected), "{cell}: {found}");

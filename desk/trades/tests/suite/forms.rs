@@ -101,8 +101,8 @@ fn lines_are_counted_as_an_editor_counts_them() {
 fn a_file_that_is_no_table_of_trades_is_refused_with_its_cause() {
     let files: [(&[u8], &str); 19] = [
         (b"", "is empty"),
-        (b"PK\x03\x04....[Content_Types].xml", "is damaged"),
-        (b"PK\x03\x04....mimetypeapplication/vnd.oasis.opendocument.spreadsheet", "is damaged"),
+        (b"PK\x03\x04....[Content_Types].xml", "is corrupt"),
+        (b"PK\x03\x04....mimetypeapplication/vnd.oasis.opendocument.spreadsheet", "is corrupt"),
         (b"PK\x03\x04....trades.csv", "zip"),
         (b"\xd0\xcf\x11\xe0", "xls"),
         (b"%PDF-1.7", "PDF"),

@@ -116,11 +116,11 @@ fn a_header_makes_a_copy_of_the_messages_behind_it() {
 fn no_other_message_is_passed_over() {
     let modification = "<SctiesSttlmCondsModReq><ReqDtls><Ref><AcctOwnrTxId>BOB-2</AcctOwnrTxId></Ref></ReqDtls></SctiesSttlmCondsModReq>";
     for (other, expected) in [
-        (modification, "BOB-2: SctiesSttlmCondsModReq: is not carried out"),
-        ("<Document><Payment><Amt>1</Amt></Payment></Document>", "Document: is not carried out"),
+        (modification, "BOB-2: SctiesSttlmCondsModReq: is not supported"),
+        ("<Document><Payment><Amt>1</Amt></Payment></Document>", "Document: is not supported"),
         (
             "<Trf xmlns=\"urn:iso:std:iso:20022:tech:xsd:pacs.009.001.08\"><Id>1</Id></Trf>",
-            "Trf: is not carried out",
+            "Trf: is not supported",
         ),
         ("<SctiesTxCxlReq><AcctSvcrTxId>1</AcctSvcrTxId></SctiesTxCxlReq>", "TxId: is missing"),
     ] {

@@ -21,7 +21,7 @@ fn saved(header: &str, option: &str, value: &str) -> ReadingOptions {
 
 #[test]
 fn a_later_date_or_another_party_in_a_title_is_a_question() {
-    let (later, other) = ("may be a later settlement date", "may mean that the rows are those of");
+    let (later, other) = ("may be a later settlement date", "may mean that the rows belong to");
     for (title, why) in [
         ("Settlement date: 2099-01-15", later),
         ("Value date,15.01.2099", later),
@@ -104,7 +104,7 @@ fn a_unit_or_a_warning_in_a_title_is_a_question() {
 #[test]
 fn a_skipped_amount_has_to_be_the_sum_of_the_payments_above() {
     for rest in ["Total,,9999.00", ",,7.00,EUR"] {
-        assert!(read(titled("") + rest)[0].contains("is skipped as a sum, but is not"), "{rest}");
+        assert!(read(titled("") + rest)[0].contains("is skipped as a totals row, but does not equal"), "{rest}");
     }
     for rest in ["Subtotal,,10\nQ,bob,5.50,EUR\nSubtotal,,5.50\n,,15.50,EUR", "Q,bob,5,USD\nTotal,,10,EUR"] {
         assert_eq!(read(titled("") + rest).len(), 2, "{rest}");

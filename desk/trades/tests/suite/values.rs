@@ -35,13 +35,13 @@ fn a_number_is_exact_or_refused_with_its_cause() {
         ("12 €", "both in EUR and in USD"),
         ("1.5 m", "both in m and in USD"),
         ("5%", "both in % and in USD"),
-        ("5k", "is no number"),
-        ("1,23,4", "is no number"),
-        ("1 2", "is no number"),
+        ("5k", "is not a number"),
+        ("1,23,4", "is not a number"),
+        ("1 2", "is not a number"),
         ("1.2E+11", "scientific notation"),
         ("1,2E+11 USD", "scientific notation"),
-        ("#####", "spreadsheet's error"),
-        ("#REF!", "spreadsheet's error"),
+        ("#####", "spreadsheet error"),
+        ("#REF!", "spreadsheet error"),
         ("-5", "is negative"),
         ("(5.00)", "is negative"),
         ("0,00", "not above zero"),
@@ -54,7 +54,7 @@ fn a_number_is_exact_or_refused_with_its_cause() {
 
 #[test]
 fn an_ambiguous_number_is_decided_by_the_file_or_an_option_or_asked_about() {
-    let question = "refused: line 2: \"1,500\" in column \"amount\" has two readings: \
+    let question = "refused: line 2: \"1,500\" in column \"amount\" is ambiguous: \
                     1500 (decimal_mark=point) or 1.5 (decimal_mark=comma)";
     assert_eq!(read(payments(&["1,500", "7"])), [question]);
     assert_eq!(read(payments(&["1,500", "2.50", "2,50"])), [question]);
@@ -62,7 +62,7 @@ fn an_ambiguous_number_is_decided_by_the_file_or_an_option_or_asked_about() {
     assert_eq!(read(payments(&["1,500", "1.000.000"]))[0], "P: alice pay bob 1.500 USD");
     let stated = ReadingOptions { decimal_mark: Some(DecimalMark::Comma), ..options() };
     let found = read_with(payments(&["1.500", "2.50"]), stated);
-    assert_eq!(found, ["P: alice pay bob 1500 USD", "P: amount: \"2.50\" does not fit decimal_mark=comma"]);
+    assert_eq!(found, ["P: alice pay bob 1500 USD", "P: amount: \"2.50\" does not match decimal_mark=comma"]);
 }
 
 #[test]
@@ -75,9 +75,12 @@ fn a_date_is_read_as_people_type_it() {
     for due in ["2027-01-15", "01/01/2027", ""] {
         assert_eq!(read(dated(&[due])), ["P: alice pay bob 1 USD"]);
     }
-    for (text, cause) in
-        [("46500", "count of days"), ("31/02/2027", "no date"), ("T+2", "no date"), ("27-04-23", "four digits")]
-    {
+    for (text, cause) in [
+        ("46500", "date serial number"),
+        ("31/02/2027", "not a date"),
+        ("T+2", "not a date"),
+        ("27-04-23", "four digits"),
+    ] {
         assert!(read(dated(&[text])).concat().contains(cause), "{text}");
     }
 }
@@ -105,7 +108,7 @@ fn a_row_means_one_thing_or_fails() {
             "T: alice 10.20 EUR <> bob 2 X",
         ),
         ("ref,side,cpty,qty,isin,amount\nT,short,bob,2,X,5 USD", "neither buy nor sell"),
-        ("ref,side,cpty,qty,isin,amount\nT,buy,bob,2,X,$5", "does not say of which asset"),
+        ("ref,side,cpty,qty,isin,amount\nT,buy,bob,2,X,$5", "does not specify an asset"),
         ("ref,counterparty,deliver,receive\nT,bob,1 USD,5 912828XG0", "T: alice 1 USD <> bob 5 912828XG0"),
         ("ref,counterparty,deliver,receive\nT,bob,1 USD,", "receive: is empty"),
         ("ref,to,currency,amount\nP,bob,USD,1,000.50", "more cells than the header"),
@@ -123,8 +126,8 @@ fn a_row_means_one_thing_or_fails() {
         ("ref,to,settlement amount,currency,settlement currency\nP,bob,100,EUR,USD", "bob 100 USD"),
         ("ref,to,currency,amount,note\nP,bob,USD,1,500.00,", "more cells than the header"),
         ("ref,to,currency,amount,note\nP,bob,USD,15,late,", "bob 15 USD"),
-        ("ref,to,amount,note\nP,bob,1 USD,\"a\nQ,bob,1 USD,b\"", "closed too late"),
-        ("ref,kind,cpty,pieces,product,amount\nT,Sell,bob,5,BOND,1 USD", "says buy or sell"),
+        ("ref,to,amount,note\nP,bob,1 USD,\"a\nQ,bob,1 USD,b\"", "misplaced quotation mark"),
+        ("ref,kind,cpty,pieces,product,amount\nT,Sell,bob,5,BOND,1 USD", "indicates a buy or a sell"),
         ("ref,cpty,pieces,security,amount\nT,bob,5,BOND,100", "no column for the parties"),
         ("ref,from,to,amount\nP,,bob,1 USD", "from: is empty"),
     ] {

@@ -73,7 +73,7 @@ pub(crate) fn oversized() -> Vec<(Vec<u8>, &'static str)> {
     vec![
         (one_sheet(&spaces.repeat(17_000)), "unpacks to more than 16 MiB"),
         (lying, "larger than its declared"),
-        (one_sheet(&xlsx_rows(&"x".repeat(1_000_000))), "a text of more than 256 KiB"),
+        (one_sheet(&xlsx_rows(&"x".repeat(1_000_000))), "a string of more than 256 KiB"),
         (one_sheet(&"<a>".repeat(100_000)), "nested too deeply"),
         (one_sheet(r#"<row r="1048576"><c r="XFD1048576"><v>1</v></c></row>"#), "beyond column 1024"),
         (one_sheet(r#"<row r="4000000000"><c><v>1</v></c></row>"#), "beyond row 1048576"),
@@ -125,7 +125,7 @@ fn what_a_sheet_does_not_show_is_a_question() {
         for (answers, expected) in [
             (
                 "",
-                "several sheets may have trades, and one is settled at a time: the sheet \"trades\" (sheet=trades) or",
+                "several sheets may have trades, but only one sheet is settled at a time: the sheet \"trades\" (sheet=trades) or",
             ),
             ("sheet=March", "it has no sheet \"March\""),
             ("sheet=rounded", "10.25 (number_cells=stored) or 10 (number_cells=shown)"),
@@ -158,13 +158,13 @@ fn the_one_visible_sheet_with_trades_is_read() {
 #[test]
 fn number_cells_do_not_decide_how_text_is_read_and_errors_are_named() {
     let file = one_sheet(&xlsx_rows("ref;to;amount;ccy\nP;bob;<c><v>2.5</v></c>;USD\nQ;bob;1,500;USD"));
-    assert!(read(&file)[0].contains("\"1,500\" in column \"amount\" has two readings"));
+    assert!(read(&file)[0].contains("\"1,500\" in column \"amount\" is ambiguous"));
     let file = one_sheet(&xlsx_rows(
         "ref;to;amount;status\nP;bob;<c t=\"e\"><v>#DIV/0!</v></c>\nQ;bob;1 USD;<c><f>A1</f></c>",
     ));
     let found = read(file);
     assert!(
-        found[0].contains("\"#DIV/0!\" is a spreadsheet's error") && found[1].contains("FORMULA WITHOUT"),
+        found[0].contains("\"#DIV/0!\" is a spreadsheet error") && found[1].contains("FORMULA WITHOUT"),
         "{found:?}"
     );
 }
@@ -202,7 +202,7 @@ fn an_encrypted_or_foreign_container_is_named() {
         (compound("Workbook", b"\x09\x08\x02\0\0\x06\x2f\0\0\0"), "is encrypted"),
         (archive("META-INF/manifest.xml", "<manifest><m:encryption-data/></manifest>"), "is encrypted"),
         (compound("Book", b"x"), "Excel 95"),
-        (compound("WordDocument", b"x"), "no workbook"),
+        (compound("WordDocument", b"x"), "not a workbook"),
         (archive("xl/workbook.bin", ""), "xlsb"),
         (archive("trades.csv", "ref,to,amount"), "unpack it"),
     ] {
@@ -215,7 +215,7 @@ fn a_workbook_that_is_cut_off_or_changed_anywhere_never_panics() {
     for (kind, file) in [WORKBOOKS[0], WORKBOOKS[2], WORKBOOKS[4]] {
         let unpack = |file: &[u8]| trades::unpack(Cursor::new(file), std::io::sink());
         for at in (4..file.len() / 2).step_by(file.len() / 20) {
-            assert!(unpack(&file[..at]).unwrap_err().to_string().contains("damaged"), "{kind} {at}");
+            assert!(unpack(&file[..at]).unwrap_err().to_string().contains("corrupt"), "{kind} {at}");
         }
         let changed = (4..file.len()).step_by(file.len() / 300).map(|at| {
             let mut changed = file.to_vec();

@@ -82,7 +82,7 @@ CUSTOM = [
     Case('0" shares"', 250, UNKNOWN),
     Case('"-"0.00', 250, UNKNOWN),
     Case("0.00;0.00", -250, "is negative"),
-    Case('0.00" CR"', 250, "is a debit or a credit"),
+    Case('0.00" CR"', 250, "has a debit or credit marker"),
     Case('0" shares"', 7, "bob 7 BOND", column="quantity"),
     Case('#,##0" Stk."', 7, "bob 7 BOND", column="quantity"),
     Case('0" BOND"', 7, "bob 7 BOND", column="quantity"),
@@ -94,7 +94,7 @@ CUSTOM = [
     Case("[$$-1009]0.00", 250, "alice 250.00 CAD", ""),
     Case("[$$-409]0.00", 250, "alice 250.00 CAD", "CAD"),
     Case("[$R-1C09] 0.00", 250, "alice 250.00 ZAR", ""),
-    Case("General", "=1/0", "is a spreadsheet's error"),
+    Case("General", "=1/0", "is a spreadsheet error"),
 ]
 
 
