@@ -47,7 +47,7 @@ pub use signals::{end_by_signals, until_stopped};
 #[derive(Debug, Parser)]
 #[command(name = "seriatim", version = crate::version::version(), propagate_version = true, disable_help_subcommand = true)]
 pub struct Cli {
-    /// Print JSON, where the command prints anything
+    /// Print output as JSON
     // every command has this option as well; the global one only passes it on
     #[arg(long, global = true, hide = true)]
     json: bool,
@@ -57,15 +57,15 @@ pub struct Cli {
 
 #[derive(Debug, Subcommand)]
 enum CliCommand {
-    /// Run a node, a member of the cluster
+    /// Run a node: a Raft member that stores the ledger and serves clients
     Node(Box<node::NodeArgs>),
-    /// Run a validator, which checks transactions for nodes
+    /// Run a validator, which performs stateless transaction validation for the nodes
     Validator(Box<validator::ValidatorArgs>),
     /// Run a prover, which proves every batch and submits attestations to the ledger
     Prover(Box<prover::ProverArgs>),
-    /// Run a desk, which settles for a firm in plain JSON
+    /// Run a desk: a JSON API and web UI that holds a firm's keys and settles its trades
     Desk(Box<desk::DeskArgs>),
-    /// Run a whole cluster on this machine, for development
+    /// Run a local cluster for development
     Dev(dev::DevArguments),
     Demo(demo::DemoArguments),
     /// Measure the performance of a cluster
@@ -73,23 +73,23 @@ enum CliCommand {
     Bench(bench::BenchCommand),
     /// Submit the transaction graph of a Bitcoin block to the ledger
     Replay(LaboratoryArguments),
-    /// Act as one party: hold, issue, pay, propose and settle
+    /// Issue, transfer and swap assets with one party's key
     Wallet(Box<wallet::WalletArguments>),
-    /// Inspect and change a cluster
+    /// Inspect and administer a cluster
     Admin(admin::AdminArguments),
-    /// Back up continuously, to a folder or to object storage
+    /// Back up continuously to a directory or object storage
     #[command(subcommand)]
     Backups(backups::BackupsCommand),
     Restore(restore::RestoreArguments),
     /// Check the health of the node, validator, prover or desk on this machine
     Health(health::HealthArguments),
-    /// Collect status, metrics, settings and logs in one file, to let others investigate a problem
+    /// Collect status, metrics, settings and logs in one archive for troubleshooting
     SupportBundle(support::SupportArguments),
     /// Print the public key of a key file, and create the file if it does not exist
     Key(key::KeyArguments),
-    /// Say once whom you trust on a ledger, in a file that every verification takes
+    /// Create or update the trust file, which lists the public keys that `verify` accepts
     Trust(trust::TrustCommandArguments),
-    /// Check proofs and backups without trusting any node
+    /// Verify receipts, proofs, backups or a whole ledger without trusting any single node
     #[command(subcommand)]
     Verify(verify::VerifyCommand),
     /// Show how a batch is proved
@@ -97,7 +97,7 @@ enum CliCommand {
     Proof(proof::ProofCommand),
     /// Inject faults into simulated or real clusters, and check that the ledger stays correct
     Chaos(LaboratoryArguments),
-    /// Create a CA for a cluster, and issue certificates for its roles
+    /// Create a certificate authority (CA) for a cluster, and issue TLS certificates
     #[command(subcommand)]
     Cert(cert::CertCommand),
     /// Explain an error or a rejection, by number or name

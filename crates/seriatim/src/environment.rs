@@ -28,11 +28,12 @@ pub(crate) fn tidy_settings() {
         let mut arguments = env::args_os();
         let name = arguments.next().unwrap_or_default();
         let fault = Command::new(program).arg0(name).args(arguments).env_clear().envs(tidy).exec();
-        eprintln!("seriatim: white space and quotes around settings in the environment cannot be removed: {fault}");
+        eprintln!("seriatim: cannot strip white space and quotes from environment variables: {fault}");
     }
     if env::var(CLUSTER).is_ok_and(|name| unquoted(&name) != name) {
         eprintln!(
-            "seriatim: the quotes in {CLUSTER} count as part of the ledger's name: remove them unless that is meant"
+            "seriatim: the quotes in {CLUSTER} are treated as part of the ledger's name: remove them unless this \
+             is intended"
         );
     }
 }

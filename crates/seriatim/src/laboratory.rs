@@ -29,13 +29,15 @@ pub fn is_here() -> bool {
 pub fn run_there() -> anyhow::Result<ExitCode> {
     let Some(laboratory) = find(LABORATORY) else {
         bail!(
-            "this command needs the separate program {LABORATORY}, which is neither beside {PRODUCT} nor on the \
-             PATH\n  What to do: install the package {LABORATORY}, or use the image target `harness`. Or, in a checkout of \
-             Seriatim, run\n    . scripts/prepare.sh && prepare && cargo build --release \
-             --locked -p {LABORATORY}\n  and put target/release/{LABORATORY} beside {PRODUCT}"
+            "this command needs the test harness binary {LABORATORY}, which is neither next to {PRODUCT} nor on \
+             the PATH\n  \
+             What to do: install the package {LABORATORY}, or use the image target `harness`. Or, in a checkout \
+             of Seriatim, run\n    \
+             . scripts/prepare.sh && prepare && cargo build --release --locked -p {LABORATORY}\n  \
+             and put target/release/{LABORATORY} beside {PRODUCT}"
         );
     };
-    let own = env::current_exe().context("finding this program")?;
+    let own = env::current_exe().context("locating this binary")?;
     let mut command = Command::new(&laboratory);
     command.args(env::args_os().skip(1)).env(PRODUCT_VARIABLE, own);
     let failed = command.exec();

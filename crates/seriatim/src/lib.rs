@@ -28,7 +28,7 @@ pub fn run(runtime: &mut tokio::runtime::Builder, command: LocalBoxFuture<'_, an
     let runtime = match runtime.enable_all().build() {
         Ok(runtime) => runtime,
         Err(error) => {
-            eprintln!("seriatim: the runtime does not start: {error}");
+            eprintln!("seriatim: cannot start the runtime: {error}");
             return ExitCode::FAILURE;
         }
     };

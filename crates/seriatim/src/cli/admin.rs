@@ -30,23 +30,23 @@ use status::{members, status};
 
 pub(super) use status::status_json;
 
-/// Inspect and change a cluster.
+/// Inspect and administer a cluster.
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Examples:
   seriatim admin status --endpoint a:7400
-  seriatim admin join 4 d:7400                                           adds a fourth node that votes
+  seriatim admin join 4 d:7400                                           adds a fourth voting node
   seriatim admin transfer-leader 2 && seriatim admin remove 1            moves leadership to node 2 and removes node 1
   seriatim admin backup /backups/monday --endpoint b:7400                backs up the ledger from node b
   seriatim admin add-validator 67dc93… && seriatim admin require-certificates 2
 
 On a ledger with governors (docs/runbooks/governors.md):
   seriatim admin add-validator 67dc93… --prepare change.txt              writes the change into a file
-  seriatim admin sign change.txt --key-file governor.key                 by each governor, offline
-  seriatim admin submit change.txt                                       by anybody
+  seriatim admin sign change.txt --key-file governor.key                 each governor signs it offline
+  seriatim admin submit change.txt                                       anyone can submit it
 
-Send commands to any node: it forwards to the leader what only the leader can do.
-Change members one node at a time. Never reuse a node's number, not even after the node has lost its disk.")]
+You can send commands to any node, which forwards them to the leader if necessary. Add or remove one node at a time.
+Never reuse a node id, even if the node has lost its disk.")]
 pub(crate) struct AdminArguments {
     #[command(flatten)]
     endpoints: NamedEndpoints,
@@ -63,59 +63,59 @@ enum AdminCommand {
     Status,
     /// List the members, with their addresses and keys
     Members,
-    /// Form a new cluster, once, through one of its first members
+    /// Initialise a new cluster. Run this once, against one of the initial members
     #[command(visible_alias = "initialize")]
     Init {
-        /// All first members, including the node that receives this command
+        /// All initial members, including the node that receives this command
         #[arg(value_name = "1=HOST:PORT,2=HOST:PORT,…")]
         members: MemberList,
     },
-    /// Add a node as a learner, which receives the ledger and does not vote yet
+    /// Add a node as a learner, which replicates the ledger but does not vote
     AddLearner {
-        /// The new node's number, never used before
+        /// Id of the new node, which must never have been used in this ledger
         #[arg(value_name = "NUMBER")]
         node: u64,
-        /// Address at which the other nodes reach it
+        /// Address at which the other nodes reach the new node
         #[arg(value_name = "HOST:PORT")]
         address: String,
-        /// With --prepare: the node's public key, in case this machine cannot ask the node for it
+        /// With --prepare: the node's public key, needed if this machine cannot reach the node
         #[arg(long, value_name = "KEY", requires = "prepare")]
         node_key: Option<Party>,
         #[command(flatten)]
         preparation: Preparation,
     },
-    /// Give a vote to a learner that has caught up
+    /// Promote a learner that has caught up to a voter
     Promote(MemberArguments),
-    /// Add a node as a learner, wait until it has caught up, and make it a voter. Safe to repeat, also after a change of leader
+    /// Add a node as a learner, wait until it has caught up, and promote it. Safe to retry, even after a leader change
     Join {
-        /// The new node's number, never used before
+        /// Id of the new node, which must never have been used in this ledger
         #[arg(value_name = "NUMBER")]
         node: u64,
-        /// Address at which the other nodes reach it
+        /// Address at which the other nodes reach the new node
         #[arg(value_name = "HOST:PORT")]
         address: String,
         /// How long to wait for the node to catch up
         #[arg(long, value_name = "TIME", value_parser = super::typed::duration, default_value = "10min")]
         patience: Duration,
-        /// With --prepare: the node's public key, in case this machine cannot ask the node for it
+        /// With --prepare: the node's public key, needed if this machine cannot reach the node
         #[arg(long, value_name = "KEY", requires = "prepare")]
         node_key: Option<Party>,
         #[command(flatten)]
         preparation: Preparation,
     },
-    /// Remove a node. A leader transfers leadership first
+    /// Remove a node. If the node is the leader, it transfers leadership first
     Remove(MemberArguments),
     /// Transfer leadership to a node
     ///
     /// If the nodes have --preferred-leaders, leadership returns to the first healthy node of that list after a few seconds.
     TransferLeader(NodeNumber),
-    /// Make a snapshot on the node that receives this command
+    /// Take a snapshot on the node that receives this command
     Snapshot,
     Scrub(scrub::ScrubArguments),
-    /// Let a stopped node start again that wrongly believes it was removed. Needs no network
+    /// Clear a mistaken removal record from a stopped node, so that it can start again. Works offline
     ///
-    /// The command refuses if the node's own ledger confirms the removal, or if its disk was rejected as an old or a second copy.
-    /// The other members still reject a node that they have really removed.
+    /// The command fails if the node's own ledger confirms the removal, or if its disk was rejected as a rolled-back or
+    /// cloned disk. The other members still reject a node that they have actually removed.
     UndoRemoval {
         /// The node's data directory
         #[arg(long, env = "SERIATIM_DATA_DIR", value_name = "DIRECTORY")]
@@ -123,9 +123,9 @@ enum AdminCommand {
     },
     Backup(backup::BackupArguments),
     LogLevel(log_level::LogLevelArguments),
-    /// Add validators to the configuration, so that their certificates count
+    /// Register validators, so that the ledger accepts their certificates
     AddValidator(PublicKeys),
-    /// Remove validators from the configuration: their certificates no longer count
+    /// Remove validators, so that the ledger no longer accepts their certificates
     RemoveValidator(PublicKeys),
     /// Set how many validators must certify each bundle
     RequireCertificates {
@@ -135,9 +135,9 @@ enum AdminCommand {
         #[command(flatten)]
         preparation: Preparation,
     },
-    /// Add provers to the configuration, so that their attestations count
+    /// Register provers, so that the ledger accepts their attestations
     AddProver(PublicKeys),
-    /// Remove provers from the configuration: their attestations no longer count, and their alarms end
+    /// Remove provers, so that the ledger no longer accepts their attestations, and clear their alarms
     RemoveProver(PublicKeys),
     /// Set how many provers must prove a batch from the same evidence before it counts as attested
     RequireProvers {
@@ -147,59 +147,61 @@ enum AdminCommand {
         #[command(flatten)]
         preparation: Preparation,
     },
-    /// Activate the next protocol version, once every member runs a program that supports it
+    /// Activate the next protocol version, once every member runs a binary that supports it
     ///
-    /// This cannot be undone: programs that do not support the version can no longer take part. The command is refused while
-    /// any member runs such a program.
+    /// This cannot be undone. Binaries that do not support the new version can no longer join the cluster, so the
+    /// command is refused while any member still runs one.
     RaiseProtocol {
         #[command(flatten)]
         preparation: Preparation,
     },
-    /// Set how long history is kept. Older history is deleted from every node's disk
+    /// Set the retention period of history. Older history is pruned from every node
     ///
-    /// History is batches, outcomes, receipts, and which transaction spent an output. Live outputs stay, whatever their age. A
-    /// transaction cannot be valid for longer than history is kept, so that nothing happens twice.
+    /// History consists of batches, outcomes, receipts, and the record of which transaction spent each output. Unspent
+    /// outputs are never pruned. To prevent duplicates, a transaction cannot be valid for longer than the retention
+    /// period.
     KeepHistory {
-        /// A time such as 36h or 30days, or `everything`
+        /// A duration such as 36h or 30days, or `everything` to disable pruning
         #[arg(value_name = "TIME", value_parser = parse_retention)]
         time: Retention,
         #[command(flatten)]
         preparation: Preparation,
     },
-    /// Set how long references are remembered: for ever, unless this is used
+    /// Set the retention period of references. By default they are retained indefinitely
     ///
-    /// While the ledger remembers a reference, it cannot settle again, even if its history is pruned. After the period it CAN
-    /// BE PAID AGAIN. The same holds for terms that have settled. The period cannot be shorter than that of history.
+    /// A retained reference cannot settle again, even if its history has been pruned. After the retention period, an
+    /// instruction with the same reference CAN BE PAID AGAIN. The same applies to settled terms. The period cannot be
+    /// shorter than the retention period of history.
     KeepReferences {
-        /// A time such as 400days or 10years, or `everything`
+        /// A duration such as 400days or 10years, or `everything` to disable pruning
         #[arg(value_name = "TIME", value_parser = parse_retention)]
         time: Retention,
-        /// Confirm a shorter period than before. What is forgotten cannot be brought back
+        /// Confirm a shorter retention period. Pruned references cannot be recovered
         #[arg(long)]
         allow_repeats: bool,
         #[command(flatten)]
         preparation: Preparation,
     },
-    /// Make the ledger private: a party reads only what concerns it
+    /// Make the ledger private, so that a party can read only the data that involves it
     ///
-    /// Nodes, operators, provers and auditors go on reading everything. It needs TLS. This CANNOT BE UNDONE, and clients of
-    /// earlier releases can never read again: see docs/concepts/privacy.md.
+    /// Nodes, operators, provers and auditors can still read everything. Requires TLS. This CANNOT BE UNDONE, and
+    /// clients from releases without privacy support lose read access. See docs/concepts/privacy.md.
     MakePrivate {
-        /// Confirm it for a ledger that has transactions
+        /// Confirm the change. Required if the ledger already has transactions
         #[arg(long)]
         confirm: bool,
         #[command(flatten)]
         preparation: Preparation,
     },
-    /// Prepare a change that names all governors: the first ones, or those who follow them
+    /// Prepare a change that appoints the first governors or replaces the whole set
     ///
-    /// From then on, every change of voters, validators, provers, required numbers, what is kept, protocol and governors needs
-    /// their signatures, and so does a restore. This cannot be undone.
+    /// Governors are offline keys. Once appointed, they must sign every restore and every change to the voters,
+    /// validators, provers, thresholds, retention periods, protocol version or governors. This cannot be undone.
     #[command(mut_arg("prepare", required))]
     AppointGovernors {
         #[command(flatten)]
         keys: KeyList,
-        /// How many of them have to sign
+        /// Number of governors that must sign each change
         #[arg(long, value_name = "COUNT", value_parser = clap::value_parser!(u16).range(1..))]
         required: u16,
         #[command(flatten)]
@@ -208,54 +210,56 @@ enum AdminCommand {
     /// Prepare a change that replaces one governor's key
     #[command(mut_arg("prepare", required))]
     ReplaceGovernor {
-        /// The public key that no longer counts
+        /// Public key to remove
         #[arg(value_name = "OLD-KEY")]
         old: Party,
-        /// The public key that counts instead
+        /// Public key to add
         #[arg(value_name = "NEW-KEY")]
         new: Party,
         #[command(flatten)]
         preparation: Preparation,
     },
-    /// Prepare a change that removes one node and admits another, which has to run already
+    /// Prepare a change that replaces a node. The new node must already be running
     #[command(mut_arg("prepare", required))]
     ReplaceNode {
-        /// The number of the node that goes
+        /// Id of the node to remove
         #[arg(value_name = "OLD")]
         old: u64,
-        /// The new node's number, never used before
+        /// Id of the new node, which must never have been used in this ledger
         #[arg(value_name = "NEW")]
         node: u64,
         /// Address of the new node
         #[arg(value_name = "HOST:PORT")]
         address: String,
-        /// With --prepare: the node's public key, in case this machine cannot ask the node for it
+        /// With --prepare: the node's public key, needed if this machine cannot reach the node
         #[arg(long, value_name = "KEY", requires = "prepare")]
         node_key: Option<Party>,
         #[command(flatten)]
         preparation: Preparation,
     },
-    /// Prepare the change with which governors let a restored ledger continue, on the restored node instead of the lost ones
+    /// Prepare a change that approves a restore and replaces the lost nodes with the restored node
     #[command(mut_arg("prepare", required))]
     ApproveRestore {
         #[command(flatten)]
         preparation: Preparation,
     },
-    /// Prepare a change that only makes all other prepared changes void, signed or not
+    /// Prepare an empty change that invalidates all other prepared changes, signed or not
     #[command(mut_arg("prepare", required))]
     VoidChanges {
         #[command(flatten)]
         preparation: Preparation,
     },
-    /// Check a prepared change, and show what it does and who has signed it. Needs no network
+    /// Verify a change file, and show its effects and signatures. Works offline
     ShowChange {
-        /// The prepared change
+        /// The change file, written by --prepare
         #[arg(value_name = "FILE")]
         file: PathBuf,
     },
-    /// Show a prepared change, and sign it as a governor. Needs no network
+    /// Review a change file and sign it as a governor. Works offline
     Sign(governors::SignArguments),
-    /// Submit a change that enough governors have signed. Only the first needs an operator's certificate. Safe to repeat
+    /// Submit a change that enough governors have signed. Safe to retry
+    ///
+    /// Only the change that appoints the first governors requires an operator's TLS certificate.
     Submit(governors::SubmitArguments),
 }
 
@@ -282,19 +286,20 @@ fn parse_retention(text: &str) -> Result<Retention, String> {
     }
     // a unit is required: a bare number might be meant as days, and pruned history is gone
     let time = humantime::parse_duration(text.trim());
-    time.map(|time| Retention(Some(time))).map_err(|why| format!("{why}: write 36h, 30days or everything"))
+    time.map(|time| Retention(Some(time)))
+        .map_err(|why| format!("{why}: expected a duration such as 36h or 30days, or `everything`"))
 }
 
 #[derive(Debug, Args)]
 struct NodeNumber {
-    /// The node's number
+    /// Node id
     #[arg(value_name = "NUMBER")]
     node: u64,
 }
 
 #[derive(Debug, Args)]
 struct MemberArguments {
-    /// The node's number
+    /// Node id
     #[arg(value_name = "NUMBER")]
     node: u64,
     #[command(flatten)]
@@ -306,7 +311,7 @@ struct KeyList {
     /// Public keys, in hexadecimal
     #[arg(value_name = "KEY", required_unless_present = "key_file", value_delimiter = ',')]
     keys: Vec<Party>,
-    /// File with a private key, to use its public key; repeat for several
+    /// Private key file from which to derive a public key; repeat for several
     #[arg(long, value_name = "FILE")]
     key_file: Vec<PathBuf>,
 }
@@ -376,7 +381,7 @@ impl AdminCommand {
                 if governors.keys.len() < keys.len() {
                     return Err(Problem::bad_request(
                         "keys",
-                        "one is given twice, and every governor needs a key of its own",
+                        "the same key is listed twice, but every governor needs a different key",
                     ));
                 }
                 (preparation, Edit::AppointGovernors(governors))

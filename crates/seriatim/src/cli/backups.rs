@@ -32,16 +32,16 @@ use remote::RemoteNode;
 #[derive(Debug, Subcommand)]
 pub(super) enum BackupsCommand {
     Run(Box<BackupsRunArguments>),
-    /// Show a repository's snapshots, and the moments that can be restored
+    /// List a repository's snapshots and the points in time that can be restored
     List(RepositoryArguments),
 }
 
 #[derive(Debug, Args)]
 pub(super) struct RepositoryArguments {
-    /// A folder, s3://BUCKET/PATH, gs://BUCKET/PATH or az://CONTAINER/PATH
+    /// The backup repository: a directory, s3://BUCKET/PATH, gs://BUCKET/PATH or az://CONTAINER/PATH
     #[arg(env = "SERIATIM_BACKUP_REPOSITORY", value_parser = clap::builder::NonEmptyStringValueParser::new())]
     repository: String,
-    /// File with the key that encrypts the repository; `seriatim key FILE` makes one
+    /// File with the repository's encryption key. Create it with `seriatim key FILE`
     #[arg(long, env = "SERIATIM_BACKUP_KEY_FILE", value_name = "FILE")]
     key_file: Option<PathBuf>,
     /// Print JSON instead of text
@@ -49,10 +49,10 @@ pub(super) struct RepositoryArguments {
     json: bool,
 }
 
-/// Back up a running ledger until stopped: snapshots on a schedule, and every batch between them
+/// Back up a running ledger continuously: take periodic snapshots, and copy every batch between them
 ///
-/// The repository is made if its place is empty. Files that it has are not copied again. Failures are retried. A second
-/// process for the same repository is refused, and so are nodes of another cluster.
+/// The repository is created if the location is empty. Backups are incremental, and failures are retried. Only one
+/// process can write to a repository at a time, and a repository accepts backups from only one cluster.
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Examples:
@@ -60,29 +60,30 @@ Examples:
   seriatim backups run s3://backups/venue --key-file backup.key --every 6h --keep 30days
   seriatim backups run /backups/venue --once
 
-Object storage takes its settings from the environment: AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY, AWS_REGION, AWS_ENDPOINT_URL,
+Object storage is configured by environment variables: AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY, AWS_REGION, AWS_ENDPOINT_URL,
 AWS_ALLOW_HTTP; AZURE_STORAGE_ACCOUNT_NAME, AZURE_STORAGE_ACCOUNT_KEY; GOOGLE_APPLICATION_CREDENTIALS.
-docs/runbooks/backup-and-restore.md has every step.")]
+See docs/runbooks/backup-and-restore.md for the full procedure.")]
 pub(super) struct BackupsRunArguments {
     #[command(flatten)]
     place: RepositoryArguments,
-    /// Time between two snapshots. A restore executes the batches since the last one again
+    /// Interval between snapshots. A restore replays the batches that follow the snapshot
     #[arg(long, env = "SERIATIM_BACKUP_EVERY", value_name = "TIME", default_value = "6h", value_parser = period)]
     every: Duration,
-    /// Time between two copies of new batches, which is about what a disaster loses
+    /// Interval at which new batches are copied. This is roughly the data loss in a disaster (the RPO)
     #[arg(long, env = "SERIATIM_BACKUP_LOG_EVERY", value_name = "TIME", default_value = "10s", value_parser = period)]
     log_every: Duration,
-    /// How far back a restore can go. Older backups are deleted [default: nothing is deleted]
+    /// Retention period: how far back a restore can go. Older backups are deleted [default: nothing is deleted]
     #[arg(long, env = "SERIATIM_BACKUP_KEEP", value_name = "TIME", value_parser = retention)]
     keep: Option<Duration>,
     /// Take one snapshot, copy the batches since the last run, and exit
     #[arg(long)]
     once: bool,
-    /// Directory that records that the repository exists, so that its loss is detected. Choose another volume than the
-    /// repository's [default: the repository's parent directory; none for object storage]
+    /// Directory in which to record that the repository exists, so that a lost repository is detected. Put it on a
+    /// different volume from the repository [default: the repository's parent directory; none for object storage]
     #[arg(long, env = "SERIATIM_BACKUP_STATE_DIR", value_name = "DIRECTORY")]
     state_dir: Option<PathBuf>,
-    /// Set to `repository` for one run to create a new repository where one was lost or moved away [default: refuse to start]
+    /// Set to `repository` for one run to create a new repository after the previous one was lost or moved [default:
+    /// refuse to start]
     #[arg(long, env = "SERIATIM_ACCEPT_LOST", value_name = "STATE")]
     accept_lost: Option<String>,
     /// Address to serve health and metrics on, without TLS
@@ -99,14 +100,14 @@ pub(super) struct BackupsRunArguments {
 fn period(text: &str) -> Result<Duration, String> {
     let period = typed::duration(text)?;
     if !text.contains(char::is_alphabetic) || period < Duration::from_secs(1) {
-        return Err("give one second or more, with a unit: 10s, 6h, 30days".to_owned());
+        return Err("expected at least one second, with a unit, such as 10s, 6h or 30days".to_owned());
     }
     Ok(period)
 }
 
 fn retention(text: &str) -> Result<Duration, String> {
     if text.trim().ends_with(['m', 'M']) {
-        return Err("write min or months".to_owned());
+        return Err("the unit is ambiguous: write min or months".to_owned());
     }
     period(text)
 }
@@ -114,11 +115,12 @@ fn retention(text: &str) -> Result<Duration, String> {
 // Which backup of a repository to read. This is no doc comment, because that would replace the command's description.
 #[derive(Debug, Args)]
 pub(super) struct RecoveryArguments {
-    /// Of a repository, the last moment to include: the number of a batch, or a time such as 2026-12-24T17:30:00Z [default:
-    /// the newest]
+    /// For a repository: the point in time to recover to, as a batch number or a time such as 2026-12-24T17:30:00Z
+    /// [default: the latest]
     #[arg(long, value_name = "BATCH|TIME")]
     until: Option<RecoveryTarget>,
-    /// Of a repository, the snapshot to begin with, by its batch [default: the newest one before that moment]
+    /// For a repository: the batch number of the snapshot to start from [default: the latest snapshot before the
+    /// recovery point]
     #[arg(long, value_name = "BATCH")]
     snapshot: Option<u64>,
     /// File with the key of an encrypted repository

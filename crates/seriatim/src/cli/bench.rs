@@ -15,10 +15,10 @@ use crate::laboratory::{self, LaboratoryArguments};
 #[expect(missing_docs, reason = "see above")]
 #[derive(Debug, clap::Args)]
 pub struct ReportArguments {
-    /// Write the report as JSON to this file, and as a page of charts beside it (.html)
+    /// Write the report as JSON to this file, and as HTML charts next to it (.html)
     #[arg(long)]
     report: Option<PathBuf>,
-    /// Write the page of charts to this file
+    /// Write the HTML charts to this file
     #[arg(long)]
     html: Option<PathBuf>,
     /// Print the report as JSON
@@ -55,13 +55,14 @@ pub(crate) enum BenchCommand {
     Strategies(LaboratoryArguments),
     /// Measure parallel batches: throughput up to the proof, scaling, latency and dependency analysis
     Synchrony(LaboratoryArguments),
-    /// Measure a large ledger under long load, through restarts, a new node, a backup and pruning
+    /// Measure a large ledger under sustained load, including restarts, adding a node, a backup and pruning
     Endurance(LaboratoryArguments),
     /// Compare two reports
     Compare(LaboratoryArguments),
-    /// Measure what proving costs: fresh, incremental, cold and warm, by size, contention and chain length; needs no cluster
+    /// Measure proving cost by batch size, contention and chain length, with fresh or incremental solvers and a cold or
+    /// warm cache. Needs no cluster
     Prove(LaboratoryArguments),
-    /// Measure single steps: encode, decode, verify, apply, commitments, flush
+    /// Run microbenchmarks: encode, decode, verify, apply, commitments, flush
     Micro(LaboratoryArguments),
     /// Print the ports through which sites 2 and 3 reach a server, as JSON, and relay them until stopped
     #[command(hide = true)]

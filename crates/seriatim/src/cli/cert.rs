@@ -9,17 +9,17 @@ use tls::{Authority, LOCAL_NAMES, Role, own_name};
 
 const DAY: Duration = Duration::from_secs(86_400);
 
-/// Create a CA for a cluster, and issue certificates for its roles.
+/// Create a certificate authority (CA) for a cluster, and issue TLS certificates.
 #[derive(Debug, Subcommand)]
 pub(crate) enum CertCommand {
     Authority(AuthorityArguments),
     Issue(IssueArguments),
 }
 
-/// Create a CA: ca.crt, which everyone may have, and ca.key, which must stay secret
+/// Create a CA: the public certificate ca.crt and the private key ca.key
 ///
-/// Safe to repeat: an existing CA is kept. Anyone with ca.key can issue certificates of any role, so keep it away from the
-/// cluster's machines.
+/// An existing CA is never overwritten. Anyone with ca.key can issue certificates for any role, so do not store it on
+/// the cluster's machines.
 #[derive(Debug, Args)]
 pub(crate) struct AuthorityArguments {
     /// Directory for the CA's files
@@ -27,10 +27,10 @@ pub(crate) struct AuthorityArguments {
     directory: PathBuf,
 }
 
-/// Issue a certificate for one process or person
+/// Issue a TLS certificate for one process or person
 ///
-/// The certificate gets a new key. Existing files of the same name are replaced: a process that uses them switches to the new
-/// ones within seconds, and no connection ends.
+/// The command generates a new key and replaces existing files of the same name. A running process reloads the files
+/// within seconds, without dropping connections.
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Examples:
@@ -41,7 +41,7 @@ Examples:
   seriatim cert issue desk --subject desk-7 --name desk-7.example --authority ./authority --out ./desk-7
   seriatim node --id 1 --tls-ca authority/ca.crt --tls-certificate node-1/node-1.crt --tls-key node-1/node-1.key …
 
-What each role may do: docs/operating/security.md.")]
+See docs/operating/security.md for the permissions of each role.")]
 pub(crate) struct IssueArguments {
     /// Role of the process or person: node/NUMBER, validator, prover, desk, auditor, operator or client
     #[arg(value_name = "ROLE")]
@@ -73,7 +73,10 @@ pub(crate) fn run(command: CertCommand) -> anyhow::Result<ExitCode> {
         CertCommand::Authority(AuthorityArguments { directory }) => {
             let authority = Authority::open_or_make(&directory)?;
             println!("{}", authority.certificate().display());
-            eprintln!("ca.key beside it can issue certificates for any role: keep it away from the cluster's machines");
+            eprintln!(
+                "the private key ca.key in the same directory can issue certificates for any role: do not store \
+                 it on the cluster's machines"
+            );
         }
         CertCommand::Issue(arguments) => issue(&arguments)?,
     }

@@ -22,12 +22,12 @@ use super::{fresh_run, output, progress, typed, view};
 
 /// Run a cluster under load, kill its leader, and prove that nothing was lost
 ///
-/// The cluster runs on this machine, and many parties settle trades with each other. Half-way, the leader is killed with
-/// SIGKILL; it is restarted later. In the end, the state is proved from the history of every node, and the attestations of the
-/// provers are verified from the evidence.
+/// The demo starts a local cluster on which many parties settle trades. Halfway through, it kills the leader with
+/// SIGKILL and later restarts it. Finally, it audits the state against every node's history and verifies the provers'
+/// attestations by replaying the batches.
 #[derive(Debug, clap::Args)]
 #[command(
-    after_help = "Examples:\n  seriatim demo\n  seriatim demo --seconds 60 --nodes 5 --report demo.json\n  seriatim demo --keep      leave the cluster running and print its addresses\n  seriatim demo day         a settlement day at a desk, with its page",
+    after_help = "Examples:\n  seriatim demo\n  seriatim demo --seconds 60 --nodes 5 --report demo.json\n  seriatim demo --keep      leave the cluster running and print its addresses\n  seriatim demo day         simulate a settlement day and serve the desk's web UI",
     args_conflicts_with_subcommands = true
 )]
 pub(crate) struct DemoArguments {
@@ -135,7 +135,7 @@ async fn demonstrate(arguments: &DemoArguments) -> anyhow::Result<(LocalCluster,
     timing.abort();
     match trust.update(&client, Acceptance::default()).await {
         Ok(update) => eprintln!(
-            "The ledger continues batch {}, which a trust file has kept from before the crash",
+            "No fork or rollback: the log still contains batch {}, which the trust file recorded before the crash",
             update.previous.batch
         ),
         Err(fault) => report.problems.push(format!("the check against the trust file failed: {fault}")),
@@ -149,11 +149,11 @@ fn print_next() {
     super::bench::warn_of_quick_build();
     println!("\nTry next:");
     for (command, what) in [
-        ("dev", "a cluster that keeps running, for the first steps in the README"),
-        ("demo day", "a settlement day with matching and netting, and its page"),
-        ("demo --keep", "this demo again; the cluster keeps running, with a trust file to verify it"),
-        ("bench load", "how many settlements per second this machine can do"),
-        ("--help", "all commands"),
+        ("dev", "run a local cluster for the quickstart"),
+        ("demo day", "simulate a settlement day with matching and netting, and serve the web UI"),
+        ("demo --keep", "repeat this demo and leave the cluster running"),
+        ("bench load", "measure settlement throughput on this machine"),
+        ("--help", "list all commands"),
     ] {
         println!("  {program} {command:<12} {what}");
     }

@@ -33,7 +33,7 @@ const STRATEGY: &str = "shards:4:200";
 /// How long the desk tries to reach a first node before it says that there is none. It goes on trying.
 const CONTACT_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Run a desk, which settles for a firm in plain JSON.
+/// Run a desk: a JSON API and web UI that holds a firm's keys and settles its trades.
 #[derive(Debug, Args)]
 #[command(
     args_conflicts_with_subcommands = true,
@@ -44,18 +44,21 @@ With `seriatim dev` running:
     seriatim desk
     curl -H \"Authorization: Bearer $(cat data/desk/admin.token)\" http://127.0.0.1:7800/v1/parties -d '{\"name\": \"alice\"}'
 
-Try every call at http://127.0.0.1:7800/docs/. The manual is docs/desk/overview.md."
+Explore the API at http://127.0.0.1:7800/docs/. See docs/desk/overview.md."
 )]
 pub(super) struct DeskArgs {
     #[command(flatten)]
     role: RoleArgs<DeskSettings>,
-    /// Set the journal aside and read the ledger anew: after a restore, or with a new `seriatim dev`
+    /// Archive the journal and rebuild it from the ledger. Use this after the ledger was restored, or with a new
+    /// `seriatim dev` cluster
     #[arg(long)]
     new_journal: bool,
-    /// Keep the journal although the ledger has pruned what would show that it was not restored. Ask the ledger's operator first
+    /// Keep the journal even though pruning makes it impossible to check that the ledger was not restored from a
+    /// backup. Confirm this with the ledger's operator first
     #[arg(long, conflicts_with = "new_journal")]
     same_ledger: bool,
-    /// Take a journal of an earlier version as whole: that desk was never down for longer than history was kept. Once is enough
+    /// Mark a journal from an earlier release as complete. Use this once, and only if the desk was never down for
+    /// longer than the history retention period
     #[arg(long, conflicts_with = "new_journal")]
     whole_journal: bool,
     #[command(subcommand)]
@@ -70,13 +73,14 @@ enum DeskCommand {
 service::settings! {
     /// Settings of a desk, as far as they are given.
     DeskSettings {
-        /// The ledger's name; nodes of any other are not used [default: the one that all nodes have]
+        /// The ledger's name. Nodes of other ledgers are ignored [default: the name that all nodes report]
         #[arg(long, env = "SERIATIM_CLUSTER", value_name = "NAME")]
         cluster: String,
         /// Addresses of nodes [default: a node on this machine, or those of `seriatim dev` and Compose]
         #[arg(long, aliases = ["endpoint", "nodes"], env = "SERIATIM_ENDPOINTS", value_name = "HOST:PORT,…")]
         endpoints: AddressList,
-        /// Trust file, from `seriatim trust init`. The desk keeps it up to date, and stops after a fork or on another ledger
+        /// Trust file created by `seriatim trust init`. The desk keeps it up to date, and stops if it detects a fork or
+        /// a different ledger
         #[arg(long, env = "SERIATIM_TRUST", value_name = "FILE")]
         trust: PathBuf,
         /// Address to serve HTTP on; port 0 picks a free port [default: 127.0.0.1:7800]
@@ -88,29 +92,31 @@ service::settings! {
         /// Directory with a file NAME.key for each party that the desk acts for [default: <DATA_DIR>/keys]
         #[arg(long, env = "SERIATIM_KEYS", value_name = "DIRECTORY")]
         keys: PathBuf,
-        /// File with names of other parties, and the issuers of symbols [default: <DATA_DIR>/address-book.toml]
+        /// Address book file, which maps names to parties and asset symbols to issuers [default:
+        /// <DATA_DIR>/address-book.toml]
         #[arg(long, env = "SERIATIM_ADDRESS_BOOK", value_name = "FILE")]
         address_book: PathBuf,
         /// File with the administrator's token, created at the first start [default: <DATA_DIR>/admin.token]
         #[arg(long, env = "SERIATIM_TOKEN_FILE", value_name = "FILE")]
         token_file: PathBuf,
-        /// Lost state to start without, for one start: any of `keys`, `instructions` and `tokens` [default: refuse to start]
+        /// Start even though this state was lost: any of `keys`, `instructions` and `tokens`. Set it for one start only
+        /// [default: refuse to start]
         #[arg(long, env = "SERIATIM_ACCEPT_LOST", value_name = "STATE,…")]
         accept_lost: String,
         /// The contention strategy of each party [default: shards:4:200]
         #[arg(long, env = "SERIATIM_STRATEGY", value_name = "STRATEGY")]
         strategy: String,
-        /// Other strategies for some assets, such as USD@bank=shards:16:50,BOND=serial
+        /// Per-asset overrides of the contention strategy, such as USD@bank=shards:16:50,BOND=serial
         #[arg(long, env = "SERIATIM_ASSET_STRATEGIES", value_name = "ASSET=STRATEGY,…")]
         asset_strategies: String,
-        /// PEM file with the certificate of the cluster's CA, which this process trusts. Together with --tls-certificate and
-        /// --tls-key it secures every connection; without all three, connections are not secured
+        /// PEM file with the cluster's CA certificate. Set it together with --tls-certificate and --tls-key to enable
+        /// TLS on every connection. If none of the three is set, connections are unencrypted
         #[arg(long, env = "SERIATIM_TLS_CA", value_name = "FILE")]
         tls_ca: PathBuf,
-        /// PEM file with this process's certificate, which names its role. Reloaded when the file changes
+        /// PEM file with this process's TLS certificate, which specifies its role. Reloaded when the file changes
         #[arg(long, env = "SERIATIM_TLS_CERTIFICATE", value_name = "FILE")]
         tls_certificate: PathBuf,
-        /// PEM file with the private key of that certificate
+        /// PEM file with the private key of the TLS certificate
         #[arg(long, env = "SERIATIM_TLS_KEY", value_name = "FILE")]
         tls_key: PathBuf,
         /// Format of log lines [default: text]
@@ -141,7 +147,7 @@ impl TryFrom<DeskSettings> for DeskConfig {
         let given: Vec<String> = given.collect();
         let of_asset = |text: &str| {
             let syntax =
-                || ConfigFault::Settings(format!("--asset-strategies: write ASSET=STRATEGY instead of {text:?}"));
+                || ConfigFault::Settings(format!("--asset-strategies: expected ASSET=STRATEGY, found {text:?}"));
             let (asset, named) = text.split_once('=').ok_or_else(syntax)?;
             Ok((asset.trim().to_owned(), strategy(named)?))
         };

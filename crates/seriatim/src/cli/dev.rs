@@ -33,14 +33,14 @@ use super::{fresh_run, progress, view};
 const READY_TIMEOUT: Duration = Duration::from_secs(60);
 const READY_PAUSE: Duration = Duration::from_millis(50);
 
-/// Run a whole cluster on this machine, for development
+/// Run a local cluster for development
 ///
-/// The nodes, validators, provers and a desk run as child processes, with a live view of the cluster. The cluster takes the ports
-/// from 7401 on, unless they are in use; other commands find it there without options. The last line is the address of the desk's
-/// page. Ctrl-C stops it.
+/// Starts nodes, validators, provers and a desk as child processes, and shows a live view of the cluster. The cluster
+/// uses ports from 7401 upwards if they are free, and other commands connect to those ports by default. The last line
+/// of output is the URL of the desk's web UI. Press Ctrl-C to stop the cluster.
 #[derive(Debug, clap::Args)]
 #[command(
-    after_help = "Examples:\n  seriatim dev\n  seriatim dev --example                          with Alice, Bob and their assets\n  seriatim dev --nodes 5 --data-dir ./ledger      keep the data between runs\n  seriatim dev --tls                              with certificates for every role\n  seriatim dev --private                          a party reads only what concerns it\n  seriatim dev --governors                        with two governors, who sign every change\n  seriatim dev --rtt 70ms                         across three emulated sites\n  seriatim dev --pairs 32                         with settlements running all the time"
+    after_help = "Examples:\n  seriatim dev\n  seriatim dev --example                          with Alice, Bob and their assets\n  seriatim dev --nodes 5 --data-dir ./ledger      keep the data between runs\n  seriatim dev --tls                              with certificates for every role\n  seriatim dev --private                          with a private ledger\n  seriatim dev --governors                        with two governors, who sign every change\n  seriatim dev --rtt 70ms                         across three emulated sites\n  seriatim dev --pairs 32                         with settlements running all the time"
 )]
 pub(crate) struct DevArguments {
     /// Number of voting nodes
@@ -55,24 +55,24 @@ pub(crate) struct DevArguments {
     /// The ledger's name
     #[arg(long, default_value = "dev")]
     cluster: String,
-    /// Directory that keeps data and logs; without it they are temporary
+    /// Directory for data and logs [default: a temporary directory]
     #[arg(long)]
     data_dir: Option<PathBuf>,
-    /// Start with the manual's Alice, who has USD, and Bob, who has BOND. Their keys are in data/desk/keys, where they stay, and
-    /// where `seriatim desk` finds them
+    /// Create the example parties from the manual: Alice, who holds USD, and Bob, who holds BOND. Their keys are saved
+    /// in data/desk/keys, the default key directory of `seriatim desk`
     #[arg(long, conflicts_with = "cluster")]
     example: bool,
     /// Pairs of parties that settle with each other continuously
     #[arg(long, default_value_t = 0)]
     pairs: usize,
-    /// Secure all connections with a CA of the cluster's own, and print the options that commands then need
+    /// Enable TLS with a generated CA, and print the options that other commands need to connect
     #[arg(long)]
     tls: bool,
-    /// Make the ledger private, so that a party reads only what concerns it. Implies --tls
+    /// Make the ledger private, so that a party can read only the data that involves it. Implies --tls
     #[arg(long)]
     private: bool,
-    /// Appoint two governors and require two certificates, so that no single stolen key moves funds. The governors' keys are
-    /// written to the cluster's directory
+    /// Appoint two governors and require two validator certificates, so that one stolen key cannot move other parties'
+    /// funds. The governors' keys are written to the cluster's directory
     #[arg(long)]
     governors: bool,
     #[command(flatten)]
@@ -85,7 +85,8 @@ pub(crate) struct DevArguments {
 pub(crate) async fn run(arguments: DevArguments) -> anyhow::Result<ExitCode> {
     anyhow::ensure!(
         !arguments.governors || arguments.validators > 0,
-        "--governors requires two certificates, and a node gives only one: give --validators 1 or more"
+        "--governors requires two validator certificates, but a node provides only one: set --validators to 1 or \
+         more"
     );
     let is_temporary = arguments.data_dir.is_none();
     let options = LocalOptions {
@@ -124,14 +125,15 @@ pub(crate) async fn run(arguments: DevArguments) -> anyhow::Result<ExitCode> {
     let keys = arguments.example.then(|| example::prepare_keys(&cluster)).transpose()?;
     // the cluster is of use without it
     let desk = cluster.start_desk_with(keys.as_deref()).await;
-    let desk = desk.inspect_err(|fault| eprintln!("There is no page: {fault}")).ok();
+    let desk =
+        desk.inspect_err(|fault| eprintln!("The web UI is unavailable because the desk did not start: {fault}")).ok();
     tokio::select! {
         () = wait_for_desk_and_provers(&cluster, desk.as_ref()) => {}
         _asked = &mut stopping => return Ok(ExitCode::from(INTERRUPTED)),
     }
     if arguments.example {
         tokio::select! {
-            added = example::add(&cluster, desk.as_ref()) => added.context("the example was not added")?,
+            added = example::add(&cluster, desk.as_ref()) => added.context("cannot create the example parties")?,
             _asked = &mut stopping => return Ok(ExitCode::from(INTERRUPTED)),
         }
     }
@@ -143,10 +145,12 @@ pub(crate) async fn run(arguments: DevArguments) -> anyhow::Result<ExitCode> {
     } else {
         print_addresses(&cluster);
         if is_temporary {
-            println!("the data is temporary: the ledger ends with this command. To keep it, give --data-dir DIRECTORY");
+            println!(
+                "the data is temporary and is deleted when this command exits. To keep it, pass --data-dir DIRECTORY"
+            );
         }
         if arguments.example {
-            println!("alice has USD and bob has BOND. Their keys stay in {}", example::KEYS);
+            println!("alice has USD and bob has BOND. Their keys are saved in {}", example::KEYS);
         }
         print_endpoint_advice(&cluster);
         print_verification(&cluster, &trust, auditor);
@@ -235,7 +239,8 @@ async fn verify_proofs(cluster: &LocalCluster) -> anyhow::Result<()> {
     if let Some(start) = &start {
         let first = start.frontier().batch + 1;
         eprintln!(
-            "The ledger has forgotten its first batches: verifying from batch {first} on, starting from a prover's copy"
+            "The ledger has pruned its first batches: verifying from batch {first} on, starting from a prover \
+             checkpoint"
         );
     }
     audit_proofs(&client, cluster.prover_keys(), start, &AttestationTimes::default(), progress::proofs(), &mut report)
@@ -269,7 +274,8 @@ async fn replay_start(cluster: &LocalCluster, client: &Client) -> anyhow::Result
     }
     let kept = newest.filter(|newest| newest.frontier().batch + 1 >= earliest);
     kept.map(Some).context(
-        "nothing is verified: the ledger has forgotten its first batches, and no prover has a copy to start from",
+        "nothing was verified, because the ledger has pruned its first batches and no prover has a recent enough \
+         checkpoint",
     )
 }
 
@@ -284,7 +290,8 @@ fn print_endpoint_advice(cluster: &LocalCluster) {
     let endpoints = cluster.endpoints();
     if !endpoints.iter().any(|endpoint| LOCAL_NODES.contains(&endpoint.as_str())) {
         println!(
-            "the usual ports are in use. To let commands find this cluster, run: export SERIATIM_ENDPOINTS={}",
+            "the default ports are in use. To connect other commands to this cluster, run: export \
+             SERIATIM_ENDPOINTS={}",
             endpoints.join(",")
         );
     }
@@ -292,7 +299,7 @@ fn print_endpoint_advice(cluster: &LocalCluster) {
 
 /// Writes a new trust file into the cluster's directory. Whoever starts the nodes knows their keys, so an earlier one is replaced.
 pub(super) async fn write_trust(cluster: &LocalCluster) -> anyhow::Result<TrustFile> {
-    let trust = Trust::fetch(&cluster.client()?, None).await.context("making the trust file")?;
+    let trust = Trust::fetch(&cluster.client()?, None).await.context("creating the trust file")?;
     let path = cluster.directory().join(TRUST_FILE);
     seams::files::remove(&path).with_context(|| path.display().to_string())?;
     Ok(TrustFile::create(path, trust)?)
@@ -304,7 +311,7 @@ pub(super) fn print_verification(cluster: &LocalCluster, file: &TrustFile, audit
     let is_plain = path.chars().all(|sign| sign.is_alphanumeric() || "/._-".contains(sign));
     let path = if is_plain { path } else { format!("'{}'", path.replace('\'', r"'\''")) };
     println!(
-        "trust file with fingerprint {}. For every `verify`: export SERIATIM_TRUST={path}",
+        "trust file with fingerprint {}. To use it with `verify`: export SERIATIM_TRUST={path}",
         file.trust().fingerprint()
     );
     println!(
@@ -338,7 +345,8 @@ pub(crate) fn print_addresses(cluster: &LocalCluster) {
     println!("try: seriatim admin status --endpoint {}{more}", cluster.endpoints().join(" --endpoint "));
     if let Some((_, trust_only)) = tls {
         println!(
-            "connections are secured: clients need {trust_only}, and may present client.crt from the same directory. A browser has to trust the same CA"
+            "TLS is enabled: clients need {trust_only}, and may present client.crt from the same directory. \
+             Browsers must trust the same CA"
         );
     }
 }

@@ -89,7 +89,7 @@ impl Interceptor for Addressing {
 pub(crate) struct NamedEndpoints {
     #[command(flatten)]
     endpoints: Endpoints,
-    /// The ledger's name; nodes of any other are not used [default: the one that all nodes have]
+    /// The ledger's name. Nodes of other ledgers are ignored [default: the name that all nodes report]
     #[arg(long, value_name = "NAME", global = true)]
     cluster: Option<String>,
 }
@@ -106,8 +106,8 @@ impl From<NamedEndpoints> for Endpoints {
 /// Which nodes to talk to.
 #[derive(Debug, Clone, clap::Args)]
 pub(crate) struct Endpoints {
-    /// Address of a node, `host:port` or `https://host:port`. Repeat for several: the first one that answers is used. By
-    /// default, a node on this machine, or those of `seriatim dev` and Compose
+    /// Address of a node, as `host:port` or `https://host:port`. If repeated, the first node that responds is used. The
+    /// defaults cover a single local node, `seriatim dev` and Compose
     #[arg(
         long = "endpoint",
         alias = "endpoints",
@@ -134,13 +134,13 @@ pub(crate) struct Endpoints {
 /// The certificates that secure connections to nodes.
 #[derive(Debug, Clone, Default, clap::Args)]
 pub struct TlsArgs {
-    /// PEM file with the certificate of the cluster's CA; secures the connections
+    /// PEM file with the cluster's CA certificate. Enables TLS
     #[arg(long, env = "SERIATIM_TLS_CA", value_name = "FILE", global = true)]
     tls_ca: Option<PathBuf>,
-    /// PEM file with this command's own certificate; to administer a cluster, an operator's
+    /// PEM file with the client TLS certificate. Administering a cluster requires an operator's certificate
     #[arg(long, env = "SERIATIM_TLS_CERTIFICATE", value_name = "FILE", global = true)]
     tls_certificate: Option<PathBuf>,
-    /// PEM file with the private key of that certificate
+    /// PEM file with the private key of the TLS certificate
     #[arg(long, env = "SERIATIM_TLS_KEY", value_name = "FILE", global = true)]
     tls_key: Option<PathBuf>,
 }
@@ -154,7 +154,7 @@ impl TlsArgs {
         let own = match (&self.tls_certificate, &self.tls_key) {
             (None, None) => None,
             (Some(certificate), Some(key)) => Some(TlsOwnFiles { certificate: certificate.clone(), key: key.clone() }),
-            _ => anyhow::bail!("--tls-certificate and --tls-key go together: give both, or neither"),
+            _ => anyhow::bail!("--tls-certificate and --tls-key must be used together"),
         };
         match &self.tls_ca {
             Some(authority) => Ok(Some(TlsIdentity::calling(TlsFiles { authority: authority.clone(), own })?)),
@@ -267,9 +267,9 @@ fn most_informative(problems: Vec<Problem>) -> Problem {
     let (unreachable, mut reached): (Vec<_>, Vec<_>) =
         problems.into_iter().partition(|problem| problem.kind == ProblemKind::Unreachable);
     let reasons = unreachable.into_iter().map(|problem| problem.message).reduce(|all, next| format!("{all}; {next}"));
-    reached
-        .pop()
-        .unwrap_or_else(|| Problem::new(ProblemKind::Unreachable, reasons.as_deref().unwrap_or("no endpoint is given")))
+    reached.pop().unwrap_or_else(|| {
+        Problem::new(ProblemKind::Unreachable, reasons.as_deref().unwrap_or("no endpoint was specified"))
+    })
 }
 
 /// Sends a request to one node.
@@ -299,10 +299,10 @@ where
         // a status with a source is the connection's failure, not the node's answer
         Ok(Err(status)) if access.tls.is_none() && std::error::Error::source(&status).is_some() => {
             let problem = Problem::from(&status);
-            Err(Problem { message: format!("{} (if {address} uses TLS, give --tls-ca)", problem.message), ..problem })
+            Err(Problem { message: format!("{} (if {address} uses TLS, pass --tls-ca)", problem.message), ..problem })
         }
         Ok(answer) => Ok(answer.map_err(|status| Problem::from(&status))?.into_inner()),
-        Err(_elapsed) => Err(Problem::new(ProblemKind::Timeout, format!("{address} did not answer"))),
+        Err(_elapsed) => Err(Problem::new(ProblemKind::Timeout, format!("{address} did not respond"))),
     }
 }
 

@@ -48,7 +48,7 @@ impl EvidenceFile {
         if self.0.fill_buf()?.is_empty() {
             return Ok(None);
         }
-        let cut_off = "the evidence file was cut off: it ends within a record";
+        let cut_off = "the evidence file is truncated: it ends in the middle of a record";
         let mut length = [0; 4];
         self.0.read_exact(&mut length).context(cut_off)?;
         let length = u64::from(u32::from_le_bytes(length));
@@ -88,7 +88,7 @@ impl EvidenceWriter {
 pub(crate) fn start_replay(file: Option<&Path>, cluster: ClusterId) -> anyhow::Result<Replay> {
     let (archive, seed) = (state::open_archive(&std::env::temp_dir(), None)?, seams::next_u64(&seams::OsEntropy));
     let Some(file) = file else { return Ok(Replay::genesis(cluster, 0, seed).with_archive(archive, RECENT_ROWS)) };
-    let named = || format!("the copy of a replay in {}", file.display());
+    let named = || format!("reading the checkpoint {}", file.display());
     let memory = File::open(file).and_then(|file| copy::read(file, &*archive)).with_context(named)?;
     memory.replay(cluster, seed, archive, RECENT_ROWS).with_context(named)
 }
@@ -124,7 +124,7 @@ mod tests {
         assert_eq!(records(&whole).unwrap(), [b"abc"]);
         assert_eq!(records(MAGIC).unwrap(), [b""; 0]);
         for length in MAGIC.len() + 1..whole.len() {
-            assert!(records(&whole[..length]).unwrap_err().to_string().contains("cut off"), "{length}");
+            assert!(records(&whole[..length]).unwrap_err().to_string().contains("truncated"), "{length}");
         }
     }
 }

@@ -19,14 +19,14 @@ const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// Check the health of the node, validator, prover or desk on this machine.
 #[derive(Debug, Args)]
 #[command(after_help = "\
-Exit codes: 0 the check succeeded, 1 it failed or nothing answered. The answer is printed.
+Exit codes: 0 the check succeeded, 1 it failed or the process did not respond. The response is printed.
 
 Examples:
   seriatim health                                   is the node on this machine ready for clients?
   seriatim health ready --within 2min               the same, waiting for up to two minutes
   seriatim health live --http 127.0.0.1:7580        is the validator running?")]
 pub(crate) struct HealthArguments {
-    /// The probe to ask
+    /// The health probe to query
     #[arg(value_enum, default_value_t = HealthProbe::Ready)]
     probe: HealthProbe,
     /// Address at which the process serves HTTP; a wildcard address means this machine
@@ -41,12 +41,13 @@ pub(crate) struct HealthArguments {
 
 #[derive(Debug, Clone, Copy, ValueEnum)]
 enum HealthProbe {
-    /// The process runs and can continue; it need not know a leader
+    /// The process is running and can make progress, even if it knows no leader
     Live,
     /// The process has loaded its data from disk
     Startup,
-    /// A node: it votes, knows a leader and has caught up, so clients can use it. A validator or prover: the ledger's
-    /// configuration has its key, and nothing stops it from working. A desk: it follows the ledger
+    /// The process can serve requests. A node is ready when it is a voter, knows the leader and has caught up. A
+    /// validator or prover is ready when its key is registered and nothing blocks its work. A desk is ready when it is
+    /// following the ledger
     Ready,
 }
 
@@ -63,7 +64,7 @@ pub(crate) async fn run(arguments: HealthArguments) -> anyhow::Result<ExitCode> 
     let deadline = Instant::now() + arguments.within;
     loop {
         let asked = timeout(ANSWER_TIMEOUT, get(trust, &address, path)).await;
-        let answer = asked.with_context(|| format!("{address} does not answer")).flatten();
+        let answer = asked.with_context(|| format!("{address} did not respond")).flatten();
         let is_healthy = answer.as_ref().is_ok_and(|(status, _)| status.is_success());
         if !is_healthy && Instant::now() < deadline {
             sleep(POLL_INTERVAL).await;

@@ -41,7 +41,7 @@ pub(super) async fn send(
     let (identity, by_name) = match trust {
         ServerTrust::Anybody => {
             let connected = TcpStream::connect(address).await;
-            return ask(connected.with_context(|| format!("nothing serves HTTP at {address}"))?, address, request)
+            return ask(connected.with_context(|| format!("no HTTP server responds at {address}"))?, address, request)
                 .await;
         }
         ServerTrust::OfCluster(identity) => (identity, false),
@@ -50,7 +50,12 @@ pub(super) async fn send(
     let parts = address.rsplit_once(':').and_then(|(host, port)| Some((host, port.parse().ok()?)));
     let (host, port) = parts.with_context(|| format!("{address} is not an address (host:port)"))?;
     let connected = identity.connect_http(host, port, by_name).await;
-    ask(connected.with_context(|| format!("no trusted server answers at {address}"))?, address, request).await
+    ask(
+        connected.with_context(|| format!("cannot establish a trusted TLS connection to {address}"))?,
+        address,
+        request,
+    )
+    .await
 }
 
 async fn ask(
@@ -63,9 +68,9 @@ async fn ask(
     drop(tokio::spawn(connection));
     request.headers_mut().insert("host", address.parse()?);
     let response = sender.send_request(request).await;
-    let response = response.with_context(|| format!("nothing serves HTTP at {address}"))?;
+    let response = response.with_context(|| format!("no HTTP server responds at {address}"))?;
     let status = response.status();
     let body = Limited::new(response.into_body(), ANSWER_BYTES_MAX).collect().await;
-    let body = body.map_err(|fault| anyhow::anyhow!("the answer ended early: {fault}"))?;
+    let body = body.map_err(|fault| anyhow::anyhow!("the response was truncated: {fault}"))?;
     Ok((status, body.to_bytes()))
 }

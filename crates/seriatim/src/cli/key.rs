@@ -9,8 +9,8 @@ use service::KeyFile;
 /// Print the public key of a key file, and create the file if it does not exist.
 #[derive(Debug, Args)]
 #[command(after_help = "\
-Use it for a governor's key, or to register a validator or prover before its first start.
-Safe to repeat: an existing file is never replaced.
+Use this command to create a governor's key, or to register a validator or prover before its first start. An existing
+file is never overwritten.
 
 Example:
   seriatim admin add-validator $(seriatim key validator.key)
@@ -19,7 +19,7 @@ pub(crate) struct KeyArguments {
     /// File with the private key
     #[arg(value_name = "FILE")]
     file: PathBuf,
-    /// Set to `key` to create the file although a validator or prover has used a key at this path before
+    /// Set to `key` to create a new key even though a validator's or prover's key at this path was lost
     #[arg(long, env = "SERIATIM_ACCEPT_LOST", value_name = "STATE")]
     accept_lost: Option<String>,
 }
@@ -28,7 +28,7 @@ pub(crate) fn run(arguments: &KeyArguments) -> anyhow::Result<ExitCode> {
     let file = KeyFile {
         path: &arguments.file,
         accept_lost: arguments.accept_lost.as_deref(),
-        consequence: "The file then holds a new key, which the ledger has to admit",
+        consequence: "The file will contain a new key, which you must register with the ledger",
     };
     println!("{}", file.open(|| file.is_recorded())?.party());
     Ok(ExitCode::SUCCESS)

@@ -18,13 +18,13 @@ const EXIT_FATAL: i32 = 70;
 /// The longest time that a node takes to stop, whatever hangs. Its disk is always in a state from which it can start.
 const STOP_TIMEOUT: Duration = Duration::from_secs(42);
 
-/// Run a node, a member of the cluster.
+/// Run a node: a Raft member that stores the ledger and serves clients.
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Every option can also be set by the environment variable named above, or in a TOML file under the option's name.
 
 Examples:
-  A cluster of one node, at the default addresses (once it has grown, give it --members instead of --initialize):
+  A single-node cluster at the default addresses (after adding nodes, replace --initialize with --members):
     seriatim node --initialize
   The first of three nodes (give every node the same --members and --initialize):
     seriatim node --id 1 --cluster venue --members 1=a:7400,2=b:7400,3=c:7400 --initialize \\
@@ -93,7 +93,7 @@ impl NodeArgs {
 }
 
 fn exit_fatally(why: &str) -> ! {
-    tracing::error!(%why, "the node cannot go on");
+    tracing::error!(%why, "the node is exiting because of a fatal error");
     print_exit_message(&format!("seriatim node: {why}"));
     // The node must not write or answer anything more. `process::exit` would run RocksDB's exit handlers, which wait for a
     // running compaction.
@@ -105,7 +105,8 @@ async fn stop(node: RunningNode) -> ExitCode {
     std::thread::spawn(|| {
         std::thread::sleep(STOP_TIMEOUT);
         print_exit_message(&format!(
-            "seriatim node: not stopped after {STOP_TIMEOUT:?}; ending now. Nothing that was acknowledged is lost"
+            "seriatim node: shutdown did not finish within {STOP_TIMEOUT:?}, exiting now. No acknowledged \
+             transaction is lost"
         ));
         signal_hook::low_level::exit(EXIT_FATAL)
     });

@@ -69,7 +69,7 @@ pub(crate) fn refuse_key_file(file: &Path) -> anyhow::Result<()> {
     let is_seed = hex::decode(content.trim()).is_ok_and(|seed| seed.len() == 32);
     anyhow::ensure!(
         !is_seed && !content.contains("PRIVATE KEY-----"),
-        "{} holds a key, which would be lost: name another file",
+        "{} contains a key and will not be overwritten: choose another file",
         file.display()
     );
     Ok(())
@@ -112,7 +112,10 @@ fn print(report: &Report) {
     }) = report.sustained
     {
         let rates = format!("{last:.0}/s in the last three minutes, {first:.0}/s in the first");
-        line("sustained", format!("{rates}: {corrected_share:.2} of it, corrected for the machine's drift"));
+        line(
+            "sustained",
+            format!("{rates}: {corrected_share:.2} of the initial rate, corrected for the machine's drift"),
+        );
         line("slowest minute", format!("{lowest_minute_share:.2} of the first, corrected"));
     }
     line(

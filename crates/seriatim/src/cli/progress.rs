@@ -36,7 +36,7 @@ pub fn backup(what: &'static str) -> impl Fn(u64, u64) + Send + Sync {
 
 /// Progress of an audit. Call the result with the outcomes read and their total.
 pub fn audit() -> impl Fn(u64, u64) + Sync {
-    let bar = bar("Reading every node's history and proving the end state", "outcomes");
+    let bar = bar("Auditing the final state against every node's history", "outcomes");
     move |done, of| {
         bar.set_length(of);
         bar.set_position(done);

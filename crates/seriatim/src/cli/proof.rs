@@ -34,10 +34,10 @@ pub(crate) enum ProofCommand {
     Show(ShowArguments),
 }
 
-/// Show a batch: conflicts by kind, chains, components, patterns, verdict and attestations
+/// Show how a batch is proved: its conflicts, dependency chains, components, patterns, verdict and attestations
 ///
-/// The command fetches the batch's evidence, proves it on this machine, and shows what the proof consists of. It first replays
-/// the ledger up to the batch, so that it trusts no node for the state before it.
+/// The command fetches the batch's evidence and proves it on this machine. It first replays the ledger up to the batch,
+/// so it does not rely on any node for the preceding state.
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Examples:
@@ -60,11 +60,11 @@ pub(crate) struct ShowArguments {
     /// Draw the dependency graph into this SVG file
     #[arg(long, value_name = "FILE")]
     svg: Option<PathBuf>,
-    /// Start from this copy of a replay instead of the first batch: your own (`verify ledger --save-replay`) or a prover's
-    /// (`curl -o FILE http://PROVER:7680/v1/replay-copy`)
+    /// Start from this checkpoint instead of the first batch. Use your own (`verify ledger --save-replay`) or a
+    /// prover's (`curl -o FILE http://PROVER:7680/v1/replay-copy`)
     #[arg(long, value_name = "FILE")]
     replay_copy: Option<PathBuf>,
-    /// Write the proof obligations as SMT-LIB 2 into this directory, equal ones only once
+    /// Write the distinct proof obligations to this directory in SMT-LIB 2 format
     #[arg(long, value_name = "DIRECTORY")]
     smt_lib: Option<PathBuf>,
     /// Print JSON instead of text
@@ -146,7 +146,7 @@ fn prove(
 ) -> anyhow::Result<ProvedBatch> {
     let testimony = Testimony::of_record(&record)?;
     let whole = collect::chunks_of(&testimony, &replay, usize::MAX);
-    let [whole] = whole.as_slice() else { bail!("the batch is not one run of transactions") };
+    let [whole] = whole.as_slice() else { bail!("the batch's transactions are not contiguous") };
     let graph = Graph::of(whole).map_err(|finding| anyhow::anyhow!("the evidence does not form a graph: {finding}"))?;
     let chunks: Vec<Chunk> = collect::chunks(&testimony, &replay);
     let mut prover = Prover::new(ProverSettings::default());

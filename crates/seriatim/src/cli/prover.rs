@@ -29,17 +29,17 @@ use settings::{ProverConfig, ProverConfigSettings};
 #[command(after_help = "\
 Every option can also be set by the environment variable named above, or in a TOML file under the option's name.
 
-A prover's attestations count once its key is in the cluster's configuration. Its log and --ready-json show the key:
+The ledger accepts a prover's attestations once its key is registered. The prover's log and --ready-json show the key:
     seriatim prover --cluster venue --nodes a:7400,b:7400,c:7400 --data-dir /var/lib/seriatim-prover
     seriatim admin add-prover KEY --endpoint a:7400
     seriatim admin require-provers 2 --endpoint a:7400        two of the configured provers must agree
 
-If the ledger has forgotten its first batches, start from a copy of another prover's replay:
+If the ledger has pruned its first batches, start from another prover's checkpoint:
     curl -o replay.copy http://other:7680/v1/replay-copy
     seriatim prover --cluster venue --nodes a:7400 --replay-copy replay.copy
 
-You can stop and start it at any time. The ledger continues without it, and a restarted prover continues after its last attestation.
-What it attests: docs/concepts/proofs.md. To verify its attestations: `seriatim verify ledger`.")]
+You can restart a prover at any time. The ledger keeps running, and the prover resumes after its last attestation. See
+docs/concepts/proofs.md for what an attestation guarantees. To verify attestations, run `seriatim verify ledger`.")]
 pub(super) struct ProverArgs {
     #[command(flatten)]
     role: RoleArgs<ProverConfigSettings>,
@@ -96,7 +96,7 @@ impl ProverArgs {
         match Arc::try_unwrap(prover) {
             Ok(prover) => prover.stop().await,
             Err(_served_still) => {
-                tracing::warn!("stopping without keeping the replay: its metrics are still being read")
+                tracing::warn!("stopping without saving a checkpoint, because a metrics request is still in flight")
             }
         }
         tracing::info!("stopped");

@@ -11,10 +11,10 @@ use serde_json::json;
 use super::backups::{RecoveryArguments, failed, time_of};
 use super::progress;
 
-/// Restore a backup as the first node of a new cluster, which continues the ledger
+/// Restore a backup as the first node of a new cluster that continues the ledger
 ///
-/// The backup is verified while it is restored. Make sure that the old cluster never runs again: otherwise two different
-/// ledgers continue under one name. Everything that the old cluster acknowledged after the backup was taken is lost.
+/// The backup is verified during the restore. Make sure that the old cluster never runs again, or the ledger will fork.
+/// Transactions that the old cluster acknowledged after the backup was taken are lost.
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Examples:
@@ -22,24 +22,24 @@ Examples:
   seriatim node --cluster venue --id 4 --listen 0.0.0.0:7400 --advertise d:7400 --data-dir /var/lib/seriatim
 
 More nodes join as usual: `seriatim node --id 5 --members 4=d:7400 …`, then `seriatim admin join 5 e:7400`.
-A node's number must never have been used before; `seriatim verify backup` shows the used ones.
-docs/runbooks/backup-and-restore.md has every step.")]
+Never reuse a node id. `seriatim verify backup` lists the ids that have been used. See
+docs/runbooks/backup-and-restore.md for the full procedure.")]
 pub(crate) struct RestoreArguments {
-    /// Directory of a backup, or a repository of `seriatim backups`
+    /// A backup directory, or a repository written by `seriatim backups`
     #[arg(value_name = "BACKUP")]
     directory: PathBuf,
     #[command(flatten)]
     recovery: RecoveryArguments,
-    /// The ledger's name, the same as before
+    /// The ledger's name, which must match the backup
     #[arg(long, value_name = "NAME")]
     cluster: String,
-    /// The new node's number, never used before
+    /// Id of the new node, which must never have been used in this ledger
     #[arg(long, value_name = "NUMBER", value_parser = clap::value_parser!(u64).range(1..))]
     id: u64,
-    /// Address at which others will reach the new node; start the node with the same one
+    /// Advertised address of the new node. Start the node with the same address
     #[arg(long, value_name = "HOST:PORT")]
     advertise: String,
-    /// Directory for the new node's data, empty or not existing yet
+    /// Data directory of the new node, which must be empty or not exist
     #[arg(long, value_name = "DIRECTORY")]
     data_dir: PathBuf,
     /// Print JSON instead of text
@@ -72,11 +72,13 @@ pub(super) async fn run(arguments: RestoreArguments) -> anyhow::Result<ExitCode>
         println!("{view:#}");
         return Ok(ExitCode::SUCCESS);
     }
-    eprintln!("The last batch is of {}", time_of(head));
+    eprintln!("The last batch has the timestamp {}", time_of(head));
     println!(
-        "node {node} of ledger \"{cluster}\" is in {data}: {size} transactions, batch {batch}, head {hash}\n  {live} live \
-         outputs, which add up to the head\nstart only this node, with the same number, name, address and directory:\n  \
-         seriatim node --id {node} --cluster {cluster} --data-dir {data} --advertise {address} --listen ADDRESS:PORT",
+        "node {node} of ledger \"{cluster}\" is in {data}: {size} transactions, batch {batch}, head {hash}\n  \
+         {live} unspent outputs, which match the head's digest\n\
+         start only this node, with the same id, ledger name, address and directory:\n  \
+         seriatim node --id {node} --cluster {cluster} --data-dir {data} --advertise {address} --listen \
+         ADDRESS:PORT",
         node = successor.node,
         cluster = backup.manifest().cluster(),
         data = successor.data_dir.display(),
@@ -88,9 +90,12 @@ pub(super) async fn run(arguments: RestoreArguments) -> anyhow::Result<ExitCode>
     );
     if let Some(state) = restored.contents.state {
         println!(
-            "the ledger has governors, and orders nothing until they have approved its state {state}:\n  seriatim admin \
-             approve-restore --prepare FILE --endpoint {address}\nstart the second node with that hash; all later ones list two \
-             members instead:\n  --members {node}={address} --accept-state {state}",
+            "the ledger has governors, and accepts no transactions until they have approved its state \
+             {state}:\n  \
+             seriatim admin approve-restore --prepare FILE --endpoint {address}\n\
+             start the second node with these options (further nodes list two members and omit \
+             --accept-state):\n  \
+             --members {node}={address} --accept-state {state}",
             node = successor.node,
             address = successor.address,
         );

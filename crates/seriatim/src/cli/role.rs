@@ -11,16 +11,16 @@ use service::telemetry;
 /// Options of every process that serves.
 #[derive(Debug, Args)]
 pub(super) struct RoleArgs<S: Args> {
-    /// TOML file with settings
+    /// TOML configuration file
     #[arg(long, env = "SERIATIM_CONFIG", value_name = "FILE")]
     config: Option<PathBuf>,
     /// Print addresses and key as one line of JSON when the process is serving
     #[arg(long)]
     pub(super) ready_json: bool,
-    /// Stop when standard input ends, so that the process ends with the one that started it
+    /// Stop when standard input closes, so that the process exits with its parent
     #[arg(long)]
     pub(super) attached: bool,
-    /// Print the resulting settings (flags, environment and file) as TOML, and exit
+    /// Print the effective settings (from flags, environment and file) as TOML, and exit
     #[arg(long)]
     print_config: bool,
     #[command(flatten)]

@@ -59,7 +59,7 @@ pub(crate) fn asked_to_stop(attached: bool) -> impl Future<Output = ()> {
             match signals {
                 Ok(mut signals) => drop(signals.recv().await),
                 Err(error) => {
-                    tracing::warn!(%error, "a signal cannot be received");
+                    tracing::warn!(%error, "cannot install a signal handler");
                     std::future::pending().await
                 }
             }

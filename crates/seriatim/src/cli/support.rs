@@ -41,7 +41,7 @@ const SECRET_ENDINGS: [&str; 8] =
 /// Prefixes of the environment variables that concern this program.
 const PREFIXES: [&str; 3] = ["SERIATIM_", "OTEL_", "RUST_"];
 
-/// Collect status, metrics, settings and logs in one file, to let others investigate a problem.
+/// Collect status, metrics, settings and logs in one archive for troubleshooting.
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Examples:
@@ -50,8 +50,8 @@ Examples:
   seriatim support-bundle --config /etc/seriatim/node.toml --log /var/log/seriatim/node.log --http v1:7480,v2:7480
   seriatim support-bundle --out - >bundle.tar.gz               for example from a container
 
-The content of key files is struck out, and so are settings and variables whose names suggest a secret. Still, look through
-the bundle before you pass it on: logs and settings name machines and parties.")]
+The contents of key files are redacted, as are settings and variables whose names suggest a secret. Review the bundle
+before you share it, because logs and settings identify machines and parties.")]
 pub(crate) struct SupportArguments {
     #[command(flatten)]
     endpoints: Endpoints,
@@ -70,8 +70,8 @@ pub(crate) struct SupportArguments {
     /// Log file of a process, of which the last 8 MiB are included; repeat for several
     #[arg(long, value_name = "FILE")]
     log: Vec<PathBuf>,
-    /// Key file whose content is struck out; repeat for several. Those that settings or --tls-key name are struck out without
-    /// this option
+    /// Key file whose contents are redacted wherever they appear; repeat for several. Key files specified in settings
+    /// or by --tls-key are redacted automatically
     #[arg(long, value_name = "FILE")]
     key_file: Vec<PathBuf>,
 }
@@ -185,7 +185,7 @@ fn http_addresses(status: &Value) -> Vec<String> {
 
 async fn metrics(trust: ServerTrust<'_>, address: &str) -> anyhow::Result<String> {
     let asked = timeout(ANSWER_TIMEOUT, get(trust, address, "/metrics"));
-    let (status, body) = asked.await.with_context(|| format!("{address} does not answer"))??;
+    let (status, body) = asked.await.with_context(|| format!("{address} did not respond"))??;
     anyhow::ensure!(status.is_success(), "{address} answered {status}");
     Ok(String::from_utf8_lossy(&body).into_owned())
 }

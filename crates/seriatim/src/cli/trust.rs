@@ -22,11 +22,11 @@ const NOTICE_AFTER: Duration = Duration::from_secs(2);
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Examples:
-  seriatim trust init --endpoint a:7400 --fingerprint 48210-77315-…      with the digits that another member has read to you
+  seriatim trust init --endpoint a:7400 --fingerprint 48210-77315-…      with the fingerprint from another participant
   seriatim trust update --endpoint a:7400,b:7400,c:7400
   seriatim verify proof T-1.proof --strict --trust trust.toml
 
-The manual is docs/applications/trust.md.")]
+See docs/applications/trust.md.")]
 pub(crate) struct TrustCommandArguments {
     /// The trust file
     #[arg(long, env = "SERIATIM_TRUST", value_name = "FILE", default_value = TRUST_FILE, global = true)]
@@ -40,28 +40,30 @@ pub(crate) struct TrustCommandArguments {
 
 #[derive(Debug, Subcommand)]
 enum TrustCommand {
-    /// Make a trust file from the keys that the nodes name
+    /// Create a trust file from the keys that the nodes report
     Init {
         #[command(flatten)]
         endpoints: NamedEndpoints,
-        /// Refuse a ledger with another fingerprint. An earlier one will do if governors have signed every change since
+        /// Fail unless the ledger has this fingerprint. An earlier fingerprint is accepted if the governors have signed
+        /// every change since
         #[arg(long, value_name = "DIGITS")]
         fingerprint: Option<Fingerprint>,
     },
-    /// Show the fingerprint, the keys and the newest head that was seen. Needs no network
+    /// Show the fingerprint, the trusted keys and the latest recorded head. Works offline
     Show {
         /// Fail unless the file has this fingerprint
         #[arg(long, value_name = "DIGITS")]
         fingerprint: Option<Fingerprint>,
     },
-    /// Follow the changes that governors have signed, and check that the ledger has every head that was seen
+    /// Apply key changes that the governors have signed, and check the ledger for a fork or rollback
     Update {
         #[command(flatten)]
         endpoints: Endpoints,
-        /// Accept keys that no trusted governor has signed, if they have this fingerprint. Get it from a person, not from the nodes
+        /// Accept new keys with this fingerprint even though no trusted governor signed them. Obtain the fingerprint
+        /// from a person you trust, not from the nodes
         #[arg(long, value_name = "FINGERPRINT")]
         accept: Option<Fingerprint>,
-        /// Go on with the ledger's present history after a fork, a rollback or pruning. The file keeps the evidence
+        /// Accept the ledger's current history after a fork, a rollback or pruning. The trust file retains the evidence
         #[arg(long)]
         accept_history: bool,
     },
@@ -133,14 +135,16 @@ async fn init(
     println!("Wrote {}\n{}", visible_text(&file.path().to_string_lossy()), description(file.trust()));
     match expected {
         Some(expected) if expected == file.trust().fingerprint() => {
-            println!("The fingerprint is the one that you gave.")
+            println!("The fingerprint matches.")
         }
         Some(_) => {
-            println!("The ledger had the fingerprint that you gave, and its governors have signed every change since.")
+            println!(
+                "The fingerprint matches an earlier set of keys, and the governors have signed every change since."
+            )
         }
         None => println!(
-            "These keys are only what the nodes say. Before you rely on them, compare the fingerprint with a governor or another \
-             member, by telephone."
+            "These keys were reported by the nodes and are not verified. Before you rely on them, compare the \
+             fingerprint with a governor or another participant over a separate channel, such as by telephone."
         ),
     }
     Ok(())
@@ -153,8 +157,8 @@ fn show(path: PathBuf, expected: Option<Fingerprint>, as_json: bool) -> anyhow::
     let fault = conflict.or_else(|| {
         let other = expected.filter(|expected| *expected != trust.fingerprint())?;
         Some(format!(
-            "the fingerprint is not {other}. If it still differs after both of you have run `seriatim trust update`, you do not trust the \
-             same keys"
+            "the fingerprint is not {other}. Run `seriatim trust update` on both trust files. If the \
+             fingerprints still differ, the files trust different keys"
         ))
     });
     if as_json {
@@ -197,30 +201,40 @@ pub(super) fn update_lines(update: &TrustUpdate, trust: &Trust) -> Vec<String> {
     let (previous, newest) = (update.previous.batch, trust.newest().head.batch);
     let mut lines = vec![match update.continuity {
         Continuity::Proved => {
-            format!("continues: the ledger is at batch {newest}, and has batch {previous}, which was seen last")
+            format!(
+                "continues: the ledger is at batch {newest}, and still contains the previously recorded batch \
+                 {previous}"
+            )
         }
         Continuity::Restored(kept) => format!(
-            "RESTORED: the governors have signed a restore to batch {kept}. What came after it is lost, at least up to batch {previous}, \
-             which was seen last. The ledger is at batch {newest}"
+            "RESTORED: the governors have signed a restore to batch {kept}. Later batches were lost, at least up \
+             to the previously recorded batch {previous}. The ledger is at batch {newest}"
         ),
         Continuity::Pruned => format!(
-            "not compared: the ledger is at batch {newest}, and has pruned batch {previous}, which was seen last, as its governors decided"
+            "not compared: the ledger is at batch {newest}, and has pruned the previously recorded batch \
+             {previous} under the retention period that its governors signed"
         ),
         Continuity::Accepted | _ => {
             format!(
-                "accepted: the ledger at batch {newest}, although it is not shown to continue batch {previous}, which was seen last"
+                "accepted: the ledger at batch {newest}, without proof that it extends the previously recorded \
+                 batch {previous}"
             )
         }
     }];
     if update.compared > 0 {
-        lines.push(format!("compared: the ledger has {} of the heads that were seen offline", update.compared));
+        lines.push(format!(
+            "compared: the ledger contains {} of the heads recorded during offline verification",
+            update.compared
+        ));
     }
-    let seen = |head: &Head| format!("the head of batch {} ({}), which was seen offline", head.batch, time_of(head));
+    let seen = |head: &Head| {
+        format!("the head of batch {} ({}), recorded during offline verification", head.batch, time_of(head))
+    };
     lines.extend(
         update
             .lost
             .iter()
-            .map(|head| format!("LOST: the ledger does not have {}: check its transactions again", seen(head))),
+            .map(|head| format!("LOST: the ledger does not contain {}. Check its transactions again", seen(head))),
     );
     lines.extend(update.pruned.iter().map(|head| format!("not compared: the ledger has pruned {}", seen(head))));
     lines.extend(update.differences.iter().map(|difference| format!("keys: {difference}")));
@@ -260,14 +274,10 @@ fn description(trust: &Trust) -> String {
         ("fingerprint", trust.fingerprint().to_string()),
         (
             "governors",
-            keys(
-                &present.governors,
-                "sign a change of keys",
-                "none, so you have to accept each change of keys yourself",
-            ),
+            keys(&present.governors, "must sign a key change", "none, so you must accept each key change yourself"),
         ),
-        ("nodes", keys(&present.nodes, "sign a head", "none")),
-        ("provers", keys(&present.provers, "prove a batch", "none")),
+        ("nodes", keys(&present.nodes, "must sign a head", "none")),
+        ("provers", keys(&present.provers, "must prove a batch", "none")),
         (
             "newest head",
             format!(
@@ -287,7 +297,8 @@ fn description(trust: &Trust) -> String {
         rows.push((
             "uncompared",
             format!(
-                "heads that were seen offline: {}. `seriatim trust update` compares them",
+                "heads recorded during offline verification: {}. Run `seriatim trust update` to check them \
+                 against the ledger",
                 trust.uncompared().len()
             ),
         ));
@@ -297,7 +308,8 @@ fn description(trust: &Trust) -> String {
         (
             "left",
             format!(
-                "the history with batch {} of {}, for that with batch {found}; both heads are kept",
+                "the history with batch {} ({}) was replaced by the history with batch {found}; both heads are \
+                 retained",
                 left.batch,
                 time_of(left)
             ),

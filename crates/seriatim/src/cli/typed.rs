@@ -12,7 +12,7 @@ pub fn duration(text: &str) -> Result<Duration, String> {
     if let Ok(seconds) = text.parse() {
         return Ok(Duration::from_secs(seconds));
     }
-    humantime::parse_duration(text).map_err(|fault| format!("{fault}: write 90s, 2min or 1h"))
+    humantime::parse_duration(text).map_err(|fault| format!("{fault}: expected a duration such as 90s, 2min or 1h"))
 }
 
 /// How long a proposal stays open: as at a desk, or a number of seconds.
@@ -21,7 +21,7 @@ pub fn duration(text: &str) -> Result<Duration, String> {
 /// If the text is not a duration, or could be misread.
 pub fn expiry(text: &str) -> Result<Duration, String> {
     let seconds = text.trim().parse().map(Duration::from_secs);
-    seconds.or_else(|_no_number| desk_engine::expiry_duration(text).map_err(|why| format!("it {why}")))
+    seconds.or_else(|_no_number| desk_engine::expiry_duration(text).map_err(|why| format!("the duration {why}")))
 }
 
 /// Parses a duration in whole seconds that is within `range`.
@@ -29,7 +29,7 @@ pub fn seconds(range: RangeInclusive<u64>) -> impl Fn(&str) -> Result<u64, Strin
     move |text| {
         let time = duration(text)?;
         match time.as_secs() {
-            _ if time.subsec_nanos() != 0 => Err("write whole seconds".to_owned()),
+            _ if time.subsec_nanos() != 0 => Err("expected a whole number of seconds".to_owned()),
             seconds if range.contains(&seconds) => Ok(seconds),
             seconds => Err(format!("{seconds} s is not between {} s and {} s", range.start(), range.end())),
         }
@@ -48,7 +48,7 @@ pub fn address(text: &str) -> Result<String, String> {
         }
         // a URI may use the default port of its scheme
         address if address.contains("://") || has_port(address) => Ok(address.to_owned()),
-        _ => Err("write HOST:PORT".to_owned()),
+        _ => Err("expected HOST:PORT".to_owned()),
     }
 }
 

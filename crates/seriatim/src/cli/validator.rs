@@ -8,16 +8,17 @@ use clap::Args;
 
 use super::role::{self, RoleArgs};
 
-/// Run a validator, which checks transactions for nodes.
+/// Run a validator, which performs stateless transaction validation for the nodes.
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Every option can also be set by the environment variable named above, or in a TOML file under the option's name.
 
-A validator's certificates count once its key is in the cluster's configuration. Its log and --ready-json show the key:
+The ledger accepts a validator's certificates once its key is registered. The validator's log and --ready-json show
+the key:
     seriatim validator --cluster venue --nodes a:7400,b:7400,c:7400 --key-file validator.key
     seriatim admin add-validator KEY
 
-You can stop and start it at any time. While no validator is running, the nodes check transactions themselves.")]
+You can restart a validator at any time. While no validator is running, the nodes validate transactions themselves.")]
 pub(super) struct ValidatorArgs {
     #[command(flatten)]
     role: RoleArgs<ValidatorSettings>,

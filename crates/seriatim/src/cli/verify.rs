@@ -18,7 +18,7 @@ use anyhow::Context;
 use clap::Subcommand;
 use client::verdict::InvalidFile;
 
-/// Check proofs and backups without trusting any node.
+/// Verify receipts, proofs, backups or a whole ledger without trusting any single node.
 #[derive(Debug, Subcommand)]
 pub(crate) enum VerifyCommand {
     Receipt(receipt::ReceiptArguments),
@@ -40,7 +40,7 @@ pub(crate) async fn run(command: VerifyCommand) -> anyhow::Result<ExitCode> {
 
 /// Reads a file with one of the SDK's readers, which check its readable parts.
 fn read<T>(file: &Path, what: &str, reader: fn(&[u8]) -> Result<T, InvalidFile>) -> anyhow::Result<T> {
-    reader(&content_of(file)?).with_context(|| format!("{} has no valid {what}", file.display()))
+    reader(&content_of(file)?).with_context(|| format!("{} does not contain a valid {what}", file.display()))
 }
 
 /// Reads a file, or standard input for `-`.

@@ -108,7 +108,7 @@ async fn dispatch(arguments: WalletArguments) -> anyhow::Result<ExitCode> {
                 proof::of_reference(&client, &AddressBook::load(&book)?.party(of)?, reference).await
             }
             (Some(reference), None) => proof::of_reference(&client, &load(&key)?.party(), reference).await,
-            (None, _) => proof::of_terms(&client, terms.as_ref().context("give a reference, or --terms")?).await,
+            (None, _) => proof::of_terms(&client, terms.as_ref().context("specify a reference or --terms")?).await,
         };
         return proof::write(&found?, output, json);
     }
@@ -152,7 +152,7 @@ fn keygen(file: &Path, book: &Path) -> anyhow::Result<Key> {
     let created = Key::generate(&OsEntropy);
     let existed = file.symlink_metadata().is_ok();
     created.save(file).with_context(|| match existed {
-        true => "a key is never replaced, because its funds would be lost: name another file with --key",
+        true => "an existing key is never replaced, because its funds would be lost: choose another file with --key",
         false => "the key cannot be saved",
     })?;
     warn_of_namesake(file, created.party(), &AddressBook::load(book).unwrap_or_default());
@@ -164,9 +164,7 @@ fn warn_of_namesake(file: &Path, party: Party, book: &AddressBook) {
     let name = file.file_stem().and_then(|stem| desk_engine::KeyFolder::name_of(&stem.to_string_lossy()).ok());
     if let Some((name, other)) = name.and_then(|name| book.entry(&name)).filter(|(_, other)| *other != party) {
         let (file, other) = (file.display(), other.address());
-        eprintln!(
-            "warning: in the address book, {name} stands for {other}. The key in {file} is that of another party"
-        );
+        eprintln!("warning: the address book maps {name} to {other}, but the key in {file} belongs to another party");
     }
 }
 
@@ -177,8 +175,8 @@ fn load(file: &Path) -> anyhow::Result<Key> {
     Key::load(file).with_context(|| {
         let file = file.display();
         format!(
-            "no key in {file}: create one with `seriatim wallet --key {file} keygen`, or name another file with --key or \
-             SERIATIM_KEY"
+            "no key in {file}: create one with `seriatim wallet --key {file} keygen`, or specify another file \
+             with --key or SERIATIM_KEY"
         )
     })
 }
@@ -194,6 +192,6 @@ fn print_party(party: Party, format: PartyFormat, as_json: bool) {
     }
     println!("{party}");
     if std::io::stdout().is_terminal() {
-        eprintln!("the same party as an address, which detects typing errors: {}", party.address());
+        eprintln!("the same party as an address, with a checksum that detects typing errors: {}", party.address());
     }
 }

@@ -91,7 +91,7 @@ fn loads_that_make_no_sense_are_refused_with_advice() {
         (&["--rate", "5", "--in-flight", "4"], "cannot be used with"),
         (&["--pairs", "4"], "--rate"),
         (&["--duration", "0"], "0 s is not between 1 s"),
-        (&["--duration", "soon"], "write 90s, 2min or 1h"),
+        (&["--duration", "soon"], "such as 90s, 2min or 1h"),
         (&["--endpoints", "127.0.0.1:1", "--nodes", "3"], "cannot be used with"),
     ] {
         let output = seriatim(&[&["bench", "load"], arguments].concat());

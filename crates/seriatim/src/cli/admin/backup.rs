@@ -18,21 +18,22 @@ use crate::cli::text::{CommandOutput, size};
 
 /// At a lower rate, one piece would take longer than a node waits for its reader.
 const BYTES_PER_SECOND_MIN: u64 = 64 * 1024;
-const STALE_WARNING: &str = "no endpoint could confirm with a majority that it is current, so this backup may lack \
-    acknowledged transactions. Compare the nodes with `seriatim admin status`, and back up the one that is furthest ahead";
+const STALE_WARNING: &str = "no endpoint could confirm with a majority that it is up to date, so this backup may be missing acknowledged \
+ transactions. Compare the nodes with `seriatim admin status`, and back up the node that is furthest ahead";
 
 /// Back up the ledger from a running node, which may be a leader, follower or learner
 ///
-/// The node makes a snapshot and sends it, without interrupting its work. The directory then contains `files/` and
-/// `manifest.json`. The manifest is written last, so a directory without one is not a complete backup.
+/// The node takes a snapshot and streams it while continuing to serve requests. The backup consists of `files/` and
+/// `manifest.json`. The manifest is written last, so a directory without a manifest is an incomplete backup.
 ///
-/// The first endpoint that confirms it is current is used. If none can, the backup is taken with a warning.
+/// The command uses the first endpoint that confirms it is up to date. If no endpoint can confirm this, the command
+/// takes the backup anyway and prints a warning.
 #[derive(Debug, Args)]
 pub(crate) struct BackupArguments {
-    /// Directory for the backup, empty or not existing yet
+    /// Directory for the backup, which must be empty or not exist
     #[arg(value_name = "DIRECTORY")]
     directory: PathBuf,
-    /// Limit of the transfer rate, in bytes per second [default: as fast as it goes]
+    /// Maximum transfer rate, in bytes per second [default: unlimited]
     #[arg(long, value_name = "BYTES", value_parser = clap::value_parser!(u64).range(BYTES_PER_SECOND_MIN..))]
     bytes_per_second: Option<u64>,
 }
@@ -96,7 +97,12 @@ async fn receive(
         let first = writer.source().is_none();
         let ReceivedSize { bytes, total } = writer.take(part)?;
         if first && let Some((node, role, head)) = writer.source() {
-            eprintln!("node {node} ({role}) sends {}: {} transactions, batch {}", size(total), head.size, head.batch);
+            eprintln!(
+                "node {node} ({role}) is sending {}: {} transactions, batch {}",
+                size(total),
+                head.size,
+                head.batch
+            );
         }
         progress(bytes, total);
         if let Some(rate) = arguments.bytes_per_second {

@@ -16,9 +16,9 @@ use crate::cli::text::{CommandOutput, columns};
 /// A process that is silent for this long is listed as unreachable.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Show or change the log level of running processes, until their next start
+/// Show or change the log level of running processes. A change lasts until the process restarts
 ///
-/// Processes that do not answer are listed. The command fails if none answers.
+/// Unreachable processes are listed. The command fails if no process responds.
 #[derive(Debug, clap::Args)]
 pub(super) struct LogLevelArguments {
     /// A level such as debug, or directives such as info,node::gateway=debug
@@ -54,7 +54,7 @@ pub(super) async fn run(endpoints: &Endpoints, arguments: LogLevelArguments) -> 
 
 async fn ask(trust: ServerTrust<'_>, address: &str, level: Option<&str>) -> Result<String, Problem> {
     let exchange = async {
-        anyhow::ensure!(!address.is_empty(), "its HTTP address is not known: name it with --http");
+        anyhow::ensure!(!address.is_empty(), "the node's HTTP address is unknown: specify it with --http");
         let request = Request::builder().method(level.map_or(Method::GET, |_| Method::PUT)).uri("/log-level");
         let request = request.body(level.unwrap_or_default().to_owned().into())?;
         let host = address.split_once("://").map_or(address, |(_, host)| host);

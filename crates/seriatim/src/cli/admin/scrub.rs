@@ -98,7 +98,9 @@ impl ScrubbedCluster<'_> {
 
     async fn status_of(&self, member: &wire::Member) -> Result<wire::IntegrityStatus, Problem> {
         let status = member_status(self.access, self.address_of(member), member, self.first).await?;
-        status.integrity.ok_or_else(|| Problem::bad_request("--node", "its release has no scrubber: upgrade the node"))
+        status.integrity.ok_or_else(|| {
+            Problem::bad_request("--node", "this node's release does not support scrubbing: upgrade the node")
+        })
     }
 
     async fn begin<'a>(&self, member: &'a wire::Member, clear_warning: bool) -> NodeScrub<'a> {

@@ -85,7 +85,7 @@ pub(super) async fn member_status(
     } else {
         return Ok(found);
     };
-    Err(Problem::new(ProblemKind::Unreachable, format!("{stranger} answers at {address}")))
+    Err(Problem::new(ProblemKind::Unreachable, format!("found {stranger} at {address}")))
 }
 
 /// The status of all members as JSON.
@@ -165,8 +165,8 @@ fn status_text(
     text.push_str(&format!("\n\nhistory: from batch {}, kept for {kept}", first.earliest_batch));
     text.push_str(&format!("\nreferences: {}", references_text(first)));
     text.push_str(match first.is_private {
-        true => "\nprivate: a party reads only what concerns it",
-        false => "\nopen: every client reads everything (`seriatim admin make-private`)",
+        true => "\nprivate: a party can read only the data that involves it",
+        false => "\nopen: every client can read all data (see `seriatim admin make-private`)",
     });
     let Some(set) = &first.validators else { return text };
     text.push_str(&format!(
@@ -182,9 +182,12 @@ fn status_text(
         table.push(vec![validator.address.clone(), validator.state.clone(), validator.bundles.to_string(), key]);
     }
     if set.known.is_empty() && set.required > 1 {
-        text.push_str("no validator is known, and a node alone gives only one certificate: nothing settles");
+        text.push_str(
+            "no validator is known, and a node provides only one of the required certificates, so transactions \
+             cannot settle",
+        );
     } else if set.known.is_empty() {
-        text.push_str("no validator is known: the nodes check transactions themselves");
+        text.push_str("no validator is known, so the nodes validate transactions themselves");
     } else {
         text.push_str(&columns(&table));
     }

@@ -51,7 +51,7 @@ impl BackupNode for RemoteNode {
             Ok(NodeReport { head, identity, time_ms: cluster.log_time_ms })
         };
         let timed_out = |_elapsed| {
-            Problem::new(ProblemKind::Timeout, format!("{} did not answer, or reaches no majority", self.address))
+            Problem::new(ProblemKind::Timeout, format!("{} did not respond, or cannot reach a majority", self.address))
         };
         timeout(REPORT_TIMEOUT, report).await.map_err(timed_out)?
     }

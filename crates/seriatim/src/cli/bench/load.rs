@@ -23,18 +23,18 @@ use crate::cli::{fresh_run, output, typed};
 const PAIRS: (u32, u32) = (64, 8_192);
 
 const EXAMPLES: &str = "\
-Without --endpoints, the load runs on a temporary cluster. At the end, the state is proved from every node's history.
+Without --endpoints, the load runs on a temporary cluster. At the end, the state is audited against every node's history.
 
-Closed loop (--in-flight): every pair of parties settles again as soon as it has settled. This shows what the cluster \
-can do.
+Closed loop (--in-flight): every pair of parties settles again as soon as it has settled. This shows the cluster's capacity.
 
-Open loop (--rate): settlements are due at a fixed rate, whatever the cluster does. Latency counts from the time when \
-a settlement was due, so it includes waiting for an idle pair of parties. This shows what users see. Settlements that \
-cannot begin within a second, because no pair is idle or no node accepts them, are counted as pushed back.
+Open loop (--rate): settlements are scheduled at a fixed rate, regardless of how fast the cluster responds. Latency is
+measured from the scheduled time, so it includes waiting for an idle pair of parties. This shows the latency that
+users would see. Settlements that cannot start within a second, because no pair is idle or no node accepts them, are
+reported as pushed back.
 
-A settlement takes two steps: a proposal, and a transaction that accepts it. With --one-transaction, both parties sign a \
-single one instead; they are in one process, so the time to exchange their signatures is left out. With \
---settlements-per-tx N, each transaction carries N settlements, and latency is that of the transactions.
+By default, a settlement takes two transactions: a proposal and its acceptance. With --one-transaction, both parties
+sign a single transaction. They run in the same process, so the time to exchange signatures is not included. With
+--settlements-per-tx N, each transaction carries N settlements, and latency is measured per transaction.
 
 Examples:
   seriatim bench load --duration 30 --in-flight 256
@@ -71,13 +71,13 @@ pub(crate) struct LoadArguments {
     /// Settlements per transaction
     #[arg(long, default_value_t = 1, value_parser = value_parser!(u16).range(1..=200))]
     settlements_per_tx: u16,
-    /// Client connections that share the pairs
+    /// Number of client connections, across which the pairs are distributed
     #[arg(long, default_value_t = 3, value_parser = value_parser!(u16).range(1..=1_000))]
     connections: u16,
-    /// One party takes part in every settlement
+    /// Create contention by involving the same party in every settlement
     #[arg(long)]
     hot: bool,
-    /// Live outputs to fill the ledger with before measuring
+    /// Number of unspent outputs to preload before measuring
     #[arg(long, default_value_t = 0, value_parser = value_parser!(u64).range(..=1_000_000_000))]
     live_outputs: u64,
     /// Nodes of a running cluster, separated by commas
@@ -85,7 +85,7 @@ pub(crate) struct LoadArguments {
     endpoints: Vec<String>,
     #[command(flatten)]
     tls_files: TlsArgs,
-    /// Secure all connections within the temporary cluster and to it
+    /// Use TLS for all connections to and within the temporary cluster
     #[arg(long, conflicts_with = "endpoints")]
     tls: bool,
     /// Voting nodes of the temporary cluster
@@ -105,7 +105,7 @@ pub(crate) struct LoadArguments {
     private: bool,
     #[command(flatten)]
     topology: Topology,
-    /// Skip the audit of every node's history at the end; the report says so
+    /// Skip the final audit of every node's history
     #[arg(long)]
     no_audit: bool,
     #[command(flatten)]
@@ -150,7 +150,8 @@ impl LoadArguments {
         let arrivals = match self.rate {
             None => Arrivals::ClosedLoop,
             Some(rate) => Arrivals::OpenLoop(
-                Schedule::new(rate, self.settlements_per_tx).context("--rate and --settlements-per-tx begin at 1")?,
+                Schedule::new(rate, self.settlements_per_tx)
+                    .context("--rate and --settlements-per-tx must be at least 1")?,
             ),
         };
         Ok(Load {

@@ -169,7 +169,7 @@ impl RunDisplay {
 impl LoadObserver for RunDisplay {
     fn preloaded(&self, done: u64, of: u64) {
         let mut shown = self.shown.lock().unwrap_or_else(PoisonError::into_inner);
-        let bar = shown.preload.get_or_insert_with(|| progress::bar("Issuing live outputs", "outputs"));
+        let bar = shown.preload.get_or_insert_with(|| progress::bar("Preloading unspent outputs", "outputs"));
         bar.set_length(of);
         bar.set_position(done);
     }

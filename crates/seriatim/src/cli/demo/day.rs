@@ -24,21 +24,21 @@ const KILL_AFTER: Duration = Duration::from_millis(300);
 const QUIET: Duration = Duration::from_secs(6);
 const POLL_PAUSE: Duration = Duration::from_millis(200);
 
-/// Play a settlement day among ten firms with scarce funds, and leave its page open
+/// Simulate a settlement day among ten firms with limited liquidity, then serve the web UI
 ///
-/// Both firms of each trade send their side under their own reference. They begin with 30 % of what they lack for the day, and at noon
-/// eight of them get the rest. The desk is killed in the morning, and the leader at noon. In the end, balances and statements are
-/// compared with the trades that have settled.
+/// Both firms in each trade submit their side under their own reference. The firms start with 30 % of the funds that
+/// they need for the day, and eight of them receive the rest at noon. The desk is killed in the morning and the leader
+/// at noon. Finally, balances and statements are reconciled with the settled trades.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Examples:\n  seriatim demo day\n  seriatim demo day --trades 200 --exit --json")]
 pub(super) struct DayArguments {
     /// Number of trades
     #[arg(long, default_value_t = 1_000, value_parser = clap::value_parser!(u16).range(100..=10_000))]
     trades: u16,
-    /// Another number gives other trades
+    /// Random seed from which the trades are generated
     #[arg(long, default_value_t = 1)]
     seed: u64,
-    /// End after the report, instead of leaving the page open
+    /// Exit after the report, instead of continuing to serve the web UI
     #[arg(long)]
     exit: bool,
     /// Print the report as JSON
@@ -73,7 +73,7 @@ pub(super) async fn run(arguments: &DayArguments) -> anyhow::Result<ExitCode> {
         print(&report);
     }
     if !arguments.exit {
-        eprintln!("\nThe data is temporary, and Ctrl-C ends the day. Open {}", report.page);
+        eprintln!("\nPress Ctrl-C to stop the demo and delete its data. Open {}", report.page);
         stopping.await;
     }
     cluster.stop().await?;
@@ -92,9 +92,9 @@ async fn play(arguments: &DayArguments) -> anyhow::Result<(LocalCluster, DayRepo
     let later = desk.get("day").await?["date"].as_str().unwrap_or_default().parse::<desk_engine::SettlementDate>();
     let sides = plan.sides(&later.map_err(anyhow::Error::msg)?.plus(2).to_string());
 
-    let mut faults = vec!["the desk was killed with SIGKILL while instructions came in".to_owned()];
+    let mut faults = vec!["the desk was killed with SIGKILL while receiving instructions".to_owned()];
     let (early, late) = sides.split_at(sides.len() / 2);
-    let bar = progress::bar("Sending both sides of each trade; half-way, the desk is killed", "instructions");
+    let bar = progress::bar("Submitting both sides of each trade, and killing the desk halfway", "instructions");
     bar.set_length(u64::from(arguments.trades) * 2);
     let send = async |sides: &[Value]| {
         for request in sides.chunks(REQUEST_INSTRUCTIONS) {
@@ -110,7 +110,7 @@ async fn play(arguments: &DayArguments) -> anyhow::Result<(LocalCluster, DayRepo
     };
     tokio::try_join!(send(late), crash)?;
     bar.finish_and_clear();
-    let morning = until_quiet(&desk, "Morning: settling what the scarce funds allow").await?;
+    let morning = until_quiet(&desk, "Morning: settling with limited funds").await?;
 
     let leader = cluster.leader().await.ok_or_else(|| anyhow::anyhow!("no leader was found to kill"))?;
     desk.post_all("settlements", plan.funding(true)).await?;
@@ -119,7 +119,7 @@ async fn play(arguments: &DayArguments) -> anyhow::Result<(LocalCluster, DayRepo
     let evening = until_quiet(&desk, "Noon: funds have arrived, and the leader is killed").await?;
     cluster.restart(leader)?;
 
-    eprintln!("Comparing balances and statements with the trades that have settled");
+    eprintln!("Reconciling balances and statements with the settled trades");
     let (movements, problems) = books::check(&desk, &plan).await?;
     let (trades, page) = (arguments.trades, started.page);
     Ok((cluster, DayReport { trades, morning, evening, faults, movements, problems, page }))
@@ -179,7 +179,7 @@ fn print(report: &DayReport) {
     println!("{:<22}{early:>12}{late:>12}\n", "  of these by netting");
     report.faults.iter().chain(&report.problems).for_each(|line| println!("{line}"));
     if report.problems.is_empty() {
-        println!("nothing has settled twice: every balance is its funds plus the settled trades, each once");
-        println!("the {} statements add up, with {} movements", FIRMS.len(), report.movements);
+        println!("nothing has settled twice: every balance equals the firm's funding plus its settled trades");
+        println!("all {} statements reconcile, with {} movements in total", FIRMS.len(), report.movements);
     }
 }

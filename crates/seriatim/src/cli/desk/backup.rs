@@ -10,32 +10,34 @@ use service::settings::read_file;
 use super::{DATA_DIR, DeskSettings};
 use crate::cli::progress;
 
-/// Back a desk up, whether it runs or not
+/// Back up a running or stopped desk
 ///
-/// The backup has the journal as of one moment, the keys, the address book, the tokens and all else in the data directory. It is a
-/// data directory itself. Run it on the desk's machine, as the desk's user.
+/// The backup contains a consistent snapshot of the journal, plus the keys, the address book, the tokens and the rest
+/// of the data directory. It can be used directly as a data directory. Run the command on the desk's machine, as the
+/// user that runs the desk.
 #[derive(Debug, Args)]
 #[command(after_help = "\
-The backup has the keys, unencrypted. To put it back, stop the desk, move its data directory away, and copy the backup there:
+The backup contains unencrypted private keys. To restore it, stop the desk, move its data directory aside, and copy
+the backup into its place:
     seriatim desk backup /backups/desk-monday
     cp -a /backups/desk-monday data/desk")]
 pub(super) struct DeskBackupArgs {
-    /// A directory that does not exist yet, or is empty
+    /// Directory for the backup, which must be empty or not exist
     #[arg(value_name = "DIRECTORY")]
     target: PathBuf,
-    /// The desk's TOML file with settings
+    /// The desk's TOML configuration file
     #[arg(long, env = "SERIATIM_CONFIG", value_name = "FILE")]
     config: Option<PathBuf>,
     /// The desk's data directory [default: data/desk]
     #[arg(long, env = "SERIATIM_DATA_DIR", value_name = "DIRECTORY")]
     data_dir: Option<PathBuf>,
-    /// Its directory of keys [default: the one that it used last]
+    /// The desk's key directory [default: the path that the desk last used]
     #[arg(long, env = "SERIATIM_KEYS", value_name = "DIRECTORY")]
     keys: Option<PathBuf>,
-    /// Its address book [default: the one that it used last]
+    /// The desk's address book [default: the path that the desk last used]
     #[arg(long, env = "SERIATIM_ADDRESS_BOOK", value_name = "FILE")]
     address_book: Option<PathBuf>,
-    /// Its file with the administrator's token [default: the one that it used last]
+    /// The desk's administrator token file [default: the path that the desk last used]
     #[arg(long, env = "SERIATIM_TOKEN_FILE", value_name = "FILE")]
     token_file: Option<PathBuf>,
     /// Print JSON instead of text
@@ -53,10 +55,10 @@ impl DeskBackupArgs {
             address_book: address_book.or(file.address_book),
             token_file: token_file.or(file.token_file),
         };
-        let copy = move || desk_engine::back_up(&data_dir, given, &target, &progress::backup("Copying the desk"));
+        let copy = move || desk_engine::back_up(&data_dir, given, &target, &progress::backup("Backing up the desk"));
         let backup = tokio::task::spawn_blocking(copy).await??;
         if backup.keys == 0 {
-            eprintln!("The backup has no keys. If the desk has some, name their directory with --keys.");
+            eprintln!("The backup contains no keys. If the desk has keys, specify their directory with --keys.");
         }
         if json {
             println!("{}", serde_json::to_string(&backup)?);

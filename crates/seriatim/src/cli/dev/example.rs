@@ -22,7 +22,7 @@ pub(super) fn prepare_keys(cluster: &LocalCluster) -> anyhow::Result<PathBuf> {
         for name in ["alice", "bob"] {
             match keys.create(name) {
                 Ok(_) | Err(DeskFault::InUse(_)) => {}
-                Err(fault) => return Err(fault).context("the example was not added"),
+                Err(fault) => return Err(fault).context("cannot create the example parties"),
             }
         }
     }
@@ -31,14 +31,15 @@ pub(super) fn prepare_keys(cluster: &LocalCluster) -> anyhow::Result<PathBuf> {
 
 /// Safe to repeat.
 pub(super) async fn add(cluster: &LocalCluster, desk: Option<&LocalDesk>) -> anyhow::Result<()> {
-    let (desk, access) = (desk.context("it needs the desk")?, cluster.access());
+    let (desk, access) = (desk.context("the desk is not running")?, cluster.access());
     let trust = access.tls.as_ref().map_or(ServerTrust::Anybody, ServerTrust::OfCluster);
     let token = std::fs::read_to_string(&desk.token_file)?;
     let request = Request::post("/example").header(header::AUTHORIZATION, format!("Bearer {}", token.trim()));
     let (status, _screen) = send(trust, &desk.http, request.body(Full::default())?).await?;
     anyhow::ensure!(
         status == StatusCode::SEE_OTHER,
-        "the desk answered {status}. Start without --example, and press \"Start with Alice and Bob\" on the page to see why"
+        "the desk returned {status}. To see the cause, start without --example and press \"Start with Alice and \
+         Bob\" in the web UI"
     );
     Ok(())
 }

@@ -47,17 +47,20 @@ async fn replay_copy(
     let peer = peer_of(request.extensions());
     // a prover without a certificate gets no evidence of a private ledger
     if peer != Peer::Plain && !reads_everything(peer) && ledger.is_private().await? {
-        permit_reading_everything(peer, "a copy of the replay")?;
+        permit_reading_everything(peer, "downloading a prover checkpoint")?;
     }
     let opened = tokio::task::spawn_blocking(move || newest_copy(&copies)).await;
     let found = opened.map_err(std::io::Error::from).flatten().map_err(|fault| {
         if fault.kind() == std::io::ErrorKind::ResourceBusy {
-            return Problem::new(ProblemKind::Overloaded, "this prover is already sending copies to others");
+            return Problem::new(
+                ProblemKind::Overloaded,
+                "this prover is already sending checkpoints to other clients",
+            );
         }
-        tracing::error!(%fault, "the newest copy of the replay cannot be read");
-        Problem::new(ProblemKind::StorageFailed, "this prover's copies cannot be read; its log says why")
+        tracing::error!(%fault, "cannot read the latest checkpoint");
+        Problem::new(ProblemKind::StorageFailed, "this prover cannot read its checkpoints: see its log for the cause")
     })?;
-    let none = "this prover has not saved a copy yet: it saves one from time to time, and when it stops";
+    let none = "this prover has not saved a checkpoint yet. It saves one periodically and at shutdown";
     let (length, copy) = found.ok_or_else(|| Problem::new(ProblemKind::NotFound, none))?;
     let length = length.map(|length| [(header::CONTENT_LENGTH, length.to_string())]);
     // copies may be of any size, so each reader holds only one piece in memory

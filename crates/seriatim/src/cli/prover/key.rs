@@ -15,7 +15,7 @@ pub(super) fn prover_key(config: &ProverConfig) -> anyhow::Result<SigningKey> {
     let file = KeyFile {
         path: &config.key_file,
         accept_lost: config.accept_lost.as_deref(),
-        consequence: "The prover then gets a new key, which `seriatim admin add-prover` has to admit",
+        consequence: "The prover will generate a new key, which you must register with `seriatim admin add-prover`",
     };
     // earlier versions kept no inventory
     let key = file.open(|| {

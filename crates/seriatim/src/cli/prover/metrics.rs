@@ -14,12 +14,12 @@ pub(super) struct ProverMetrics(pub(super) AttesterMetrics);
 impl ProverMetrics {
     /// Adds the prover's health conditions. The details may quote transactions, so only the log has them.
     pub(super) fn check_health(&self, report: &mut HealthReport) {
-        let stuck = "the prover is stuck: its log says why";
+        let stuck = "the prover is stuck: see its log for the cause";
         report.not_ready("prover_stuck", self.0.stuck.is_some().then(|| stuck.to_owned()));
-        let unknown =
-            "its key is not configured, or no node answers. Its log names the key for `seriatim admin add-prover`";
+        let unknown = "the prover's key is not configured in the ledger, or no node responds. Register the key shown in \
+             the prover's log with `seriatim admin add-prover`";
         report.not_ready("prover_not_configured", (!self.0.configured).then(|| unknown.to_owned()));
-        let cut_off = "no node with a quorum answers. Check --nodes and `seriatim admin status`";
+        let cut_off = "cannot reach a node that has a quorum. Check --nodes and `seriatim admin status`";
         report.not_ready("ledger_unreachable", self.0.is_cut_off.then(|| cut_off.to_owned()));
     }
 }
@@ -31,7 +31,11 @@ impl Metrics for ProverMetrics {
             "1 if this prover's key is in the ledger's configuration",
             u64::from(self.0.configured),
         )?;
-        writer.gauge("proof_stuck", "1 if the prover is stuck; its log says why", u64::from(self.0.stuck.is_some()))?;
+        writer.gauge(
+            "proof_stuck",
+            "1 if the prover is stuck (see its log for the cause)",
+            u64::from(self.0.stuck.is_some()),
+        )?;
         writer.gauge("proof_faulty_nodes", "Nodes that sent wrong data", count(self.0.faulty_nodes.len()))?;
         self.write_progress(writer)?;
         self.write_work(writer)
@@ -45,7 +49,7 @@ fn labelled<'a, T: Copy>(label: &'a str, names: &[&str], values: &[T]) -> Vec<(V
 impl ProverMetrics {
     fn write_progress(&self, writer: &mut MetricsWriter<'_>) -> fmt::Result {
         writer.gauge("proof_newest_batch", "Newest batch seen on any node", self.0.newest_batch)?;
-        writer.gauge("proof_judged_batch", "Last batch judged", self.0.judged_batch)?;
+        writer.gauge("proof_judged_batch", "Last batch that the prover checked", self.0.judged_batch)?;
         writer.gauge("proof_attested_batch", "Last batch attested", self.0.attested_batch)?;
         let lag = self.0.newest_batch.saturating_sub(self.0.attested_batch);
         writer.gauge("proof_lag_batches", "Batches not yet attested", lag)?;
@@ -53,7 +57,11 @@ impl ProverMetrics {
         let lags = labelled("quantile", &["0.5", "0.99", "1"], &lags);
         let help = "Time from a batch's log time to its attestation, over the last 4,096 batches";
         writer.seconds_gauges("proof_lag", help, &lags)?;
-        writer.counter("proof_attestations", "Attestations of this prover that were ordered", self.0.attestations)
+        writer.counter(
+            "proof_attestations",
+            "Attestations from this prover that were committed to the log",
+            self.0.attestations,
+        )
     }
 
     fn write_work(&self, writer: &mut MetricsWriter<'_>) -> fmt::Result {
@@ -63,10 +71,10 @@ impl ProverMetrics {
             &["proved", "refuted", "inconclusive"],
             &[self.0.proved, self.0.refuted, self.0.inconclusive],
         );
-        writer.counters("proof_batches", "Batches judged, by verdict", &verdicts)?;
-        writer.counter("proof_transactions", "Transactions judged", statistics.transactions)?;
+        writer.counters("proof_batches", "Batches checked, by verdict", &verdicts)?;
+        writer.counter("proof_transactions", "Transactions checked", statistics.transactions)?;
         let patterns = labelled("pattern", &["known", "new"], &[statistics.pattern_hits, statistics.pattern_misses]);
-        let help = "Windows judged: known patterns are cache hits, new ones are misses";
+        let help = "Proof windows checked, by whether their pattern was cached (known) or not (new)";
         writer.counters("proof_windows", help, &patterns)?;
         writer.gauge("proof_patterns", "Patterns in the cache", self.0.patterns)?;
         writer.counter("proof_solver_checks", "Solver queries", statistics.solver_checks)?;
@@ -75,6 +83,10 @@ impl ProverMetrics {
         writer.seconds_counter("proof_time", "Time spent proving", Duration::from_micros(statistics.total_us))?;
         let replay =
             labelled("held", &["transactions", "live_outputs"], &[self.0.replayed_transactions, self.0.live_outputs]);
-        writer.gauges("proof_replay", "Items that the replay holds in memory", &replay)
+        writer.gauges(
+            "proof_replay",
+            "Transactions and unspent outputs that the prover holds in memory for replay",
+            &replay,
+        )
     }
 }

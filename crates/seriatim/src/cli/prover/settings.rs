@@ -24,37 +24,39 @@ service::settings! {
         /// 127.0.0.1:7400]
         #[arg(long, env = "SERIATIM_NODES", value_name = "HOST:PORT,…")]
         nodes: AddressList,
-        /// Directory for copies of the replay, proved patterns and refuted evidence [default: data/prover]
+        /// Directory for checkpoints, proved patterns and the evidence of refuted batches [default: data/prover]
         #[arg(long, env = "SERIATIM_DATA_DIR", value_name = "DIRECTORY")]
         data_dir: PathBuf,
         /// File with this prover's private key, created at the first start [default: <DATA_DIR>/prover.key]
         #[arg(long, env = "SERIATIM_KEY_FILE", value_name = "FILE")]
         key_file: PathBuf,
-        /// Set to `key` for one start to create a new key although the previous key file was lost [default: refuse to start]
+        /// Set to `key` for one start to create a new key after the previous key file was lost [default: refuse to
+        /// start]
         #[arg(long, env = "SERIATIM_ACCEPT_LOST", value_name = "STATE")]
         accept_lost: String,
-        /// PEM file with the certificate of the cluster's CA, which this process trusts. Together with --tls-certificate and
-        /// --tls-key it secures every connection; without all three, connections are not secured
+        /// PEM file with the cluster's CA certificate. Set it together with --tls-certificate and --tls-key to enable
+        /// TLS on every connection. If none of the three is set, connections are unencrypted
         #[arg(long, env = "SERIATIM_TLS_CA", value_name = "FILE")]
         tls_ca: PathBuf,
-        /// PEM file with this process's certificate, which names its role. Reloaded when the file changes
+        /// PEM file with this process's TLS certificate, which specifies its role. Reloaded when the file changes
         #[arg(long, env = "SERIATIM_TLS_CERTIFICATE", value_name = "FILE")]
         tls_certificate: PathBuf,
-        /// PEM file with the private key of that certificate
+        /// PEM file with the private key of the TLS certificate
         #[arg(long, env = "SERIATIM_TLS_KEY", value_name = "FILE")]
         tls_key: PathBuf,
-        /// A copy of another prover's replay, to start from if this prover has none yet. The history before it is then not
-        /// needed
+        /// Another prover's checkpoint to start from, if this prover has no checkpoint yet. The history before the
+        /// checkpoint is then not needed
         #[arg(long, env = "SERIATIM_REPLAY_COPY", value_name = "FILE")]
         replay_copy: PathBuf,
-        /// This prover's previous key, if it has a new one. The prover continues after the last attestation of the previous
-        /// key, which must stay configured until then [default: it continues after its newest copy]
+        /// This prover's previous public key, after a key rotation. The prover resumes after the previous key's last
+        /// attestation, so keep that key registered until it has resumed [default: resume from the latest checkpoint]
         #[arg(long, env = "SERIATIM_SUCCEEDS", value_name = "KEY")]
         succeeds: String,
-        /// Shortest time between two attestations. Each attestation is an entry of the log [default: 250]
+        /// Minimum interval between attestations. Each attestation is a log entry [default: 250]
         #[arg(long, env = "SERIATIM_ATTEST_INTERVAL_MS", value_name = "MILLISECONDS")]
         attest_interval_ms: u64,
-        /// Threads that verify signatures and solve, up to 256. With 1, the replay runs on the same thread [default: one per core, at most 8]
+        /// Threads for signature verification and the solver, up to 256. With 1, the replay shares that thread
+        /// [default: one per core, at most 8]
         #[arg(long, env = "SERIATIM_WORKERS", value_name = "COUNT")]
         workers: usize,
         /// Format of log lines [default: text]

@@ -25,24 +25,26 @@ use crate::cli::trust::print_fault;
 
 use summary::Summary;
 
-/// Fetch a ledger's evidence, replay all of it, and verify the provers' attestations
+/// Audit a ledger: replay its history and verify the provers' attestations
 ///
-/// The command replays one transaction after another, and verifies every signature. The result must match a head that the trusted
-/// nodes signed, and the trusted provers must have proved every batch of the range from exactly this evidence. If a node is down or
-/// lies, it goes on at another member. A trust file is updated first, as by `seriatim trust update`.
+/// The command replays the transactions serially and verifies every signature. The result must match a head that the
+/// trusted nodes signed, and the trusted provers must have proved every batch in the range from exactly the same
+/// evidence. If a node is down or returns incorrect data, the command continues with another node. If you use a trust
+/// file, it is updated first, as by `seriatim trust update`.
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Examples:
   seriatim verify ledger --trust trust.toml --endpoint a:7400
   seriatim verify ledger … --from 100 --to 200
-  seriatim verify ledger … --save-replay today.copy                              and tomorrow, only the new batches:
+  seriatim verify ledger … --save-replay today.copy                              saves a checkpoint for the next run:
   seriatim verify ledger … --replay-copy today.copy --resume --save-replay tomorrow.copy
 
-By default, the replay starts with the first batch. If the ledger has forgotten its first batches, start from a copy of a replay:
-your own, or any prover's (`curl -o replay.copy http://prover:7680/v1/replay-copy`). What later batches take from the copy is part
-of the evidence that provers attest. For the rest of it, and without provers, you trust the copy.
+By default, the replay starts at the first batch. If the ledger has pruned its first batches, start from a checkpoint,
+either your own or any prover's (`curl -o replay.copy http://prover:7680/v1/replay-copy`). Attestations cover only the
+parts of the checkpoint that later batches use. The rest is not verified, and without provers none of the checkpoint
+is verified.
 
-Exit code 0: everything holds. 1: a check failed, or could not be made.")]
+Exit codes: 0 all checks passed, 1 a check failed or could not be run.")]
 pub(crate) struct LedgerArguments {
     #[command(flatten)]
     endpoints: Endpoints,
@@ -51,16 +53,16 @@ pub(crate) struct LedgerArguments {
     /// The first batch whose attestations are verified [default: the first one that is replayed]
     #[arg(long, value_name = "BATCH", value_parser = clap::value_parser!(u64).range(1..))]
     from: Option<u64>,
-    /// The last batch that is verified [default: the newest, or the last that enough provers spoke of]
+    /// The last batch to verify [default: the latest batch, or the last batch that enough provers have reported on]
     #[arg(long, value_name = "BATCH")]
     to: Option<u64>,
-    /// Start from this copy of a replay instead of the first batch
+    /// Start from this checkpoint instead of the first batch
     #[arg(long, value_name = "FILE")]
     replay_copy: Option<PathBuf>,
-    /// Skip the attestations from before the copy, which the run that saved it has verified
+    /// Skip attestations older than the checkpoint, because the run that saved the checkpoint verified them
     #[arg(long, requires = "replay_copy")]
     resume: bool,
-    /// Save a copy of the replay to this file when it ends, to start from it another time
+    /// Save a checkpoint to this file at the end, for later use with --replay-copy
     #[arg(long, value_name = "FILE")]
     save_replay: Option<PathBuf>,
     /// Save the evidence to this file, for `verify attestation`
@@ -86,7 +88,7 @@ pub(super) async fn run(arguments: LedgerArguments) -> anyhow::Result<ExitCode> 
     if let Some(file) = &arguments.save_replay {
         let end = &summary.report.replay;
         save_replay(file, end)?;
-        eprintln!("Wrote {}: a copy of the replay up to batch {}", file.display(), end.frontier().batch);
+        eprintln!("Wrote {}: a checkpoint at batch {}", file.display(), end.frontier().batch);
     }
     Ok(ExitCode::SUCCESS)
 }
@@ -167,8 +169,9 @@ async fn check_copy(client: &Client, end: &Frontier) -> anyhow::Result<()> {
     let Ok(Some(record)) = timeout(COPY_TIMEOUT, record).await else { return Ok(()) };
     ensure!(
         end.batch == 0 || end.agrees_with(&record.head),
-        "the copy of the replay ends with another batch {} than this node has: the copy is of another ledger of this name, the \
-         ledger was restored or has forked, or the node lies. Try another node, and without --replay-copy",
+        "the checkpoint and this node disagree about batch {}. Either the checkpoint belongs to another ledger \
+         with the same name, the ledger was restored or has forked, or the node is faulty. Try another node, and \
+         try without --replay-copy",
         end.batch
     );
     Ok(())
@@ -188,7 +191,8 @@ fn with_advice(fault: AuditFault) -> anyhow::Error {
         return fault;
     }
     fault.context(
-        "the ledger has forgotten its first batches: start from a copy of a replay, with --replay-copy FILE. Use one that an \
-         earlier run saved with --save-replay, or get one from any prover (`curl -o FILE http://PROVER:7680/v1/replay-copy`)",
+        "the ledger has pruned its first batches: start from a checkpoint with --replay-copy FILE. Use a \
+         checkpoint that an earlier run saved with --save-replay, or download one from any prover (`curl -o FILE \
+         http://PROVER:7680/v1/replay-copy`)",
     )
 }

@@ -16,31 +16,31 @@ use crate::cli::backups::{RecoveryArguments, failed, time_of};
 use crate::cli::progress;
 use crate::cli::trust::{check_name, print_fault};
 
-/// Check that a backup is complete and its ledger consistent
+/// Verify that a backup is complete and consistent
 ///
-/// The command checks every byte of the files against the manifest, the manifest against the ledger in the backup, the
-/// ledger's live outputs against its head, and the signatures of all transactions that it keeps. It needs no node. While it
-/// runs, it needs as much disk space as the backup itself.
+/// The command checks every file against the manifest, the manifest against the ledger in the backup, and the unspent
+/// outputs against the ledger's head. It also verifies the signatures of all retained transactions. It does not need a
+/// running node, but temporarily uses as much disk space as the backup itself.
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Examples:
   seriatim verify backup /backups/monday
-  seriatim verify backup /backups/monday --trust trust.toml      also against the keys and the newest head in that file
+  seriatim verify backup /backups/monday --trust trust.toml      also checks the trust file's keys and latest head
 
-Exit code 0: the backup is complete and consistent. 1: it is not; --json names the reason in one word.")]
+Exit codes: 0 the backup is complete and consistent, 1 it is not. With --json, the `fault` field gives the reason.")]
 pub(crate) struct VerifyBackupArguments {
-    /// Directory of a backup, or a repository of `seriatim backups`
+    /// A backup directory, or a repository written by `seriatim backups`
     #[arg(value_name = "BACKUP")]
     directory: PathBuf,
     #[command(flatten)]
     recovery: RecoveryArguments,
     #[command(flatten)]
     trust: TrustFileArgument,
-    /// The ledger's name, to check that the backup is of this ledger
+    /// Fail unless the backup belongs to the ledger with this name
     #[arg(long, value_name = "NAME")]
     cluster: Option<String>,
-    /// File with a signed head of the same ledger that you got from elsewhere, no newer than the backup: as bytes, in
-    /// hexadecimal or as JSON
+    /// File with an independently obtained signed head to check the backup against, in binary, hexadecimal or JSON. The
+    /// head must not be newer than the backup
     #[arg(long, value_name = "FILE")]
     head: Option<PathBuf>,
     /// Directory for a temporary copy of the state [default: in the backup's directory; for a repository, TMPDIR]
@@ -88,10 +88,10 @@ pub(super) async fn run(arguments: VerifyBackupArguments) -> anyhow::Result<Exit
         });
         println!("{view:#}");
     } else {
-        eprintln!("The last batch is of {}", time_of(head));
+        eprintln!("The last batch has the timestamp {}", time_of(head));
         println!("{}", summary(&backup, &contents));
         if let Some(file) = file.filter(|_| has_head) {
-            println!("  it has batch {}, the newest in the trust file", file.trust().newest().head.batch);
+            println!("  contains batch {}, the newest in the trust file", file.trust().newest().head.batch);
         }
         if let Some(state) = contents.state {
             println!("  state {state}, which governors sign to approve its restore");
@@ -139,14 +139,12 @@ fn taken_on_trust(
     let mut taken = TakenOnTrust::default();
     let mut compared = given.map(|given| given.batch);
     if given.is_some() {
-        taken.add("that the head of --head is the ledger's: its signatures were not checked");
+        taken.add("that the head passed as --head is genuine (its signatures were not checked)");
     }
     if let Some(file) = file {
         let newest = file.trust().newest().head.batch;
         let Some(comparison) = file.trust().compare_unsigned(head)? else {
-            bail!(
-                "the backup is of another history than batch {newest} in the trust file, which the nodes have signed"
-            );
+            bail!("the backup's history conflicts with the signed head of batch {newest} in the trust file");
         };
         taken.file(file);
         if has_head || comparison == HeadComparison::SameLog {
@@ -155,22 +153,24 @@ fn taken_on_trust(
             let keys = file.trust().keys();
             ensure!(
                 keys.nodes.keys.iter().chain(&keys.governors.keys).any(|key| contents.keys.contains(key)),
-                "the backup has neither the newest head in the trust file nor any of its nodes or governors, so it may be of another \
-                 ledger of this name. If all keys were replaced since, check it without a trust file, against --head"
+                "the backup contains neither the trust file's newest head nor any of its node or governor keys, \
+                 so it may belong to another ledger with the same name. If all keys have been replaced since the \
+                 backup, verify it with --head instead of a trust file"
             );
             taken.add(format!(
-                "that it is of one history with batch {newest} in the trust file, which it does not hold"
+                "that the backup belongs to the same history as batch {newest} in the trust file (the backup \
+                 does not contain that batch)"
             ));
         }
     }
     match compared {
-        None => taken.add("that its history is the ledger's: it was compared with no head that nodes have signed"),
+        None => taken.add("that the backup's history is genuine (it was not compared with a signed head)"),
         Some(batch) if batch < head.batch => {
-            taken.add(format!("that its batches after batch {batch} are the ledger's"))
+            taken.add(format!("that the backup's batches after batch {batch} are genuine"))
         }
         Some(_) => {}
     }
-    taken.add("that its state and settings follow from its history: it was not replayed, as `verify ledger` does");
+    taken.add("that the backup's state and settings follow from its history (only `verify ledger` replays history)");
     Ok(taken)
 }
 
@@ -179,9 +179,11 @@ fn summary(backup: &Backup, contents: &Contents) -> String {
     let origin = manifest.origin();
     let used: Vec<String> = contents.nodes.iter().map(ToString::to_string).collect();
     format!(
-        "complete: a backup of ledger \"{}\", from node {} ({}), at {}\n  {} transactions, batch {}, head {}\n  {} live \
-         outputs, which add up to the head; history from batch {}, with {} valid signatures\n  {} validators, {} required; {} provers\n  numbers of \
-         nodes used so far: {}",
+        "complete: a backup of ledger \"{}\", from node {} ({}), at {}\n  \
+         {} transactions, batch {}, head {}\n  \
+         {} unspent outputs, which match the head's digest; history from batch {}, with {} valid signatures\n  \
+         {} validators, {} required; {} provers\n  \
+         numbers of nodes used so far: {}",
         manifest.cluster(),
         origin.node,
         origin.role,

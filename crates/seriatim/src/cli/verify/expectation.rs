@@ -21,25 +21,27 @@ enum ExpectedState {
 /// What the file should prove.
 #[derive(Debug, Args)]
 pub(super) struct ExpectationArguments {
-    /// Exit with 1 unless this is the verdict. `committed` and `failed` are about the transaction, whatever it does
+    /// Exit with 1 unless the file proves this verdict. `committed` and `failed` describe only the transaction's
+    /// outcome, not whether a settlement took place
     #[arg(long, value_name = "VERDICT", ignore_case = true)]
     expect: Option<ExpectedState>,
-    /// Exit with 1 if the file states anything that cannot be checked, such as a name that your address book lacks
+    /// Exit with 1 if the file states anything that cannot be verified, such as a name that is not in your address book
     #[arg(long)]
     pub(super) strict: bool,
-    /// With --expect: a leg, such as `--leg alice bob 1000.50 USD`. Repeat it for every leg: the settlement must have exactly these
+    /// With --expect: an expected leg, such as `--leg alice bob 1000.50 USD`. Repeat for every leg. The settlement must
+    /// have exactly these legs
     #[arg(long, num_args = 4, value_names = ["PAYER", "RECEIVER", "AMOUNT", "ASSET"], requires = "expect")]
     leg: Vec<String>,
-    /// The amounts of --leg count minor units, so the file need not prove the assets' decimals
+    /// Read the --leg amounts as minor units, so that the file does not need to prove the assets' decimals
     #[arg(long, requires = "leg")]
     minor_units: bool,
-    /// Judge only the settlement with this reference; a transaction may carry hundreds
+    /// Check only the settlement with this reference. A transaction may contain hundreds of settlements
     #[arg(long, allow_hyphen_values = true)]
     reference: Option<ReferenceForms>,
-    /// The party whose reference it has to be [default: any]
+    /// The party that must own the reference [default: any]
     #[arg(long, value_name = "PARTY", requires = "reference")]
     of: Option<String>,
-    /// File with names of parties and assets [default: address-book.toml, if it is there]
+    /// Address book file with the names of parties and assets [default: address-book.toml, if it exists]
     #[arg(long, env = "SERIATIM_ADDRESS_BOOK", value_name = "FILE")]
     address_book: Option<PathBuf>,
 }
@@ -70,7 +72,8 @@ impl ExpectationArguments {
     pub(super) fn expectation(&self, book: &AddressBook) -> anyhow::Result<SettlementExpectation> {
         ensure!(
             !self.has_legs() || !matches!(self.expect, Some(ExpectedState::Committed | ExpectedState::Failed)),
-            "a mere proposal is committed too, so that says nothing about legs: to check that they were paid, give --expect settled"
+            "--leg cannot be combined with --expect committed or failed, because a committed transaction may be \
+             only a proposal. To check that the legs were paid, use --expect settled"
         );
         let mut expectation = SettlementExpectation::default();
         if let Some(state) = self.expect {
@@ -103,7 +106,7 @@ impl ExpectationArguments {
         if !self.minor_units {
             return Ok(ExpectedAmount::Whole(number));
         }
-        ensure!(!number.has_point(), "with --minor-units, an amount has no decimal point");
+        ensure!(!number.has_point(), "with --minor-units, an amount must not have a decimal point");
         Ok(ExpectedAmount::Minor(number.quantity(None)?))
     }
 }

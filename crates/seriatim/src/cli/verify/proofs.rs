@@ -18,10 +18,10 @@ use super::read;
 use super::trust::{TakenOnTrust, TrustFileArgument};
 use crate::cli::evidence::{EvidenceFile, start_replay};
 
-/// Check a prover's attestation of a run of batches
+/// Verify a prover's attestation for a range of batches
 ///
-/// With --evidence, the command replays the batches, verifies their signatures, and compares the result with the attestation.
-/// Without it, only the prover's signature is checked. Needs no network.
+/// With --evidence, the command replays the batches, verifies their signatures, and compares the result with the
+/// attestation. Without --evidence, only the prover's signature is checked. Works offline.
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Examples:
@@ -30,9 +30,9 @@ Examples:
     --save-evidence e.bin
   seriatim verify attestation 17.json --trust trust.toml --evidence e.bin
 
-Exit code 0: the attestation holds. 1: it does not.")]
+Exit codes: 0 the attestation is valid and its verdict is `proved`, 1 otherwise.")]
 pub(crate) struct AttestationArguments {
-    /// File with the attestation, as bytes, in hexadecimal or as JSON; - reads standard input
+    /// Attestation file, in binary, hexadecimal or JSON; - reads standard input
     #[arg(value_name = "FILE")]
     file: PathBuf,
     #[command(flatten)]
@@ -40,10 +40,11 @@ pub(crate) struct AttestationArguments {
     /// Without a trust file: key of a prover that you trust; repeat for several
     #[arg(long = "prover-key", value_name = "KEY", value_delimiter = ',')]
     prover_keys: Vec<Party>,
-    /// Evidence file that `verify ledger --save-evidence` wrote, with the ledger's batches from the first one on
+    /// Evidence file written by `verify ledger --save-evidence`. It must start at the first batch, unless you pass
+    /// --replay-copy
     #[arg(long, value_name = "FILE")]
     evidence: Option<PathBuf>,
-    /// Copy of a replay that ends where the evidence begins, if the evidence does not begin with the first batch
+    /// Checkpoint at which the evidence starts. Required if the evidence does not start at the first batch
     #[arg(long, value_name = "FILE", requires = "evidence")]
     replay_copy: Option<PathBuf>,
     /// Print JSON instead of text
@@ -55,7 +56,9 @@ pub(super) fn attestation(arguments: &AttestationArguments) -> anyhow::Result<Ex
     let AttestationFile { attestation, number, .. } = read(&arguments.file, "attestation", AttestationFile::read)?;
     let mut taken = TakenOnTrust::default();
     if let Some(number) = number {
-        taken.add(format!("that it is attestation number {number} of the ledger, as the file says: nobody signs that"));
+        taken.add(format!(
+            "that this is attestation number {number} of the ledger (the number in the file is not signed)"
+        ));
     }
     let provers = match arguments.trust.open(!arguments.prover_keys.is_empty())? {
         Some(file) => {
@@ -63,19 +66,24 @@ pub(super) fn attestation(arguments: &AttestationArguments) -> anyhow::Result<Ex
             vec![attestation.prover]
         }
         None if arguments.prover_keys.is_empty() => {
-            bail!("say whom to trust: give --trust FILE (`seriatim trust init` makes one), or --prover-key")
+            bail!(
+                "no trusted keys were specified: pass --trust FILE (created by `seriatim trust init`) or --prover-key"
+            )
         }
         None => {
-            taken.add("that the keys on the command line are those of the ledger's provers, and are not retired");
-            taken.add("that the attested batches are those of your ledger: without a trust file, no name and no head was compared");
+            taken.add("that the keys on the command line belong to the ledger's provers and are not retired");
+            taken.add(
+                "that the attested batches belong to your ledger (checking the ledger name and head requires a \
+                 trust file)",
+            );
             arguments.prover_keys.clone()
         }
     };
     attestation.verify_signature(&provers).context("the attestation is not valid")?;
     match (&arguments.evidence, &arguments.replay_copy) {
-        (None, _) => taken.add("that this one prover judged truly: no batch was replayed here"),
+        (None, _) => taken.add("that this prover's verdict is correct (this command replayed no batches)"),
         (Some(_), Some(_)) => {
-            taken.add("that the copy of the replay is the ledger's state: nothing before it was replayed")
+            taken.add("that the checkpoint matches the ledger's state (earlier batches were not replayed)")
         }
         (Some(_), None) => {}
     }
@@ -112,10 +120,11 @@ pub(super) fn attestation(arguments: &AttestationArguments) -> anyhow::Result<Ex
             attestation.findings.versions.checker,
         );
         if attestation.covers_signatures() {
-            println!("  it covers the signatures of these transactions");
+            println!("  the attestation covers the signatures of these transactions");
         } else if verdict.is_proved() {
             println!(
-                "  it does not cover the signatures of these transactions: its prover's program did not verify them"
+                "  the attestation does not cover the signatures of these transactions, because the prover's \
+                 release did not verify them"
             );
         }
         println!(
@@ -123,7 +132,7 @@ pub(super) fn attestation(arguments: &AttestationArguments) -> anyhow::Result<Ex
             if replayed {
                 "proved: replaying the evidence gives exactly this result, and every signature in it is valid"
             } else {
-                "not checked: whether the verdict is right. To check it, give the evidence with --evidence"
+                "not checked: whether the verdict is correct. To check it, pass --evidence"
             }
         );
         taken.print();
@@ -140,18 +149,19 @@ fn replay(file: &Path, copy: Option<&Path>, attestation: &Attestation) -> anyhow
     let mut replay = start_replay(copy, statement.cluster)?;
     if replay.frontier().batch >= statement.first_batch {
         bail!(
-            "the copy of the replay ends with batch {}, and the attestation begins earlier: give an earlier copy",
+            "the checkpoint is at batch {}, but must precede the first attested batch: use an earlier checkpoint",
             replay.frontier().batch
         );
     }
     let (mut replayed, mut dismissed) = (BTreeMap::new(), DismissedProvers::default());
     while replay.frontier().batch < statement.last_batch {
         let Some(record) = evidence.next()? else {
-            bail!("{} ends with batch {}, before the attestation does", file.display(), replay.frontier().batch);
+            bail!("{} ends with batch {}, before the last attested batch", file.display(), replay.frontier().batch);
         };
         let here = client::replay_batch(&record, &mut replay).with_context(|| {
             format!(
-                "{} is wrong, or the ledger is (`verify ledger` with the endpoints of all nodes tells which)",
+                "either {} or the ledger itself is incorrect (to find out which, run `verify ledger` with the \
+                 endpoints of all nodes)",
                 file.display()
             )
         })?;
@@ -161,7 +171,7 @@ fn replay(file: &Path, copy: Option<&Path>, attestation: &Attestation) -> anyhow
         }
     }
     let holds = dismissed.permit(attestation).and_then(|()| client::compare(attestation, &replayed));
-    holds.map_err(|why| anyhow::anyhow!("the attestation does not hold: {why}"))
+    holds.map_err(|why| anyhow::anyhow!("the attestation is not valid: {why}"))
 }
 
 /// Checks that the trust file has the attestation's prover for its time, and that its ledger can have the attested history.
@@ -173,7 +183,7 @@ fn check_against(file: &TrustFile, attestation: &Attestation, taken: &mut TakenO
     let (comparison, newest) = (trust.compare_unsigned(&end)?, trust.newest().head.batch);
     if !trust.trusts_prover(prover, &statement.after) {
         let why = if trust.all_provers().contains(prover) {
-            "was retired before its last batch"
+            "was retired before the last attested batch"
         } else {
             "is not in the trust file"
         };
@@ -181,14 +191,18 @@ fn check_against(file: &TrustFile, attestation: &Attestation, taken: &mut TakenO
     }
     taken.file(file);
     match comparison {
-        None => bail!("it is about another history than that of batch {newest}, which the nodes have signed"),
+        None => bail!("the attested history conflicts with the signed head of batch {newest} in the trust file"),
         Some(HeadComparison::SameLog) => {}
         Some(_) => taken.add(format!(
-            "that the attested batches are those of the ledger: offline, they cannot be compared with batch {newest} in the trust file"
+            "that the attested batches belong to the ledger (they cannot be compared offline with batch {newest} \
+             in the trust file)"
         )),
     }
     if !trust.keys().provers.keys.contains(prover) {
-        taken.add("that it was signed before its prover was retired: whoever has that key could sign it today");
+        taken.add(
+            "that the attestation was signed before its prover was retired (anyone with the retired key could \
+             still sign it)",
+        );
     }
     Ok(())
 }

@@ -13,10 +13,10 @@ use super::expectation::ExpectationArguments;
 use super::trust::{TrustArguments, Trusted};
 use super::verdict::{FileReport, refusal};
 
-/// Check a receipt, and say what it proves
+/// Verify a receipt and print what it proves
 ///
-/// The outcome must be in a log whose head the trusted nodes have signed. Every signature in the file must hold, and every readable
-/// part must agree with what is signed. Needs no network.
+/// The outcome must be in a log whose head the trusted nodes have signed. Every signature in the file must be valid,
+/// and the human-readable fields must match the signed data. Works offline.
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Examples:
@@ -26,9 +26,10 @@ Examples:
   curl -s http://a:7480/v1/receipts/TRANSACTION | seriatim verify receipt - --strict --trust trust.toml
 
 Get the keys from the ledger's operators, not from the party that gives you the receipt.
-Exit code 0: the receipt proves what is printed, which may be that nothing was paid: use --expect. 1: it is not valid, or not as expected.")]
+Exit codes: 0 the receipt is valid, 1 it is invalid or does not match --expect. A valid receipt may prove that nothing
+was paid, so use --expect to check the outcome.")]
 pub(crate) struct ReceiptArguments {
-    /// File with the receipt, as bytes, in hexadecimal or as JSON; - reads standard input
+    /// Receipt file, in binary, hexadecimal or JSON; - reads standard input
     #[arg(value_name = "FILE")]
     file: PathBuf,
     #[command(flatten)]

@@ -12,10 +12,11 @@ use super::expectation::ExpectationArguments;
 use super::trust::TrustArguments;
 use super::verdict::{FileReport, refusal};
 
-/// Check a settlement's proof, and say whether it has settled
+/// Verify a settlement proof and print whether the settlement took place
 ///
-/// The trusted nodes must have signed a log with each of its transactions, and the trusted provers must have proved that log. Every
-/// signature in the file must hold. Needs no network. The file comes from a desk, or from `seriatim wallet proof`.
+/// Every transaction in the file must be in a log that the trusted nodes have signed and the trusted provers have
+/// proved. Every signature in the file must be valid. Get the file from a desk or with `seriatim wallet proof`. Works
+/// offline.
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Examples:
@@ -25,9 +26,10 @@ Examples:
   seriatim verify proof T-1.proof --cluster venue --node-key 6ace85… --node-key da6de5… --node-key 0229e0… --prover-key 67dc93…
 
 Get the keys from the ledger's operators, not from the party that gives you the file.
-Exit code 0: the file proves what is printed, which may be a mere proposal: use --expect. 1: it is not valid, or not as expected.")]
+Exit codes: 0 the proof is valid, 1 it is invalid or does not match --expect. A valid file may prove only a proposal,
+so use --expect to check the outcome.")]
 pub(crate) struct SettlementProofArguments {
-    /// The file; - reads standard input
+    /// Proof file; - reads standard input
     #[arg(value_name = "FILE")]
     file: PathBuf,
     #[command(flatten)]

@@ -19,7 +19,7 @@ const TRUST_VARIABLE: &str = "SERIATIM_TRUST";
 /// The trust file of a verification.
 #[derive(Debug, Args)]
 pub(super) struct TrustFileArgument {
-    /// Trust file, from `seriatim trust init`; it replaces the flags that name keys [env: SERIATIM_TRUST]
+    /// Trust file created by `seriatim trust init`, used instead of the key flags [env: SERIATIM_TRUST]
     #[arg(long, value_name = "FILE")]
     trust: Option<PathBuf>,
 }
@@ -28,7 +28,7 @@ impl TrustFileArgument {
     /// The trust file, unless flags name keys or there is none.
     pub(super) fn open(&self, flags_name_keys: bool) -> anyhow::Result<Option<TrustFile>> {
         if flags_name_keys {
-            ensure!(self.trust.is_none(), "give either --trust or keys, not both");
+            ensure!(self.trust.is_none(), "pass either --trust or keys, not both");
             return Ok(None);
         }
         let named = std::env::var_os(TRUST_VARIABLE).filter(|path| !path.is_empty()).map(PathBuf::from);
@@ -47,16 +47,19 @@ pub(super) struct TrustArguments {
     /// Without a trust file: key of a node that you trust; repeat for several
     #[arg(long = "node-key", value_name = "KEY", value_delimiter = ',', requires = "cluster")]
     node_keys: Vec<Party>,
-    /// How many of the nodes must have signed the head [default, and the least with a trust file: a majority]
+    /// Number of nodes that must have signed the head. With a trust file, at least a majority is always required
+    /// [default: a majority]
     #[arg(long, value_name = "COUNT")]
     require: Option<usize>,
     /// The same as --require
     #[arg(long, value_name = "COUNT", conflicts_with = "require")]
     require_nodes: Option<usize>,
-    /// Without a trust file: key of a prover that you trust; repeat for several. Without any, no attestation is checked
+    /// Without a trust file: key of a prover that you trust; repeat for several. If omitted, attestations are not
+    /// checked
     #[arg(long = "prover-key", value_name = "KEY", value_delimiter = ',', requires = "node_keys")]
     prover_keys: Vec<Party>,
-    /// How many of the provers must have proved each batch [default: 1; with a trust file, at least what it requires]
+    /// Number of provers that must have proved each batch. A trust file's own threshold cannot be lowered [default: 1,
+    /// or the trust file's threshold]
     #[arg(long, value_name = "COUNT")]
     require_provers: Option<usize>,
 }
@@ -94,7 +97,8 @@ impl TrustArguments {
             }
             None => {
                 let name = self.cluster.clone().filter(|_| !self.node_keys.is_empty()).context(
-                    "say whom to trust: give --trust FILE (`seriatim trust init` makes one), or --cluster and --node-key",
+                    "no trusted keys were specified: pass --trust FILE (created by `seriatim trust init`), or \
+                     --cluster and --node-key",
                 )?;
                 ensure!(
                     self.require_provers.unwrap_or(0) == 0 || !self.prover_keys.is_empty(),
@@ -103,7 +107,7 @@ impl TrustArguments {
                 let keys: Vec<Party> = BTreeSet::from_iter(self.node_keys.iter().copied()).into_iter().collect();
                 let required = require.unwrap_or(keys.len() / 2 + 1).max(1);
                 let provers = self.require_provers.unwrap_or(1).max(1) * usize::from(!self.prover_keys.is_empty());
-                taken.add("that the keys on the command line are the ledger's, and are not retired");
+                taken.add("that the keys on the command line belong to the ledger and are not retired");
                 TrustSource::Flags {
                     nodes: TrustedNodes { cluster: ClusterId::of_name(&name), keys, required },
                     provers: TrustedProvers::new(self.prover_keys.iter().copied(), provers),
@@ -144,12 +148,12 @@ impl Trusted {
         let update = awaiting_nodes(file.update(client, Acceptance::default())).await?;
         if file.trust().fingerprint() != before {
             self.taken.add(format!(
-                "that its governors meant the changes which lead to the fingerprint {}",
+                "that the governors intended the signed changes that led to the fingerprint {}",
                 file.trust().fingerprint()
             ));
         }
         if !file.is_saved() {
-            eprintln!("The trust file is read-only: it does not keep the newest head");
+            eprintln!("The trust file is read-only, so the newest head was not saved");
         }
         Ok(Some(update))
     }
@@ -178,8 +182,7 @@ impl Trusted {
 
     /// Notes that no head was compared.
     pub(super) fn also_no_fork(&mut self) {
-        self.taken
-            .add("that the ledger has not forked or been rolled back: without a trust file, no head was compared");
+        self.taken.add("that the ledger has not forked or been rolled back (checking this requires a trust file)");
     }
 
     /// The nodes that count for a head. The caller checks that enough of them have signed.
@@ -191,12 +194,15 @@ impl Trusted {
                 let (present, epoch) = (&file.trust().keys().nodes.keys, signed.head.epoch);
                 if !nodes.keys.iter().eq(present) {
                     self.taken.add(format!(
-                        "that the head was signed in epoch {epoch}, as it says: other nodes count now, and whoever has the keys of \
-                         that time could sign it today"
+                        "that the head was signed in epoch {epoch}, as it claims (the node keys have changed \
+                         since, and anyone with the old keys could still sign it)"
                     ));
                 }
                 if epoch > file.trust().newest().head.epoch {
-                    self.taken.add("that the keys are still the same: the ledger's settings have changed since the trust file was updated");
+                    self.taken.add(
+                        "that the trusted keys are still current (the ledger's settings have changed since the \
+                         trust file was updated)",
+                    );
                 }
                 nodes
             }
@@ -223,18 +229,22 @@ impl Trusted {
         if let Some(present) = self.file().map(|file| file.trust().keys().provers.clone()) {
             if provers.required < usize::from(present.required) {
                 self.taken.add(format!(
-                    "that the head is of epoch {}, as it says: fewer provers were required then",
+                    "that the head dates from epoch {}, as it claims (fewer provers were required then)",
                     head.epoch
                 ));
             }
             if attestations.iter().any(|it| provers.keys.contains(&it.prover) && !present.keys.contains(&it.prover)) {
-                self.taken
-                    .add("that a retired prover signed before its retirement: whoever has that key could sign today");
+                self.taken.add(
+                    "that a retired prover signed before its retirement (anyone with the retired key could still \
+                     sign)",
+                );
             }
         }
         if provers.required > 0 {
-            self.taken
-                .add(format!("that {} judged truly: no batch was replayed here", one_of(provers.required, "prover")));
+            self.taken.add(format!(
+                "that {} reached the correct verdict (this command replayed no batches)",
+                one_of(provers.required, "prover")
+            ));
         }
         provers
     }
@@ -250,14 +260,15 @@ impl Trusted {
         }
         let (batch, newest) = (signed.head.batch, file.trust().newest().head.batch);
         let later = match file.is_saved() {
-            true => "The trust file keeps the head, and `seriatim trust update` compares it",
-            false => "The trust file is read-only, so it does not keep the head",
+            true => "The head was saved in the trust file: run `seriatim trust update` to check it",
+            false => "The trust file is read-only, so the head was not saved",
         };
         self.taken.add(format!(
-            "that batch {batch} and batch {newest}, the newest in the trust file, are of one history: offline, they cannot be compared. {later}"
+            "that batch {batch} belongs to the same history as batch {newest}, the newest in the trust file \
+             (they cannot be compared offline). {later}"
         ));
         if file.trust().may_be_lost(&signed.head) {
-            self.taken.add(format!("that batch {batch} was kept when the ledger was rolled back since"));
+            self.taken.add(format!("that batch {batch} survived the later rollback of the ledger"));
         }
         Ok(())
     }
@@ -293,7 +304,7 @@ impl TakenOnTrust {
     pub(super) fn file(&mut self, file: &TrustFile) {
         let (path, trust) = (file.path().display().to_string(), file.trust());
         self.add(format!(
-            "that the trust file {} has the keys of ledger {}: its fingerprint is {}",
+            "that the trust file {} lists the genuine keys of ledger {}: its fingerprint is {}",
             client::visible_text(&path),
             quoted_text(trust.name()),
             trust.fingerprint()
@@ -302,10 +313,10 @@ impl TakenOnTrust {
 
     fn nodes(&mut self, nodes: &TrustedNodes) {
         self.add(match (nodes.required, nodes.keys.len()) {
-            (1, 1) => "that the only node signs nothing but the ledger's one history".to_owned(),
-            (1, of) => format!("that none of the {of} nodes signs anything but the ledger's one history"),
+            (1, 1) => "that the only node does not sign a false history".to_owned(),
+            (1, of) => format!("that none of the {of} nodes signs a false history"),
             (required, of) => {
-                format!("that no {required} of the {of} nodes sign anything but the ledger's one history")
+                format!("that no {required} of the {of} nodes collude to sign a false history")
             }
         });
     }

@@ -46,7 +46,7 @@ pub(super) fn refusal(what: &str, fault: &InvalidFile, trusted: &Trusted) -> any
     {
         format!("it is not from a ledger named {}", quoted_text(trusted.name()))
     } else if let InvalidFile::Transaction { fault: InvalidProof::OtherTransaction, .. } = fault {
-        "the transaction in the file is not the one that it proves".to_owned()
+        "the transaction in the file does not match the proved transaction id".to_owned()
     } else if matches!(fault, InvalidFile::Unreadable(_)) {
         let other = if what == "proof" { "receipt" } else { "proof" };
         format!("{fault}. If it is a {other}, use `seriatim verify {other}`")
@@ -122,7 +122,7 @@ impl<'a> FileReport<'a> {
     fn note_trust(&self, trusted: &mut Trusted) {
         let transactions = &self.file.transactions;
         if transactions.iter().any(|it| it.provers.is_empty()) {
-            trusted.also("that the nodes reached the right outcome: no prover's word on it was checked");
+            trusted.also("that the nodes computed the correct outcome (no prover attestation was checked)");
         }
         if transactions.iter().any(|it| it.signature_provers.is_empty()) {
             trusted.also("that the validators verified the signatures of the transactions that are not in the file");
@@ -136,10 +136,14 @@ impl<'a> FileReport<'a> {
     fn unchecked(&self) -> Vec<String> {
         let mut lines = self.file.unchecked.clone();
         if self.file.transactions.iter().any(|it| it.transaction.is_none()) {
-            lines.push("what the transaction does, and its parties' signatures: the file lacks it".to_owned());
+            lines.push(
+                "the transaction's effects and its parties' signatures, because the file does not include the \
+                 transaction"
+                    .to_owned(),
+            );
         }
         if self.arguments.has_state() && !self.arguments.has_legs() && !self.shown.is_empty() {
-            lines.push("whether parties and amounts are those that you expect: state them with --leg".to_owned());
+            lines.push("whether the parties and amounts are as you expect: specify them with --leg".to_owned());
         }
         lines
     }
@@ -155,7 +159,7 @@ impl<'a> FileReport<'a> {
         }
         let others = self.file.settlements.len() - self.shown.len();
         if others > 0 {
-            println!("  other settlements in the file, which the verdict is not about: {others}");
+            println!("  other settlements in the file, not covered by the verdict: {others}");
         }
         self.file.transactions.iter().for_each(|transaction| print_transaction(transaction, trusted.name()));
         if self.arguments.has_state() {
@@ -212,10 +216,10 @@ impl<'a> FileReport<'a> {
             });
         }
         if settlement.state == ProofVerdict::Proposed {
-            lines.push("the file cannot tell what became of the proposal: get a newer one".to_owned());
+            lines.push("the file does not show whether the proposal settled later: fetch a newer proof".to_owned());
         } else if settlement.state != ProofVerdict::Settled {
             lines.push(
-                "the file cannot tell whether other funds were locked to these terms, before or since".to_owned(),
+                "the file does not show whether other funds were locked to these terms, earlier or later".to_owned(),
             );
         }
         let assets =
@@ -268,8 +272,8 @@ impl<'a> FileReport<'a> {
 
 fn unexpected(why: &UnmetExpectation, lacks_transaction: bool) -> anyhow::Error {
     let advice = match (lacks_transaction, why) {
-        (true, _) => ". The file lacks the transaction: get it with `wallet receipt --with-transaction`",
-        (false, UnmetExpectation::Amount { .. }) => ". To compare minor units, give --minor-units",
+        (true, _) => ". The file does not include the transaction: fetch it with `wallet receipt --with-transaction`",
+        (false, UnmetExpectation::Amount { .. }) => ". To compare minor units, pass --minor-units",
         (false, _) => "",
     };
     anyhow!("the file does not prove what you expect: {why}{advice}")

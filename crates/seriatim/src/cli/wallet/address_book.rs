@@ -13,7 +13,7 @@ pub(super) fn name(file: &Path, name: Option<&str>, meaning: Option<&str>, as_js
     match (name, meaning) {
         (Some(name), Some(party)) => book.name_party(name, book.party(party)?)?,
         (Some(asset), None) if asset.contains('@') => book.name_asset(book.asset(asset)?)?,
-        (Some(_), None) => anyhow::bail!("write `name NAME PARTY` for a party, or `name SYMBOL@ISSUER` for an asset"),
+        (Some(_), None) => anyhow::bail!("use `name NAME PARTY` for a party, or `name SYMBOL@ISSUER` for an asset"),
         (None, _) => {}
     }
     if name.is_some() {

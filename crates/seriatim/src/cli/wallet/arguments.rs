@@ -12,7 +12,7 @@ use super::{settle, swap};
 use crate::cli::endpoints::NamedEndpoints;
 use crate::cli::typed;
 
-/// Act as one party: hold, issue, pay, propose and settle.
+/// Issue, transfer and swap assets with one party's key.
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Alice swaps 100 of her CASH for 5 of Bob's BOND:
@@ -24,22 +24,25 @@ Alice swaps 100 of her CASH for 5 of Bob's BOND:
   seriatim wallet --key bob.key accept TERMS
   seriatim wallet --key bob.key balance
 
-The same in one transaction, by passing a file there and back:
+The same swap in one transaction, by exchanging files:
   seriatim wallet --key alice.key offer BOB 100 CASH@ALICE 5 BOND@BOB -o offer.txt
   seriatim wallet --key bob.key countersign offer.txt -o accepted.txt --expect ALICE 5 BOND@BOB 100 CASH@ALICE
   seriatim wallet --key alice.key submit accepted.txt
   seriatim wallet outcome accepted.txt
 
-Write a party as its key in hexadecimal, or as its address (`party1…`), which detects typing errors, or by its `name`,
-such as \"Société Générale\", an LEI or a BIC. References and names that look the same are the same (docs/desk/overview.md).
-Write an asset as SYMBOL@ISSUER, or as SYMBOL alone if the address book has it or this party issues it.
-A number with a decimal point, such as 1000.50, counts whole units of an asset that its issuer has described (`describe`).
-A number without one counts minor units. At a terminal, the wallet asks first if the asset has decimals.")]
+Specify a party by its hexadecimal key, its checksummed address (`party1…`), or its name in the address book, such as
+\"Société Générale\", an LEI or a BIC. References and names that look identical are treated as equal (see
+docs/desk/overview.md). Specify an asset as SYMBOL@ISSUER, or as SYMBOL alone if it is in the address book or this
+party issues it.
+
+An amount with a decimal point, such as 1000.50, is in whole units, and requires that the issuer has set the asset's
+decimals with `describe`. An amount without a decimal point is in minor units. In a terminal, the wallet asks you to
+confirm such an amount if the asset has decimals.")]
 pub(crate) struct WalletArguments {
     /// File with the party's private key
     #[arg(long, env = "SERIATIM_KEY", value_name = "FILE", default_value = "wallet.key", global = true)]
     pub(super) key: PathBuf,
-    /// File with names of parties and assets [default: address-book.toml beside the key]
+    /// Address book file with the names of parties and assets [default: address-book.toml next to the key file]
     #[arg(long, env = "SERIATIM_ADDRESS_BOOK", value_name = "FILE", global = true)]
     pub(super) address_book: Option<PathBuf>,
     #[command(flatten)]
@@ -47,7 +50,7 @@ pub(crate) struct WalletArguments {
     /// Print JSON instead of text
     #[arg(long, global = true)]
     pub(super) json: bool,
-    /// Do not ask whether a number without a decimal point is meant in minor units
+    /// Treat an amount without a decimal point as minor units without asking for confirmation
     #[arg(long, visible_alias = "yes", global = true)]
     pub(super) minor_units: bool,
     #[command(subcommand)]
@@ -56,14 +59,15 @@ pub(crate) struct WalletArguments {
 
 #[derive(Debug, Clone, Copy, Args)]
 pub(super) struct PartyFormat {
-    /// Print the party as an address (`party1…`), which detects typing errors
+    /// Print the party as an address (`party1…`), whose checksum detects typing errors
     #[arg(long)]
     pub(super) address: bool,
 }
 
 #[derive(Debug, Clone, Args)]
 pub(super) struct ReferenceOption {
-    /// This party's own name for it, up to 140 bytes. Whoever sees the transaction reads it, and a second use is rejected, also of one that looks the same
+    /// This party's identifier for the settlement, up to 140 bytes, visible to anyone who can read the transaction.
+    /// Reusing a reference, or one that looks identical, is rejected
     #[arg(long)]
     pub(super) reference: Option<ReferenceForms>,
 }
@@ -75,37 +79,37 @@ pub(super) enum WalletCommand {
     /// Print this party's public key
     #[command(alias = "address")]
     Party(PartyFormat),
-    /// Print a pass, with which anybody can read this party's business on a private ledger until it expires
+    /// Print a read credential, which lets its holder read this party's data on a private ledger until it expires
     ///
-    /// Give it to a desk (POST /v1/passes), or send it to a node in the header Seriatim-Pass. It moves nothing, and cannot be
-    /// revoked. The wallet's own commands need none.
+    /// Give the credential to a desk (POST /v1/passes), or send it to a node in the Seriatim-Pass header. It cannot
+    /// move funds and cannot be revoked. The wallet's own commands do not need one.
     Pass {
-        /// How long it is valid, at most 24h
+        /// How long the credential is valid, at most 24h
         #[arg(long, value_name = "TIME", default_value = "1h", value_parser = crate::cli::typed::expiry)]
         valid_for: std::time::Duration,
     },
-    /// Print what this party holds
+    /// Print this party's balances
     Balance,
-    /// Issue a quantity of an asset of this party
+    /// Issue a quantity of an asset, with this party as the issuer
     Issue {
         /// The asset's symbol
         symbol: Symbol,
         /// Quantity to issue
         #[arg(allow_negative_numbers = true)]
         quantity: DecimalAmount,
-        /// Party that receives it [default: this party]
+        /// Party that receives the issued quantity [default: this party]
         #[arg(long)]
         to: Option<String>,
         #[command(flatten)]
         given: ReferenceOption,
     },
-    /// Give an asset of this party a name and decimals, for ever
+    /// Set the name and decimals of an asset that this party issues. They cannot be changed later
     Describe {
         /// The asset's symbol
         symbol: Symbol,
-        /// Its name, such as "US dollar"
+        /// The asset's name, such as "US dollar"
         name: AssetName,
-        /// One whole unit is ten to this power minor units
+        /// Number of decimal places. For example, 2 means that one whole unit is 100 minor units
         #[arg(long, value_parser = clap::value_parser!(u8).range(..=i64::from(DECIMALS_MAX)))]
         decimals: u8,
     },
@@ -137,9 +141,9 @@ pub(super) enum WalletCommand {
         #[command(flatten)]
         given: ReferenceOption,
     },
-    /// Propose a swap and lock what this party pays
+    /// Propose a swap and lock this party's funds for it
     Propose {
-        /// The party that is to accept the terms
+        /// The counterparty, which must accept the proposal
         with: String,
         /// Quantity that this party pays
         #[arg(allow_negative_numbers = true)]
@@ -157,7 +161,7 @@ pub(super) enum WalletCommand {
         #[command(flatten)]
         given: ReferenceOption,
     },
-    /// List the open proposals that name this party
+    /// List the open proposals that involve this party
     #[command(alias = "list-proposals")]
     Proposals,
     /// Accept a proposal and settle it
@@ -167,32 +171,32 @@ pub(super) enum WalletCommand {
         #[command(flatten)]
         given: ReferenceOption,
     },
-    /// Reject a proposal, which returns everything locked to it to the owners
+    /// Reject a proposal and return its locked funds to their owners
     Reject {
         /// Id of the terms, as `proposals` shows it
         terms: TermsId,
     },
-    /// Take back what this party locked to a proposal
+    /// Withdraw from a proposal and unlock this party's funds
     Withdraw {
         /// Id of the terms
         terms: TermsId,
     },
-    /// Take back what this party locked to a proposal that has expired
+    /// Unlock this party's funds from an expired proposal
     Expire {
         /// Id of the terms
         terms: TermsId,
     },
     #[command(flatten)]
     Swap(swap::SwapCommand),
-    /// Settle a file of trades or payments: CSV, or ISO 20022
+    /// Settle the trades or payments in a CSV, spreadsheet or ISO 20022 file
     Settle(settle::SettleArguments),
-    /// Print every transaction that changed what this party holds, oldest first, as far back as history is kept
+    /// Print every retained transaction that changed this party's holdings, oldest first
     History,
-    /// Print the payment or the terms with a reference
+    /// Look up a payment or terms by reference
     Find {
         /// The reference
         reference: ReferenceForms,
-        /// The party whose reference it is [default: this party]
+        /// The party that owns the reference [default: this party]
         #[arg(long, value_name = "PARTY")]
         of: Option<String>,
     },
@@ -206,12 +210,12 @@ pub(super) enum WalletCommand {
         /// Id of the transaction
         id: TransactionId,
     },
-    /// Fetch the proof of a settlement as it stands, for `seriatim verify proof`
+    /// Fetch a proof of a settlement's current state, for `seriatim verify proof`
     Proof {
         /// The settlement's reference
         #[arg(required_unless_present = "terms")]
         reference: Option<ReferenceForms>,
-        /// The party whose reference it is [default: this party]
+        /// The party that owns the reference [default: this party]
         #[arg(long, value_name = "PARTY", requires = "reference")]
         of: Option<String>,
         /// Id of the terms, instead of a reference
@@ -228,7 +232,8 @@ pub(super) enum WalletCommand {
         /// File to write the receipt to
         #[arg(long, short)]
         output: PathBuf,
-        /// Write JSON that also has the transaction, so that the receipt proves its legs and references
+        /// Write the receipt as JSON and include the transaction, so that the receipt also proves the legs and
+        /// references
         #[arg(long)]
         with_transaction: bool,
     },

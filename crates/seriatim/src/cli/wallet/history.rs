@@ -56,7 +56,7 @@ async fn changes(client: &Client, party: Party, first: u64, newest: u64) -> Resu
     let mut updates = client.updates(&watch).await?;
     let mut reached = 0;
     while reached < newest {
-        let ended = || Err(Problem::new(ProblemKind::OutcomeUnknown, "the node ended the stream"));
+        let ended = || Err(Problem::new(ProblemKind::OutcomeUnknown, "the node closed the stream"));
         let update = updates.next().await.unwrap_or_else(ended)?;
         reached = update.head.batch;
         changes.extend(changes_of(party, &update));
@@ -94,7 +94,7 @@ async fn with_counterparties(client: &Client, party: Party, change: HistoryEntry
     let status = client.transaction(&change.record.transaction, Consistency::Local, true).await?;
     // the transaction has just been pruned, or the node lags behind
     let Some(body) = status.body else { return Ok(change) };
-    let received = ReceivedTransaction::decode(&body).context("a transaction of the history cannot be read")?;
+    let received = ReceivedTransaction::decode(&body).context("cannot decode a transaction in the history")?;
     let mut nets: BTreeMap<(AssetType, Party), i128> = BTreeMap::new();
     let mut pay = |asset: AssetType, from: Party, to: Party, units: i128| {
         for (holder, units) in [(from, units.saturating_neg()), (to, units)] {

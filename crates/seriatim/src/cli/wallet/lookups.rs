@@ -23,7 +23,8 @@ pub(super) async fn transaction(client: &Client, id: &TransactionId) -> anyhow::
     if status.sequenced.is_none() && status.forgotten_until.unix_millis() > 0 {
         let until = history::time(status.forgotten_until);
         eprintln!(
-            "it was never ordered, or it is forgotten: the ledger no longer knows transactions that had expired by {until}"
+            "the transaction never entered the log, or was pruned: the ledger no longer retains transactions \
+             that expired by {until}"
         );
     }
     Ok(if status.sequenced.is_some() { ExitCode::SUCCESS } else { ExitCode::FAILURE })
@@ -46,7 +47,7 @@ pub(super) async fn find(
     let Some((event, head)) = found else {
         let mut absent = Problem::not_found("settlement with the reference", written);
         if let Some(warning) = forgotten_warning(client).await? {
-            absent.message = format!("{} is known, but {warning}", absent.message);
+            absent.message = format!("{} was found, but {warning}", absent.message);
         }
         return Err(absent.into());
     };
@@ -76,7 +77,8 @@ pub(super) async fn find(
 pub(super) async fn forgotten_warning(client: &Client) -> Result<Option<String>, Problem> {
     Ok(client.forgotten_references(Consistency::Linearizable).await?.forgotten.map(|forgotten| {
         format!(
-            "the ledger has forgotten the references from before {}: the reference may have settled then too. Check your own books",
+            "the ledger has pruned references from before {}, so this reference may have settled before then. \
+             Check your own records",
             history::time(forgotten.until)
         )
     }))
@@ -120,7 +122,9 @@ pub(super) async fn terms(client: &Client, id: &TermsId, as_json: bool) -> anyho
         }
         (_, Some(transaction)) => println!("{word}: ended by transaction {transaction}"),
         (TermsStatus::Expired(_), None) => println!("{word}: `seriatim wallet expire {id}` returns the funds"),
-        (TermsStatus::Unknown, None) => println!("{word}: never proposed, or ended before what the ledger remembers"),
+        (TermsStatus::Unknown, None) => {
+            println!("{word}: the terms were never proposed, or have ended and been pruned")
+        }
         (_, None) => println!("{word}"),
     }
     Ok(if status == TermsStatus::Unknown { ExitCode::FAILURE } else { ExitCode::SUCCESS })

@@ -25,8 +25,8 @@ pub(super) async fn of_reference(
     }
     let mut absent = Problem::not_found("settlement with the reference", visible_text(reference.as_written().as_str()));
     absent.message = match forgotten_warning(client).await? {
-        Some(warning) => format!("{} is known, but {warning}", absent.message),
-        None => format!("{}. If it is another party's reference, name that party with --of", absent.message),
+        Some(warning) => format!("{} was found, but {warning}", absent.message),
+        None => format!("{}. If it is another party's reference, specify that party with --of", absent.message),
     };
     Err(absent)
 }
@@ -50,7 +50,7 @@ pub(super) fn write(file: &ProofFile, output: &Path, as_json: bool) -> anyhow::R
         let waiting = if is_attested {
             ""
         } else {
-            ". Provers have not attested it yet: if the ledger has any, fetch it again later"
+            ". No prover has attested it yet. If the ledger has provers, fetch the proof again later"
         };
         eprintln!("proof written to {}{waiting}", output.display());
     }

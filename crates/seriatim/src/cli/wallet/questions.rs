@@ -20,7 +20,7 @@ pub(super) fn question_text(question: &FileQuestion) -> String {
 pub(super) fn ask(question: &FileQuestion) -> anyhow::Result<String> {
     writeln!(io::stderr(), "{}", question_text(question))?;
     loop {
-        write!(io::stderr(), "Which one holds for the whole file? Type its number, or q if none does: ")?;
+        write!(io::stderr(), "Which option applies to the whole file? Type its number, or q if none does: ")?;
         let mut typed = String::new();
         if io::stdin().read_line(&mut typed)? == 0 || typed.trim() == "q" {
             bail!("nothing was settled: the question was not answered");

@@ -55,7 +55,8 @@ impl WalletSession {
                 let account = self.account().await?;
                 if let Some(known) = self.client.description(&account.asset(symbol), Consistency::Linearizable).await? {
                     bail!(
-                        "{symbol} is described for ever as {} with {} decimals",
+                        "{symbol} is already described as {} with {} decimals, and a description cannot be \
+                         changed",
                         client::quoted_text(known.name.as_str()),
                         known.decimals
                     );
@@ -152,10 +153,12 @@ impl WalletSession {
             .with_context(|| format!("the amount of {}", asset.symbol))?;
         if let Some(decimals @ 1..) = decimals.filter(|_| !amount.has_point()) {
             let (exact, symbol) = (with_decimals(&quantity, decimals), asset.symbol);
-            eprintln!("{quantity} counts minor units, and is {exact} {symbol}: for whole units, write {quantity}.0");
+            eprintln!(
+                "{quantity} is read as minor units, which is {exact} {symbol}. For whole units, write {quantity}.0"
+            );
             if self.confirms_minor_units && !spawn_blocking(move || confirm(&format!("{exact} {symbol}"))).await?? {
                 bail!(
-                    "nothing happened: write the amount with a decimal point, or confirm minor units with --minor-units"
+                    "nothing was submitted: write the amount with a decimal point, or confirm minor units with --minor-units"
                 );
             }
         }
@@ -170,12 +173,14 @@ impl WalletSession {
                     bail!("terms {terms} are {word}: `seriatim wallet transaction {transaction}` shows when")
                 }
                 (_, None) => {
-                    bail!("no proposal with terms {terms} is open: `seriatim wallet proposals` lists those that are")
+                    bail!(
+                        "no proposal with terms {terms} is open: `seriatim wallet proposals` lists the open proposals"
+                    )
                 }
             }
         };
         if !found.terms.names(&self.key.party()) {
-            bail!("{terms} do not name this party: is --key the right file?");
+            bail!("terms {terms} do not involve this party: check that --key is the right file");
         }
         Ok(found)
     }
@@ -249,7 +254,7 @@ impl WalletSession {
     async fn history(&self) -> anyhow::Result<ExitCode> {
         let (first, changes) = history::read(&self.client, self.key.party()).await?;
         if first > 1 {
-            eprintln!("history is kept from batch {first} on: earlier transactions are not listed");
+            eprintln!("history before batch {first} was pruned, so earlier transactions are not listed");
         }
         if self.json {
             println!("{}", changes.iter().map(history::HistoryEntry::json).collect::<Value>());
@@ -302,12 +307,12 @@ impl WalletSession {
             }
             _ if self.json => Ok(ExitCode::FAILURE),
             Outcome::Rejected { rejection, .. } => {
-                bail!("rejected: {rejection}. `seriatim explain {}` says what to do", rejection.code())
+                bail!("rejected: {rejection}. Run `seriatim explain {}` for advice", rejection.code())
             }
             Outcome::Refused { problem } => bail!("nothing happened: {problem}"),
             Outcome::Unknown { token, problem } => {
                 let transaction = token.transaction();
-                bail!("the outcome is unknown: {problem}. Ask for it with `seriatim wallet transaction {transaction}`")
+                bail!("the outcome is unknown: {problem}. Look it up with `seriatim wallet transaction {transaction}`")
             }
         }
     }
@@ -315,7 +320,7 @@ impl WalletSession {
 
 /// Asks whether an amount is the one that was meant. Anything but a yes is a no.
 pub(super) fn confirm(amount: &str) -> io::Result<bool> {
-    write!(io::stderr(), "Go on with {amount}? [y/N] ")?;
+    write!(io::stderr(), "Continue with {amount}? [y/N] ")?;
     let mut typed = String::new();
     io::stdin().read_line(&mut typed)?;
     Ok(["y", "yes"].iter().any(|yes| typed.trim().eq_ignore_ascii_case(yes)))

@@ -36,59 +36,63 @@ const REPORTS_PER_CHUNK: usize = 256;
 
 #[derive(Debug, Args)]
 #[command(after_help = "\
-A file of trades as a spreadsheet saves it:
+An example trade file in CSV:
   reference,side,counterparty,quantity,security,amount,currency
   T-1,buy,bob,5,BOND,502.50,USD
 
   seriatim wallet --key alice.key settle trades.csv --dry-run
   seriatim wallet --key alice.key settle trades.csv --output answer.csv
 
-A trade settles when both parties have sent it under the same reference, in any order. The same file twice settles once.
-Parties and symbols come from the address book (`seriatim wallet name`). In a file, every number counts whole units of a
-described asset, also without a decimal point. The exit code is 1 if a line has failed. The manual is docs/desk/files.md.")]
+A trade settles once both parties have submitted it with the same reference, in either order. Resubmitting a file does
+not settle anything twice. Parties and symbols are looked up in the address book (`seriatim wallet name`). If an asset
+has a description, its amounts in a file are always in whole units, even without a decimal point.
+
+The exit code is 1 if any line fails. See docs/desk/files.md.")]
 pub(super) struct SettleArguments {
     /// CSV, a workbook (xlsx, xls, ods), or XML with ISO 20022 settlement instructions (sese.023); - for standard input
     file: PathBuf,
-    /// Show what each line means, and settle nothing
+    /// Show how each line is interpreted, without settling anything
     #[arg(long)]
     dry_run: bool,
-    /// Write the answer, CSV or ISO 20022 with a result for each line; - for standard output
+    /// Write a result file (CSV or ISO 20022) with the outcome of each line; - for standard output
     #[arg(long, short, value_name = "FILE")]
     output: Option<PathBuf>,
-    /// What stands before the decimals, if the file does not show it
+    /// The decimal separator, if the file is ambiguous
     #[arg(long, value_name = "point|comma")]
     decimal_mark: Option<DecimalMark>,
-    /// Whether the day or the month comes first, if the file does not show it
+    /// Whether dates put the day or the month first, if the file is ambiguous
     #[arg(long, value_name = "dmy|mdy")]
     date_order: Option<DateOrder>,
-    /// What columns mean, such as Account:party,Fee:ignore
+    /// Map column headings to their meanings, such as Account:party,Fee:ignore
     #[arg(long, value_name = "HEADING:MEANING,...")]
     columns: Vec<String>,
-    /// The sheet of a workbook, if several may have trades
+    /// The sheet to read, if several sheets of a workbook could contain trades
     #[arg(long, value_name = "NAME")]
     sheet: Option<String>,
-    /// What becomes of a sheet's hidden rows
+    /// Whether to read or skip hidden rows
     #[arg(long, value_name = "read|skip")]
     hidden_rows: Option<String>,
-    /// Which number counts if a sheet shows a rounded one
+    /// Whether to use the stored or the displayed value of a cell that is displayed rounded
     #[arg(long, value_name = "stored|shown")]
     number_cells: Option<String>,
-    /// Settle rows even if a title speaks against them
+    /// Settle the rows even if a title, such as "Cancelled trades", suggests that they should not be settled as written
     #[arg(long, value_name = "ignore")]
     titles: Option<String>,
-    /// Use this saved mapping, or `none`. By default, the one that was saved for the file's header
+    /// Use this saved mapping, or `none` [default: the mapping saved for the file's header]
     #[arg(long, value_name = "NAME")]
     mapping: Option<String>,
-    /// Save the answers and the file's header under this name, also in a dry run
+    /// Save your answers and the file's header as a mapping with this name, even in a dry run
     #[arg(long, value_name = "NAME")]
     save_mapping: Option<String>,
-    /// The file of saved mappings, such as that of a desk [default: KEY.desk/mappings.toml]
+    /// File that stores the saved mappings, which may be a desk's [default: KEY.desk/mappings.toml]
     #[arg(long, value_name = "FILE")]
     mappings: Option<PathBuf>,
-    /// Set the journal beside the key aside and read the ledger anew: after a restore, or with a new `seriatim dev`
+    /// Archive the wallet's journal (in KEY.desk) and rebuild it from the ledger. Use this after the ledger was
+    /// restored, or with a new `seriatim dev` cluster
     #[arg(long)]
     new_journal: bool,
-    /// Keep that journal although the ledger has pruned what would show that it was not restored. Ask the ledger's operator first
+    /// Keep the journal even though pruning makes it impossible to check that the ledger was not restored from a
+    /// backup. Confirm this with the ledger's operator first
     #[arg(long, conflicts_with = "new_journal")]
     same_ledger: bool,
 }
@@ -104,7 +108,7 @@ pub(super) struct SettlingWallet {
 
 pub(super) async fn run(wallet: SettlingWallet, arguments: SettleArguments) -> anyhow::Result<ExitCode> {
     if wallet.json && arguments.output.as_deref().is_some_and(is_standard_stream) {
-        bail!("--json and `--output -` both write to standard output: name a file for the answer");
+        bail!("--json and `--output -` both write to standard output: pass a file name to --output");
     }
     let input = open_input(&arguments.file)?;
     if let Some(output) = arguments.output.as_deref().filter(|path| !is_standard_stream(path)) {
@@ -113,7 +117,9 @@ pub(super) async fn run(wallet: SettlingWallet, arguments: SettleArguments) -> a
     // the engine would wait for ever for a ledger that is down
     wallet.client.position(Consistency::Linearizable).await?;
     let engine = match Engine::open(wallet.client.clone(), engine_options(&wallet, arguments.new_journal)?) {
-        Err(DeskFault::InUse(_)) => bail!("another file is being settled with this key: wait for its end"),
+        Err(DeskFault::InUse(_)) => {
+            bail!("another file is being settled with this key: wait for that command to finish")
+        }
         opened => opened?,
     };
     if arguments.same_ledger {
@@ -145,7 +151,7 @@ pub(super) async fn run(wallet: SettlingWallet, arguments: SettleArguments) -> a
 fn exit_interrupted(dry_run: bool) -> ! {
     let rest = match dry_run {
         true => "Nothing was settled.",
-        false => "More lines may have settled than they show. Run the same command again: nothing settles twice.",
+        false => "More lines may have settled than are shown. Run the same command again: nothing settles twice.",
     };
     drop(writeln!(io::stderr(), "\nInterrupted: the results are incomplete. {rest}"));
     std::process::exit(INTERRUPTED.into())
@@ -162,7 +168,7 @@ fn open_input(path: &Path) -> anyhow::Result<File> {
     };
     let file = opened.with_context(|| format!("reading {}", path.display()))?;
     if file.metadata()?.is_dir() {
-        bail!("{} is a folder: name one file", path.display());
+        bail!("{} is a directory: specify a single file", path.display());
     }
     Ok(file)
 }
@@ -170,9 +176,12 @@ fn open_input(path: &Path) -> anyhow::Result<File> {
 /// Fails before anything is settled if the answer cannot be written, or would replace a key or a file that this command reads.
 fn check_output(output: &Path, input: &File, wallet: &SettlingWallet) -> anyhow::Result<()> {
     if output.extension().is_some_and(|it| ["xlsx", "xls", "ods"].iter().any(|kind| it.eq_ignore_ascii_case(kind))) {
-        bail!("--output {}: the answer to a workbook is CSV, so let its name end with .csv", output.display());
+        bail!(
+            "--output {}: the results for a workbook are written as CSV, so the file name must end with .csv",
+            output.display()
+        );
     }
-    let unwritable = || format!("the answer cannot be written to {}", output.display());
+    let unwritable = || format!("the result file cannot be written to {}", output.display());
     let Ok(existing) = fs::metadata(output) else {
         return File::create_new(output).and_then(|_| fs::remove_file(output)).with_context(unwritable);
     };
@@ -181,7 +190,7 @@ fn check_output(output: &Path, input: &File, wallet: &SettlingWallet) -> anyhow:
     for (other, what) in read {
         if existing.is_file() && other.is_ok_and(|other| (other.dev(), other.ino()) == (existing.dev(), existing.ino()))
         {
-            bail!("--output {} is {what}: name another file", output.display());
+            bail!("--output {} is {what}: choose another file", output.display());
         }
     }
     // opening and closing a pipe would end its reader
@@ -329,10 +338,10 @@ async fn report(run: FileRun, arguments: &SettleArguments, json: bool) -> anyhow
     }
     // standard error may be the pipe that has been closed
     drop(writeln!(io::stderr(), "{}", summary(&counts, arguments.dry_run)));
-    answers
-        .finish()
-        .context("the answer is incomplete: the same command writes it again, and settles nothing twice")?;
-    listing.finish().context("the list of lines is incomplete")?;
+    answers.finish().context(
+        "the result file is incomplete. Run the same command again to rewrite it, which settles nothing twice",
+    )?;
+    listing.finish().context("the printed results are incomplete")?;
     Ok(if counts.contains_key(&LineStatus::Failed) { ExitCode::FAILURE } else { ExitCode::SUCCESS })
 }
 
@@ -353,10 +362,10 @@ fn summary(counts: &BTreeMap<LineStatus, u64>, dry_run: bool) -> String {
         text.push_str(" This was a dry run: nothing was settled.");
     }
     if counts.contains_key(&LineStatus::Open) {
-        text.push_str(" An open line settles when the counterparty sends it, too.");
+        text.push_str(" An open line settles when the counterparty submits the same trade.");
     }
     if counts.contains_key(&LineStatus::Failed) {
-        text.push_str(" Correct what has failed, and send the whole file again: nothing settles twice.");
+        text.push_str(" Correct the failed lines and resubmit the whole file: nothing settles twice.");
     }
     text
 }

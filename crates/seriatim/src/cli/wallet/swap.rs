@@ -72,7 +72,9 @@ impl WalletSession {
             Some(Some(earlier)) if earlier.terms().legs == legs => {
                 (earlier.terms().clone(), keep_reference(given, earlier.references().first(), &output)?)
             }
-            Some(_) => bail!("{} has something else than an offer of this swap: name another file", output.display()),
+            Some(_) => {
+                bail!("{} already exists and is not an offer of this swap: choose another file", output.display())
+            }
             None => match &given.reference {
                 Some(reference) => (Terms::referenced(legs, &party, reference.plain()), given),
                 None => (Terms { legs, nonce: self.client.nonce() }, given),
@@ -81,7 +83,7 @@ impl WalletSession {
         if let Some(winner) = outcome::settled_by(&self.client, &terms).await? {
             let settled = anyhow::Error::new(Rejection::TermsSettled { terms: terms.id(), winner });
             return Err(
-                settled.context("this swap has settled already: for a new one, give another file and reference")
+                settled.context("this swap has settled already: for a new swap, use another file and reference")
             );
         }
         let share = self.share(&own, given).await?;
@@ -98,7 +100,7 @@ impl WalletSession {
         let (signed, context) = (SignedOffer::read(&file)?, self.client.context().await?);
         let (offer, valid_until) = (&signed.offer, signed.offer.valid_until());
         if offer.check(&context)? != self.key.party() {
-            bail!("the offer is not for this party to accept: is --key the right file?");
+            bail!("the offer is not addressed to this party: check that --key is the right file");
         }
         let own = self.own_legs(offer)?;
         self.show(offer, &own).await?;
@@ -122,7 +124,7 @@ impl WalletSession {
         let given = match is_taken(&output).then(|| AcceptedOffer::read(&output).ok().filter(is_replaced)) {
             Some(Some(earlier)) => keep_reference(given, earlier.reference_of(&self.key.party()), &output)?,
             Some(None) => {
-                bail!("{} has something else than an acceptance of this offer: name another file", output.display())
+                bail!("{} already exists and is not an acceptance of this offer: choose another file", output.display())
             }
             None => given,
         };
@@ -146,8 +148,8 @@ impl WalletSession {
         let AcceptedOffer { signed: SignedOffer { offer, .. }, acceptance } = AcceptedOffer::read(file)?;
         if offer.party() != self.key.party() {
             bail!(
-                "only the party that made the offer can submit it: is --key the right file? `seriatim wallet outcome {}` tells \
-                 what became of it",
+                "only the party that made the offer can submit it: check that --key is the right file. To see \
+                 the swap's status, run `seriatim wallet outcome {}`",
                 file.display()
             );
         }
@@ -191,7 +193,7 @@ impl WalletSession {
             [pays, receives] | [receives, pays] if pays.payer == party && receives.receiver == party => {
                 Ok(OwnLegs { pays, receives })
             }
-            _ => Err(SwapFault::NotAsAgreed("the offer is no swap of one leg for another")),
+            _ => Err(SwapFault::NotAsAgreed("the offer is not a swap with one leg in each direction")),
         }
     }
 
@@ -203,8 +205,8 @@ impl WalletSession {
         let expected = self.legs(with, (&amount(pay)?, pay_asset), (&amount(receive)?, receive_asset)).await?;
         if expected != *own {
             let [expected, offered] = [self.describe(&expected).await?, self.describe(own).await?];
-            let fault = anyhow::Error::new(SwapFault::NotAsAgreed("the offer has other terms"));
-            return Err(fault.context(format!("by the offer, {offered}; by --expect, {expected}")));
+            let fault = anyhow::Error::new(SwapFault::NotAsAgreed("the offer has different terms"));
+            return Err(fault.context(format!("according to the offer, {offered}; according to --expect, {expected}")));
         }
         Ok(true)
     }
@@ -214,7 +216,8 @@ impl WalletSession {
         if self.json || !stdin().is_terminal() || !stderr().is_terminal() {
             let swap = self.describe(own).await?;
             bail!(
-                "nothing was signed: {swap}. To sign that, state it with --expect WITH PAY PAY_ASSET RECEIVE RECEIVE_ASSET"
+                "nothing was signed: {swap}. To sign this swap, confirm it with --expect WITH PAY PAY_ASSET \
+                 RECEIVE RECEIVE_ASSET"
             );
         }
         ensure!(spawn_blocking(|| confirm("signing this swap")).await??, "nothing was signed");
@@ -278,13 +281,15 @@ impl WalletSession {
             println!("{reported}");
         } else if acceptance.is_some() {
             println!(
-                "{word}: send {file} back, for `seriatim wallet submit`. The other party can settle it until {valid_until}"
+                "{word}: send {file} back to the other party, who can settle it with `seriatim wallet submit` \
+                 until {valid_until}"
             );
-            println!("`seriatim wallet outcome {file}` tells whether it has");
+            println!("to check whether the swap has settled, run `seriatim wallet outcome {file}`");
         } else {
-            println!("{word}: send {file} to the other party, for `seriatim wallet countersign`");
+            println!("{word}: send {file} to the other party, who accepts it with `seriatim wallet countersign`");
             println!(
-                "nothing is locked: if this party pays anything else in this asset before it submits, it may have to offer again"
+                "no funds are locked: if this party spends this asset before submitting the swap, it may have to \
+                 renew the offer"
             );
         }
     }
@@ -300,8 +305,8 @@ fn keep_reference(
     if given.reference.is_some_and(|given| !given.all().any(|form| Some(form) == earlier)) {
         let has = if earlier.is_some() { "under another reference" } else { "without a reference" };
         bail!(
-            "{} has this swap {has}, and that may still settle. Leave --reference out to renew it. Name another file only for a \
-             second swap",
+            "{} already contains this swap {has}, and it may still settle. To renew it, omit --reference. Use \
+             another file only if you intend a second swap",
             file.display()
         );
     }
@@ -323,7 +328,7 @@ fn validity_ms(expires_in: Option<Duration>, context: &Context) -> anyhow::Resul
         Some(_) => {
             let longest = humantime::format_duration(Duration::from_millis(longest));
             bail!(
-                "--expires-in: on this ledger, an offer can be valid for {longest} at most. `propose` can wait longer"
+                "--expires-in: on this ledger, an offer can be valid for {longest} at most. For a longer period, use `propose`"
             )
         }
     }

@@ -49,7 +49,7 @@ async fn the_wallet_asks_at_a_terminal_before_it_counts_minor_units() {
         let line = format!("'{program}' wallet --key '{key}' --endpoint {node} {}", command.replace("BOB", &bob));
         let (succeeded, shown) = at_a_terminal(line, typed).await;
         assert_eq!(
-            (shown.contains("Go on with 10.00 USD? [y/N]"), succeeded),
+            (shown.contains("Continue with 10.00 USD? [y/N]"), succeeded),
             (is_asked, happens),
             "{command}: {shown}"
         );

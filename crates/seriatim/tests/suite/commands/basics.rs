@@ -143,7 +143,7 @@ async fn a_new_node_reports_its_health_and_joins_in_one_step() {
     eventually(|| async { (reported("ready", http.clone()).await == (Some(0), "ready".to_owned())).then_some(()) })
         .await;
     let silent = run(&["health", "--http", "127.0.0.1:1"]).await;
-    assert!(silent.status.code() == Some(1) && errors(&silent).contains("nothing serves HTTP at 127.0.0.1:1"));
+    assert!(silent.status.code() == Some(1) && errors(&silent).contains("no HTTP server responds at 127.0.0.1:1"));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -83,7 +83,7 @@ async fn a_script_proposes_and_accepts_after_history_was_pruned() {
     assert!(again.contains(&format!("{terms} are settled")) && again.contains("wallet transaction"), "{again}");
 
     let history = wallets.any("alice", &["history"]).await;
-    assert!(errors(&history).contains("history is kept from batch "), "{}", errors(&history));
+    assert!(errors(&history).contains("history before batch "), "{}", errors(&history));
     let shown = text(&history);
     let bob = wallets.run_ok("bob", &["party"]).await;
     assert!(
@@ -281,7 +281,7 @@ fn messages_name_each_cause_once_and_say_what_to_do() {
     assert!(unreachable.contains("127.0.0.1:1: ") && unreachable.contains("127.0.0.1:2: "), "{unreachable}");
     assert!(printed(&["explain", "126"]).contains("Sign the 48 bytes"));
     let too_long = printed(&["explain", "201"]);
-    assert!(too_long.contains("was not ordered") && !too_long.contains("final"), "{too_long}");
+    assert!(too_long.contains("did not enter the log") && !too_long.contains("final"), "{too_long}");
 }
 
 #[test]
@@ -350,7 +350,7 @@ async fn a_wallet_takes_and_shows_names_decimals_and_references() {
     assert!(text(&verify().await).contains("reference \"B-1\""));
     let forged = std::fs::read_to_string(&file).unwrap().replace(&hex::encode("\x03B-1"), &hex::encode("\x03B-2"));
     std::fs::write(&file, forged).unwrap();
-    assert!(errors(&verify().await).contains("not the one that it proves"));
+    assert!(errors(&verify().await).contains("does not match the proved transaction id"));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -149,7 +149,7 @@ async fn dev_with_governors_takes_a_signed_change_from_a_client_without_a_certif
     in_time(settle(&Client::builder().endpoints([endpoint.clone()]).tls(trust).connect().unwrap())).await;
     assert!(dev.interrupt());
 
-    for (validators, why) in [("2", "have not admitted the validator"), ("0", "give --validators 1 or more")] {
+    for (validators, why) in [("2", "have not admitted the validator"), ("0", "set --validators to 1 or more")] {
         let refused = run(&[&["dev", "--validators", validators][..], &options].concat()).await;
         assert!(String::from_utf8_lossy(&refused.stderr).contains(why), "{refused:?}");
     }

@@ -54,7 +54,10 @@ async fn the_first_line_is_the_verdict_and_an_expectation_is_the_exit_code() {
             .await;
         proof(reference, "only proposed: alice would pay bob 1000.50 USD").await;
         let (holds, said) = expect(&format!("settled {legs}")).await;
-        assert!(!holds && said.contains("cannot tell what became of") && said.contains("NOT as expected"), "{said}");
+        assert!(
+            !holds && said.contains("does not show whether the proposal settled") && said.contains("NOT as expected"),
+            "{said}"
+        );
         wallets.run_ok("bob", &[end, proposed["terms"]["id"].as_str().unwrap()]).await;
         proof(reference, &format!("{verdict} bob 1000.50 USD")).await;
         assert_eq!(expect(&format!("settled --reference {reference} --of alice {legs}")).await.0, end == "accept");
@@ -72,7 +75,7 @@ async fn the_first_line_is_the_verdict_and_an_expectation_is_the_exit_code() {
         assert!(!holds && said.contains(why), "{wrong}: {said}");
     }
     let (holds, said) = expect(&format!("committed {legs}")).await;
-    assert!(!holds && said.contains("give --expect settled"), "{said}");
+    assert!(!holds && said.contains("use --expect settled"), "{said}");
     let (holds, said) = expect(&format!("settled {} --minor-units --json", legs.replace('.', ""))).await;
     let view: Value = serde_json::from_str(&said).unwrap();
     assert!(holds && view["as_expected"] == true && view["taken_on_trust"][0].is_string(), "{said}");

@@ -8,11 +8,12 @@ const PAGE: &str = "docs/reference/alerts.md";
 const INTRODUCTION: &str = "\
 # Alerts
 
-`seriatim admin status` is a good first look at any alert. This page is generated from the rules in
-`deploy/observability/alerts.yml`, by `SERIATIM_WRITE_DOCS=1 ./test alerts`.
+Use this page to find out why a Prometheus alert fired and how to respond. A critical alert means that settlement has
+stopped, may stop, or cannot be trusted. For any alert, start by running `seriatim admin status`.
+
+This page is generated from `deploy/observability/alerts.yml` by `SERIATIM_WRITE_DOCS=1 ./test alerts`.
 ";
-const SEVERITIES: [(&str, &str); 2] =
-    [("critical", "Critical: settlement stops, may stop, or cannot be trusted"), ("warning", "Warnings")];
+const SEVERITIES: [(&str, &str); 2] = [("critical", "Critical alerts"), ("warning", "Warnings")];
 
 /// The value of a key that stands on one line, with placeholders for Prometheus's templates.
 fn field(rule: &str, key: &str) -> Option<String> {

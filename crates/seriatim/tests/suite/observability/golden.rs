@@ -105,13 +105,20 @@ fn page_path() -> PathBuf {
 const INTRODUCTION: &str = "\
 # Metrics
 
-Every process serves `/metrics` at its HTTP address, in the format of OpenMetrics, which Prometheus reads. This page is
-generated from a running cluster, by `SERIATIM_WRITE_DOCS=1 ./test list_of_metrics`.
+Use this page to find the metrics for a dashboard or an alert. Every process serves `/metrics` on its HTTP address in
+the OpenMetrics format, which Prometheus can scrape. Counters reset when the process restarts. Histograms have the
+usual `_bucket`, `_sum` and `_count` series.
 
-Counters count since the process started. Histograms have the usual `_bucket`, `_sum` and `_count`. Every label has few
-values: `reason` and `code` those of [errors.md](errors.md), `stage` the six of [observability.md](../operating/observability.md), `table`
-the ledger's tables; `key`, `address` and `to` are the cluster's own validators, provers and nodes; `client` is `certificate` or
-`address`: how a client is known; `condition` and `effect` are those of [health.md](../operating/health.md#conditions). Nothing is labelled with what clients send.
+All labels have low cardinality, and no label contains data sent by clients:
+
+* `reason` and `code` identify a cause, such as an entry in [Errors](errors.md).
+* `stage` is one of the stages described in [Observability](../operating/observability.md).
+* `table` is one of the ledger's tables.
+* `key`, `address` and `to` identify the cluster's own validators, provers and nodes.
+* `client` is `certificate` or `address`, depending on how the client was identified.
+* `condition` and `effect` describe a [health condition](../operating/health.md#conditions).
+
+This page is generated from a running cluster by `SERIATIM_WRITE_DOCS=1 ./test list_of_metrics`.
 ";
 
 /// The page docs/reference/metrics.md, generated from these families.

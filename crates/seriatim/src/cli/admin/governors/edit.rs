@@ -50,7 +50,9 @@ impl SettingsEdit {
             Self::AppointGovernors(governors) => after.governors = governors.clone(),
             Self::ReplaceGovernor { old, new } => {
                 if before.governors.keys.contains(new) {
-                    return Err(refusal(format!("{new} is a governor already: name the old key, and then a new one")));
+                    return Err(refusal(format!(
+                        "{new} is already a governor: specify the old key first, then a new key"
+                    )));
                 }
                 remove_keys("governor", &[*old], &before.governors, &mut after.governors)?;
                 after.governors.keys.insert(*new);
@@ -58,7 +60,9 @@ impl SettingsEdit {
             Self::AdmitNode { node, key, replaces, .. } => {
                 if let Some(old) = replaces {
                     if before.voters.contains_key(node) {
-                        return Err(refusal(format!("node {node} is a voter: choose a number that was never used")));
+                        return Err(refusal(format!(
+                            "node {node} is a voter already: choose a node id that has never been used"
+                        )));
                     }
                     remove_node(*old, before, after)?;
                 }
@@ -82,7 +86,10 @@ impl SettingsEdit {
             Self::RaiseProtocol => {
                 let next = before.protocol.next().filter(|next| *next <= Protocol::NEWEST);
                 after.protocol = next.ok_or_else(|| {
-                    refusal(format!("protocol {} is active, and this program knows no newer one", before.protocol))
+                    refusal(format!(
+                        "protocol {} is already active, and this binary does not support a newer version",
+                        before.protocol
+                    ))
                 })?;
             }
             Self::ApproveRestore | Self::VoidChanges => {}
@@ -99,7 +106,7 @@ pub(super) fn admit_node(
     after: &mut GovernedSettings,
 ) -> Result<(), Problem> {
     if node == 0 {
-        return Err(refusal("nodes are numbered from 1"));
+        return Err(refusal("node ids start at 1"));
     }
     // a restored node may have the key of a lost one
     let is_restore = before.incarnation != after.incarnation;
@@ -108,7 +115,9 @@ pub(super) fn admit_node(
         return Err(refusal(format!("{key} is the key of node {other}: start node {node} with a key of its own")));
     }
     if before.voters.get(&node).is_some_and(|known| *known != key) {
-        return Err(refusal(format!("node {node} is a voter with another key: choose a number that was never used")));
+        return Err(refusal(format!(
+            "node {node} is a voter with another key: choose a node id that has never been used"
+        )));
     }
     let is_new = !before.voters.contains_key(&node);
     // the node was started anew while the change was being prepared
@@ -125,7 +134,8 @@ pub(super) fn admit_node(
 pub(super) fn remove_node(node: u64, before: &GovernedSettings, after: &mut GovernedSettings) -> Result<(), Problem> {
     let Some(key) = after.voters.remove(&node).or_else(|| before.voters.get(&node).copied()) else {
         return Err(refusal(format!(
-            "node {node} is none of the signed voters. If it is still a member, `seriatim admin remove {node}` needs no signatures"
+            "node {node} is not among the voters that the governors approved. If it is still a member, run \
+             `seriatim admin remove {node}`, which needs no signatures"
         )));
     };
     after.validators.keys.remove(&key);
@@ -135,7 +145,9 @@ pub(super) fn remove_node(node: u64, before: &GovernedSettings, after: &mut Gove
 fn remove_keys(role: &str, keys: &[Party], before: &Quorum, after: &mut Quorum) -> Result<(), Problem> {
     for key in keys {
         if !after.keys.remove(key) && !before.keys.contains(key) {
-            return Err(refusal(format!("{key} is no {role} of this ledger: compare it with `seriatim admin status`")));
+            return Err(refusal(format!(
+                "{key} is not a {role} of this ledger: check the key against `seriatim admin status`"
+            )));
         }
     }
     Ok(())
@@ -157,13 +169,15 @@ fn check_references(
     if is_shorter(keep_ms, after.keep_history_ms) {
         let history = period(after.keep_history_ms);
         return Err(refusal(format!(
-            "{kept} is shorter than history, which is kept for {history}: first prepare `seriatim admin keep-history`"
+            "references cannot be pruned before history: {kept} is too short, because history is retained for \
+             {history}. Prepare `seriatim admin keep-history` first"
         )));
     }
     if is_shorter(keep_ms, before.keep_references_ms) && !allow_repeats {
         return Err(refusal(format!(
-            "references are now remembered for {}: an instruction that is sent again after more than {kept} is PAID AGAIN, \
-             and what is forgotten cannot be brought back. Confirm with --allow-repeats",
+            "references are currently retained for {}. After this change, an instruction that is resubmitted \
+             after more than {kept} is PAID AGAIN, and pruned references cannot be recovered. Confirm with \
+             --allow-repeats",
             period(before.keep_references_ms)
         )));
     }

@@ -42,7 +42,7 @@ pub(super) struct ChangeFile {
 
 impl ChangeFile {
     pub(super) fn read(path: &Path) -> Result<Self, Problem> {
-        Self::read_if_any(path)?.ok_or_else(|| unusable(path, "it is empty, or does not exist"))
+        Self::read_if_any(path)?.ok_or_else(|| unusable(path, "the file is empty or does not exist"))
     }
 
     pub(super) fn read_if_any(path: &Path) -> Result<Option<Self>, Problem> {
@@ -79,25 +79,28 @@ impl ChangeFile {
         };
         let first = found[begin].1;
         if ![BEGIN, BEGIN_PRIVATE].contains(&first) {
-            return Err("it has a version that this program does not read: use the program that prepared it".to_owned());
+            return Err(
+                "this binary does not support the file's format version: use the release that prepared the file"
+                    .to_owned(),
+            );
         }
         let place = |marker: &str| found.iter().position(|(_, word)| *word == marker);
         let Some((data, end)) = place(DATA).zip(place(END)).filter(|(data, end)| begin < *data && data < end) else {
-            return Err(format!("it is cut off, or lacks the line {DATA}: {AGAIN}"));
+            return Err(format!("the file is truncated, or the line {DATA} is missing: {AGAIN}"));
         };
         if let Some((line, _)) = found[..begin].iter().chain(&found[end + 1..]).next() {
             return Err(format!(
-                "line {line} is no part of the change, and nobody signs it: keep only {first} to {END}"
+                "line {line} is not part of the change, and signatures do not cover it: keep only the lines from \
+                 {first} to {END}"
             ));
         }
         let digits: String = found[data + 1..end].iter().map(|(_, word)| *word).collect();
         let signed = hex::decode(digits).ok().and_then(|bytes| SignedChange::try_from_slice(&bytes).ok());
-        let signed = signed.ok_or_else(|| format!("the digits after {DATA} are damaged: {AGAIN}"))?;
+        let signed = signed.ok_or_else(|| format!("the data after {DATA} is corrupt: {AGAIN}"))?;
         let said = &found[begin + 1..data];
         let ledger = said.get(1).and_then(|(_, name)| unescaped(name));
         let ledger = ledger.filter(|name| ClusterId::of_name(name) == signed.change.cluster);
-        let ledger =
-            ledger.ok_or_else(|| format!("it does not name the ledger that its signed data is for: {ALTERED}"))?;
+        let ledger = ledger.ok_or_else(|| format!("the ledger name does not match the signed data: {ALTERED}"))?;
         let file = Self { ledger, signed };
         compare(said, &file.words(), found[data].0)?;
         file.check_signed_data().map_err(|fault| fault.to_string())?;
@@ -139,9 +142,9 @@ impl ChangeFile {
     }
 }
 
-const NO_CHANGE: &str = "it holds no change of `seriatim admin … --prepare`, and is left as it is";
+const NO_CHANGE: &str = "not a change file written by `seriatim admin … --prepare`. The file was not modified";
 const AGAIN: &str = "get the file again from whoever prepared it";
-const ALTERED: &str = "the file was altered. Do not sign it, and find out who did that";
+const ALTERED: &str = "the file was altered. Do not sign it, and find out who altered it";
 
 pub(super) fn unusable(path: &Path, why: impl std::fmt::Display) -> Problem {
     Problem::new(ProblemKind::BadRequest, format!("{}: {why}", path.display()))
@@ -170,7 +173,7 @@ fn compare(said: &[(usize, &str)], words: &str, last_line: usize) -> Result<(), 
         text => client::quoted_text(&text.chars().take(QUOTED_CHARACTERS_MAX).collect::<String>()),
     };
     Err(format!(
-        "line {} says {}, where its signed data says {}: {ALTERED}",
+        "line {} reads {}, but the signed data means {}: {ALTERED}",
         said.get(equal).map_or(last_line, |(line, _)| *line),
         quote(said[equal..].iter().take(QUOTED_WORDS).map(|(_, word)| *word).collect()),
         quote(expected[equal..].iter().take(QUOTED_WORDS).copied().collect()),

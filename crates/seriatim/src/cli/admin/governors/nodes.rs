@@ -34,8 +34,8 @@ impl LedgerView {
         let client = endpoints.client().and_then(|client| Ok(client.connect()?));
         let client = client.map_err(|fault| Problem::new(ProblemKind::Unreachable, fault.to_string()))?;
         let status = client.governance(Consistency::Linearizable).await.map_err(|problem| {
-            let advice =
-                "this node's program knows no governors: upgrade every node, then `seriatim admin raise-protocol`";
+            let advice = "this node's release does not support governors: upgrade every node, then run `seriatim admin \
+                 raise-protocol`";
             if problem.kind == ProblemKind::Unsupported { refusal(advice) } else { problem }
         })?;
         let cluster = client.fetch_cluster().await?;
@@ -50,7 +50,7 @@ fn access(endpoints: &Endpoints) -> Result<Access, Problem> {
 async fn info_at(access: &Access, address: &str) -> Result<wire::ClusterInfo, Problem> {
     let ask = |mut ledger: LedgerConnection| async move { ledger.get_cluster(wire::GetClusterRequest {}).await };
     let answer = timeout(INFO_TIMEOUT, ask_one(access, address, ask)).await;
-    answer.unwrap_or_else(|_elapsed| Err(Problem::new(ProblemKind::Timeout, format!("{address} did not answer"))))
+    answer.unwrap_or_else(|_elapsed| Err(Problem::new(ProblemKind::Timeout, format!("{address} did not respond"))))
 }
 
 fn is_ours(cluster: &Cluster, info: &wire::ClusterInfo) -> bool {
@@ -68,7 +68,9 @@ pub(super) async fn key_of(
     let access = &access(endpoints)?;
     let member = cluster.members.iter().find(|member| member.node == node);
     let Some(known_address) = address.or(member.map(|member| member.address.as_str())) else {
-        return Err(refusal(format!("node {node} is no member: prepare `seriatim admin join {node} HOST:PORT`")));
+        return Err(refusal(format!(
+            "node {node} is not a member: prepare `seriatim admin join {node} HOST:PORT` instead"
+        )));
     };
     // a member's own address may be one that only other nodes can reach
     let others = endpoints.addresses.iter().map(String::as_str).filter(|_| address.is_none());
@@ -82,20 +84,21 @@ pub(super) async fn key_of(
         match (info_at(access, known_address).await, given) {
             // the node that it replaces may still have the address
             (Ok(info), Some(given)) if info.node != node && is_ours(cluster, &info) => {
-                eprintln!("WARNING: node {} answers at {known_address}, so --node-key is not compared", info.node);
+                eprintln!(
+                    "WARNING: --node-key could not be checked, because node {} is running at {known_address}",
+                    info.node
+                );
                 return Ok(given);
             }
             (Ok(info), _) => break (known_address, info),
             (Err(problem), Some(given)) => {
-                eprintln!(
-                    "WARNING: node {node} does not answer, so --node-key is not compared with its key ({problem})"
-                );
+                eprintln!("WARNING: --node-key could not be checked, because node {node} does not respond ({problem})");
                 return Ok(given);
             }
             (Err(problem), None) if Instant::now() >= deadline => {
                 return Err(refusal(format!(
-                    "node {node} does not tell its key at {known_address} ({problem}): start it first, or give --node-key \
-                     with what `seriatim key DATA-DIR/node.key` prints on its machine"
+                    "cannot fetch the key of node {node} from {known_address} ({problem}). Start the node first, \
+                     or run `seriatim key DATA-DIR/node.key` on its machine and pass the result as --node-key"
                 )));
             }
             (Err(_), None) => {
@@ -109,12 +112,13 @@ pub(super) async fn key_of(
     if info.node != node || !is_ours(cluster, &info) {
         let (found, ledger) = (info.node, client::quoted_text(&info.cluster_name));
         return Err(refusal(format!(
-            "node {found} of the ledger {ledger} answers at {address}, not node {node} of this one"
+            "expected node {node} of this ledger at {address}, but found node {found} of the ledger {ledger}"
         )));
     }
     if member.is_none() && !info.members.is_empty() {
         return Err(refusal(format!(
-            "node {node} at {address} is or was a member of a cluster: start one with a new number and an empty directory"
+            "node {node} at {address} is or was a member of a cluster: start a node with a new id and an empty \
+             data directory"
         )));
     }
     let key = signer_at(access, address).await?;
@@ -131,7 +135,9 @@ async fn signer_at(access: &Access, address: &str) -> Result<Party, Problem> {
     let signed: SignedHead = convert::canonical("signed_head", &answer.await?.signed_head)?;
     match signed.signatures.as_slice() {
         [only] if signed.signers_among(&[only.node]) == 1 => Ok(only.node),
-        _ => Err(refusal(format!("the node at {address} is no new one: choose a number that was never used"))),
+        _ => Err(refusal(format!(
+            "the node at {address} is not a new node: choose a node id that has never been used"
+        ))),
     }
 }
 
@@ -158,8 +164,9 @@ fn known_validators(info: &wire::ClusterInfo) -> &[wire::ValidatorStatus] {
 
 fn shortage(node: u64, found: usize, required: u16) -> String {
     format!(
-        "node {node} gets only {found} of {required} certificates, with which nothing settles. Start and add a \
-         validator (`seriatim validator`), or give each node the others' addresses in --validators"
+        "node {node} can obtain only {found} of {required} required validator certificates, so it cannot settle \
+         transactions. Start and register a validator (`seriatim validator`), or list the other nodes in each \
+         node's --validators"
     )
 }
 
@@ -180,19 +187,21 @@ pub(super) async fn refuse_stop(
         let infos = infos(endpoints, cluster).await?;
         let Some((info, found)) = infos.values().find_map(|info| Some((info, worsened(info, change)?))) else {
             if infos.is_empty() {
-                return Err(refusal("no node says which validators run: try again, or give --allow-stop"));
+                return Err(refusal(
+                    "no node reported which validators are running: retry, or skip this check with --allow-stop",
+                ));
             }
             let staying =
                 cluster.members.iter().map(|member| member.node).filter(|node| after.voters.contains_key(node));
             for node in staying.filter(|node| !infos.contains_key(node)) {
-                eprintln!("node {node} does not answer this machine, so its validators are not checked");
+                eprintln!("node {node} is unreachable from this machine, so its validators were not checked");
             }
             return Ok(());
         };
         let Some(silent) = known_validators(info).iter().find(|it| it.key.is_empty() && Instant::now() < deadline)
         else {
             let why = shortage(info.node, found, after.validators.required);
-            return Err(refusal(format!("the ledger would stop: {why}. To go on anyway, give --allow-stop")));
+            return Err(refusal(format!("the ledger would stop: {why}. To proceed anyway, pass --allow-stop")));
         };
         if std::mem::take(&mut is_first) {
             eprintln!(

@@ -20,10 +20,11 @@ use crate::cli::text::CommandOutput;
 /// The options of every command whose change governors have to sign.
 #[derive(Debug, Args)]
 pub(in crate::cli::admin) struct Preparation {
-    /// Write the change into this file for the governors to sign, instead of making it. An unsigned change in the file is added to
+    /// Write the change to this file for the governors to sign, instead of applying it. If the file already contains an
+    /// unsigned change, the two are combined
     #[arg(long, value_name = "FILE")]
     pub(in crate::cli::admin) prepare: Option<PathBuf>,
-    /// Prepare it even if the validators that run could not give the certificates that it requires
+    /// Prepare the change even if too few validators are running to provide the certificates that it requires
     #[arg(long, requires = "prepare")]
     pub(in crate::cli::admin) allow_stop: bool,
 }
@@ -45,7 +46,8 @@ pub(in crate::cli::admin) async fn prepare(
         Some(file) => {
             file.signed.change.check_binding(status).map_err(|fault| {
                 refusal(format!(
-                    "{} holds an earlier change: delete it, or name another file ({fault})",
+                    "{} contains an earlier change that does not apply to the current ledger: delete the file, \
+                     or choose another file ({fault})",
                     path.display()
                 ))
             })?;
@@ -53,7 +55,8 @@ pub(in crate::cli::admin) async fn prepare(
         }
         None if status.awaits_governors() && !matches!(edit, SettingsEdit::ApproveRestore) => {
             return Err(refusal(
-                "a restore waits for the governors: begin the file with `seriatim admin approve-restore`",
+                "a restore is awaiting the governors' approval: start the change file with `seriatim admin \
+                 approve-restore`",
             ));
         }
         None => GovernedChange::prepare(status, now()),
@@ -71,11 +74,14 @@ pub(in crate::cli::admin) async fn prepare(
     edit.apply(&mut change)?;
     if let Some(file) = earlier {
         if file.signed.change == change {
-            eprintln!("Nothing was added to {}: the file or the ledger has this already.", path.display());
+            eprintln!(
+                "Nothing was added to {}, because the file or the ledger already contains this change.",
+                path.display()
+            );
             return Ok(file.output(path));
         }
         if !file.signed.signatures.is_empty() {
-            let why = "is signed already, and nothing can be added: submit it first, or delete it and begin again";
+            let why = "is already signed and cannot be extended: submit it first, or delete it and start again";
             return Err(refusal(format!("{} {why}", path.display())));
         }
     }
@@ -112,7 +118,9 @@ async fn approve_restore(
     change: &mut GovernedChange,
 ) -> Result<(), Problem> {
     if !status.awaits_governors() {
-        return Err(refusal("no restore waits for governors here: check that --endpoint names the restored node"));
+        return Err(refusal(
+            "no restore is awaiting approval on this node: check that --endpoint points to the restored node",
+        ));
     }
     let GovernedChange { before, after, .. } = change;
     for node in before.voters.keys() {
@@ -130,27 +138,31 @@ fn check(cluster: &Cluster, change: &GovernedChange, edit: &SettingsEdit) -> Res
     let GovernedChange { before, after, .. } = change;
     if !after.has_governors() {
         return Err(refusal(
-            "this ledger has no governors: leave --prepare out, or begin the file with `seriatim admin appoint-governors`",
+            "this ledger has no governors: omit --prepare, or start the change file with `seriatim admin \
+             appoint-governors`",
         ));
     }
     if before == after && !matches!(edit, SettingsEdit::VoidChanges) {
         return Err(refusal(if matches!(edit, SettingsEdit::AdmitNode { .. }) {
-            "the change would change nothing: the governors have admitted this node, so leave --prepare out"
+            "the change would have no effect, because the governors have already admitted this node: omit \
+             --prepare"
         } else {
-            "the change would change nothing: the ledger has these settings already"
+            "the change would have no effect, because the ledger already has these settings"
         }));
     }
     let is_unsettled = |member: &&proto::convert::Member| !member.voter || !before.voters.contains_key(&member.node);
     if let Some(member) = cluster.members.iter().find(is_unsettled).filter(|_| !before.has_governors()) {
         return Err(refusal(format!(
-            "node {} does not vote yet, or has no key in `seriatim admin members`: let it join or remove it first",
+            "node {} is not a voter yet, or has no key in `seriatim admin members`: finish adding the node, or \
+             remove it first",
             member.node
         )));
     }
     let shared_before = risks::shared_keys(before);
     if let Some(key) = risks::shared_keys(after).into_iter().find(|key| !shared_before.contains(key)) {
         return Err(refusal(format!(
-            "{key} would be the key of a governor and of a node, validator or prover: make another with `seriatim key FILE`"
+            "a governor cannot share the key {key} with a node, validator or prover: create a separate key with \
+             `seriatim key FILE`"
         )));
     }
     change.check_form().map_err(refusal)

@@ -15,13 +15,13 @@ use crate::cli::text::CommandOutput;
 
 #[derive(Debug, Args)]
 pub(in crate::cli::admin) struct SignArguments {
-    /// The prepared change. The signature is added to this file
+    /// The change file, to which the signature is added
     #[arg(value_name = "FILE")]
     file: PathBuf,
-    /// File with the governor's private key, as `seriatim key` makes it
+    /// The governor's private key file, created by `seriatim key`
     #[arg(long, value_name = "FILE", alias = "key")]
     key_file: PathBuf,
-    /// Do not ask. Without a terminal, nothing is asked either
+    /// Skip the confirmation prompt. It is also skipped if standard input is not a terminal
     #[arg(long)]
     yes: bool,
 }
@@ -36,12 +36,12 @@ pub(in crate::cli::admin) fn sign(arguments: &SignArguments) -> Result<CommandOu
     let key = Key::load(key_file).map_err(|fault| Problem::bad_request("key_file", fault.to_string()))?;
     let signer = key.party();
     if file.signed.signatures.contains_key(&signer) {
-        eprintln!("{signer} has signed this change before.");
+        eprintln!("{signer} has already signed this change.");
         return Ok(file.output(path));
     }
     check_signer(&file.signed.change, &signer)?;
     if file.signed.signatures.len() >= SIGNATURES_MAX {
-        return Err(unusable(path, "it has no room for another signature: have it prepared again"));
+        return Err(unusable(path, "the file already has the maximum number of signatures: prepare the change again"));
     }
     let asks = !yes && io::stdin().is_terminal();
     if asks {
@@ -50,7 +50,9 @@ pub(in crate::cli::admin) fn sign(arguments: &SignArguments) -> Result<CommandOu
     // another governor may have signed the same file meanwhile
     let signing = seams::files::edit(path, 0o666, |_| {
         let newest = ChangeFile::read(path).ok().filter(|newest| newest.signed.change == file.signed.change);
-        file = newest.ok_or_else(|| io::Error::other("it was changed meanwhile, and is not signed: read it again"))?;
+        file = newest.ok_or_else(|| {
+            io::Error::other("the file was modified during signing, so it was not signed: review it again")
+        })?;
         file.signed.sign(key.signing_key());
         Ok(file.text().into_bytes())
     });
@@ -67,11 +69,11 @@ pub(super) fn check_signer(change: &GovernedChange, signer: &Party) -> Result<()
     if [&change.before, &change.after].iter().any(|settings| settings.governors.keys.contains(signer)) {
         return Ok(());
     }
-    let why = format!("{signer} is no governor, neither before this change nor after it");
+    let why = format!("{signer} is not a governor, either before or after this change");
     if change.restored.is_none() {
         return Err(refusal(format!("{why}: check --key-file")));
     }
-    eprintln!("WARNING: {why}. Its signature counts only for trust files that know it as one.");
+    eprintln!("WARNING: {why}. The signature counts only for trust files that list this key as a governor.");
     Ok(())
 }
 

@@ -26,8 +26,8 @@ pub(in crate::cli::admin) async fn governance_report(endpoints: &Endpoints, node
         return without_settings(format!("NOT KNOWN (node {} is repairing its tables)", node.node), None);
     }
     if node.protocol < u32::from(Protocol::GOVERNORS.number()) {
-        let advice = "raise the protocol, and appoint governors (docs/runbooks/governors.md)";
-        return without_settings(format!("1. For more, {advice}"), Some(1));
+        let advice = "run `seriatim admin raise-protocol` and appoint governors (docs/runbooks/governors.md)";
+        return without_settings(format!("1. To increase this, {advice}"), Some(1));
     }
     match read(endpoints).await {
         Ok(status) => report(&status, &node.members.iter().map(|member| (member.node, member.voter)).collect()),
@@ -46,11 +46,11 @@ pub(super) fn report(status: &GovernanceStatus, members: &BTreeMap<u64, bool>) -
     let settings = &status.settings;
     let (needed, governors) = (settings.stolen_keys_needed(), &settings.governors);
     let advice = match (governors.required, settings.validators.required) {
-        (0, 1) => ". For more, appoint governors and require 2 certificates (docs/runbooks/governors.md)",
-        (0, _) => ". For more, appoint governors (docs/runbooks/governors.md)",
-        (1, 1) => ". For more, prepare `appoint-governors --required 2` and `require-certificates 2`",
-        (1, _) => ". For more, prepare `seriatim admin appoint-governors --required 2`",
-        (_, 1) => ". For more, prepare `seriatim admin require-certificates 2`",
+        (0, 1) => ". To increase this, appoint governors and require 2 certificates (docs/runbooks/governors.md)",
+        (0, _) => ". To increase this, appoint governors (docs/runbooks/governors.md)",
+        (1, 1) => ". To increase this, prepare `appoint-governors --required 2` and `require-certificates 2`",
+        (1, _) => ". To increase this, prepare `seriatim admin appoint-governors --required 2`",
+        (_, 1) => ". To increase this, prepare `seriatim admin require-certificates 2`",
         _ => "",
     };
     let mut text = format!("{STOLEN_KEYS}: {needed}{advice}");
@@ -64,12 +64,14 @@ pub(super) fn report(status: &GovernanceStatus, members: &BTreeMap<u64, bool>) -
     let steps = if status.awaits_governors() { Vec::new() } else { member_steps(settings, members) };
     if status.awaits_governors() {
         text.push_str(&format!(
-            "\n\nWARNING: the ledger was restored to batch {}, and settles nothing until its governors approve that:\n  \
+            "\n\n\
+             WARNING: the ledger was restored to batch {}, and cannot settle transactions until its governors \
+             approve the restore:\n  \
              seriatim admin approve-restore --prepare FILE",
             status.head.batch
         ));
     } else if !steps.is_empty() {
-        let what = "the members differ from the voters that the governors have signed";
+        let what = "the cluster membership differs from the voters that the governors approved. To reconcile them, run";
         text.push_str(&format!("\n\nWARNING: {what}:\n  {}", steps.join("\n  ")));
     }
     let governance = json::value(GovernanceView::from(status));

@@ -17,10 +17,10 @@ use crate::cli::text::CommandOutput;
 
 #[derive(Debug, Args)]
 pub(in crate::cli::admin) struct SubmitArguments {
-    /// The change, with the governors' signatures
+    /// The change file, signed by the governors
     #[arg(value_name = "FILE")]
     file: PathBuf,
-    /// Submit it even if the validators that run could not give the certificates that it requires
+    /// Submit the change even if too few validators are running to provide the certificates that it requires
     #[arg(long)]
     allow_stop: bool,
 }
@@ -58,7 +58,10 @@ pub(in crate::cli::admin) async fn submit(
     let steps = member_steps(newest.as_ref().unwrap_or(&signed.change.after), &members);
     let mut text = client::visible_text(&done).into_owned();
     if !steps.is_empty() {
-        text.push_str(&format!("\nAn operator now brings the members in line:\n  {}", steps.join("\n  ")));
+        text.push_str(&format!(
+            "\nTo apply the membership change, an operator must now run:\n  {}",
+            steps.join("\n  ")
+        ));
     }
     Ok(CommandOutput { text, json: json!({ "done": done, "next": steps }) })
 }

@@ -126,15 +126,15 @@ fn a_refusal_names_what_is_wrong_with_a_file() {
     let table = [
         (
             text.replace("400 days instead", "900 days instead"),
-            "says \"900 days instead of for ever\", where its signed data says \"400",
+            "reads \"900 days instead of for ever\", but the signed data means \"400",
         ),
         (text.replace("WARNING", "\u{1b}[2J"), "\"<U+001B>[2J"),
-        (text.replace("Ledger: venue", "Ledger: rehearsal"), "does not name the ledger"),
-        (format!("This only renames a node.\n{text}"), "line 1 is no part of the change"),
-        (format!("{text}{text}"), "is no part of the change"),
-        (text[..text.len() - 60].to_owned(), "cut off"),
-        (text.replace("\n-----END", "00\n-----END"), "are damaged"),
-        (text.replace("CHANGE-1-", "CHANGE-3-"), "a version that this program does not read"),
+        (text.replace("Ledger: venue", "Ledger: rehearsal"), "the ledger name does not match"),
+        (format!("This only renames a node.\n{text}"), "line 1 is not part of the change"),
+        (format!("{text}{text}"), "is not part of the change"),
+        (text[..text.len() - 60].to_owned(), "truncated"),
+        (text.replace("\n-----END", "00\n-----END"), "is corrupt"),
+        (text.replace("CHANGE-1-", "CHANGE-3-"), "does not support the file's format version"),
         (forged.text(), "is false"),
         (impossible.text(), "4 of 3 governors"),
     ];
@@ -169,17 +169,17 @@ fn a_node_takes_its_key_into_the_validators_and_out_of_them() {
 #[test]
 fn edits_that_nobody_can_have_meant_are_refused() {
     let table = [
-        (Edit::RemoveNode(7), "node 7 is none of the signed voters"),
-        (Edit::RemoveValidators(vec![party(21)]), "is no validator of this ledger"),
-        (Edit::RemoveProvers(vec![party(11)]), "is no prover of this ledger"),
-        (Edit::ReplaceGovernor { old: party(34), new: party(35) }, "is no governor of this ledger"),
-        (Edit::ReplaceGovernor { old: party(31), new: party(32) }, "is a governor already"),
+        (Edit::RemoveNode(7), "node 7 is not among the voters"),
+        (Edit::RemoveValidators(vec![party(21)]), "is not a validator of this ledger"),
+        (Edit::RemoveProvers(vec![party(11)]), "is not a prover of this ledger"),
+        (Edit::ReplaceGovernor { old: party(34), new: party(35) }, "is not a governor of this ledger"),
+        (Edit::ReplaceGovernor { old: party(31), new: party(32) }, "is already a governor"),
         (admit(4, 2, Some(2)), "is the key of node 2"),
         (admit(2, 4, None), "is a voter with another key"),
         (admit(3, 3, Some(2)), "node 3 is a voter"),
-        (admit(0, 4, None), "numbered from 1"),
+        (admit(0, 4, None), "ids start at 1"),
         (references(400, false), "--allow-repeats"),
-        (references(29, true), "shorter than history"),
+        (references(29, true), "cannot be pruned before history"),
     ];
     for (edit, expected) in table {
         let why = edited(&[edit]).unwrap_err();
@@ -228,7 +228,7 @@ fn what_weakens_the_ledger_is_warned_of_and_nothing_else() {
 fn only_governors_sign_except_after_a_restore() {
     let mut change = edited(&[Edit::ReplaceGovernor { old: party(31), new: party(34) }]).unwrap();
     assert!([31, 32, 34].iter().all(|number| sign::check_signer(&change, &party(*number)).is_ok()));
-    assert!(sign::check_signer(&change, &party(1)).unwrap_err().message.contains("is no governor"));
+    assert!(sign::check_signer(&change, &party(1)).unwrap_err().message.contains("is not a governor"));
     change.restored = Some(RestorePoint::new(governed("venue").head, Hash::from_bytes([5; 32])));
     sign::check_signer(&change, &party(35)).unwrap();
     assert!(risks::of(&change).concat().contains("is undone, and can be PAID AGAIN"));
@@ -266,7 +266,7 @@ fn the_status_says_what_is_left_to_do() {
     ledger.incarnation = [8; 16];
     let shown = status::report(&ledger, &members);
     assert!(
-        shown.text.contains("funds: 1. For more, prepare `seriatim admin require-certificates 2`"),
+        shown.text.contains("funds: 1. To increase this, prepare `seriatim admin require-certificates 2`"),
         "{}",
         shown.text
     );

@@ -16,7 +16,7 @@ pub(super) async fn check(desk: &DeskClient, plan: &DayPlan) -> anyhow::Result<(
         match references.each_ref().map(|reference| kept.get(reference).map(|it| &it["settlement"]["position"])) {
             [Some(Value::Null), Some(Value::Null)] => {}
             [Some(buyers), Some(sellers)] if buyers == sellers && trade.may_settle() => changes.extend(trade.changes()),
-            found => problems.push(format!("{references:?} are lost, or have settled wrongly: {found:?}")),
+            found => problems.push(format!("{references:?} are missing or settled incorrectly: {found:?}")),
         }
     }
     let mut movements = 0;
@@ -33,7 +33,11 @@ pub(super) async fn check(desk: &DeskClient, plan: &DayPlan) -> anyhow::Result<(
         let listed = items(&statement["movements"]).count();
         let closing = amounts(items(&statement["balances"]).map(|it| text(&it["closing"]["total"])));
         if listed != own.len() || closing != wanted || !adds_up(&statement) {
-            problems.push(format!("the statement of {name} has {listed} of {} movements, to {closing:?}", own.len()));
+            problems.push(format!(
+                "the statement of {name} does not reconcile: it lists {listed} of {} movements, with closing \
+                 balances {closing:?}",
+                own.len()
+            ));
         }
         movements += listed;
     }

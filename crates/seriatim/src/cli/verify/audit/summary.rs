@@ -34,7 +34,7 @@ impl Summary {
             None => trusted.also_no_fork(),
             Some(update) if update.continuity == Continuity::Pruned => {
                 trusted.also(format!(
-                    "that the ledger continues batch {}, which was seen last and is pruned",
+                    "that the ledger extends the previously recorded batch {}, which has been pruned",
                     update.previous.batch
                 ));
             }
@@ -42,23 +42,23 @@ impl Summary {
         }
         if start_batch > 0 {
             trusted.also(match report.audit.attested_batches {
-                0 => format!("that the copy is the state after batch {start_batch}: nothing before it was replayed"),
+                0 => format!(
+                    "that the checkpoint is the state after batch {start_batch} (earlier batches were not replayed)"
+                ),
                 _ => format!(
-                    "that the copy is the state after batch {start_batch}: nothing before it was replayed, and provers vouch only for \
-                     what later batches take from it"
+                    "that the checkpoint is the state after batch {start_batch} (earlier batches were not \
+                     replayed, and attestations cover only the parts of the checkpoint that later batches use)"
                 ),
             });
         }
         if report.replay.governed_settings().is_none() {
             trusted
-                .also("that the operator was entitled to each change of the settings: no governors had to sign them");
+                .also("that every configuration change was authorised (the ledger has no governors to sign changes)");
         } else if !trusted.has_file() {
-            trusted.also("that the governors in the evidence are the ledger's: only a trust file names them");
+            trusted.also("that the governors found in the history are genuine (checking them requires a trust file)");
         }
         if supplies.iter().any(AssetSupply::has_claimed_decimals) {
-            trusted.also(
-                "that a node tells the truth about the decimals of assets: too few trusted nodes have signed them",
-            );
+            trusted.also("that the node reported the assets' decimals correctly (too few trusted nodes signed them)");
         }
         Self { trusted, update, options, start_batch, report, supplies }
     }
@@ -78,7 +78,7 @@ impl Summary {
             ));
         }
         if !audit.signed {
-            problems.push("the end is not signed".to_owned());
+            problems.push("the replayed history is not covered by a signed head".to_owned());
         }
         problems
     }
@@ -149,7 +149,7 @@ impl Summary {
     fn print_replay(&self) {
         let (audit, nodes, last) = (&self.report.audit, &self.options.nodes, self.last_batch());
         if self.start_batch > 0 {
-            println!("started: after batch {}, from a copy", self.start_batch);
+            println!("started: after batch {}, from a checkpoint", self.start_batch);
         }
         println!(
             "replayed: {} transactions in {} batches; every outcome is correct, and all {} signatures are valid",
@@ -157,7 +157,7 @@ impl Summary {
         );
         let Some(signed) = &self.report.head else { return };
         println!(
-            "signed: the end of the replay is in a head that {} or more of the {} nodes signed",
+            "signed: the replayed history is covered by a head that {} or more of the {} nodes signed",
             nodes.required,
             nodes.keys.len()
         );
@@ -169,10 +169,12 @@ impl Summary {
     fn print_attestations(&self) {
         let (audit, options) = (&self.report.audit, &self.options);
         if options.provers.is_empty() {
-            return println!("not checked: attestations, because no prover is trusted. The replay needs none");
+            return println!(
+                "not checked: attestations, because no prover is trusted. The replay does not depend on them"
+            );
         }
         let by = match self.trust() {
-            Some(_) if options.required == 0 => "as many trusted provers as each needs".to_owned(),
+            Some(_) if options.required == 0 => "the required number of trusted provers".to_owned(),
             Some(_) | None => format!("{} or more of the {} provers", options.required, options.provers.len()),
         };
         println!(
@@ -188,16 +190,17 @@ impl Summary {
     fn print_governors(&self) {
         let Some(settings) = self.report.replay.governed_settings() else { return };
         let whose = match self.trust() {
-            Some(_) if self.has_trusted_governors() => "they are those of the trust file",
+            Some(_) if self.has_trusted_governors() => "they match the trust file",
             Some(trust) if !trust.has_present_keys_in(self.report.replay.frontier().epoch) => {
-                "the trust file has later ones"
+                "the trust file lists newer governors"
             }
             Some(_) => "THEY ARE NOT THOSE OF THE TRUST FILE",
-            None => "they were compared with nothing",
+            None => "they were not checked against a trust file",
         };
         let (required, of) = (settings.governors.required, settings.governors.keys.len());
         println!(
-            "governed: governors signed every replayed change since their appointment; in the end {required} of {of}, and {whose}"
+            "governed: governors signed every replayed change since their appointment. At the last batch, \
+             {required} of {of} must sign, and {whose}"
         );
     }
 }

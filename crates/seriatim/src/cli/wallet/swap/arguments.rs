@@ -11,27 +11,27 @@ use crate::cli::typed;
 
 #[derive(Debug, Subcommand)]
 pub(in crate::cli::wallet) enum SwapCommand {
-    /// Write an offer of a swap in one transaction, for the other party to `countersign`. It locks nothing
+    /// Write an offer for a single-transaction swap, for the other party to `countersign`. No funds are locked
     Offer(OfferArguments),
-    /// Check an offer and sign it, for the party that made it to `submit`
+    /// Verify and sign an offer, so that the offering party can `submit` it
     Countersign(CountersignArguments),
-    /// Check the acceptance of an own offer, sign it and settle it
+    /// Verify the acceptance of this party's offer, then sign and submit the swap
     Submit {
-        /// File with the acceptance, as `countersign` wrote it
+        /// Acceptance file written by `countersign`
         acceptance: PathBuf,
         #[command(flatten)]
         expected: ExpectOption,
     },
-    /// Print what became of a countersigned swap
+    /// Print the outcome of a countersigned swap
     Outcome {
-        /// File with the acceptance, as `countersign` wrote it
+        /// Acceptance file written by `countersign`
         acceptance: PathBuf,
     },
 }
 
 #[derive(Debug, Args)]
 pub(in crate::cli::wallet) struct OfferArguments {
-    /// The party that is to countersign
+    /// The counterparty, which must countersign the offer
     pub(super) with: String,
     /// Quantity that this party pays
     #[arg(allow_negative_numbers = true)]
@@ -43,10 +43,11 @@ pub(in crate::cli::wallet) struct OfferArguments {
     pub(super) receive: DecimalAmount,
     /// Asset that this party receives
     pub(super) receive_asset: String,
-    /// File to write the offer to. If it has an offer of the same swap, that one is renewed with its reference, and settles only once
+    /// File to write the offer to. If the file already contains an offer of the same swap, that offer is renewed with
+    /// the same reference and can still settle only once
     #[arg(long, short)]
     pub(super) output: PathBuf,
-    /// Time until the swap can no longer settle, such as 2min [default: 1h, or what the ledger allows]
+    /// Time until the offer expires, such as 2min [default: 1h, or the ledger's maximum if that is shorter]
     #[arg(long, value_name = "TIME", value_parser = typed::expiry)]
     pub(super) expires_in: Option<Duration>,
     #[command(flatten)]
@@ -55,14 +56,15 @@ pub(in crate::cli::wallet) struct OfferArguments {
 
 #[derive(Debug, Args)]
 pub(in crate::cli::wallet) struct CountersignArguments {
-    /// File with the offer, as `offer` wrote it
+    /// Offer file written by `offer`
     pub(super) offer: PathBuf,
     /// File to write the acceptance to
     #[arg(long, short)]
     pub(super) output: PathBuf,
     #[command(flatten)]
     pub(super) expected: ExpectOption,
-    /// Refuse an offer that is valid for longer: until it expires, the other party decides whether it settles
+    /// Refuse an offer that stays valid for longer than this. The offering party signs last, so it can settle or
+    /// abandon the swap until the offer expires
     #[arg(long, value_name = "TIME", default_value = "1h", value_parser = typed::expiry)]
     pub(super) expires_within: Duration,
     #[command(flatten)]
@@ -71,8 +73,9 @@ pub(in crate::cli::wallet) struct CountersignArguments {
 
 #[derive(Debug, Args)]
 pub(in crate::cli::wallet) struct ExpectOption {
-    /// Sign only this swap: the other party, what this party pays, and what it receives. Without it, `submit` signs what this
-    /// party has offered, and `countersign` asks at a terminal or else only shows the offer
+    /// Sign only if the swap has this counterparty and these amounts to pay and receive. Without this option, `submit`
+    /// signs the swap that this party offered, and `countersign` asks for confirmation in a terminal and otherwise only
+    /// shows the offer
     #[arg(long, num_args = 5, action = clap::ArgAction::Set, value_names = ["WITH", "PAY", "PAY_ASSET", "RECEIVE", "RECEIVE_ASSET"])]
     pub(super) expect: Vec<String>,
 }

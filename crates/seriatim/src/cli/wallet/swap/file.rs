@@ -56,7 +56,7 @@ impl SignedOffer {
     fn decode((offer, signature): (Vec<u8>, Signature)) -> Result<Self, SwapFault> {
         let offer = SwapOffer::decode(&offer)?;
         if !(SignatureClaim { signer: offer.party(), message: signed_message(&offer), signature }).holds() {
-            return Err(SwapFault::NotAsAgreed("the offer was not made by the party that it names"));
+            return Err(SwapFault::NotAsAgreed("the offer is not signed by the offering party"));
         }
         Ok(Self { offer, signature })
     }
@@ -91,7 +91,7 @@ fn read<T>(file: &Path, parse: impl FnOnce(&str) -> Result<T, SwapFault>) -> any
     let parsed = || {
         let found = std::fs::metadata(file)?;
         if !found.is_file() || found.len() > FILE_BYTES_MAX {
-            return Err(unreadable("it is no ordinary file, or is larger than 4 MiB").into());
+            return Err(unreadable("the path is not a regular file, or the file is larger than 4 MiB").into());
         }
         // the block itself is ASCII, whatever encoding the mail around it has
         let lossy = |_| std::fs::read(file).map(|bytes| String::from_utf8_lossy(&bytes).into_owned());
@@ -121,35 +121,37 @@ fn content_of(text: &str, kind: &str) -> Result<Vec<u8>, SwapFault> {
     let name = kind.to_ascii_lowercase();
     let block = match (blocks.next(), blocks.next()) {
         (Some(block), None) => block,
-        (Some(_), Some(_)) => return Err(unreadable(format!("it has more than one {name}: keep only one"))),
+        (Some(_), Some(_)) => return Err(unreadable(format!("the file contains more than one {name}: keep only one"))),
         (None, _) if text.contains("BEGINSERIATIMOFFER") => {
-            return Err(unreadable("it has an offer, which the other party has to `countersign` first"));
+            return Err(unreadable("the file contains an offer, which the other party must `countersign` first"));
         }
         (None, _) if text.contains("BEGINSERIATIMACCEPTANCE") => {
-            return Err(unreadable("it has an acceptance, which is for `submit` and `outcome`"));
+            return Err(unreadable("the file contains an acceptance: use it with `submit` or `outcome`"));
         }
-        (None, _) => return Err(unreadable(format!("it has no line BEGIN SERIATIM {kind}"))),
+        (None, _) => return Err(unreadable(format!("the file has no line BEGIN SERIATIM {kind}"))),
     };
     let Some((digits, _)) = block.split_once(&format!("ENDSERIATIM{kind}")) else {
-        return Err(unreadable(format!("it was cut off: it has no line END SERIATIM {kind}")));
+        return Err(unreadable(format!("the file is truncated: the line END SERIATIM {kind} is missing")));
     };
     if let Some(foreign) = digits.chars().find(|character| !character.is_ascii_hexdigit()) {
-        return Err(unreadable(format!("the {name} has the character {foreign:?}, which is no hexadecimal digit")));
+        return Err(unreadable(format!(
+            "the {name} contains the character {foreign:?}, which is not a hexadecimal digit"
+        )));
     }
     let bytes = hex::decode(digits).unwrap_or_default();
     match bytes.split_last_chunk().filter(|(content, sum)| checksum(content) == **sum) {
         Some(([VERSION, content @ ..], _)) => Ok(content.to_vec()),
-        Some(([version, ..], _)) => {
-            Err(unreadable(format!("it has version {version}, and this program reads version {VERSION}")))
-        }
+        Some(([version, ..], _)) => Err(unreadable(format!(
+            "the file has format version {version}, but this binary supports only version {VERSION}"
+        ))),
         Some(([], _)) | None => {
-            Err(unreadable(format!("digits of the {name} are missing or changed: its checksum is wrong")))
+            Err(unreadable(format!("the {name} is incomplete or corrupt: its checksum does not match")))
         }
     }
 }
 
 fn parts<T: borsh::BorshDeserialize>(content: &[u8]) -> Result<T, SwapFault> {
-    borsh::from_slice(content).map_err(|fault| unreadable(format!("no wallet has written it: {fault}")))
+    borsh::from_slice(content).map_err(|fault| unreadable(format!("the file was not written by a wallet: {fault}")))
 }
 
 fn checksum(bytes: &[u8]) -> [u8; CHECKSUM_BYTES] {
@@ -189,8 +191,8 @@ mod tests {
         for (mangled, why) in [
             (String::new(), "no line BEGIN"),
             (text.repeat(2), "more than one offer"),
-            (text_of(ACCEPTANCE, &content), "has an acceptance"),
-            (text.lines().take(3).collect(), "cut off"),
+            (text_of(ACCEPTANCE, &content), "contains an acceptance"),
+            (text.lines().take(3).collect(), "truncated"),
             (text.replacen("0a", "0b", 1), "checksum"),
             (text.replacen("0a", "0", 1), "checksum"),
             (text.replacen("0a", "Oa", 1), "the character 'O'"),

@@ -18,7 +18,8 @@ pub(in crate::cli::wallet) async fn print(client: &Client, file: &Path, as_json:
     let parties = signed.offer.terms().parties();
     if client.is_private().await? && !parties.iter().any(|party| client.can_read_for(party)) {
         bail!(
-            "the ledger is private, and tells only the parties of a swap what became of it: give one's key with --key"
+            "the ledger is private, so only the parties to a swap can read its outcome: pass either party's key \
+             with --key"
         );
     }
     // the answer must be about this ledger, and about a transaction that settles these terms
@@ -35,8 +36,8 @@ pub(in crate::cli::wallet) async fn print(client: &Client, file: &Path, as_json:
         );
     } else {
         println!(
-            "open: not submitted. The party that made the offer can do that until {valid_until}; it then settles unless a party \
-             has spent what it put in"
+            "open: not submitted. The offering party can submit the swap until {valid_until}. It will then \
+             settle, unless a party has already spent one of its inputs"
         );
     }
     Ok(ExitCode::FAILURE)
@@ -102,7 +103,8 @@ pub(super) fn print_settled(terms: &Terms, transaction: &TransactionId, as_json:
 pub(super) fn explain_spent(rejection: &Rejection) {
     if matches!(rejection, Rejection::InputSpent { .. } | Rejection::InputUnknown { .. }) {
         eprintln!(
-            "a party has spent a position that it had put in: repeat `offer` with the same file, and the steps after it"
+            "a party has already spent one of the swap's inputs: run `offer` again with the same file, then \
+             `countersign` and `submit`"
         );
     }
 }
